@@ -17,8 +17,8 @@ pub(crate) const ACKS: &str = "primacy.acks.conf";
 /// What is set in it where commits wait for standbys.
 pub(crate) const IN_ACKS: [&str; 2] = ["synchronous_standby_names", "restart_after_crash"];
 
-/// No standby has this name.
-const NOBODY: &str = "primacy: nobody";
+/// No member may have this name. It is the one that people's alerts look for.
+pub const NOBODY: &str = "__patroni_strict_sync_replica_placeholder__";
 
 /// Between two looks at whether those are still there for whom commits are about to wait.
 const GLANCE: Duration = Duration::from_millis(200);
@@ -43,28 +43,51 @@ pub struct Acks {
     pub needed: usize,
 }
 
+/// The ways to tell PostgreSQL of the same [`Acks`]. A walsender shows nothing of what it goes by but its priority, and that is another
+/// one in [`Form::Shifted`] than in the other two: who shows first the one and then the other has read both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Form {
+    /// `ANY 1 (b,c)`: all have priority 1.
+    Any,
+    /// `b`, or `2 (b,c)`, where all of them are needed: priorities from 1 on, and each shows as `sync`.
+    Each,
+    /// `FIRST 1 (nobody,b,c)`, on the way to one of the others: priorities from 2 on.
+    Shifted,
+}
+
 impl Acks {
     /// Nothing is acknowledged.
     pub fn nothing() -> Acks {
         Acks { members: BTreeSet::new(), needed: 1 }
     }
 
-    /// What PostgreSQL is told. Where any of them will do all have the same priority, so a change of their number alone
-    /// wouldn't be seen; in between they are `ordered`, behind somebody who isn't there.
-    fn text(&self, ordered: bool) -> String {
-        if self.needed == 0 {
-            return String::new();
+    /// How it is written in the end; `chosen` as in [`Settings::chosen`].
+    fn form(&self, chosen: bool) -> Form {
+        if chosen && self.members.len() == self.needed { Form::Each } else { Form::Any }
+    }
+
+    /// What PostgreSQL is told.
+    fn text(&self, form: Form) -> String {
+        let first = (form == Form::Shifted || self.members.len() < self.needed).then_some(NOBODY);
+        let names = first.into_iter().chain(self.members.iter().map(String::as_str));
+        let names = names.map(standby_name).collect::<Vec<_>>().join(",");
+        match (self.needed, form) {
+            (0, _) => String::new(),
+            (1, Form::Each) => names,
+            (needed, Form::Each) => format!("{needed} ({names})"),
+            (needed, Form::Any) => format!("ANY {needed} ({names})"),
+            (needed, Form::Shifted) => format!("FIRST {needed} ({names})"),
         }
-        let names = self.members.iter().map(String::as_str);
-        let first = (ordered || self.members.len() < self.needed).then_some(NOBODY);
-        let names: Vec<_> = first.into_iter().chain(names).map(|name| format!("\"{name}\"")).collect();
-        format!("{} {} ({})", if ordered { "FIRST" } else { "ANY" }, self.needed, names.join(", "))
     }
 
     /// The priority that a standby has then; 0 if it doesn't count.
-    fn priority(&self, name: &str, ordered: bool) -> usize {
+    fn priority(&self, name: &str, form: Form) -> usize {
         let place = self.members.iter().position(|member| member.eq_ignore_ascii_case(name));
-        place.map_or(0, |place| if ordered { place + 2 } else { 1 })
+        place.map_or(0, |place| match form {
+            Form::Any => 1,
+            Form::Each => place + 1,
+            Form::Shifted => place + 2,
+        })
     }
 
     /// What a text of ours means; none if it is another's.
@@ -72,12 +95,22 @@ impl Acks {
         if text.is_empty() {
             return Some(Acks::default());
         }
-        let (head, names) = text.strip_suffix(')')?.split_once(" (")?;
-        let (_, needed) = head.split_once(' ')?;
-        let members = names.split(", ").map(|name| name.trim_matches('"'));
-        let members = members.filter(|name| *name != NOBODY).map(str::to_owned).collect();
-        Some(Acks { members, needed: needed.parse().ok()? })
+        let (head, names) =
+            text.strip_suffix(')').and_then(|text| text.split_once(" (")).unwrap_or(("1", text));
+        let members = names.split(',').map(|name| name.trim_matches('"'));
+        let members = members.filter(|name| ![NOBODY, "*"].contains(name)).map(str::to_owned).collect();
+        let acks = Acks { members, needed: head.rsplit(' ').next()?.parse().ok()? };
+        let forms = [Form::Any, Form::Shifted, acks.form(true)];
+        forms.into_iter().any(|form| acks.text(form) == text).then_some(acks)
     }
+}
+
+/// In quotes where PostgreSQL would take it for something else.
+fn standby_name(name: &str) -> String {
+    let is_word = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+        && !name.starts_with(|c: char| c.is_ascii_digit());
+    let is_keyword = ["any", "first"].iter().any(|keyword| name.eq_ignore_ascii_case(keyword));
+    if is_word && !is_keyword { name.to_owned() } else { format!("\"{name}\"") }
 }
 
 impl Postgres {
@@ -120,19 +153,20 @@ impl Postgres {
     }
 
     async fn prove(&self, acks: &Acks, by: Instant) -> Result<(), Error> {
-        let before = self.required(by).await?;
-        // Nothing that begins so is written before everybody knows that commits wait.
-        let waited = before.starts_with("ANY ");
+        let said = self.required(by).await?;
+        // No other form is written before everybody knows that commits wait.
+        let before = Acks::read(&said).filter(|before| before.text(Form::Shifted) != said);
+        let waited = before.is_some() && waits_for_others(&self.settings.data_dir);
         // Whoever counts now and didn't, or the other way round, shows by its priority what it goes by.
-        let shows = Acks::read(&before).is_some_and(|before| before.members.is_disjoint(&acks.members));
+        let shows = before.is_some_and(|before| before.members.is_disjoint(&acks.members));
         if acks.needed > 0 && !(waited && shows) {
-            self.put_in_force(acks, true, by).await?;
+            self.put_in_force(acks, Form::Shifted, by).await?;
             if !waited {
                 // The checkpointer reads the settings before it begins.
                 self.checkpoint(by).await?;
             }
         }
-        self.put_in_force(acks, false, by).await?;
+        self.put_in_force(acks, acks.form(self.settings.chosen), by).await?;
         if acks.needed == 0 && self.settings.ends_synchronous {
             self.settings.leave_acks().await?;
             self.reload()?;
@@ -153,7 +187,7 @@ impl Postgres {
         if !self.settings.synchronous {
             self.settings.write_acks("", "").await?;
         } else if recovers && !said.starts_with("ANY ") {
-            self.settings.write_acks(&Acks::nothing().text(true), "").await?;
+            self.settings.write_acks(&Acks::nothing().text(Form::Shifted), "").await?;
         }
         self.reload()
     }
@@ -175,8 +209,8 @@ impl Postgres {
         Ok(row.into_iter().next().flatten().unwrap_or_default())
     }
 
-    async fn put_in_force(&self, acks: &Acks, ordered: bool, by: Instant) -> Result<(), Error> {
-        let text = acks.text(ordered);
+    async fn put_in_force(&self, acks: &Acks, form: Form, by: Instant) -> Result<(), Error> {
+        let text = acks.text(form);
         // After a crash PostgreSQL would let clients in by itself, and show them commits that still wait.
         let write = async {
             // Where it would win over the file.
@@ -185,28 +219,22 @@ impl Postgres {
         };
         let (before, ()) = tokio::try_join!(self.loaded_at(by), write)?;
         self.reload()?;
-        while !self.is_in_force(acks, ordered, &before, by).await? {
+        while !self.is_in_force(acks, form, &before, by).await? {
             wait(by, "let commits wait for others").await?;
         }
         Ok(())
     }
 
-    async fn is_in_force(
-        &self,
-        acks: &Acks,
-        ordered: bool,
-        before: &str,
-        by: Instant,
-    ) -> Result<bool, Error> {
+    async fn is_in_force(&self, acks: &Acks, form: Form, before: &str, by: Instant) -> Result<bool, Error> {
         let question = format!(
             "SELECT current_setting('synchronous_standby_names') = {} AND pg_conf_load_time() <> {}::timestamptz, \
              (SELECT string_agg(sync_priority || '=' || application_name, E'\\n') FROM pg_stat_replication)",
-            literal(&acks.text(ordered)),
+            literal(&acks.text(form)),
             literal(before)
         );
         let holds = |row: &[Option<String>]| {
             let shown = row.first().and_then(Option::as_deref) == Some("t");
-            shown && goes_by(acks, ordered, row.get(1).and_then(Option::as_deref).unwrap_or_default())
+            shown && goes_by(acks, form, row.get(1).and_then(Option::as_deref).unwrap_or_default())
         };
         // A session that is there reads the file itself, perhaps before the server does.
         Ok(holds(&self.row_again("ask what commits wait for", &question, by).await?)
@@ -215,11 +243,11 @@ impl Postgres {
 }
 
 /// Whether every walsender has read it: each line has the priority it has given to its standby, and that one's name.
-fn goes_by(acks: &Acks, ordered: bool, standbys: &str) -> bool {
+fn goes_by(acks: &Acks, form: Form, standbys: &str) -> bool {
     let mut counted = BTreeSet::new();
     standbys.lines().all(|line| {
         let Some((priority, name)) = line.split_once('=') else { return false };
-        let wanted = acks.priority(name, ordered);
+        let wanted = acks.priority(name, form);
         // Two of one name would count as two.
         let once = wanted == 0 || counted.insert(name.to_ascii_lowercase());
         once && priority.parse() == Ok(wanted)
@@ -239,7 +267,7 @@ impl Settings {
     /// For the next start: where commits wait for others, nothing is acknowledged before somebody says for whom.
     pub(crate) async fn write_first_acks(&self) -> Result<(), Error> {
         let acks = if self.synchronous { Acks::nothing() } else { Acks::default() };
-        self.write_acks(&acks.text(false), "").await
+        self.write_acks(&acks.text(Form::Any), "").await
     }
 
     async fn write_acks(&self, text: &str, more: &str) -> Result<(), Error> {
@@ -258,7 +286,7 @@ impl Settings {
 
 #[cfg(test)]
 mod tests {
-    use super::{Acks, goes_by};
+    use super::{Acks, Form, NOBODY, goes_by};
 
     fn acks(needed: usize, members: &[&str]) -> Acks {
         Acks { members: members.iter().map(|name| (*name).to_owned()).collect(), needed }
@@ -266,27 +294,33 @@ mod tests {
 
     #[test]
     fn what_is_written_is_read() {
-        for (acks, text) in [
-            (acks(0, &[]), ""),
-            (acks(1, &["b", "c"]), r#"ANY 1 ("b", "c")"#),
-            (acks(2, &["b"]), r#"ANY 2 ("primacy: nobody", "b")"#),
-            (Acks::nothing(), r#"ANY 1 ("primacy: nobody")"#),
+        for (acks, chosen, text) in [
+            (acks(0, &[]), true, ""),
+            (acks(1, &["b", "pg-1"]), false, r#"ANY 1 (b,"pg-1")"#),
+            (acks(1, &["b"]), false, "ANY 1 (b)"),
+            (acks(1, &["pg-1"]), true, r#""pg-1""#),
+            (acks(3, &["1", "Any", "c"]), true, r#"3 ("1","Any",c)"#),
+            (acks(1, &["b", "c"]), true, "ANY 1 (b,c)"),
+            (acks(2, &["b"]), true, &format!("ANY 2 ({NOBODY},b)")),
+            (Acks::nothing(), true, &format!("ANY 1 ({NOBODY})")),
         ] {
-            assert_eq!(acks.text(false), text);
+            assert_eq!(acks.text(acks.form(chosen)), text);
+            assert_eq!(Acks::read(&acks.text(Form::Shifted)).as_ref(), Some(&acks));
             assert_eq!(Acks::read(text), Some(acks));
         }
-        assert_eq!(acks(1, &["b"]).text(true), r#"FIRST 1 ("primacy: nobody", "b")"#);
-        assert_eq!(Acks::read("*"), None);
+        for others in ["*", r#""*""#, "b,c", "FIRST 1 (b,c)", "ANY 1 (*)"] {
+            assert_eq!(Acks::read(others), None, "{others}");
+        }
     }
 
     #[test]
     fn every_walsender_must_have_read_it() {
         let both = acks(1, &["b", "c"]);
-        assert!(goes_by(&both, false, "1=b\n1=C\n0=pg_basebackup"));
-        assert!(goes_by(&both, true, "2=b\n3=c"));
-        assert!(!goes_by(&both, false, "1=b\n0=c"));
-        assert!(!goes_by(&both, false, "1=b\n1=d"));
-        assert!(!goes_by(&both, false, "1=b\n1=b"), "two of one name");
-        assert!(goes_by(&Acks::default(), false, "0=b"));
+        assert!(goes_by(&both, Form::Any, "1=b\n1=C\n0=pg_basebackup"));
+        assert!(goes_by(&both, Form::Shifted, "2=b\n3=c"));
+        assert!(!goes_by(&both, Form::Any, "1=b\n0=c"));
+        assert!(!goes_by(&both, Form::Any, "1=b\n1=d"));
+        assert!(!goes_by(&both, Form::Any, "1=b\n1=b"), "two of one name");
+        assert!(goes_by(&Acks::default(), Form::Any, "0=b"));
     }
 }

@@ -34,7 +34,7 @@ mod tools;
 mod volume;
 mod wal;
 
-pub use acks::{Acks, waits_for_others};
+pub use acks::{Acks, NOBODY, waits_for_others};
 pub use aside::{Aside, Manifest, SetAside, Uptime};
 pub use data::{Foreign, Found, Present, conninfo};
 pub use elsewhere::Part;
@@ -91,7 +91,9 @@ pub struct Settings {
     pub rewind: User,
     /// Commits wait for standbys: nothing is acknowledged from a start on until [`Postgres::require`] says for which.
     pub synchronous: bool,
-    /// That is over as soon as they wait for nobody: then what the user has set elsewhere counts.
+    /// They wait for certain standbys, not for any: `pg_stat_replication` shall call these `sync`.
+    pub chosen: bool,
+    /// The waiting is over as soon as they wait for nobody: then what the user has set elsewhere counts.
     pub ends_synchronous: bool,
     /// What the user wants at first.
     pub wishes: Wishes,

@@ -322,6 +322,9 @@ fn build(file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<
             "name: 1 to 63 of A-Z, a-z, 0-9, _, . and -, as PostgreSQL shows no other unchanged, not {name:?}"
         ));
     }
+    if name.eq_ignore_ascii_case(primacy_postgres::NOBODY) {
+        wrong.push("name: this one stands for nobody in synchronous_standby_names: choose another");
+    }
     let rest = rest::config(file.restapi, file.ctl, &mut wrong);
     let etcd = etcd::config(file.etcd3, file.etcd, &mut wrong);
     let mut core = core_config(&name, &file.bootstrap.dcs, &file.tags, &mut wrong);

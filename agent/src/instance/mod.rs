@@ -531,6 +531,7 @@ fn postgres_settings(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<pr
         replication: user(&postgres.replication),
         rewind: user(&postgres.rewind),
         synchronous: settings.core.acks > 0 || waits_for_others(&postgres.data_dir),
+        chosen: settings.core.chosen,
         ends_synchronous: settings.core.acks == 0,
         wishes: wishes(postgres),
         initdb: settings.bootstrap.initdb.iter().map(|option| format!("--{option}")).collect(),

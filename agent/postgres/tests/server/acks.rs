@@ -242,3 +242,32 @@ fn after_a_crash_it_does_not_start_again_by_itself() {
         });
     }
 }
+
+#[test]
+fn chosen_standbys_show_as_sync_and_a_priority_of_before_proves_nothing() {
+    if as_postgres("acks::chosen_standbys_show_as_sync_and_a_priority_of_before_proves_nothing") {
+        runtime().block_on(async {
+            let [a, _b, _c] = three(["sa", "s-b", "sc"]).await;
+            let a = a.but(|settings| settings.chosen = true);
+            let states =
+                "SELECT string_agg(sync_state, ' ' ORDER BY application_name) FROM pg_stat_replication";
+            // The priority of the first is the one that it would have in the end, that of the second the one on the way.
+            for name in ["s-b", "sc"] {
+                a.postgres.require(&acks(2, &["s-b", "sc"]), soon()).await.unwrap();
+                assert_eq!(a.ask("SHOW synchronous_standby_names"), r#"2 ("s-b",sc)"#);
+                let sender =
+                    a.ask(&format!("SELECT pid FROM pg_stat_replication WHERE application_name = '{name}'"));
+                let sender = Pid::from_raw(sender.parse().unwrap()).unwrap();
+                kill_process(sender, Signal::STOP).unwrap();
+                let tries = [try_for(&a, &acks(1, &[name])).await, try_for(&a, &acks(1, &[name])).await];
+                kill_process(sender, Signal::CONT).unwrap();
+                assert!(tries.iter().all(Result::is_err), "{name}: {tries:?}");
+            }
+            a.postgres.require(&acks(1, &["sc"]), soon()).await.unwrap();
+            assert_eq!(
+                (a.ask("SHOW synchronous_standby_names"), a.ask(states)),
+                ("sc".into(), "async sync".into())
+            );
+        });
+    }
+}

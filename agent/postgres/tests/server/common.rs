@@ -137,6 +137,7 @@ impl Node {
             replication: user("replicator"),
             rewind: user("rewinder"),
             synchronous: false,
+            chosen: false,
             ends_synchronous: false,
             wishes: Wishes {
                 parameters: parameters
