@@ -84,7 +84,8 @@ impl Postgres {
     pub(crate) async fn write_wishes(&self, wishes: &Wishes) -> Result<(), Error> {
         let settings = &self.settings;
         let dir = &settings.data_dir;
-        files::write(dir.join("postgresql.conf"), settings.main_conf(wishes, "").into_bytes()).await?;
+        let main = settings.main_conf(wishes, &self.sockets(wishes).await, "");
+        files::write(dir.join("postgresql.conf"), main.into_bytes()).await?;
         self.write_ident(&wishes.pg_ident).await?;
         let hba = settings.hba_conf(wishes, self.is_closed());
         files::write(dir.join("pg_hba.conf"), hba.into_bytes()).await
@@ -193,13 +194,18 @@ fn create_role(name: &str) -> String {
 }
 
 impl Settings {
+    /// The user's own settings.
+    pub(crate) fn base_conf(&self) -> PathBuf {
+        self.custom_conf.clone().unwrap_or_else(|| self.data_dir.join(BASE))
+    }
+
     /// Who is who.
     pub(crate) fn ident_path(&self) -> PathBuf {
         self.data_dir.join("pg_ident.conf")
     }
 
     /// The files beside it are included from `dir`, if it is to lie elsewhere.
-    pub(crate) fn main_conf(&self, wishes: &Wishes, dir: &str) -> String {
+    pub(crate) fn main_conf(&self, wishes: &Wishes, sockets: &[PathBuf], dir: &str) -> String {
         // PostgreSQL syncs the file systems of the data directory and of links, none that is mounted in it.
         let wal = self.wal_dir();
         let apart = !wal.is_symlink() && is_mount_point(&wal).unwrap_or(false);
@@ -213,10 +219,11 @@ impl Settings {
         if !wishes.pg_ident.is_empty() {
             parameters.insert("ident_file", &ident);
         }
-        let (port, socket) = (self.port.to_string(), self.run_dir.to_string_lossy());
+        let sockets: Vec<_> = sockets.iter().map(|folder| folder.to_string_lossy()).collect();
+        let (port, sockets) = (self.port.to_string(), sockets.join(","));
         parameters.insert("port", &port);
         parameters.insert("listen_addresses", &self.listen_addresses);
-        parameters.insert("unix_socket_directories", &socket);
+        parameters.insert("unix_socket_directories", &sockets);
         parameters.entry("cluster_name").or_insert(&self.scope);
         let base = match &self.custom_conf {
             Some(path) => path.to_string_lossy().into_owned(),
@@ -238,7 +245,8 @@ impl Settings {
     /// What comes before the user's lines in `pg_hba.conf`. The first line that fits counts, and `all` means no replication.
     pub(crate) fn hba_head(&self, closed: bool) -> String {
         let (superuser, rewind) = (hba_name(&self.superuser.name), hba_name(&self.rewind.name));
-        let ours = format!("local all {superuser} trust\nlocal replication {superuser} trust\n");
+        let method = self.local_method();
+        let ours = format!("local all {superuser} {method}\nlocal replication {superuser} {method}\n");
         if !closed {
             return format!("# Written by primacy at start and reload.\n{ours}");
         }

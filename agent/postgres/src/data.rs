@@ -142,7 +142,7 @@ impl Postgres {
         initdb = initdb
             .arg("--username")
             .arg(&superuser.name)
-            .args(["--auth-local=trust", "--auth-host=scram-sha-256"]);
+            .args(["--auth-local=peer", "--auth-host=scram-sha-256"]);
         if let Some(words) = &superuser.password {
             files::replace(&password, words.as_bytes())?;
             initdb = initdb.arg("--pwfile").arg(&password);

@@ -28,6 +28,7 @@ mod reload;
 mod retention;
 mod rewind;
 mod slots;
+mod sockets;
 mod sources;
 mod sql;
 mod tools;
@@ -43,6 +44,7 @@ pub use progress::{Progress, STALL};
 pub use reload::Wishes;
 pub use retention::{Bytes, Keep, Pruned, Space};
 pub use slots::slot_name;
+pub use sockets::runs_as;
 pub use sql::{Moment, Probe, Standing};
 pub use wal::Forks;
 
@@ -85,6 +87,8 @@ pub struct Settings {
     pub port: u16,
     /// Whom the agent works as.
     pub superuser: User,
+    /// The agent [runs as](runs_as) the user of that name, so there may be sockets that others can reach.
+    pub peer: bool,
     /// Whom standbys connect as.
     pub replication: User,
     /// Whom a rewind connects as, to the database `postgres`. The superuser, or one that may read files.
@@ -243,8 +247,7 @@ impl Postgres {
     /// The instance with these settings.
     pub fn new(settings: Settings) -> Postgres {
         let wanted = Arc::new(settings.wishes.clone());
-        let known =
-            reload::Known { taken: Arc::clone(&wanted), wanted, leads: false, closed: false, binaries: None };
+        let known = reload::Known { taken: Arc::clone(&wanted), wanted, ..reload::Known::default() };
         let known = Arc::new(Mutex::new(known));
         Postgres {
             settings: Arc::new(settings),

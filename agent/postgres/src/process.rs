@@ -85,7 +85,7 @@ impl Postgres {
         // Nothing of it runs, so whatever these files say is of the past. PostgreSQL would respect a number that another
         // process of this user has by now, as after a power cut.
         files::remove(&self.settings.data_dir.join("postmaster.pid"))?;
-        files::remove(&self.settings.run_dir.join(format!(".s.PGSQL.{}.lock", self.settings.port)))?;
+        self.remove_socket_locks().await?;
         let log = self.log();
         if let Err(error) = files::rotate(&log, LOG_BYTES_MAX) {
             tracing::warn!(%error, "PostgreSQL's log goes on growing");
@@ -446,7 +446,7 @@ fn children(parent: impl std::fmt::Display) -> Result<Option<Vec<(u32, String)>>
 
 /// The number in the file may be another process's by now. So the handle comes first: what is read then is about the
 /// process that it means, or the handle means none any more.
-fn find_postmaster(data_dir: &Path) -> Option<(i32, OwnedFd)> {
+pub(crate) fn find_postmaster(data_dir: &Path) -> Option<(i32, OwnedFd)> {
     let text = fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
     let pid = text.lines().next()?.trim().parse::<i32>().ok().filter(|pid| *pid > 1)?;
     let handle = pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()).ok()?;

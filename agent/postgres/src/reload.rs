@@ -5,7 +5,7 @@ use crate::process::wait;
 use crate::sources::SOURCES;
 use crate::{Error, Instant, Postgres, files};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
@@ -34,7 +34,7 @@ pub struct Wishes {
 }
 
 /// What the user has wanted.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Known {
     /// Last, and for the next start.
     pub wanted: Arc<Wishes>,
@@ -46,6 +46,10 @@ pub(crate) struct Known {
     pub closed: bool,
     /// When PostgreSQL's binaries were installed, and their major version.
     pub binaries: Option<(SystemTime, String)>,
+    /// Where [sockets](crate::sockets) are if nothing is wished, once that was asked.
+    pub usual_sockets: Option<String>,
+    /// Folders of which it was told that they get none.
+    pub without_socket: BTreeSet<String>,
 }
 
 impl Postgres {
@@ -165,7 +169,11 @@ impl Postgres {
     async fn check(&self, wishes: &Wishes, by: Instant) -> Result<(), Error> {
         let (path, data_dir) = (self.settings.run_dir.join(CANDIDATE), &self.settings.data_dir);
         for wishes in [Some(wishes), wishes.primary.as_deref()].into_iter().flatten() {
-            let text = self.settings.main_conf(wishes, &format!("{}/", data_dir.display()));
+            let text = self.settings.main_conf(
+                wishes,
+                &self.sockets(wishes).await,
+                &format!("{}/", data_dir.display()),
+            );
             files::write(path.clone(), text.into_bytes()).await?;
             let file = format!("config_file={}", path.display());
             let reader = self.settings.program("postgres").arg("-D").arg(data_dir);

@@ -528,6 +528,7 @@ fn postgres_settings(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<pr
         listen_addresses: postgres.listen_addresses.clone(),
         port: postgres.port,
         superuser: user(&postgres.superuser),
+        peer: primacy_postgres::runs_as(&postgres.superuser.username),
         replication: user(&postgres.replication),
         rewind: user(&postgres.rewind),
         synchronous: settings.core.acks > 0 || waits_for_others(&postgres.data_dir),

@@ -134,6 +134,7 @@ impl Node {
             listen_addresses: "127.0.0.1".into(),
             port,
             superuser: user("postgres"),
+            peer: false,
             replication: user("replicator"),
             rewind: user("rewinder"),
             synchronous: false,

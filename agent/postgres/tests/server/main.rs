@@ -15,6 +15,7 @@ mod reload;
 mod replay;
 mod sessions;
 mod slots;
+mod sockets;
 mod stop;
 mod tablespaces;
 mod tls;

@@ -1,0 +1,40 @@
+//! Sockets for local programs, and who gets in by them.
+
+use crate::common::{Node, as_postgres, begun, runtime, soon};
+use primacy_postgres::{Runner, runs_as};
+use std::fs;
+use std::process::Command;
+
+#[test]
+fn sockets_are_where_the_user_wants_them_and_nobody_is_trusted_there() {
+    if as_postgres("sockets::sockets_are_where_the_user_wants_them_and_nobody_is_trusted_there") {
+        runtime().block_on(async {
+            let user = String::from_utf8(Command::new("id").arg("-un").output().unwrap().stdout).unwrap();
+            assert!(runs_as(user.trim()) && !runs_as("root"));
+            let a = Node::with("a", &[], &[("unix_socket_directories", "/nowhere, .., ., /")]);
+            let a = begun(
+                a.but(|settings| (settings.superuser.name, settings.peer) = (user.trim().into(), true)),
+            )
+            .await;
+            let socket = a.root.join(format!(".s.PGSQL.{}", a.port));
+            let trusts = || fs::read_to_string(a.root.join("data/pg_hba.conf")).unwrap().contains("trust");
+            assert!(socket.exists() && !trusts());
+
+            // As after a power cut: the number in the lock is a stranger's by now.
+            a.runner.kill_all().await.unwrap();
+            let mut stranger = Command::new("sleep").arg("60").spawn().unwrap();
+            let lock = format!("{}\n{}\n", stranger.id(), a.root.join("data").display());
+            fs::write(format!("{}.lock", socket.display()), lock).unwrap();
+            let started = a.postgres.start_in_place(&a.runner, soon()).await;
+            stranger.kill().and_then(|()| stranger.wait()).unwrap();
+            started.unwrap();
+
+            let other = a.with_settings(|settings| settings.peer = false);
+            other.take_over_acks(soon()).await.unwrap();
+            assert!(!trusts(), "the socket is still there");
+            other.stop(&a.runner, soon()).await.unwrap();
+            other.start_in_place(&a.runner, soon()).await.unwrap();
+            assert!(!socket.exists() && trusts());
+        });
+    }
+}
