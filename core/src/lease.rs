@@ -11,7 +11,6 @@
 //! Everything else a holder writes travels in a beat, so there is one transaction at a time, one order of writes, and
 //! no write of a holder that isn't also a sign of life.
 
-use crate::instance::Instance;
 use crate::node::{Node, Out};
 use crate::pause::{Fence, NEVER};
 use crate::quorum::Quorum;
@@ -147,13 +146,16 @@ impl Node {
             return self.lose(out, Event::LostLease { to: None });
         }
         // What a person has stopped in a pause isn't given back for that.
-        let down =
-            self.pause.wanted && self.lane.is_none() && matches!(self.instance, Instance::Stopped { .. });
-        let near = out.now + self.config.demote_lead >= fence;
-        if near && !down && !matches!(self.role, Role::Leaving(_)) {
+        let down = self.pause.wanted && self.is_at_rest();
+        if self.is_fence_near(out.now) && !down && !matches!(self.role, Role::Leaving(_)) {
             out.tell(Event::LeaseEnds { fence_in: fence.since(out.now) });
             self.leave(out, Why::LeaseEnds);
         }
+    }
+
+    /// Whether there is just time left for an orderly stop.
+    pub(crate) fn is_fence_near(&self, now: Time) -> bool {
+        now + self.config.demote_lead >= self.fence().unwrap_or_default()
     }
 
     /// Whether, as far as this node knows, the store still names its own lease.
@@ -191,7 +193,10 @@ impl Node {
             self.role = Role::Standby;
         } else {
             out.tell(event);
+            // What a person has stopped in a pause isn't started for that.
+            let stays_down = self.keeps_off() && self.is_at_rest();
             self.leave(out, Why::Lost);
+            self.pause.owes &= !stays_down;
         }
     }
 

@@ -82,10 +82,14 @@ impl Node {
 
     /// The same without a guard, which would have done it. What was down before that isn't owed a start in a pause.
     pub(crate) fn make_sure_of_end(&mut self, out: &mut Out) {
-        let down = self.lane.is_none() && matches!(self.instance, Instance::Stopped { .. });
-        let owes = self.pause.owes;
+        let (down, owes) = (self.is_at_rest(), self.pause.owes);
         self.kill(out);
         self.pause.owes &= owes || !down;
+    }
+
+    /// Whether PostgreSQL is down, and nothing is being done to it.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        self.lane.is_none() && matches!(self.instance, Instance::Stopped { .. })
     }
 
     fn send_order(&mut self, out: &mut Out, op: Op) {

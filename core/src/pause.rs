@@ -228,7 +228,8 @@ impl Node {
         if !(self.exiting && self.is_soon_without_fence()) {
             return None;
         }
-        let ready = self.has_no_fence() && self.armed.is_some_and(|(_, until)| until == NEVER);
+        let let_go = self.armed.is_some_and(|(_, until)| until == NEVER);
+        let ready = self.has_no_fence() && (let_go || self.is_at_rest());
         Some(if ready { self.go(out) } else { None })
     }
 

@@ -43,7 +43,7 @@ impl Node {
         }
         match &self.instance {
             Instance::Unknown => self.order(out, Op::Look),
-            Instance::Stopped { .. } if self.exiting && self.keeps_off() => return self.go(out),
+            Instance::Stopped { .. } if self.exiting && self.leaves_it_down() => return self.go(out),
             _ if self.keeps_off() => self.hand_over_what_is_down(out),
             Instance::Stopped { .. } => self.restart_in_place(out),
             Instance::Primary { .. }
@@ -56,6 +56,11 @@ impl Node {
             }
         }
         None
+    }
+
+    /// Whether an agent that ends leaves the reign as it is: in a pause nobody is elected because PostgreSQL can't be started first.
+    fn leaves_it_down(&self) -> bool {
+        self.keeps_off() || (self.pause.wanted && self.is_at_rest() && !self.starts_before_exit())
     }
 
     /// In a pause a person has stopped the primary, and wants another member to lead.

@@ -99,7 +99,7 @@ impl Node {
     /// Gives an order that makes PostgreSQL writable, once the guard is armed for this reign.
     pub(super) fn open(&mut self, out: &mut Out, op: Op) {
         let lapses = self.lease.as_ref().is_some_and(|lease| lease.fence == Fence::Falls);
-        if !lapses {
+        if !lapses || self.is_fence_near(out.now) {
             // Somebody may have been elected by a person's word meanwhile: the store has to confirm the lease first.
             return;
         }

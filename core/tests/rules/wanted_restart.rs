@@ -509,6 +509,8 @@ fn in_a_pause_a_guard_that_is_lost_starts_nothing_that_a_person_has_stopped() {
     does(&mut a, &Op::Kill);
     a.settle();
     assert!(!a.postgres.runs());
+    a.command(Command::Shutdown);
+    assert!(a.exited, "no guard has to let go of what is down");
 }
 
 #[test]
@@ -523,20 +525,7 @@ fn in_a_pause_without_the_store_an_agent_ends_though_its_guard_was_lost() {
     let kill = a.order();
     a.command(Command::Shutdown);
     a.done(&kill);
-    let until = a.now + secs(20);
-    while !a.exited && a.now < until {
-        let (time, _) = a.node.deadline(a.now).expect("a timer");
-        a.wake_at(time);
-        for asked in std::mem::take(&mut a.asked) {
-            a.unknown(&asked);
-        }
-        a.acknowledge();
-        if a.op().is_some() {
-            let order = a.order();
-            a.done(&order);
-        }
-    }
-    assert!(a.exited);
+    assert!(a.exited, "and gives nothing back: nobody may be elected for that");
 }
 
 #[test]
@@ -561,4 +550,30 @@ fn in_a_pause_what_is_down_is_not_given_back_for_want_of_a_store() {
         a.wake_at(time);
     }
     assert_eq!(a.node.lease(), None, "it is over all the same");
+}
+
+#[test]
+fn in_a_pause_nothing_is_started_under_a_lease_that_is_about_to_end() {
+    let mut a = paused(Host::primary());
+    a.sees(stopped(at(2, 200)));
+    a.command(Command::Restart);
+    a.acknowledge();
+    let lapses_again = a.beat();
+    a.apply(&lapses_again);
+    a.unknown(&lapses_again);
+    a.wake_at(a.fence() - ms(500));
+    assert_eq!(answer(&mut a), Reply::Restarted);
+    assert_eq!(a.store.epoch(), Epoch(2));
+}
+
+#[test]
+fn in_a_pause_a_lease_that_ends_starts_nothing_that_a_person_has_stopped() {
+    let mut a = Host::primary();
+    a.command(Command::Pause(true));
+    let never_lapses = a.beat();
+    a.unknown(&never_lapses);
+    a.sees(stopped(at(2, 200)));
+    a.wake_at(a.fence());
+    a.settle();
+    assert!(!a.postgres.runs());
 }
