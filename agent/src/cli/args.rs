@@ -1,0 +1,391 @@
+//! What may be said on the command line.
+
+use super::dsn;
+use crate::planned;
+use clap::{Args, Parser, Subcommand, ValueEnum};
+use jiff::Timestamp;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+/// What is wanted of this program.
+#[derive(Debug, Parser)]
+#[command(name = "primacy", version, about = "Keeps a PostgreSQL cluster with exactly one primary")]
+pub struct Cli {
+    /// The command.
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+/// The commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Run the agent of one member
+    Agent {
+        /// The member's configuration, as for Patroni; without it PATRONI_CONFIGURATION has the text, or the variables
+        /// for its keys say everything
+        config: Option<PathBuf>,
+    },
+    /// Check a configuration and what it needs on this host; nothing is touched
+    Validate {
+        /// As for the agent
+        config: Option<PathBuf>,
+    },
+    /// Write a configuration for a PostgreSQL that runs here
+    GenerateConfig(GenerateArgs),
+    /// List the members of a cluster
+    List(ListArgs),
+    /// List the members below the one they follow
+    Topology(ListArgs),
+    /// Print how to connect to the primary, or to another member
+    Dsn(DsnArgs),
+    /// Send SQL to the primary, or to another member, by psql
+    Query(QueryArgs),
+    /// Show how the primary moved, and what was lost on the way
+    History(Shown),
+    /// Show what happened at a member lately
+    Events(EventsArgs),
+    /// Say why this host's member did something, or nothing, at some time
+    Explain(ExplainArgs),
+    /// Move the primary to another member
+    Switchover(SwitchoverArgs),
+    /// Forget what is planned
+    Flush(FlushArgs),
+    /// Let a member lead that may lack commits, for when nobody can be elected
+    Failover(FailoverArgs),
+    /// Have all agents keep their hands off, to work on hosts, PostgreSQL or etcd
+    Pause(PauseArgs),
+    /// End a pause
+    Resume(Cluster),
+    /// Show the dynamic configuration of a cluster
+    ShowConfig(Shown),
+    /// Change the dynamic configuration: in an editor, unless options say how
+    EditConfig(EditArgs),
+    /// Let a member read its configuration again, and put in force what can be
+    Reload(ReloadArgs),
+    /// Restart PostgreSQL, on one member after the other, on the primary last
+    Restart(RestartArgs),
+    /// Let a member give up its data, which is kept aside, and take a new copy of the primary's
+    Reinit(ReinitArgs),
+    /// Make the store anew from this member's copy, when it was wiped or restored from an old backup
+    RebuildStore(RebuildArgs),
+    /// Remove a cluster that is gone from the store; all members must be stopped
+    Remove(RemoveArgs),
+    /// Make data that Patroni has looked after, or nobody, part of a cluster; all members must be stopped
+    Adopt(AdoptArgs),
+    /// Print what a shell needs to complete commands and options
+    Completions {
+        /// For which shell
+        shell: clap_complete::Shell,
+    },
+    /// Write a man page for this program and for each of its commands
+    Man {
+        /// Into this folder
+        dir: PathBuf,
+    },
+    /// Print the version
+    Version,
+}
+
+/// A PostgreSQL without a configuration.
+#[derive(Debug, Args)]
+pub struct GenerateArgs {
+    /// Where to write it; to stdout without one
+    pub file: Option<PathBuf>,
+    /// How to connect to it as a superuser, in libpq's words
+    #[arg(long, default_value = "dbname=postgres")]
+    pub dsn: String,
+    /// Where etcd is
+    #[arg(long, value_name = "HOST:PORT,...", default_value = "127.0.0.1:2379")]
+    pub etcd: String,
+}
+
+/// Which cluster.
+#[derive(Debug, Args)]
+pub struct Cluster {
+    /// The configuration of any member of the cluster
+    #[arg(short = 'c', long = "config-file", env = "PRIMACY_CONFIG", value_name = "FILE")]
+    pub config: PathBuf,
+}
+
+/// What to show, and how.
+#[derive(Debug, Args)]
+pub struct Shown {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// How to print it
+    #[arg(short = 'o', long = "format", default_value = "pretty")]
+    pub output: Output,
+}
+
+/// What to show of the members, and how often.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    #[command(flatten)]
+    pub shown: Shown,
+    /// Show it again every 2 s
+    #[arg(short = 'W')]
+    pub again: bool,
+    /// Show it again every so many seconds
+    #[arg(short = 'w', long = "watch", value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+    pub every: Option<u32>,
+}
+
+/// Whom to connect to.
+#[derive(Debug, Args)]
+pub struct DsnArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// A member with this role
+    #[arg(short = 'r', long, default_value = "primary", conflicts_with = "member")]
+    pub role: dsn::Role,
+    /// This member
+    #[arg(short = 'm', long)]
+    pub member: Option<String>,
+}
+
+/// What to ask, and whom.
+#[derive(Debug, Args)]
+pub struct QueryArgs {
+    #[command(flatten)]
+    pub to: DsnArgs,
+    /// The statement; without one, and without a file, psql asks for them
+    #[arg(long, value_name = "SQL", conflicts_with = "file")]
+    pub command: Option<String>,
+    /// A file of statements
+    #[arg(short = 'f', long)]
+    pub file: Option<PathBuf>,
+    /// The database
+    #[arg(short = 'd', long, default_value = "postgres")]
+    pub dbname: String,
+    /// The role; without one it is the superuser of the configuration, with the password there
+    #[arg(short = 'U', long)]
+    pub username: Option<String>,
+    /// What else psql is told: --csv, say
+    #[arg(last = true)]
+    pub psql: Vec<OsString>,
+}
+
+/// A cluster that is gone.
+#[derive(Debug, Args)]
+pub struct RemoveArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// Don't ask: the cluster's name, as in the configuration
+    #[arg(long, value_name = "SCOPE")]
+    pub confirm: Option<String>,
+}
+
+/// How to print something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Output {
+    /// A table
+    Pretty,
+    /// JSON
+    Json,
+    /// YAML
+    Yaml,
+    /// Lines with a tab between two values, the names of the columns first
+    Tsv,
+}
+
+/// Whose events, and how.
+#[derive(Debug, Args)]
+pub struct EventsArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// The member; that of the configuration if none is named
+    #[arg(long)]
+    pub member: Option<String>,
+    /// Go on with what happens from now on
+    #[arg(short = 'f', long)]
+    pub follow: bool,
+    /// Print each as a line of JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// Something that happened.
+#[derive(Debug, Args)]
+pub struct ExplainArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// When: 2026-12-24T03:00:12+01:00, or without an offset by the clock of this host; now without it
+    #[arg(long, value_name = "TIME", value_parser = planned::time)]
+    pub at: Option<Timestamp>,
+    /// Show what it told so many seconds before and after
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    pub around: u32,
+}
+
+/// A switchover.
+#[derive(Debug, Args)]
+pub struct SwitchoverArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// The present primary, so that nothing is done if it is another one by now
+    #[arg(long, visible_alias = "primary")]
+    pub leader: Option<String>,
+    /// The primary to be; the best member if none is named
+    #[arg(long)]
+    pub candidate: Option<String>,
+    /// Not now, but then: 2026-12-24T03:00+01:00, or without an offset by the clock of this host
+    #[arg(long, value_name = "TIME", value_parser = planned::time)]
+    pub scheduled: Option<Timestamp>,
+    /// Don't ask
+    #[arg(long)]
+    pub force: bool,
+}
+
+/// What is planned.
+#[derive(Debug, Args)]
+pub struct FlushArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// What to forget
+    pub what: Plan,
+    /// Whose restart; that of all members if none is named
+    pub members: Vec<String>,
+}
+
+/// What can be planned.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum Plan {
+    /// A switchover
+    Switchover,
+    /// Restarts of PostgreSQL
+    Restart,
+}
+
+/// A failover.
+#[derive(Debug, Args)]
+pub struct FailoverArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// The primary to be; the one that goes furthest if none is named
+    #[arg(long)]
+    pub candidate: Option<String>,
+    /// Don't ask: the old primary is stopped for good, and what it alone has may be lost
+    #[arg(long)]
+    pub accept_loss: bool,
+}
+
+/// A pause.
+#[derive(Debug, Args)]
+pub struct PauseArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// It ends by itself then: 2026-12-24T03:00+01:00, or without an offset by the clock of this host
+    #[arg(long, value_name = "TIME", value_parser = planned::time_to_come)]
+    pub until: Option<Timestamp>,
+    /// Why, for everybody who lists the members
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
+}
+
+/// A change of the dynamic configuration.
+#[derive(Debug, Args)]
+pub struct EditArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// Set one key, such as ttl=10 or postgresql.use_pg_rewind=true; without a value it is removed
+    #[arg(short = 's', long, value_name = "KEY=VALUE")]
+    pub set: Vec<String>,
+    /// Set one parameter of PostgreSQL, such as work_mem=8MB
+    #[arg(short = 'p', long, value_name = "PARAMETER=VALUE")]
+    pub pg: Vec<String>,
+    /// Change what this YAML file names; - reads it from stdin
+    #[arg(long, value_name = "FILE")]
+    pub apply: Option<PathBuf>,
+    /// Put this YAML file in its place; - reads it from stdin
+    #[arg(long, value_name = "FILE", conflicts_with = "apply")]
+    pub replace: Option<PathBuf>,
+    /// Don't show what changes
+    #[arg(short = 'q', long)]
+    pub quiet: bool,
+    /// Don't ask
+    #[arg(long)]
+    pub force: bool,
+}
+
+/// A configuration to be read again.
+#[derive(Debug, Args)]
+pub struct ReloadArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// The member; that of the configuration if none is named
+    pub member: Option<String>,
+}
+
+/// Restarts of PostgreSQL.
+#[derive(Debug, Args)]
+pub struct RestartArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// The members; all if none is named
+    pub members: Vec<String>,
+    /// Only while a member has this role
+    #[arg(short = 'r', long, value_enum)]
+    pub role: Option<OnlyRole>,
+    /// Only where a setting waits for it
+    #[arg(long)]
+    pub pending: bool,
+    /// Only where PostgreSQL runs by an older version, as after an update to this one
+    #[arg(long, value_name = "VERSION")]
+    pub pg_version: Option<String>,
+    /// Not now, but then: 2026-12-24T03:00+01:00, or without an offset by the clock of this host
+    #[arg(long, value_name = "TIME", value_parser = planned::time)]
+    pub scheduled: Option<Timestamp>,
+    /// How many seconds to wait for each; it goes on after that
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
+    pub timeout: u32,
+    /// Don't ask
+    #[arg(long)]
+    pub force: bool,
+}
+
+/// What a member has to be.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum OnlyRole {
+    /// The primary
+    Primary,
+    /// A standby
+    Replica,
+}
+
+/// A new copy.
+#[derive(Debug, Args)]
+pub struct ReinitArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// The member; that of the configuration if none is named
+    pub member: Option<String>,
+    /// Don't ask; nothing that only this member has is given up
+    #[arg(long)]
+    pub force: bool,
+    /// Don't ask: what only this member has may be lost
+    #[arg(long)]
+    pub accept_loss: bool,
+    /// Tell what happens until the member follows the primary again
+    #[arg(long)]
+    pub wait: bool,
+}
+
+/// A store to be made anew.
+#[derive(Debug, Args)]
+pub struct RebuildArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// Don't ask: all agents are stopped, and what only other members have may be lost
+    #[arg(long)]
+    pub accept_loss: bool,
+}
+
+/// A copy of data to be taken over.
+#[derive(Debug, Args)]
+pub struct AdoptArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// Don't ask: all members are stopped, and what only others have may be lost
+    #[arg(long)]
+    pub accept_loss: bool,
+}
