@@ -69,9 +69,12 @@ impl Postgres {
     pub async fn write_config(&self) -> Result<(), Error> {
         let dir = &self.settings.data_dir;
         let base = dir.join(BASE);
-        if !files::is_there(&base)? {
-            fs::rename(dir.join("postgresql.conf"), &base)
-                .map_err(Error::io("keep the old postgresql.conf"))?;
+        let main = dir.join("postgresql.conf");
+        match (files::is_there(&base)?, files::is_there(&main)?) {
+            (true, _) => {}
+            (false, true) => fs::rename(main, base).map_err(Error::io("keep the old postgresql.conf"))?,
+            // Debian keeps it elsewhere.
+            (false, false) => files::write(base, Vec::new()).await?,
         }
         self.write_wishes(&self.wishes()).await?;
         self.clean_auto_conf().await?;

@@ -146,18 +146,19 @@ fn check_copy(resting: &Resting, view: &View, settings: &Settings) -> Result<(),
     Err(not_done("the copy belongs to a cluster of Primacy's already: start its agent"))
 }
 
-/// The agent starts from the `postgresql.conf` in the data directory, and writes `pg_hba.conf`. Whoever has edited that by hand
+/// The agent starts from the `postgresql.conf` that was there, and writes `pg_hba.conf`. Whoever has edited that by hand
 /// until now would find clients locked out.
 fn check_files(settings: &Settings) -> Result<(), Failure> {
     let dir = &settings.postgres.data_dir;
-    if !["postgresql.conf", "postgresql.base.conf"].iter().any(|name| dir.join(name).exists()) {
+    let within = ["postgresql.conf", "postgresql.base.conf"].iter().any(|name| dir.join(name).exists());
+    if !within && settings.postgres.own_conf().is_none() {
         return Err(not_done(format!(
-            "there is no postgresql.conf in {}: copy the one that the server was started with there, without data_directory, \
-             hba_file, ident_file and include_dir",
+            "there is no postgresql.conf in {}: name the folder that has it as postgresql.config_dir",
             dir.display()
         )));
     }
-    let file = dir.join("pg_hba.conf");
+    let beside = settings.postgres.former_conf.as_ref().map(|conf| conf.with_file_name("pg_hba.conf"));
+    let file = beside.filter(|file| file.exists()).unwrap_or_else(|| dir.join("pg_hba.conf"));
     let text = match fs::read_to_string(&file) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),

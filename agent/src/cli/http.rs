@@ -131,7 +131,7 @@ async fn ask(
     let mut request = request
         .header("host", address.trim_start_matches("https://"))
         .header("content-type", "application/json");
-    if let Some(words) = &rest.authentication {
+    if let Some(words) = &rest.asks_as {
         request = request.header("authorization", words);
     }
     let request = request.body(Full::new(Bytes::copy_from_slice(body.as_bytes()))).map_err(not_sent)?;

@@ -29,6 +29,8 @@ const VARIABLES: &[(&str, Place)] = &[
     ("CTL_CERTFILE", |file| &mut file.ctl.certfile),
     ("CTL_KEYFILE", |file| &mut file.ctl.keyfile),
     ("CTL_KEYFILE_PASSWORD", |file| &mut file.ctl.keyfile_password),
+    ("CTL_USERNAME", |file| &mut file.ctl.authentication.username),
+    ("CTL_PASSWORD", |file| &mut file.ctl.authentication.password),
     ("RESTAPI_USERNAME", |file| &mut file.restapi.authentication.username),
     ("RESTAPI_PASSWORD", |file| &mut file.restapi.authentication.password),
     ("ETCD_PROTOCOL", |file| &mut file.etcd.protocol),
@@ -51,6 +53,7 @@ const VARIABLES: &[(&str, Place)] = &[
     ("POSTGRESQL_CONNECT_ADDRESS", |file| &mut file.postgresql.connect_address),
     ("POSTGRESQL_PROXY_ADDRESS", |file| &mut file.postgresql.proxy_address),
     ("POSTGRESQL_DATA_DIR", |file| &mut file.postgresql.data_dir),
+    ("POSTGRESQL_CONFIG_DIR", |file| &mut file.postgresql.config_dir),
     ("POSTGRESQL_BIN_DIR", |file| &mut file.postgresql.bin_dir),
 ];
 

@@ -2,6 +2,8 @@
 scope: all
 namespace: /service/
 name: a
+thread_pool_size: 5
+thread_stack_size: 524288
 restapi:
   listen: 127.0.0.1:8008
   connect_address: 127.0.0.1:8008

@@ -3,6 +3,7 @@
 //! A misspelt key must not be silently without effect, so every unknown one is an error that names the nearest known
 //! key. Keys of Patroni's that this agent doesn't act on yet are accepted and named, in one warning.
 
+use super::postgres::RECOVERY;
 use super::raw::Role;
 use super::shape::Shape;
 use serde_json::Value;
@@ -35,11 +36,13 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (TEXT, "watchdog", &["mode", "device", "driver"]),
     (Kind::Used(Shape::Integer), "watchdog", &["safety_margin"]),
     (Later, "", &["consul", "zookeeper", "kubernetes", "raft", "citus", "exhibitor"]),
+    (Later, "", &["thread_pool_size", "thread_stack_size"]),
     (TEXT, "restapi", &["listen", "connect_address", "certfile", "keyfile", "keyfile_password", "cafile"]),
     (TEXT, "restapi", &["verify_client"]),
     (TEXT, "ctl", &["cacert", "certfile", "keyfile", "keyfile_password"]),
     (Kind::Used(Shape::Flag), "ctl", &["insecure"]),
-    (Later, "ctl", &["authentication"]),
+    (Section, "ctl", &["authentication"]),
+    (TEXT, "ctl.authentication", &["username", "password"]),
     (Kind::Used(Shape::Hosts), "restapi", &["allowlist"]),
     (Kind::Used(Shape::Flag), "restapi", &["allowlist_include_members"]),
     (SETTINGS, "restapi", &["http_extra_headers", "https_extra_headers"]),
@@ -84,30 +87,20 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (COUNT, "bootstrap.dcs", &["ttl", "loop_wait", "retry_timeout", "maximum_lag_on_failover"]),
     (TEXT, "bootstrap.dcs", &["synchronous_mode", "member_slots_ttl", "pause_until", "pause_reason"]),
     (Kind::Used(Shape::Flag), "bootstrap.dcs", &["synchronous_mode_strict", "failsafe_mode", "pause"]),
-    (COUNT, "bootstrap.dcs", &["synchronous_node_count"]),
+    (COUNT, "bootstrap.dcs", &["synchronous_node_count", "max_timelines_history"]),
     (COUNT, "bootstrap.dcs", &["primary_start_timeout", "master_start_timeout"]),
     (COUNT, "bootstrap.dcs", &["primary_stop_timeout", "master_stop_timeout"]),
     (Kind::Used(Shape::Integer), "bootstrap.dcs", &["maximum_lag_on_syncnode"]),
     (Kind::Used(Shape::Names), "bootstrap.dcs", &["slots", "permanent_slots", "permanent_replication_slots"]),
     (Section, "bootstrap.dcs", &["postgresql"]),
-    (
-        Later,
-        "bootstrap.dcs",
-        &[
-            "check_timeline",
-            "max_timelines_history",
-            "primary_race_backoff",
-            "ignore_slots",
-            "standby_cluster",
-        ],
-    ),
+    (Later, "bootstrap.dcs", &["check_timeline", "primary_race_backoff", "ignore_slots", "standby_cluster"]),
     (SETTINGS, "bootstrap.dcs.postgresql", SETTINGS_OF),
     (TEXTS, "bootstrap.dcs.postgresql", LINES_OF),
     (Section, "bootstrap.dcs.postgresql", &["recovery_conf"]),
-    (TEXT, "bootstrap.dcs.postgresql.recovery_conf", &["restore_command"]),
+    (TEXT, "bootstrap.dcs.postgresql.recovery_conf", RECOVERY),
     (Later, "bootstrap.dcs.postgresql.recovery_conf", &["*"]),
     (Section, "postgresql", &["recovery_conf"]),
-    (TEXT, "postgresql.recovery_conf", &["restore_command"]),
+    (TEXT, "postgresql.recovery_conf", RECOVERY),
     (Later, "postgresql.recovery_conf", &["*"]),
     (Kind::Used(Shape::Flag), "bootstrap.dcs.postgresql", &["use_pg_rewind"]),
     (Kind::Used(Shape::Options), "bootstrap.dcs.postgresql", &["basebackup"]),
@@ -115,11 +108,11 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (Later, "bootstrap.dcs.postgresql", POSTGRESQL_LATER),
     (TEXT, "postgresql", &["listen", "connect_address", "data_dir", "bin_dir", "database", "custom_conf"]),
     (Kind::Used(Shape::Options), "postgresql", &["basebackup"]),
-    (TEXT, "postgresql", &["proxy_address"]),
+    (TEXT, "postgresql", &["proxy_address", "config_dir", "config_base_name"]),
     (TEXT, "postgresql", HOOKS),
     (SETTINGS, "postgresql", SETTINGS_OF),
     (TEXTS, "postgresql", LINES_OF),
-    (Later, "postgresql", &["pgpass", "use_unix_socket", "use_unix_socket_repl", "pg_ctl_timeout"]),
+    (Later, "postgresql", &["pgpass", "bin_name", "krbsrvname"]),
     (Section, "postgresql", &["authentication"]),
     (Kind::Used(Shape::Flag), "postgresql", &["use_pg_rewind"]),
     (Section, "postgresql", &["callbacks"]),
@@ -137,7 +130,6 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (Later, "postgresql.authentication.replication", CONNECTION_LATER),
     (Later, "postgresql.authentication.rewind", CONNECTION_LATER),
     (Later, "postgresql", POSTGRESQL_LATER),
-    (Later, "postgresql", &["config_dir", "config_base_name", "bin_name", "krbsrvname"]),
 ];
 
 const SETTINGS_OF: &[&str] = &["parameters", "parameters_primary", "parameters_replica"];
@@ -155,6 +147,10 @@ const POSTGRESQL_LATER: &[&str] = &[
     "pg_hba_standby_leader",
     "pg_ident_standby_leader",
     "create_replica_methods",
+    "create_replica_method",
+    "use_unix_socket",
+    "use_unix_socket_repl",
+    "pg_ctl_timeout",
     "use_slots",
     "rewind",
     "remove_data_directory_on_rewind_failure",
@@ -166,15 +162,12 @@ const HOOKS: &[&str] = &["pre_promote", "before_stop"];
 
 /// Names every key that can't be right, and returns the known ones without effect.
 pub(super) fn check(document: &Value) -> Result<Vec<String>, Vec<String>> {
-    // Patroni's name for a section with whatever the user's own way to make a cluster takes.
-    let method = document.get("bootstrap").and_then(|bootstrap| bootstrap.get("method")?.as_str());
-    let mut found = Found { method, later: Vec::new(), wrong: Vec::new() };
+    let mut found = Found { later: Vec::new(), wrong: Vec::new() };
     walk("", document, &mut found);
     if found.wrong.is_empty() { Ok(found.later) } else { Err(found.wrong) }
 }
 
-struct Found<'a> {
-    method: Option<&'a str>,
+struct Found {
     later: Vec<String>,
     wrong: Vec<String>,
 }
@@ -196,13 +189,23 @@ fn walk(section: &str, value: &Value, found: &mut Found) {
                 found.wrong.extend(shape.mistake(below).map(|mistake| format!("{path}: {mistake}")));
             }
             Some(Later) => found.later.push(path),
-            None if section == "bootstrap" && found.method == Some(key) => found.later.push(path),
+            None if is_method(section, key, value) => found.later.push(path),
             None => found.wrong.push(match nearest(section, key) {
                 Some(known) => format!("{path}: unknown key; did you mean {known}?"),
                 None => format!("{path}: unknown key"),
             }),
         }
     }
+}
+
+/// Whether this key of a section has what the user's own way takes to make a cluster, or a copy. It may have any name.
+fn is_method(section: &str, key: &str, keys: &Value) -> bool {
+    let names =
+        |said: &Value| said == key || said.as_array().is_some_and(|all| all.iter().any(|one| one == key));
+    let is_named =
+        ["method", "create_replica_methods", "create_replica_method"].iter().any(|list| names(&keys[list]));
+    ["bootstrap", "postgresql", "bootstrap.dcs.postgresql"].contains(&section)
+        && (is_named || keys[key]["command"].is_string())
 }
 
 fn path_of(section: &str, key: &str) -> String {

@@ -82,6 +82,8 @@ pub struct Rest {
     pub connect: Address,
     /// The `Authorization` header that a request which changes something must carry, if any.
     pub authentication: Option<String>,
+    /// The one that requests to other members carry.
+    pub asks_as: Option<String>,
     /// Whose requests may change something.
     pub allowed: Allowed,
     /// What each answer has in its header beside the usual.

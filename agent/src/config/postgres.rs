@@ -33,8 +33,8 @@ pub struct Postgres {
     pub bin_dir: Option<PathBuf>,
     /// The database the agent connects to.
     pub database: String,
-    /// The password file for its tools.
-    pub pgpass: Option<PathBuf>,
+    /// `postgresql.conf` as it was under Patroni, if that lay outside of the data directory or had another name.
+    pub former_conf: Option<PathBuf>,
     /// Who the agent is.
     pub superuser: Login,
     /// Who a standby is.
@@ -58,6 +58,15 @@ pub struct Postgres {
 }
 
 impl Postgres {
+    /// The user's own settings, unless they are in the data directory. Patroni has renamed the file that it found.
+    pub fn own_conf(&self) -> Option<PathBuf> {
+        let resolved = |path: &PathBuf| path.canonicalize().ok();
+        let ours = resolved(&self.data_dir.join("postgresql.conf"));
+        let former = self.former_conf.as_ref().filter(|path| ours.is_none() || resolved(path) != ours);
+        let mut former = former.into_iter().flat_map(|path| [path.with_extension("base.conf"), path.clone()]);
+        self.custom_conf.clone().or_else(|| former.find(|path| path.exists()))
+    }
+
     /// Of superuser, replication and rewind.
     pub fn logins(&self) -> [&Login; 3] {
         [&self.superuser, &self.replication, &self.rewind]
@@ -84,18 +93,36 @@ impl fmt::Debug for Login {
 /// Reads the member's `own` section, over what is said for all members.
 pub(super) fn config(own: raw::Postgresql, bootstrap: &raw::Bootstrap, wrong: &mut Wrong) -> Postgres {
     let all = &bootstrap.dcs.postgresql;
-    let mut parameters = all.parameters.clone();
-    parameters.extend(own.parameters.clone());
-    // Patroni's place for it, in the file before that for all members; else one among the parameters.
-    let among_parameters = parameters.remove("restore_command").flatten();
-    let recovery = [&own.recovery_conf, &all.recovery_conf];
-    let restore = recovery.into_iter().find_map(|section| section.restore_command.clone());
-    let restore_command = restore.or(among_parameters).filter(|command| !command.trim().is_empty());
+    let mut parameters = merged([&all.parameters, &own.parameters], wrong);
+    let recovery = all.recovery_conf.iter().chain(&own.recovery_conf);
+    let recovery = recovery.filter(|(name, _)| RECOVERY.contains(&name.as_str()));
+    parameters.extend(recovery.filter_map(|(name, value)| Some((name.clone(), value.clone()?))));
+    let restore_command = parameters.remove("restore_command").filter(|command| !command.trim().is_empty());
     let hba = first_given([&own.pg_hba, &bootstrap.pg_hba, &all.pg_hba]);
     let ident = first_given([&own.pg_ident, &all.pg_ident]);
     let (primary, replica) = by_role(&own, all, wrong);
     let postgres = postgres(own, parameters, hba, wrong);
     Postgres { ident, primary, replica, restore_command, ..postgres }
+}
+
+/// Of `recovery_conf`, what isn't the agent's to say. They are settings like others.
+pub(super) const RECOVERY: &[&str] =
+    &["restore_command", "recovery_min_apply_delay", "archive_cleanup_command", "recovery_end_command"];
+
+/// Settings of PostgreSQL, those in a later section over the ones before.
+fn merged(sections: [&raw::Parameters; 2], wrong: &mut Wrong) -> BTreeMap<String, String> {
+    let given: BTreeMap<_, _> = sections.into_iter().flatten().collect();
+    let given = given.into_iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
+    let mut parameters: BTreeMap<_, _> = given.collect();
+    // PostgreSQL 13 has dropped it, and most clusters that are older still say it.
+    match parameters.remove("wal_keep_segments").map(|count| count.parse::<u32>()) {
+        Some(Ok(count)) => {
+            parameters.entry("wal_keep_size".to_owned()).or_insert(format!("{}MB", u64::from(count) * 16));
+        }
+        Some(Err(_)) => wrong.push("postgresql.parameters.wal_keep_segments: expected a whole number"),
+        None => {}
+    }
+    parameters
 }
 
 /// What a primary gets, and a standby.
@@ -113,11 +140,9 @@ fn by_role(own: &raw::Postgresql, all: &raw::DcsPostgresql, wrong: &mut Wrong) -
     (primary, replica)
 }
 
-/// Settings of PostgreSQL for one role, those in the later section over the ones before.
+/// Settings of PostgreSQL for one role.
 fn for_role(sections: [&raw::Parameters; 2], wrong: &mut Wrong) -> BTreeMap<String, String> {
-    let given: BTreeMap<_, _> = sections.into_iter().flatten().collect();
-    let given = given.into_iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
-    let parameters: BTreeMap<_, _> = given.collect();
+    let parameters = merged(sections, wrong);
     for name in
         ["archive_library", "restore_command"].into_iter().filter(|name| parameters.contains_key(*name))
     {
@@ -133,15 +158,16 @@ fn first_given<const N: usize>(lists: [&Vec<String>; N]) -> Vec<String> {
 
 fn postgres(
     section: raw::Postgresql,
-    parameters: BTreeMap<String, Option<String>>,
+    parameters: BTreeMap<String, String>,
     hba: Vec<String>,
     wrong: &mut Wrong,
 ) -> Postgres {
     let listen = wrong.required("postgresql.listen", section.listen);
     let data_dir = wrong.required("postgresql.data_dir", section.data_dir);
-    if !data_dir.is_empty() && !data_dir.starts_with('/') {
-        wrong.push("postgresql.data_dir: must be an absolute path");
-    }
+    let data_dir = absolute(Some(data_dir)).unwrap_or_default();
+    let name = section.config_base_name.as_deref().unwrap_or("postgresql");
+    let former_conf = absolute(section.config_dir).as_ref().unwrap_or(&data_dir).join(format!("{name}.conf"));
+    let former_conf = Some(former_conf).filter(|path| *path != data_dir.join("postgresql.conf"));
     let (addresses, port) = listen.rsplit_once(':').unwrap_or((&listen, "5432"));
     let port = parse_port(port).unwrap_or_else(|| {
         wrong.push(format!("postgresql.listen: expected host[,host...]:port, found {listen:?}"));
@@ -167,14 +193,14 @@ fn postgres(
         connect,
         proxy,
         port,
-        data_dir: data_dir.into(),
-        bin_dir: section.bin_dir.filter(|dir| !dir.is_empty()).map(PathBuf::from),
+        data_dir,
+        bin_dir: absolute(section.bin_dir),
         database: section.database.unwrap_or_else(|| "postgres".to_owned()),
-        pgpass: section.pgpass.map(PathBuf::from),
+        former_conf,
         superuser,
         replication,
         rewind,
-        parameters: parameters.into_iter().filter_map(|(name, value)| Some((name, value?))).collect(),
+        parameters,
         hba,
         ident: Vec::new(),
         primary: ForRole::default(),
@@ -182,6 +208,11 @@ fn postgres(
         restore_command: None,
         custom_conf,
     }
+}
+
+/// From the folder that this program was started in; none if it is empty.
+fn absolute(path: Option<String>) -> Option<PathBuf> {
+    std::path::absolute(path?).ok()
 }
 
 /// As PostgreSQL takes addresses: the brackets of IPv6 only belong before a port.

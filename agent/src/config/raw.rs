@@ -93,6 +93,8 @@ pub(super) struct Restapi {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Ctl {
+    #[serde(deserialize_with = "or_empty")]
+    pub authentication: Credentials,
     pub insecure: Option<bool>,
     pub cacert: Option<String>,
     pub certfile: Option<String>,
@@ -222,12 +224,6 @@ pub(super) struct Dcs {
     pub postgresql: DcsPostgresql,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct RecoveryConf {
-    pub restore_command: Option<String>,
-}
-
 /// Settings of PostgreSQL; null takes one away.
 pub(super) type Parameters = BTreeMap<String, Option<String>>;
 
@@ -254,7 +250,7 @@ pub(super) struct DcsPostgresql {
     #[serde(deserialize_with = "or_empty")]
     pub pg_ident_replica: Vec<String>,
     #[serde(deserialize_with = "or_empty")]
-    pub recovery_conf: RecoveryConf,
+    pub recovery_conf: Parameters,
     #[serde(deserialize_with = "or_empty")]
     pub callbacks: BTreeMap<String, Option<String>>,
     pub pre_promote: Option<String>,
@@ -271,14 +267,15 @@ pub(super) struct Postgresql {
     #[serde(deserialize_with = "or_empty")]
     pub basebackup: Options,
     #[serde(deserialize_with = "or_empty")]
-    pub recovery_conf: RecoveryConf,
+    pub recovery_conf: Parameters,
     pub listen: Option<String>,
     pub connect_address: Option<String>,
     pub proxy_address: Option<String>,
     pub data_dir: Option<String>,
     pub bin_dir: Option<String>,
     pub database: Option<String>,
-    pub pgpass: Option<String>,
+    pub config_dir: Option<String>,
+    pub config_base_name: Option<String>,
     pub custom_conf: Option<String>,
     pub pre_promote: Option<String>,
     pub before_stop: Option<String>,

@@ -15,7 +15,9 @@ pub(super) fn config(given: raw::Restapi, ctl: raw::Ctl, wrong: &mut Wrong) -> R
     let listen = wrong.required("restapi.listen", given.listen);
     let listen = wrong.address("restapi.listen", &listen, 8008);
     let connect = wrong.connect_address("restapi.connect_address", given.connect_address, &listen);
-    let authentication = authentication(given.authentication, wrong);
+    let asks_as = authentication("ctl", ctl.authentication, wrong);
+    let authentication = authentication("restapi", given.authentication, wrong);
+    let asks_as = asks_as.or_else(|| authentication.clone());
     let clients = match given.verify_client.as_deref() {
         None | Some("none") => Clients::Anybody,
         Some("optional") => Clients::MayProve,
@@ -49,7 +51,7 @@ pub(super) fn config(given: raw::Restapi, ctl: raw::Ctl, wrong: &mut Wrong) -> R
     if tls.is_none() && clients != Clients::Anybody {
         wrong.push("restapi.verify_client: needs restapi.certfile, as only TLS shows who a client is");
     }
-    Rest { listen, connect, authentication, allowed, headers, tls, clients, ask, check }
+    Rest { listen, connect, authentication, asks_as, allowed, headers, tls, clients, ask, check }
 }
 
 /// What each answer has in its header beside the usual. Of two of one name that for TLS counts.
@@ -87,7 +89,7 @@ fn allowed(given: &raw::Restapi, wrong: &mut Wrong) -> Allowed {
 }
 
 /// What a request that changes something must carry, as the header has it. Half a pair would leave the door open.
-fn authentication(given: raw::Credentials, wrong: &mut Wrong) -> Option<String> {
+fn authentication(section: &str, given: raw::Credentials, wrong: &mut Wrong) -> Option<String> {
     match (given.username, given.password) {
         (Some(username), Some(password)) => {
             let words = BASE64_STANDARD.encode(format!("{username}:{password}"));
@@ -95,7 +97,7 @@ fn authentication(given: raw::Credentials, wrong: &mut Wrong) -> Option<String> 
         }
         (None, None) => None,
         (_, _) => {
-            wrong.push("restapi.authentication: needs both username and password");
+            wrong.push(format!("{section}.authentication: needs both username and password"));
             None
         }
     }

@@ -151,8 +151,10 @@ fn the_command_for_the_archive_has_several_places() {
         let settings = Settings::parse(&file).expect("a good file");
         assert_eq!(settings.postgres.restore_command.as_deref(), command, "{lines}");
         assert!(!settings.postgres.parameters.contains_key("restore_command"));
-        let later = "postgresql.recovery_conf.recovery_min_apply_delay";
-        assert_eq!(settings.ignored.iter().any(|key| key == later), lines.contains("delay"));
+        assert_eq!(
+            settings.postgres.parameters.contains_key("recovery_min_apply_delay"),
+            lines.contains("delay")
+        );
     }
     let members = "      recovery_conf: {restore_command: c}\n  initdb:";
     let settings = Settings::parse(&GOOD.replace("  initdb:", members)).expect("a good file");
@@ -197,7 +199,6 @@ fn a_mistake_is_named_with_its_key() {
         ),
         ("name: postgresql0", "nmae: postgresql0", "nmae: unknown key; did you mean \"name\"?"),
         ("name: postgresql0", "zzz: 1", "zzz: unknown key"),
-        ("  data_dir: /data/pg0", "  data_dir: pg0", "postgresql.data_dir: must be an absolute path"),
         ("name: postgresql0", "", "name: missing"),
         (
             "name: postgresql0",
@@ -605,4 +606,38 @@ fn a_watchdog_is_used_if_somebody_wants_it() {
     }
     let mistake = read("watchdog: {mode: on}").unwrap_err().to_string();
     assert!(mistake.contains("watchdog.mode: off, automatic or required"), "{mistake}");
+}
+
+/// The good file with one line replaced.
+fn but(line: &str, by: &str) -> Settings {
+    assert!(GOOD.contains(line), "{line}");
+    Settings::parse(&GOOD.replace(line, by)).expect("a good file")
+}
+
+#[test]
+fn what_files_that_have_grown_for_years_say_is_understood() {
+    let here = std::env::current_dir().expect("a folder");
+    assert_eq!(but("/data/pg0", "data/pg0").postgres.data_dir, here.join("data/pg0"));
+    let parameters = but("log_file_mode: 0640", "wal_keep_segments: 8").postgres.parameters;
+    assert_eq!((parameters.get("wal_keep_segments"), &*parameters["wal_keep_size"]), (None, "128MB"));
+    let methods =
+        "  create_replica_method: [wal_g]\n  wal_g: {no_params: 1}\n  spare: {command: x}\n  data_dir";
+    let ignored = ["postgresql.create_replica_method", "postgresql.wal_g", "postgresql.spare"];
+    assert_eq!(but("  data_dir", methods).ignored[1..], ignored);
+    let rest = but("etcd3:", "ctl: {authentication: {username: u, password: p}}\netcd3:").rest;
+    assert_eq!((rest.authentication, rest.asks_as.as_deref()), (None, Some("Basic dTpw")));
+}
+
+#[test]
+fn settings_outside_of_the_data_directory_count_as_they_were_before_patroni() {
+    let dir = std::env::temp_dir().join(format!("primacy-config-dir-{}", std::process::id()));
+    std::fs::create_dir_all(&dir).expect("a folder");
+    let postgres = but("  data_dir", &format!("  config_dir: {}\n  data_dir", dir.display())).postgres;
+    assert_eq!(postgres.own_conf(), None, "a new member has those of its copy");
+    for name in ["postgresql.conf", "postgresql.base.conf"] {
+        std::fs::write(dir.join(name), "").expect("a file");
+        assert_eq!(postgres.own_conf(), Some(dir.join(name)));
+    }
+    assert_eq!(Postgres { data_dir: dir.clone(), ..postgres }.own_conf(), None, "ours would include itself");
+    std::fs::remove_dir_all(dir).expect("removed");
 }

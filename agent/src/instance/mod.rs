@@ -540,7 +540,7 @@ fn postgres_settings(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<pr
         stall: primacy_postgres::STALL,
         permanent_slots: settings.slots.permanent.clone(),
         restore_command: postgres.restore_command.clone(),
-        custom_conf: postgres.custom_conf.clone(),
+        custom_conf: postgres.own_conf(),
     })
 }
 

@@ -36,7 +36,7 @@ pub fn history(view: &View, contents: &Contents) -> Vec<Value> {
         let when = mirrored.and_then(|line| line[3].as_str()).unwrap_or_default();
         Some(json!([timeline, lsn, PROMOTED, when, record.holder]))
     });
-    changes.collect()
+    contents.shortened(changes.collect())
 }
 
 /// `state` in all documents.
@@ -510,5 +510,10 @@ mod tests {
         }
         let expected = [json!([1, 100, PROMOTED, "then", "b"]), json!([2, 200, PROMOTED, "", "b"])];
         assert_eq!(history(&view, &contents), expected);
+        for (most, shown) in [(0, &expected[..]), (1, &expected[1..])] {
+            let section = Map::from_iter([("max_timelines_history".to_owned(), json!(most))]);
+            contents.dynamic.send_replace(Some(crate::store::dynamic::Stored { section, revision: 1 }));
+            assert_eq!(history(&view, &contents), shown);
+        }
     }
 }

@@ -152,6 +152,17 @@ impl Contents {
         });
     }
 
+    /// The newest changes of timeline, as many as people want to be shown.
+    pub fn shortened(&self, mut history: Vec<Value>) -> Vec<Value> {
+        let most = self
+            .dynamic
+            .borrow()
+            .as_ref()
+            .and_then(|stored| stored.section.get("max_timelines_history")?.as_u64());
+        let most = most.and_then(|most| usize::try_from(most).ok()).filter(|most| *most > 0);
+        history.split_off(most.map_or(0, |most| history.len().saturating_sub(most)))
+    }
+
     /// Garbage counts as missing.
     pub fn see_history(&mut self, value: &[u8]) {
         self.history = serde_json::from_slice(value).unwrap_or_default();

@@ -206,7 +206,7 @@ impl EtcdStore {
                 history.push(json!([fork.epoch, fork.lsn, PROMOTED, calendar_now(), epoch.holder]));
             }
         }
-        (history.len() > known).then_some(history)
+        (history.len() > known).then(|| self.directory.look().shortened(history))
     }
 
     fn view(&self, entries: &[KeyValue], revision: i64) -> Option<View> {
