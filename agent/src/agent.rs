@@ -114,15 +114,20 @@ impl Here {
 }
 
 /// The way to the store, and what keeps it open for as long as the runtime lives.
-fn store(settings: &Settings, run_dir: &Path) -> anyhow::Result<(primacy_etcd::Config, Client)> {
+fn store(
+    settings: &Settings,
+    run_dir: &Path,
+) -> anyhow::Result<(watch::Receiver<primacy_etcd::Config>, Client)> {
     let cluster = upkeep::earlier(run_dir);
     let mut etcd = primacy_etcd::Config { try_timeout: TRY, cluster, ..settings.etcd.clone() };
     let near = crate::machine::here_first(&mut etcd.endpoints);
-    let client = Client::new(etcd.clone()).context("etcd3.hosts")?;
+    let client = Client::new(etcd).context("etcd3.hosts")?;
     if near {
         tokio::spawn(upkeep::stay_near(client.clone()));
     }
     tokio::spawn(upkeep::run(client.clone(), run_dir.to_owned()));
+    let (known, etcd) = watch::channel(client.config());
+    tokio::spawn(upkeep::discover(client.clone(), known));
     Ok((etcd, client))
 }
 

@@ -26,14 +26,11 @@ pub struct Client {
 
 #[derive(Debug)]
 struct Shared {
+    config: Config,
     endpoints: Vec<Endpoint>,
-    /// One for each endpoint.
-    resolvers: Vec<Resolver>,
-    tls: Option<primacy_tls::Client>,
+    /// These, and after them the members that were discovered.
+    round: Mutex<Vec<(Endpoint, Resolver)>>,
     login: Login,
-    try_timeout: Duration,
-    /// The cluster of an earlier client.
-    earlier: Option<u64>,
     /// The cluster that this client has settled on.
     cluster: OnceCell<u64>,
     /// Complaints about clusters: each is made once.
@@ -43,7 +40,7 @@ struct Shared {
 
 #[derive(Debug)]
 struct Current {
-    /// Index into the endpoints.
+    /// Index into the round.
     index: usize,
     connection: Arc<Connection>,
 }
@@ -55,16 +52,15 @@ impl Client {
     /// If there is no endpoint, one can't be used, or the time for a try is zero.
     pub fn new(config: Config) -> Result<Client, ConfigError> {
         let endpoints = config.parse_endpoints()?;
-        let resolvers = vec![Resolver::default(); endpoints.len()];
-        let connection = Connection::new(endpoints[0].clone(), resolvers[0].clone(), config.tls.clone());
+        let all = endpoints.iter().chain(config.others.iter().flatten());
+        let round: Vec<_> = all.map(|endpoint| (endpoint.clone(), Resolver::default())).collect();
+        let connection = Connection::new(endpoints[0].clone(), round[0].1.clone(), config.tls.clone());
         Ok(Client {
             shared: Arc::new(Shared {
                 endpoints,
-                resolvers,
-                tls: config.tls,
-                login: Login::new(config.user),
-                try_timeout: config.try_timeout,
-                earlier: config.cluster,
+                round: Mutex::new(round),
+                login: Login::new(config.user.clone()),
+                config,
                 cluster: OnceCell::new(),
                 told: Mutex::default(),
                 current: Mutex::new(Current { index: 0, connection: Arc::new(connection) }),
@@ -72,7 +68,39 @@ impl Client {
         })
     }
 
-    /// All endpoints, in the order in which they are tried.
+    /// What another client is made from that is to know all that this one has found out.
+    pub fn config(&self) -> Config {
+        let Shared { config, endpoints, cluster, .. } = &*self.shared;
+        let found = self.round()[endpoints.len()..].iter().map(|(endpoint, _)| endpoint.clone()).collect();
+        let others = config.others.is_some().then_some(found);
+        Config { others, cluster: cluster.get().copied().or(config.cluster), ..config.clone() }
+    }
+
+    /// Asks the cluster for its members, and from then on goes round over them, too. Nothing is added if as many endpoints are named
+    /// as it has members: they may be the same ones by other names. One try.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn discover(&self, deadline: Instant) -> Result<(), Error> {
+        let Shared { config, endpoints, .. } = &*self.shared;
+        if config.others.is_none() {
+            return Ok(());
+        }
+        let mut members = self.member_list(deadline).await?;
+        members.retain(|member| !member.is_learner);
+        let mut round = self.round();
+        round.truncate(endpoints.len());
+        let urls =
+            members.iter().flat_map(|member| &member.client_urls).filter(|_| members.len() > endpoints.len());
+        for endpoint in urls.filter_map(|url| config.endpoint(url).ok()) {
+            if round.iter().all(|(known, _)| *known != endpoint) {
+                round.push((endpoint, Resolver::default()));
+            }
+        }
+        Ok(())
+    }
+
+    /// The endpoints that were named, in the order in which they are tried.
     pub fn endpoints(&self) -> &[Endpoint] {
         &self.shared.endpoints
     }
@@ -180,7 +208,7 @@ impl Client {
         loop {
             let result = self.once(deadline, &call).await;
             tries += 1;
-            let pause = pause_after(tries, self.endpoints().len());
+            let pause = pause_after(tries, self.round().len());
             match result {
                 Err(error) if error.is_retriable() && Instant::now() + pause < deadline => {
                     tokio::time::sleep(pause).await;
@@ -198,7 +226,7 @@ impl Client {
     pub(crate) fn retire(&self, connection: &Arc<Connection>, reason: &str) {
         let mut current = self.current();
         if Arc::ptr_eq(&current.connection, connection) {
-            current.index = (current.index + 1) % self.shared.endpoints.len();
+            current.index = (current.index + 1) % self.round().len();
             current.connection = Arc::new(self.connection_to(current.index));
             tracing::debug!(left = %connection.endpoint(), next = %current.connection.endpoint(), reason, "rotated");
         }
@@ -275,10 +303,11 @@ impl Client {
                 Err(error) => failed = failed.or(Some(error)),
             }
         }
+        let (earlier, count) = (self.shared.config.cluster, self.endpoints().len());
         if let (true, Some(error)) = (answers.is_empty(), failed) {
-            return Err(error);
+            // Members that were discovered have no say in which cluster is meant, but they may answer for the one that they are of.
+            return earlier.filter(|_| self.round().len() > count).ok_or(error);
         }
-        let (earlier, count) = (self.shared.earlier, self.endpoints().len());
         let id = identity::settle(earlier, count, &answers)
             .map_err(|reason| self.complain(&self.current_endpoint(), reason))?;
         if let Some(earlier) = earlier.filter(|earlier| *earlier != id) {
@@ -298,15 +327,16 @@ impl Client {
 
     /// A new connection to the endpoint of this index.
     fn connection_to(&self, index: usize) -> Connection {
-        let Shared { endpoints, resolvers, tls, .. } = &*self.shared;
-        Connection::new(endpoints[index].clone(), resolvers[index].clone(), tls.clone())
+        let round = self.round();
+        let (endpoint, resolver) = round[index % round.len()].clone();
+        Connection::new(endpoint, resolver, self.shared.config.tls.clone())
     }
 
     /// A connection of its own to a member.
     pub(crate) fn aside(&self, endpoint: &Endpoint) -> Connection {
         match self.endpoints().iter().position(|known| known == endpoint) {
             Some(index) => self.connection_to(index),
-            None => Connection::new(endpoint.clone(), Resolver::default(), self.shared.tls.clone()),
+            None => Connection::new(endpoint.clone(), Resolver::default(), self.shared.config.tls.clone()),
         }
     }
 
@@ -317,7 +347,11 @@ impl Client {
             let reason = "the deadline had passed".to_owned();
             return Err(Error::NotSent { endpoint: self.current_endpoint(), reason });
         }
-        Ok(deadline.min(now + self.shared.try_timeout))
+        Ok(deadline.min(now + self.shared.config.try_timeout))
+    }
+
+    fn round(&self) -> MutexGuard<'_, Vec<(Endpoint, Resolver)>> {
+        self.shared.round.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn current(&self) -> MutexGuard<'_, Current> {

@@ -14,6 +14,9 @@ pub struct Config {
     /// The members' client addresses, `host:port`, also with `http://` or `https://` before it. The first is used first; on failure
     /// the client goes round in this order.
     pub endpoints: Vec<String>,
+    /// Further members as far as they are known, which come after those; none if the cluster isn't to be
+    /// [asked for them](crate::Client::discover).
+    pub others: Option<Vec<Endpoint>>,
     /// How long one try may take, connecting included. 400 ms unless told: two tries on bad members and one
     /// on a good one then fit into 1.3 s.
     pub try_timeout: Duration,
@@ -31,6 +34,7 @@ impl Config {
     pub fn new<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Config {
         Config {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
+            others: None,
             try_timeout: Duration::from_millis(400),
             cluster: None,
             tls: None,
@@ -49,7 +53,7 @@ impl Config {
     }
 
     /// An address may say by itself whether it wants TLS; then it has to be right.
-    fn endpoint(&self, text: &str) -> Result<Endpoint, ConfigError> {
+    pub(crate) fn endpoint(&self, text: &str) -> Result<Endpoint, ConfigError> {
         let wrong = |reason: &'static str| ConfigError::Endpoint { text: text.to_owned(), reason };
         match (text.split_once("://"), &self.tls) {
             (Some(("https", address)), Some(_)) => address.parse(),

@@ -34,6 +34,7 @@ use serve::Proved;
 pub use serve::start;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// No request needs more.
@@ -55,8 +56,8 @@ pub struct Api {
     pub settings: Arc<Settings>,
     /// Where these are from.
     pub source: Source,
-    /// The way to the store.
-    pub etcd: primacy_etcd::Config,
+    /// The way to the store, as far as it is known.
+    pub etcd: watch::Receiver<primacy_etcd::Config>,
     /// Where the cluster's keys are.
     pub paths: Paths,
 }
@@ -185,7 +186,7 @@ impl Api {
 
     /// Requests are answered beside the thread that the agent's own client belongs to.
     fn store(&self) -> Result<Client, Answer> {
-        let client = Client::new(self.etcd.clone());
+        let client = Client::new(self.etcd.borrow().clone());
         client.map_err(|error| Answer::text(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
     }
 
@@ -301,7 +302,7 @@ pub mod tests {
             paths: Paths { prefix: settings.prefix.clone() },
             settings: Arc::new(settings),
             source: Source::of(None),
-            etcd: primacy_etcd::Config::new(["127.0.0.1:1"]),
+            etcd: watch::channel(primacy_etcd::Config::new(["127.0.0.1:1"])).1,
         }
     }
 

@@ -215,7 +215,7 @@ mod tests {
     #[tokio::test]
     async fn a_planned_switchover_is_taken_back_in_patronis_words() {
         let etcd = Etcd::start().await;
-        let api = Api { etcd: etcd.config(), ..api("") };
+        let api = Api { etcd: tokio::sync::watch::channel(etcd.config()).1, ..api("") };
         let forget = async || {
             let answer = api.change(&Method::DELETE, "switchover", &Bytes::new()).await;
             (answer.code.as_u16(), answer.body)

@@ -40,6 +40,8 @@ const VARIABLES: &[(&str, Place)] = &[
     ("ETCD_CERT", |file| &mut file.etcd.cert),
     ("ETCD_KEY", |file| &mut file.etcd.key),
     ("ETCD_HOST", |file| &mut file.etcd.without_list().host),
+    ("ETCD_URL", |file| &mut file.etcd.without_list().host),
+    ("ETCD_PROXY", |file| &mut file.etcd.without_list().proxy),
     ("ETCD_HOSTS", |file| &mut file.etcd.without_list().host),
     ("ETCD3_PROTOCOL", |file| &mut file.etcd3.protocol),
     ("ETCD3_USERNAME", |file| &mut file.etcd3.username),
@@ -48,6 +50,8 @@ const VARIABLES: &[(&str, Place)] = &[
     ("ETCD3_CERT", |file| &mut file.etcd3.cert),
     ("ETCD3_KEY", |file| &mut file.etcd3.key),
     ("ETCD3_HOST", |file| &mut file.etcd3.without_list().host),
+    ("ETCD3_URL", |file| &mut file.etcd3.without_list().host),
+    ("ETCD3_PROXY", |file| &mut file.etcd3.without_list().proxy),
     ("ETCD3_HOSTS", |file| &mut file.etcd3.without_list().host),
     ("POSTGRESQL_LISTEN", |file| &mut file.postgresql.listen),
     ("POSTGRESQL_CONNECT_ADDRESS", |file| &mut file.postgresql.connect_address),
@@ -73,6 +77,8 @@ const OTHERS: &[(&str, Put)] = &[
     }),
     ("RESTAPI_HTTP_EXTRA_HEADERS", |file, text| names(&mut file.restapi.http_extra_headers, text)),
     ("RESTAPI_HTTPS_EXTRA_HEADERS", |file, text| names(&mut file.restapi.https_extra_headers, text)),
+    ("ETCD_USE_PROXIES", |file, text| flag(&mut file.etcd.use_proxies, text)),
+    ("ETCD3_USE_PROXIES", |file, text| flag(&mut file.etcd3.use_proxies, text)),
     ("CTL_INSECURE", |file, text| flag(&mut file.ctl.insecure, text)),
 ];
 

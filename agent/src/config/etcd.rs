@@ -50,5 +50,6 @@ pub(super) fn config(etcd3: raw::Etcd, etcd: raw::Etcd, wrong: &mut Wrong) -> Co
     };
     let tls = encrypted.then(|| Client::new(files, Check::Names, "h2"));
     let tls = tls.and_then(|tls| tls.map_err(|error| wrong.push(format!("{section}: TLS: {error}"))).ok());
-    Config { tls, user, ..Config::new(endpoints) }
+    let others = (given.proxy.is_none() && given.use_proxies != Some(true)).then(Vec::new);
+    Config { others, tls, user, ..Config::new(endpoints) }
 }

@@ -107,6 +107,9 @@ pub(super) struct Ctl {
 pub(super) struct Etcd {
     pub host: Option<String>,
     pub hosts: Option<OneOrMany>,
+    pub url: Option<String>,
+    pub proxy: Option<String>,
+    pub use_proxies: Option<bool>,
     pub protocol: Option<String>,
     pub username: Option<String>,
     pub password: Option<String>,
@@ -133,14 +136,14 @@ impl OneOrMany {
 }
 
 impl Etcd {
-    /// For a variable, which is one text: a list in the file would win over it.
+    /// For a variable, which is one text: what the file names would win over it.
     pub(super) fn without_list(&mut self) -> &mut Etcd {
-        self.hosts = None;
+        (self.hosts, self.host, self.url) = (None, None, None);
         self
     }
 
     pub(super) fn hosts(&self) -> Vec<String> {
-        let one = self.host.clone().map(OneOrMany::One);
+        let one = [&self.host, &self.url, &self.proxy].into_iter().find_map(Clone::clone).map(OneOrMany::One);
         self.hosts.clone().or(one).map(OneOrMany::list).unwrap_or_default()
     }
 }

@@ -641,3 +641,13 @@ fn settings_outside_of_the_data_directory_count_as_they_were_before_patroni() {
     assert_eq!(Postgres { data_dir: dir.clone(), ..postgres }.own_conf(), None, "ours would include itself");
     std::fs::remove_dir_all(dir).expect("removed");
 }
+
+#[test]
+fn etcd_is_asked_for_its_members_unless_it_is_behind_a_proxy() {
+    for (said, asked) in
+        [("url: http://a:1", true), ("proxy: http://a:1", false), ("host: a:1\n  use_proxies: on", false)]
+    {
+        let etcd = but("hosts: 127.0.0.1:2379,127.0.0.1:22379", said).etcd;
+        assert_eq!((etcd.endpoints, etcd.others.is_some()), (vec!["a:1".to_owned()], asked), "{said}");
+    }
+}

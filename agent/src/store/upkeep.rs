@@ -1,11 +1,12 @@
 //! What an agent does about etcd itself: for its next life it keeps which cluster it uses, and it says in time that
 //! etcd's database fills up. Nothing is compacted here: how much history others need on a shared etcd isn't known.
 
-use primacy_etcd::{Client, Endpoint, Instant, Status};
+use primacy_etcd::{Client, Config, Endpoint, Instant, Status};
 use primacy_postgres::files;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// In the run directory: the id of the cluster in hexadecimal, as etcd's log has it.
 const FILE: &str = "etcd-cluster";
@@ -18,6 +19,9 @@ const EVERY: Duration = Duration::from_secs(3600);
 
 /// How often the nearest endpoint is tried while another one is in use.
 const NEAR: Duration = Duration::from_secs(5);
+
+/// How often etcd is asked which members it has.
+const DISCOVER: Duration = Duration::from_secs(300);
 
 /// The pause while the cluster is not kept yet.
 const SOON: Duration = Duration::from_secs(10);
@@ -49,6 +53,15 @@ pub async fn stay_near(client: Client) {
     loop {
         tokio::time::sleep(NEAR).await;
         client.go_home(Instant::now() + PATIENCE).await;
+    }
+}
+
+/// Learns of the members that the configuration doesn't name, and makes them `known`. Runs for as long as the runtime does.
+pub async fn discover(client: Client, known: watch::Sender<Config>) {
+    loop {
+        let answered = client.discover(Instant::now() + PATIENCE).await.is_ok();
+        known.send_replace(client.config());
+        tokio::time::sleep(if answered { DISCOVER } else { SOON }).await;
     }
 }
 

@@ -137,3 +137,22 @@ async fn a_killed_member_leaves_no_call_hanging() {
     assert!(error.is_retriable(), "{error:?}");
     client.put("/a", "3", None, soon()).await.expect("the next member takes it");
 }
+
+#[tokio::test]
+async fn members_that_were_discovered_stand_in_for_the_only_one_that_is_named() {
+    let mut cluster = Cluster::start(3).await;
+    let named = cluster.by_role().await[1];
+    let behind_a_proxy = cluster.client_of(&[named]);
+    let client =
+        Client::new(Config { others: Some(Vec::new()), ..cluster.config(&[named]) }).expect("a client");
+    for client in [&client, &behind_a_proxy] {
+        client.discover(soon()).await.expect("an answer");
+    }
+    cluster.kill(named);
+    client.read("/a", soon()).await.expect("another member answers");
+    Client::new(client.config()).expect("a client").read("/a", soon()).await.expect("it knows them, too");
+    behind_a_proxy
+        .read("/a", Instant::now() + Duration::from_secs(1))
+        .await
+        .expect_err("it stays with the one");
+}
