@@ -280,6 +280,7 @@ fn go_by_watchdog(settings: &mut Settings, tried: Result<(), String>) {
 }
 
 fn warn_of_ignored(settings: &Settings) {
+    settings.slips.iter().for_each(|slip| tracing::warn!("{slip}"));
     if !settings.ignored.is_empty() {
         let keys = settings.ignored.join(", ");
         tracing::warn!(keys, "these keys of the configuration have no effect yet");

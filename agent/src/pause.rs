@@ -92,8 +92,12 @@ impl Pause {
                 self.board.order(Command::Pause(wanted));
             }
             if let Some(after) = tidied(&section, Timestamp::now()) {
-                let change =
-                    change(&self.client, &self.paths, Change::Replace(after, Some(revision)), |_| Ok(()));
+                let change = change(
+                    &self.client,
+                    &self.paths,
+                    Change::Replace(after, Some(revision)),
+                    async |_, _| Ok(()),
+                );
                 // Others do the same.
                 if let Err(why) = change.await
                     && why != Refusal::Raced

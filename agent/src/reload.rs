@@ -176,6 +176,10 @@ impl Reloader {
 
     async fn reload(&mut self) -> Result<Done, String> {
         let (settings, document) = self.read().await?;
+        // What is in the store can't be refused any more.
+        settings
+            .refuse_slips(|slip| self.settings.slips.contains(slip) || slip.starts_with("bootstrap.dcs"))?;
+        settings.slips.iter().for_each(|slip| tracing::warn!("{slip}"));
         telemetry::set_level(settings.log.level);
         // A password isn't in the text.
         let secrets = |settings: &Settings| {
@@ -254,6 +258,7 @@ fn all(settings: &Settings) -> String {
 fn lasting(settings: &Settings) -> String {
     let mut settings = settings.clone();
     settings.postgres.parameters.clear();
+    settings.slips.clear();
     settings.postgres.hba.clear();
     settings.postgres.ident.clear();
     (settings.postgres.primary, settings.postgres.replica) = <_>::default();

@@ -1,11 +1,13 @@
 //! What the user may change while the server runs.
 
-use crate::config::literal;
+use crate::config::{literal, quoted};
 use crate::process::wait;
 use crate::sources::SOURCES;
 use crate::{Error, Instant, Postgres, files};
+use rustix::fs::{MemfdFlags, memfd_create};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::fd::AsRawFd as _;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
@@ -162,6 +164,32 @@ impl Postgres {
             return Ok(());
         }
         self.check(&self.settings.wishes, by).await
+    }
+
+    /// Whether this version knows the wished parameters and their values. No data are needed for that, and nothing is written.
+    ///
+    /// # Errors
+    /// What PostgreSQL has against them, or if it can't be asked by the deadline.
+    pub async fn try_parameters(&self, by: Instant) -> Result<(), Error> {
+        let all = &self.settings.wishes;
+        for wishes in [Some(all), all.primary.as_deref()].into_iter().flatten() {
+            let lines = wishes.parameters.iter().map(|(name, value)| format!("{name} = {}\n", quoted(value)));
+            // On a command line others would see them.
+            let file = memfd_create(CANDIDATE, MemfdFlags::CLOEXEC).map_err(std::io::Error::from);
+            let file = file.map_err(Error::io("make a file in memory"))?;
+            let path = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
+            std::fs::write(&path, lines.collect::<String>()).map_err(Error::io("write a file in memory"))?;
+            // With -C first it answers root, too.
+            let reader = self.settings.program("postgres").args(["-C", "port", "-D", "/", "-c"]);
+            let said = reader.arg(format!("config_file={path}")).finish(by).await?;
+            if !said.succeeded {
+                let told = said.err.lines().filter_map(|line| Some(line.split_once(":  ")?.1));
+                let told = told.filter(|line| !line.contains("configuration file"));
+                let told: Vec<_> = told.filter_map(|line| line.split(" in file ").next()).collect();
+                return Err(if told.is_empty() { said.into_error() } else { Error::Unfit(told.join("; ")) });
+            }
+        }
+        Ok(())
     }
 
     /// With a mistake in its settings a server that runs goes on, and never starts again. So they are read by another one

@@ -26,7 +26,7 @@ impl Api {
             Err(answer) => return answer,
         };
         let wanted = if patches { Change::Patch(section) } else { Change::Replace(section, None) };
-        match change(&client, &self.paths, wanted, |section| self.source.judge(section)).await {
+        match change(&client, &self.paths, wanted, |before, after| self.source.judge(before, after)).await {
             Ok(section) => Answer::json(StatusCode::OK, &Value::Object(section)),
             Err(why) => Answer::text(code(&why), why.to_string()),
         }

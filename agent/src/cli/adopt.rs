@@ -4,7 +4,7 @@ use super::rebuild::{check_stopped, listens, write};
 use super::{AdoptArgs, Code, Failure, Found, client, confirmed, print, settings, store};
 use crate::config::{Settings, Source};
 use crate::instance::resting::{self, Resting};
-use crate::instance::saved;
+use crate::instance::{saved, try_parameters};
 use crate::store::directory::Contents;
 use crate::store::dynamic::{self, Change, Section};
 use crate::store::records::Paths;
@@ -25,6 +25,7 @@ pub(super) async fn run(args: &AdoptArgs) -> Result<(), Failure> {
         None => settings,
     };
     check_site(&settings, dynamic.as_ref())?;
+    try_parameters(&settings).await.map_err(|why| not_done(format!("{why:#}")))?;
     let resting = resting::look(settings.clone()).await.map_err(|why| not_done(format!("{why:#}")))?;
     check_copy(&resting, &found.view, &settings)?;
     check_files(&settings)?;
@@ -234,7 +235,7 @@ async fn end_pause(settings: &Settings, dynamic: Option<&Section>) {
     let wanted = Change::Patch(Section::from_iter([("pause".to_owned(), Value::Null)]));
     let paths = Paths { prefix: settings.prefix.clone() };
     let Ok(client) = client(settings) else { return };
-    if let Err(why) = dynamic::change(&client, &paths, wanted, |_| Ok(())).await {
+    if let Err(why) = dynamic::change(&client, &paths, wanted, async |_, _| Ok(())).await {
         eprintln!(
             "primacy: the pause that Patroni was stopped in is still on, and nothing starts: end it by primacy resume: {why}"
         );

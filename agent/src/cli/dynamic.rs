@@ -47,7 +47,7 @@ pub(super) async fn edit(args: &EditArgs) -> Result<(), Failure> {
     }
     let source = Source::of(Some(&args.cluster.config));
     let wanted = Change::Replace(after, Some(before.revision));
-    let done = change(&client, &paths, wanted, |section| source.judge(section)).await;
+    let done = change(&client, &paths, wanted, |before, after| source.judge(before, after)).await;
     done.map_err(|why| Failure(code(&why), why.to_string()))?;
     print("the dynamic configuration has changed")
 }

@@ -28,15 +28,15 @@ mod remove;
 mod restart;
 mod switchover;
 
-use crate::config::{Settings, Source};
-use crate::place;
+use crate::config::{Settings, Source, TTL_SECONDS};
 use crate::store::directory::{Contents, Directory};
 use crate::store::records::{Meaning, Paths, Told, decode, view};
 use crate::store::{TRY, see_all, upkeep};
+use crate::{instance, place};
 pub use args::*;
 use clap::CommandFactory as _;
-use primacy_core::Lsn;
 use primacy_core::store::{Key, Record, View};
+use primacy_core::{Lsn, Span};
 use primacy_etcd::{Client, Config, Instant, Keys};
 use serde_json::Value;
 use std::io::{BufRead, ErrorKind, IsTerminal, Write};
@@ -120,7 +120,7 @@ fn printed(outcome: std::io::Result<()>) -> Result<(), Failure> {
 pub async fn run(command: Command) -> Code {
     let result = match command {
         Command::Agent { .. } => unreachable!("the agent isn't run from here"),
-        Command::Validate { config } => validate(config.as_deref()),
+        Command::Validate { config } => validate(config.as_deref()).await,
         Command::GenerateConfig(args) => generate::run(&args),
         Command::Completions { shell } => completions(shell),
         Command::Man { dir } => man(&dir),
@@ -176,11 +176,21 @@ fn settings_of(path: Option<&Path>) -> Result<Settings, Failure> {
     read.map(|(settings, _)| settings).map_err(|why| Failure(Code::NotDone, why))
 }
 
-fn validate(path: Option<&Path>) -> Result<(), Failure> {
+async fn validate(path: Option<&Path>) -> Result<(), Failure> {
     let settings = settings_of(path)?;
     let programs = place::programs(settings.postgres.bin_dir.as_deref());
     let programs = programs.map_err(|error| Failure(Code::NotDone, format!("{error:#}")))?;
     settings.rest.server().map_err(|error| Failure(Code::NotDone, format!("{error:#}")))?;
+    settings.refuse_slips(|_| false).map_err(|why| Failure(Code::NotDone, why))?;
+    instance::try_parameters(&settings)
+        .await
+        .map_err(|error| Failure(Code::NotDone, format!("{error:#}")))?;
+    let ttl = settings.core.ttl;
+    if ttl > Span::secs(TTL_SECONDS) {
+        eprintln!(
+            "bootstrap.dcs.ttl: a dead primary can cost {ttl}; without that line it is {TTL_SECONDS} s"
+        );
+    }
     if !settings.ignored.is_empty() {
         eprintln!("without effect for now: {}", settings.ignored.join(", "));
     }

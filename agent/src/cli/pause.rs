@@ -32,7 +32,8 @@ async fn write(cluster: &Cluster, wanted: Section) -> Result<Settings, Failure> 
     let settings = settings(&cluster.config)?;
     let (client, paths) = (client(&settings)?, Paths { prefix: settings.prefix.clone() });
     let source = Source::of(Some(&cluster.config));
-    let done = change(&client, &paths, Change::Patch(wanted), |section| source.judge(section)).await;
+    let done =
+        change(&client, &paths, Change::Patch(wanted), |before, after| source.judge(before, after)).await;
     done.map_err(|why| Failure(super::dynamic::code(&why), why.to_string()))?;
     Ok(settings)
 }

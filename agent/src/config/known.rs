@@ -162,16 +162,22 @@ const POSTGRESQL_LATER: &[&str] = &[
 /// Commands that are waited for.
 const HOOKS: &[&str] = &["pre_promote", "before_stop"];
 
-/// Names every key that can't be right, and returns the known ones without effect.
-pub(super) fn check(document: &Value) -> Result<Vec<String>, Vec<String>> {
-    let mut found = Found { later: Vec::new(), wrong: Vec::new() };
+/// Looks at every key. `stored`: `bootstrap.dcs` is what the store says.
+pub(super) fn check(document: &Value, stored: bool) -> Found {
+    let mut found = Found { stored, ..Found::default() };
     walk("", document, &mut found);
-    if found.wrong.is_empty() { Ok(found.later) } else { Err(found.wrong) }
+    found
 }
 
-struct Found {
-    later: Vec<String>,
-    wrong: Vec<String>,
+#[derive(Default)]
+pub(super) struct Found {
+    stored: bool,
+    /// Known keys without effect.
+    pub later: Vec<String>,
+    /// What is wrong with those that can't be right.
+    pub wrong: Vec<String>,
+    /// The same of unknown ones in the store. Other tools write there, too, and the rest of it must count all the same.
+    pub slips: Vec<String>,
 }
 
 fn walk(section: &str, value: &Value, found: &mut Found) {
@@ -192,10 +198,12 @@ fn walk(section: &str, value: &Value, found: &mut Found) {
             }
             Some(Later) => found.later.push(path),
             None if is_method(section, key, value) => found.later.push(path),
-            None => found.wrong.push(match nearest(section, key) {
-                Some(known) => format!("{path}: unknown key; did you mean {known}?"),
-                None => format!("{path}: unknown key"),
-            }),
+            None => {
+                let guess = nearest(section, key).map(|known| format!("; did you mean {known}?"));
+                let stored = found.stored && section.starts_with("bootstrap.dcs");
+                let list = if stored { &mut found.slips } else { &mut found.wrong };
+                list.push(format!("{path}: unknown key{}", guess.unwrap_or_default()));
+            }
         }
     }
 }

@@ -71,6 +71,8 @@ pub struct Settings {
     pub watchdog: Option<Wish>,
     /// Known keys of the file that have no effect yet, and variables of the environment that have none.
     pub ignored: Vec<String>,
+    /// Mistakes that Patroni runs with, and so does an agent that finds them. Whoever is about to make one is refused.
+    pub slips: Vec<String>,
 }
 
 /// The REST interface.
@@ -148,6 +150,9 @@ impl fmt::Display for Address {
     }
 }
 
+/// The lease, unless the user says otherwise.
+pub const TTL_SECONDS: u64 = 5;
+
 /// The longest lease.
 const TTL_SECONDS_MAX: u64 = 3_600;
 
@@ -169,6 +174,15 @@ impl Invalid {
 }
 
 impl Settings {
+    /// Refuses [slips](Settings::slips) but for the `known` ones.
+    ///
+    /// # Errors
+    /// A line for each.
+    pub fn refuse_slips(&self, known: impl Fn(&String) -> bool) -> Result<(), String> {
+        let new: Vec<_> = self.slips.iter().filter(|slip| !known(slip)).cloned().collect();
+        if new.is_empty() { Ok(()) } else { Err(new.join("\n")) }
+    }
+
     /// Reads the text of a file.
     ///
     /// # Errors
@@ -197,7 +211,11 @@ impl Settings {
                 bootstrap["dcs"] = Value::Object(dynamic.clone());
             }
         }
-        let mut ignored = known::check(&document).map_err(Invalid)?;
+        let known::Found { later: mut ignored, wrong, slips, .. } =
+            known::check(&document, dynamic.is_some());
+        if !wrong.is_empty() {
+            return Err(Invalid(wrong));
+        }
         let mut file: raw::File = read(yaml)?;
         if let Some(dynamic) = dynamic {
             // JSON is YAML, and read so its values are the same texts as those of a file.
@@ -205,12 +223,13 @@ impl Settings {
         }
         let taken = environment::apply(&mut file, variables).map_err(Invalid)?;
         ignored.extend(taken.ignored);
-        let settings = build(file, &document, ignored).map_err(|Invalid(mut mistakes)| {
+        let mut settings = build(file, &document, ignored).map_err(|Invalid(mut mistakes)| {
             if !taken.used.is_empty() {
                 mistakes.push(format!("(of the environment, over the file: {})", taken.used.join(", ")));
             }
             Invalid(mistakes)
         })?;
+        settings.slips.extend(slips);
         Ok((settings, document))
     }
 }
@@ -309,6 +328,7 @@ fn build(file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<
         slots,
         watchdog,
         ignored,
+        slips: file.tags.contradictions(),
     })
 }
 
@@ -463,7 +483,7 @@ const STOP_SECONDS_MIN: u64 = 5;
 const DAY: u64 = 86_400;
 
 fn core_config(name: &str, dcs: &raw::Dcs, tags: &raw::Tags, wrong: &mut Wrong) -> Config {
-    let mut ttl = dcs.ttl.unwrap_or(5);
+    let mut ttl = dcs.ttl.unwrap_or(TTL_SECONDS);
     if ttl > TTL_SECONDS_MAX {
         wrong.push(format!("bootstrap.dcs.ttl: at most {TTL_SECONDS_MAX} s: a dead primary costs as long"));
         ttl = TTL_SECONDS_MAX;

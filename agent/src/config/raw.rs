@@ -408,6 +408,22 @@ pub(super) struct Tags {
 }
 
 impl Tags {
+    /// Where two say the opposite of each other, in the words that people's alerts look for.
+    pub(super) fn contradictions(&self) -> Vec<String> {
+        let pairs = [
+            ("nofailover", "failover_priority", self.nofailover.zip(self.failover_priority)),
+            ("nosync", "sync_priority", self.nosync.zip(self.sync_priority)),
+        ];
+        let told = pairs.into_iter().filter_map(|(flag, rank, given)| {
+            let (never, priority) = given.filter(|(never, priority)| *never == (*priority > 0))?;
+            let flag = format!("{flag}: {}", if never { "True" } else { "False" });
+            Some(format!(
+                "tags: Conflicting configuration between {flag} and {rank}: {priority}. Defaulting to {flag}; remove one of them"
+            ))
+        });
+        told.collect()
+    }
+
     /// `nofailover` wins if both are given.
     pub(super) fn priority(&self) -> u32 {
         priority(self.nofailover, self.failover_priority)

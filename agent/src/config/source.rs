@@ -2,6 +2,7 @@
 
 use super::{Settings, document};
 use crate::store::dynamic::{Section, patch};
+use crate::{instance, place};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -81,15 +82,24 @@ pub fn is_yaml(path: &Path) -> bool {
 }
 
 impl Source {
-    /// What would be wrong with this dynamic configuration here, in terms of its own keys.
+    /// What would be wrong here if the dynamic configuration changed so, in terms of its own keys. PostgreSQL is asked, too, where it
+    /// is installed.
     ///
     /// # Errors
     /// A line for each mistake.
-    pub fn judge(&self, dynamic: &Section) -> Result<(), String> {
-        self.read(Some(dynamic)).map(drop).map_err(|why| {
+    pub async fn judge(&self, before: Section, after: Section) -> Result<(), String> {
+        let in_own_terms = |why: String| {
             let own: Vec<&str> = why.lines().filter_map(|line| line.strip_prefix("bootstrap.dcs.")).collect();
             if own.is_empty() { why } else { own.join("\n") }
-        })
+        };
+        let (after, _) = self.read(Some(&after)).map_err(in_own_terms)?;
+        // Whatever can be read is better than what can't.
+        let Ok((before, _)) = self.read(Some(&before)) else { return Ok(()) };
+        after.refuse_slips(|slip| before.slips.contains(slip)).map_err(in_own_terms)?;
+        if after.postgres == before.postgres || place::programs(after.postgres.bin_dir.as_deref()).is_err() {
+            return Ok(());
+        }
+        instance::try_parameters(&after).await.map_err(|why| format!("{why:#}"))
     }
 }
 

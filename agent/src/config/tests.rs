@@ -651,3 +651,38 @@ fn etcd_is_asked_for_its_members_unless_it_is_behind_a_proxy() {
         assert_eq!((etcd.endpoints, etcd.others.is_some()), (vec!["a:1".to_owned()], asked), "{said}");
     }
 }
+
+#[test]
+fn tags_that_contradict_each_other_are_a_slip() {
+    let slips = |tags| but("failover_priority: 3", tags).slips;
+    assert!(slips("nofailover: true, failover_priority: 0, nosync: false, sync_priority: 2").is_empty());
+    let both = slips("nofailover: true, failover_priority: 1, nosync: false, sync_priority: 0");
+    assert!(
+        both[0].contains("between nofailover: True and failover_priority: 1. Defaulting to nofailover: True")
+    );
+    assert!(both[1].contains("Defaulting to nosync: False"), "{both:?}");
+}
+
+#[tokio::test]
+async fn what_is_unknown_is_refused_on_its_way_into_the_store_and_spoils_nothing_there() {
+    let path = std::env::temp_dir().join(format!("primacy-judged-{}.yml", std::process::id()));
+    std::fs::write(&path, GOOD.replace("  data_dir", "  bin_dir: /usr/lib/postgresql/15/bin\n  data_dir"))
+        .expect("a file");
+    let (source, section) = (Source::of(Some(&path)), |text| read::<Section>(text).expect("a section"));
+    let (settings, _) =
+        source.read(Some(&section("{synchronous_mode: on, owner: x}"))).expect("the rest counts");
+    assert_eq!(
+        (settings.core.acks, settings.slips),
+        (1, vec!["bootstrap.dcs.owner: unknown key".to_owned()])
+    );
+    let judged = async |after| source.judge(section("{owner: x}"), section(after)).await;
+    assert_eq!(
+        judged("{owner: x, ttl: 9, postgresql: {parameters: {work_mem: 1MB, my.own: 1}}}").await,
+        Ok(())
+    );
+    assert_eq!(judged("{tll: 9}").await.expect_err("a slip"), "tll: unknown key; did you mean \"ttl\"?");
+    let why =
+        judged("{postgresql: {parameters_primary: {work_men: 1MB}}}").await.expect_err("no such setting");
+    assert_eq!(why, "postgresql.parameters: unrecognized configuration parameter \"work_men\"");
+    std::fs::remove_file(path).expect("removed");
+}

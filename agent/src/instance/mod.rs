@@ -497,6 +497,15 @@ pub async fn fits(settings: &Settings, run_dir: &Path) -> anyhow::Result<()> {
     Ok(postgres.fits(instant(now() + LOOK)).await?)
 }
 
+/// Whether PostgreSQL knows these parameters and their values. No data are needed for that, and nothing is written.
+///
+/// # Errors
+/// What it has against them, or if it doesn't say in time.
+pub async fn try_parameters(settings: &Settings) -> anyhow::Result<()> {
+    let postgres = Postgres::new(postgres_settings(settings, PathBuf::new())?);
+    postgres.try_parameters(instant(now() + LOOK)).await.context("postgresql.parameters")
+}
+
 /// What may change while PostgreSQL runs.
 pub fn wishes(postgres: &crate::config::Postgres) -> Wishes {
     let all = &postgres;

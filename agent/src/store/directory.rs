@@ -1,6 +1,6 @@
 //! What the keys that other tools know say just now: where members are, who leads, how it came to be.
 
-use super::dynamic::Stored;
+use super::dynamic::{Section, Stored};
 use crate::board::Notes;
 use crate::planned::Planned;
 use primacy_core::{Epoch, Name};
@@ -28,6 +28,8 @@ pub struct Contents {
     pub history: Vec<Value>,
     /// The dynamic configuration, as far as it makes sense. Changes can be waited for.
     pub dynamic: watch::Sender<Option<Stored>>,
+    /// The last one that was there.
+    pub last_dynamic: Option<Section>,
     /// See [`Planned`].
     pub planned: Option<Planned>,
     /// What members say to people, by key below `primacy/`.
@@ -144,7 +146,10 @@ impl Contents {
     }
 
     /// None if the key isn't there; garbage counts as that.
-    pub fn see_dynamic(&self, stored: Option<Stored>) {
+    pub fn see_dynamic(&mut self, stored: Option<Stored>) {
+        if let Some(stored) = &stored {
+            self.last_dynamic = Some(stored.section.clone());
+        }
         self.dynamic.send_if_modified(|known| {
             let changed = *known != stored;
             *known = stored;

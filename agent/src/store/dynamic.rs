@@ -85,15 +85,15 @@ pub async fn read(client: &Client, paths: &Paths, patience: Duration) -> Result<
     Ok(read.entries.first().and_then(Stored::of))
 }
 
-/// Changes it, if it makes sense to `judge` then and nobody else changes it meanwhile. Returns it as it is then.
+/// Changes it, if the step from the one to the other makes sense to `judge`, and nobody else changes it meanwhile. Returns it as it is then.
 ///
 /// # Errors
 /// Says why nothing has changed, or why that isn't known.
-pub async fn change(
+pub async fn change<Verdict: Future<Output = Result<(), String>>>(
     client: &Client,
     paths: &Paths,
     change: Change,
-    judge: impl Fn(&Section) -> Result<(), String>,
+    judge: impl FnOnce(Section, Section) -> Verdict,
 ) -> Result<Section, Refusal> {
     let failed = |error: Error| Refusal::Store(format!("the store: {error}"));
     let known = read(client, paths, PATIENCE).await.map_err(failed)?;
@@ -118,13 +118,14 @@ pub async fn change(
         return Ok(section);
     }
     if !ends_pause {
-        judge(&section).map_err(Refusal::Senseless)?;
+        let before = known.as_ref().map(|known| known.section.clone()).unwrap_or_default();
+        judge(before, section.clone()).await.map_err(Refusal::Senseless)?;
     }
     let written = put(client, paths, &section, known.map(|known| known.revision)).await.map_err(failed)?;
     if written { Ok(section) } else { Err(Refusal::Raced) }
 }
 
-/// Writes it if the key has this revision, or isn't there. Says whether that was so.
+/// Writes it if the key has this revision, or without one if nothing is there but garbage. Says whether that was so.
 ///
 /// # Errors
 /// It isn't known whether it was written.
@@ -137,7 +138,13 @@ pub async fn put(
     let path = paths.mirror("config");
     let unchanged = match revision {
         Some(revision) => Compare::mod_revision(path.clone(), Is::Equal, revision),
-        None => Compare::absent(path.clone()),
+        None => {
+            match client.read(Keys::one(path.clone()), Instant::now() + PATIENCE).await?.entries.first() {
+                Some(entry) if Stored::of(entry).is_some() => return Ok(false),
+                Some(garbage) => Compare::mod_revision(path.clone(), Is::Equal, garbage.mod_revision),
+                None => Compare::absent(path.clone()),
+            }
+        }
     };
     let text = Value::Object(section.clone()).to_string();
     let deadline = Instant::now() + PATIENCE;
@@ -191,7 +198,7 @@ mod tests {
     async fn what_is_wrong_or_was_overtaken_changes_nothing() {
         let etcd = Etcd::start().await;
         let (client, paths) = (etcd.client(), paths());
-        let fine = |_: &Section| Ok(());
+        let fine = async |_, _| Ok(());
         let patched = |ttl: u64| Change::Patch(section(json!({"ttl": ttl})));
         assert_eq!(change(&client, &paths, patched(5), fine).await, Err(Refusal::Missing));
         let first = section(json!({"ttl": 5}));
@@ -201,7 +208,7 @@ mod tests {
             "it is there by now"
         );
 
-        let refused = change(&client, &paths, patched(0), |_| Err("ttl: no".into())).await;
+        let refused = change(&client, &paths, patched(0), async |_, _| Err("ttl: no".into())).await;
         assert_eq!(refused, Err(Refusal::Senseless("ttl: no".into())));
         let stored = read(&client, &paths, PATIENCE).await.expect("an answer").expect("a configuration");
         assert_eq!(stored.section, first);
@@ -210,6 +217,8 @@ mod tests {
         assert_eq!(change(&client, &paths, late, fine).await, Err(Refusal::Raced));
         let replaced = change(&client, &paths, Change::Replace(section(json!({"ttl": 8})), None), fine).await;
         assert_eq!(replaced, Ok(section(json!({"ttl": 8}))));
+        client.put(paths.mirror("config"), "{ttl", None, Instant::now() + PATIENCE).await.expect("garbage");
+        assert!(put(&client, &paths, &first, None).await.expect("an answer"), "that is as good as none");
     }
 
     #[tokio::test]

@@ -86,7 +86,7 @@ pub struct Mirror {
     pub lease: SharedLease,
     /// How long the keys outlive the member.
     pub ttl: Duration,
-    /// What a primary publishes as the dynamic configuration where there is none.
+    /// What a primary publishes as the dynamic configuration where it has never seen one.
     pub dynamic: Section,
 }
 
@@ -163,7 +163,12 @@ impl Mirror {
         }
         let missing = wanted.reign.is_some() && self.directory.look().dynamic.borrow().is_none();
         if missing {
-            dynamic::put(&self.client, &self.paths, &self.dynamic, None).await?;
+            let last = self.directory.look().last_dynamic.clone();
+            let written =
+                dynamic::put(&self.client, &self.paths, last.as_ref().unwrap_or(&self.dynamic), None).await?;
+            if written && last.is_some() {
+                tracing::warn!("the key config was gone, or no JSON object: has put back what it last said");
+            }
         }
         let due = written.as_ref().is_none_or(|written| {
             let same = without_positions(written.member.clone()) == without_positions(wanted.member.clone());
