@@ -1,6 +1,7 @@
 //! An agent's life: its parts are built in order, run until the node has stopped, and end within bounds.
 
-use crate::api::{self, Api};
+use crate::anew::Legacy;
+use crate::api::{self, Api, Door};
 use crate::board::Board;
 use crate::cli::Code;
 use crate::clock::{BootClock, duration, now};
@@ -25,11 +26,10 @@ use primacy_guard::server::Options;
 use primacy_tls::Server;
 use serde_json::Value;
 use std::fs::File;
-use std::os::unix::process::CommandExt as _;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
@@ -63,8 +63,8 @@ pub async fn main(config: Option<&Path>) -> Code {
     log.flush(LAST_WORDS);
     match end {
         Ok(End::Stopped) => Code::Done,
-        Ok(End::Anew) => {
-            let error = begin_anew();
+        Ok(End::Anew(legacy, listener)) => {
+            let error = legacy.pass_on(listener);
             eprintln!("primacy: could not start the agent anew: {error}");
             Code::NotDone
         }
@@ -77,15 +77,7 @@ enum End {
     /// Its node has stopped in order.
     Stopped,
     /// Another one shall go on in its place, by another configuration.
-    Anew,
-}
-
-/// Puts a new agent in the place of this one, in the same process. PostgreSQL goes on meanwhile, as it does when an agent
-/// dies. Returns only if that fails.
-fn begin_anew() -> std::io::Error {
-    let mut said = std::env::args_os();
-    let name = said.next().unwrap_or_else(|| "primacy".into());
-    std::process::Command::new("/proc/self/exe").arg0(name).args(said).exec()
+    Anew(Legacy, TcpListener),
 }
 
 /// What an agent must have for itself on its host before it does anything.
@@ -98,7 +90,7 @@ struct Here {
 }
 
 impl Here {
-    async fn take(settings: &Settings) -> anyhow::Result<Here> {
+    async fn take(settings: &Settings, legacy: Option<&Legacy>) -> anyhow::Result<Here> {
         place::check_user()?;
         let data_dir = place::resolve(&settings.postgres.data_dir)?;
         place::check_owner(&data_dir)?;
@@ -106,7 +98,10 @@ impl Here {
         let _lock = place::lock(&run_dir)?;
         place::check_socket(&run_dir, settings.postgres.port)?;
         let listen = settings.rest.listen.to_string();
-        let listener = TcpListener::bind(&listen).await;
+        let listener = match legacy {
+            Some(legacy) => legacy.take_listener(),
+            None => tokio::net::TcpListener::bind(&listen).await.and_then(tokio::net::TcpListener::into_std),
+        };
         let listener = listener.with_context(|| format!("listen on {listen} for restapi.listen"))?;
         let tls = settings.rest.server()?;
         Ok(Here { data_dir, run_dir, _lock, listener, tls })
@@ -117,9 +112,13 @@ impl Here {
 fn store(
     settings: &Settings,
     run_dir: &Path,
+    legacy: Option<&Legacy>,
 ) -> anyhow::Result<(watch::Receiver<primacy_etcd::Config>, Client)> {
     let cluster = upkeep::earlier(run_dir);
     let mut etcd = primacy_etcd::Config { try_timeout: TRY, cluster, ..settings.etcd.clone() };
+    if let Some((others, legacy)) = etcd.others.as_mut().zip(legacy) {
+        others.extend(legacy.etcd.iter().filter_map(|endpoint| endpoint.parse().ok()));
+    }
     let near = crate::machine::here_first(&mut etcd.endpoints);
     let client = Client::new(etcd).context("etcd3.hosts")?;
     if near {
@@ -143,11 +142,12 @@ fn signals() -> anyhow::Result<[Signal; 3]> {
 
 async fn run(settings: Settings, source: Source, document: Value) -> anyhow::Result<End> {
     let [terminated, interrupted, hangup] = signals()?;
-    let Here { data_dir, run_dir, _lock, listener, tls } = Here::take(&settings).await?;
+    let legacy = Legacy::inherited();
+    let Here { data_dir, run_dir, _lock, listener, tls } = Here::take(&settings, legacy.as_ref()).await?;
     let watched = try_watchdog(&settings, &data_dir, &run_dir);
     let (board, commands) = Board::new();
     let directory = Directory::default();
-    let (etcd, client) = store(&settings, &run_dir)?;
+    let (etcd, client) = store(&settings, &run_dir, legacy.as_ref())?;
     let paths = Paths { prefix: settings.prefix.clone() };
     let found = dynamic::at_start(&client, &paths, &run_dir).await;
     let found = with_dynamic(&source, found, (&data_dir, &run_dir)).await;
@@ -187,12 +187,13 @@ async fn run(settings: Settings, source: Source, document: Value) -> anyhow::Res
         directory: directory.clone(),
         settings: settings.clone(),
         source: source.clone(),
-        etcd,
+        etcd: etcd.clone(),
         paths,
     };
-    listener.into_std().and_then(|listener| api::start(listener, api, tls)).context("start REST")?;
+    let door =
+        listener.try_clone().and_then(|listener| api::start(listener, api, tls)).context("start REST")?;
+    tokio::spawn(take_up(legacy, board.clone(), door.clone()));
     let anew = Arc::new(Notify::new());
-    let for_primary = Some(instance::wishes(&as_read.postgres)).filter(|wishes| wishes.primary.is_some());
     let reloader = Reloader {
         source,
         settings: as_read,
@@ -203,28 +204,33 @@ async fn run(settings: Settings, source: Source, document: Value) -> anyhow::Res
         board: board.clone(),
         directory: directory.clone(),
         anew: anew.clone(),
-        // Mistakes in what counts only after a failover are better found now.
-        untried: for_primary,
+        untried: None,
     };
     tokio::spawn(reloader.run(hangup));
     tokio::spawn(shut_down_on(terminated, interrupted, board.clone()));
 
     say_started(&settings);
-    let desk = Desk::new(board, directory, commands, journal, published, settings);
-    // In a pause PostgreSQL goes on.
-    let mut stopped = false;
-    let end = tokio::select! {
-        exit = primacy_driver::run(node, &BootClock, &store, &local, &desk) => {
-            tracing::debug!(role = exit.node.role().word(), "the node has ended");
-            stopped = !exit.node.is_free_to_go();
-            End::Stopped
-        }
-        () = anew.notified() => End::Anew,
+    let desk = Desk::new(board.clone(), directory, commands, journal, published, settings);
+    let exit = tokio::select! {
+        exit = primacy_driver::run(node, &BootClock, &store, &local, &desk) => Some(exit),
+        () = anew.notified() => None,
     };
-    desk.close(stopped).await;
+    // In a pause PostgreSQL goes on.
+    desk.close(exit.as_ref().is_some_and(|exit| !exit.node.is_free_to_go())).await;
     // A store that doesn't take them lets the key expire.
-    let _ = timeout(LAST_WORDS, mirror).await;
-    Ok(end)
+    let _ = tokio::join!(timeout(LAST_WORDS, mirror), door.close());
+    Ok(if exit.is_some() { End::Stopped } else { End::Anew(Legacy::of(&board, &etcd.borrow()), listener) })
+}
+
+/// Goes on where the agent before this one has left off, if there was one, and lets requests in.
+async fn take_up(legacy: Option<Legacy>, board: Board, door: Door) {
+    if let Some(legacy) = legacy {
+        legacy.is_taken_up(&board).await;
+        if legacy.stopping {
+            shut_down(&board);
+        }
+    }
+    door.open();
 }
 
 fn say_started(settings: &Settings) {
@@ -331,9 +337,13 @@ async fn shut_down_on(mut terminated: Signal, mut interrupted: Signal, board: Bo
             _ = terminated.recv() => {}
             _ = interrupted.recv() => {}
         }
-        tracing::info!("asked to stop");
-        service::stops();
-        board.look().stopping = true;
-        board.order(Command::Shutdown);
+        shut_down(&board);
     }
+}
+
+fn shut_down(board: &Board) {
+    tracing::info!("asked to stop");
+    service::stops();
+    board.look().stopping = true;
+    board.order(Command::Shutdown);
 }

@@ -5,7 +5,7 @@
 //!
 //! | what | module |
 //! |---|---|
-//! | start and end of an agent | [`agent`] |
+//! | start and end of an agent | [`agent`], [`anew`] |
 //! | the configuration file | [`config`] |
 //! | the data directory's name and its lock | [`place`] |
 //! | where this agent runs | [`machine`] |
@@ -20,6 +20,7 @@
 //! | what is logged and journalled, and told to who listens | [`telemetry`], [`journal`], [`drain`], [`events`] |
 
 mod agent;
+mod anew;
 mod api;
 mod board;
 mod callbacks;

@@ -17,7 +17,7 @@ use primacy_etcd::{Client, Compare, Error, Instant, Is, KeyValue, Keys, Op};
 use serde_json::{Value, json};
 use std::fmt;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 /// Between two looks at the calendar.
 const LOOK: Duration = Duration::from_millis(500);
@@ -169,8 +169,9 @@ impl Planner {
     /// Goes on for as long as the agent does.
     pub async fn run(self) {
         let mut memory = Memory::default();
+        let written = self.directory.look().planned_anew.clone();
         loop {
-            sleep(LOOK).await;
+            let _ = timeout(LOOK, written.notified()).await;
             self.look(&mut memory, || {
                 let leads = |node: &Node| node.is_primary(now()) && !node.is_paused();
                 self.board.look().node.as_ref().is_some_and(leads)

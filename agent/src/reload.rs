@@ -1,6 +1,6 @@
 //! `SIGHUP`, `POST /reload` and changes of the dynamic configuration: the configuration is read again, and what it says of
-//! PostgreSQL's settings and of who may connect is put in force. For the rest of the dynamic configuration, and for tags, the
-//! agent puts a new one in its own place. Everything else counts from the agent's next start on, and is named.
+//! PostgreSQL's settings and of who may connect is put in force. For most of the rest the agent puts
+//! [a new one](crate::anew) in its own place. Names and places count from the agent's next start on, and are named.
 
 use crate::board::Board;
 use crate::config::{Settings, Source, changed};
@@ -35,7 +35,32 @@ const LIVE: [&str; 11] = [
 ];
 
 /// What counts once another agent is in the place of this one.
-const ANEW: [&str; 3] = ["bootstrap.dcs", "postgresql.authentication", "tags"];
+const ANEW: &[&str] = &[
+    "bootstrap",
+    "ctl",
+    "log",
+    "primacy",
+    "restapi",
+    "tags",
+    "postgresql.authentication",
+    "postgresql.basebackup",
+    "postgresql.before_stop",
+    "postgresql.callbacks",
+    "postgresql.pre_promote",
+    "postgresql.parameters",
+    "postgresql.proxy_address",
+    "postgresql.recovery_conf",
+    "postgresql.use_pg_rewind",
+];
+
+/// But for these: the socket is passed on, and a role of another name has to be there first.
+const BY_HAND: &[&str] = &[
+    "restapi.listen",
+    "restapi.connect_address",
+    "postgresql.authentication.superuser.username",
+    "postgresql.authentication.replication.username",
+    "postgresql.authentication.rewind.username",
+];
 
 /// Between two looks for settings that wait for a restart: `ALTER SYSTEM` makes some, too.
 const LOOK: Duration = Duration::from_secs(10);
@@ -46,7 +71,7 @@ const FIRST: Duration = Duration::from_secs(1);
 /// How long PostgreSQL may take.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Whoever has just changed something hears of it first; then another agent begins in the place of this one, as soon as nothing is
+/// Whoever has just asked for a reload hears of it first; then another agent begins in the place of this one, as soon as nothing is
 /// under way.
 const ANSWER: Duration = Duration::from_millis(200);
 
@@ -102,6 +127,11 @@ impl Reloader {
         }
         let mut dynamic = self.directory.look().dynamic.subscribe();
         dynamic.mark_changed();
+        // They may have changed while no agent ran; and mistakes in what counts only after a failover are better found now.
+        let wishes = wishes(&self.settings.postgres);
+        if wishes.primary.is_some() || self.postgres.goes_by_others().await {
+            self.untried = Some(wishes);
+        }
         // After that pause the agent is to begin anew.
         let (mut request, mut anew) = (0, None);
         loop {
@@ -114,10 +144,11 @@ impl Reloader {
             };
             if cause == Cause::Retry && anew.is_some() {
                 if self.is_busy() {
+                    anew = Some(ANSWER);
                     continue;
                 }
                 // The file may be another one by now.
-                let done = self.reload().await;
+                let done = self.reload(cause).await;
                 if done.as_ref().is_ok_and(|done| done.anew) {
                     return self.anew.notify_one();
                 }
@@ -132,10 +163,10 @@ impl Reloader {
                 Cause::Retry => self.retry().await,
                 Cause::Dynamic => match self.is_news().await {
                     Ok(false) => None,
-                    Ok(true) => Some(self.reload().await),
+                    Ok(true) => Some(self.reload(cause).await),
                     Err(why) => Some(Err(why)),
                 },
-                Cause::Person => Some(self.reload().await),
+                Cause::Person => Some(self.reload(cause).await),
             };
             // Without an answer nothing runs, or it is busy with something else.
             let pending = self.postgres.pending_restart(soon()).await;
@@ -145,7 +176,8 @@ impl Reloader {
             let pending = pending.unwrap_or_default();
             if let Some(done) = done {
                 self.tell(request, &done, &pending);
-                anew = done.map_or(anew, |done| done.anew.then_some(ANSWER));
+                let pause = if cause == Cause::Person { ANSWER } else { Duration::ZERO };
+                anew = done.map_or(anew, |done| done.anew.then_some(pause));
             }
         }
     }
@@ -174,7 +206,7 @@ impl Reloader {
         }
     }
 
-    async fn reload(&mut self) -> Result<Done, String> {
+    async fn reload(&mut self, cause: Cause) -> Result<Done, String> {
         let (settings, document) = self.read().await?;
         // What is in the store can't be refused any more.
         settings
@@ -188,8 +220,10 @@ impl Reloader {
         let differs =
             secrets(&settings) != secrets(&self.settings) || lasting(&settings) != lasting(&self.settings);
         let wishes = wishes(&settings.postgres);
-        let taken =
-            self.postgres.reconfigure(wishes.clone(), soon()).await.map_err(|error| error.to_string())?;
+        // A person may have changed files that these include.
+        let same = cause != Cause::Person && self.untried.is_none() && self.postgres.has_taken(&wishes);
+        let taken = same
+            || self.postgres.reconfigure(wishes.clone(), soon()).await.map_err(|error| error.to_string())?;
         self.untried = (!taken).then_some(wishes);
         if let Some(dynamic) = &self.dynamic {
             let kept = keep(dynamic, &self.run_dir);
@@ -203,7 +237,10 @@ impl Reloader {
         if anew {
             // An agent that begins has nothing but the file at first.
             let source = self.source.clone();
-            let alone = spawn_blocking(move || source.read(None).map(drop)).await;
+            let alone = spawn_blocking(move || {
+                source.read(None)?.0.rest.server().map(drop).map_err(|why| format!("{why:#}"))
+            })
+            .await;
             alone
                 .map_err(|error| error.to_string())?
                 .map_err(|why| format!("the agent can't begin anew: {why}"))?;
@@ -300,8 +337,7 @@ fn waiting(before: &Value, after: &Value) -> Vec<String> {
 
 /// Whether there are some, and a new agent in the place of this one is enough for all of them.
 fn counts_anew(waiting: &[String]) -> bool {
-    // A superuser of another name has to be there first.
-    let is_enough = |key: &String| is_within(&ANEW, key) && !key.ends_with(".username");
+    let is_enough = |key: &String| is_within(ANEW, key) && !is_within(BY_HAND, key);
     !waiting.is_empty() && waiting.iter().all(is_enough)
 }
 
@@ -331,7 +367,8 @@ mod tests {
         let counts = |after| counts_anew(&waiting(&before, &document(after).expect("a document")));
         assert!(counts("{tags: {nofailover: true, zone: x}, log: {level: INFO}}"));
         assert!(counts("{log: {level: INFO}}"));
-        assert!(!counts("{tags: {nofailover: true}, log: {level: INFO, type: json}}"));
+        assert!(!counts("{tags: {nofailover: true}, log: {level: INFO}, restapi: {listen: x}}"));
+        assert!(counts("{tags: {nofailover: false}, restapi: {authentication: {username: u}}}"));
         assert!(counts("{tags: {nofailover: true}, log: {level: DEBUG}}"), "that counts at once");
         assert!(!counts("{tags: {nofailover: false}, log: {level: INFO}}"), "nothing has changed");
     }

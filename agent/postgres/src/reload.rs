@@ -91,6 +91,27 @@ impl Postgres {
         taken
     }
 
+    /// Whether just these wishes count already.
+    pub fn has_taken(&self, wishes: &Wishes) -> bool {
+        let known = self.known();
+        *known.taken == *wishes && *known.wanted == *wishes
+    }
+
+    /// Whether a server runs whose files were written for other wishes, by an earlier agent.
+    pub async fn goes_by_others(&self) -> bool {
+        if self.postmaster().is_none() || self.identity().is_none() {
+            return false;
+        }
+        let (settings, wishes) = (&self.settings, self.wishes());
+        let main = settings.main_conf(&wishes, &self.sockets(&wishes).await, "");
+        let says =
+            |name, text| files::read(&settings.data_dir.join(name)).is_ok_and(|said| said == Some(text));
+        let ident = self.our_ident().unwrap_or_default();
+        !(says("postgresql.conf", main)
+            && says("pg_hba.conf", settings.hba_conf(&wishes, self.is_closed()))
+            && ident.lines().skip(1).eq(&wishes.pg_ident))
+    }
+
     fn wish(&self, wishes: Arc<Wishes>) {
         self.known().wanted = wishes;
     }

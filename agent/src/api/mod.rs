@@ -31,7 +31,7 @@ use primacy_etcd::Client;
 use primacy_tls::Clients;
 use serde_json::Value;
 use serve::Proved;
-pub use serve::start;
+pub use serve::{Door, start};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -10,13 +10,13 @@ use hyper_util::service::TowerToHyperService;
 use primacy_tls::{Server, has_proved};
 use rustix::net::sockopt;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::io;
 use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
@@ -26,11 +26,38 @@ const CONNECTIONS_MAX: usize = 256;
 /// The pause after a failure: most often there are no file descriptors left.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Begins to answer, for as long as the process lives.
+/// How long requests that are under way may take when the door is closed.
+const LAST_ANSWERS: Duration = Duration::from_millis(100);
+
+/// Whether connections are taken. Those that aren't wait in the kernel, for this agent or the next.
+#[derive(Clone)]
+pub struct Door(watch::Sender<Stage>);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    NotYet,
+    Open,
+    Closed,
+}
+
+impl Door {
+    /// Lets requests in, unless it was closed.
+    pub fn open(&self) {
+        self.0.send_modify(|stage| *stage = Stage::Open.max(*stage));
+    }
+
+    /// For good. Waits a moment for the answers that are under way.
+    pub async fn close(&self) {
+        self.0.send_replace(Stage::Closed);
+        let _ = timeout(LAST_ANSWERS, self.0.closed()).await;
+    }
+}
+
+/// Answers for as long as the door is open, which it isn't yet.
 ///
 /// # Errors
 /// If there is no thread to be had.
-pub fn start(listener: TcpListener, api: Api, tls: Option<Server>) -> io::Result<()> {
+pub fn start(listener: TcpListener, api: Api, tls: Option<Server>) -> io::Result<Door> {
     start_bounded(listener, api, tls, CONNECTIONS_MAX)
 }
 
@@ -39,18 +66,22 @@ fn start_bounded(
     api: Api,
     tls: Option<Server>,
     connections_max: usize,
-) -> io::Result<()> {
+) -> io::Result<Door> {
+    let (door, stage) = watch::channel(Stage::NotYet);
     let serve = move || {
         loop {
-            let served = catch_unwind(AssertUnwindSafe(|| serve(&listener, &api, &tls, connections_max)));
+            let served = catch_unwind(AssertUnwindSafe(|| {
+                serve(&listener, &api, &tls, connections_max, stage.clone())
+            }));
             match served {
+                Ok(Ok(())) => return,
                 Ok(Err(error)) => tracing::error!(%error, "REST has failed, begins again"),
                 Err(_) => tracing::error!("REST has panicked, begins again"),
             }
             std::thread::sleep(PAUSE);
         }
     };
-    std::thread::Builder::new().name("rest".to_owned()).spawn(serve).map(drop)
+    std::thread::Builder::new().name("rest".to_owned()).spawn(serve).map(|_| Door(door))
 }
 
 fn serve(
@@ -58,10 +89,11 @@ fn serve(
     api: &Api,
     tls: &Option<Server>,
     connections_max: usize,
-) -> io::Result<Infallible> {
+    stage: watch::Receiver<Stage>,
+) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let listener = listener.try_clone()?;
-    runtime.block_on(accept(listener, api.clone(), tls.clone(), connections_max))
+    runtime.block_on(accept(listener, api.clone(), tls.clone(), connections_max, stage))
 }
 
 async fn accept(
@@ -69,21 +101,25 @@ async fn accept(
     api: Api,
     tls: Option<Server>,
     connections_max: usize,
-) -> io::Result<Infallible> {
+    mut stage: watch::Receiver<Stage>,
+) -> io::Result<()> {
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let router = Router::new().fallback(answer).with_state(api);
     let mut connections = JoinSet::new();
     let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
-    loop {
+    while *stage.borrow_and_update() != Stage::Closed {
+        let open = *stage.borrow() == Stage::Open;
         let accepted = tokio::select! {
             biased;
+            Ok(()) = stage.changed() => continue,
             Some(ended) = connections.join_next() => {
                 if ended.is_err_and(|error: tokio::task::JoinError| error.is_panic()) {
                     tracing::error!("an answer of REST has panicked");
                 }
                 continue;
             }
-            accepted = listener.accept() => accepted,
+            accepted = listener.accept(), if open => accepted,
+            else => break,
         };
         match accepted {
             Ok((stream, _)) => {
@@ -102,6 +138,8 @@ async fn accept(
             }
         }
     }
+    while connections.join_next().await.is_some() {}
+    Ok(())
 }
 
 /// The client has shown a certificate, and it is a good one.
@@ -159,7 +197,7 @@ mod tests {
         listener.set_nonblocking(true).expect("a socket that doesn't block");
         let address = listener.local_addr().expect("an address");
         let tls = api.settings.rest.server().expect("a certificate");
-        start_bounded(listener, api, tls, connections_max).expect("a thread");
+        start_bounded(listener, api, tls, connections_max).expect("a thread").open();
         address
     }
 
@@ -187,6 +225,26 @@ mod tests {
         let address = rest(8);
         // Nothing else runs on this thread until the answer is there.
         assert!(answered(said(address, CHECK)).starts_with("HTTP/1.1 200"));
+    }
+
+    #[tokio::test]
+    async fn who_comes_between_two_agents_is_answered_by_the_second() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        listener.set_nonblocking(true).expect("a socket that doesn't block");
+        let address = listener.local_addr().expect("an address");
+        let [first, second] = ["first", "second"].map(|name| {
+            let api = api(&format!("http_extra_headers: {{X-Agent: {name}}}"));
+            start(listener.try_clone().expect("a socket"), api, None).expect("a thread")
+        });
+        let early = said(address, CHECK);
+        std::thread::sleep(PAUSE);
+        first.open();
+        assert!(answered(early).contains("x-agent: first"));
+        first.close().await;
+        let between = said(address, CHECK);
+        std::thread::sleep(PAUSE);
+        second.open();
+        assert!(answered(between).contains("x-agent: second"));
     }
 
     #[test]

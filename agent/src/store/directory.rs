@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// Shared by everything that looks at it.
 #[derive(Clone, Debug, Default)]
@@ -32,6 +32,8 @@ pub struct Contents {
     pub last_dynamic: Option<Section>,
     /// See [`Planned`].
     pub planned: Option<Planned>,
+    /// Told when that key was written.
+    pub planned_anew: Arc<Notify>,
     /// What members say to people, by key below `primacy/`.
     pub notes: Notes,
     /// When the store last answered, in seconds since 1970.

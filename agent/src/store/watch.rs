@@ -180,7 +180,10 @@ fn see_entry(contents: &mut Contents, meaning: &Meaning, entry: &KeyValue) {
         Meaning::Member(name) => contents.see_member(name, &entry.value),
         Meaning::History => contents.see_history(&entry.value),
         Meaning::Dynamic => contents.see_dynamic(Stored::of(entry)),
-        Meaning::Planned => contents.planned = Planned::of(entry),
+        Meaning::Planned => {
+            contents.planned = Planned::of(entry);
+            contents.planned_anew.notify_one();
+        }
         Meaning::Note(name) => contents.see_note(name, &entry.value),
         Meaning::Record(Key::Leader) => {
             let value = String::from_utf8_lossy(&entry.value).into_owned();

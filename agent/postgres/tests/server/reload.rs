@@ -246,3 +246,21 @@ fn a_mistake_in_what_only_a_primary_has_keeps_nobody_from_leading_or_from_starti
         });
     }
 }
+
+#[test]
+fn what_has_changed_while_no_agent_ran_is_noticed() {
+    if as_postgres("reload::what_has_changed_while_no_agent_ran_is_noticed") {
+        runtime().block_on(async {
+            let a = primary("a").await;
+            assert!(!a.with_settings(|_| ()).goes_by_others().await);
+            let changes: [fn(&mut Wishes); 3] = [
+                |wishes| drop(wishes.parameters.insert("work_mem".into(), "7MB".into())),
+                |wishes| wishes.pg_hba.push("local all bob reject".into()),
+                |wishes| wishes.pg_ident.push("staff bob postgres".into()),
+            ];
+            for change in changes {
+                assert!(a.with_settings(|settings| change(&mut settings.wishes)).goes_by_others().await);
+            }
+        });
+    }
+}
