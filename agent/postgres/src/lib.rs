@@ -39,6 +39,7 @@ pub use acks::{Acks, NOBODY, waits_for_others};
 pub use aside::{Aside, Manifest, SetAside, Uptime};
 pub use data::{Foreign, Found, Present, conninfo};
 pub use elsewhere::Part;
+pub use limits::is_limit;
 pub use loss::{Commit, Gap, Loss};
 pub use progress::{Progress, STALL};
 pub use reload::Wishes;

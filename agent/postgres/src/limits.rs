@@ -15,6 +15,11 @@ pub(crate) const LIMITS: [(&str, &str); 5] = [
     ("max_locks_per_transaction", "max_locks_per_xact setting"),
 ];
 
+/// Whether this setting is one of them.
+pub fn is_limit(setting: &str) -> bool {
+    LIMITS.iter().any(|(name, _)| *name == setting)
+}
+
 /// How high each of [`LIMITS`] has to be.
 pub(crate) type Least = [u64; LIMITS.len()];
 

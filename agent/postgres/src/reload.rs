@@ -14,13 +14,14 @@ use std::time::SystemTime;
 /// In the run directory: where other settings are looked at before they count.
 const CANDIDATE: &str = "postgresql.candidate.conf";
 
-/// The settings that wait for a restart, with what they are and would be, in Patroni's words. A restart changes nothing about
-/// limits that a standby was given with its start.
+/// The settings that wait for a restart, with what they are and would be, in Patroni's words. Among them are the
+/// [limits](crate::limits) that a standby was given with its start, in place of those that are wanted.
 const PENDING: &str = "\
-SELECT json_object_agg(name, json_build_object('old_value', current_setting(name), 'new_value', coalesce(
+SELECT json_object_agg(name, json_build_object('old_value', current_setting(name), 'new_value', wanted))
+  FROM pg_settings AS known, LATERAL (SELECT coalesce(
          (SELECT setting FROM pg_file_settings AS file WHERE file.name = known.name ORDER BY seqno DESC LIMIT 1),
-         boot_val)))
-  FROM pg_settings AS known WHERE pending_restart AND source <> 'command line'";
+         boot_val) AS wanted) AS files
+ WHERE CASE WHEN source = 'command line' THEN name LIKE 'max%' AND setting <> wanted ELSE pending_restart END";
 
 /// What the user wants of the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -62,7 +62,7 @@ pub enum Command {
     EditConfig(EditArgs),
     /// Let a member read its configuration again, and put in force what can be
     Reload(ReloadArgs),
-    /// Restart PostgreSQL, on one member after the other, on the primary last
+    /// Restart PostgreSQL, on one member after the other, on the primary last unless limits are lowered
     Restart(RestartArgs),
     /// Let a member give up its data, which is kept aside, and take a new copy of the primary's
     Reinit(ReinitArgs),

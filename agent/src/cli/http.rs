@@ -88,6 +88,12 @@ pub async fn get(rest: &Rest, address: &str, path: &str) -> Result<Response<Inco
     }
 }
 
+/// What a member says of itself, if it answers.
+pub async fn status(rest: &Rest, address: &str) -> Option<serde_json::Value> {
+    let body = get(rest, address, "/patroni").await.ok()?.into_body().collect();
+    serde_json::from_slice(&timeout(ANSWER_WITHIN, body).await.ok()?.ok()?.to_bytes()).ok()
+}
+
 /// The code and the body of the answer.
 pub async fn post(rest: &Rest, address: &str, path: &str, body: &str) -> Result<(u16, String), Error> {
     send(connect(rest, address).await?, rest, address, path, body).await

@@ -3,7 +3,6 @@
 use super::{Code, Failure, FlushArgs, OnlyRole, RestartArgs, confirmed, find, http, print, settings};
 use crate::config::Rest;
 use crate::store::directory::{Contents, Member};
-use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -16,7 +15,11 @@ const LOOK: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(args: &RestartArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster.config)?;
-    let members = members(&find(&settings).await?.contents, &args.members)?;
+    let contents = find(&settings).await?.contents;
+    let mut members = members(&contents, &args.members)?;
+    if members.last().is_some_and(|(name, _)| only_lowers_limits(&contents.members[name])) {
+        members.rotate_right(1);
+    }
     if args.scheduled.is_some() && args.members.len() != 1 {
         let why = "name one member: those that restart at the same time are all away at once";
         return Err(Failure(Code::NotDone, why.to_owned()));
@@ -28,17 +31,31 @@ pub(super) async fn run(args: &RestartArgs) -> Result<(), Failure> {
     }
     let body = body(args).to_string();
     let patience = Duration::from_secs(args.timeout.into()) + Duration::from_secs(5);
-    let mut before = None;
+    let (mut before, mut lowered) = (None, None);
     for (name, address) in &members {
-        if let Some((restarted, address)) = before.take().filter(|_| args.scheduled.is_none()) {
-            streams(&settings.rest, address).await.map_err(|why| {
-                Failure(Code::NotDone, format!("{restarted} {why}; {name} wasn't restarted"))
-            })?;
+        let not_restarted =
+            |late: &str, why: &str| Failure(Code::NotDone, format!("{late} {why}; {name} wasn't restarted"));
+        if let Some((restarted, address)) = before.take() {
+            // Commits may wait for it while the next one is down.
+            let is_back =
+                |status: &Value| status["role"] == "primary" || status["replication_state"] == "streaming";
+            let status = awaited(&settings.rest, address, is_back).await;
+            lowered =
+                status.ok_or_else(|| not_restarted(restarted, "doesn't stream again"))?["xlog"]["location"]
+                    .as_u64()
+                    .or(lowered);
+        }
+        if lowered.is_some() {
+            // A standby learns of the primary's limits from the WAL.
+            let knows = |status: &Value| status["xlog"]["replayed_location"].as_u64() >= lowered;
+            awaited(&settings.rest, address, knows)
+                .await
+                .ok_or_else(|| not_restarted(name, "hasn't replayed the primary's restart"))?;
         }
         match http::post_within(&settings.rest, address, "/restart", &body, patience).await {
             Ok((200 | 202, text)) => {
                 print(&format!("{name}: {text}"))?;
-                before = Some((name, address));
+                before = Some((name.as_str(), address.as_str()));
             }
             Ok((503, text)) if text.contains("conditions") => print(&format!("{name}: {text}"))?,
             Ok((_, text)) if text.contains("still starting") => {
@@ -82,6 +99,16 @@ fn members(contents: &Contents, wanted: &[String]) -> Result<Vec<(String, String
     Ok(members)
 }
 
+/// Whether this is a primary that has to go first: no standby can have lower limits than it has.
+fn only_lowers_limits(member: &Member) -> bool {
+    let pending = member.more.get("pending_restart_reason").and_then(Value::as_object);
+    let number = |value: &Value| value.as_str()?.parse::<u64>().ok();
+    let limits = pending.into_iter().flatten().filter(|(name, _)| primacy_postgres::is_limit(name));
+    let lowered: Vec<_> =
+        limits.map(|(_, values)| number(&values["new_value"]) < number(&values["old_value"])).collect();
+    member.role == "primary" && !lowered.is_empty() && !lowered.contains(&false)
+}
+
 fn body(args: &RestartArgs) -> Value {
     let mut body = json!({"timeout": args.timeout});
     if let Some(role) = args.role {
@@ -102,21 +129,15 @@ fn body(args: &RestartArgs) -> Value {
     body
 }
 
-/// Waits until a standby has all that is written: commits may wait for it while the next one is down.
-async fn streams(rest: &Rest, address: &str) -> Result<(), String> {
-    let follows = async {
+/// Waits until a member says this of itself, and returns all that it says; none if that takes too long.
+async fn awaited(rest: &Rest, address: &str, holds: impl Fn(&Value) -> bool) -> Option<Value> {
+    let says_so = async {
         loop {
-            let status = async {
-                let answer = http::get(rest, address, "/patroni").await.ok()?;
-                let body = answer.into_body().collect().await.ok()?.to_bytes();
-                serde_json::from_slice::<Value>(&body).ok()
-            };
-            let status = status.await.unwrap_or_default();
-            if status["role"] == "primary" || status["replication_state"] == "streaming" {
-                return;
+            match http::status(rest, address).await.filter(&holds) {
+                Some(status) => return status,
+                None => sleep(LOOK).await,
             }
-            sleep(LOOK).await;
         }
     };
-    timeout(STREAMS_WITHIN, follows).await.map_err(|_| "doesn't stream again".to_owned())
+    timeout(STREAMS_WITHIN, says_so).await.ok()
 }

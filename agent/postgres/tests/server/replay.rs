@@ -69,6 +69,11 @@ fn a_standby_with_lower_limits_than_its_primary_starts_and_can_lead() {
                 (b.ask("SHOW max_connections"), b.ask("SHOW max_worker_processes")),
                 ("100".into(), "8".into())
             );
+            let pending = b.postgres.pending_restart(promptly()).await.unwrap();
+            assert_eq!(
+                pending["max_connections"],
+                serde_json::json!({"old_value": "100", "new_value": "20"})
+            );
             b.postgres.close_sources(promptly()).await.unwrap();
             b.postgres.promote(2, promptly()).await.unwrap();
         });
