@@ -82,6 +82,22 @@ impl Postgres {
         failed.map_or(Ok(()), Err)
     }
 
+    /// Those of these members that have a slot here.
+    ///
+    /// # Errors
+    /// If it can't be asked by the deadline.
+    pub async fn with_slot(
+        &self,
+        mut members: BTreeSet<String>,
+        by: Instant,
+    ) -> Result<BTreeSet<String>, Error> {
+        if !members.is_empty() {
+            let there = self.slots(by).await?;
+            members.retain(|name| there.contains_key(&slot_name(name)));
+        }
+        Ok(members)
+    }
+
     /// Makes the permanent slots of a standby that are missing, and moves them to where its source has them. Drops those that it no
     /// longer needs, once nobody uses them.
     ///

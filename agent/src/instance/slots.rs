@@ -4,6 +4,7 @@
 use super::{LOOK, Local};
 use crate::board::Board;
 use crate::clock::{instant, now};
+use primacy_core::store::Rule;
 use primacy_core::{Node, Span, Time};
 use primacy_postgres::Postgres;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,6 +47,21 @@ impl Local {
         self.board.look().node.as_ref().is_some_and(Node::is_paused)
     }
 
+    /// Whether a member was there while this agent ran, or so lately that it may still lead.
+    fn has_heard_of(&self, member: &str) -> bool {
+        let seen = self.directory.look().last_seen.contains_key(member);
+        let names = |rule: &Rule| {
+            rule.quorum.members.keys().chain([&rule.leader]).any(|name| name.as_str() == member)
+        };
+        seen || self
+            .board
+            .look()
+            .node
+            .as_ref()
+            .and_then(|node| node.view().rule.as_deref())
+            .is_some_and(names)
+    }
+
     /// Keeps WAL for the members that are known, whether they are there or not, and for the users of permanent slots.
     pub(super) fn keep_slots(&self, writable: bool) {
         let known: BTreeSet<String> = {
@@ -70,12 +86,20 @@ impl Local {
         if needless || slots.hold(&members) || self.is_paused() {
             return;
         }
-        let (postgres, wanted, by) = (self.postgres.clone(), members.clone(), instant(now() + LOOK));
+        let (postgres, by) = (self.postgres.clone(), instant(now() + LOOK));
+        let (heard, unheard): (BTreeSet<_>, _) =
+            members.iter().cloned().partition(|name| self.has_heard_of(name));
         let board = (writable && self.settings.core.acks > 0).then(|| self.board.clone());
         let keeper = tokio::spawn(async move {
             let kept = match source.filter(|_| !writable) {
                 Some(source) => postgres.follow_slots(&source, by).await,
-                None => postgres.keep_slots(&wanted, by).await,
+                // Who may have been gone for years keeps a slot for its time, and gets none.
+                None => {
+                    async {
+                        postgres.keep_slots(&(&heard | &postgres.with_slot(unheard, by).await?), by).await
+                    }
+                    .await
+                }
             };
             if let Err(error) = kept {
                 tracing::warn!(%error, "not all slots are as they should be");

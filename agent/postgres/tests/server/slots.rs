@@ -35,6 +35,10 @@ fn each_member_has_a_slot_and_nobody_elses_is_touched() {
             // Somebody has made it without reserving WAL.
             a.run_sql("SELECT pg_create_physical_replication_slot('c')").await;
             a.postgres.keep_slots(&members(&["a", "B-1", "c"]), soon()).await.unwrap();
+            assert_eq!(
+                a.postgres.with_slot(members(&["B-1", "gone"]), soon()).await.unwrap(),
+                members(&["B-1"])
+            );
             let users = ["mine|physical|f|f", "theirs|logical|f|t"];
             assert_eq!(slots(&a), ["b_1|physical|f|t", "c|physical|f|t", users[0], users[1]]);
 
