@@ -157,7 +157,7 @@ async fn run(settings: Settings, source: Source, document: Value) -> anyhow::Res
     let as_read = settings.clone();
     warn_of_ignored(&settings);
     settings.postgres.data_dir = data_dir;
-    go_by_watchdog(&mut settings, watched);
+    go_by_watchdog(&mut settings, &board, watched);
     let settings = Arc::new(settings);
     let (published, wanted) = watch::channel(Published {
         member: patroni::member(&board.look(), &settings, now()),
@@ -275,11 +275,12 @@ fn try_watchdog(settings: &Settings, data_dir: &Path, run_dir: &Path) -> Result<
 }
 
 /// Without a device that is required this member isn't elected, until its agent is started again.
-fn go_by_watchdog(settings: &mut Settings, tried: Result<(), String>) {
+fn go_by_watchdog(settings: &mut Settings, board: &Board, tried: Result<(), String>) {
     let Err(why) = tried else { return };
     if settings.watchdog.take().is_some_and(|wish| wish.required) {
         tracing::error!(why, "the watchdog that is required can't be used: this member won't be elected");
         settings.core.priority = 0;
+        board.look().watchdog_failed = true;
     } else {
         tracing::warn!(why, "no watchdog stands behind the guard");
     }

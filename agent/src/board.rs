@@ -49,6 +49,10 @@ pub struct Seen {
     pub scheduled_restart: Option<Scheduled>,
     /// See [`Notes`].
     pub notes: Notes,
+    /// The next copy is to be one of the primary, whoever else offers it.
+    pub copy_leader: bool,
+    /// The watchdog that is required can't be used.
+    pub watchdog_failed: bool,
     /// The agent was asked to end.
     pub stopping: bool,
 }

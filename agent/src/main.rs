@@ -51,27 +51,15 @@ mod telemetry;
 use clap::Parser;
 use cli::{Cli, Command};
 use std::ffi::OsString;
-use std::path::Path;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let mut arguments: Vec<OsString> = std::env::args_os().collect();
+    let arguments: Vec<OsString> = std::env::args_os().collect();
     // Before anything else: the guard is to stay small, and has no runtime.
     if arguments.get(1).is_some_and(|first| first == "guard") {
         return primacy_guard::main(&arguments[2..]);
     }
-    // Patroni is called with just its file, or a folder of them; a command may be called like a folder.
-    let is_config = |path: &Path| config::is_yaml(path) || path.is_dir() && path.components().count() > 1;
-    if arguments.len() == 2 && is_config(Path::new(&arguments[1])) {
-        arguments.insert(1, "agent".into());
-    }
-    // So are these of its options.
-    for (option, command) in [("--validate-config", "validate"), ("--generate-config", "generate-config")] {
-        if arguments.get(1).is_some_and(|first| first == option) {
-            arguments[1] = command.into();
-        }
-    }
-    let cli = Cli::parse_from(arguments);
+    let cli = Cli::parse_from(patroni::arguments(arguments));
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
         eprintln!("primacy: the operating system gives no event queue");
         return ExitCode::FAILURE;

@@ -35,7 +35,7 @@ const PATRONICTL: &[Asked] = &[
     ("edit-config --force -s maximum_lag_on_failover=2000000", "Configuration changed"),
     ("reload lab --force", "Reload request received for member STANDBY"),
     ("switchover lab --force", "Successfully switched over"),
-    ("failover lab --candidate STANDBY --force", "Successfully switched over to \"STANDBY\""),
+    ("failover lab --candidate STANDBY --force", "Successfully failed over to \"STANDBY\""),
     ("switchover lab --candidate STANDBY --scheduled 2099-01-01T00:00+00:00 --force", "Switchover scheduled"),
     ("list", "Switchover scheduled at: 2099-01-01"),
     ("flush lab switchover --force", "scheduled switchover deleted"),

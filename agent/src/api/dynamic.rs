@@ -18,8 +18,10 @@ impl Api {
 
     /// `PATCH` changes what the body names, `PUT` puts the body in its place.
     pub(super) async fn change_dynamic(&self, patches: bool, body: &[u8]) -> Answer {
-        let Ok(section) = serde_json::from_slice::<Section>(body) else {
-            return Answer::text(StatusCode::BAD_REQUEST, "expected a JSON object");
+        let Some(section) =
+            serde_json::from_slice::<Section>(body).ok().filter(|section| !section.is_empty())
+        else {
+            return Answer::text(StatusCode::BAD_REQUEST, "expected a JSON object with something in it");
         };
         let client = match self.store() {
             Ok(client) => client,

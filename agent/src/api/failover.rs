@@ -24,8 +24,11 @@ pub async fn post(board: &Board, directory: &Directory, me: &Name, body: &[u8]) 
     };
     let leader = directory.look().leader.as_ref().map(|(name, _)| name.clone());
     if leader.is_some() && !wish.consent {
+        if !directory.look().members.contains_key(&wish.candidate) {
+            return Answer::text(StatusCode::PRECONDITION_FAILED, "candidate does not exists");
+        }
         let (code, text) = switchover::begin(board, leader.as_deref(), Some(&wish.candidate)).await;
-        return Answer::text(code, text);
+        return Answer::text(code, text.replace("Successfully switched", "Successfully failed"));
     }
     if wish.candidate != me.as_str() {
         return elsewhere(directory, &wish.candidate);
@@ -39,6 +42,13 @@ pub async fn post(board: &Board, directory: &Directory, me: &Name, body: &[u8]) 
         Some(reply) => answer(&reply, &wish.candidate),
         None => Answer::text(StatusCode::SERVICE_UNAVAILABLE, "the agent is about to exit"),
     }
+}
+
+/// Whether it says from whom, too: then it is a switchover, and nothing is done if another one leads.
+pub(super) fn names_leader(body: &[u8]) -> bool {
+    let said: Value = serde_json::from_slice(body).unwrap_or_default();
+    parse(body).is_ok_and(|wish| !wish.consent)
+        && said["leader"].as_str().is_some_and(|name| !name.is_empty())
 }
 
 pub(super) fn parse(body: &[u8]) -> Result<Wish, Answer> {

@@ -43,6 +43,9 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 /// How long a client may take for each of: the header, also after the request before; the body; its answer.
 const PATIENCE: Duration = Duration::from_secs(5);
 
+/// With this body the answer to `POST /reload` has the number by which `/events` tells what came of it.
+pub const NUMBERED: &str = r#"{"numbered":true}"#;
+
 /// What the answers are made from.
 #[derive(Clone)]
 pub struct Api {
@@ -91,7 +94,7 @@ impl IntoResponse for Answer {
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(self.content_type));
         if self.code == StatusCode::UNAUTHORIZED {
-            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"primacy\""));
+            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"Patroni\""));
         }
         response
     }
@@ -116,6 +119,7 @@ async fn answer(
         Method::HEAD | Method::OPTIONS => Answer::code(api.health(path, &query).0),
         Method::POST | Method::PATCH | Method::PUT | Method::DELETE => match api.allowed(&parts).await {
             Err(refused) => refused,
+            Ok(()) if lacks_body(&parts, segment) => Answer::code(StatusCode::LENGTH_REQUIRED),
             Ok(()) => match timeout(PATIENCE, to_bytes(body, BODY_BYTES_MAX)).await {
                 Ok(Ok(body)) => api.change(&parts.method, segment, &body).await,
                 Ok(Err(_)) => Answer::code(StatusCode::PAYLOAD_TOO_LARGE),
@@ -127,6 +131,19 @@ async fn answer(
     let mut response = answer.into_response();
     response.headers_mut().extend(headers);
     response
+}
+
+/// Whether a request that means nothing without a body doesn't even announce one.
+fn lacks_body(request: &Parts, segment: &str) -> bool {
+    let needs = match request.method {
+        Method::POST => ["switchover", "failover", "failsafe"].contains(&segment),
+        Method::PATCH | Method::PUT => segment == "config",
+        _ => false,
+    };
+    needs
+        && ![header::CONTENT_LENGTH, header::TRANSFER_ENCODING]
+            .iter()
+            .any(|name| request.headers.contains_key(name))
 }
 
 impl Api {
@@ -174,10 +191,12 @@ impl Api {
             "switchover" => self.switch_over(body).await,
             "reload" => {
                 let request = self.board.ask_for_reload();
-                Answer::text(StatusCode::ACCEPTED, format!("reload {request} scheduled"))
+                let number = if body == NUMBERED { format!(" {request}") } else { String::new() };
+                Answer::text(StatusCode::ACCEPTED, format!("reload{number} scheduled"))
             }
             "reinitialize" => reinitialize::post(&self.board, body).await,
             "failsafe" => self.promise(body).await,
+            "failover" if failover::names_leader(body) => self.switch_over(body).await,
             "failover" => failover::post(&self.board, &self.directory, &self.settings.name, body).await,
             "restart" => restart::post(&self.restarts, body).await,
             _ => Answer::code(StatusCode::NOT_IMPLEMENTED),

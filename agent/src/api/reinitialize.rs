@@ -8,31 +8,41 @@ use primacy_core::event::Frozen;
 use primacy_core::{Command, Node};
 use serde_json::Value;
 
+/// What was asked for.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Wish {
+    consent: bool,
+    from_leader: bool,
+}
+
 /// A copy of which the primary has everything is replaced at once. What else there is to lose is said first, and
 /// `"consent": true` accepts it.
 pub async fn post(board: &Board, body: &[u8]) -> Answer {
-    let consent = match parse(body) {
-        Ok(consent) => consent,
+    let Wish { consent, from_leader } = match parse(body) {
+        Ok(wish) => wish,
         Err(answer) => return answer,
     };
+    board.look().copy_leader = from_leader;
     match board.command(Command::Reinit { consent }).await {
         Some(reply) => answer(&reply, board.look().node.as_ref().and_then(Node::needs_operator)),
         None => Answer::text(StatusCode::SERVICE_UNAVAILABLE, "the agent is about to exit"),
     }
 }
 
-/// Patroni's clients send `force` and `from-leader`; the one has nothing to overrule here, the other is always so.
-pub(super) fn parse(body: &[u8]) -> Result<bool, Answer> {
+/// Patroni's clients send `force`, too, which has nothing to overrule here.
+pub(super) fn parse(body: &[u8]) -> Result<Wish, Answer> {
     let bad = |text: &str| Answer::text(StatusCode::BAD_REQUEST, text);
     if body.is_empty() {
-        return Ok(false);
+        return Ok(Wish::default());
     }
     let Ok(Value::Object(body)) = serde_json::from_slice(body) else {
         return Err(bad("expected a JSON object, or nothing"));
     };
+    let said = body.get("from_leader").map(|said| said.to_string().trim_matches('"').to_lowercase());
+    let from_leader = said.is_some_and(|said| ["true", "on", "yes", "1"].contains(&said.as_str()));
     match body.get("consent") {
-        None | Some(Value::Null) => Ok(false),
-        Some(Value::Bool(consent)) => Ok(*consent),
+        None | Some(Value::Null) => Ok(Wish { consent: false, from_leader }),
+        Some(Value::Bool(consent)) => Ok(Wish { consent: *consent, from_leader }),
         Some(_) => Err(bad("consent: true or false")),
     }
 }
@@ -41,8 +51,8 @@ fn answer(reply: &Reply, stuck: Option<Frozen>) -> Answer {
     let refused = |text: String| Answer::text(StatusCode::SERVICE_UNAVAILABLE, text);
     match reply {
         Reply::Reinitializes => Answer::text(StatusCode::OK, "reinitialize started"),
-        Reply::AlreadyPrimary => refused("this is the primary: switch over to another member first".into()),
-        Reply::NoPrimary => refused("there is no living primary that a new copy could be taken from".into()),
+        Reply::AlreadyPrimary => refused("I am the leader, can not reinitialize".into()),
+        Reply::NoPrimary => refused("Cluster has no leader, can not reinitialize".into()),
         Reply::MayLose { ours, published } => refused(format!(
             "reinitialize would take the only copy that is known to reach {ours}: the primary, at {published}, has gone \
              another way. It would be kept aside. If that is accepted, ask again with \"consent\": true"
@@ -70,9 +80,12 @@ mod tests {
 
     #[test]
     fn patronis_bodies_are_understood_and_consent_is_given_in_so_many_words() {
-        assert_eq!(parse(b""), Ok(false));
-        assert_eq!(parse(b"{\"force\":true,\"from-leader\":false}"), Ok(false));
-        assert_eq!(parse(b"{\"consent\":true}"), Ok(true));
+        assert_eq!(parse(b""), Ok(Wish::default()));
+        assert_eq!(
+            parse(b"{\"force\":true,\"from_leader\":\"On\"}"),
+            Ok(Wish { consent: false, from_leader: true })
+        );
+        assert_eq!(parse(b"{\"consent\":true}"), Ok(Wish { consent: true, from_leader: false }));
         let bad = |body: &[u8]| parse(body).expect_err("a refusal");
         assert_eq!(bad(b"{\"consent\":1}").body, "consent: true or false");
         assert_eq!((bad(b"[").code, bad(b"[]").code), (StatusCode::BAD_REQUEST, StatusCode::BAD_REQUEST));

@@ -2,7 +2,7 @@
 
 use super::rebuild::{check_stopped, listens, write};
 use super::{AdoptArgs, Code, Failure, Found, client, confirmed, print, settings, store};
-use crate::config::{Settings, Source};
+use crate::config::Settings;
 use crate::instance::resting::{self, Resting};
 use crate::instance::{saved, try_parameters};
 use crate::store::directory::Contents;
@@ -17,11 +17,11 @@ use std::fs;
 use std::io::ErrorKind;
 
 pub(super) async fn run(args: &AdoptArgs) -> Result<(), Failure> {
-    let settings = settings(&args.cluster.config)?;
+    let settings = settings(&args.cluster)?;
     let (found, entries) = store(&settings).await?;
     let dynamic = found.contents.dynamic.borrow().as_ref().map(|stored| stored.section.clone());
     let settings = match &dynamic {
-        Some(section) => Source::of(Some(&args.cluster.config)).read(Some(section)).map_err(not_done)?.0,
+        Some(section) => args.cluster.source().read(Some(section)).map_err(not_done)?.0,
         None => settings,
     };
     check_site(&settings, dynamic.as_ref())?;

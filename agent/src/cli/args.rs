@@ -7,9 +7,12 @@ use jiff::Timestamp;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+const EXIT_CODES: &str = "Exit codes: 0 done; 1 not done; 2 the command line makes no sense; 3 not known whether it was done; \
+                          4 neither the store nor a member could be reached";
+
 /// What is wanted of this program.
 #[derive(Debug, Parser)]
-#[command(name = "primacy", version, about = "Keeps a PostgreSQL cluster with exactly one primary")]
+#[command(name = "primacy", version, about = "Keeps a PostgreSQL cluster with exactly one primary", after_help = EXIT_CODES)]
 pub struct Cli {
     /// The command.
     #[command(subcommand)]
@@ -29,6 +32,9 @@ pub enum Command {
     Validate {
         /// As for the agent
         config: Option<PathBuf>,
+        /// As for Patroni; ports in use are never a mistake
+        #[arg(short = 'i', long)]
+        ignore_listen_port: bool,
     },
     /// Write a configuration for a PostgreSQL that runs here
     GenerateConfig(GenerateArgs),
@@ -55,16 +61,22 @@ pub enum Command {
     /// Have all agents keep their hands off, to work on hosts, PostgreSQL or etcd
     Pause(PauseArgs),
     /// End a pause
-    Resume(Cluster),
+    Resume {
+        #[command(flatten)]
+        cluster: Cluster,
+        /// As for patronictl; all members are waited for in any case
+        #[arg(long)]
+        wait: bool,
+    },
     /// Show the dynamic configuration of a cluster
     ShowConfig(Shown),
     /// Change the dynamic configuration: in an editor, unless options say how
     EditConfig(EditArgs),
-    /// Let a member read its configuration again, and put in force what can be
+    /// Let members read their configuration again, and put in force what can be; all if none is named
     Reload(ReloadArgs),
     /// Restart PostgreSQL, on one member after the other, on the primary last unless limits are lowered
     Restart(RestartArgs),
-    /// Let a member give up its data, which is kept aside, and take a new copy of the primary's
+    /// Let a member give up its data, which is kept aside, and take a new copy; this file's member if none is named
     Reinit(ReinitArgs),
     /// Make the store anew from this member's copy, when it was wiped or restored from an old backup
     RebuildStore(RebuildArgs),
@@ -82,8 +94,8 @@ pub enum Command {
         /// Into this folder
         dir: PathBuf,
     },
-    /// Print the version
-    Version,
+    /// Print the version; with the name of a cluster or of members also that of their agents and PostgreSQL
+    Version(Members),
 }
 
 /// A PostgreSQL without a configuration.
@@ -102,9 +114,20 @@ pub struct GenerateArgs {
 /// Which cluster.
 #[derive(Debug, Args)]
 pub struct Cluster {
-    /// The configuration of any member of the cluster
+    /// The configuration of any member of the cluster; else what PATRONICTL_CONFIG_FILE names, or the environment as for the agent
     #[arg(short = 'c', long = "config-file", env = "PRIMACY_CONFIG", value_name = "FILE")]
-    pub config: PathBuf,
+    pub config: Option<PathBuf>,
+    /// The cluster's name, which may be left out: nothing is done unless it is that of the configuration
+    pub scope: Option<String>,
+}
+
+/// Some members of a cluster.
+#[derive(Debug, Args)]
+pub struct Members {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// The members that are meant
+    pub members: Vec<String>,
 }
 
 /// What to show, and how.
@@ -113,7 +136,7 @@ pub struct Shown {
     #[command(flatten)]
     pub cluster: Cluster,
     /// How to print it
-    #[arg(short = 'o', long = "format", default_value = "pretty")]
+    #[arg(short = 'o', visible_short_alias = 'f', long = "format", default_value = "pretty")]
     pub output: Output,
 }
 
@@ -122,6 +145,12 @@ pub struct Shown {
 pub struct ListArgs {
     #[command(flatten)]
     pub shown: Shown,
+    /// Show the columns that are empty, too
+    #[arg(short = 'e', long)]
+    pub extended: bool,
+    /// Say what time it is, first
+    #[arg(short = 't', long)]
+    pub timestamp: bool,
     /// Show it again every 2 s
     #[arg(short = 'W')]
     pub again: bool,
@@ -238,22 +267,13 @@ pub struct SwitchoverArgs {
 
 /// What is planned.
 #[derive(Debug, Args)]
+#[command(override_usage = "primacy flush [OPTIONS] [SCOPE] [MEMBERS]... <restart|switchover>")]
 pub struct FlushArgs {
     #[command(flatten)]
-    pub cluster: Cluster,
-    /// What to forget
-    pub what: Plan,
-    /// Whose restart; that of all members if none is named
-    pub members: Vec<String>,
-}
-
-/// What can be planned.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum Plan {
-    /// A switchover
-    Switchover,
-    /// Restarts of PostgreSQL
-    Restart,
+    pub of: Members,
+    /// As for patronictl; nothing is asked in any case
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// A failover.
@@ -267,6 +287,9 @@ pub struct FailoverArgs {
     /// Don't ask: the old primary is stopped for good, and what it alone has may be lost
     #[arg(long)]
     pub accept_loss: bool,
+    /// As for patronictl; it accepts no loss
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// A pause.
@@ -280,6 +303,9 @@ pub struct PauseArgs {
     /// Why, for everybody who lists the members
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
+    /// As for patronictl; all members are waited for in any case
+    #[arg(long)]
+    pub wait: bool,
 }
 
 /// A change of the dynamic configuration.
@@ -311,21 +337,23 @@ pub struct EditArgs {
 #[derive(Debug, Args)]
 pub struct ReloadArgs {
     #[command(flatten)]
-    pub cluster: Cluster,
-    /// The member; that of the configuration if none is named
-    pub member: Option<String>,
+    pub of: Members,
+    /// Only those with this role
+    #[arg(short = 'r', long, default_value = "any")]
+    pub role: dsn::Role,
+    /// As for patronictl; nothing is asked in any case
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// Restarts of PostgreSQL.
 #[derive(Debug, Args)]
 pub struct RestartArgs {
     #[command(flatten)]
-    pub cluster: Cluster,
-    /// The members; all if none is named
-    pub members: Vec<String>,
+    pub of: Members,
     /// Only while a member has this role
-    #[arg(short = 'r', long, value_enum)]
-    pub role: Option<OnlyRole>,
+    #[arg(short = 'r', long, default_value = "any")]
+    pub role: dsn::Role,
     /// Only where a setting waits for it
     #[arg(long)]
     pub pending: bool,
@@ -343,22 +371,14 @@ pub struct RestartArgs {
     pub force: bool,
 }
 
-/// What a member has to be.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum OnlyRole {
-    /// The primary
-    Primary,
-    /// A standby
-    Replica,
-}
-
 /// A new copy.
 #[derive(Debug, Args)]
 pub struct ReinitArgs {
     #[command(flatten)]
-    pub cluster: Cluster,
-    /// The member; that of the configuration if none is named
-    pub member: Option<String>,
+    pub of: Members,
+    /// Copy the primary, also if a standby has the tag clonefrom
+    #[arg(long)]
+    pub from_leader: bool,
     /// Don't ask; nothing that only this member has is given up
     #[arg(long)]
     pub force: bool,

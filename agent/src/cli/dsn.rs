@@ -1,6 +1,7 @@
 //! `primacy dsn`: how to connect to a member.
 
 use super::{Code, DsnArgs, Failure, Found, find, print, settings};
+use crate::store::directory::Contents;
 use clap::ValueEnum;
 
 /// Which member is meant, if none is named.
@@ -16,23 +17,25 @@ pub enum Role {
     Any,
 }
 
+impl Role {
+    /// Whether this member has it, as the store says.
+    pub(super) fn fits(self, contents: &Contents, member: &str) -> bool {
+        let leads = contents.leader.as_ref().is_some_and(|(leader, _)| leader == member);
+        self == Role::Any || leads == (self == Role::Primary)
+    }
+}
+
 pub(super) async fn run(args: &DsnArgs) -> Result<(), Failure> {
-    let settings = settings(&args.cluster.config)?;
+    let settings = settings(&args.cluster)?;
     let found = find(&settings).await?;
     print(&dsn(&found, args.member.as_deref(), args.role)?)
 }
 
 /// In the form that libpq takes, as `patronictl dsn` has it.
 pub(super) fn dsn(found: &Found, name: Option<&str>, role: Role) -> Result<String, Failure> {
-    let leader = found.contents.leader.as_ref().map(|(name, _)| name);
-    let fits = |member: &&String| match (name, role) {
-        (Some(name), _) => *member == name,
-        (None, Role::Primary) => Some(*member) == leader,
-        (None, Role::Replica) => Some(*member) != leader,
-        (None, Role::Any) => true,
-    };
-    let address =
-        found.contents.members.iter().find(|(name, _)| fits(name)).and_then(|(_, one)| one.address());
+    let fits = |member: &str| name.map_or_else(|| role.fits(&found.contents, member), |name| name == member);
+    let members = found.contents.members.iter().filter(|(name, _)| fits(name));
+    let address = members.min_by_key(|(_, one)| one.state != "running").and_then(|(_, one)| one.address());
     match address {
         Some((host, port)) => Ok(format!("host={host} port={port}")),
         None => Err(Failure(Code::NotDone, "there is no such member at present".to_owned())),

@@ -1,7 +1,7 @@
 //! `primacy show-config` and `primacy edit-config`.
 
 use super::{Code, EditArgs, Failure, Output, Shown, client, confirmed, print, settings, tsv};
-use crate::config::{Source, document};
+use crate::config::document;
 use crate::store::dynamic::{Change, Refusal, Section, Stored, change, patch, read};
 use crate::store::records::Paths;
 use serde_json::Value;
@@ -17,7 +17,7 @@ use std::{env, fs};
 const PATIENCE: Duration = Duration::from_secs(3);
 
 pub(super) async fn show(args: &Shown) -> Result<(), Failure> {
-    let settings = settings(&args.cluster.config)?;
+    let settings = settings(&args.cluster)?;
     let paths = Paths { prefix: settings.prefix.clone() };
     let stored = stored(&client(&settings)?, &paths).await?;
     let text = match args.output {
@@ -31,7 +31,7 @@ pub(super) async fn show(args: &Shown) -> Result<(), Failure> {
 }
 
 pub(super) async fn edit(args: &EditArgs) -> Result<(), Failure> {
-    let settings = settings(&args.cluster.config)?;
+    let settings = settings(&args.cluster)?;
     let (client, paths) = (client(&settings)?, Paths { prefix: settings.prefix.clone() });
     let before = stored(&client, &paths).await?;
     let after = wanted(args, &before.section)?;
@@ -45,7 +45,7 @@ pub(super) async fn edit(args: &EditArgs) -> Result<(), Failure> {
     if !args.force && !confirmed("Apply these changes?") {
         return Err(Failure(Code::NotDone, "not confirmed, nothing was done".to_owned()));
     }
-    let source = Source::of(Some(&args.cluster.config));
+    let source = args.cluster.source();
     let wanted = Change::Replace(after, Some(before.revision));
     let done = change(&client, &paths, wanted, |before, after| source.judge(before, after)).await;
     done.map_err(|why| Failure(code(&why), why.to_string()))?;

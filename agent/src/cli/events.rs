@@ -8,7 +8,7 @@ use std::io::Write;
 use std::ops::ControlFlow;
 
 pub(super) async fn events(args: &EventsArgs) -> Result<(), Failure> {
-    let settings = settings(&args.cluster.config)?;
+    let settings = settings(&args.cluster)?;
     let address = address(&settings, args.member.as_deref()).await?;
     each(&settings.rest, &address, &format!("follow={}", args.follow), |line| {
         let shown = if args.json { line.to_owned() } else { for_people(line) };

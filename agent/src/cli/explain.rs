@@ -23,7 +23,7 @@ struct Moment {
 }
 
 pub(super) fn run(args: &ExplainArgs) -> Result<(), Failure> {
-    let settings = settings(&args.cluster.config)?;
+    let settings = settings(&args.cluster)?;
     let not_done = |why: String| Failure(Code::NotDone, why);
     let data_dir =
         place::resolve(&settings.postgres.data_dir).map_err(|error| not_done(error.to_string()))?;

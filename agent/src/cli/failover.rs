@@ -5,7 +5,7 @@ use crate::store::directory::{Contents, Member};
 use serde_json::json;
 
 pub(super) async fn run(args: &FailoverArgs) -> Result<(), Failure> {
-    let settings = settings(&args.cluster.config)?;
+    let settings = settings(&args.cluster)?;
     let contents = find(&settings).await?.contents;
     let name = match &args.candidate {
         Some(name) => name.clone(),

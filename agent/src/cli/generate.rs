@@ -13,7 +13,7 @@ use std::process::Command;
 const QUESTION: &str = "\
 SELECT json_build_object(
   'data_dir', current_setting('data_directory'), 'scope', current_setting('cluster_name'),
-  'bin_dir', (SELECT setting FROM pg_config WHERE name = 'BINDIR'),
+  'config_file', current_setting('config_file'), 'bin_dir', (SELECT setting FROM pg_config WHERE name = 'BINDIR'),
   'listen', current_setting('listen_addresses'), 'port', current_setting('port'), 'superuser', current_user,
   'replication', (SELECT min(rolname) FROM pg_roles WHERE rolreplication AND rolcanlogin AND NOT rolsuper),
   'parameters', (SELECT json_object_agg(name, value ORDER BY name, place) FROM (
@@ -21,7 +21,7 @@ SELECT json_build_object(
       UNION ALL SELECT name, current_setting(name), 2 FROM pg_settings WHERE source = 'command line') AS given
     WHERE name NOT LIKE 'recovery_target%' AND name NOT IN (
       'data_directory', 'config_file', 'hba_file', 'ident_file', 'external_pid_file', 'cluster_name', 'listen_addresses',
-      'port', 'unix_socket_directories', 'primary_conninfo', 'primary_slot_name', 'promote_trigger_file')),
+      'port', 'primary_conninfo', 'primary_slot_name', 'promote_trigger_file')),
   'pg_hba', pg_read_file(current_setting('hba_file')), 'pg_ident', pg_read_file(current_setting('ident_file')))";
 
 const HEAD: &str = "\
@@ -87,6 +87,7 @@ fn document(said: &Value, host: &str, address: &str, etcd: &str) -> Section {
             "listen": format!("{listen}:{port}"),
             "connect_address": format!("{address}:{port}"),
             "data_dir": said["data_dir"],
+            "config_dir": said["config_file"].as_str().and_then(|file| Some(file.rsplit_once('/')?.0)),
             "bin_dir": said["bin_dir"],
             "authentication": {
                 "superuser": login(text("superuser", "postgres")),

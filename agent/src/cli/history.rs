@@ -11,7 +11,7 @@ const CHANGES: [&str; 5] = ["TL", "LSN", "Reason", "Timestamp", "New Leader"];
 const LOSSES: [&str; 3] = ["Member", "Found", "What"];
 
 pub(super) async fn history(shown: &Shown) -> Result<(), Failure> {
-    let settings = settings(&shown.cluster.config)?;
+    let settings = settings(&shown.cluster)?;
     let found = find(&settings).await?;
     let (changes, losses) = (patroni::history(&found.view, &found.contents), losses(&found));
     let text = match shown.output {

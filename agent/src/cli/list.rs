@@ -21,12 +21,12 @@ pub(super) enum Order {
 
 pub(super) async fn list(args: &ListArgs, order: Order) -> Result<(), Failure> {
     let Some(every) = args.every.or(args.again.then_some(2)) else {
-        return print(&shown(&args.shown, order).await?);
+        return print(&shown(args, order).await?);
     };
     let mut stdout = std::io::stdout();
     let clear = if stdout.is_terminal() { "\x1b[H\x1b[2J" } else { "" };
     loop {
-        let text = shown(&args.shown, order).await.unwrap_or_else(|Failure(_, why)| why);
+        let text = shown(args, order).await.unwrap_or_else(|Failure(_, why)| why);
         if let Err(error) = writeln!(stdout, "{clear}{text}") {
             return printed(Err(error));
         }
@@ -34,10 +34,18 @@ pub(super) async fn list(args: &ListArgs, order: Order) -> Result<(), Failure> {
     }
 }
 
-async fn shown(shown: &super::Shown, order: Order) -> Result<String, Failure> {
-    let settings = settings(&shown.cluster.config)?;
+async fn shown(args: &ListArgs, order: Order) -> Result<String, Failure> {
+    let shown = &args.shown;
+    let settings = settings(&shown.cluster)?;
     let found = find(&settings).await?;
-    let rows = rows(&settings.scope, &found, order);
+    let mut rows = rows(&settings.scope, &found, order);
+    for row in rows.iter_mut().filter(|_| args.extended).filter_map(Value::as_object_mut) {
+        for column in COLUMNS {
+            row.entry(column).or_insert(json!(""));
+        }
+    }
+    let time =
+        if args.timestamp { format!("{}\n", jiff::Zoned::now().strftime("%F %T")) } else { String::new() };
     let text = match shown.output {
         Output::Pretty => {
             let planned = found.contents.planned.as_ref().map(planned).unwrap_or_default();
@@ -52,10 +60,10 @@ async fn shown(shown: &super::Shown, order: Order) -> Result<String, Failure> {
         Output::Tsv => lines(&rows),
     };
     // A tab at the end belongs to an empty value.
-    Ok(text.trim_end_matches('\n').to_owned())
+    Ok(time + text.trim_end_matches('\n'))
 }
 
-const COLUMNS: [&str; 13] = [
+const COLUMNS: [&str; 14] = [
     "Member",
     "Host",
     "Role",
@@ -68,6 +76,7 @@ const COLUMNS: [&str; 13] = [
     "Progress",
     "Pending restart",
     "Scheduled restart",
+    "Tags",
     "Guard",
 ];
 
@@ -94,7 +103,7 @@ fn rows(scope: &str, found: &Found, order: Order) -> Vec<Value> {
         let (name, state) = (&member["name"], &member["state"]);
         let mut row = json!({"Cluster": scope, "Member": name, "Host": host, "Role": role, "State": state});
         row["TL"] = member["timeline"].clone();
-        for (field, title) in [("progress", "Progress"), ("guard", "Guard")] {
+        for (field, title) in [("progress", "Progress"), ("tags", "Tags"), ("guard", "Guard")] {
             if !member[field].is_null() {
                 row[title] = member[field].clone();
             }
@@ -123,7 +132,7 @@ fn rows(scope: &str, found: &Found, order: Order) -> Vec<Value> {
 /// Progress is worth a column only where there is any, and a guard where one is weak.
 fn columns(rows: &[Value]) -> Vec<&'static str> {
     let is_shown = |column: &&str| match *column {
-        "Progress" | "Pending restart" | "Scheduled restart" | "Guard" => {
+        "Progress" | "Pending restart" | "Scheduled restart" | "Tags" | "Guard" => {
             rows.iter().any(|row| !row[*column].is_null())
         }
         _ => true,
@@ -133,7 +142,7 @@ fn columns(rows: &[Value]) -> Vec<&'static str> {
 
 fn cells(row: &Value, columns: &[&str]) -> Vec<String> {
     let shown = |column: &&str| match &row[*column] {
-        progress @ Value::Object(_) => in_a_line(progress),
+        progress @ Value::Object(_) if *column == "Progress" => in_a_line(progress),
         other => cell(other),
     };
     columns.iter().map(shown).collect()

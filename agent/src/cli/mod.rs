@@ -29,10 +29,10 @@ mod restart;
 mod switchover;
 
 use crate::config::{Settings, Source, TTL_SECONDS};
-use crate::store::directory::{Contents, Directory};
+use crate::store::directory::{Contents, Directory, Member};
 use crate::store::records::{Meaning, Paths, Told, decode, view};
 use crate::store::{TRY, see_all, upkeep};
-use crate::{instance, place};
+use crate::{instance, patroni, place};
 pub use args::*;
 use clap::CommandFactory as _;
 use primacy_core::store::{Key, Record, View};
@@ -120,11 +120,11 @@ fn printed(outcome: std::io::Result<()>) -> Result<(), Failure> {
 pub async fn run(command: Command) -> Code {
     let result = match command {
         Command::Agent { .. } => unreachable!("the agent isn't run from here"),
-        Command::Validate { config } => validate(config.as_deref()).await,
+        Command::Validate { config, .. } => validate(config.as_deref()).await,
         Command::GenerateConfig(args) => generate::run(&args),
         Command::Completions { shell } => completions(shell),
         Command::Man { dir } => man(&dir),
-        Command::Version => print(concat!("primacy ", env!("CARGO_PKG_VERSION"))),
+        Command::Version(of) => version(&of).await,
         Command::List(shown) => list::list(&shown, list::Order::ByName).await,
         Command::Topology(shown) => list::list(&shown, list::Order::LeaderFirst).await,
         Command::Dsn(args) => dsn::run(&args).await,
@@ -133,13 +133,10 @@ pub async fn run(command: Command) -> Code {
         Command::Events(args) => events::events(&args).await,
         Command::Explain(args) => explain::run(&args),
         Command::Switchover(args) => switchover::run(&args).await,
-        Command::Flush(args) => match args.what {
-            Plan::Switchover => switchover::flush(&args).await,
-            Plan::Restart => restart::flush(&args).await,
-        },
+        Command::Flush(args) => flush(&args.of).await,
         Command::Failover(args) => failover::run(&args).await,
         Command::Pause(args) => pause::pause(&args).await,
-        Command::Resume(cluster) => pause::resume(&cluster).await,
+        Command::Resume { cluster, .. } => pause::resume(&cluster).await,
         Command::ShowConfig(shown) => dynamic::show(&shown).await,
         Command::EditConfig(args) => dynamic::edit(&args).await,
         Command::Reload(args) => reload::run(&args).await,
@@ -166,18 +163,73 @@ fn man(dir: &Path) -> Result<(), Failure> {
     written.map_err(|error| Failure(Code::NotDone, format!("{}: {error}", dir.display())))
 }
 
-/// The settings in a file, and in the environment.
-fn settings(path: &Path) -> Result<Settings, Failure> {
-    settings_of(Some(path))
+impl Cluster {
+    fn source(&self) -> Source {
+        Source::of(self.config.clone().or_else(patroni::ctl_file).as_deref())
+    }
 }
 
-fn settings_of(path: Option<&Path>) -> Result<Settings, Failure> {
-    let read = Source::of(path).read(None);
-    read.map(|(settings, _)| settings).map_err(|why| Failure(Code::NotDone, why))
+impl Members {
+    /// The settings, and all that was named but the cluster.
+    fn read(&self) -> Result<(Settings, Vec<String>), Failure> {
+        let settings = settings_of(&self.cluster.source())?;
+        let first = self.cluster.scope.iter().filter(|first| **first != settings.scope);
+        let names = first.chain(&self.members).cloned().collect();
+        Ok((settings, names))
+    }
+}
+
+/// The settings in a file, and in the environment.
+fn settings(cluster: &Cluster) -> Result<Settings, Failure> {
+    let settings = settings_of(&cluster.source())?;
+    match cluster.scope.as_ref().filter(|scope| **scope != settings.scope) {
+        Some(other) => {
+            let why =
+                format!("this configuration is of the cluster {}: name one of {other} by -c", settings.scope);
+            Err(Failure(Code::NotDone, why))
+        }
+        None => Ok(settings),
+    }
+}
+
+fn settings_of(source: &Source) -> Result<Settings, Failure> {
+    source.read(None).map(|(settings, _)| settings).map_err(|why| Failure(Code::NotDone, why))
+}
+
+async fn flush(of: &Members) -> Result<(), Failure> {
+    let (settings, names) = of.read()?;
+    let (plans, names): (Vec<_>, Vec<_>) =
+        names.into_iter().partition(|word| ["restart", "switchover"].contains(&word.as_str()));
+    match (plans.concat().as_str(), names.is_empty()) {
+        ("restart", _) => restart::flush(&settings, &names).await,
+        ("switchover", true) => switchover::flush(&settings).await,
+        ("switchover", false) => {
+            Err(Failure(Code::NotDone, "a switchover is the whole cluster's: name no member".to_owned()))
+        }
+        (_, _) => Err(Failure(Code::NotDone, "say what to forget: restart or switchover".to_owned())),
+    }
+}
+
+async fn version(of: &Members) -> Result<(), Failure> {
+    print(concat!("primacy ", env!("CARGO_PKG_VERSION")))?;
+    if of.cluster.scope.is_none() {
+        return Ok(());
+    }
+    let (settings, names) = of.read()?;
+    for (name, address) in members(&find(&settings).await?.contents, &names)? {
+        let said = http::status(&settings.rest, &address).await.map(|status| {
+            let postgres = status["server_version"].as_u64();
+            let postgres =
+                postgres.map(|number| format!(" PostgreSQL {}.{}", number / 10_000, number % 10_000));
+            format!("primacy {}{}", cell(&status["primacy"]["version"]), postgres.unwrap_or_default())
+        });
+        print(&format!("{name}: {}", said.as_deref().unwrap_or("no answer")))?;
+    }
+    Ok(())
 }
 
 async fn validate(path: Option<&Path>) -> Result<(), Failure> {
-    let settings = settings_of(path)?;
+    let settings = settings_of(&Source::of(path))?;
     let programs = place::programs(settings.postgres.bin_dir.as_deref());
     let programs = programs.map_err(|error| Failure(Code::NotDone, format!("{error:#}")))?;
     settings.rest.server().map_err(|error| Failure(Code::NotDone, format!("{error:#}")))?;
@@ -200,6 +252,24 @@ async fn validate(path: Option<&Path>) -> Result<(), Failure> {
         settings.scope,
         programs.display()
     ))
+}
+
+/// These members, or all, and where their agents are; the leader last.
+fn members(contents: &Contents, wanted: &[String]) -> Result<Vec<(String, String)>, Failure> {
+    let all: Vec<String> = contents.members.keys().cloned().collect();
+    let wanted = if wanted.is_empty() { &all } else { wanted };
+    let place = |name: &String| {
+        let address = contents.members.get(name).and_then(Member::api_address);
+        let missing = || Failure(Code::NotDone, format!("{name} is not there: its agent has to run"));
+        Ok((name.clone(), address.ok_or_else(missing)?))
+    };
+    let mut members = wanted.iter().map(place).collect::<Result<Vec<_>, Failure>>()?;
+    if members.is_empty() {
+        return Err(Failure(Code::NotDone, "no member is there".to_owned()));
+    }
+    let leads = |name: &String| contents.leader.as_ref().is_some_and(|(leader, _)| leader == name);
+    members.sort_by_key(|(name, _)| leads(name));
+    Ok(members)
 }
 
 /// What the store says of a cluster.

@@ -1,7 +1,7 @@
 //! `primacy pause` and `primacy resume`.
 
 use super::{Cluster, Code, Failure, PauseArgs, client, find, print, settings};
-use crate::config::{Settings, Source};
+use crate::config::Settings;
 use crate::pause::{begin, end};
 use crate::store::dynamic::{Change, Section, change};
 use crate::store::records::Paths;
@@ -29,9 +29,9 @@ pub(super) async fn resume(cluster: &Cluster) -> Result<(), Failure> {
 }
 
 async fn write(cluster: &Cluster, wanted: Section) -> Result<Settings, Failure> {
-    let settings = settings(&cluster.config)?;
+    let settings = settings(cluster)?;
     let (client, paths) = (client(&settings)?, Paths { prefix: settings.prefix.clone() });
-    let source = Source::of(Some(&cluster.config));
+    let source = cluster.source();
     let done =
         change(&client, &paths, Change::Patch(wanted), |before, after| source.judge(before, after)).await;
     done.map_err(|why| Failure(super::dynamic::code(&why), why.to_string()))?;

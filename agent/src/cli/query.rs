@@ -7,7 +7,7 @@ use std::process::Command;
 
 /// Returns only if there is no psql.
 pub(super) async fn run(args: &QueryArgs) -> Result<(), Failure> {
-    let settings = settings(&args.to.cluster.config)?;
+    let settings = settings(&args.to.cluster)?;
     let dsn = dsn::dsn(&find(&settings).await?, args.to.member.as_deref(), args.to.role)?;
     let superuser = settings.postgres.superuser;
     let dsn = format!("{dsn} {}", conninfo(&superuser.connection));

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(args: &RebuildArgs) -> Result<(), Failure> {
-    let settings = settings(&args.cluster.config)?;
+    let settings = settings(&args.cluster)?;
     let refused = |why: anyhow::Error| Failure(Code::NotDone, format!("{why:#}"));
     let resting = resting::look(settings.clone()).await.map_err(refused)?;
     let (found, entries) = store(&settings).await?;

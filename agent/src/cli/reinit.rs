@@ -1,29 +1,34 @@
 //! `primacy reinit`: a member takes a new copy of the primary's data.
 
-use super::{Code, Failure, ReinitArgs, confirmed, events, find, http, print, settings};
+use super::{Code, Failure, ReinitArgs, confirmed, events, find, http, members, print};
 use crate::config::Rest;
-use crate::store::directory::Member;
 use serde_json::json;
 use std::ops::ControlFlow;
 
 pub(super) async fn run(args: &ReinitArgs) -> Result<(), Failure> {
-    let settings = settings(&args.cluster.config)?;
-    let name = args.member.clone().unwrap_or_else(|| settings.name.to_string());
-    let contents = find(&settings).await?.contents;
-    let address = contents.members.get(&name).and_then(Member::api_address);
-    let address = address.ok_or_else(|| {
-        Failure(Code::NotDone, format!("{name} is not there: its agent has to run for a new copy"))
-    })?;
+    let (settings, mut names) = args.of.read()?;
+    if args.of.cluster.scope.is_none() {
+        names.push(settings.name.to_string());
+    } else if names.is_empty() {
+        return Err(Failure(Code::NotDone, "name the member, too".to_owned()));
+    }
+    for (name, address) in members(&find(&settings).await?.contents, &names)? {
+        reinit(args, &settings.rest, &name, &address).await?;
+    }
+    Ok(())
+}
+
+async fn reinit(args: &ReinitArgs, rest: &Rest, name: &str, address: &str) -> Result<(), Failure> {
     let question = format!("Shall {name} give up its data, which is kept aside, and take a new copy?");
     if !args.force && !args.accept_loss && !confirmed(&question) {
         return Err(Failure(Code::NotDone, format!("{name} was not asked (--force); nothing was done")));
     }
     let ask = async |consent: bool| {
-        let body = json!({"consent": consent}).to_string();
-        let asked = http::post(&settings.rest, &address, "/reinitialize", &body).await;
-        asked.map_err(|error| error.at(&address))
+        let body = json!({"consent": consent, "from_leader": args.from_leader}).to_string();
+        let asked = http::post(rest, address, "/reinitialize", &body).await;
+        asked.map_err(|error| error.at(address))
     };
-    let before = if args.wait { events::last(&settings.rest, &address).await? } else { 0 };
+    let before = if args.wait { events::last(rest, address).await? } else { 0 };
     let (mut code, mut text) = ask(false).await?;
     if text.contains("\"consent\"") {
         if !args.accept_loss && !confirmed(&format!("{text}.\nDo it?")) {
@@ -35,7 +40,7 @@ pub(super) async fn run(args: &ReinitArgs) -> Result<(), Failure> {
         return Err(Failure(Code::NotDone, format!("{name}: {text}")));
     }
     print(&format!("{name}: {text}"))?;
-    if args.wait { until_it_follows(&settings.rest, &address, before).await } else { Ok(()) }
+    if args.wait { until_it_follows(rest, address, before).await } else { Ok(()) }
 }
 
 /// Tells what happens there until the member follows the primary again.

@@ -8,7 +8,7 @@ use primacy_etcd::{Compare, Instant, Is, Keys, Op};
 use std::time::Duration;
 
 pub(super) async fn run(args: &RemoveArgs) -> Result<(), Failure> {
-    let settings = settings(&args.cluster.config)?;
+    let settings = settings(&args.cluster)?;
     let (found, entries) = cluster(&settings).await?;
     for (name, member) in &found.contents.members {
         check_stopped(name, member).await?;

@@ -1,8 +1,9 @@
 //! `primacy restart`: members restart their PostgreSQL, one after the other.
 
-use super::{Code, Failure, FlushArgs, OnlyRole, RestartArgs, confirmed, find, http, print, settings};
-use crate::config::Rest;
-use crate::store::directory::{Contents, Member};
+use super::dsn::Role;
+use super::{Code, Failure, RestartArgs, confirmed, find, http, members, print};
+use crate::config::{Rest, Settings};
+use crate::store::directory::Member;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -14,13 +15,17 @@ const STREAMS_WITHIN: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(args: &RestartArgs) -> Result<(), Failure> {
-    let settings = settings(&args.cluster.config)?;
+    let (settings, named) = args.of.read()?;
     let contents = find(&settings).await?.contents;
-    let mut members = members(&contents, &args.members)?;
+    let mut members = members(&contents, &named)?;
+    members.retain(|(name, _)| args.role.fits(&contents, name));
+    if members.is_empty() {
+        return Err(Failure(Code::NotDone, "none of them has that role".to_owned()));
+    }
     if members.last().is_some_and(|(name, _)| only_lowers_limits(&contents.members[name])) {
         members.rotate_right(1);
     }
-    if args.scheduled.is_some() && args.members.len() != 1 {
+    if args.scheduled.is_some() && members.len() != 1 {
         let why = "name one member: those that restart at the same time are all away at once";
         return Err(Failure(Code::NotDone, why.to_owned()));
     }
@@ -69,9 +74,8 @@ pub(super) async fn run(args: &RestartArgs) -> Result<(), Failure> {
 }
 
 /// `primacy flush restart`.
-pub(super) async fn flush(args: &FlushArgs) -> Result<(), Failure> {
-    let settings = settings(&args.cluster.config)?;
-    for (name, address) in members(&find(&settings).await?.contents, &args.members)? {
+pub(super) async fn flush(settings: &Settings, names: &[String]) -> Result<(), Failure> {
+    for (name, address) in members(&find(settings).await?.contents, names)? {
         let asked = http::delete(&settings.rest, &address, "/restart").await;
         match asked.map_err(|error| error.at(&address))? {
             (200 | 404, text) => print(&format!("{name}: {text}"))?,
@@ -79,24 +83,6 @@ pub(super) async fn flush(args: &FlushArgs) -> Result<(), Failure> {
         }
     }
     Ok(())
-}
-
-/// These members, or all, and where their agents are; the leader last.
-fn members(contents: &Contents, wanted: &[String]) -> Result<Vec<(String, String)>, Failure> {
-    let all: Vec<String> = contents.members.keys().cloned().collect();
-    let wanted = if wanted.is_empty() { &all } else { wanted };
-    let place = |name: &String| {
-        let address = contents.members.get(name).and_then(Member::api_address);
-        let missing = || Failure(Code::NotDone, format!("{name} is not there: its agent has to run"));
-        Ok((name.clone(), address.ok_or_else(missing)?))
-    };
-    let mut members = wanted.iter().map(place).collect::<Result<Vec<_>, Failure>>()?;
-    if members.is_empty() {
-        return Err(Failure(Code::NotDone, "no member is there".to_owned()));
-    }
-    let leads = |name: &String| contents.leader.as_ref().is_some_and(|(leader, _)| leader == name);
-    members.sort_by_key(|(name, _)| leads(name));
-    Ok(members)
 }
 
 /// Whether this is a primary that has to go first: no standby can have lower limits than it has.
@@ -111,11 +97,10 @@ fn only_lowers_limits(member: &Member) -> bool {
 
 fn body(args: &RestartArgs) -> Value {
     let mut body = json!({"timeout": args.timeout});
-    if let Some(role) = args.role {
-        body["role"] = json!(match role {
-            OnlyRole::Primary => "primary",
-            OnlyRole::Replica => "replica",
-        });
+    match args.role {
+        Role::Primary => body["role"] = json!("primary"),
+        Role::Replica => body["role"] = json!("replica"),
+        Role::Any => {}
     }
     if args.pending {
         body["restart_pending"] = json!(true);

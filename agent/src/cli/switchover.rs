@@ -1,14 +1,14 @@
 //! `primacy switchover`.
 
-use super::{Code, Failure, FlushArgs, SwitchoverArgs, client, confirmed, find, http, print, settings};
-use crate::config::Rest;
+use super::{Code, Failure, SwitchoverArgs, client, confirmed, find, http, print, settings};
+use crate::config::{Rest, Settings};
 use crate::planned;
 use crate::store::directory::Contents;
 use crate::store::records::Paths;
 use serde_json::json;
 
 pub(super) async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
-    let settings = settings(&args.cluster.config)?;
+    let settings = settings(&args.cluster)?;
     let contents = match find(&settings).await {
         Ok(found) => found.contents,
         Err(failure) if args.leader.is_none() => return Err(failure),
@@ -31,16 +31,12 @@ pub(super) async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
 }
 
 /// `primacy flush switchover`.
-pub(super) async fn flush(args: &FlushArgs) -> Result<(), Failure> {
-    if !args.members.is_empty() {
-        return Err(Failure(Code::NotDone, "a switchover is the whole cluster's: name no member".to_owned()));
-    }
-    let settings = settings(&args.cluster.config)?;
-    let Some(planned) = find(&settings).await?.contents.planned else {
+pub(super) async fn flush(settings: &Settings) -> Result<(), Failure> {
+    let Some(planned) = find(settings).await?.contents.planned else {
         return print("no switchover is planned");
     };
     let paths = Paths { prefix: settings.prefix.clone() };
-    match planned::remove(&client(&settings)?, &paths, &planned).await {
+    match planned::remove(&client(settings)?, &paths, &planned).await {
         Ok(true) => print(&format!("forgotten: {planned}")),
         Ok(false) => {
             Err(Failure(Code::NotDone, "it is another one by now, or has begun: look again".to_owned()))

@@ -235,7 +235,8 @@ impl Local {
                 let source = self.upstream(from)?;
                 asides::warn_if_short(&self.postgres);
                 let spared = self.directory.look().to_copy_from(&self.settings.name, order.epoch);
-                if let Some((standby, address)) = spared {
+                let of_leader = std::mem::take(&mut self.board.look().copy_leader);
+                if let Some((standby, address)) = spared.filter(|_| !of_leader) {
                     tracing::info!("copies {standby}, as it has the tag clonefrom");
                     match self.postgres.clone_from(&address, &identity(), by).await {
                         Ok(()) => return Ok(()),

@@ -1,5 +1,6 @@
 //! Patroni's words: what its tools expect in keys of the store and in answers of the REST interface.
 
+mod arguments;
 mod metrics;
 
 use crate::board::Seen;
@@ -8,6 +9,7 @@ use crate::instance::missing;
 use crate::pause;
 use crate::planned::Planned;
 use crate::store::directory::{Contents, Member};
+pub use arguments::{arguments, ctl_file};
 pub use metrics::metrics;
 use primacy_core::instance::Instance;
 use primacy_core::lineage;
@@ -42,7 +44,7 @@ pub fn history(view: &View, contents: &Contents) -> Vec<Value> {
 /// `state` in all documents.
 pub fn state(seen: &Seen) -> &'static str {
     if let Some(activity) = seen.activity {
-        return activity;
+        return if seen.node.as_ref().is_some_and(Node::is_restarting) { "restarting" } else { activity };
     }
     match seen.node.as_ref().map(Node::instance) {
         // It takes no connections yet, whether or not an order waits for that.
@@ -187,6 +189,9 @@ pub fn status(seen: &Seen, settings: &Settings, answered: u64, now: Time) -> Val
     if seen.node.as_ref().is_some_and(Node::is_paused) {
         put("pause", json!(true));
     }
+    if seen.watchdog_failed {
+        put("watchdog_failed", json!(true));
+    }
     if seen.node.as_ref().is_some_and(unlocked) {
         put("cluster_unlocked", json!(true));
     }
@@ -210,6 +215,7 @@ pub fn status(seen: &Seen, settings: &Settings, answered: u64, now: Time) -> Val
         put("tags", Value::Object(tags));
     }
     put("patroni", json!({"version": VERSION, "scope": settings.scope, "name": settings.name}));
+    put("primacy", json!({"version": env!("CARGO_PKG_VERSION")}));
     Value::Object(status)
 }
 
