@@ -15,12 +15,13 @@
 //! | [`journals`] | the agents' journals, given to the core once more |
 //! | [`report`] | the same outcome for people and as JSON |
 //! | [`tools`] | HAProxy, patronictl and others, with a cluster of ours |
-//! | [`moved`] | a cluster of Patroni's that becomes one of ours, and one of Patroni's again |
+//! | [`dropin`] | clusters with Patroni's files: begun, operated, measured, taken over from Patroni and given back |
 //! | [`packages`] | the Debian packages a lab needs |
 //! | [`parts`] | the parts of `cargo verify` |
 
 pub mod chaos;
 pub mod client;
+pub mod dropin;
 pub mod faults;
 pub(crate) mod front;
 pub mod host;
@@ -28,7 +29,6 @@ pub mod journals;
 pub mod judge;
 pub mod keeper;
 pub mod lab;
-pub mod moved;
 pub mod network;
 pub mod packages;
 pub mod parts;

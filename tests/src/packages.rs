@@ -21,6 +21,7 @@ pub struct Need {
 const NEEDS: &[Need] = &[
     Need { package: "postgresql-15", program: POSTGRES },
     Need { package: "etcd-server", program: "etcd" },
+    Need { package: "etcd-client", program: "etcdctl" },
     Need { package: "iproute2", program: "ip" },
     Need { package: "util-linux", program: "unshare" },
     Need { package: "util-linux", program: "nsenter" },
@@ -35,7 +36,6 @@ const TOOLS: &[Need] = &[
     Need { package: "pgbouncer", program: "pgbouncer" },
     Need { package: "keepalived", program: "keepalived" },
     Need { package: "curl", program: "curl" },
-    Need { package: "etcd-client", program: "etcdctl" },
     Need { package: "python3-pip", program: "pip3" },
 ];
 
@@ -170,7 +170,10 @@ mod tests {
     #[test]
     fn each_missing_package_is_named_once() {
         let none = missing_among(NEEDS, &|_| false);
-        assert_eq!(none, ["postgresql-15", "etcd-server", "iproute2", "util-linux", "gcc", "openssl"]);
+        assert_eq!(
+            none,
+            ["postgresql-15", "etcd-server", "etcd-client", "iproute2", "util-linux", "gcc", "openssl"]
+        );
         let some = missing_among(NEEDS, &|need| need.program != "etcd");
         assert_eq!(some, ["etcd-server"]);
         assert_eq!(by_hand(&some), "  apt-get update && apt-get install --no-install-recommends etcd-server");

@@ -88,6 +88,7 @@ pub const PARTS: &[Part] = &[
     part("network", When::Always, 60, &["@lab", "check"]),
     part("clusters", When::Usual, 600, &["@lab", "--name", "verify", "fault", "quick"]),
     part("clusters", When::Full, 3_600, &["@lab", "--name", "verify", "fault", "all", "--times", "3"]),
+    part("samples", When::Always, 900, &["@lab", "--name", "verify", "samples"]),
     part("tools", When::Full, 900, &["@lab", "--name", "verify", "tools"]),
     part("stories", When::Full, 900, &["@lab", "--name", "verify", "scenario"]),
 ];

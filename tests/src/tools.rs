@@ -9,17 +9,17 @@ use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 
+use crate::dropin;
 use crate::lab::Lab;
-use crate::moved;
 use crate::network::{CLIENT, NODES};
 use crate::place;
 
 /// Debian's, to which its pip belongs. There may be others.
-const PYTHON: &str = "/usr/bin/python3";
+pub(crate) const PYTHON: &str = "/usr/bin/python3";
 
 /// What is installed by pip, below the target directory.
 const PACKAGES: [&str; 4] =
-    ["patroni[etcd3]==4.1.*", "psycopg2-binary", "check-patroni==2.2.*", "prometheus-client==0.2*"];
+    ["patroni[etcd3]==4.1.*", "psycopg2-binary", "check-patroni==2.2.*", "prometheus-client==0.21.*"];
 
 /// Whoever has not done by then hangs.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -53,6 +53,8 @@ const PATRONICTL: &[Asked] = &[
     ("restart lab --role primary --force", "Success: restart on member"),
     ("switchover lab --candidate STANDBY --force", "Successfully switched over to \"STANDBY\""),
     ("resume lab --wait", "Success: cluster management is resumed"),
+    ("dsn lab -r replica", "port=5432"),
+    ("query lab -U postgres -c SELECT(6*7)", "42"),
     ("history", "no recovery target specified"),
     ("flush lab switchover --force", "No pending scheduled switchover"),
 ];
@@ -67,24 +69,39 @@ const CHECK_PATRONI: &[Asked] = &[
     ("node_is_pending_restart", "NODEISPENDINGRESTART OK"),
 ];
 
-/// Has all of them work with the lab's cluster, which is healthy; says what came of each. Returns how many passed, and how many
-/// failed.
+/// How many checks went which way.
+#[derive(Default)]
+pub struct Tally {
+    /// Well.
+    pub passed: usize,
+    /// Not so.
+    pub failed: usize,
+}
+
+impl Tally {
+    /// Prints what came of one, and counts it.
+    pub fn say(&mut self, name: &str, done: Result<String>) {
+        match done {
+            Ok(said) => {
+                self.passed += 1;
+                println!("passed  {name}: {said}");
+            }
+            Err(error) => {
+                self.failed += 1;
+                println!("FAILED  {name}: {error:#}");
+            }
+        }
+    }
+}
+
+/// Has all of them work with the lab's cluster, which is healthy; says what came of each.
 ///
 /// # Errors
 /// If they can't even be tried.
-pub fn run(lab: &Lab) -> Result<(usize, usize)> {
+pub fn run(lab: &Lab) -> Result<Tally> {
     let tools = Tools::install(lab)?;
-    let (mut passed, mut failed) = (0, 0);
-    let mut say = |name: &str, done: Result<String>| match done {
-        Ok(said) => {
-            passed += 1;
-            println!("passed  {name}: {said}");
-        }
-        Err(error) => {
-            failed += 1;
-            println!("FAILED  {name}: {error:#}");
-        }
-    };
+    let mut tally = Tally::default();
+    let mut say = |name: &str, done| tally.say(name, done);
     tools.wait_for_all()?;
     for (words, expected) in PATRONICTL {
         say(&format!("patronictl {words}"), tools.patronictl(words, expected));
@@ -100,13 +117,12 @@ pub fn run(lab: &Lab) -> Result<(usize, usize)> {
     say("primacy query, for what post_bootstrap has made", tools.filled());
     say("primacy list -w 1, for three seconds", tools.watched());
     say("psql, with all hosts and target_session_attrs", tools.by_libpq());
-    let moved = moved::there_and_back(&tools.namespace, &place::of_lab(&lab.name), &tools.folder);
-    say("a cluster of Patroni's is adopted", moved);
+    say("a cluster of Patroni's is adopted", dropin::there_and_back(lab, &tools.folder));
     say("PgBouncer and HAProxy through a switchover", tools.pgbouncer());
     say("keepalived moves an address with the primary", tools.keepalived());
     say("HAProxy through the loss of the primary's host", tools.haproxy());
     tools.wait_for_all()?;
-    Ok((passed, failed))
+    Ok(tally)
 }
 
 /// A member as patronictl lists it.
@@ -115,7 +131,7 @@ pub fn run(lab: &Lab) -> Result<(usize, usize)> {
 pub(crate) struct Member {
     pub(crate) member: String,
     pub(crate) role: String,
-    state: String,
+    pub(crate) state: String,
 }
 
 /// The programs, on the clients' host.

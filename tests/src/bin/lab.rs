@@ -11,7 +11,8 @@ use primacy_tests::lab::{Lab, Options, again_as_root, inner_role, is_root};
 use primacy_tests::network::{self, Host};
 use primacy_tests::report::{self, Live};
 use primacy_tests::time::Moment;
-use primacy_tests::{journals, packages, place};
+use primacy_tests::tools::Tally;
+use primacy_tests::{dropin, journals, packages, place};
 
 /// Clusters of real etcd, agents and PostgreSQL on three hosts, with faults and clients that count.
 #[derive(Parser)]
@@ -102,6 +103,10 @@ enum Act {
     },
     /// Has HAProxy, PgBouncer, keepalived, patronictl, check_patroni and etcdctl work with the cluster; installs them.
     Tools,
+    /// Begins clusters with files like Patroni's samples, and operates them.
+    Samples,
+    /// Measures how quickly agents answer and act, and their memory.
+    Figures,
     /// Runs a program in the network of a host.
     Exec {
         /// h1, h2, h3 or client.
@@ -149,6 +154,8 @@ fn act(arguments: Arguments, words: &[String]) -> Result<bool> {
         Act::Chaos { minutes, seed, logs } => chaos(&options, minutes, seed, logs),
         Act::Exec { host, command } => exec(&options.name, &host, &command),
         Act::Tools => tools(&options),
+        Act::Samples => Ok(tell(&dropin::try_samples(&bare(&options)?))),
+        Act::Figures => dropin::measure(&bare(&options)?).inspect(|lines| print!("{lines}")).map(|_| true),
         Act::Check => network::check::run(),
         Act::Down => down(&options.name),
     }
@@ -234,6 +241,11 @@ fn ready(options: &Options) -> Result<Lab> {
     let lab = Lab::start(options)?;
     faults::prepare(&lab).inspect_err(|_| keep_logs(&lab, "up"))?;
     Ok(lab)
+}
+
+/// The same without a cluster.
+fn bare(options: &Options) -> Result<Lab> {
+    Lab::find(&options.name).or_else(|_| packages::check().and_then(|()| Lab::start(options)))
 }
 
 fn chosen(ids: &[String]) -> Result<Vec<Fault>> {
@@ -342,12 +354,17 @@ fn once(lab: &Lab, fault: &Fault, name: &str, json: bool) -> Result<Outcome> {
 fn tools(options: &Options) -> Result<bool> {
     packages::install_tools()?;
     let lab = ready(options)?;
-    let (passed, failed) = primacy_tests::tools::run(&lab).inspect_err(|_| keep_logs(&lab, "tools"))?;
-    if failed > 0 {
+    let tally = primacy_tests::tools::run(&lab).inspect_err(|_| keep_logs(&lab, "tools"))?;
+    if tally.failed > 0 {
         keep_logs(&lab, "tools");
     }
+    Ok(tell(&tally))
+}
+
+/// Whether all went well.
+fn tell(Tally { passed, failed }: &Tally) -> bool {
     println!("test result: {passed} passed; {failed} failed");
-    Ok(failed == 0)
+    *failed == 0
 }
 
 fn keep_logs(lab: &Lab, what: &str) {

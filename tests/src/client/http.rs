@@ -52,7 +52,7 @@ async fn talk(host: Host, port: u16, path: &str, body: Option<&Value>) -> Result
     parse(&String::from_utf8_lossy(&bytes))
 }
 
-fn parse(answer: &str) -> Result<Answer> {
+pub(crate) fn parse(answer: &str) -> Result<Answer> {
     let (head, text) = answer.split_once("\r\n\r\n").context("an answer without end of its head")?;
     let code = head.split(' ').nth(1).and_then(|code| code.parse().ok()).context("an answer without code")?;
     Ok(Answer { code, body: serde_json::from_str(text).unwrap_or(Value::Null), text: text.to_string() })
