@@ -41,6 +41,7 @@ const LAST_WORDS: Duration = Duration::from_millis(500);
 pub async fn main(config: Option<&Path>) -> Code {
     // One that began anew would be known as `exe` to those who look for it.
     let _ = std::fs::write("/proc/self/comm", "primacy");
+    let signals = signals();
     let source = Source::of(config);
     let (settings, document) = match source.read(None) {
         Ok(read) => read,
@@ -56,15 +57,17 @@ pub async fn main(config: Option<&Path>) -> Code {
             return Code::NotDone;
         }
     };
-    let end = run(settings, source, document).await;
+    let end = async { run(settings, source, document, signals?).await }.await;
     if let Err(error) = &end {
         tracing::error!("{error:#}");
     }
     log.flush(LAST_WORDS);
     match end {
         Ok(End::Stopped) => Code::Done,
-        Ok(End::Anew(legacy, listener)) => {
-            let error = legacy.pass_on(listener);
+        Ok(End::Anew { board, etcd, listener }) => {
+            // A signal may have come meanwhile.
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            let error = Legacy::of(&board, &etcd.borrow()).pass_on(listener);
             eprintln!("primacy: could not start the agent anew: {error}");
             Code::NotDone
         }
@@ -77,7 +80,7 @@ enum End {
     /// Its node has stopped in order.
     Stopped,
     /// Another one shall go on in its place, by another configuration.
-    Anew(Legacy, TcpListener),
+    Anew { board: Board, etcd: watch::Receiver<primacy_etcd::Config>, listener: TcpListener },
 }
 
 /// What an agent must have for itself on its host before it does anything.
@@ -140,8 +143,13 @@ fn signals() -> anyhow::Result<[Signal; 3]> {
     ])
 }
 
-async fn run(settings: Settings, source: Source, document: Value) -> anyhow::Result<End> {
-    let [terminated, interrupted, hangup] = signals()?;
+async fn run(
+    settings: Settings,
+    source: Source,
+    document: Value,
+    signals: [Signal; 3],
+) -> anyhow::Result<End> {
+    let [terminated, interrupted, hangup] = signals;
     let legacy = Legacy::inherited();
     let Here { data_dir, run_dir, _lock, listener, tls } = Here::take(&settings, legacy.as_ref()).await?;
     let watched = try_watchdog(&settings, &data_dir, &run_dir);
@@ -219,7 +227,7 @@ async fn run(settings: Settings, source: Source, document: Value) -> anyhow::Res
     desk.close(exit.as_ref().is_some_and(|exit| !exit.node.is_free_to_go())).await;
     // A store that doesn't take them lets the key expire.
     let _ = tokio::join!(timeout(LAST_WORDS, mirror), door.close());
-    Ok(if exit.is_some() { End::Stopped } else { End::Anew(Legacy::of(&board, &etcd.borrow()), listener) })
+    Ok(if exit.is_some() { End::Stopped } else { End::Anew { board, etcd, listener } })
 }
 
 /// Goes on where the agent before this one has left off, if there was one, and lets requests in.

@@ -9,7 +9,7 @@ use crate::store::directory::Directory;
 use crate::store::dynamic::{Section, keep};
 use crate::telemetry;
 use primacy_core::{Node, Role};
-use primacy_postgres::{Instant, Postgres, Wishes};
+use primacy_postgres::{Error, Instant, Postgres, Wishes};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -127,11 +127,7 @@ impl Reloader {
         }
         let mut dynamic = self.directory.look().dynamic.subscribe();
         dynamic.mark_changed();
-        // They may have changed while no agent ran; and mistakes in what counts only after a failover are better found now.
-        let wishes = wishes(&self.settings.postgres);
-        if wishes.primary.is_some() || self.postgres.goes_by_others().await {
-            self.untried = Some(wishes);
-        }
+        let mut confirmed = false;
         // After that pause the agent is to begin anew.
         let (mut request, mut anew) = (0, None);
         loop {
@@ -168,6 +164,10 @@ impl Reloader {
                 },
                 Cause::Person => Some(self.reload(cause).await),
             };
+            if !confirmed && !matches!(done, Some(Err(_))) && self.is_as_stored() && cause == Cause::Dynamic {
+                confirmed = true;
+                self.catch_up().await;
+            }
             // Without an answer nothing runs, or it is busy with something else.
             let pending = self.postgres.pending_restart(soon()).await;
             if let Ok(pending) = &pending {
@@ -179,6 +179,31 @@ impl Reloader {
                 let pause = if cause == Cause::Person { ANSWER } else { Duration::ZERO };
                 anew = done.map_or(anew, |done| done.anew.then_some(pause));
             }
+        }
+    }
+
+    fn is_as_stored(&self) -> bool {
+        let contents = self.directory.look();
+        contents
+            .dynamic
+            .borrow()
+            .as_ref()
+            .is_some_and(|stored| Some(&stored.section) == self.dynamic.as_ref())
+    }
+
+    /// Settings may have changed while no agent ran; and mistakes in what counts only after a failover are better found now. Not before
+    /// the store has confirmed them: a server that runs may know better than a file, or an old copy.
+    async fn catch_up(&mut self) {
+        self.keep_copy();
+        let wanted = self.postgres.wanted();
+        if wanted.primary.is_some() || self.postgres.goes_by_others().await {
+            self.untried = Some(wanted);
+        }
+    }
+
+    fn keep_copy(&self) {
+        if let Some(Err(error)) = self.dynamic.as_ref().map(|dynamic| keep(dynamic, &self.run_dir)) {
+            tracing::warn!(%error, "no copy of the dynamic configuration is kept");
         }
     }
 
@@ -225,12 +250,7 @@ impl Reloader {
         let taken = same
             || self.postgres.reconfigure(wishes.clone(), soon()).await.map_err(|error| error.to_string())?;
         self.untried = (!taken).then_some(wishes);
-        if let Some(dynamic) = &self.dynamic {
-            let kept = keep(dynamic, &self.run_dir);
-            kept.unwrap_or_else(
-                |error| tracing::warn!(%error, "no copy of the dynamic configuration is kept"),
-            );
-        }
+        self.keep_copy();
         // The document isn't taken over: what waits for the next start is named each time.
         let waiting = if differs { waiting(&self.document, &document) } else { Vec::new() };
         let anew = counts_anew(&waiting);
@@ -261,7 +281,7 @@ impl Reloader {
         let wishes = self.untried.take()?;
         match self.postgres.reconfigure(wishes.clone(), soon()).await {
             Ok(true) => Some(Ok(Done { waiting: Vec::new(), taken: true, anew: false })),
-            Ok(false) => {
+            Ok(false) | Err(Error::TimedOut(_)) => {
                 self.untried = Some(wishes);
                 None
             }

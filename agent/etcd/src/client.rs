@@ -76,8 +76,8 @@ impl Client {
         Config { others, cluster: cluster.get().copied().or(config.cluster), ..config.clone() }
     }
 
-    /// Asks the cluster for its members, and from then on goes round over them, too. Nothing is added if as many endpoints are named
-    /// as it has members: they may be the same ones by other names. One try.
+    /// Asks the cluster for its members, and from then on goes round over those that answer, too. Nothing is added if as many endpoints are named
+    /// as it has members: they may be the same ones by other names. One try for each.
     ///
     /// # Errors
     /// See [`Error`].
@@ -88,13 +88,16 @@ impl Client {
         }
         let mut members = self.member_list(deadline).await?;
         members.retain(|member| !member.is_learner);
-        let mut round = self.round();
-        round.truncate(endpoints.len());
+        let cluster = self.cluster(deadline).await?;
         let urls =
             members.iter().flat_map(|member| &member.client_urls).filter(|_| members.len() > endpoints.len());
-        for endpoint in urls.filter_map(|url| config.endpoint(url).ok()) {
-            if round.iter().all(|(known, _)| *known != endpoint) {
-                round.push((endpoint, Resolver::default()));
+        let said: Vec<_> = urls.filter_map(|url| config.endpoint(url).ok()).collect();
+        self.round().retain(|(endpoint, _)| endpoints.contains(endpoint) || said.contains(endpoint));
+        for endpoint in said {
+            let is_new = self.round().iter().all(|(known, _)| *known != endpoint);
+            // One behind a firewall would cost a try in each round.
+            if is_new && self.cluster_at(&endpoint, deadline).await == Ok(cluster) {
+                self.round().push((endpoint, Resolver::default()));
             }
         }
         Ok(())

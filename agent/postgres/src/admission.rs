@@ -6,10 +6,18 @@
 
 use crate::config::literal;
 use crate::process::wait;
-use crate::{Error, Instant, Postgres, files};
+use crate::{Error, Instant, Postgres, Settings, files};
 
 /// When the configuration was loaded last before the clients were shut out.
 pub(crate) struct Closed(String);
+
+impl Settings {
+    /// Whether an earlier agent has kept clients out. Writing other settings must not let them in.
+    pub(crate) fn was_left_closed(&self) -> bool {
+        let text = files::read(&self.data_dir.join("pg_hba.conf")).ok().flatten().unwrap_or_default();
+        text.lines().next() == self.hba_head(true).lines().next()
+    }
+}
 
 impl Postgres {
     /// Whether clients are kept out.

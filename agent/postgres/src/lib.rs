@@ -248,7 +248,12 @@ impl Postgres {
     /// The instance with these settings.
     pub fn new(settings: Settings) -> Postgres {
         let wanted = Arc::new(settings.wishes.clone());
-        let known = reload::Known { taken: Arc::clone(&wanted), wanted, ..reload::Known::default() };
+        let known = reload::Known {
+            taken: Arc::clone(&wanted),
+            wanted,
+            closed: settings.was_left_closed(),
+            ..reload::Known::default()
+        };
         let known = Arc::new(Mutex::new(known));
         Postgres {
             settings: Arc::new(settings),

@@ -92,6 +92,11 @@ impl Postgres {
         taken
     }
 
+    /// What was wished last, for both roles.
+    pub fn wanted(&self) -> Wishes {
+        Wishes::clone(&self.known().wanted)
+    }
+
     /// Whether just these wishes count already.
     pub fn has_taken(&self, wishes: &Wishes) -> bool {
         let known = self.known();
@@ -129,6 +134,7 @@ impl Postgres {
             let why = format!("{LIBRARY}: needs another start of the agent, which holds it back on standbys");
             return Err(Error::Unfit(why));
         }
+        self.known().usual_sockets = None;
         if self.postmaster().is_none() {
             // Nothing is written where a copy may just be made or mended.
             self.wish(Arc::new(wishes));

@@ -6,7 +6,10 @@
 use crate::process::find_postmaster;
 use crate::{Error, Instant, Postgres, Settings, Wishes, files};
 use rustix::fs::{Access, access};
+use rustix::process::geteuid;
 use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,7 +21,7 @@ const ASK: Duration = Duration::from_secs(3);
 /// Whether this process runs as the user of this name. One that only a directory service knows doesn't count: without that service
 /// the agent would be locked out.
 pub fn runs_as(name: &str) -> bool {
-    let (users, own) = (fs::read_to_string("/etc/passwd"), rustix::process::geteuid().as_raw().to_string());
+    let (users, own) = (fs::read_to_string("/etc/passwd"), geteuid().as_raw().to_string());
     let entry =
         users.iter().flat_map(|users| users.lines()).find(|line| line.split(':').nth(2) == Some(&own));
     entry.is_some_and(|entry| entry.split(':').next() == Some(name))
@@ -61,18 +64,13 @@ impl Postgres {
         said.unwrap_or_default()
     }
 
-    /// For when nothing of this instance runs. Another instance's lock stays.
+    /// For when nothing of this instance runs.
     pub(crate) async fn remove_socket_locks(&self) -> Result<(), Error> {
-        let settings = &self.settings;
-        for folder in self.sockets(&self.wishes()).await {
-            let lock = folder.join(format!(".s.PGSQL.{}.lock", settings.port));
-            let is_ours =
-                |text: String| text.lines().nth(1).is_none_or(|dir| Path::new(dir) == settings.data_dir);
-            if folder == settings.run_dir || fs::read_to_string(&lock).is_ok_and(is_ours) {
-                files::remove(&lock)?;
-            }
-        }
-        Ok(())
+        let folders = self.sockets(&self.wishes()).await;
+        folders
+            .iter()
+            .filter(|folder| folder.is_absolute())
+            .try_for_each(|folder| files::remove(&self.settings.socket_lock(folder)))
     }
 }
 
@@ -101,6 +99,22 @@ impl Settings {
             return Err("copies and rewinds would take it for data: name a folder elsewhere".to_owned());
         }
         access(&folder, Access::WRITE_OK | Access::EXEC_OK).map_err(|error| error.to_string())?;
-        Ok(folder)
+        let lock = self.socket_lock(&folder);
+        // A power cut may have left it empty.
+        let names_us = |text: String| text.lines().nth(1).is_none_or(|dir| Path::new(dir) == self.data_dir);
+        let is_ours = |found: fs::Metadata| {
+            found.is_file()
+                && found.uid() == geteuid().as_raw()
+                && fs::read_to_string(&lock).is_ok_and(names_us)
+        };
+        match lock.symlink_metadata().map(is_ours) {
+            Ok(false) => Err(format!("{} is somebody else's", lock.display())),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error.to_string()),
+            Ok(true) | Err(_) => Ok(folder),
+        }
+    }
+
+    fn socket_lock(&self, folder: &Path) -> PathBuf {
+        folder.join(format!(".s.PGSQL.{}.lock", self.port))
     }
 }

@@ -23,7 +23,9 @@ pub async fn post(board: &Board, body: &[u8]) -> Answer {
         Err(answer) => return answer,
     };
     board.look().copy_leader = from_leader;
-    match board.command(Command::Reinit { consent }).await {
+    let reply = board.command(Command::Reinit { consent }).await;
+    board.look().copy_leader &= reply == Some(Reply::Reinitializes);
+    match reply {
         Some(reply) => answer(&reply, board.look().node.as_ref().and_then(Node::needs_operator)),
         None => Answer::text(StatusCode::SERVICE_UNAVAILABLE, "the agent is about to exit"),
     }

@@ -216,7 +216,7 @@ async fn version(of: &Members) -> Result<(), Failure> {
         return Ok(());
     }
     let (settings, names) = of.read()?;
-    for (name, address) in members(&find(&settings).await?.contents, &names)? {
+    for (name, address) in members(&find(&settings).await?.contents, &names, dsn::Role::Any)? {
         let said = http::status(&settings.rest, &address).await.map(|status| {
             let postgres = status["server_version"].as_u64();
             let postgres =
@@ -237,6 +237,17 @@ async fn validate(path: Option<&Path>) -> Result<(), Failure> {
     instance::try_parameters(&settings)
         .await
         .map_err(|error| Failure(Code::NotDone, format!("{error:#}")))?;
+    let is_shadowed = |line: &String| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        ["local", _, user, ref method @ ..] => {
+            ["all", &settings.postgres.superuser.username].contains(&user) && method != ["peer"]
+        }
+        _ => false,
+    };
+    if settings.postgres.hba.iter().any(is_shadowed) {
+        eprintln!(
+            "pg_hba: by a socket only the agent's user becomes the superuser, whatever your local lines say; others need TCP"
+        );
+    }
     let ttl = settings.core.ttl;
     if ttl > Span::secs(TTL_SECONDS) {
         eprintln!(
@@ -254,8 +265,12 @@ async fn validate(path: Option<&Path>) -> Result<(), Failure> {
     ))
 }
 
-/// These members, or all, and where their agents are; the leader last.
-fn members(contents: &Contents, wanted: &[String]) -> Result<Vec<(String, String)>, Failure> {
+/// These members, or all, as far as they have this role, and where their agents are; the leader last.
+fn members(
+    contents: &Contents,
+    wanted: &[String],
+    role: dsn::Role,
+) -> Result<Vec<(String, String)>, Failure> {
     let all: Vec<String> = contents.members.keys().cloned().collect();
     let wanted = if wanted.is_empty() { &all } else { wanted };
     let place = |name: &String| {
@@ -264,8 +279,9 @@ fn members(contents: &Contents, wanted: &[String]) -> Result<Vec<(String, String
         Ok((name.clone(), address.ok_or_else(missing)?))
     };
     let mut members = wanted.iter().map(place).collect::<Result<Vec<_>, Failure>>()?;
+    members.retain(|(name, _)| role.fits(contents, name));
     if members.is_empty() {
-        return Err(Failure(Code::NotDone, "no member is there".to_owned()));
+        return Err(Failure(Code::NotDone, "no such member is there".to_owned()));
     }
     let leads = |name: &String| contents.leader.as_ref().is_some_and(|(leader, _)| leader == name);
     members.sort_by_key(|(name, _)| leads(name));

@@ -1,5 +1,6 @@
 //! `primacy reinit`: a member takes a new copy of the primary's data.
 
+use super::dsn::Role;
 use super::{Code, Failure, ReinitArgs, confirmed, events, find, http, members, print};
 use crate::config::Rest;
 use serde_json::json;
@@ -12,7 +13,7 @@ pub(super) async fn run(args: &ReinitArgs) -> Result<(), Failure> {
     } else if names.is_empty() {
         return Err(Failure(Code::NotDone, "name the member, too".to_owned()));
     }
-    for (name, address) in members(&find(&settings).await?.contents, &names)? {
+    for (name, address) in members(&find(&settings).await?.contents, &names, Role::Any)? {
         reinit(args, &settings.rest, &name, &address).await?;
     }
     Ok(())

@@ -22,9 +22,7 @@ pub(super) async fn run(args: &ReloadArgs) -> Result<(), Failure> {
     }
     let contents = find(&settings).await?.contents;
     let mut code = Code::Done;
-    for (name, address) in
-        members(&contents, &names)?.iter().filter(|(name, _)| args.role.fits(&contents, name))
-    {
+    for (name, address) in &members(&contents, &names, args.role)? {
         match reload(&settings.rest, address).await {
             Ok(said) => print(&format!("{name}: {said}"))?,
             // Each has a file of its own.

@@ -17,11 +17,14 @@ const LOOK: Duration = Duration::from_millis(200);
 pub(super) async fn run(args: &RestartArgs) -> Result<(), Failure> {
     let (settings, named) = args.of.read()?;
     let contents = find(&settings).await?.contents;
-    let mut members = members(&contents, &named)?;
-    members.retain(|(name, _)| args.role.fits(&contents, name));
-    if members.is_empty() {
-        return Err(Failure(Code::NotDone, "none of them has that role".to_owned()));
+    if named.is_empty()
+        && args.of.cluster.scope.as_ref().is_some_and(|word| contents.members.contains_key(word))
+    {
+        let why =
+            "that is the cluster, and a member: say it twice for the member, or not at all for all of them";
+        return Err(Failure(Code::NotDone, why.to_owned()));
     }
+    let mut members = members(&contents, &named, args.role)?;
     if members.last().is_some_and(|(name, _)| only_lowers_limits(&contents.members[name])) {
         members.rotate_right(1);
     }
@@ -75,7 +78,7 @@ pub(super) async fn run(args: &RestartArgs) -> Result<(), Failure> {
 
 /// `primacy flush restart`.
 pub(super) async fn flush(settings: &Settings, names: &[String]) -> Result<(), Failure> {
-    for (name, address) in members(&find(settings).await?.contents, names)? {
+    for (name, address) in members(&find(settings).await?.contents, names, Role::Any)? {
         let asked = http::delete(&settings.rest, &address, "/restart").await;
         match asked.map_err(|error| error.at(&address))? {
             (200 | 404, text) => print(&format!("{name}: {text}"))?,

@@ -21,7 +21,7 @@ const EVERY: Duration = Duration::from_secs(3600);
 const NEAR: Duration = Duration::from_secs(5);
 
 /// How often etcd is asked which members it has.
-const DISCOVER: Duration = Duration::from_secs(300);
+const DISCOVER: Duration = Duration::from_secs(60);
 
 /// The pause while the cluster is not kept yet.
 const SOON: Duration = Duration::from_secs(10);
@@ -59,7 +59,7 @@ pub async fn stay_near(client: Client) {
 /// Learns of the members that the configuration doesn't name, and makes them `known`. Runs for as long as the runtime does.
 pub async fn discover(client: Client, known: watch::Sender<Config>) {
     loop {
-        let answered = client.discover(Instant::now() + PATIENCE).await.is_ok();
+        let answered = client.discover(Instant::now() + SOON).await.is_ok();
         known.send_replace(client.config());
         tokio::time::sleep(if answered { DISCOVER } else { SOON }).await;
     }

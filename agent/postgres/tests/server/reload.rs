@@ -1,6 +1,6 @@
 //! Other settings for a server that runs.
 
-use crate::common::{Node, SECRET, as_postgres, primary, runtime, soon, standby};
+use crate::common::{Node, SECRET, as_postgres, begun, primary, runtime, soon, standby};
 use primacy_postgres::{Error, Instant, Wishes};
 use serde_json::json;
 use std::sync::Arc;
@@ -261,6 +261,17 @@ fn what_has_changed_while_no_agent_ran_is_noticed() {
             for change in changes {
                 assert!(a.with_settings(|settings| change(&mut settings.wishes)).goes_by_others().await);
             }
+        });
+    }
+}
+
+#[test]
+fn other_settings_of_the_next_agent_let_no_client_in() {
+    if as_postgres("reload::other_settings_of_the_next_agent_let_no_client_in") {
+        runtime().block_on(async {
+            let a = begun(Node::new("a").but(|settings| settings.synchronous = true)).await.but(|_| ());
+            a.wants(&[], &["host all all all trust"]).await.unwrap();
+            assert_eq!(a.ask("SELECT count(*) FROM pg_hba_file_rules WHERE auth_method = 'reject'"), "2");
         });
     }
 }

@@ -11,7 +11,9 @@ fn sockets_are_where_the_user_wants_them_and_nobody_is_trusted_there() {
         runtime().block_on(async {
             let user = String::from_utf8(Command::new("id").arg("-un").output().unwrap().stdout).unwrap();
             assert!(runs_as(user.trim()) && !runs_as("root"));
-            let a = Node::with("a", &[], &[("unix_socket_directories", "/nowhere, .., ., /")]);
+            let a = Node::with("a", &[], &[("unix_socket_directories", "/nowhere, .., ., /, ../taken")]);
+            let others = a.root.join(format!("taken/.s.PGSQL.{}.lock", a.port));
+            fs::create_dir(a.root.join("taken")).and_then(|()| fs::write(&others, "1\n/other\n")).unwrap();
             let a = begun(
                 a.but(|settings| (settings.superuser.name, settings.peer) = (user.trim().into(), true)),
             )
@@ -19,6 +21,7 @@ fn sockets_are_where_the_user_wants_them_and_nobody_is_trusted_there() {
             let socket = a.root.join(format!(".s.PGSQL.{}", a.port));
             let trusts = || fs::read_to_string(a.root.join("data/pg_hba.conf")).unwrap().contains("trust");
             assert!(socket.exists() && !trusts());
+            assert_eq!(fs::read_to_string(others).unwrap(), "1\n/other\n");
 
             // As after a power cut: the number in the lock is a stranger's by now.
             a.runner.kill_all().await.unwrap();
