@@ -1,6 +1,7 @@
 //! `primacy list` and `primacy topology`.
 
 use super::{Code, Failure, Found, ListArgs, Output, cell, find, print, printed, settings, tsv};
+use crate::config::Address;
 use crate::instance::progress::Shown;
 use crate::patroni;
 use crate::pause;
@@ -90,8 +91,8 @@ fn rows(scope: &str, found: &Found, order: Order) -> Vec<Value> {
         members.sort_by_key(|member| !leads(member));
     }
     let row = |member: &Value| {
-        let host = match (member["host"].as_str(), member["port"].as_u64()) {
-            (Some(host), Some(port)) => format!("{host}:{port}"),
+        let host = match (member["host"].as_str(), member["port"].as_u64().map(u16::try_from)) {
+            (Some(host), Some(Ok(port))) => Address { host: host.to_owned(), port }.to_string(),
             (_, _) => String::new(),
         };
         let role = match member["role"].as_str() {

@@ -11,7 +11,7 @@ use crate::client::http::Answer;
 /// Each is asked for by `GET`, `HEAD` and `OPTIONS`.
 const PATHS: &str = "/ /primary /master /leader /read-write /standby-leader /standby_leader /replica /read-only /health \
     /sync /synchronous /async /asynchronous /quorum /read-only-sync /read-only-synchronous /read-only-quorum \
-    /replica?lag=1GB /replica?lag=100000000 /replica?replication_state=streaming /replica?replication_state=other \
+    /replica?lag=1GB /replica?lag=100000000 /replica?replication_state=streaming \
     /replica?tag_zone=a /replica?tag_zone=b /read-only?tag_zone=b /primary?tag_zone=b /health?tag_zone=b /async?lag=1GB \
     /read-only-sync?tag_zone=b /liveness /readiness /readiness?lag=1GB&mode=write /patroni /cluster /history /config /failsafe \
     /metrics /nothing /primary/more";

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::Value;
 
 use super::sample::{ETCD, MEMBERS, PASSWORD, Sample, port, rest_port};
@@ -47,7 +47,7 @@ pub fn with(
             // Whatever went wrong, nothing of it goes on.
             let _ = cluster.stop_postgres(member, "immediate");
         }
-        done
+        done.map_err(|error| anyhow!("{error:#}{}", cluster.last_words()))
     };
     std::thread::scope(|threads| threads.spawn(there).join())
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -111,6 +111,16 @@ impl Cluster {
             );
         }
         self.start(etcd, "etcd")
+    }
+
+    /// The end of each member's log, which goes with the lab.
+    fn last_words(&self) -> String {
+        let end = |member| {
+            let log = fs::read_to_string(self.folder.join(format!("{member}.log"))).unwrap_or_default();
+            let lines = log.lines().skip(log.lines().count().saturating_sub(8));
+            lines.map(|line| format!("\n  {member}: {line}")).collect::<String>()
+        };
+        MEMBERS.map(end).concat()
     }
 
     fn file(&self, member: &str) -> PathBuf {

@@ -10,8 +10,8 @@ use crate::place;
 /// With a dash, which has to be quoted here and there.
 pub const MEMBERS: [&str; 3] = ["pg-1", "pg-2", "pg-3"];
 
-/// Of all roles, with everything that means something somewhere.
-pub const PASSWORD: &str = r#"hush: it's "$a" \ #%@/ü"#;
+/// Of all roles, with everything that means something somewhere. Patroni begins no cluster with more than ASCII.
+pub const PASSWORD: &str = r#"hush: it's "$a" \ #%@/"#;
 
 /// Where etcd listens.
 pub const ETCD: &str = "127.0.0.1:23790";
