@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 /// How long the last words of an agent may take.
@@ -167,24 +168,8 @@ async fn run(
     settings.postgres.data_dir = data_dir;
     go_by_watchdog(&mut settings, &board, watched);
     let settings = Arc::new(settings);
-    let (published, wanted) = watch::channel(Published {
-        member: patroni::member(&board.look(), &settings, now()),
-        ..Published::default()
-    });
-    let (lease, me) = (SharedLease::default(), settings.name.clone());
-    let mirror = Mirror {
-        client: client.clone(),
-        paths: paths.clone(),
-        me: me.clone(),
-        directory: directory.clone(),
-        lease: lease.clone(),
-        ttl: duration(settings.core.ttl),
-        dynamic: pause::without(settings.dynamic.clone()),
-    };
-    let mirror = tokio::spawn(mirror.run(wanted));
     watch_people(&client, &paths, &settings, &board, &directory);
-    let beat = duration(settings.core.beat_every);
-    let store = EtcdStore::new(client, paths.clone(), me, directory.clone(), lease, beat);
+    let (store, published, mirror) = join_store(client, &paths, &settings, &board, &directory);
     let local = Local::begin(settings.clone(), run_dir.clone(), board.clone(), directory.clone()).await?;
     let (node, journal) = node(&settings, &local, &run_dir)?;
     let restarts = Restarts::begin(board.clone(), &run_dir);
@@ -228,6 +213,34 @@ async fn run(
     // A store that doesn't take them lets the key expire.
     let _ = tokio::join!(timeout(LAST_WORDS, mirror), door.close());
     Ok(if exit.is_some() { End::Stopped } else { End::Anew { board, etcd, listener } })
+}
+
+/// The store as the node uses it; what other tools are to see of this member there; and the task that sees to that.
+fn join_store(
+    client: Client,
+    paths: &Paths,
+    settings: &Settings,
+    board: &Board,
+    directory: &Directory,
+) -> (EtcdStore, watch::Sender<Published>, JoinHandle<()>) {
+    let (published, wanted) = watch::channel(Published {
+        member: patroni::member(&board.look(), settings, now()),
+        ..Published::default()
+    });
+    let (lease, me) = (SharedLease::default(), settings.name.clone());
+    let mirror = Mirror {
+        client: client.clone(),
+        paths: paths.clone(),
+        me: me.clone(),
+        directory: directory.clone(),
+        lease: lease.clone(),
+        ttl: duration(settings.core.ttl),
+        dynamic: pause::without(settings.dynamic.clone()),
+    };
+    let mirror = tokio::spawn(mirror.run(wanted));
+    let beat = duration(settings.core.beat_every);
+    let store = EtcdStore::new(client, paths.clone(), me, directory.clone(), lease, beat);
+    (store, published, mirror)
 }
 
 /// Goes on where the agent before this one has left off, if there was one, and lets requests in.

@@ -229,22 +229,7 @@ impl Local {
                 let made = self.postgres.initdb(&identity(), by).await;
                 made.map(|()| self.plan_filling()).map_err(failure)
             }
-            Op::Clone(from) => {
-                self.check_volume()?;
-                saved::forget_mending(&self.settings.postgres.data_dir).map_err(unsaved)?;
-                let source = self.upstream(from)?;
-                asides::warn_if_short(&self.postgres);
-                let spared = self.directory.look().to_copy_from(&self.settings.name, order.epoch);
-                let of_leader = std::mem::take(&mut self.board.look().copy_leader);
-                if let Some((standby, address)) = spared.filter(|_| !of_leader) {
-                    tracing::info!("copies {standby}, as it has the tag clonefrom");
-                    match self.postgres.clone_from(&address, &identity(), by).await {
-                        Ok(()) => return Ok(()),
-                        Err(error) => tracing::warn!(%error, "no copy of {standby}: copies {from}"),
-                    }
-                }
-                self.postgres.clone_from(&source, &identity(), by).await.map_err(failure)
-            }
+            Op::Clone(from) => self.copy(from, order, &identity()).await,
             Op::Rewind(from) => self.rewind(from, order).await,
             Op::SetAside => self.set_aside(order).await,
             Op::StartStandby => {
@@ -292,6 +277,25 @@ impl Local {
                 Ok(())
             }
         }
+    }
+
+    /// Takes a new copy, of a standby that offers it or else of this primary.
+    async fn copy(&self, from: &Name, order: &Order, identity: &serde_json::Value) -> Result<(), Failure> {
+        let by = instant(order.until);
+        self.check_volume()?;
+        saved::forget_mending(&self.settings.postgres.data_dir).map_err(unsaved)?;
+        let source = self.upstream(from)?;
+        asides::warn_if_short(&self.postgres);
+        let spared = self.directory.look().to_copy_from(&self.settings.name, order.epoch);
+        let of_leader = std::mem::take(&mut self.board.look().copy_leader);
+        if let Some((standby, address)) = spared.filter(|_| !of_leader) {
+            tracing::info!("copies {standby}, as it has the tag clonefrom");
+            match self.postgres.clone_from(&address, identity, by).await {
+                Ok(()) => return Ok(()),
+                Err(error) => tracing::warn!(%error, "no copy of {standby}: copies {from}"),
+            }
+        }
+        self.postgres.clone_from(&source, identity, by).await.map_err(failure)
     }
 
     /// What a writable PostgreSQL is told first. Tried until the order's time is over: a cluster without its roles
