@@ -316,6 +316,7 @@ fn lasting(settings: &Settings) -> String {
     let mut settings = settings.clone();
     settings.postgres.parameters.clear();
     settings.slips.clear();
+    settings.core.paused = false;
     settings.postgres.hba.clear();
     settings.postgres.ident.clear();
     (settings.postgres.primary, settings.postgres.replica) = <_>::default();

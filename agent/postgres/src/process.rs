@@ -102,12 +102,16 @@ impl Postgres {
             // Whoever tries before costs it a process, while it has other things to do.
             if self.takes_connections() || Instant::now() >= by {
                 match self.knock(by.min(Instant::now() + KNOCK)).await {
-                    Ok(()) => return Ok(()),
+                    Ok(()) => {
+                        self.keep_lines().await;
+                        return Ok(());
+                    }
                     Err(why) if Instant::now() >= by => return Err(why),
                     Err(_) => {}
                 }
             }
             if !runner.any_left().await.map_err(Error::runner("look for PostgreSQL"))? {
+                self.fall_back_to_taken_lines();
                 return Err(Error::Unfit(format!("PostgreSQL ended at its start: {}", self.last_words())));
             }
             let recovers = self.watch_start(&control, &mut work);

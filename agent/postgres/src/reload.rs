@@ -8,11 +8,15 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsRawFd as _;
+use std::path::Path;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 /// In the run directory: where other settings are looked at before they count.
 const CANDIDATE: &str = "postgresql.candidate.conf";
+
+/// In the run directory: the user's lines for `pg_hba.conf` that a server has last taken.
+const TAKEN_LINES: &str = "pg_hba.taken";
 
 /// The settings that wait for a restart, with what they are and would be, in Patroni's words. Among them are the
 /// [limits](crate::limits) that a standby was given with its start, in place of those that are wanted.
@@ -118,12 +122,49 @@ impl Postgres {
             && ident.lines().skip(1).eq(&wishes.pg_ident))
     }
 
+    /// Notes that a server goes by the lines for clients that are wished.
+    pub(crate) async fn keep_lines(&self) {
+        let (path, wishes) = (self.settings.run_dir.join(TAKEN_LINES), self.wishes());
+        let says =
+            |path: &Path, text: &str| files::read(path).is_ok_and(|said| said.as_deref() == Some(text));
+        // Others may have been wished while it started.
+        let written = says(
+            &self.settings.data_dir.join("pg_hba.conf"),
+            &self.settings.hba_conf(&wishes, self.is_closed()),
+        );
+        let lines = wishes.pg_hba.join("\n");
+        if written
+            && !says(&path, &lines)
+            && let Err(error) = files::write(path, lines.into_bytes()).await
+        {
+            tracing::warn!(%error, "no copy of pg_hba is kept");
+        }
+    }
+
+    /// Only a server can judge lines for clients. If it hasn't started because of them, the next start has those that one took last.
+    pub(crate) fn fall_back_to_taken_lines(&self) {
+        let refused = self.last_failure().is_some_and(|said| said.contains("pg_hba.conf"));
+        let taken = files::read(&self.settings.run_dir.join(TAKEN_LINES)).ok().flatten();
+        let Some(taken) = taken.filter(|_| refused) else { return };
+        tracing::error!(
+            "PostgreSQL doesn't start with these lines for pg_hba: those of before count until they are mended"
+        );
+        let (mut wishes, mut known) = (self.wanted(), self.known());
+        let lines = match wishes.primary.as_mut().filter(|_| known.leads) {
+            Some(primary) => &mut Arc::make_mut(primary).pg_hba,
+            None => &mut wishes.pg_hba,
+        };
+        *lines = taken.lines().map(str::to_owned).collect();
+        known.wanted = Arc::new(wishes);
+        known.taken = Arc::clone(&known.wanted);
+    }
+
     fn wish(&self, wishes: Arc<Wishes>) {
         self.known().wanted = wishes;
     }
 
     /// Puts other wishes in force, for each later start, too. What can only change with a restart waits for one. Says whether a
-    /// server runs that has taken them; without one they are only kept for the next start.
+    /// server runs that has taken them; without one they are kept for the next start, and lines for clients unchecked.
     ///
     /// # Errors
     /// If PostgreSQL doesn't take them, or can't be asked by the deadline. All is as it was then.
@@ -136,6 +177,7 @@ impl Postgres {
         }
         self.known().usual_sockets = None;
         if self.postmaster().is_none() {
+            self.try_parameters(&wishes, by).await?;
             // Nothing is written where a copy may just be made or mended.
             self.wish(Arc::new(wishes));
             return Ok(false);
@@ -194,12 +236,11 @@ impl Postgres {
         self.check(&self.settings.wishes, by).await
     }
 
-    /// Whether this version knows the wished parameters and their values. No data are needed for that, and nothing is written.
+    /// Whether this version knows these parameters and their values. No data are needed for that, and nothing is written.
     ///
     /// # Errors
     /// What PostgreSQL has against them, or if it can't be asked by the deadline.
-    pub async fn try_parameters(&self, by: Instant) -> Result<(), Error> {
-        let all = &self.settings.wishes;
+    pub async fn try_parameters(&self, all: &Wishes, by: Instant) -> Result<(), Error> {
         for wishes in [Some(all), all.primary.as_deref()].into_iter().flatten() {
             let lines = wishes.parameters.iter().map(|(name, value)| format!("{name} = {}\n", quoted(value)));
             // On a command line others would see them.
@@ -260,6 +301,7 @@ impl Postgres {
         while self.loaded_at(by).await? == before {
             wait(by, "load the configuration").await?;
         }
+        self.keep_lines().await;
         Ok(())
     }
 

@@ -508,7 +508,7 @@ pub async fn fits(settings: &Settings, run_dir: &Path) -> anyhow::Result<()> {
 /// What it has against them, or if it doesn't say in time.
 pub async fn try_parameters(settings: &Settings) -> anyhow::Result<()> {
     let postgres = Postgres::new(postgres_settings(settings, PathBuf::new())?);
-    postgres.try_parameters(instant(now() + LOOK)).await.context("postgresql.parameters")
+    postgres.try_parameters(&postgres.wanted(), instant(now() + LOOK)).await.context("postgresql.parameters")
 }
 
 /// What may change while PostgreSQL runs.

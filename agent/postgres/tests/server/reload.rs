@@ -275,3 +275,22 @@ fn other_settings_of_the_next_agent_let_no_client_in() {
         });
     }
 }
+
+#[test]
+fn a_mistake_that_comes_while_nothing_runs_keeps_no_server_down() {
+    if as_postgres("reload::a_mistake_that_comes_while_nothing_runs_keeps_no_server_down") {
+        runtime().block_on(async {
+            let a = primary("a").await;
+            a.wants(&[], &["local all bob reject"]).await.unwrap();
+            a.postgres.stop(&a.runner, soon()).await.unwrap();
+            let a = a.but(|settings| settings.wishes.pg_hba = vec!["local all all maybe".into()]);
+            a.wants(&[("work_men", "1MB")], &[]).await.unwrap_err();
+            a.postgres.start_in_place(&a.runner, soon()).await.unwrap_err();
+            a.postgres.start_in_place(&a.runner, soon()).await.unwrap();
+            assert_eq!(
+                a.ask("SELECT user_name[1] FROM pg_hba_file_rules WHERE auth_method = 'reject'"),
+                "bob"
+            );
+        });
+    }
+}
