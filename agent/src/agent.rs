@@ -108,6 +108,9 @@ impl Here {
         };
         let listener = listener.with_context(|| format!("listen on {listen} for restapi.listen"))?;
         let tls = settings.rest.server()?;
+        if let Err(error) = settings.rest.check_dates() {
+            tracing::error!("{error:#}");
+        }
         Ok(Here { data_dir, run_dir, _lock, listener, tls })
     }
 }
@@ -183,8 +186,10 @@ async fn run(
         etcd: etcd.clone(),
         paths,
     };
-    let door =
-        listener.try_clone().and_then(|listener| api::start(listener, api, tls)).context("start REST")?;
+    let door = listener
+        .try_clone()
+        .and_then(|listener| api::start(listener, api, tls.clone()))
+        .context("start REST")?;
     tokio::spawn(take_up(legacy, board.clone(), door.clone()));
     let anew = Arc::new(Notify::new());
     let reloader = Reloader {
@@ -198,6 +203,7 @@ async fn run(
         directory: directory.clone(),
         anew: anew.clone(),
         untried: None,
+        tls,
     };
     tokio::spawn(reloader.run(hangup));
     tokio::spawn(shut_down_on(terminated, interrupted, board.clone()));

@@ -95,6 +95,8 @@ pub struct Reloader {
     pub directory: Directory,
     /// Told when the agent is to begin anew.
     pub anew: Arc<Notify>,
+    /// What REST answers with.
+    pub tls: Option<primacy_tls::Server>,
     /// Wanted while PostgreSQL didn't run.
     pub untried: Option<Wishes>,
 }
@@ -154,6 +156,10 @@ impl Reloader {
             }
             if cause == Cause::Person {
                 request = *requests.borrow_and_update();
+                if let Some(tls) = self.tls.clone() {
+                    // It tells by itself what is wrong.
+                    let _ = spawn_blocking(move || tls.renew()).await;
+                }
             }
             let done = match cause {
                 Cause::Retry => self.retry().await,

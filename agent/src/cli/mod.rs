@@ -232,7 +232,11 @@ async fn validate(path: Option<&Path>) -> Result<(), Failure> {
     let settings = settings_of(&Source::of(path))?;
     let programs = place::programs(settings.postgres.bin_dir.as_deref());
     let programs = programs.map_err(|error| Failure(Code::NotDone, format!("{error:#}")))?;
-    settings.rest.server().map_err(|error| Failure(Code::NotDone, format!("{error:#}")))?;
+    settings
+        .rest
+        .server()
+        .and_then(|_| settings.rest.check_dates())
+        .map_err(|error| Failure(Code::NotDone, format!("{error:#}")))?;
     settings.refuse_slips(|_| false).map_err(|why| Failure(Code::NotDone, why))?;
     instance::try_parameters(&settings)
         .await

@@ -113,6 +113,14 @@ impl Rest {
         server.transpose().context("restapi: TLS")
     }
 
+    /// Whether the certificates with which this member answers and asks are valid just now.
+    ///
+    /// # Errors
+    /// Names one that isn't.
+    pub fn check_dates(&self) -> anyhow::Result<()> {
+        self.tls.iter().chain([&self.ask]).try_for_each(Files::check_dates).context("restapi: TLS")
+    }
+
     /// Where others find `path` of this member.
     pub fn url(&self, path: &str) -> String {
         let scheme = if self.tls.is_some() { "https" } else { "http" };

@@ -35,7 +35,8 @@ impl Client {
     /// # Errors
     /// If a file can't be read or makes no sense, or certificate and key don't fit together.
     pub fn new(files: Files, check: Check, protocol: &'static str) -> Result<Client, Error> {
-        Fresh::new((files, check, protocol), config).map(Client)
+        let from = (files, check, protocol);
+        Ok(Client(Fresh::new(config(&from)?, from, |from| from.0.check_dates().and_then(|()| config(from)))))
     }
 
     /// Shakes hands with the server over a connection, which was made to `host`: a name or an address.

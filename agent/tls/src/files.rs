@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 
 use pkcs8::{EncryptedPrivateKeyInfo, SecretDocument};
-use rustls::RootCertStore;
+use rustls::Error::InvalidCertificate;
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::{CertificateError, RootCertStore};
 
 /// The files of one end, all in PEM.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,6 +52,23 @@ impl Error {
 pub(crate) type Certificates = Vec<CertificateDer<'static>>;
 
 impl Files {
+    /// Whether the certificate of this end is valid just now, if there is one. An end begins with one that isn't, as it has no other.
+    ///
+    /// # Errors
+    /// If it isn't, or can't be read.
+    pub fn check_dates(&self) -> Result<(), Error> {
+        let Some(file) = &self.certificate else { return Ok(()) };
+        match crate::verify::valid(&certificates(file)?[0], UnixTime::now()) {
+            Err(InvalidCertificate(CertificateError::Expired)) => {
+                Err(Error::new(file, "it has expired: renew it"))
+            }
+            Err(InvalidCertificate(CertificateError::NotValidYet)) => {
+                Err(Error::new(file, "it isn't valid yet, by this host's clock"))
+            }
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
     /// The certificates to trust.
     pub(crate) fn trusted(&self) -> Result<Certificates, Error> {
         match &self.trusted {

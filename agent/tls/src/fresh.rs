@@ -30,10 +30,16 @@ struct State<T> {
 }
 
 impl<K: Send + Sync + 'static, T: Send + Sync + 'static> Fresh<K, T> {
-    pub(crate) fn new(from: K, make: fn(&K) -> Result<T, Error>) -> Result<Fresh<K, T>, Error> {
-        let value = Arc::new(make(&from)?);
+    /// It begins with `first`, and goes on with what `make` gives, whenever that gives something.
+    pub(crate) fn new(first: T, from: K, make: fn(&K) -> Result<T, Error>) -> Fresh<K, T> {
+        let value = Arc::new(first);
         let state = Mutex::new(State { value, looked: Instant::now(), looking: false, wrong: None });
-        Ok(Fresh { shared: Arc::new(Shared { from, make, state }) })
+        Fresh { shared: Arc::new(Shared { from, make, state }) }
+    }
+
+    /// Looks at the files now, on this thread.
+    pub(crate) fn renew(&self) {
+        self.shared.look();
     }
 
     /// The value as last made. If that is a while ago a look at the files begins, for those who ask later: a disk may
@@ -107,10 +113,9 @@ mod tests {
     #[test]
     fn files_are_looked_at_again_in_the_background_and_a_bad_look_changes_nothing() {
         let (give, given) = mpsc::channel::<Result<u32, Error>>();
-        give.send(Ok(1)).expect("the first");
         let next: fn(&Mutex<mpsc::Receiver<_>>) -> _ =
             |given| given.lock().expect("one look").recv().expect("a look");
-        let fresh = Fresh::new(Mutex::new(given), next).expect("made");
+        let fresh = Fresh::new(1, Mutex::new(given), next);
         let (start, later) = (Instant::now(), |n: u32| Instant::now() + AGE_MAX * n + Duration::from_secs(1));
         assert_eq!(*fresh.current_at(start), 1);
         assert!(!fresh.shared.state().looking, "it was looked at just now");

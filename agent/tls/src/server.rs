@@ -36,7 +36,13 @@ impl Server {
     /// If there is no certificate, clients are asked for theirs and there is none to trust, a file can't be read or
     /// makes no sense, or certificate and key don't fit together.
     pub fn new(files: Files, clients: Clients) -> Result<Server, Error> {
-        Fresh::new((files, clients), config).map(Server)
+        let from = (files, clients);
+        Ok(Server(Fresh::new(config(&from)?, from, |from| from.0.check_dates().and_then(|()| config(from)))))
+    }
+
+    /// Reads the files again, and waits for that. What is wrong with them is logged, and changes nothing.
+    pub fn renew(&self) {
+        self.0.renew();
     }
 
     /// Shakes hands with a client. It may take as long as it likes.

@@ -193,3 +193,22 @@ fn what_is_wrong_with_the_files_is_told() {
     assert!(anyone.reason.contains("no file says whose"), "{anyone}");
     Server::new(Files::default(), Clients::Anybody).expect_err("no certificate");
 }
+
+#[tokio::test]
+async fn a_renewed_certificate_counts_at_once_unless_it_has_expired() {
+    let place = Place::new("renewed");
+    let files = place.own("one");
+    let server = Server::new(files.clone(), Clients::Anybody).expect("a server");
+    let trusting = || Client::new(files.clone(), Check::Names, "h2").expect("a client");
+    let old = trusting();
+    place.openssl("x509 -in one.crt -signkey one.key -days -1 -out expired.crt");
+    fs::rename(place.file("expired.crt"), place.file("one.crt")).expect("renamed");
+    assert_eq!(files.check_dates().expect_err("expired").reason, "it has expired: renew it");
+    server.renew();
+    talk(&server, &old, "localhost").await.expect("it goes on with the one before");
+    place.own("one");
+    server.renew();
+    talk(&server, &trusting(), "localhost").await.expect("it shows the new one");
+    let why = talk(&server, &old, "localhost").await.expect_err("a stranger").to_string();
+    assert!(why.contains("UnknownIssuer"), "{why}");
+}

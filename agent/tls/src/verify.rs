@@ -76,6 +76,12 @@ impl ServerCertVerifier for OfServers {
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) if self.check == Check::Authority => Ok(ServerCertVerified::assertion()),
+            // One that signs itself, and isn't trusted.
+            Err(rustls::Error::InvalidCertificate(CertificateError::Other(why)))
+                if why.to_string() == "CaUsedAsEndEntity" =>
+            {
+                Err(CertificateError::UnknownIssuer.into())
+            }
             result => result,
         }
     }
