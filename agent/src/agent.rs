@@ -202,6 +202,7 @@ async fn run(
         board: board.clone(),
         directory: directory.clone(),
         anew: anew.clone(),
+        confirmed: false,
         untried: None,
         tls,
     };

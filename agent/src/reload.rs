@@ -97,7 +97,9 @@ pub struct Reloader {
     pub anew: Arc<Notify>,
     /// What REST answers with.
     pub tls: Option<primacy_tls::Server>,
-    /// Wanted while PostgreSQL didn't run.
+    /// The store has said what the agent goes by.
+    pub confirmed: bool,
+    /// What no running PostgreSQL has been asked about yet.
     pub untried: Option<Wishes>,
 }
 
@@ -117,6 +119,8 @@ enum Cause {
     Person,
     Dynamic,
     Retry,
+    /// For the last time, before the agent begins anew.
+    Anew,
 }
 
 impl Reloader {
@@ -129,7 +133,6 @@ impl Reloader {
         }
         let mut dynamic = self.directory.look().dynamic.subscribe();
         dynamic.mark_changed();
-        let mut confirmed = false;
         // After that pause the agent is to begin anew.
         let (mut request, mut anew) = (0, None);
         loop {
@@ -138,69 +141,75 @@ impl Reloader {
                 _ = hangup.recv() => Cause::Person,
                 Ok(()) = requests.changed() => Cause::Person,
                 Ok(()) = dynamic.changed() => Cause::Dynamic,
-                () = sleep(anew.unwrap_or(rest)) => Cause::Retry,
+                () = sleep(anew.unwrap_or(rest)) => if anew.is_some() { Cause::Anew } else { Cause::Retry },
             };
-            if cause == Cause::Retry && anew.is_some() {
-                if self.is_busy() {
+            let done = match cause {
+                Cause::Person => {
+                    request = *requests.borrow_and_update();
+                    self.renew_certificates().await;
+                    // What was refused of the store's may go with the file as it is now.
+                    dynamic.mark_changed();
+                    Some(self.reload(cause).await)
+                }
+                Cause::Dynamic => self.follow_store().await,
+                Cause::Retry => self.retry().await,
+                Cause::Anew if self.is_busy() => {
                     anew = Some(ANSWER);
                     continue;
                 }
                 // The file may be another one by now.
-                let done = self.reload(cause).await;
-                if done.as_ref().is_ok_and(|done| done.anew) {
-                    return self.anew.notify_one();
-                }
-                // What has failed may be well again soon, and was promised.
-                anew = done.is_err().then_some(LOOK);
-                self.tell(request, &done, &Value::Null);
-            }
-            if cause == Cause::Person {
-                request = *requests.borrow_and_update();
-                if let Some(tls) = self.tls.clone() {
-                    // It tells by itself what is wrong.
-                    let _ = spawn_blocking(move || tls.renew()).await;
-                }
-            }
-            let done = match cause {
-                Cause::Retry => self.retry().await,
-                Cause::Dynamic => match self.is_news().await {
-                    Ok(false) => None,
-                    Ok(true) => Some(self.reload(cause).await),
-                    Err(why) => Some(Err(why)),
+                Cause::Anew => match self.reload(cause).await {
+                    Ok(done) if done.anew => return self.anew.notify_one(),
+                    done => Some(done),
                 },
-                Cause::Person => Some(self.reload(cause).await),
             };
-            if !confirmed && !matches!(done, Some(Err(_))) && self.is_as_stored() && cause == Cause::Dynamic {
-                confirmed = true;
-                self.catch_up().await;
-            }
             // Without an answer nothing runs, or it is busy with something else.
             let pending = self.postgres.pending_restart(soon()).await;
             if let Ok(pending) = &pending {
                 self.board.look().pending_restart = Some(pending.clone());
             }
-            let pending = pending.unwrap_or_default();
-            if let Some(done) = done {
-                self.tell(request, &done, &pending);
-                let pause = if cause == Cause::Person { ANSWER } else { Duration::ZERO };
-                anew = done.map_or(anew, |done| done.anew.then_some(pause));
-            }
+            let Some(done) = done else { continue };
+            self.tell(request, &done, &pending.unwrap_or_default());
+            anew = match done {
+                Ok(done) => done.anew.then_some(if cause == Cause::Person { ANSWER } else { Duration::ZERO }),
+                // What has failed may be well again soon, and was promised.
+                Err(_) => anew.map(|_| LOOK),
+            };
         }
     }
 
-    fn is_as_stored(&self) -> bool {
-        let contents = self.directory.look();
-        contents
-            .dynamic
-            .borrow()
-            .as_ref()
-            .is_some_and(|stored| Some(&stored.section) == self.dynamic.as_ref())
+    async fn renew_certificates(&self) {
+        if let Some(tls) = self.tls.clone() {
+            // It tells by itself what is wrong.
+            let _ = spawn_blocking(move || tls.renew()).await;
+        }
+    }
+
+    /// Goes by the dynamic configuration as it is in the store; none if that changes nothing. One that is refused isn't taken over:
+    /// it must not keep the file from being read again.
+    async fn follow_store(&mut self) -> Option<Result<Done, String>> {
+        let stored = self.directory.look().dynamic.borrow().clone()?;
+        let before = self.read().await.map(|(settings, _)| all(&settings));
+        let known = self.dynamic.replace(stored.section);
+        let done = match self.read().await {
+            Ok((settings, _)) if before == Ok(all(&settings)) => None,
+            Ok(_) => Some(self.reload(Cause::Dynamic).await),
+            Err(why) => Some(Err(why)),
+        };
+        if matches!(done, Some(Err(_))) {
+            self.dynamic = known;
+            return done;
+        }
+        self.keep_copy();
+        if !std::mem::replace(&mut self.confirmed, true) {
+            self.catch_up().await;
+        }
+        done
     }
 
     /// Settings may have changed while no agent ran; and mistakes in what counts only after a failover are better found now. Not before
     /// the store has confirmed them: a server that runs may know better than a file, or an old copy.
     async fn catch_up(&mut self) {
-        self.keep_copy();
         let wanted = self.postgres.wanted();
         if wanted.primary.is_some() || self.postgres.goes_by_others().await {
             self.untried = Some(wanted);
@@ -217,24 +226,6 @@ impl Reloader {
         let (source, dynamic) = (self.source.clone(), self.dynamic.clone());
         // The file may lie where nothing answers any more.
         spawn_blocking(move || source.read(dynamic.as_ref())).await.map_err(|error| error.to_string())?
-    }
-
-    /// Takes over the dynamic configuration as it is in the store, and says whether something is another one by it. One that
-    /// makes no sense here must not keep the file from being read again.
-    async fn is_news(&mut self) -> Result<bool, String> {
-        let stored = self.directory.look().dynamic.borrow().clone();
-        let Some(stored) = stored.filter(|stored| self.dynamic.as_ref() != Some(&stored.section)) else {
-            return Ok(false);
-        };
-        let before = self.read().await.map(|(settings, _)| all(&settings));
-        let known = self.dynamic.replace(stored.section);
-        match self.read().await {
-            Ok((settings, _)) => Ok(before != Ok(all(&settings))),
-            Err(why) => {
-                self.dynamic = known;
-                Err(why)
-            }
-        }
     }
 
     async fn reload(&mut self, cause: Cause) -> Result<Done, String> {
@@ -256,15 +247,18 @@ impl Reloader {
         let taken = same
             || self.postgres.reconfigure(wishes.clone(), soon()).await.map_err(|error| error.to_string())?;
         self.untried = (!taken).then_some(wishes);
-        self.keep_copy();
         // The document isn't taken over: what waits for the next start is named each time.
         let waiting = if differs { waiting(&self.document, &document) } else { Vec::new() };
         let anew = counts_anew(&waiting);
         if anew {
-            // An agent that begins has nothing but the file at first.
+            // An agent that begins has nothing but the file at first, and takes whatever certificate is there.
+            let others = settings.rest.tls != self.settings.rest.tls;
             let source = self.source.clone();
             let alone = spawn_blocking(move || {
-                source.read(None)?.0.rest.server().map(drop).map_err(|why| format!("{why:#}"))
+                let rest = source.read(None)?.0.rest;
+                rest.server()
+                    .and_then(|_| if others { rest.check_dates() } else { Ok(()) })
+                    .map_err(|why| format!("{why:#}"))
             })
             .await;
             alone

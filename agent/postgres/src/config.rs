@@ -76,7 +76,7 @@ impl Postgres {
             // Debian keeps it elsewhere.
             (false, false) => files::write(base, Vec::new()).await?,
         }
-        self.write_wishes(&self.wishes()).await?;
+        self.write_wishes(&self.wishes_to_start_with()).await?;
         self.clean_auto_conf().await?;
         self.settings.write_first_acks().await?;
         self.settings.write_sources(&Sources::Closed).await

@@ -49,6 +49,11 @@ pub async fn write(path: PathBuf, content: Vec<u8>) -> Result<(), Error> {
     .await
 }
 
+/// Whether just this is in it.
+pub(crate) fn says(path: &Path, text: &str) -> bool {
+    read(path).is_ok_and(|said| said.as_deref() == Some(text))
+}
+
 /// Gives a file another name in its folder. The calling thread doesn't wait for the disk.
 ///
 /// # Errors

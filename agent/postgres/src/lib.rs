@@ -15,6 +15,7 @@ mod config;
 mod control;
 mod data;
 mod elsewhere;
+mod fallback;
 pub mod files;
 #[cfg(test)]
 mod fuzz;

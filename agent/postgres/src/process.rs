@@ -111,8 +111,8 @@ impl Postgres {
                 }
             }
             if !runner.any_left().await.map_err(Error::runner("look for PostgreSQL"))? {
-                self.fall_back_to_taken_lines();
-                return Err(Error::Unfit(format!("PostgreSQL ended at its start: {}", self.last_words())));
+                let why = self.notice_rejection().unwrap_or_else(|| self.last_words());
+                return Err(Error::Unfit(format!("PostgreSQL ended at its start: {why}")));
             }
             let recovers = self.watch_start(&control, &mut work);
             work.check()?;

@@ -8,15 +8,11 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsRawFd as _;
-use std::path::Path;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 /// In the run directory: where other settings are looked at before they count.
 const CANDIDATE: &str = "postgresql.candidate.conf";
-
-/// In the run directory: the user's lines for `pg_hba.conf` that a server has last taken.
-const TAKEN_LINES: &str = "pg_hba.taken";
 
 /// The settings that wait for a restart, with what they are and would be, in Patroni's words. Among them are the
 /// [limits](crate::limits) that a standby was given with its start, in place of those that are wanted.
@@ -47,6 +43,8 @@ pub(crate) struct Known {
     pub wanted: Arc<Wishes>,
     /// What a server has taken: it counts again if another one is refused.
     pub taken: Arc<Wishes>,
+    /// Lines for clients with which a server didn't start ([`fallback`](crate::fallback)).
+    pub rejected: Option<Vec<String>>,
     /// It leads, or begins to.
     pub leads: bool,
     /// Clients aren't let in yet ([`admission`](crate::admission)).
@@ -114,49 +112,11 @@ impl Postgres {
         }
         let (settings, wishes) = (&self.settings, self.wishes());
         let main = settings.main_conf(&wishes, &self.sockets(&wishes).await, "");
-        let says =
-            |name, text| files::read(&settings.data_dir.join(name)).is_ok_and(|said| said == Some(text));
+        let says = |name, text: String| files::says(&settings.data_dir.join(name), &text);
         let ident = self.our_ident().unwrap_or_default();
         !(says("postgresql.conf", main)
             && says("pg_hba.conf", settings.hba_conf(&wishes, self.is_closed()))
             && ident.lines().skip(1).eq(&wishes.pg_ident))
-    }
-
-    /// Notes that a server goes by the lines for clients that are wished.
-    pub(crate) async fn keep_lines(&self) {
-        let (path, wishes) = (self.settings.run_dir.join(TAKEN_LINES), self.wishes());
-        let says =
-            |path: &Path, text: &str| files::read(path).is_ok_and(|said| said.as_deref() == Some(text));
-        // Others may have been wished while it started.
-        let written = says(
-            &self.settings.data_dir.join("pg_hba.conf"),
-            &self.settings.hba_conf(&wishes, self.is_closed()),
-        );
-        let lines = wishes.pg_hba.join("\n");
-        if written
-            && !says(&path, &lines)
-            && let Err(error) = files::write(path, lines.into_bytes()).await
-        {
-            tracing::warn!(%error, "no copy of pg_hba is kept");
-        }
-    }
-
-    /// Only a server can judge lines for clients. If it hasn't started because of them, the next start has those that one took last.
-    pub(crate) fn fall_back_to_taken_lines(&self) {
-        let refused = self.last_failure().is_some_and(|said| said.contains("pg_hba.conf"));
-        let taken = files::read(&self.settings.run_dir.join(TAKEN_LINES)).ok().flatten();
-        let Some(taken) = taken.filter(|_| refused) else { return };
-        tracing::error!(
-            "PostgreSQL doesn't start with these lines for pg_hba: those of before count until they are mended"
-        );
-        let (mut wishes, mut known) = (self.wanted(), self.known());
-        let lines = match wishes.primary.as_mut().filter(|_| known.leads) {
-            Some(primary) => &mut Arc::make_mut(primary).pg_hba,
-            None => &mut wishes.pg_hba,
-        };
-        *lines = taken.lines().map(str::to_owned).collect();
-        known.wanted = Arc::new(wishes);
-        known.taken = Arc::clone(&known.wanted);
     }
 
     fn wish(&self, wishes: Arc<Wishes>) {

@@ -54,18 +54,20 @@ impl Facts {
     /// that a load balancer adds does no harm.
     pub fn healthy(&self, path: &str, query: &[(String, String)]) -> bool {
         let has = |word: &str| path.contains(word);
-        let is_read = self.primary && self.has_tags(query);
+        let is_fit_primary = self.primary && self.has_tags(query);
         match path {
             "/sync" | "/synchronous" => self.is_fit("sync_standby", query),
             "/quorum" => self.is_fit("quorum_standby", query),
             "/async" | "/asynchronous" => self.acknowledges.is_none() && self.is_fit_replica(query),
-            "/read-only-sync" | "/read-only-synchronous" => is_read || self.is_fit("sync_standby", query),
-            "/read-only-quorum" => is_read || self.is_fit("quorum_standby", query),
+            "/read-only-sync" | "/read-only-synchronous" => {
+                is_fit_primary || self.is_fit("sync_standby", query)
+            }
+            "/read-only-quorum" => is_fit_primary || self.is_fit("quorum_standby", query),
             _ if has("standby-leader") || has("standby_leader") => false,
             _ if path == "/" || has("leader") || has("primary") || has("master") || has("read-write") => {
                 self.primary
             }
-            _ if has("read-only") => is_read || self.is_fit_replica(query),
+            _ if has("read-only") => is_fit_primary || self.is_fit_replica(query),
             _ if has("replica") => self.is_fit_replica(query),
             _ if has("health") => self.running && self.has_tags(query),
             _ => false,

@@ -22,9 +22,11 @@ pub async fn post(board: &Board, body: &[u8]) -> Answer {
         Ok(wish) => wish,
         Err(answer) => return answer,
     };
-    board.look().copy_leader = from_leader;
+    let before = std::mem::replace(&mut board.look().copy_leader, from_leader);
     let reply = board.command(Command::Reinit { consent }).await;
-    board.look().copy_leader &= reply == Some(Reply::Reinitializes);
+    if reply != Some(Reply::Reinitializes) {
+        board.look().copy_leader = before;
+    }
     match reply {
         Some(reply) => answer(&reply, board.look().node.as_ref().and_then(Node::needs_operator)),
         None => Answer::text(StatusCode::SERVICE_UNAVAILABLE, "the agent is about to exit"),

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long a standby may take to stream again. After that the next one isn't restarted.
-const STREAMS_WITHIN: Duration = Duration::from_secs(60);
+/// How long a standby may take to stream again, or to replay what it needs.
+const CATCHES_UP_WITHIN: Duration = Duration::from_secs(60);
 
 /// Between two looks whether it does.
 const LOOK: Duration = Duration::from_millis(200);
@@ -39,26 +39,23 @@ pub(super) async fn run(args: &RestartArgs) -> Result<(), Failure> {
     }
     let body = body(args).to_string();
     let patience = Duration::from_secs(args.timeout.into()) + Duration::from_secs(5);
-    let (mut before, mut lowered) = (None, None);
+    let (mut before, mut restarted_at) = (None, None);
     for (name, address) in &members {
-        let not_restarted =
-            |late: &str, why: &str| Failure(Code::NotDone, format!("{late} {why}; {name} wasn't restarted"));
         if let Some((restarted, address)) = before.take() {
             // Commits may wait for it while the next one is down.
             let is_back =
                 |status: &Value| status["role"] == "primary" || status["replication_state"] == "streaming";
             let status = awaited(&settings.rest, address, is_back).await;
-            lowered =
-                status.ok_or_else(|| not_restarted(restarted, "doesn't stream again"))?["xlog"]["location"]
-                    .as_u64()
-                    .or(lowered);
+            let late = format!("{restarted} doesn't stream again; {name} wasn't restarted");
+            restarted_at =
+                status.ok_or(Failure(Code::NotDone, late))?["xlog"]["location"].as_u64().or(restarted_at);
         }
-        if lowered.is_some() {
-            // A standby learns of the primary's limits from the WAL.
-            let knows = |status: &Value| status["xlog"]["replayed_location"].as_u64() >= lowered;
-            awaited(&settings.rest, address, knows)
-                .await
-                .ok_or_else(|| not_restarted(name, "hasn't replayed the primary's restart"))?;
+        // A standby learns of the primary's limits from the WAL.
+        let knows = |status: &Value| status["xlog"]["replayed_location"].as_u64() >= restarted_at;
+        if restarted_at.is_some() && awaited(&settings.rest, address, knows).await.is_none() {
+            eprintln!(
+                "primacy: {name} hasn't replayed the primary's restart, and will need another one after that"
+            );
         }
         match http::post_within(&settings.rest, address, "/restart", &body, patience).await {
             Ok((200 | 202, text)) => {
@@ -127,5 +124,5 @@ async fn awaited(rest: &Rest, address: &str, holds: impl Fn(&Value) -> bool) -> 
             }
         }
     };
-    timeout(STREAMS_WITHIN, says_so).await.ok()
+    timeout(CATCHES_UP_WITHIN, says_so).await.ok()
 }

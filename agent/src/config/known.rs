@@ -1,6 +1,6 @@
 //! Which keys a configuration file may have.
 //!
-//! A misspelt key must not be silently without effect, so every unknown one is an error that names the nearest known
+//! A misspelt key must not be silently without effect, so every unknown one in a file is an error that names the nearest known
 //! key. Keys of Patroni's that this agent doesn't act on yet are accepted and named, in one warning.
 
 use super::postgres::RECOVERY;

@@ -1,6 +1,7 @@
 //! Where a configuration comes from, and what is another one when it is read again.
 
-use super::{Settings, document};
+use super::raw::Parameters;
+use super::{Settings, document, read};
 use crate::store::dynamic::{Section, patch};
 use crate::{instance, place};
 use serde_json::Value;
@@ -92,12 +93,22 @@ impl Source {
             let own: Vec<&str> = why.lines().filter_map(|line| line.strip_prefix("bootstrap.dcs.")).collect();
             if own.is_empty() { why } else { own.join("\n") }
         };
-        let (after, _) = self.read(Some(&after)).map_err(in_own_terms)?;
-        // Whatever can be read is better than what can't.
-        let Ok((before, _)) = self.read(Some(&before)) else { return Ok(()) };
-        after.refuse_slips(|slip| before.slips.contains(slip)).map_err(in_own_terms)?;
-        if after.postgres == before.postgres || place::programs(after.postgres.bin_dir.as_deref()).is_err() {
+        let same = before.get("postgresql") == after.get("postgresql");
+        let (mut after, document) = self.read(Some(&after)).map_err(in_own_terms)?;
+        // Of one that can't be read no slips are known, and none must keep it from being mended.
+        if let Ok((before, _)) = self.read(Some(&before)) {
+            after.refuse_slips(|slip| before.slips.contains(slip)).map_err(in_own_terms)?;
+        }
+        if same || place::programs(after.postgres.bin_dir.as_deref()).is_err() {
             return Ok(());
+        }
+        // What this member's file goes over, others get.
+        let all = document["bootstrap"]["dcs"]["postgresql"]["parameters"].to_string();
+        let all: Option<Parameters> = read(&all).map_err(|invalid| invalid.to_string())?;
+        for (name, own) in &mut after.postgres.parameters {
+            if let Some(Some(value)) = all.as_ref().and_then(|all| all.get(name)) {
+                own.clone_from(value);
+            }
         }
         instance::try_parameters(&after).await.map_err(|why| format!("{why:#}"))
     }

@@ -684,5 +684,8 @@ async fn what_is_unknown_is_refused_on_its_way_into_the_store_and_spoils_nothing
     let why =
         judged("{postgresql: {parameters_primary: {work_men: 1MB}}}").await.expect_err("no such setting");
     assert_eq!(why, "postgresql.parameters: unrecognized configuration parameter \"work_men\"");
+    judged("{postgresql: {parameters: {max_connections: many}}}")
+        .await
+        .expect_err("though the file has its own");
     std::fs::remove_file(path).expect("removed");
 }

@@ -287,7 +287,7 @@ impl Local {
         let source = self.upstream(from)?;
         asides::warn_if_short(&self.postgres);
         let spared = self.directory.look().to_copy_from(&self.settings.name, order.epoch);
-        let of_leader = std::mem::take(&mut self.board.look().copy_leader);
+        let of_leader = self.board.look().copy_leader;
         if let Some((standby, address)) = spared.filter(|_| !of_leader) {
             tracing::info!("copies {standby}, as it has the tag clonefrom");
             match self.postgres.clone_from(&address, identity, by).await {
@@ -295,7 +295,9 @@ impl Local {
                 Err(error) => tracing::warn!(%error, "no copy of {standby}: copies {from}"),
             }
         }
-        self.postgres.clone_from(&source, identity, by).await.map_err(failure)
+        self.postgres.clone_from(&source, identity, by).await.map_err(failure)?;
+        self.board.look().copy_leader = false;
+        Ok(())
     }
 
     /// What a writable PostgreSQL is told first. Tried until the order's time is over: a cluster without its roles

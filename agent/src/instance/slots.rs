@@ -93,13 +93,11 @@ impl Local {
         let keeper = tokio::spawn(async move {
             let kept = match source.filter(|_| !writable) {
                 Some(source) => postgres.follow_slots(&source, by).await,
-                // Who may have been gone for years keeps a slot for its time, and gets none.
-                None => {
-                    async {
-                        postgres.keep_slots(&(&heard | &postgres.with_slot(unheard, by).await?), by).await
-                    }
-                    .await
-                }
+                None => match postgres.with_slot(unheard, by).await {
+                    // Who may have been gone for years keeps a slot for its time, but gets no new one.
+                    Ok(unheard) => postgres.keep_slots(&(&heard | &unheard), by).await,
+                    Err(error) => Err(error),
+                },
             };
             if let Err(error) = kept {
                 tracing::warn!(%error, "not all slots are as they should be");

@@ -285,7 +285,9 @@ fn a_mistake_that_comes_while_nothing_runs_keeps_no_server_down() {
             a.postgres.stop(&a.runner, soon()).await.unwrap();
             let a = a.but(|settings| settings.wishes.pg_hba = vec!["local all all maybe".into()]);
             a.wants(&[("work_men", "1MB")], &[]).await.unwrap_err();
-            a.postgres.start_in_place(&a.runner, soon()).await.unwrap_err();
+            let why = a.postgres.start_in_place(&a.runner, soon()).await.unwrap_err().to_string();
+            assert!(why.contains("pg_hba") && !why.contains("maybe"), "{why}");
+            assert!(!a.wants(&[], &["local all all maybe"]).await.unwrap(), "the agent tries them again");
             a.postgres.start_in_place(&a.runner, soon()).await.unwrap();
             assert_eq!(
                 a.ask("SELECT user_name[1] FROM pg_hba_file_rules WHERE auth_method = 'reject'"),

@@ -1,0 +1,53 @@
+//! Only a server can judge lines for `pg_hba.conf`, and with a mistake in them it doesn't start. So those that one has taken are kept,
+//! for each role, and a start after one that failed for that has these.
+
+use crate::{Postgres, Wishes, files};
+use std::path::PathBuf;
+
+impl Postgres {
+    /// Notes that a server goes by the lines that are written.
+    pub(crate) async fn keep_lines(&self) {
+        let (wanted, present) = (self.wanted(), self.wishes());
+        let written = self.settings.hba_conf(&present, self.is_closed());
+        if !files::says(&self.settings.data_dir.join("pg_hba.conf"), &written) {
+            // They are those of before, or others were wished while it started.
+            return;
+        }
+        self.known().rejected = None;
+        for (leads, wishes) in [(false, &wanted), (true, wanted.primary.as_deref().unwrap_or(&wanted))] {
+            let (path, lines) = (self.taken_lines(leads), wishes.pg_hba.join("\n"));
+            if wishes.pg_hba == present.pg_hba
+                && !files::says(&path, &lines)
+                && let Err(error) = files::write(path, lines.into_bytes()).await
+            {
+                tracing::warn!(%error, "no copy of pg_hba is kept");
+            }
+        }
+    }
+
+    /// Says so if the start that has just failed did for these lines. PostgreSQL's own words may quote a secret of theirs.
+    pub(crate) fn notice_rejection(&self) -> Option<String> {
+        self.last_failure().filter(|said| said.contains("pg_hba.conf"))?;
+        let lines = self.wishes().pg_hba.clone();
+        self.known().rejected = Some(lines);
+        Some(format!("it rejects pg_hba, and {} says which line", self.log().display()))
+    }
+
+    /// What the next start goes by.
+    pub(crate) fn wishes_to_start_with(&self) -> Wishes {
+        let mut wishes = Wishes::clone(&self.wishes());
+        let rejected = self.known().rejected.as_ref() == Some(&wishes.pg_hba);
+        let path = self.taken_lines(self.known().leads);
+        if rejected && let Ok(Some(taken)) = files::read(&path) {
+            tracing::error!(
+                "pg_hba: the lines that PostgreSQL took last count until the wanted ones are mended"
+            );
+            wishes.pg_hba = taken.lines().map(str::to_owned).collect();
+        }
+        wishes
+    }
+
+    fn taken_lines(&self, leads: bool) -> PathBuf {
+        self.settings.run_dir.join(if leads { "pg_hba.primary" } else { "pg_hba.standby" })
+    }
+}
