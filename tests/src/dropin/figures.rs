@@ -1,10 +1,13 @@
 //! How quickly an agent answers and acts, and how much memory it takes. Printed, never judged.
 
+use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::FileExt as _;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use rustix::param::page_size;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::cluster::{self, Cluster, ask, beginning_with, soon};
@@ -109,20 +112,44 @@ fn memory(cluster: &Cluster) -> Result<String> {
     let mut lines = String::new();
     for (member, agent) in MEMBERS.iter().zip(&agents) {
         let postmaster = fs::read_to_string(cluster.folder.join(format!("data/{member}/postmaster.pid")))?;
-        let guard = status(postmaster.lines().next().unwrap_or_default().parse()?, "PPid:")?;
-        let megabytes = |pid| status(pid, "VmRSS:").map(|kilobytes| f64::from(kilobytes) * 1024.0 / 1e6);
-        let (agent, guard) = (megabytes(agent.0.id())?, megabytes(guard)?);
+        let guard = parent(postmaster.lines().next().unwrap_or_default())?;
+        let (agent, guard) = (resident(agent.0.id())?, resident(guard)?);
+        let [agent, guard, both] = [agent.len(), guard.len(), agent.union(&guard).count()]
+            .map(|pages| (pages * page_size()) as f64 / 1e6);
         lines += &format!(
-            "RSS of {member} with TLS: agent {agent:.1} MB + guard {guard:.1} MB = {:.1} MB\n",
-            agent + guard
+            "resident at {member}, with TLS: agent {agent:.1} MB, guard {guard:.1} MB; together {both:.1} MB\n"
         );
     }
     Ok(lines)
 }
 
-/// A number that the kernel has of a process.
-fn status(pid: u32, field: &str) -> Result<u32> {
+fn parent(pid: &str) -> Result<u32> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let number = status.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next());
-    Ok(number.with_context(|| format!("{field} of {pid}"))?.parse()?)
+    Ok(status.lines().find_map(|line| line.strip_prefix("PPid:")).context("a parent")?.trim().parse()?)
+}
+
+/// The pages of memory that a process has, by their numbers: agent and guard are one program, and share most of the guard's.
+fn resident(pid: u32) -> Result<BTreeSet<u64>> {
+    // As proc_pid_pagemap(5) has them.
+    const PRESENT: u64 = 1 << 63;
+    const NUMBER: u64 = (1 << 55) - 1;
+    let (map, mut pages) = (fs::File::open(format!("/proc/{pid}/pagemap"))?, BTreeSet::new());
+    for line in
+        fs::read_to_string(format!("/proc/{pid}/maps"))?.lines().filter(|line| !line.ends_with("[vsyscall]"))
+    {
+        let mut ends = line
+            .split([' ', '-'])
+            .map(|address| usize::from_str_radix(address, 16).map(|at| at / page_size()));
+        let (first, end) = (ends.next().context("a range")??, ends.next().context("a range")??);
+        let mut entries = vec![[0; 8]; end - first];
+        map.read_exact_at(entries.as_flattened_mut(), first as u64 * 8)?;
+        pages.extend(
+            entries
+                .into_iter()
+                .map(u64::from_ne_bytes)
+                .filter(|entry| entry & PRESENT != 0)
+                .map(|entry| entry & NUMBER),
+        );
+    }
+    Ok(pages)
 }
