@@ -199,7 +199,7 @@ async fn a_renewed_certificate_counts_at_once_unless_it_has_expired() {
     let place = Place::new("renewed");
     let files = place.own("one");
     let server = Server::new(files.clone(), Clients::Anybody).expect("a server");
-    let trusting = || Client::new(files.clone(), Check::Names, "h2").expect("a client");
+    let trusting = || client(&files, Check::Names);
     let old = trusting();
     place.openssl("x509 -in one.crt -signkey one.key -days -1 -out expired.crt");
     fs::rename(place.file("expired.crt"), place.file("one.crt")).expect("renamed");
