@@ -58,13 +58,14 @@ impl World {
         self.stop(host, trail).is_ok()
     }
 
-    /// Starts it again, unless it has a fence by now, or somebody else leads.
+    /// Starts it again, unless it has a fence by now, or doesn't lead any more.
     pub(crate) fn started_by_hand(&mut self, host: HostId, trail: &mut Trail) -> bool {
         let one = &self.hosts[usize::from(host)];
         // The host may have been started again meanwhile.
         let unfenced = matches!(one.guard, Warden::Idle | Warden::Armed { until: NEVER, .. });
         let reign = self.store.view.reign.as_ref();
-        let leads = reign.is_some_and(|reign| reign.holder == *self.setup.name(host) && reign.ttl == FOREVER);
+        let leads =
+            self.has_endless_reign() && reign.is_some_and(|reign| reign.holder == *self.setup.name(host));
         let standby = one.postgres.data.as_ref().is_none_or(|data| data.signal);
         if !(self.paused && one.paused && unfenced && leads && one.awake()) || one.order.is_some() || standby
         {
