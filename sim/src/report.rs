@@ -115,8 +115,11 @@ pub fn counts(counts: &Counts) -> String {
 }
 
 /// What a sweep of so many seeds must have reached, or it says nothing: (count, per thousand seeds).
-pub const FLOORS: [(&str, u64); 28] = [
+pub const FLOORS: [(&str, u64); 31] = [
     ("takeover", 4_000),
+    ("fast takeover", 220),
+    ("pledge withdrawn", 25),
+    ("rule changed", 4_000),
     ("led", 3_500),
     ("lapse seen", 2_800),
     ("release seen", 250),

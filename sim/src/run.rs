@@ -46,7 +46,7 @@ pub struct Counts {
     pub commits: u64,
     /// Acknowledged commits that the last primary lacks.
     pub lost: u64,
-    /// What was told, by kind.
+    /// What was told or written, by kind.
     pub told: BTreeMap<&'static str, u64>,
     /// Troubles that happened, by kind.
     pub troubles: BTreeMap<&'static str, u64>,
@@ -533,6 +533,9 @@ impl Run {
                 self.blame(Violation { id: "I11", what });
             }
             self.tell(Some(Site::Host(*host)), format_args!("{} {told}", name(*host)));
+        }
+        for word in &trail.written {
+            *self.counts.told.entry(word).or_default() += 1;
         }
         for (host, reply) in &trail.replies {
             self.tell(Some(Site::Host(*host)), format_args!("{} answers {reply:?}", name(*host)));

@@ -335,11 +335,35 @@ impl World {
         ask.is_some_and(|ask| !std::mem::replace(&mut ask.stalled, true))
     }
 
+    /// What this would be if the store took it, of the things that matter where commits wait for standbys.
+    fn kind_of_write(&self, request: &Request) -> Option<&'static str> {
+        let (Request::Transact(txn), view) = (request, &self.store.view) else { return None };
+        let (reign, rule) = (view.reign.as_ref()?, view.rule.as_ref().filter(|rule| rule.quorum.acks > 0)?);
+        // No clock is so fast that it has lapsed by then.
+        let lasts = || reign.released.is_none() && self.now < self.record.beaten + reign.ttl.0 / 10 * 9;
+        txn.put.iter().find_map(|record| match record {
+            Record::Reign(next) if next.holder != reign.holder && lasts() && !self.has_endless_reign() => {
+                Some("fast takeover")
+            }
+            Record::Pledge(pledge)
+                if !pledge.held && view.pledges.get(&pledge.member).is_some_and(|was| was.held) =>
+            {
+                Some("pledge withdrawn")
+            }
+            Record::Rule(next) if next.epoch == rule.epoch && next.quorum != rule.quorum => {
+                Some("rule changed")
+            }
+            _ => None,
+        })
+    }
+
     /// The store takes a request, and its answer sets out.
     fn answer(&mut self, host: HostId, op: OpId, request: &Request, trail: &mut Trail) {
         let (before, beaten) = (self.store.view.reign.clone(), self.record.beaten);
         let unelected = self.lacks_pledges(host, request);
+        let kind = self.kind_of_write(request);
         let (response, written) = self.store.answer(request);
+        trail.written.extend(kind.filter(|_| written.is_some()));
         if unelected && written.is_some() && !self.record.forgiven() {
             self.record.wrong = Some((host, Wrong::Unelected));
         }

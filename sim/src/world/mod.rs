@@ -174,6 +174,8 @@ pub struct Trail {
     pub moves: Vec<Move>,
     /// What kinds of things the nodes have asked for.
     pub effects: Vec<&'static str>,
+    /// What the store has taken that is worth counting, and that no node tells of.
+    pub written: Vec<&'static str>,
     /// Inputs for agents that are driven from outside.
     pub inputs: Vec<(HostId, Input)>,
     /// Answers to operators.
@@ -185,11 +187,12 @@ pub struct Trail {
 impl Trail {
     /// Forgets everything, and keeps the room for it.
     pub fn clear(&mut self) {
-        let Trail { possible, told, moves, effects, inputs, replies, exits } = self;
+        let Trail { possible, told, moves, effects, written, inputs, replies, exits } = self;
         possible.clear();
         told.clear();
         moves.clear();
         effects.clear();
+        written.clear();
         inputs.clear();
         replies.clear();
         exits.clear();
