@@ -577,3 +577,69 @@ fn in_a_pause_a_lease_that_ends_starts_nothing_that_a_person_has_stopped() {
     a.settle();
     assert!(!a.postgres.runs());
 }
+
+#[test]
+fn in_a_pause_what_the_fence_has_ended_is_started_again() {
+    let mut a = Host::primary();
+    a.command(Command::Pause(true));
+    let never_lapses = a.beat();
+    a.unknown(&never_lapses);
+    a.wake_at(a.fence());
+    does(&mut a, &Op::Kill);
+    a.settle();
+    assert!(a.postgres.runs());
+}
+
+#[test]
+fn an_agent_that_is_to_end_drops_one_that_is_still_at_its_checkpoint() {
+    let mut a = asked(Host::primary());
+    assert_eq!(a.op(), Some(&Op::Checkpoint));
+    a.command(Command::Shutdown);
+    assert!(!a.node.is_restarting());
+}
+
+#[test]
+fn a_pause_that_begins_before_the_lease_is_given_back_keeps_nothing_down() {
+    let mut a = Host::primary();
+    a.wake_at(a.fence() - ms(500));
+    does(&mut a, &Op::Stop);
+    assert_eq!((a.role(), a.op()), ("leaving", None));
+    assert!(paused(a).postgres.runs());
+}
+
+#[test]
+fn what_did_not_start_is_tried_again_at_once_for_a_person() {
+    let mut b = Host::standby();
+    b.sees(stopped(at(2, 200)));
+    for _ in 0..3 {
+        let start = b.order();
+        b.failed(&start, Failure::Other("no such setting".into()));
+        b.news([beat(2, 200)]);
+        b.wake_at(b.now + secs(2));
+    }
+    let start = b.order();
+    b.failed(&start, Failure::Other("no such setting".into()));
+    b.command(Command::Restart);
+    b.pass_pause();
+    assert_eq!(b.op(), Some(&Op::StartStandby));
+}
+
+#[test]
+fn a_stop_that_takes_all_of_its_time_leaves_some_for_the_start() {
+    let mut b = asked(Host::standby());
+    b.pass(b.node.config().stop_patience);
+    let stop = b.order();
+    b.unheard(&stop);
+    assert!(b.op().is_none() && b.node.is_restarting());
+}
+
+#[test]
+fn in_a_pause_the_agent_of_a_standby_whose_guard_was_lost_ends_without_a_start() {
+    let mut b = paused(Host::standby());
+    b.input(Input::Guard(Guard::Lost));
+    let kill = b.order();
+    b.command(Command::Shutdown);
+    b.done(&kill);
+    b.settle();
+    assert!(b.exited && !b.postgres.runs());
+}
