@@ -151,16 +151,24 @@ pub fn run(seed: u64, plan: &Plan, with_story: bool) -> Outcome {
 
 /// Lets a run go on to its end, or to the first violation. An assertion that fails on the way, of a node that checks
 /// itself say, is a violation like any other.
+///
+/// One whose last leader is to be lost ends a second time with that one spared: whatever it is stuck in would go with it.
 pub fn finish(mut run: Run) -> Outcome {
+    let mut spared = None;
     let whole = panic::catch_unwind(AssertUnwindSafe(|| {
         while run.due().is_some() {
+            if run.plan.bereaved && run.goes_wrong() && run.schedule.next_at().is_none_or(|at| at > run.until)
+            {
+                spared.insert(run.clone()).plan.bereaved = false;
+            }
             run.next();
         }
     }));
     if let Err(panic) = whole {
         run.blame(Violation { id: "assertion", what: message(panic.as_ref()) });
     }
-    run.end()
+    let spared = spared.filter(|_| run.violation.is_none()).map(finish);
+    spared.filter(|outcome| outcome.violation.is_some()).unwrap_or_else(|| run.end())
 }
 
 /// What was said by a panic.
