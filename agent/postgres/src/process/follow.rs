@@ -1,0 +1,38 @@
+//! Pointing a standby at its upstream server.
+
+use crate::data::UNKEPT;
+use crate::sources::Sources;
+use crate::{Error, Forks, Instant, Postgres, Upstream, files};
+
+impl Postgres {
+    /// Takes WAL from another member, through a slot of its own there if it can have one, and from the user's archive
+    /// what belongs to this history. No restart, no session is cut; a stream from just there goes on.
+    ///
+    /// # Errors
+    /// If the configuration can't be written, or no server runs that could read it. If WAL that it had not archived as a
+    /// primary can't be kept.
+    pub async fn follow(&self, source: &Upstream, history: &Forks, by: Instant) -> Result<(), Error> {
+        let unkept = self.settings.data_dir.join(UNKEPT);
+        if files::is_there(&unkept)? {
+            // What it hadn't archived as a primary, a standby removes without a word, as soon as it gets WAL. Before that it
+            // may lead again and archive it itself, so its start waits for no copy, nor for room for one.
+            self.keep_unarchived(by).await?;
+            files::remove(&unkept)?;
+        }
+        let restore = self.settings.restore(history, by).await?;
+        self.settings.write_passfile()?;
+        // Without one, a session that is gone without the source's knowing would count beside the new one. A new primary has made
+        // it, as a rule, and commits wait for whoever asks first.
+        let needed = self.settings.synchronous;
+        let slot = needed || self.ask_for_slot(source, by).await;
+        self.settings.write_sources(&Sources::Open { source, slot, restore }).await?;
+        self.reload()?;
+        if needed {
+            self.ask_for_slot(source, by).await;
+        }
+        if let Err(error) = self.leave_slots(by).await {
+            tracing::warn!(%error, "some slots of an earlier reign still keep WAL");
+        }
+        Ok(())
+    }
+}

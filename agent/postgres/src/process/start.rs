@@ -1,0 +1,149 @@
+//! Starting the server.
+
+use super::LOOK;
+use super::titles::{STARTUP, children};
+use crate::control::Control;
+use crate::data::{LIFTED, SIGNAL, UNKEPT};
+use crate::progress::{Work, pulse};
+use crate::wal::begin_of;
+use crate::{Error, Instant, Postgres, Runner, files};
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// A log of PostgreSQL's that is larger when it is started gives way to a new one.
+const LOG_BYTES_MAX: u64 = 64 << 20;
+/// For so long is a connection waited for that nobody takes, before the process is looked at again.
+const KNOCK: Duration = Duration::from_secs(2);
+/// A standby that recovers, and for so long hasn't come to the next segment, may lack WAL that only a source has.
+const DRY: Duration = Duration::from_secs(5);
+
+impl Postgres {
+    /// Starts in recovery without a source of WAL, and waits until it takes connections; or until it may never do so
+    /// without a source. Streaming begins anew at the start of a segment: who is killed just then has the beginning of it
+    /// on the new timeline and all of it on the old one, and reads the new one.
+    ///
+    /// # Errors
+    /// If it doesn't come up by the deadline.
+    pub async fn start_standby(&self, runner: &impl Runner, by: Instant) -> Result<(), Error> {
+        if !files::is_there(&self.settings.data_dir.join(SIGNAL))? {
+            files::replace(&self.settings.data_dir.join(UNKEPT), b"")?;
+        }
+        (self.known().closed, self.known().leads) = (false, false);
+        self.write_config().await?;
+        self.settings.remove_placeholders()?;
+        self.settings.remove_half_segments(by).await?;
+        files::replace(&self.settings.data_dir.join(SIGNAL), b"")?;
+        files::remove(&self.settings.data_dir.join(LIFTED))?;
+        self.start(runner, false, by).await
+    }
+
+    /// Starts writable, on the timeline it has, and waits until it takes connections. Nothing is archived until
+    /// [`Postgres::open_archive`] is called, and where commits wait for standbys no client is let in until [`Postgres::require`] is.
+    ///
+    /// # Errors
+    /// If it doesn't come up by the deadline.
+    pub async fn start_in_place(&self, runner: &impl Runner, by: Instant) -> Result<(), Error> {
+        (self.known().closed, self.known().leads) = (self.settings.synchronous, true);
+        self.write_config().await?;
+        files::remove(&self.settings.data_dir.join(LIFTED))?;
+        files::remove(&self.settings.data_dir.join(SIGNAL))?;
+        self.start(runner, true, by).await
+    }
+
+    async fn start(&self, runner: &impl Runner, primary: bool, by: Instant) -> Result<(), Error> {
+        // Nothing of it runs, so whatever these files say is of the past. PostgreSQL would respect a number that another
+        // process of this user has by now, as after a power cut.
+        files::remove(&self.settings.data_dir.join("postmaster.pid"))?;
+        self.remove_socket_locks().await?;
+        let log = self.log();
+        if let Err(error) = files::rotate(&log, LOG_BYTES_MAX) {
+            tracing::warn!(%error, "PostgreSQL's log goes on growing");
+        }
+        let control = self.settings.control(by).await?;
+        let mut work = self.begin("start PostgreSQL");
+        let mut argv = self.argv();
+        if !primary {
+            argv.extend(self.settings.raised(&control.least, by).await?);
+        }
+        runner.start(argv, log, primary).await.map_err(Error::runner("start PostgreSQL"))?;
+        let mut title = (None, Instant::now());
+        loop {
+            // Whoever tries before costs it a process, while it has other things to do.
+            if self.takes_connections() || Instant::now() >= by {
+                match self.knock(by.min(Instant::now() + KNOCK)).await {
+                    Ok(()) => {
+                        self.keep_lines().await;
+                        return Ok(());
+                    }
+                    Err(why) if Instant::now() >= by => return Err(why),
+                    Err(_) => {}
+                }
+            }
+            if !runner.any_left().await.map_err(Error::runner("look for PostgreSQL"))? {
+                let why = self.notice_rejection().unwrap_or_else(|| self.last_words());
+                return Err(Error::Unfit(format!("PostgreSQL ended at its start: {why}")));
+            }
+            let recovers = self.watch_start(&control, &mut work);
+            work.check()?;
+            if recovers != title.0 {
+                title = (recovers, Instant::now());
+            } else if !primary && recovers.is_some() && title.1.elapsed() >= DRY {
+                return Ok(());
+            }
+            sleep(LOOK).await;
+        }
+    }
+
+    /// How far recovery is, and whether anything moves. At its end the checkpointer works, and the startup process waits
+    /// for it. One that waits for WAL does nothing, however often it looks.
+    ///
+    /// Says what the startup process shows that it does, if there is one.
+    fn watch_start(&self, control: &Control, work: &mut Work) -> Option<String> {
+        let postmaster = self.postmaster()?;
+        let children = children(postmaster).ok().flatten().unwrap_or_default();
+        let Some((startup, title)) = children.iter().find(|(_, title)| title.contains(STARTUP)) else {
+            work.feel(pulse(postmaster.unsigned_abs()));
+            return None;
+        };
+        if let Some(lsn) =
+            title.split_whitespace().next_back().and_then(|name| begin_of(name, control.segment))
+        {
+            work.tell(|progress| {
+                progress.position = Some(lsn);
+                progress.done_bytes = lsn.saturating_sub(control.redo.lsn);
+            });
+        }
+        if !title.contains("waiting for") {
+            let checkpointer = children.iter().find(|(_, title)| title.contains("checkpointer"));
+            let pulses = [Some(*startup), checkpointer.map(|(pid, _)| *pid)].map(|pid| pid.and_then(pulse));
+            work.feel(Some(pulses.into_iter().flatten().collect()));
+        }
+        Some(title.clone())
+    }
+
+    /// Where PostgreSQL's output goes.
+    pub fn log(&self) -> PathBuf {
+        self.settings.run_dir.join("postgres.log")
+    }
+
+    /// The last thing that PostgreSQL couldn't do, if that is at the end of its log. Nothing else of its output is
+    /// told: it may hold secrets of the user's.
+    pub fn last_failure(&self) -> Option<String> {
+        let text = files::tail(&self.log(), 2_000);
+        text.lines().rev().find(|line| line.contains("FATAL:")).map(str::to_owned)
+    }
+
+    fn last_words(&self) -> String {
+        let text = files::tail(&self.log(), 2_000);
+        let lines: Vec<&str> = text.lines().collect();
+        lines[lines.len().saturating_sub(4)..].join("; ")
+    }
+
+    /// Whether it says so itself, as `pg_ctl` asks it.
+    fn takes_connections(&self) -> bool {
+        let text = fs::read_to_string(self.settings.data_dir.join("postmaster.pid")).unwrap_or_default();
+        text.lines().nth(7).is_some_and(|state| matches!(state.trim(), "ready" | "standby"))
+    }
+}
