@@ -38,7 +38,7 @@ pub enum Instance {
         source: Option<(Name, Epoch)>,
         /// A walreceiver streams from that source.
         streaming: bool,
-        /// It takes connections: all of its own WAL is replayed, and it is consistent. Before that it can follow a
+        /// It is consistent, whether or not it accepts SQL connections. Before that it can follow a
         /// source, but neither be promoted nor prove that its sources are closed.
         ready: bool,
         /// Its source has no more the WAL that it needs next, nor has the archive.

@@ -47,6 +47,7 @@ pub mod rebuild;
 mod requests;
 mod restart;
 pub mod role;
+pub mod signals;
 pub mod store;
 mod suspicion;
 mod time;
