@@ -23,6 +23,7 @@ mod hooks;
 mod leftovers;
 mod limits;
 mod loss;
+mod options;
 mod process;
 mod progress;
 mod reload;
@@ -42,6 +43,8 @@ pub use data::{Foreign, Found, Present, conninfo};
 pub use elsewhere::Part;
 pub use limits::is_limit;
 pub use loss::{Commit, Gap, Loss};
+pub use options::Options;
+pub(crate) use options::Setup;
 pub use progress::{Progress, STALL};
 pub use reload::Wishes;
 pub use retention::{Bytes, Keep, Pruned, Space};
@@ -236,7 +239,7 @@ impl Error {
 /// An instance.
 #[derive(Clone, Debug)]
 pub struct Postgres {
-    settings: Arc<Settings>,
+    settings: Arc<Setup>,
     known: Arc<Mutex<reload::Known>>,
     /// Held while a server takes other wishes: two at a time would undo each other.
     taking: Arc<tokio::sync::Mutex<()>>,
@@ -248,6 +251,12 @@ pub struct Postgres {
 impl Postgres {
     /// The instance with these settings.
     pub fn new(settings: Settings) -> Postgres {
+        Postgres::with_options(settings, Options::default())
+    }
+
+    /// The instance with these settings and options.
+    pub fn with_options(settings: Settings, options: Options) -> Postgres {
+        let settings = Setup { settings, options };
         let wanted = Arc::new(settings.wishes.clone());
         let known = reload::Known {
             taken: Arc::clone(&wanted),
@@ -268,5 +277,10 @@ impl Postgres {
     /// Its settings.
     pub fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    /// Its options.
+    pub fn options(&self) -> &Options {
+        &self.settings.options
     }
 }

@@ -19,6 +19,7 @@ pub mod progress;
 pub mod resting;
 pub mod saved;
 mod search;
+mod setup;
 mod slots;
 mod storage;
 mod volume;
@@ -27,7 +28,6 @@ use crate::board::Board;
 use crate::clock::{BootClock, instant, now};
 use crate::complaint::Complaint;
 use crate::config::Settings;
-use crate::place;
 use crate::store::directory::Directory;
 use anyhow::Context;
 use below::Below;
@@ -38,11 +38,13 @@ use primacy_core::{Epoch, Guard, Name, Node, Nonce, Span, Time, quorum};
 use primacy_driver::Clock;
 use primacy_guard::client::Place;
 use primacy_guard::server::Options;
-use primacy_postgres::{Acks, Error, Postgres, Upstream, User, Wishes, files, waits_for_others};
+use primacy_postgres::{Acks, Error, Postgres, Upstream, files};
 use search::Search;
+use setup::adapter;
+pub use setup::{fits, try_parameters, wishes};
 use slots::Slots;
 use std::cell::{Cell, RefCell};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use storage::Storage;
 
@@ -110,7 +112,7 @@ impl Local {
         let watchdog = settings.watchdog.clone();
         let options = Options { run_dir: run_dir.clone(), data_dir, watchdog };
         let guard = Hold::new(Place { program, options }).context("open /proc")?;
-        let postgres = Postgres::new(postgres_settings(&settings, run_dir.clone())?);
+        let postgres = adapter(&settings, run_dir.clone())?;
         let local = Local {
             settings,
             run_dir,
@@ -493,71 +495,6 @@ fn failure(error: Error) -> Failure {
         }
         other => Failure::Other(other.to_string().into()),
     }
-}
-
-/// Whether PostgreSQL would start with these settings.
-///
-/// # Errors
-/// What it has against them, or if it doesn't say in time.
-pub async fn fits(settings: &Settings, run_dir: &Path) -> anyhow::Result<()> {
-    let postgres = Postgres::new(postgres_settings(settings, run_dir.to_owned())?);
-    Ok(postgres.fits(instant(now() + LOOK)).await?)
-}
-
-/// Whether PostgreSQL knows these parameters and their values. No data are needed for that, and nothing is written.
-///
-/// # Errors
-/// What it has against them, or if it doesn't say in time.
-pub async fn try_parameters(settings: &Settings) -> anyhow::Result<()> {
-    let postgres = Postgres::new(postgres_settings(settings, PathBuf::new())?);
-    postgres.try_parameters(&postgres.wanted(), instant(now() + LOOK)).await.context("postgresql.parameters")
-}
-
-/// What may change while PostgreSQL runs.
-pub fn wishes(postgres: &crate::config::Postgres) -> Wishes {
-    let all = &postgres;
-    let of = |own: &crate::config::ForRole| {
-        let mut parameters = all.parameters.clone();
-        parameters.extend(own.parameters.clone());
-        let or =
-            |own: &Vec<String>, all: &Vec<String>| if own.is_empty() { all.clone() } else { own.clone() };
-        let (pg_hba, pg_ident) = (or(&own.hba, &all.hba), or(&own.ident, &all.ident));
-        Wishes { parameters, pg_hba, pg_ident, primary: None }
-    };
-    let (primary, replica) = (of(&all.primary), of(&all.replica));
-    Wishes { primary: (primary != replica).then(|| Arc::new(primary)), ..replica }
-}
-
-fn postgres_settings(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<primacy_postgres::Settings> {
-    let postgres = &settings.postgres;
-    let user = |login: &crate::config::Login| User {
-        name: login.username.clone(),
-        password: login.password.clone(),
-        connection: login.connection.clone(),
-    };
-    Ok(primacy_postgres::Settings {
-        name: settings.name.to_string(),
-        scope: settings.scope.clone(),
-        bin_dir: place::programs(postgres.bin_dir.as_deref())?,
-        data_dir: postgres.data_dir.clone(),
-        run_dir,
-        listen_addresses: postgres.listen_addresses.clone(),
-        port: postgres.port,
-        superuser: user(&postgres.superuser),
-        peer: primacy_postgres::runs_as(&postgres.superuser.username),
-        replication: user(&postgres.replication),
-        rewind: user(&postgres.rewind),
-        synchronous: settings.core.acks > 0 || waits_for_others(&postgres.data_dir),
-        chosen: settings.core.chosen,
-        ends_synchronous: settings.core.acks == 0,
-        wishes: wishes(postgres),
-        initdb: settings.bootstrap.initdb.iter().map(|option| format!("--{option}")).collect(),
-        basebackup: settings.bootstrap.basebackup.iter().map(|option| format!("--{option}")).collect(),
-        stall: primacy_postgres::STALL,
-        permanent_slots: settings.slots.permanent.clone(),
-        restore_command: postgres.restore_command.clone(),
-        custom_conf: postgres.own_conf(),
-    })
 }
 
 /// How long a small write beside the WAL or the data may take while this is done.

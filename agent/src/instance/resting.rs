@@ -1,13 +1,13 @@
 //! A copy of the data whose agent is stopped, as operators' commands look at it.
 
 use super::look::data;
-use super::{postgres_settings, saved};
+use super::{adapter, saved};
 use crate::config::Settings;
 use crate::place;
 use anyhow::{Context, bail};
 use primacy_core::instance::{Data, Instance, Saved};
 use primacy_guard::proc::{Proc, is_hidden};
-use primacy_postgres::{Found, Instant, Postgres};
+use primacy_postgres::{Found, Instant};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -46,7 +46,7 @@ pub async fn look(mut settings: Settings) -> anyhow::Result<Resting> {
     if let Some((pid, program)) = at_work_in(&dir).context("look for processes")? {
         bail!("{}", refusal(&dir, pid, &program));
     }
-    let postgres = Postgres::new(postgres_settings(&settings, run_dir)?);
+    let postgres = adapter(&settings, run_dir)?;
     match postgres.inspect(Instant::now() + PATIENCE).await? {
         Found::Present(present) => {
             let data = data(present.system_id, present.position, &present.forks);

@@ -1,0 +1,33 @@
+//! Optional settings of an instance.
+
+use crate::Settings;
+use std::ops::Deref;
+
+/// Settings that have a default. Unlike [`Settings`], this type can gain fields without breaking its users.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The database that the agent and `pg_rewind` connect to first.
+    pub database: String,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options { database: "postgres".to_owned() }
+    }
+}
+
+/// The complete configuration of an instance: its [`Settings`], reached by dereferencing, and its [`Options`].
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Setup {
+    pub settings: Settings,
+    pub options: Options,
+}
+
+impl Deref for Setup {
+    type Target = Settings;
+
+    fn deref(&self) -> &Settings {
+        &self.settings
+    }
+}
