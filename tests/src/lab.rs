@@ -14,9 +14,9 @@ use anyhow::{Context, Result, anyhow, bail};
 use crate::host::{Service, init};
 use crate::keeper::protocol::{Reply, Request, Signal, Status, Target};
 use crate::keeper::{self, janitor};
-use crate::network::{Host, NODES, Rule};
+use crate::network::{CLIENT, Host, NODES, Rule};
 use crate::time::Moment;
-use crate::{packages, place};
+use crate::{packages, place, postgres};
 
 /// What a lab is started with.
 #[derive(Clone, Debug)]
@@ -39,7 +39,8 @@ pub struct Lab {
 }
 
 /// The files of a host that tell what happened on it.
-const KEPT: [&str; 6] = [
+const KEPT: [&str; 7] = [
+    "postgres/restore.log",
     "agent.log",
     "etcd.log",
     "agent.yml",
@@ -51,6 +52,21 @@ const KEPT: [&str; 6] = [
 impl Lab {
     /// Starts a lab: network, hosts and etcd, but no agents yet.
     pub fn start(options: &Options) -> Result<Lab> {
+        Lab::launch(options, Lab::switch_on)
+    }
+
+    /// Starts a lab with all hosts powered off.
+    pub(crate) fn start_powered_off(options: &Options) -> Result<Lab> {
+        Lab::launch(options, Ok)
+    }
+
+    /// Powers a host on without etcd.
+    pub(crate) fn power_on_idle(&self, host: Host) -> Result<()> {
+        self.ask(Request::Service(host, Service::Etcd, false))?;
+        self.ask(Request::Power(host, true)).map(drop)
+    }
+
+    fn launch(options: &Options, prepare: fn(Lab) -> Result<Lab>) -> Result<Lab> {
         if !is_root() {
             bail!("a lab needs root: it makes network namespaces, TUN devices and cgroups");
         }
@@ -62,7 +78,7 @@ impl Lab {
         install_programs(&root, &options.agent)?;
         let keeper = spawn_keeper(&root, options)?;
         let log = fs::File::open(root.join("keeper.log")).context("open the keeper's log")?;
-        let lab = Lab::wait_for(&options.name, keeper).and_then(Lab::switch_on);
+        let lab = Lab::wait_for(&options.name, keeper).and_then(prepare);
         // When this went wrong, the log's name is gone with the lab, but the open file isn't.
         lab.map_err(|error| anyhow!("{error:#}\n{}", std::io::read_to_string(log).unwrap_or_default()))
     }
@@ -200,7 +216,7 @@ impl Lab {
         let root = place::of_lab(&self.name);
         fs::create_dir_all(to)?;
         let _ = fs::copy(root.join("keeper.log"), to.join("keeper.log"));
-        for host in NODES {
+        for host in NODES.into_iter().chain([CLIENT]) {
             for file in KEPT {
                 let from = root.join(host.to_string()).join(file);
                 let name = from.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -231,6 +247,7 @@ pub fn again_as_root(arguments: &[String]) -> Result<bool> {
     let own = std::env::current_exe()?;
     let status = Command::new("sudo")
         .args(["-n", "env", &agent])
+        .args(std::env::var(postgres::VARIABLE).map(|choice| format!("{}={choice}", postgres::VARIABLE)))
         .arg(own)
         .args(arguments)
         .status()

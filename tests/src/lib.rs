@@ -11,6 +11,10 @@
 //! | [`judge`] | outage, loss, two writers: pure functions over what the clients saw |
 //! | [`faults`] | the catalogue of faults, and how one is run |
 //! | [`chaos`] | faults drawn from a seed, at random moments, for as long as one likes |
+//! | [`cases`] | regression cases for the whole agent, each on a cluster of its own |
+//! | [`shell`] | programs and SQL run inside a host |
+//! | [`backup`] | a WAL archive with backups and restores |
+//! | [`postgres`] | the choice of the PostgreSQL version |
 //! | [`record`] | what the agents logged: how reigns began, and by which way nodes came back |
 //! | [`journals`] | the agents' journals, given to the core once more |
 //! | [`report`] | the same outcome for people and as JSON |
@@ -19,6 +23,8 @@
 //! | [`packages`] | the Debian packages a lab needs |
 //! | [`parts`] | the parts of `cargo verify` |
 
+pub mod backup;
+pub mod cases;
 pub mod chaos;
 pub mod client;
 pub mod dropin;
@@ -33,7 +39,9 @@ pub mod network;
 pub mod packages;
 pub mod parts;
 pub mod place;
+pub mod postgres;
 pub mod record;
 pub mod report;
+pub mod shell;
 pub mod time;
 pub mod tools;

@@ -28,12 +28,13 @@ const NEEDS: &[Need] = &[
     Need { package: "util-linux", program: "setpriv" },
     Need { package: "gcc", program: "cc" },
     Need { package: "openssl", program: "openssl" },
+    Need { package: "pgbackrest", program: "pgbackrest" },
+    Need { package: "pgbouncer", program: "pgbouncer" },
 ];
 
 /// What others use with a cluster, to be tried with ours.
 const TOOLS: &[Need] = &[
     Need { package: "haproxy", program: "haproxy" },
-    Need { package: "pgbouncer", program: "pgbouncer" },
     Need { package: "keepalived", program: "keepalived" },
     Need { package: "curl", program: "curl" },
     Need { package: "python3-pip", program: "pip3" },
@@ -49,7 +50,10 @@ pub fn missing() -> Vec<&'static str> {
 
 fn missing_here(needs: &[Need]) -> Vec<&'static str> {
     missing_among(needs, &|need| match need.program {
-        POSTGRES => place::postgres_programs().is_ok(),
+        POSTGRES => {
+            (place::postgres_programs().is_ok() || place::packaged_postgres().is_ok())
+                && place::user("postgres").is_some()
+        }
         program => place::program(program).is_some(),
     })
 }
@@ -140,7 +144,7 @@ pub fn may_sudo() -> bool {
 }
 
 /// A command as root.
-fn as_root(root: bool, words: &[&str]) -> Command {
+pub(crate) fn as_root(root: bool, words: &[&str]) -> Command {
     let mut command = if root { Command::new("env") } else { Command::new("sudo") };
     if !root {
         command.args(["-n", "env"]);
@@ -172,7 +176,17 @@ mod tests {
         let none = missing_among(NEEDS, &|_| false);
         assert_eq!(
             none,
-            ["postgresql-15", "etcd-server", "etcd-client", "iproute2", "util-linux", "gcc", "openssl"]
+            [
+                "postgresql-15",
+                "etcd-server",
+                "etcd-client",
+                "iproute2",
+                "util-linux",
+                "gcc",
+                "openssl",
+                "pgbackrest",
+                "pgbouncer"
+            ]
         );
         let some = missing_among(NEEDS, &|need| need.program != "etcd");
         assert_eq!(some, ["etcd-server"]);

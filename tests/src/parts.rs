@@ -88,6 +88,8 @@ pub const PARTS: &[Part] = &[
     part("network", When::Always, 60, &["@lab", "check"]),
     part("clusters", When::Usual, 600, &["@lab", "--name", "verify", "fault", "quick"]),
     part("clusters", When::Full, 3_600, &["@lab", "--name", "verify", "fault", "all", "--times", "3"]),
+    part("cases", When::Usual, 1_800, &["@lab", "case", "quick"]),
+    part("cases", When::Full, 7_200, &["@lab", "case", "all"]),
     part("samples", When::Always, 900, &["@lab", "--name", "verify", "samples"]),
     part("tools", When::Full, 900, &["@lab", "--name", "verify", "tools"]),
     part("stories", When::Full, 900, &["@lab", "--name", "verify", "scenario"]),
@@ -195,8 +197,8 @@ fn wait(child: &mut Child, budget: Duration) -> Result<Option<std::process::Exit
 }
 
 /// Lines in which the programs run here say that something is wrong.
-const WRONG: [&str; 7] =
-    [" panicked at ", "error: ", "error[", "BROKEN ", ": NEVER", " were expected", "PROBLEM: "];
+const WRONG: [&str; 8] =
+    [" panicked at ", "error: ", "error[", "BROKEN ", ": NEVER", " were expected", "PROBLEM: ", "FAILED  "];
 
 /// What to show of a failed part: each line that says what is wrong with the two after it, or the end if none does.
 pub fn essence(output: &str) -> Vec<&str> {

@@ -62,8 +62,15 @@ pub fn program(name: &str) -> Option<PathBuf> {
         .find(|candidate| candidate.is_file())
 }
 
-/// The directory of PostgreSQL's server programs, as Debian lays them out, the newest first.
+/// The directory of PostgreSQL's server programs: the [selected](crate::postgres) ones, else Debian's newest.
 pub fn postgres_programs() -> Result<PathBuf> {
+    match crate::postgres::Choice::from_environment()? {
+        Some(choice) => choice.find().context("the PostgreSQL version in PRIMACY_TEST_PG is not installed"),
+        None => packaged_postgres(),
+    }
+}
+
+pub(crate) fn packaged_postgres() -> Result<PathBuf> {
     let versions = std::fs::read_dir("/usr/lib/postgresql").context("list /usr/lib/postgresql")?;
     let newest = versions
         .flatten()

@@ -1,5 +1,6 @@
 //! `cargo lab`: clusters of real processes on this machine, with faults.
 
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
@@ -12,7 +13,7 @@ use primacy_tests::network::{self, Host};
 use primacy_tests::report::{self, Live};
 use primacy_tests::time::Moment;
 use primacy_tests::tools::Tally;
-use primacy_tests::{dropin, journals, packages, place};
+use primacy_tests::{cases, dropin, journals, packages, place, postgres};
 
 /// Clusters of real etcd, agents and PostgreSQL on three hosts, with faults and clients that count.
 #[derive(Parser)]
@@ -27,6 +28,12 @@ struct Arguments {
     /// Whether commits wait for standbys; short for some `--set`.
     #[arg(long, global = true)]
     mode: Option<Mode>,
+    /// The PostgreSQL to run: a major version from 14 to 18, or its bin directory [env: PRIMACY_TEST_PG].
+    #[arg(long, global = true, value_name = "MAJOR|BIN_DIR")]
+    postgres: Option<postgres::Choice>,
+    /// The agent executable to test, instead of the release build [env: PRIMACY_LAB_AGENT].
+    #[arg(long, global = true, value_name = "PATH")]
+    agent: Option<PathBuf>,
     #[command(subcommand)]
     act: Act,
 }
@@ -79,6 +86,14 @@ enum Act {
         /// Prints JSON instead of text.
         #[arg(long)]
         json: bool,
+    },
+    /// Runs regression cases, each on a new cluster.
+    Case {
+        /// Names of cases or areas, `quick` or `all`; none lists them.
+        names: Vec<String>,
+        /// Keeps the logs of cases that pass, too.
+        #[arg(long)]
+        logs: bool,
     },
     /// Plays stories of tests/scenarios on real processes, and judges what came of them.
     Scenario {
@@ -140,7 +155,10 @@ fn main() -> ExitCode {
 /// Whether all went well.
 fn act(arguments: Arguments, words: &[String]) -> Result<bool> {
     let options = options(&arguments)?;
+    // SAFETY: no thread has been started yet.
+    unsafe { postgres::select(arguments.postgres) }?;
     match arguments.act {
+        Act::Case { names, .. } if names.is_empty() => list_cases(),
         Act::Fault { ids, .. } if ids.is_empty() => list(),
         _ if !is_root() => {
             // Ctrl-C reaches the inner program by itself, and this one has to wait for it.
@@ -150,6 +168,10 @@ fn act(arguments: Arguments, words: &[String]) -> Result<bool> {
         Act::Up { bare } => up(&options, bare),
         Act::Status { json } => status(&options.name, json),
         Act::Fault { ids, times, json } => fault(&options, &chosen(&ids)?, times, json),
+        Act::Case { names, logs } => {
+            packages::check()?;
+            Ok(tell(&cases::run(&cases::select(&names)?, &options, logs)))
+        }
         Act::Scenario { names, times } => fault(&options, &faults::text::named(&names)?, times, false),
         Act::Chaos { minutes, seed, logs } => chaos(&options, minutes, seed, logs),
         Act::Exec { host, command } => exec(&options.name, &host, &command),
@@ -170,7 +192,11 @@ fn options(arguments: &Arguments) -> Result<Options> {
     let mode = arguments.mode.into_iter().flat_map(Mode::settings);
     let mode = mode.map(|(key, value)| Ok(((*key).to_owned(), (*value).to_owned())));
     let dynamic = mode.chain(arguments.dynamic.iter().map(pair)).collect::<Result<_>>()?;
-    Ok(Options { name: arguments.name.clone(), agent: place::agent(), dynamic })
+    Ok(Options {
+        name: arguments.name.clone(),
+        agent: arguments.agent.clone().unwrap_or_else(place::agent),
+        dynamic,
+    })
 }
 
 fn up(options: &Options, bare: bool) -> Result<bool> {
@@ -210,6 +236,15 @@ fn status(name: &str, json: bool) -> Result<bool> {
 fn list() -> Result<bool> {
     for fault in faults::ALL {
         println!("{:<12} {}", fault.id, fault.title);
+    }
+    Ok(true)
+}
+
+fn list_cases() -> Result<bool> {
+    for (area, cases) in cases::AREAS {
+        for case in *cases {
+            println!("{area:<10} {:<6} {}", if case.quick { "quick" } else { "" }, case.name);
+        }
     }
     Ok(true)
 }

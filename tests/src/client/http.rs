@@ -29,19 +29,28 @@ pub async fn ask(
     body: Option<&Value>,
     within: Duration,
 ) -> Result<Answer> {
-    timeout(within, talk(host, port, path, body)).await.with_context(|| format!("{host} keeps silent"))?
+    let method = if body.is_some() { "POST" } else { "GET" };
+    timeout(within, request(method, host, port, path, body))
+        .await
+        .with_context(|| format!("{host} keeps silent"))?
 }
 
-async fn talk(host: Host, port: u16, path: &str, body: Option<&Value>) -> Result<Answer> {
+pub(crate) async fn request(
+    method: &str,
+    host: Host,
+    port: u16,
+    path: &str,
+    body: Option<&Value>,
+) -> Result<Answer> {
     let address = host.address();
     let mut stream = TcpStream::connect((address.as_str(), port)).await?;
     let head = match body {
-        None => format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n"),
+        None => format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\n\r\n"),
         Some(body) => {
             let text = body.to_string();
             let kind = "Content-Type: application/json";
             format!(
-                "POST {path} HTTP/1.0\r\nHost: {address}\r\n{kind}\r\nContent-Length: {}\r\n\r\n{text}",
+                "{method} {path} HTTP/1.0\r\nHost: {address}\r\n{kind}\r\nContent-Length: {}\r\n\r\n{text}",
                 text.len()
             )
         }

@@ -202,7 +202,7 @@ impl Drop for Clients {
 }
 
 /// Runs a future on a thread in a network namespace.
-fn in_namespace<F, Work, T>(namespace: PathBuf, work: F) -> Result<JoinHandle<T>>
+pub(crate) fn in_namespace<F, Work, T>(namespace: PathBuf, work: F) -> Result<JoinHandle<T>>
 where
     F: FnOnce() -> Work + Send + 'static,
     Work: Future<Output = T>,

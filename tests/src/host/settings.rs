@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use super::{Service, Unit};
-use crate::network::{Host, NODES, SUBNET};
+use crate::network::{CLIENT, Host, NODES, SUBNET};
 use crate::place;
 
 /// The settings of all hosts of a lab.
@@ -84,13 +84,16 @@ impl Settings {
     }
 
     fn agent_command(&self, host: Host) -> Vec<String> {
-        let program = self.root.join("bin/primacy").display().to_string();
+        let own = Some(self.directory(host).join("primacy")).filter(|own| own.exists());
+        let program = own.unwrap_or_else(|| self.root.join("bin/primacy")).display().to_string();
         vec![program, "agent".into(), self.agent_file(host).display().to_string()]
     }
 
     fn etcd_command(&self, host: Host) -> Vec<String> {
         let url = |host: Host, port: u16| format!("http://{}:{port}", host.address());
-        let all: Vec<String> = NODES.iter().map(|node| format!("{node}={}", url(*node, 2380))).collect();
+        // etcd on the client host is a cluster of one member.
+        let members: &[Host] = if host == CLIENT { &[CLIENT] } else { &NODES };
+        let all: Vec<String> = members.iter().map(|node| format!("{node}={}", url(*node, 2380))).collect();
         let options = [
             ("name", host.to_string()),
             ("data-dir", self.directory(host).join("etcd/data").display().to_string()),

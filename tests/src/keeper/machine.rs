@@ -51,7 +51,10 @@ impl Machine {
     pub fn power(&mut self, settings: &Settings, on: bool) -> Result<()> {
         match (on, self.init()) {
             (true, None) => self.switch_on(settings),
-            (false, Some(_)) => self.switch_off(),
+            (false, Some(_)) => {
+                let _ = std::fs::remove_file(settings.directory(self.host).join("init.pid"));
+                self.switch_off()
+            }
             (true, Some(_)) | (false, None) => Ok(()),
         }
     }
@@ -84,7 +87,10 @@ impl Machine {
     fn switch_on(&mut self, settings: &Settings) -> Result<()> {
         // In a chroot that isn't a mount, the root can't be made private; the host does what it can itself.
         let running = self.make("private").or_else(|_| self.make("unchanged"));
-        self.running = Some(running.with_context(|| format!("start the first process of {}", self.host))?);
+        let running = running.with_context(|| format!("start the first process of {}", self.host))?;
+        // A `Shell` enters the host through this process.
+        std::fs::write(settings.directory(self.host).join("init.pid"), running.init.to_string())?;
+        self.running = Some(running);
         for service in self.wanted.clone() {
             self.tell(settings, service, true)?;
         }

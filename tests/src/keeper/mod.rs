@@ -109,7 +109,7 @@ impl Keeper {
         }
         let switch = Switch::start(cables);
         let cgroups = cgroup::of_lab(name);
-        for host in NODES {
+        for host in NODES.into_iter().chain([CLIENT]) {
             settings.install(host)?;
             let cgroup = cgroups.as_deref().and_then(|lab| cgroup::delegate(lab, &host.to_string()));
             machines.insert(host, Machine::new(host, namespaces[&host].path(), cgroup));

@@ -106,7 +106,7 @@ pub struct HostStatus {
     pub host: Host,
     /// Where other processes find its network namespace.
     pub namespace: PathBuf,
-    /// Whether it is switched on; the client's host has nothing to switch.
+    /// Whether it is switched on.
     pub on: bool,
     /// The process of its etcd.
     pub etcd: Option<i32>,

@@ -1,0 +1,5 @@
+//! Cases for fencing and etcd.
+
+use super::harness::Case;
+
+pub const CASES: &[Case] = &[];

@@ -1,0 +1,72 @@
+//! Regression cases for the whole agent on real servers: `cargo lab case`. Each area has a file with a `CASES` list.
+
+mod archive;
+mod basics;
+mod config;
+mod election;
+mod guard;
+pub mod harness;
+mod rejoin;
+mod sql;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Instant;
+
+use anyhow::{Result, anyhow, ensure};
+
+use self::harness::{Case, Cluster};
+use crate::lab::Options;
+use crate::place;
+use crate::tools::Tally;
+
+/// All cases, by area.
+pub const AREAS: &[(&str, &[Case])] = &[
+    ("basics", basics::CASES),
+    ("archive", archive::CASES),
+    ("config", config::CASES),
+    ("election", election::CASES),
+    ("guard", guard::CASES),
+    ("rejoin", rejoin::CASES),
+    ("sql", sql::CASES),
+];
+
+/// The cases selected by names of cases or areas, `quick` or `all`.
+pub fn select(names: &[String]) -> Result<Vec<Case>> {
+    let mut selected = Vec::new();
+    for name in names.iter().map(String::as_str) {
+        let before = selected.len();
+        for (area, cases) in AREAS {
+            let matches =
+                |case: &&Case| ["all", area, case.name].contains(&name) || (name == "quick" && case.quick);
+            selected.extend(cases.iter().filter(matches));
+        }
+        ensure!(selected.len() > before, "no case matches \"{name}\"; `cargo lab case` lists them");
+    }
+    Ok(selected)
+}
+
+/// Runs each case in a new lab. The logs of a failed case are always kept.
+pub fn run(cases: &[Case], options: &Options, keep_logs: bool) -> Tally {
+    let mut tally = Tally::default();
+    for case in cases {
+        let start = Instant::now();
+        let result = run_one(case, options, keep_logs);
+        tally.say(case.name, result.map(|()| format!("{:.1} s", start.elapsed().as_secs_f64())));
+    }
+    tally
+}
+
+fn run_one(case: &Case, options: &Options, keep_logs: bool) -> Result<()> {
+    let cluster = Cluster::new(&Options { name: format!("case-{}", std::process::id()), ..options.clone() })?;
+    let record = crate::record::Record::from_now(&cluster.lab().name);
+    let result = catch_unwind(AssertUnwindSafe(|| (case.run)(&cluster)))
+        .unwrap_or_else(|_| Err(anyhow!("an assertion failed")))
+        .and_then(|()| record.panics().first().map_or(Ok(()), |panic| Err(anyhow!("{panic}"))));
+    if keep_logs || result.is_err() {
+        let directory = place::reports().join(format!("case-{}-logs", case.name));
+        let _ = std::fs::remove_dir_all(&directory);
+        cluster.lab().save_logs(&directory)?;
+        eprintln!("the logs are kept in {}", directory.display());
+    }
+    result
+}

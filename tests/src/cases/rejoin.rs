@@ -1,0 +1,5 @@
+//! Cases for rewinds, clones and replication slots.
+
+use super::harness::Case;
+
+pub const CASES: &[Case] = &[];
