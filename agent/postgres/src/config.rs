@@ -4,7 +4,7 @@ use crate::acks::{ACKS, IN_ACKS};
 use crate::reload::Wishes;
 use crate::sources::{SOURCES, Sources};
 use crate::volume::is_mount_point;
-use crate::{Error, Instant, Postgres, Settings, files};
+use crate::{Error, Feature, Instant, Postgres, Settings, files};
 use postgres_protocol::password::scram_sha_256;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -217,7 +217,10 @@ impl Settings {
         parameters.extend(wishes.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         parameters.retain(|name, _| !OURS.contains(&name.to_ascii_lowercase().as_str()));
         let hba = self.data_dir.join("pg_hba.conf").to_string_lossy().into_owned();
-        parameters.extend([("hba_file", hba.as_str()), ("promote_trigger_file", "")]);
+        parameters.insert("hba_file", &hba);
+        if self.has(Feature::PromoteTriggerFile) {
+            parameters.insert("promote_trigger_file", "");
+        }
         let ident = self.ident_path().to_string_lossy().into_owned();
         if !wishes.pg_ident.is_empty() {
             parameters.insert("ident_file", &ident);

@@ -123,9 +123,7 @@ impl Postgres {
         if let Some((_, major)) = known.filter(|(at, _)| Some(*at) == changed) {
             return Ok(major);
         }
-        let text = self.settings.program("postgres").arg("--version").run(by).await?;
-        let version = text.split_whitespace().nth(2).unwrap_or_default();
-        let major = version.split('.').next().unwrap_or_default().to_owned();
+        let major = crate::Version::of_binaries(&self.settings.bin_dir, by).await?.to_string();
         self.known().binaries = changed.map(|at| (at, major.clone()));
         Ok(major)
     }

@@ -1,16 +1,16 @@
 //! Files that survive a power cut: written beside, synced, renamed.
 
-use crate::Error;
+use crate::{Error, modes};
 use rustix::fs::syncfs;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
-/// Replaces a file as a whole and durably, readable by its owner only.
+/// Replaces a file as a whole and durably. Only its owner can read it, except in a data directory with group access.
 ///
 /// # Errors
 /// The old one is still there then, unless only the folder could not be synced.
@@ -26,6 +26,7 @@ fn put(path: &Path, content: &[u8]) -> Result<(), Error> {
     let mut options = File::options();
     options.create(true).truncate(true).write(true).mode(0o600);
     let mut file = options.open(&beside).map_err(what())?;
+    file.set_permissions(fs::Permissions::from_mode(modes::for_file(path))).map_err(what())?;
     file.write_all(content).and_then(|()| file.sync_all()).map_err(what())?;
     fs::rename(&beside, path).map_err(what())
 }
@@ -44,7 +45,7 @@ pub async fn write(path: PathBuf, content: Vec<u8>) -> Result<(), Error> {
     apart(move |_| {
         let there = fs::read(&path).is_ok_and(|there| there == content);
         // Whoever put it there may not have come to the folder any more.
-        if there { sync_parent(&path) } else { replace(&path, &content) }
+        if there && modes::apply(&path).is_ok() { sync_parent(&path) } else { replace(&path, &content) }
     })
     .await
 }
@@ -116,7 +117,7 @@ pub(crate) async fn make_empty(folder: PathBuf, names: Vec<String>) -> Result<()
         for name in &names {
             let path = folder.join(name);
             let made = File::options().create(true).append(true).mode(0o600).open(&path);
-            made.map_err(Error::io(format!("write {}", path.display())))?;
+            made.and_then(|_| modes::apply(&path)).map_err(Error::io(format!("write {}", path.display())))?;
         }
         sync(&folder)
     })

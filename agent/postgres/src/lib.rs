@@ -23,6 +23,7 @@ mod hooks;
 mod leftovers;
 mod limits;
 mod loss;
+mod modes;
 mod options;
 mod process;
 mod progress;
@@ -34,6 +35,7 @@ mod sockets;
 mod sources;
 mod sql;
 mod tools;
+mod version;
 mod volume;
 mod wal;
 
@@ -51,6 +53,7 @@ pub use retention::{Bytes, Keep, Pruned, Space};
 pub use slots::slot_name;
 pub use sockets::runs_as;
 pub use sql::{Moment, Probe, Standing};
+pub use version::{Feature, Version};
 pub use wal::Forks;
 
 use serde::{Deserialize, Serialize};

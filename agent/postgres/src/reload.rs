@@ -3,7 +3,7 @@
 use crate::config::{literal, quoted};
 use crate::process::wait;
 use crate::sources::SOURCES;
-use crate::{Error, Instant, Postgres, files};
+use crate::{Error, Feature, Instant, Postgres, files};
 use rustix::fs::{MemfdFlags, memfd_create};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -253,7 +253,7 @@ impl Postgres {
         }
         self.write_wishes(&present).await?;
         self.read_hba(self.settings.hba_head(self.is_closed()).lines().count(), by).await?;
-        if !present.pg_ident.is_empty() {
+        if !present.pg_ident.is_empty() && self.settings.has(Feature::IdentFileMappings) {
             self.read_ident(by).await?;
         }
         let before = self.loaded_at(by).await?;

@@ -3,7 +3,7 @@
 use crate::progress::{Work, pulse};
 use crate::{Error, Instant, Settings};
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process_group, set_parent_process_death_signal};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -20,11 +20,42 @@ const SAID_MAX: usize = 64 << 10;
 /// Between two looks at whether a program still moves.
 const LOOK: Duration = Duration::from_millis(200);
 
+/// Prefixes of the environment variables that PostgreSQL's programs inherit: library paths, locale data, Kerberos and
+/// TLS. Variables such as `PGDATA`, `PGHOST` or `PGOPTIONS` would redirect them and are not inherited.
+const INHERITED: [&str; 12] = [
+    "LD_",
+    "NSS_WRAPPER_",
+    "LOCPATH",
+    "ICU_DATA",
+    "KRB5",
+    "GSS_",
+    "PGKRBSRVNAME",
+    "PGGSS",
+    "PGSSL",
+    "OPENSSL_",
+    "SSL_CERT_",
+    "TZDIR",
+];
+
+/// The same for the variables from which `initdb` derives the locale, encoding and time zone of a new cluster.
+const LOCALE: [&str; 3] = ["LANG", "LC_", "TZ"];
+
+fn variables(prefixes: &[&str]) -> impl Iterator<Item = (OsString, OsString)> {
+    std::env::vars_os()
+        .filter(|(name, _)| prefixes.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)))
+}
+
 impl Settings {
-    /// A program of PostgreSQL, with English messages and nothing of the agent's environment.
+    /// A program of PostgreSQL. Its output is parsed, so it runs in the C locale and in UTC; only `initdb` gets the
+    /// user's locale.
     pub(crate) fn program(&self, name: &'static str) -> Program {
         let mut command = Command::new(self.bin_dir.join(name));
-        command.env_clear().env("LC_ALL", "C").env("PATH", "/usr/bin:/bin").env("TZ", "UTC");
+        command.env_clear().env("PATH", "/usr/bin:/bin").envs(variables(&INHERITED));
+        if name == "initdb" {
+            command.envs(variables(&LOCALE));
+        } else {
+            command.env("LC_ALL", "C").env("TZ", "UTC");
+        }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.process_group(0).kill_on_drop(true);
         die_with_this_thread(&mut command);

@@ -1,4 +1,4 @@
-//! Instances for the tests over a real PostgreSQL 15. PostgreSQL doesn't run as root, so each test starts itself once
+//! Instances for the tests over a real PostgreSQL. PostgreSQL doesn't run as root, so each test starts itself once
 //! more as the user `postgres` where it was started as root.
 
 use primacy_postgres::{Forks, Found, Instant, Position, Postgres, Runner, Settings, Upstream, User, Wishes};
@@ -20,7 +20,21 @@ use std::time::Duration;
 /// With all that has a meaning somewhere.
 pub const SECRET: &str = r"it's:a\secret";
 
-pub const BIN: &str = "/usr/lib/postgresql/15/bin";
+/// The directory of the PostgreSQL programs under test; use it as `{BIN}` in a format string.
+pub const BIN: BinDir = BinDir;
+
+/// Displays the directory that `PRIMACY_TEST_PG` selects: a path, or a major version in Debian's layout (default 15).
+pub struct BinDir;
+
+impl std::fmt::Display for BinDir {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let selected = std::env::var("PRIMACY_TEST_PG").ok().filter(|text| !text.is_empty());
+        match selected.as_deref().unwrap_or("15") {
+            path if path.contains('/') => f.write_str(path),
+            major => write!(f, "/usr/lib/postgresql/{major}/bin"),
+        }
+    }
+}
 
 pub fn soon() -> Instant {
     Instant::now() + Duration::from_secs(60)
@@ -32,8 +46,8 @@ static COPYING: Mutex<()> = Mutex::new(());
 /// Starts the test of this name, with its modules, again as `postgres`, if this is root.
 pub fn as_postgres(test: &str) -> bool {
     assert!(
-        Path::new(BIN).join("postgres").exists(),
-        "PostgreSQL 15 is missing: apt-get install postgresql-15"
+        Path::new(&BIN.to_string()).join("postgres").exists(),
+        "no PostgreSQL in {BIN}: install it, or set PRIMACY_TEST_PG to a major version or a bin directory"
     );
     if !rustix::process::geteuid().is_root() {
         return true;
@@ -128,7 +142,7 @@ impl Node {
         let postgres = Postgres::new(Settings {
             name: name.into(),
             scope: "test".into(),
-            bin_dir: BIN.into(),
+            bin_dir: BIN.to_string().into(),
             data_dir: data_dir.clone(),
             run_dir: root.join("run"),
             listen_addresses: "127.0.0.1".into(),

@@ -1,0 +1,25 @@
+//! Permissions of the files that the agent writes. In a data directory with group access the group must be able to read
+//! every file, or a backup that runs as another user fails.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+/// The mode for a file that is written at `path`. In a data directory a replaced file keeps its permissions and gains
+/// group access if the directory has it. Elsewhere only the owner has access.
+pub(crate) fn for_file(path: &Path) -> u32 {
+    let mode = |path: &Path| fs::metadata(path).map_or(0, |found| found.permissions().mode());
+    // The deepest files that the agent writes are in pg_wal/archive_status.
+    let data_dir = path.ancestors().skip(1).take(3).find(|dir| dir.join("PG_VERSION").exists());
+    0o600 | data_dir.map_or(0, |dir| mode(dir) & 0o040 | mode(path) & 0o066)
+}
+
+/// Gives an existing file the mode of [`for_file`], regardless of the umask.
+pub(crate) fn apply(path: &Path) -> io::Result<()> {
+    let mode = for_file(path);
+    if fs::metadata(path)?.permissions().mode() & 0o777 == mode {
+        return Ok(());
+    }
+    fs::set_permissions(path, Permissions::from_mode(mode))
+}

@@ -1,0 +1,104 @@
+//! The supported major versions of PostgreSQL and the differences between them.
+
+use crate::{Error, Instant, Settings};
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::{fmt, fs};
+
+const OLDEST: u32 = 14;
+const NEWEST: u32 = 18;
+
+/// A behavior that only some supported versions have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Feature {
+    /// The parameter `promote_trigger_file`.
+    PromoteTriggerFile,
+    /// The parameter `archive_library`.
+    ArchiveLibrary,
+    /// The view `pg_ident_file_mappings`.
+    IdentFileMappings,
+    /// `include` directives in `pg_hba.conf` and `pg_ident.conf`, and the `file_name` column of their views.
+    HbaIncludes,
+    /// The parameter `transaction_timeout`.
+    TransactionTimeout,
+    /// Login event triggers, and the parameter `event_triggers`.
+    LoginTriggers,
+}
+
+impl Feature {
+    /// The table of version differences. No other code compares version numbers.
+    fn versions(self) -> RangeInclusive<u32> {
+        match self {
+            Feature::PromoteTriggerFile => OLDEST..=15,
+            Feature::ArchiveLibrary | Feature::IdentFileMappings => 15..=NEWEST,
+            Feature::HbaIncludes => 16..=NEWEST,
+            Feature::TransactionTimeout | Feature::LoginTriggers => 17..=NEWEST,
+        }
+    }
+}
+
+/// A supported major version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Version(u32);
+
+impl Version {
+    /// Parses a version such as `15`, `15.18` or `18beta1`.
+    ///
+    /// # Errors
+    /// If it is not a supported version.
+    pub fn parse(text: &str) -> Result<Version, Error> {
+        let text = text.trim();
+        match text.split(|c: char| !c.is_ascii_digit()).next().and_then(|major| major.parse().ok()) {
+            Some(major @ OLDEST..=NEWEST) => Ok(Version(major)),
+            _ => Err(Error::Unfit(format!(
+                "PostgreSQL version {text:?} is not supported: use a major version from {OLDEST} to {NEWEST}"
+            ))),
+        }
+    }
+
+    /// The version of the server in `bin_dir`.
+    ///
+    /// # Errors
+    /// If `postgres --version` fails or reports an unsupported version.
+    pub async fn of_binaries(bin_dir: &Path, by: Instant) -> Result<Version, Error> {
+        let settings = Settings { bin_dir: bin_dir.to_owned(), ..Settings::default() };
+        let output = settings.program("postgres").arg("--version").run(by).await?;
+        let number = output.split_whitespace().find(|word| word.starts_with(|c: char| c.is_ascii_digit()));
+        Version::parse(number.unwrap_or(&output))
+    }
+
+    /// Whether this version has the feature.
+    pub fn has(self, feature: Feature) -> bool {
+        feature.versions().contains(&self.0)
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl Settings {
+    /// Whether the version of the data directory has the feature; false if there is no data directory.
+    pub fn has(&self, feature: Feature) -> bool {
+        let text = fs::read_to_string(self.data_dir.join("PG_VERSION")).unwrap_or_default();
+        Version::parse(&text).is_ok_and(|version| version.has(feature))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Version;
+
+    #[test]
+    fn releases_and_prereleases_of_supported_versions_are_parsed() {
+        for (text, major) in [("14\n", 14), ("15.18", 15), ("17rc1", 17), ("18beta1", 18), ("18devel", 18)] {
+            assert_eq!(Version::parse(text).unwrap(), Version(major));
+        }
+        for text in ["", "9.6.24", "13.20", "19beta1", "150", "x"] {
+            assert!(Version::parse(text).unwrap_err().to_string().contains("from 14 to 18"), "{text}");
+        }
+    }
+}
