@@ -37,6 +37,23 @@ impl Node {
         ruled || matches!(&self.instance, Instance::Primary { acks, .. } if acks.needed > 0)
     }
 
+    /// Records the WAL position at which the primary is first seen to commit asynchronously.
+    pub(crate) fn note_synchronous_end(&mut self) {
+        let (Some(lease), Instance::Primary { data, acks, .. }) = (&mut self.lease, &self.instance) else {
+            return;
+        };
+        let asynchronous = acks.needed == 0 && self.config.acks == 0;
+        let end = data.position.lsn;
+        lease.synchronous_end =
+            asynchronous.then(|| lease.synchronous_end.map_or(end, |known| known.min(end)));
+    }
+
+    /// Whether a standby that has flushed this far holds every synchronous commit of the current epoch. In asynchronous mode
+    /// each listed standby can be elected alone, so no other standby may be added to the list.
+    pub(crate) fn has_synchronous_commits(&self, flushed: Lsn) -> bool {
+        self.lease.as_ref().and_then(|lease| lease.synchronous_end).is_some_and(|end| flushed >= end)
+    }
+
     /// An order is about to change what commits wait for.
     pub(crate) fn forget_acks(&mut self, op: &Op) {
         let nobody = Acks::default();
@@ -244,6 +261,7 @@ impl Node {
             Some(Step::Store(next))
                 if next.acks == 0
                     && wanted.acks > 0
+                    && rule.promises()
                     && now < self.others_until()
                     && quorum::is_safe(acks, rule) =>
             {

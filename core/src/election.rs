@@ -215,6 +215,7 @@ impl Node {
         let followers =
             if let Instance::Primary { followers, .. } = &self.instance { Some(followers) } else { None };
         let complete = followers.into_iter().flatten().filter(|(_, flushed)| **flushed >= begun);
+        let complete = complete.filter(|(_, flushed)| self.has_synchronous_commits(**flushed));
         let members =
             complete.filter_map(|(name, _)| self.view.members.get(name)).filter(|member| member.priority > 0);
         let mut electable: BTreeMap<Name, CopyId> =

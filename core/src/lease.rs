@@ -47,6 +47,9 @@ pub struct Lease {
     pub(crate) next: Time,
     /// Whether PostgreSQL may outlive it.
     pub(crate) fence: Fence,
+    /// Every synchronous commit of this epoch lies at or before this position. `None` while there may be more of them.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub(crate) synchronous_end: Option<Lsn>,
 }
 
 /// Beats that the store may have got, or may still get.
@@ -105,7 +108,10 @@ impl Node {
             covered: None,
             next: sent + self.beat_every(),
             fence: if paused { Fence::Gone } else { Fence::Falls },
+            // The previous agent of a resumed epoch may have run in synchronous mode.
+            synchronous_end: (self.admitted() != epoch).then_some(Lsn(0)),
         });
+        self.note_synchronous_end();
         self.note_proof(out.now, true);
         self.opened = out.now;
         self.arm(out);

@@ -318,6 +318,7 @@ impl Node {
         let torn = self.saved.mending && matches!(instance, Instance::Stopped { .. });
         self.instance = if torn { Instance::Incomplete } else { instance };
         self.saved.notice_unordered_promotion(&self.instance);
+        self.note_synchronous_end();
     }
 
     /// An order may have put another copy in place without our having heard of it: what lies beside the data says whose

@@ -135,6 +135,10 @@ pub fn next(acks: &Acks, quorum: &Quorum, wanted: &Quorum, has_all: &dyn Fn(&Nam
         let rule = if wanted.acks == 0 { without_promise(quorum, wanted, has_all) } else { wanted.clone() };
         return (rule != *quorum && rule.is_backed(has_all)).then_some(Step::Store(rule));
     }
+    if !quorum.promises() && may_bypass_listed(acks, &wanted.asks(), quorum) {
+        // An asynchronous rule lets any listed standby lead, including one that lacks the first synchronous commit.
+        return Some(Step::Store(Quorum::default()));
+    }
     let asked = wanted.asks();
     let mixed = acks.mixed(&asked);
     if is_safe(&mixed, quorum) {
@@ -146,6 +150,13 @@ pub fn next(acks: &Acks, quorum: &Quorum, wanted: &Quorum, has_all: &dyn Fn(&Nam
     both.members.extend(wanted.members.iter().map(|(name, copy)| (name.clone(), *copy)));
     let rules = [wanted.clone(), both].into_iter().find(|rule| asked.needed > 0 && fits(rule));
     Some(Step::Store(rules.unwrap_or_default()))
+}
+
+/// Whether a synchronous commit can be acknowledged without some listed member while `acks` changes to `next`, or afterwards.
+fn may_bypass_listed(acks: &Acks, next: &Acks, quorum: &Quorum) -> bool {
+    let weakest = if acks.needed == 0 { next.clone() } else { acks.mixed(next) };
+    let all_listed = Quorum { acks: quorum.members.len(), ..quorum.clone() };
+    weakest.needed > 0 && !is_safe(&weakest, &all_listed)
 }
 
 /// A rule that promises nothing. Who comes onto the list has what was promised before.

@@ -477,6 +477,35 @@ fn a_mode_that_was_switched_on_or_off_comes_into_force_under_a_primary() {
 }
 
 #[test]
+fn the_asynchronous_rule_is_withdrawn_before_the_first_synchronous_commit() {
+    let mut a = found(one(), ruled(0, &["b", "c"]), streamed(100, &[("b", 100), ("c", 50)], Acks::default()));
+    a.settle_until("primary");
+    let proof = a.order();
+    a.done(&proof);
+    assert_eq!(stored(&a), ruled(0, &["b", "c"]));
+    assert!(
+        !matches!(a.op(), Some(Op::Require(_))),
+        "c could be elected without commits that b acknowledges"
+    );
+    a.settle();
+    assert_eq!(stored(&a), ruled(1, &["b", "c"]));
+}
+
+#[test]
+fn a_standby_that_lacks_synchronous_commits_is_not_listed_in_asynchronous_mode() {
+    // In the second case the agent has restarted half-way through the change.
+    for (rule, in_force) in [(ruled(1, &["b", "c"]), acks(1, &["b", "c"])), (ruled(0, &[]), Acks::default())]
+    {
+        let mut a = found(config("a"), rule, streamed(150, &[("b", 150), ("c", 120)], in_force));
+        a.settle();
+        assert_eq!(stored(&a), ruled(0, &["b"]));
+        a.sees(streamed(190, &[("b", 190), ("c", 150)], Acks::default()));
+        a.settle();
+        assert_eq!(stored(&a), ruled(0, &["b", "c"]));
+    }
+}
+
+#[test]
 fn who_was_listed_is_given_time_to_come_back() {
     let (both, one_there) = (["b", "c"], [("b", 200)]);
     let mut a = found(one(), ruled(1, &both), streamed(200, &one_there, acks(1, &both)));

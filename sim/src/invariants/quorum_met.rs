@@ -15,7 +15,19 @@ pub fn check(world: &World) -> Option<String> {
     if world.record.forgiven() {
         return None;
     }
-    (0..world.hosts.len() as HostId).find_map(|host| unruled(world, host).or_else(|| unpledged(world, host)))
+    (0..world.hosts.len() as HostId).find_map(|host| {
+        unruled(world, host).or_else(|| unpledged(world, host)).or_else(|| electable_alone(world, host))
+    })
+}
+
+/// A standby that an asynchronous rule lets lead although it lacks a synchronous commit.
+fn electable_alone(world: &World, host: HostId) -> Option<String> {
+    let ((epoch, by), end) = world.record.promised.last_key_value()?;
+    let rule = world.store.view.rule.as_ref().filter(|rule| rule.quorum.acks == 0)?;
+    let (one, me) = (&world.hosts[usize::from(host)], world.setup.name(host));
+    let listed = rule.quorum.members.get(me) == Some(&one.saved.copy);
+    (listed && !one.postgres.data.as_ref()?.holds(*epoch, *by, *end))
+        .then(|| format!("{me} lacks a synchronous commit and can be elected without a quorum"))
 }
 
 /// A primary whose commits others acknowledge than the rule of its reign knows of.
