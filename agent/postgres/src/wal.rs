@@ -70,9 +70,7 @@ impl Settings {
             return self.last_printed(Position { lsn: last, ..from }, end, segment, by).await;
         }
         if !read.succeeded {
-            // Made in advance, and never written to.
-            let blank = read.err.contains("header specifies 0 bytes");
-            let none = blank || read.err.contains("could not find a valid record");
+            let none = read.err.contains("could not find a valid record") || self.is_zeroed(from, segment)?;
             return if none { Ok(None) } else { Err(read.into_error()) };
         }
         // All is complete, and full up to the end of the segment.
@@ -85,6 +83,16 @@ impl Settings {
             pages *= 2;
         }
         Ok(None)
+    }
+
+    /// Whether the segment at `at` was preallocated and never written. The message of `pg_waldump` for such a file
+    /// depends on the version.
+    fn is_zeroed(&self, at: Position, segment: u64) -> Result<bool, Error> {
+        let path = self.wal_dir().join(segment_name(at.timeline, at.lsn, segment));
+        let mut header = [0; LONG_HEADER as usize];
+        let read = File::open(&path).and_then(|mut file| file.read_exact(&mut header));
+        read.map_err(Error::io(format!("read {}", path.display())))?;
+        Ok(header.iter().all(|byte| *byte == 0))
     }
 
     /// The same, from what is printed about each.
