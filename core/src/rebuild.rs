@@ -23,6 +23,33 @@ pub fn records(
     ttl: Span,
     mark: Nonce,
 ) -> Option<Vec<Record>> {
+    let highest = saved.highest.max(data.position.epoch).max(view.highest_epoch());
+    released_at(Epoch(highest.0.checked_add(MARGIN)?), me, saved, data, ttl, mark)
+}
+
+/// The same records for a data directory that begins a cluster. No epoch can have been forgotten, so the first leader
+/// takes the next timeline number, or the one after `used` if another server is known to have reached that.
+pub fn adopted(
+    used: Epoch,
+    me: &Name,
+    saved: &Saved,
+    data: &Data,
+    ttl: Span,
+    mark: Nonce,
+) -> Option<Vec<Record>> {
+    let epoch = saved.highest.max(data.position.epoch).max(used);
+    let own = saved.lineage.iter().find(|(known, _)| *known == epoch);
+    released_at(epoch, me, saved, data, ttl, own.map_or(mark, |(_, nonce)| *nonce))
+}
+
+fn released_at(
+    epoch: Epoch,
+    me: &Name,
+    saved: &Saved,
+    data: &Data,
+    ttl: Span,
+    mark: Nonce,
+) -> Option<Vec<Record>> {
     let position = data.position;
     if saved.is_promoted_by_hand() || !data.forks.contains_key(&position.epoch) {
         return None;
@@ -40,8 +67,6 @@ pub fn records(
         }))
     };
     let mut records = data.forks.range(..=position.epoch).map(step).collect::<Option<Vec<_>>>()?;
-    let highest = saved.highest.max(position.epoch).max(view.highest_epoch());
-    let epoch = Epoch(highest.0.checked_add(MARGIN)?);
     let (by, boot, holder) = (me.clone(), Boot(0), me.clone());
     let released = Some(Released { end: None, to: None });
     let (machine, suspect_after) = (MachineId(0), Span::ZERO);

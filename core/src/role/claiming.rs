@@ -66,7 +66,7 @@ impl Node {
             (Kind::Resume | Kind::First | Kind::Takeover(_), _) => {
                 let written = if kind == Kind::First { Epoch(0) } else { position.epoch };
                 let highest = self.view.epoch().max(self.saved.highest).max(written);
-                (highest.next(), Nonce(self.draw()))
+                (highest.max(crate::archive::reserved(&self.view)).next(), Nonce(self.draw()))
             }
         };
         if let Kind::Takeover(right) = kind {

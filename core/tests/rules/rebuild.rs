@@ -3,7 +3,7 @@
 use crate::host::*;
 use primacy_core::event::{Frozen, Right};
 use primacy_core::instance::{Op, Saved};
-use primacy_core::rebuild::{MARGIN, records};
+use primacy_core::rebuild::{MARGIN, adopted, records};
 use primacy_core::store::{Record, View};
 use primacy_core::{Epoch, Event, Nonce};
 
@@ -83,4 +83,19 @@ fn what_the_store_still_knows_counts_too() {
     let mut store = View::default();
     write(&mut store, [Record::Epoch(epoch_record(40, "", None))]);
     assert_eq!(epoch(&store), Some(Epoch(40 + MARGIN)), "somebody has written down that it has been");
+}
+
+#[test]
+fn adoption_skips_only_timeline_numbers_that_are_in_use() {
+    for (used, reserved, expected) in [(0, 0, 3), (4, 0, 5), (0, 6, 7), (0, u32::MAX, 3)] {
+        let (copy, position, mut store) = (saved("a", &[1, 2]), at(2, 250), View::default());
+        let records = adopted(Epoch(used), &"a".into(), &copy, &data(position), secs(5), Nonce(9));
+        write(&mut store, records.unwrap());
+        write(&mut store, [Record::Pledge(primacy_core::archive::reservation(Epoch(reserved)))]);
+        let mut a = Host::looked(config("a"), copy, store, stopped(position));
+        a.settle();
+        a.wake_for(primacy_core::Timer::Election);
+        a.settle();
+        assert_eq!((a.role(), a.node.view().epoch()), ("primary", Epoch(expected)));
+    }
 }

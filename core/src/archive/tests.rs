@@ -1,0 +1,91 @@
+use super::*;
+use crate::Revision;
+use crate::store::{EpochRecord, Record};
+
+const SIZE: u64 = 10;
+
+fn at(epoch: u32, lsn: u64) -> Position {
+    Position { epoch: Epoch(epoch), lsn: Lsn(lsn) }
+}
+
+/// Timelines 1, 4 and 60 are elected, 2 was abandoned, and all other numbers were skipped.
+fn cluster() -> (View, History) {
+    let mut view = View::default();
+    for (epoch, fork) in [(1, at(0, 0)), (2, at(1, 35)), (4, at(1, 55)), (60, at(4, 80))] {
+        let (epoch, holder, nonce) = (Epoch(epoch), "a".into(), Nonce(epoch.into()));
+        let record = EpochRecord { epoch, holder, nonce, fork: Some(fork), checkpointed: true };
+        view.put(Record::Epoch(record), Revision(1));
+    }
+    let history = History::of(&view, Epoch(60)).unwrap();
+    (view, history)
+}
+
+#[test]
+fn the_segment_with_a_switch_point_belongs_to_the_new_timeline() {
+    let (_, history) = cluster();
+    assert_eq!([3, 4, 5, 7, 8].map(|segment| history.owner(segment, SIZE).0), [1, 1, 4, 4, 60]);
+}
+
+#[test]
+fn a_placeholder_is_never_the_highest_reachable_history_file() {
+    let (view, history) = cluster();
+    let mut missing = Ledger::merged(&view, &history, SIZE, []).missing_histories();
+    let (mut archive, mut batches) = (BTreeSet::from([2, 4]), 0);
+    while !missing.is_empty() {
+        // Ascending is the worst order within a batch.
+        for number in history.next_files(&view, &missing).into_iter().rev() {
+            missing.remove(&number);
+            archive.insert(number.0);
+            for backup in [1, 4] {
+                let latest = (backup..99).find(|number| !archive.contains(&(number + 1))).unwrap();
+                assert!([2, 4, 60].contains(&latest), "{latest} after {number}");
+            }
+        }
+        batches += 1;
+    }
+    assert_eq!((archive.len(), batches), (59, 9));
+}
+
+#[test]
+fn an_abandoned_timeline_keeps_its_true_history_file() {
+    let (view, history) = cluster();
+    assert_eq!(history.file(&view, Epoch(2)), [at(1, 35)]);
+    assert_eq!(history.file(&view, Epoch(3)), [at(1, 55)]);
+    assert_eq!(history.file(&view, Epoch(5)), [at(1, 55), at(4, 80)]);
+}
+
+#[test]
+fn archived_wal_of_another_history_does_not_count() {
+    let (view, history) = cluster();
+    let last = |timeline, nonce| {
+        let (timeline, nonce, segments) = (Epoch(timeline), Nonce(nonce), (0..20).collect());
+        let ledger = Ledger { timeline, nonce, segments, ..Ledger::default() };
+        Ledger::merged(&view, &history, SIZE, [&ledger]).segments.last()
+    };
+    assert_eq!([last(1, 1), last(2, 2), last(60, 60), last(60, 7)], [Some(4), Some(2), Some(19), None]);
+}
+
+#[test]
+fn a_gap_is_a_segment_that_no_member_holds() {
+    let (view, history) = cluster();
+    let mut ledger = Ledger::merged(&view, &history, SIZE, []);
+    ledger.record(&history, SIZE, Epoch(4), 5, &BTreeSet::new());
+    ledger.record(&history, SIZE, Epoch(60), 11, &BTreeSet::from([9, 12]));
+    assert_eq!(ledger.segments, Segments::from_iter([11, 5, 10, 8]));
+    assert_eq!(ledger.gaps(&Segments::from_iter([1, 7, 14])), Segments::from_iter([6, 9]));
+}
+
+#[test]
+fn one_holder_of_a_segment_is_responsible() {
+    let held = [("a", 2..9), ("b", 1..9), ("c", 3..9)].map(|(name, held)| (name.into(), held.collect()));
+    let archives = |me: &str, segment| is_responsible(&me.into(), &"c".into(), segment, &held);
+    assert!(archives("b", 1) && archives("a", 2) && archives("c", 3));
+    assert!(!archives("b", 2) && !archives("a", 3));
+}
+
+#[test]
+fn retention_leaves_half_of_the_space_free() {
+    assert_eq!(retain_from(None, 100, 0), 100);
+    assert_eq!(retain_from(Some(60), 100, 40), 60);
+    assert_eq!(retain_from(Some(60), 100, 10), 75);
+}
