@@ -60,19 +60,21 @@ const LARGE: usize = 300_000;
 
 /// The small ones first, then the large ones, from another one on for each lot.
 pub fn rotated(worlds: Vec<&'static Named>, lot: usize) -> Vec<&'static Named> {
-    let (mut large, mut order): (Vec<_>, Vec<_>) = worlds.into_iter().partition(|named| named.states > LARGE);
+    let (mut large, mut order): (Vec<_>, Vec<_>) =
+        worlds.into_iter().partition(|named| named.states() > LARGE);
     let first = lot % large.len().max(1);
     large.rotate_left(first);
     order.append(&mut large);
     order
 }
 
-/// Explores these worlds, and says what came of each. None is begun after `end`.
-pub fn all(worlds: &[&Named], end: Option<Instant>) -> Vec<Case> {
+/// Explores these worlds, and says what came of each. None is begun after `end`. With `write`, state counts are
+/// recorded instead of compared.
+pub fn all(worlds: &[&Named], end: Option<Instant>, write: bool) -> Vec<Case> {
     let mut shown = BTreeSet::new();
     let in_time = |_: &&&Named| end.is_none_or(|end| Instant::now() < end);
     let mut cases: Vec<Case> =
-        worlds.iter().take_while(in_time).map(|named| one(named, &mut shown)).collect();
+        worlds.iter().take_while(in_time).map(|named| one(named, &mut shown, write)).collect();
     let (worlds, left) = worlds.split_at(cases.len());
     if !left.is_empty() {
         let names: Vec<_> = left.iter().map(|named| named.name).collect();
@@ -119,7 +121,7 @@ pub fn first(worlds: &[&Named]) -> bool {
     })
 }
 
-fn one(named: &Named, shown: &mut BTreeSet<&'static str>) -> Case {
+fn one(named: &Named, shown: &mut BTreeSet<&'static str>, write: bool) -> Case {
     let mut found = explore(named, STATES_MAX, looked_at(named));
     shown.append(&mut found.shown);
     println!(
@@ -143,14 +145,14 @@ fn one(named: &Named, shown: &mut BTreeSet<&'static str>) -> Case {
     if named.heals {
         tell_ends(&found.ends);
     }
-    let wrong = wrong(named, &found);
+    let wrong = wrong(named, &found, write);
     let failure = (!wrong.is_empty()).then(|| wrong.join("\n"));
     Case { name: named.name.to_owned(), seconds: Some(found.seconds), failure }
 }
 
 /// One in so many of its states.
 fn looked_at(named: &Named) -> Option<u64> {
-    let every = if named.states <= SMALL { 1 } else { named.states as u64 / LOOKED_AT };
+    let every = if named.states() <= SMALL { 1 } else { named.states() as u64 / LOOKED_AT };
     named.heals.then_some(every)
 }
 
@@ -176,7 +178,7 @@ fn tell_ends(ends: &[End]) {
 }
 
 /// What isn't as it must be, besides what was told.
-fn wrong(named: &Named, found: &Found) -> Vec<String> {
+fn wrong(named: &Named, found: &Found, write: bool) -> Vec<String> {
     let broken = found.broken.iter();
     let mut wrong: Vec<String> = broken
         .map(|broken| format!("{} {} in {} steps", broken.id, broken.what, broken.events.len()))
@@ -190,9 +192,13 @@ fn wrong(named: &Named, found: &Found) -> Vec<String> {
     if !found.exhausted {
         wrong.push("not exhausted".to_owned());
     }
-    if found.states != named.states {
-        let expected = named.states;
-        println!("           {expected} states were expected: if the change is meant, write it down");
+    if write && wrong.is_empty() {
+        wrong.extend(named.write_states(found.states).err().map(|error| format!("{error:#}")));
+    } else if found.states != named.states() {
+        let expected = named.states();
+        println!(
+            "           {expected} states were expected: if the change is meant, run again with --write"
+        );
         wrong.push(format!("{} states instead of {expected}", found.states));
     }
     wrong
@@ -235,10 +241,10 @@ mod tests {
     #[test]
     fn each_large_world_has_its_turn_and_the_small_ones_always() {
         let all = || WORLDS.iter().collect::<Vec<_>>();
-        let small = WORLDS.iter().filter(|named| named.states <= LARGE).count();
+        let small = WORLDS.iter().filter(|named| named.states() <= LARGE).count();
         let mut firsts: Vec<_> =
             (0..WORLDS.len() - small).map(|lot| rotated(all(), lot)[small].name).collect();
-        assert!(rotated(all(), 7)[..small].iter().all(|named| named.states <= LARGE));
+        assert!(rotated(all(), 7)[..small].iter().all(|named| named.states() <= LARGE));
         firsts.sort_unstable();
         firsts.dedup();
         assert_eq!(firsts.len(), WORLDS.len() - small);

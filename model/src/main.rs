@@ -2,6 +2,7 @@
 
 mod canon;
 mod check;
+mod counts;
 mod explore;
 mod live;
 mod search;
@@ -50,6 +51,9 @@ enum Sub {
         /// Write what came of it into this file, too, as JUnit's XML.
         #[arg(long, value_name = "FILE", conflicts_with = "first")]
         junit: Option<PathBuf>,
+        /// Record the state counts of the worlds that pass in model/states.txt instead of comparing them.
+        #[arg(long, conflicts_with = "first")]
+        write: bool,
     },
     /// Plant mistakes in copies of the core, and see that the model checker catches them.
     Mistakes(mistakes::Choice),
@@ -77,7 +81,7 @@ fn main() -> Result<ExitCode> {
             }
             Ok(ExitCode::SUCCESS)
         }
-        Sub::Check { worlds, full, within, first, junit } => {
+        Sub::Check { worlds, full, within, first, junit, write } => {
             let quick = || WORLDS.iter().filter(|named| full || !named.long).collect();
             let chosen = if worlds.is_empty() { quick() } else { worlds };
             if first {
@@ -85,7 +89,7 @@ fn main() -> Result<ExitCode> {
             } else {
                 let chosen = if within.is_some() { check::rotated(chosen, mistakes::lot()) } else { chosen };
                 let end = within.map(|seconds| Instant::now() + Duration::from_secs(seconds));
-                let cases = check::all(&chosen, end);
+                let cases = check::all(&chosen, end, write);
                 if let Some(path) = junit {
                     junit::write(&path, "model check", &cases)?;
                 }
