@@ -39,6 +39,7 @@ mod machine;
 mod outside;
 mod patroni;
 mod pause;
+mod peers;
 mod place;
 mod planned;
 mod reload;

@@ -7,6 +7,7 @@ use crate::complaint::Complaint;
 use crate::config::Settings;
 use crate::failsafe::Pleas;
 use crate::journal::Journal;
+use crate::peers::Peers;
 use crate::silence::Places;
 use crate::store::directory::Directory;
 use crate::store::mirror::Published;
@@ -30,6 +31,7 @@ pub struct Desk {
     directory: Directory,
     places: Rc<Places>,
     pleas: Pleas,
+    peers: Peers,
     commands: RefCell<Commands>,
     waiting: RefCell<BTreeMap<RequestId, oneshot::Sender<Reply>>>,
     last_request: Cell<u64>,
@@ -57,6 +59,7 @@ impl Desk {
         let places = Rc::new(Places::default());
         let callbacks = Callbacks::start(settings.callbacks.clone(), &settings.scope, reloaded);
         Desk {
+            peers: Peers::new(board.clone(), directory.clone(), Arc::clone(&settings), Rc::clone(&places)),
             board,
             directory,
             pleas: Pleas::new(&settings.scope, settings.rest.clone(), Rc::clone(&places)),
@@ -151,12 +154,22 @@ impl Outside for Desk {
         (request, command)
     }
 
-    fn contact(&self) -> impl Future<Output = Contact> {
-        self.places.contact(|| {
+    async fn contact(&self) -> Contact {
+        let leader = self.places.contact(|| {
             let doubt = self.board.look().node.as_ref()?.doubts(now())?;
             let holder = self.directory.look().last_seen.get(doubt.holder.as_str())?.clone();
             Some((doubt.epoch, holder))
-        })
+        });
+        // A query to a silent leader must not be cancelled: that would delay the failover.
+        let successor = async {
+            let contact = self.peers.successor().await;
+            let doubts = self.board.look().node.as_ref().is_some_and(|node| node.doubts(now()).is_some());
+            (!doubts).then_some(contact)
+        };
+        tokio::select! {
+            contact = leader => contact,
+            Some(contact) = successor => contact,
+        }
     }
 
     fn promised(&self) -> impl Future<Output = Promise> {

@@ -109,6 +109,12 @@ async fn lives([agent, postgres]: [Vec<SocketAddr>; 2]) -> bool {
     timeout(PATIENCE, answers.any(ready)).await.unwrap_or(false)
 }
 
+/// Whether a PostgreSQL server replies at one of these addresses. The caller limits the time.
+pub async fn postgres_answers(places: Vec<SocketAddr>) -> bool {
+    let replies: FuturesUnordered<_> = places.into_iter().map(|place| answers(place, SPEAKS_TLS)).collect();
+    replies.any(|reply| ready(reply.is_some())).await
+}
+
 async fn answers(place: SocketAddr, question: &[u8]) -> Option<()> {
     let mut stream = TcpStream::connect(place).await.ok()?;
     // Whoever ends the connection has seen it.

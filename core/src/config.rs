@@ -38,9 +38,9 @@ pub struct Config {
     /// How long an orderly stop may take.
     #[cfg_attr(feature = "serde", serde(default = "minute"))]
     pub stop_patience: Span,
-    /// How long a promotion may take, and anything else that PostgreSQL is ordered.
+    /// The timeout of short operations: a probe, changing the upstream, moving a data directory aside.
     pub instance_patience: Span,
-    /// How long initdb or a copy of the data directory may take.
+    /// The upper limit for operations that run while they make progress, such as a clone, promotion or checkpoint.
     pub clone_patience: Span,
     /// How old the last proof may get that a primary does its work, before it is given up for one that can replace it
     /// (hazard A08); zero: for ever.
@@ -159,6 +159,12 @@ impl Config {
             forget_after: Span::ZERO,
             paused: false,
         }
+    }
+
+    /// The default [`health_age`](Config::health_age) for the replication mode. It is longer in asynchronous mode, where a failover
+    /// can lose commits.
+    pub fn default_health_age(&self) -> Span {
+        Span::secs(if self.acks > 0 { 3 } else { 10 })
     }
 
     /// How long after its request was sent a committed beat gives authority.

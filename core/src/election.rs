@@ -174,7 +174,8 @@ impl Node {
         let Instance::Primary { data, followers, .. } = &self.instance else {
             return Err(Refusal::NoCandidate);
         };
-        let fit = |name: &Name, flushed: Lsn| self.is_fit(name, flushed, data.position.lsn);
+        let end = self.catch_up().map_or(data.position.lsn, |(end, _)| end);
+        let fit = |name: &Name, flushed: Lsn| self.is_fit(name, flushed, end);
         if let Some(name) = wanted {
             let flushed = followers.get(name).ok_or(Refusal::NotStreaming)?;
             return fit(name, *flushed).map(|()| name.clone());
@@ -185,6 +186,13 @@ impl Node {
             (Reverse(**flushed), Reverse(priority), (*name).clone())
         });
         best.map(|(name, _)| name.clone()).ok_or(Refusal::NoCandidate)
+    }
+
+    /// Whether a switchover would have a target if lag were ignored.
+    pub(crate) fn has_streaming_target(&self, wanted: Option<&Name>) -> bool {
+        let Instance::Primary { followers, .. } = &self.instance else { return false };
+        let mut named = followers.iter().filter(|(name, _)| wanted.is_none_or(|wanted| wanted == *name));
+        named.any(|(name, flushed)| self.is_fit(name, *flushed, *flushed).is_ok())
     }
 
     fn is_fit(&self, name: &Name, flushed: Lsn, end: Lsn) -> Result<(), Refusal> {

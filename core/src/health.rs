@@ -1,6 +1,6 @@
 //! Whether a primary does its work: one that hangs is given up for another member (hazard A08).
 
-use crate::instance::{Instance, Op};
+use crate::instance::{Failure, Instance, Op};
 use crate::node::{Node, Out};
 use crate::role::leaving::Why;
 use crate::{Event, Role, Span, Time};
@@ -26,9 +26,15 @@ pub(crate) struct Health {
 impl Node {
     /// Gives the lease back if PostgreSQL hangs and somebody can take its place, or it is to stop anyway.
     pub(crate) fn gives_up_hanging(&mut self, out: &mut Out) -> bool {
-        let hangs = self.hangs(out.now) && (self.exiting || self.may_be_replaced()) && !self.pause.wanted;
+        // A promotion that hangs before activation has failed; it does not wait for a successor.
+        let inactive = self.view.rule.as_ref().is_some_and(|rule| rule.leader != self.config.me);
+        let replaceable = inactive || self.has_live_successor(out.now);
+        let hangs = self.hangs(out.now) && (self.exiting || replaceable) && !self.pause.wanted;
         if hangs {
             out.tell(Event::PrimaryHangs { unproved: out.now.since(self.health.proved) });
+            if self.is_down_to_restart() {
+                self.answer_restart(out, Some(&Failure::TimedOut));
+            }
             self.leave(out, Why::GivenUp);
         }
         hangs
@@ -42,20 +48,17 @@ impl Node {
     /// From when on a primary that nothing more is known of hangs. That its processes are gone is another matter, and
     /// what is being ordered of it fails by itself if it hangs.
     pub(crate) fn hangs_from(&self) -> Option<Time> {
-        let hangs = match self.lane.as_ref().map(|lane| &lane.op) {
-            None | Some(Op::Look) => matches!(self.instance, Instance::Primary { .. } | Instance::Unknown),
-            // Where others have all that was acknowledged, nobody has to wait for a long recovery; unless the store is away.
-            Some(Op::StartInPlace) => {
-                let clean = matches!(self.instance, Instance::Stopped { clean: true, .. });
-                let crashed = matches!(self.role, Role::Primary(_)) && !(clean && self.is_down_to_restart());
-                crashed && self.commits_wait() && self.may_hand_over()
-            }
-            Some(_) => false,
+        let may_run = matches!(self.instance, Instance::Primary { .. } | Instance::Unknown);
+        let timeout = match self.lane.as_ref().map(|lane| &lane.op) {
+            None | Some(Op::Look) if may_run => self.config.health_age,
+            // Crash recovery is not a hang: only the start timeout limits it.
+            Some(Op::StartInPlace) => self.config.start_patience,
+            None | Some(_) => return None,
         };
-        (self.config.health_age > Span::ZERO && hangs).then(|| self.health.proved + self.config.health_age)
+        (self.config.health_age > Span::ZERO).then(|| self.health.proved + timeout)
     }
 
-    /// Whether another member may lead once the lease is given back.
+    /// Whether the store lists another member that may lead. That member may be down.
     pub(crate) fn may_be_replaced(&self) -> bool {
         let (me, rule) = (&self.config.me, self.view.rule.as_ref());
         rule.is_some_and(|rule| {

@@ -32,7 +32,7 @@ pub enum Input {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 pub struct Contact {
-    /// The reign in which they were asked.
+    /// The epoch in which the leader was asked, or the next epoch if the query was for a [successor](crate::successor).
     pub epoch: Epoch,
     /// When.
     pub asked: Time,

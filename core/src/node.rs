@@ -61,6 +61,9 @@ pub struct Node {
     /// Since this node had another one lead for lack of room, it doesn't do so again for a while: nobody may have taken it.
     pub(crate) offered: Option<Backoff>,
     pub(crate) health: Health,
+    /// When the last query was sent that found a [successor](crate::successor).
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    pub(crate) successor_seen: Option<Time>,
     /// The holder has gone silent, and nothing has been heard of it since.
     pub(crate) silent: bool,
     /// When the holder was last asked for a sign of life and has given one.
@@ -168,6 +171,7 @@ impl Node {
             full: false,
             offered: None,
             health: Health::default(),
+            successor_seen: None,
             silent: false,
             reached: Time(0),
             bound: None,
@@ -219,6 +223,11 @@ impl Node {
     /// Whether it waits for an answer of the store, or has to ask.
     pub fn asks_the_store(&self) -> bool {
         self.asking.is_some() || self.stale
+    }
+
+    /// Whether the agent is shutting down.
+    pub fn is_exiting(&self) -> bool {
+        self.exiting
     }
 
     /// What the node is doing.
@@ -291,6 +300,9 @@ impl Node {
                 }
             }
             Input::Guard(guard) => self.hear_guard(out, guard),
+            Input::Contact(contact) if contact.epoch == self.view.epoch().next() => {
+                self.note_successor(contact)
+            }
             Input::Contact(contact) => self.hear_holder(contact),
             Input::Promised(promise) => self.promised(out, promise),
             Input::Operator(request, command) => self.commanded(out, request, command),

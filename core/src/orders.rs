@@ -94,21 +94,24 @@ impl Node {
 
     fn send_order(&mut self, out: &mut Out, op: Op) {
         let patience = match &op {
-            // As long as they make progress.
-            Op::Clone(_) | Op::Rewind(_) | Op::Initdb | Op::StartStandby => self.config.clone_patience,
-            Op::Kill => self.config.stop_budget + self.config.stop_budget,
-            // If nobody else can lead, another try would only begin its recovery anew.
-            Op::StartInPlace if !self.may_be_replaced() => self.config.clone_patience,
-            Op::StartInPlace => self.config.start_patience,
-            Op::Stop => self.config.stop_patience,
-            Op::Look
-            | Op::SetAside
-            | Op::Follow(_)
+            // The adapter ends these when they stop making progress.
+            Op::Clone(_)
+            | Op::Rewind(_)
+            | Op::Initdb
+            | Op::StartStandby
             | Op::CloseSources
             | Op::Promote
             | Op::Settle
             | Op::Require(_)
-            | Op::Checkpoint => self.config.instance_patience,
+            | Op::Checkpoint => self.config.clone_patience,
+            Op::Kill => self.config.stop_budget + self.config.stop_budget,
+            // If nobody else can lead, another try would only begin its recovery anew.
+            Op::StartInPlace if !self.may_be_replaced() => self.config.clone_patience,
+            // The health check applies the start timeout, once it has found a live successor.
+            Op::StartInPlace if self.config.health_age > Span::ZERO => self.config.clone_patience,
+            Op::StartInPlace => self.config.start_patience,
+            Op::Stop => self.config.stop_patience,
+            Op::Look | Op::SetAside | Op::Follow(_) => self.config.instance_patience,
         };
         let until = out.now + patience;
         let start_by = if op.opens() { self.fence().unwrap_or(out.now) } else { until };

@@ -7,9 +7,7 @@ use crate::instance::Instance;
 use crate::node::{Node, Out};
 use crate::role::Role;
 use crate::store::{Key, Record, Refusal, Switchover};
-use crate::{
-    Command, CopyId, Effect, Epoch, Event, Lsn, Name, Position, RequestId, Revision, Span, Time, lineage,
-};
+use crate::{Command, CopyId, Effect, Epoch, Event, Lsn, Name, Position, RequestId, Revision, Span, Time};
 use alloc::vec;
 
 /// A request that awaits its answer.
@@ -98,7 +96,7 @@ impl Node {
             (None, _) => Reply::NoPrimary,
             (Some(_), _) if self.pending.is_some() => Reply::Busy,
             (Some(_), _) if self.lease.is_some() => Reply::AlreadyPrimary,
-            (Some(reign), Some(data)) if self.may_be_allowed() => {
+            (Some(reign), Some(data)) if self.failover_obstacle().is_none() => {
                 let end = self.published();
                 let published = Position { epoch: reign.epoch, lsn: end };
                 let (ours, epoch) = (data.position, reign.epoch);
@@ -117,13 +115,6 @@ impl Node {
         out.push(Effect::Reply(request, reply));
     }
 
-    /// Whether this copy could be led from: others must be able to tell where it left the history.
-    fn may_be_allowed(&self) -> bool {
-        let known = self.config.priority > 0 && !self.saved.is_promoted_by_hand() && self.frozen.is_none();
-        let Instance::Standby { data, ready: true, .. } = &self.instance else { return false };
-        known && lineage::is_known(&self.saved, data) && lineage::tells_apart(&self.view, &self.saved)
-    }
-
     /// Whether an operator lets this node stand in the place of the holder of this epoch, with just the copy it has.
     pub(crate) fn is_allowed(&self, epoch: Epoch) -> bool {
         let pending =
@@ -134,7 +125,10 @@ impl Node {
     /// Whether the holder is known to have written more since an operator has consented. Of one that has no fence any sign of life is
     /// too much.
     fn has_gone_on(&self, pending: &Pending) -> bool {
-        let end = (self.view.epoch() == pending.epoch).then(|| self.published());
+        // A leader that kills its hung server publishes the final end of the WAL, which is no sign of new writes.
+        let released = self.view.reign.as_ref().and_then(|reign| reign.released.as_ref());
+        let killed = released.is_some_and(|released| released.end.is_none());
+        let end = (self.view.epoch() == pending.epoch && !killed).then(|| self.published());
         let lives = |consent: &Consent| self.is_endless() && self.view.revision(&Key::Beat) > consent.beat;
         let consent = pending.consent.as_ref();
         consent.is_some_and(|consent| end > Some(consent.published) || lives(consent))
@@ -186,8 +180,14 @@ impl Node {
         if reign.epoch > pending.epoch && activated {
             return Some(Reply::SwitchedTo(reign.holder.clone()));
         }
+        // Closing the WAL sources can take a restart and a long replay. The accepted loss must outlast that.
+        let electing =
+            matches!(self.role, Role::Candidate(_)) && (self.lane.is_some() || self.asking.is_some());
+        if electing && !self.stale && self.is_allowed(reign.epoch) {
+            return None;
+        }
         if self.has_gone_on(pending) || (pending.consent.is_some() && now >= pending.until) {
-            let lives = reign.released.is_none() && now < self.lapses(reign);
+            let lives = self.lease.is_none() && reign.released.is_none() && now < self.lapses(reign);
             return Some(if lives { Reply::HolderLives } else { Reply::Unknown });
         }
         // Not that of a failover: another's switchover may have been refused in this reign.

@@ -112,7 +112,9 @@ impl Node {
         self.order(out, Op::Stop);
         if let (Some(restart), Some(Op::Stop)) = (&mut self.restart, self.lane.as_ref().map(|lane| &lane.op))
         {
-            (restart.step, restart.until) = (Step::Ended, out.now + self.config.stop_patience + PATIENCE);
+            // The request does not expire while a longer stop is still running.
+            let stop = self.config.stop_patience.min(self.config.instance_patience);
+            (restart.step, restart.until) = (Step::Ended, out.now + stop + PATIENCE);
         }
     }
 

@@ -20,15 +20,19 @@ pub struct Signals {
     pub recovery_advanced: bool,
     /// A test write to the server's storage has exceeded its timeout.
     pub storage_stalled: bool,
+    /// The postmaster does not reply to new connections at all.
+    pub postmaster_stalled: bool,
 }
 
 impl Signals {
     /// Whether these signals show that the server is working.
     ///
-    /// Progress always does. A reply does not if storage or recovery has stalled: such a server replies but cannot commit.
+    /// Progress always does. A reply does not if storage, recovery or the postmaster has stalled: new clients cannot commit then.
     pub fn is_working(&self) -> bool {
         let replied = self.session_answered || self.server_replied;
-        self.wal_advanced || self.recovery_advanced || (replied && !self.storage_stalled && !self.recovering)
+        self.wal_advanced
+            || self.recovery_advanced
+            || (replied && !self.storage_stalled && !self.postmaster_stalled && !self.recovering)
     }
 }
 
@@ -43,6 +47,7 @@ mod tests {
         for reply in [Signals { session_answered: true, ..none }, Signals { server_replied: true, ..none }] {
             assert!(reply.is_working());
             assert!(!Signals { storage_stalled: true, ..reply }.is_working());
+            assert!(!Signals { postmaster_stalled: true, ..reply }.is_working());
             assert!(!Signals { recovering: true, ..reply }.is_working());
         }
     }

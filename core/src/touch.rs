@@ -89,6 +89,7 @@ impl Node {
             t.past(&mut self.health.proved, self.config.health_age);
             t.past(&mut self.health.heard, self.config.health_age);
         }
+        self.successor_seen.iter_mut().for_each(|asked| t.past(asked, crate::successor::ANSWER_LIFETIME));
         if let Some((epoch, until)) = &mut self.armed {
             t.armed(epoch, until);
         }
@@ -190,12 +191,12 @@ impl Node {
                 touch_watched(&mut claim.base, t);
                 claim.electors.iter_mut().for_each(|(key, revision)| t.revision(key, revision));
             }
+            Role::Primary(reigning) => reigning.catch_up.iter_mut().for_each(|(_, until)| t.due(until)),
             Role::Starting
             | Role::Vacant
             | Role::Bootstrap
             | Role::Standby
             | Role::Promoting
-            | Role::Primary(_)
             | Role::Leaving(_)
             | Role::Frozen(_)
             | Role::Stopped => {}

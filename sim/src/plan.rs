@@ -144,6 +144,10 @@ pub enum What {
     Paused,
     /// In a pause its PostgreSQL is stopped, and started again.
     WorkedOn(HostId),
+    /// Its primary keeps working, but the agent's statements time out.
+    PrimarySlow(HostId),
+    /// Its standby accepts no SQL. This outlasts the fault while there is no primary.
+    StandbyWithoutSql(HostId),
 }
 
 /// A whole run.
@@ -201,7 +205,7 @@ fn plan(length_ms: u64) -> impl Strategy<Value = Plan> {
         what: What::WaitsCancelled(host),
     });
     let waits = prop_oneof![2 => Just(Vec::new()), 1 => prop::collection::vec(waits, 1..6)];
-    let wishes = (waits, pauses(length_ms), restarts(length_ms));
+    let wishes = (waits, pauses(length_ms), restarts(length_ms), sql_faults(length_ms));
     let all = (knobs(), troubles, silence, kinds, acks, early, modes, chosen, failsafe, wishes);
     all.prop_map(
         move |(
@@ -214,16 +218,26 @@ fn plan(length_ms: u64) -> impl Strategy<Value = Plan> {
             modes,
             chosen,
             failsafe,
-            (waits, pauses, restarts),
+            (waits, pauses, restarts, sql_faults),
         )| {
             let knobs = Knobs { silence_permille, acks, strict, early, chosen, failsafe, ..knobs };
             repeat(&mut troubles, kinds);
             troubles.extend(modes.into_iter().chain(waits).filter(|_| acks > 0));
             troubles.extend(pauses.into_iter().filter(|trouble| trouble.at_ms < length_ms));
             troubles.extend(restarts);
+            troubles.extend(sql_faults);
             Plan { knobs, troubles, length_ms, bereaved: true }
         },
     )
+}
+
+/// In one of five runs SQL is unavailable at times. The fault applies to every host that has the role at that moment.
+fn sql_faults(length_ms: u64) -> impl Strategy<Value = Vec<Trouble>> {
+    let fault = (5_000..length_ms, 2_000..60_000u64, any::<bool>()).prop_map(|(at_ms, for_ms, primary)| {
+        let what = if primary { What::PrimarySlow } else { What::StandbyWithoutSql };
+        (0..HOSTS).map(|host| Trouble { at_ms, for_ms, what: what(host) }).collect::<Vec<_>>()
+    });
+    prop_oneof![4 => Just(Vec::new()), 1 => prop::collection::vec(fault, 1..5).prop_map(|all| all.concat())]
 }
 
 /// In one of four runs people want PostgreSQL restarted.
@@ -365,6 +379,8 @@ impl What {
             What::ReplayPaused(h) => vec![Fault::ReplayPaused(h)],
             What::WalStalls(h) => vec![Fault::WalStalls(h)],
             What::WaitsCancelled(h) => vec![Fault::WaitsCancelled(h)],
+            What::PrimarySlow(h) => vec![Fault::PrimarySlows(h)],
+            What::StandbyWithoutSql(h) => vec![Fault::StandbyLosesSql(h)],
             What::StorageSlow(h) => vec![Fault::StorageSlow(h)],
             What::StorageFull(h) => vec![Fault::StorageFull(h)],
             What::PostgresRefuses(h) => vec![Fault::PostgresRefuses(h)],
@@ -428,6 +444,7 @@ impl What {
             What::ReplayPaused(h) => vec![Fault::ReplayResumed(h)],
             What::WalStalls(h) => vec![Fault::WalFlows(h)],
             What::WaitsCancelled(h) => vec![Fault::WaitsKept(h)],
+            What::PrimarySlow(h) | What::StandbyWithoutSql(h) => vec![Fault::SqlReturns(h)],
             What::StorageSlow(h) => vec![Fault::StorageQuick(h)],
             What::StorageFull(h) => vec![Fault::StorageFreed(h)],
             What::PostgresRefuses(h) | What::PostgresKeepsDying(h) => vec![Fault::PostgresMended(h)],
@@ -477,6 +494,8 @@ impl What {
             What::ReplayPaused(_) => "replay paused",
             What::WalStalls(_) => "replication stalls",
             What::WaitsCancelled(_) => "waits cancelled",
+            What::PrimarySlow(_) => "primary slow",
+            What::StandbyWithoutSql(_) => "standby without SQL",
             What::StorageSlow(_) => "storage slow",
             What::StorageFull(_) => "storage full",
             What::PostgresRefuses(_) => "postgres won't start",
@@ -555,6 +574,8 @@ pub fn alphabet() -> Vec<What> {
             What::AgentStops,
             What::PromotedByHand,
             What::WorkedOn,
+            What::PrimarySlow,
+            What::StandbyWithoutSql,
         ];
         kinds.into_iter().map(move |kind| kind(host)).chain(switchovers)
     };
@@ -624,6 +645,8 @@ impl fmt::Display for What {
             | What::ReplayPaused(h)
             | What::WalStalls(h)
             | What::WaitsCancelled(h)
+            | What::PrimarySlow(h)
+            | What::StandbyWithoutSql(h)
             | What::StorageSlow(h)
             | What::StorageFull(h)
             | What::PostgresRefuses(h)

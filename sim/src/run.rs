@@ -3,7 +3,7 @@
 //! A [`Run`] knows when its next step is due and takes it. What waits in between is another's: here nothing does, and
 //! in [`driver`](crate::driver) the agents live meanwhile.
 
-use crate::invariants::{Violation, first_violation, progress, quiescence, succession};
+use crate::invariants::{Violation, first_violation, needless_failover, progress, quiescence, succession};
 use crate::picture::film::{self, Film};
 use crate::plan::{HOSTS, Plan, Trouble, What, name};
 use crate::schedule::Schedule;
@@ -94,6 +94,7 @@ pub struct Run {
     /// When it is looked next whether the cluster is healthy.
     glance_at: u64,
     quiet: bool,
+    failover_history: needless_failover::History,
     /// What the last step has brought about, emptied: most steps bring about as much.
     trail: Trail,
     /// How many questions in a row the holder hasn't answered to each agent.
@@ -200,6 +201,7 @@ impl Run {
             until: plan.length_ms * 1_000,
             glance_at: 0,
             quiet: false,
+            failover_history: needless_failover::History::default(),
             trail: Trail::default(),
             silences: [0; HOSTS as usize],
             moves: AHashMap::default(),
@@ -237,9 +239,7 @@ impl Run {
     fn plan_regulars(&mut self) {
         for host in 0..HOSTS {
             self.schedule.at(u64::from(host) * 300_000, Event::Look(host));
-            if self.plan.knobs.failsafe || self.plan.knobs.early && self.plan.knobs.acks > 0 {
-                self.schedule.at(u64::from(host) * 70_000, Event::Contact(host, false));
-            }
+            self.schedule.at(u64::from(host) * 70_000, Event::Contact(host, false));
         }
         self.schedule.at(0, Event::Commit(HostId::MAX));
     }
@@ -340,7 +340,7 @@ impl Run {
             faults.extend([Fault::HostWakes(host), Fault::HostStarts(host)]);
             faults.extend([Fault::StorageGoesOn(host), Fault::PostgresGoesOn(host)]);
             faults.extend([Fault::ReplayResumed(host), Fault::WalFlows(host), Fault::StorageQuick(host)]);
-            faults.extend([Fault::StorageFreed(host), Fault::PostgresMended(host)]);
+            faults.extend([Fault::StorageFreed(host), Fault::PostgresMended(host), Fault::SqlReturns(host)]);
             faults.extend([Fault::AgentThaws(host), Fault::AgentStarts(host), Fault::ControlPutBack(host)]);
         }
         faults.extend(self.world.cuts.clone().into_iter().map(|(from, to)| Fault::Heal(from, to)));
@@ -448,7 +448,8 @@ impl Run {
         let silences = &mut self.silences[usize::from(host)];
         let Some(answered) = self.world.is_in_touch(host) else {
             *silences = 0;
-            return;
+            self.failover_history.record_successor(&self.world, host);
+            return self.step(&Event::Contact(host, true));
         };
         *silences = if answered { 0 } else { silences.saturating_add(1) };
         if answered || *silences >= SILENCES {
@@ -506,6 +507,7 @@ impl Run {
     /// What a step has brought about: counted, told, judged, and what has become possible is drawn.
     fn follow(&mut self, mut trail: Trail) {
         self.note(&trail);
+        self.failover_history.record_health(&self.world);
         for step in &trail.moves {
             *self.moves.entry(*step).or_default() += 1;
         }
@@ -536,6 +538,10 @@ impl Run {
             let word = word(told);
             *self.counts.told.entry(word).or_default() += 1;
             self.mix(u64::from(*host) + word.len() as u64 * 8);
+            let probes_fail = self.plan.knobs.failing_permille > 0;
+            if let Some(what) = self.failover_history.check(&self.world, *host, told, probes_fail) {
+                self.blame(Violation { id: "I18", what: format!("no needless failover: {what}") });
+            }
             if self.quiet && !quiescence::is_quiet(told) {
                 let what = format!("quiescence: {} {told}, though nothing has happened", name(*host));
                 self.blame(Violation { id: "I11", what });

@@ -300,7 +300,9 @@ impl Schedule {
         let slowness = if self.calm { 10 } else { self.knobs.slowness };
         let takes = self.dice.between(low, high) * slowness / 10;
         let takes = takes + self.held_up(&one.postgres, &order.op);
-        let done = world.now + takes;
+        // Without SQL, closing the WAL sources takes a restart.
+        let restarts = order.op == Op::CloseSources && !world.has_sql(host);
+        let done = world.now + takes + if restarts { self.dice.between(100_000, 3_000_000) } else { 0 };
         let until = one.clock.when(order.until).max(world.now + 1);
         let fails = self.fails();
         if done >= until {

@@ -5,7 +5,7 @@ use crate::board::Board;
 use crate::store::directory::{Contents, Directory};
 use axum::http::StatusCode;
 use primacy_core::effect::Reply;
-use primacy_core::{Command, Lsn, Name, Position};
+use primacy_core::{Command, Lsn, Name, Node, Position};
 use serde_json::Value;
 
 /// What was asked for.
@@ -37,6 +37,13 @@ pub async fn post(board: &Board, directory: &Directory, me: &Name, body: &[u8]) 
         Some(reply @ Reply::MayLose { .. }) => {
             let mut answer = answer(&reply, &wish.candidate);
             answer.body += &unheard(&directory.look());
+            answer
+        }
+        Some(reply @ Reply::Refused(_)) => {
+            let mut answer = answer(&reply, &wish.candidate);
+            if let Some(why) = board.look().node.as_ref().and_then(Node::failover_obstacle) {
+                answer.body = format!("failover is not possible: {me} cannot be promoted: {why}");
+            }
             answer
         }
         Some(reply) => answer(&reply, &wish.candidate),
@@ -92,7 +99,9 @@ fn answer(reply: &Reply, candidate: &str) -> Answer {
         Reply::MayLose { ours, published } => (refused, stakes(candidate, *ours, *published)),
         Reply::HolderLives => (
             refused,
-            "failover is not done: the primary renews its lease; a switchover loses nothing".to_owned(),
+            "failover is not done: the primary renews its lease; a switchover loses nothing. To force the \
+             failover, stop the leader's agent and PostgreSQL, then retry"
+                .to_owned(),
         ),
         Reply::Refused(_) => (
             refused,

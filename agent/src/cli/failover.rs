@@ -28,15 +28,33 @@ pub(super) async fn run(args: &FailoverArgs) -> Result<(), Failure> {
             }
         })
     };
+    if args.accept_loss && leader_is_unresponsive(&contents) {
+        let (code, text) = ask(true).await?;
+        return outcome(code, text);
+    }
     let (code, text) = ask(false).await?;
     if !text.contains("\"consent\"") {
-        return outcome(code, text);
+        if code == 200 || !args.accept_loss {
+            return outcome(code, text);
+        }
+        // The request was tried as a switchover, and the leader may have failed since.
+        let contents = find(&settings).await?.contents;
+        if contents.leader.is_some() && !leader_is_unresponsive(&contents) {
+            let remedy = "To force a failover, stop the leader's agent and PostgreSQL, then retry";
+            return outcome(code, if matches!(code, 412 | 503) { format!("{text}. {remedy}") } else { text });
+        }
     }
     if !args.accept_loss && !confirmed(&format!("{text}.\nDo it?")) {
         return Err(Failure(Code::NotDone, format!("{text} (--accept-loss); nothing was done")));
     }
     let (code, text) = ask(true).await?;
     outcome(code, text)
+}
+
+/// Whether the leader reports that its PostgreSQL is not running normally, so that it cannot perform a switchover.
+fn leader_is_unresponsive(contents: &Contents) -> bool {
+    let leader = contents.leader.as_ref().and_then(|(name, _)| contents.members.get(name));
+    leader.is_some_and(|leader| leader.state == "unknown")
 }
 
 fn outcome(code: u16, text: String) -> Result<(), Failure> {
@@ -47,12 +65,18 @@ fn outcome(code: u16, text: String) -> Result<(), Failure> {
     }
 }
 
-/// The member that goes furthest, as they say themselves.
+/// The member that goes furthest, as they say themselves. Members excluded from failover come last.
 fn best(contents: &Contents) -> Option<String> {
     let leader = contents.leader.as_ref().map(|(name, _)| name);
     let others = contents.members.iter().filter(|(name, _)| Some(*name) != leader);
     let place = |member: &Member| (member.number("timeline"), member.number("xlog_location"));
-    others.max_by_key(|(_, member)| place(member)).map(|(name, _)| name.clone())
+    let excluded = |member: &Member| {
+        member
+            .more
+            .get("tags")
+            .is_some_and(|tags| tags["nofailover"] == true || tags["failover_priority"] == 0)
+    };
+    others.max_by_key(|(_, member)| (!excluded(member), place(member))).map(|(name, _)| name.clone())
 }
 
 #[cfg(test)]
@@ -68,6 +92,8 @@ mod tests {
         }
         assert_eq!(best(&contents).as_deref(), Some("c"));
         contents.leader = Some(("c".to_owned(), None));
+        assert_eq!(best(&contents).as_deref(), Some("b"));
+        contents.see_member("d", br#"{"timeline": 3, "xlog_location": 999, "tags": {"nofailover": true}}"#);
         assert_eq!(best(&contents).as_deref(), Some("b"));
         assert_eq!(best(&Contents::default()), None);
     }

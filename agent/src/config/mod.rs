@@ -500,11 +500,15 @@ fn core_config(name: &str, dcs: &raw::Dcs, tags: &raw::Tags, wrong: &mut Wrong) 
         Some(seconds) => config.start_patience = Span::secs(seconds.min(DAY)),
         None => {}
     }
+    // By default long operations run for as long as they make progress.
+    config.stop_patience = Span::secs(DAY);
+    config.clone_patience = Span::secs(21 * DAY);
     if let Some(seconds @ 1..) = dcs.primary_stop_timeout.or(dcs.master_stop_timeout) {
         config.stop_patience = Span::secs(seconds.clamp(STOP_SECONDS_MIN, DAY));
     }
     (config.priority, config.sync_priority) = (tags.priority(), tags.sync_priority());
     (config.acks, config.chosen) = acks(dcs, wrong);
+    config.health_age = config.default_health_age();
     config.sync_lag_max = dcs.maximum_lag_on_syncnode.unwrap_or(0).max(0).unsigned_abs();
     config.strict = dcs.synchronous_mode_strict.unwrap_or(false);
     config.failsafe = dcs.failsafe_mode.unwrap_or(true);

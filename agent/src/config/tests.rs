@@ -406,7 +406,7 @@ fn the_shortest_lease_leaves_time_for_an_orderly_stop() {
 
 #[test]
 fn a_stop_has_time_to_be_orderly_whatever_the_file_says() {
-    for (seconds, expected) in [(0, 60), (1, 5), (30, 30)] {
+    for (seconds, expected) in [(0, 86_400), (1, 5), (30, 30)] {
         let text = GOOD.replace("loop_wait: 2", &format!("primary_stop_timeout: {seconds}"));
         let settings = Settings::parse(&text).expect("a good file");
         assert_eq!(settings.core.stop_patience, Span::secs(expected), "{seconds}");
@@ -481,7 +481,7 @@ fn copies_aside_are_kept_as_long_as_the_file_says() {
 
 #[test]
 fn a_primary_may_go_without_a_proof_for_as_long_as_the_file_says() {
-    assert_eq!(good().core.health_age, Span::secs(3));
+    assert_eq!(good().core.health_age, Span::secs(10));
     let with = |age: &str| {
         Settings::parse(&GOOD.replace("tags: ", &format!("primacy: {{health_age: {age}}}\ntags: ")))
     };

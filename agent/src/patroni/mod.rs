@@ -215,7 +215,7 @@ pub fn status(seen: &Seen, settings: &Settings, answered: u64, now: Time) -> Val
         put("tags", Value::Object(tags));
     }
     put("patroni", json!({"version": VERSION, "scope": settings.scope, "name": settings.name}));
-    put("primacy", json!({"version": env!("CARGO_PKG_VERSION")}));
+    put("primacy", json!({"version": env!("CARGO_PKG_VERSION"), "candidacy": crate::peers::candidacy(seen)}));
     Value::Object(status)
 }
 

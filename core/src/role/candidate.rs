@@ -8,7 +8,7 @@ use crate::event::Right;
 use crate::instance::{Instance, Op};
 use crate::node::{Node, Out, Timer};
 use crate::store::{At, Key, Pledge, Record};
-use crate::{CopyId, Event, Name, Position, Revision, Time};
+use crate::{CopyId, Event, Name, Position, Revision, Span, Time};
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -174,7 +174,7 @@ impl Node {
         let own = self.view.pledges.get(&self.config.me).map(|pledge| self.merit_of(pledge));
         let rivals = self.rivals();
         let better = rivals.iter().filter(|rival| Some(self.merit_of(rival)) > own).count() as u64;
-        let patience = self.config.handover_patience.times(better);
+        let patience = self.config.handover_patience.times(better) + self.backlog_delay(candidate);
         // Who has just failed to lead doesn't stand for a while, if it is there at all.
         let holder = self.view.reign.as_ref().map(|reign| &reign.holder);
         let silent = |name: &Name, copy: &CopyId| self.heard(name, *copy).is_none() && self.is_able(name);
@@ -185,6 +185,19 @@ impl Node {
             candidate.since + patience
         } else {
             candidate.since + self.config.election_window + patience
+        }
+    }
+
+    /// How much longer a candidate with a large replay backlog waits: until every rival that it beats only by name has had its turn.
+    fn backlog_delay(&self, candidate: &Candidate) -> Span {
+        let own = self.view.pledges.get(&self.config.me).filter(|_| self.has_faster_rival(candidate.since));
+        let Some(own) = own.map(|pledge| self.merit_of(pledge)) else { return Span::ZERO };
+        let rivals = self.rivals();
+        let ranks = rivals.iter().map(|rival| self.merit_of(rival));
+        match ranks.filter(|rank| (rank.0, rank.1) == (own.0, own.1)).count() as u64 {
+            0 if rivals.is_empty() => self.config.election_window,
+            0 => Span::ZERO,
+            equals => self.config.handover_patience.times(equals + 1),
         }
     }
 

@@ -6,11 +6,14 @@ use crate::instance::{Instance, Op};
 use crate::node::{Node, Out, Timer};
 use crate::orders::{Backoff, Blind};
 use crate::store::{EpochRecord, Record, Refusal, Reign, Released, Switchover};
-use crate::{Event, Name, Span, Time};
+use crate::{Event, Lsn, Name, Span, Time};
 use alloc::vec::Vec;
 
 /// After so long nobody counts a crash any more.
 const FORGOTTEN: Span = Span::secs(600);
+
+/// How long the target of a switchover may take to receive the WAL that existed when the switchover was requested.
+const CATCH_UP: Span = Span::secs(5);
 
 /// What a primary remembers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -24,6 +27,9 @@ pub struct Reigning {
     pub(crate) refused: Option<Switchover>,
     /// The archive was opened, and a checkpoint begun.
     pub(crate) settled: bool,
+    /// A switchover waits for a lagging target: the end of the WAL at the request, and the deadline for reaching it.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    pub(crate) catch_up: Option<(Lsn, Time)>,
 }
 
 impl Node {
@@ -76,6 +82,7 @@ impl Node {
             timer(self.others_until(), Timer::Again);
         }
         self.offered.iter().for_each(|offered| timer(offered.until, Timer::Again));
+        self.catch_up().iter().for_each(|(_, until)| timer(*until, Timer::Again));
         if let Some(from) = self.hangs_from().filter(|_| self.may_be_replaced()) {
             timer(from, Timer::Health);
         }
@@ -163,8 +170,27 @@ impl Node {
                 reigning.handing = Some(to);
                 self.checkpoint_first(out);
             }
-            Err(why) => self.refuse(out, wish, why),
+            Err(why) => {
+                if !self.awaits_catch_up(out.now, wish) {
+                    self.refuse(out, wish, why);
+                }
+            }
         }
+    }
+
+    /// Begins or continues the wait for a lagging target. Under heavy writes a healthy standby is always beyond the lag bound, so it
+    /// is measured against a fixed position. The shutdown sends it the rest.
+    fn awaits_catch_up(&mut self, now: Time, wish: &Switchover) -> bool {
+        let lags = !self.exiting && self.has_streaming_target(wish.to.as_ref());
+        let (Role::Primary(reigning), Some(data)) = (&mut self.role, self.instance.data()) else {
+            return false;
+        };
+        lags && now < reigning.catch_up.get_or_insert((data.position.lsn, now + CATCH_UP)).1
+    }
+
+    /// The position and deadline of that wait.
+    pub(crate) fn catch_up(&self) -> Option<(Lsn, Time)> {
+        if let Role::Primary(reigning) = &self.role { reigning.catch_up } else { None }
     }
 
     fn refuse(&mut self, out: &mut Out, wish: &Switchover, why: Refusal) {
@@ -327,7 +353,7 @@ impl Node {
         if let Role::Primary(reigning) = &mut self.role
             && answered
         {
-            reigning.refused = None;
+            (reigning.refused, reigning.catch_up) = (None, None);
         }
     }
 }

@@ -4,8 +4,8 @@ use crate::host::*;
 use primacy_core::effect::Reply;
 use primacy_core::event::Right;
 use primacy_core::instance::{Op, Saved};
-use primacy_core::store::{Record, Refusal, Reign, Switchover, View};
-use primacy_core::{Command, Config, Epoch, Event, Nonce, Timer};
+use primacy_core::store::{Record, Refusal, Reign, Released, Switchover, View};
+use primacy_core::{Command, Config, Epoch, Event, Nonce, Obstacle, Timer};
 
 /// The store of `a`, whose last published end lies far beyond what `b` has, and which lists nobody.
 fn nobody_listed() -> View {
@@ -165,10 +165,27 @@ fn who_can_not_lead_is_refused() {
     let mut stopped = Host::looked(config("b"), saved("b", &[1, 2]), nobody_listed(), stopped(at(2, 200)));
     assert_eq!(stopped.op(), Some(&Op::StartStandby));
     assert_eq!(allow(&mut stopped, true), [Reply::Refused(Refusal::NotEligible)]);
+    assert_eq!(stopped.node.failover_obstacle(), Some(Obstacle::NotRunning));
+    assert_eq!(beyond.node.failover_obstacle(), Some(Obstacle::UnknownHistory));
 
     let mut a = Host::primary();
     assert_eq!(allow(&mut a, true), [Reply::AlreadyPrimary]);
     let mut empty = Host::empty("b");
     empty.begin();
     assert_eq!(allow(&mut empty, true).len(), 1);
+}
+
+#[test]
+fn an_accepted_loss_outlasts_the_release_by_a_hung_leader_and_a_slow_election() {
+    let mut b = lagging();
+    assert_eq!(b.node.candidacy(0), None);
+    allow(&mut b, true);
+    assert!(b.node.candidacy(0).is_some_and(|own| own.loss_accepted));
+    let released = Some(Released { end: None, to: None });
+    b.news([Record::Reign(Reign { released, ..reign(2, "a") }), beat(2, 950)]);
+    b.settle_until("candidate");
+    assert_eq!(b.op(), Some(&Op::CloseSources));
+    b.wake_at(b.now + secs(90));
+    b.settle();
+    assert_eq!(b.role(), "primary");
 }

@@ -8,10 +8,10 @@ use primacy_core::store::{Record, Released, Request};
 use primacy_core::{Command, Config, Epoch, Event, Guard, Input, Span, Time, Timer};
 
 /// How long a primary may be without a proof here.
-const AGE: Span = secs(3);
+pub const AGE: Span = secs(3);
 
 /// A primary just proved to do its work, from which these members could take over.
-fn primary(electable: &[&str]) -> Host {
+pub fn primary(electable: &[&str]) -> Host {
     let mut a = Host::primary_with(Config { health_age: AGE, ..config("a") });
     a.news([Record::Rule(rule(2, "a", electable))]);
     let streams: Vec<(&str, u64)> = electable.iter().map(|name| (*name, 200)).collect();
@@ -22,7 +22,7 @@ fn primary(electable: &[&str]) -> Host {
 }
 
 /// Keeps the lease until this moment.
-fn beat_until(a: &mut Host, until: Time) {
+pub fn beat_until(a: &mut Host, until: Time) {
     while let Some((time, why)) = a.node.deadline(a.now).filter(|(time, _)| *time < until) {
         a.wake_at(time);
         if why == Timer::Beat {
@@ -35,7 +35,7 @@ fn beat_until(a: &mut Host, until: Time) {
 }
 
 /// Nothing is heard of PostgreSQL for as long as it may be.
-fn without_proof(mut a: Host) -> Host {
+pub fn without_proof(mut a: Host) -> Host {
     let until = a.now + AGE;
     beat_until(&mut a, until);
     a.input(Input::Wake);
@@ -176,43 +176,23 @@ fn what_is_being_ordered_fails_by_itself_if_it_hangs() {
     assert_eq!(stop.order.op, Op::Stop, "that it is done is a proof");
 }
 
-/// Where commits wait for nobody, some of them may be nowhere else.
 #[test]
-fn a_long_recovery_is_waited_for_unless_others_have_all_that_was_acknowledged() {
-    for (needed, role) in [(0, "primary"), (1, "leaving")] {
+fn crash_recovery_is_given_up_only_after_the_start_timeout_and_for_a_live_successor() {
+    for (needed, live) in [(0, true), (1, true), (1, false)] {
         let config = Config { health_age: AGE, acks: needed, ..one() };
         let waits = if needed > 0 { acks(1, &["b"]) } else { Acks::default() };
         let mut a = found(config, ruled(needed, &["b"]), streamed(200, &[("b", 200)], waits));
         a.settle();
-        let nearly = a.now + AGE - us(1);
-        beat_until(&mut a, nearly);
+        a.peers.retain(|_, _| live);
         a.sees(stopped(at(2, 200)));
-        assert_eq!(a.op(), Some(&Op::StartInPlace));
-        let nearly = a.now + AGE - us(1);
-        beat_until(&mut a, nearly);
+        let (start, timeout) = (a.order().order, a.now + secs(300));
+        assert!(start.op == Op::StartInPlace && start.until > timeout);
+        beat_until(&mut a, timeout - us(1));
         a.input(Input::Wake);
-        assert_eq!(a.role(), "primary", "it counts from its start");
-        a.wake_at(a.now + us(1));
-        assert_eq!(a.role(), role);
+        assert_eq!(a.role(), "primary");
+        a.wake_at(timeout);
+        assert_eq!(a.role(), if live { "leaving" } else { "primary" });
     }
-    let config = Config { health_age: secs(2), ..one() };
-    let mut a = found(config, ruled(1, &["b"]), streamed(200, &[("b", 200)], acks(1, &["b"])));
-    a.settle();
-    a.sees(stopped(at(2, 200)));
-    let later = a.now + secs(2);
-    while let Some((time, why)) = a.node.deadline(a.now).filter(|(time, _)| *time < later) {
-        a.wake_at(time);
-        if why == Timer::Beat {
-            let beat = a.beat();
-            a.unknown(&beat);
-        }
-    }
-    a.wake_at(later);
-    assert_eq!(a.role(), "primary", "the store doesn't answer: nobody could be elected");
-    a.wake_for(Timer::Beat);
-    let beat = a.beat();
-    a.answer(&beat);
-    assert_eq!(a.role(), "leaving");
 }
 
 #[test]

@@ -80,6 +80,11 @@ pub fn writable(position: Position, followers: &[(&str, u64)]) -> Instance {
     Instance::Primary { data: data(position), followers, checkpointed: true, acks: Acks::default() }
 }
 
+/// Live standbys with the ends of their WAL.
+pub fn peers(ends: &[(&str, u64)]) -> BTreeMap<Name, successor::Candidacy> {
+    ends.iter().map(|(name, end)| ((*name).into(), successor::Candidacy::new(Lsn(*end)))).collect()
+}
+
 /// A reign with a T of 5 s.
 pub fn reign(epoch: u32, holder: &str) -> Reign {
     let nonce = nonce_of(epoch);
@@ -220,6 +225,10 @@ pub struct Host {
     told: Vec<Event>,
     replies: Vec<(RequestId, Reply)>,
     pub exited: bool,
+    /// The answers of the other members to a query for a successor.
+    pub peers: BTreeMap<Name, successor::Candidacy>,
+    /// This member's replay backlog.
+    pub backlog: u64,
 }
 
 impl Host {
@@ -227,6 +236,8 @@ impl Host {
     pub fn new(config: Config, saved: Saved, store: View, postgres: Instance) -> Host {
         Host {
             full: false,
+            peers: peers(&[("b", 200), ("c", 200)]),
+            backlog: 0,
             node: Node::new(Arc::new(config), Boot(7), saved.clone()),
             now: START,
             store,
@@ -326,7 +337,12 @@ impl Host {
 
     /// Gives the node an input, and keeps what it asks for.
     pub fn input(&mut self, input: Input) -> Vec<Effect> {
-        let effects = self.node.handle(self.now, input);
+        let mut effects = self.node.handle(self.now, input);
+        if !self.node.peers_to_query(self.now, self.backlog).is_empty()
+            && let Some(contact) = self.node.find_successor(self.now, self.backlog, &self.peers)
+        {
+            effects.extend(self.node.handle(self.now, Input::Contact(contact)));
+        }
         for effect in effects.clone() {
             match effect {
                 Effect::Store { id, until, request } => {

@@ -8,6 +8,7 @@
 //! | how a lease is kept, and when it ends | `beats` |
 //! | what is done under which fence | `guard` |
 //! | when a primary that does nothing any more is given up | `health` |
+//! | which members count as a successor | `successor` |
 //! | what a member without room for more does | `room` |
 //! | who may stand for election, from when, and who goes first | `election` |
 //! | when a holder that has gone silent is replaced before its lease lapses | `suspicion` |
@@ -56,6 +57,7 @@ mod room;
 mod rule;
 mod stopping;
 mod store;
+mod successor;
 mod suspicion;
 mod switchover;
 mod touch;

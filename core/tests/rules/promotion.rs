@@ -38,7 +38,7 @@ fn what_a_person_promotes_under_an_armed_guard_is_not_led_from() {
 fn a_promotion_makes_a_primary_once_its_rule_and_its_place_in_the_history_are_written() {
     let mut a = promoting();
     let promote = a.order();
-    assert_eq!(promote.order.until, a.now + secs(60), "another member may have less left to replay");
+    assert_eq!(promote.order.until, a.now + secs(24 * 3_600), "as long as replay makes progress");
     a.done(&promote);
     assert_eq!(a.role(), "promoting");
     assert!(!a.node.is_primary(a.now), "nobody follows it yet");

@@ -141,6 +141,11 @@ fn without_a_primary_there_is_nothing_to_move() {
 /// Whom the primary `a` hands over to, or why not.
 fn target(a: &mut Host, to: Option<&str>) -> Result<String, Refusal> {
     a.news([Record::Switchover(wish(to))]);
+    if a.op().is_none() && a.asked.is_empty() {
+        // A lagging target has this long to catch up.
+        crate::health::beat_until(a, a.now + secs(5));
+        a.input(Input::Wake);
+    }
     let told = a.told();
     if let Some(why) = told.iter().find_map(|event| match event {
         Event::SwitchoverRefused { why } => Some(*why),
@@ -192,6 +197,31 @@ fn who_lags_by_more_than_the_bound_is_not_taken() {
     assert_eq!(at_end(200 + 1_048_576), Ok("b".into()));
     assert_eq!(at_end(200 + 1_048_577), Err(Refusal::TooFarBehind));
     assert_eq!(at_end(1), Ok("b".into()), "it was seen a moment later than our own end");
+}
+
+#[test]
+fn under_heavy_writes_the_target_only_has_to_reach_the_position_of_the_request() {
+    const MB: u64 = 1_000_000;
+    for to in [Some("b"), None] {
+        let mut a = Host::primary_of(&[("b", 200)]);
+        a.sees(writable(at(2, 50 * MB), &[("b", 40 * MB)]));
+        a.news([Record::Switchover(wish(to))]);
+        assert_eq!(a.op(), None);
+        a.pass(secs(1));
+        a.sees(writable(at(2, 100 * MB), &[("b", 90 * MB)]));
+        let checkpoint = a.order();
+        a.done(&checkpoint);
+        assert_eq!(a.told().last(), Some(&Event::HandsOver { to: Some("b".into()) }));
+    }
+}
+
+#[test]
+fn lag_does_not_remove_a_standby_from_the_election_quorum() {
+    let mut a = Host::primary_of(&[("b", 200), ("c", 200)]);
+    let before = a.store.rule.clone();
+    a.sees(writable(at(2, 1 << 30), &[("b", 200), ("c", 1 << 30)]));
+    a.settle();
+    assert_eq!(a.store.rule, before);
 }
 
 #[test]

@@ -357,7 +357,7 @@ fn in_a_pause_an_agent_that_cannot_start_postgresql_again_ends_all_the_same() {
 
 #[test]
 fn a_primary_that_crashes_before_it_is_stopped_may_be_replaced_as_ever() {
-    let config = Config { health_age: secs(3), acks: 1, ..one() };
+    let config = Config { health_age: secs(3), start_patience: secs(3), acks: 1, ..one() };
     let unclean = Instance::Stopped { data: data(at(2, 200)), clean: false, signal: false };
     for stops in [false, true] {
         let there = streamed(200, &[("b", 200)], acks(1, &["b"]));
@@ -383,7 +383,7 @@ fn a_primary_that_crashes_before_it_is_stopped_may_be_replaced_as_ever() {
             a.answer(&beat);
             a.acknowledge();
         }
-        assert_eq!(a.role(), "leaving", "its recovery may take long");
+        assert_eq!(a.role(), "leaving", "the start timeout has expired");
     }
 }
 

@@ -20,6 +20,7 @@
 //! | I14 | [`whole_copy`] | nothing half-made is ever started, and no copy passes for another |
 //! | I16 | [`accusation`] | nobody waits for a person for a promotion that was in order |
 //! | I17 | [`unfenced`] | what nothing ends has a reign that never lapses |
+//! | I18 | `needless_failover` | a primary is given up only if it is not working and has a live successor |
 
 pub mod accusation;
 pub mod ancestor_join;
@@ -28,6 +29,7 @@ pub mod hung_primary;
 pub mod kept_promise;
 pub mod lease_guard;
 pub mod loss_bound;
+pub(crate) mod needless_failover;
 pub mod no_destroy;
 pub mod progress;
 pub mod quiescence;

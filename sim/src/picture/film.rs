@@ -235,10 +235,11 @@ fn troubles(world: &World, schedule: &Schedule, host: HostId) -> Vec<String> {
         (one.postgres.hasty, "waits cancelled"),
         (one.postgres.refuses, "PostgreSQL won't start"),
         (one.postgres.keeps_dying, "PostgreSQL keeps dying"),
+        (!world.has_sql(host), "no SQL"),
     ];
     let mut found: Vec<_> = ills.iter().filter(|(ill, _)| *ill).map(|(_, word)| (*word).to_owned()).collect();
     let me = Site::Host(host);
-    for site in (0..HOSTS).map(Site::Host).chain([Site::Store]) {
+    for site in (0..HOSTS).map(Site::Host).chain([Site::Store]).filter(|site| *site != me) {
         let silent = if site == Site::Store { schedule.silent(host, world.now) } else { [false; 2] };
         let out = silent[0] || world.cuts.contains(&(me, site));
         let back = silent[1] || world.cuts.contains(&(site, me));

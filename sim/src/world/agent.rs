@@ -31,7 +31,7 @@ pub fn word(input: &Input) -> &'static str {
         Input::Performed(..) => "order failed",
         Input::Instance(_) => "instance seen",
         Input::Guard(_) => "guard",
-        Input::Contact(contact) if contact.answered => "holder answered",
+        Input::Contact(contact) if contact.answered => "peer answered",
         Input::Contact(_) => "holder silent",
         Input::Promised(_) => "promised",
         Input::Operator(_, Command::Promise { .. }) => "asked to promise",

@@ -57,6 +57,7 @@ pub enum Event {
     /// A standby has replayed its own WAL, and takes connections.
     Replayed(HostId),
     /// This agent has asked the holder for a sign of life that its node doubts, and has got one, or not. The latter may well be wrong.
+    /// An agent that does not doubt the leader looks for a successor instead, if its node needs one.
     Contact(HostId, bool),
     /// This agent asks others for the promises that its node needs.
     Plead(HostId),
@@ -180,6 +181,12 @@ pub enum Fault {
     StoppedByHand(HostId),
     /// And starts it again, if it had no fence.
     StartedByHand(HostId),
+    /// The primary keeps working, but the agent's statements time out.
+    PrimarySlows(HostId),
+    /// A standby keeps streaming, but accepts no SQL.
+    StandbyLosesSql(HostId),
+    /// SQL works again; on a standby only if it streams from a primary.
+    SqlReturns(HostId),
 }
 
 /// A host's name: a, b, c, …
@@ -277,6 +284,9 @@ impl fmt::Display for Fault {
             Fault::HostWakes(host) => write!(f, "host {} wakes up", name(*host)),
             Fault::Cut(from, to) => write!(f, "{from} -> {to} is cut"),
             Fault::Heal(from, to) => write!(f, "{from} -> {to} passes again"),
+            Fault::PrimarySlows(host) => write!(f, "the primary on {} is slow", name(*host)),
+            Fault::StandbyLosesSql(host) => write!(f, "the standby on {} accepts no SQL", name(*host)),
+            Fault::SqlReturns(host) => write!(f, "SQL works again on {}", name(*host)),
             Fault::StoreDown => f.write_str("the store is down"),
             Fault::StoreUp => f.write_str("the store is up again"),
             Fault::WatchBreaks(host) => write!(f, "the watch of {} breaks", name(*host)),

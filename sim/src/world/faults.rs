@@ -53,6 +53,9 @@ impl World {
                 self.hosts[usize::from(host)].postgres.keeps_dying && self.postgres_dies(host, trail)
             }
             Fault::PostgresMended(host) => self.postgres_mended(host),
+            Fault::PrimarySlows(host) => self.primary_slows(host),
+            Fault::StandbyLosesSql(host) => self.standby_loses_sql(host),
+            Fault::SqlReturns(host) => self.sql_returns(host),
             Fault::GuardDies(host) => self.guard_dies(host, trail),
             Fault::HostDies(host) => self.host_dies(host),
             Fault::WritesLost(host) => self.writes_lost(host),
@@ -274,7 +277,7 @@ impl World {
     }
 
     fn heal(&mut self, from: Site, to: Site, trail: &mut Trail) -> bool {
-        if !self.cuts.remove(&(from, to)) {
+        if from == to || !self.cuts.remove(&(from, to)) {
             return false;
         }
         if let (Site::Host(from), Site::Host(to)) = (from, to) {

@@ -112,7 +112,7 @@ impl World {
         let leads = one
             .running()
             .is_some_and(|node| matches!(node.role(), Role::Primary(_)) && !node.lives_on_promises());
-        let leads = leads && !one.paused;
+        let leads = leads && !one.paused && self.has_sql(host);
         let clings = one.postgres.full
             && leads
             && (0..self.hosts.len() as HostId).any(|other| self.could_lead(other, host));

@@ -14,9 +14,11 @@ pub mod host;
 mod ills;
 pub mod orders;
 mod pause;
+mod peers;
 pub mod postgres;
 mod rebuild;
 mod settle;
+mod sql;
 pub mod store;
 mod watch;
 
@@ -310,7 +312,7 @@ impl World {
     fn contact(&mut self, host: HostId, answered: bool, trail: &mut Trail) -> bool {
         let asked = self.local(host);
         let doubt = self.hosts[usize::from(host)].running().and_then(|node| node.doubts(asked));
-        let Some(Doubt { epoch, .. }) = doubt else { return false };
+        let Some(Doubt { epoch, .. }) = doubt else { return self.query_peers(host, trail) };
         self.hand(host, Input::Contact(Contact { epoch, asked, answered }), trail)
     }
 

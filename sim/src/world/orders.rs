@@ -106,6 +106,7 @@ impl World {
             Op::CloseSources if self.hosts[usize::from(host)].postgres.replays => Err(Failure::TimedOut),
             Op::CloseSources => self.set_source(host, None),
             Op::Promote => self.promote(host, order.epoch, trail),
+            Op::Settle | Op::Require(_) | Op::Checkpoint if !self.has_sql(host) => Err(Failure::TimedOut),
             Op::Settle => self.settle_down(host, trail),
             Op::Require(acks) if self.require(host, acks, trail) => Ok(()),
             Op::Require(_) => Err(Failure::TimedOut),
@@ -352,6 +353,7 @@ impl World {
 
     /// Clients get in, and standbys find what they wait for.
     fn opened(&mut self, host: HostId, trail: &mut Trail) {
+        self.sql_returns(host);
         trail.possible.push(Event::Commit(host));
         self.may_die_again(host, trail);
         self.offer(host, trail);
@@ -389,7 +391,7 @@ impl World {
         if one.postgres.hangs() {
             return Found::NOTHING;
         }
-        Found { instance: self.instance(host), saved: Some(one.saved.clone()), full: one.postgres.full }
+        Found { instance: self.probed(host), saved: Some(one.saved.clone()), full: one.postgres.full }
     }
 
     pub(crate) fn instance(&self, host: HostId) -> Instance {

@@ -1,0 +1,115 @@
+//! When another member leads in place of a hung primary, or of a standby with a replay backlog.
+
+use crate::durability::{acks, found, one, ruled, streamed};
+use crate::health::{AGE, beat_until, primary, without_proof};
+use crate::host::*;
+use primacy_core::store::{Member, News, Record};
+use primacy_core::successor::{ANSWER_LIFETIME, BACKLOG_MARGIN, Candidacy};
+use primacy_core::{Command, Config, CopyId, Input, Lsn, Span, Timer};
+
+/// Lets the health timeout expire while no other member answers.
+fn hung(mut a: Host) -> Host {
+    a.peers.clear();
+    without_proof(a)
+}
+
+fn role_after(a: &mut Host, answers: &[(&str, u64)]) -> &'static str {
+    a.peers = peers(answers);
+    a.input(Input::Wake);
+    a.role()
+}
+
+#[test]
+fn a_hung_primary_is_kept_until_a_listed_standby_answers() {
+    let mut a = hung(primary(&["b"]));
+    let later = a.now + secs(35);
+    beat_until(&mut a, later);
+    assert_eq!(role_after(&mut a, &[("c", 200)]), "primary", "c is not listed");
+    assert_eq!(role_after(&mut a, &[("b", 200)]), "leaving");
+}
+
+#[test]
+fn an_answer_from_before_the_timeout_or_a_late_one_does_not_count() {
+    let mut a = hung(primary(&["b"]));
+    let (expired, answers) = (a.now, peers(&[("b", 200)]));
+    let deliver = |a: &mut Host, asked| {
+        a.input(Input::Contact(a.node.find_successor(asked, 0, &answers).unwrap()));
+        a.role()
+    };
+    assert_eq!(deliver(&mut a, expired - us(1)), "primary");
+    beat_until(&mut a, expired + ANSWER_LIFETIME);
+    assert_eq!(deliver(&mut a, expired), "primary");
+    assert_eq!(deliver(&mut a, expired + us(1)), "leaving");
+}
+
+#[test]
+fn a_successor_is_within_the_lag_bound_unless_loss_is_accepted() {
+    let ahead = || {
+        let mut a = primary(&["b"]);
+        a.sees(writable(at(2, 200 + 1_048_576), &[("b", 199)]));
+        let mut a = hung(a);
+        assert_eq!(role_after(&mut a, &[("b", 199)]), "primary");
+        a
+    };
+    assert_eq!(role_after(&mut ahead(), &[("b", 200)]), "leaving");
+    let mut a = ahead();
+    a.peers.values_mut().for_each(|peer| peer.loss_accepted = true);
+    a.input(Input::Wake);
+    assert_eq!(a.role(), "leaving");
+}
+
+#[test]
+fn an_excluded_or_recloned_standby_is_no_successor() {
+    for record in [member("b", 0), Member { copy: CopyId(5), ..member("b", 1) }] {
+        let mut a = hung(primary(&["b"]));
+        a.news([Record::Member(record)]);
+        assert_eq!(role_after(&mut a, &[("b", 200)]), "primary");
+    }
+}
+
+#[test]
+fn in_synchronous_mode_the_whole_election_quorum_must_answer() {
+    let both = [("b", 200), ("c", 200)];
+    let config = Config { health_age: AGE, ..one() };
+    let mut a = found(config, ruled(1, &["b", "c"]), streamed(200, &both, acks(1, &["b", "c"])));
+    a.settle();
+    let mut a = hung(a);
+    assert_eq!(role_after(&mut a, &both[..1]), "primary");
+    assert_eq!(role_after(&mut a, &[("b", 100), ("c", 200)]), "leaving");
+}
+
+#[test]
+fn only_a_running_standby_with_access_to_the_store_is_a_candidate() {
+    assert_eq!(Host::standby().node.candidacy(0), Some(Candidacy::new(Lsn(200))));
+    let changes: [fn(&mut Host) -> Vec<_>; 3] = [
+        |b| b.sees(stopped(at(2, 200))),
+        |b| b.input(Input::News(News::Interrupted)),
+        |b| b.command(Command::Shutdown),
+    ];
+    for change in changes {
+        let mut b = Host::standby();
+        change(&mut b);
+        assert_eq!(b.node.candidacy(0), None);
+    }
+}
+
+#[test]
+fn a_large_replay_backlog_yields_only_to_an_equal_position() {
+    let delay = |backlog: u64, rival_end: u64| {
+        let mut b = Host::standby();
+        b.backlog = backlog;
+        b.news([Record::Pledge(pledge("c", 2, at(2, rival_end)))]);
+        b.wake_for(Timer::Election);
+        let begun = b.now;
+        b.settle();
+        if b.role() == "candidate" {
+            b.wake_for(Timer::Election);
+            b.settle();
+        }
+        assert_eq!(b.role(), "primary", "the rival never claims");
+        b.now.since(begun)
+    };
+    assert_eq!(delay(BACKLOG_MARGIN, 200), Span::ZERO);
+    assert_eq!(delay(BACKLOG_MARGIN + 1, 199), Span::ZERO);
+    assert_eq!(delay(BACKLOG_MARGIN + 1, 200), secs(2), "c's turn is after 1 s");
+}
