@@ -22,6 +22,7 @@ use crate::{patroni, place, service, telemetry};
 use anyhow::Context;
 use primacy_core::{Boot, Command, Node};
 use primacy_etcd::Client;
+use primacy_guard::kernel;
 use primacy_guard::server::Options;
 use primacy_tls::Server;
 use serde_json::Value;
@@ -96,6 +97,12 @@ struct Here {
 impl Here {
     async fn take(settings: &Settings, legacy: Option<&Legacy>) -> anyhow::Result<Here> {
         place::check_user()?;
+        kernel::check().map_err(anyhow::Error::msg)?;
+        if !kernel::is_at_least(5, 8) {
+            tracing::warn!(
+                "Linux before 5.8 limits fencing and the detection of mount points; see docs/fencing.md"
+            );
+        }
         let data_dir = place::resolve(&settings.postgres.data_dir)?;
         place::check_owner(&data_dir)?;
         let run_dir = place::run_dir(&data_dir)?;

@@ -103,7 +103,8 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: Outside> Lanes<'a, C, S, P, O> {
         let Some(Fence { epoch, until, by }) = self.next_fence.take() else { return };
         let (clock, postgres) = (self.clock, self.postgres);
         self.arming = Some(Box::pin(async move {
-            bounded(clock, by, postgres.arm(epoch, until)).await.unwrap_or(Guard::Lost)
+            let answer = bounded(clock, by, postgres.arm(epoch, until)).await;
+            answer.or_else(|| postgres.busy_guard()).unwrap_or(Guard::Lost)
         }));
     }
 

@@ -65,6 +65,11 @@ pub trait Postgres {
     /// Moves the guard's fence to `until`, and says how the guard stands once it has acknowledged. Starts a guard if
     /// there is none.
     fn arm(&self, epoch: Epoch, until: Time) -> impl Future<Output = Guard>;
+    /// Called when [`arm`](Postgres::arm) is late. The state that the guard last acknowledged, if it is only slow; `None` if it
+    /// must count as lost.
+    fn busy_guard(&self) -> Option<Guard> {
+        None
+    }
     /// The next thing the guard says by itself: its death, or its state when it was found at the start.
     fn guard(&self) -> impl Future<Output = Guard>;
 }

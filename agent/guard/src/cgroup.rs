@@ -1,5 +1,5 @@
 //! A cgroup of the instance's own, where one is delegated: then `cgroup.kill` ends everything in it at once, whoever
-//! its parent is by now.
+//! its parent is by now. Before Linux 5.14 the group is frozen and its members are killed one by one.
 
 use crate::proc::{parse_list, read};
 use rustix::io::{Errno, write};
@@ -16,7 +16,9 @@ const NAME: &str = "postgres";
 #[derive(Debug)]
 pub struct Group {
     members: OwnedFd,
-    kill: File,
+    freeze: File,
+    /// Missing before Linux 5.14.
+    kill: Option<File>,
 }
 
 /// The group of the process that asks, as a folder.
@@ -47,28 +49,54 @@ fn find(mounts: &str, groups: &str) -> Option<PathBuf> {
 /// Says why there is none: not delegated, most often.
 pub fn prepare(data_dir: &Path) -> Result<Group, String> {
     let own = own()?;
-    if own.parent().is_none() || !own.join("cgroup.kill").exists() {
+    if own.parent().is_none() || !own.join("cgroup.type").exists() {
         return Err("the agent runs in the root cgroup: none is delegated to it".to_owned());
     }
-    let group = own.join(format!("{NAME}-{:x}", hash(data_dir)));
+    let group = path(&own, data_dir);
     match fs::create_dir(&group) {
         Ok(()) => {}
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
         Err(e) => return Err(format!("make {}: {e}", group.display())),
     }
+    let group = open(&group)?;
+    // An earlier guard may have died while the group was frozen.
+    group.set_frozen(false);
+    Ok(group)
+}
+
+/// The group that a guard has created for this instance, if any.
+pub fn existing(data_dir: &Path) -> Option<Group> {
+    open(&path(&own().ok()?, data_dir)).ok()
+}
+
+fn path(own: &Path, data_dir: &Path) -> PathBuf {
+    own.join(format!("{NAME}-{:x}", hash(data_dir)))
+}
+
+fn open(group: &Path) -> Result<Group, String> {
     let open = |name: &str, for_reading: bool| {
         let file = group.join(name);
         let opened = fs::OpenOptions::new().read(for_reading).write(true).open(&file);
         opened.map_err(|e| format!("open {}: {e}", file.display()))
     };
-    Ok(Group { members: open("cgroup.procs", true)?.into(), kill: open("cgroup.kill", false)? })
+    Ok(Group {
+        members: open("cgroup.procs", true)?.into(),
+        freeze: open("cgroup.freeze", false)?,
+        kill: open("cgroup.kill", false).ok(),
+    })
 }
 
 impl Group {
-    /// Kills everything in the group. Nothing in it is no error.
+    /// Kills everything in the group. Nothing in it is no error. Has no effect before Linux 5.14.
     pub fn kill(&self) {
         // Refused if the group is gone, and then so is everything in it; the caller looks for survivors anyway.
-        drop(self.kill.write_at(b"1", 0));
+        self.kill.iter().for_each(|kill| drop(kill.write_at(b"1", 0)));
+    }
+
+    /// Freezes or thaws all members. Frozen processes can be killed.
+    pub(crate) fn set_frozen(&self, frozen: bool) {
+        // Refused only if the group is gone.
+        drop(self.freeze.write_at(if frozen { b"1" } else { b"0" }, 0));
     }
 
     /// The processes in the group.
@@ -108,6 +136,19 @@ mod tests {
 32 31 0:28 / /sys/fs/cgroup/cpu rw,relatime - cgroup cgroup rw,cpu
 33 31 0:29 / /sys/fs/cgroup/unified rw,relatime - cgroup2 cgroup2 rw
 ";
+
+    #[test]
+    fn a_group_without_cgroup_kill_is_usable() {
+        let dir = std::env::temp_dir().join(format!("primacy-cgroup-{}", std::process::id()));
+        std::fs::create_dir_all(&dir).unwrap();
+        std::fs::write(dir.join("cgroup.procs"), "7\n").unwrap();
+        std::fs::write(dir.join("cgroup.freeze"), "0").unwrap();
+        let group = super::open(&dir).unwrap();
+        group.set_frozen(true);
+        assert_eq!(std::fs::read(dir.join("cgroup.freeze")).unwrap(), b"1");
+        assert_eq!(group.processes().unwrap(), [7]);
+        std::fs::remove_dir_all(dir).unwrap();
+    }
 
     #[test]
     fn the_own_group_is_found_below_any_mount() {

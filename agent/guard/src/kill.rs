@@ -5,17 +5,24 @@
 //! belong to it, too: it starts nothing but PostgreSQL, and is given the orphans among PostgreSQL's descendants. The
 //! kernel hands out process numbers again, so each is looked at once more through a pidfd before it is killed: that
 //! can't come to mean another process (hazards A25, L16).
+//!
+//! All processes are stopped before any is killed. An exiting backend needs milliseconds of CPU time to unmap shared buffers, so
+//! the first ones killed would otherwise delay the signals for the rest.
 
 use crate::cgroup::Group;
+use crate::priority::Priority;
 use crate::proc::{Proc, Seen, is_hidden};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Bounds the scans for processes that were forked while others were being stopped.
+const SCANS_MAX: usize = 16;
 
 /// An instance, as seen from outside.
 #[derive(Clone, Debug)]
@@ -29,13 +36,18 @@ pub struct Instance {
 
 /// What is left of an instance, as far as it can be known.
 #[derive(Default)]
-struct Sight {
+pub(crate) struct Sight {
     left: Vec<(i32, Seen)>,
     /// Something could not be read: there may be more.
     blind: Option<io::Error>,
 }
 
 impl Sight {
+    /// Whether every process of the instance was found.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.blind.is_none()
+    }
+
     fn note<T>(&mut self, outcome: io::Result<T>) -> Option<T> {
         outcome.map_err(|error| self.blind = Some(error)).ok()
     }
@@ -99,23 +111,22 @@ impl Instance {
             all.extend(sight.note_any(self.proc.see(pid)).map(|seen| (pid, seen)));
         }
         let members = self.group.as_ref().and_then(|group| sight.note(group.processes())).unwrap_or_default();
-        for pid in &members {
-            // It may have begun since the others were listed.
-            all.extend(sight.note(self.proc.see(*pid)).flatten().map(|seen| (*pid, seen)));
+        // These have started since the others were listed.
+        let late: Vec<i32> = members.iter().copied().filter(|pid| !all.contains_key(pid)).collect();
+        for pid in late {
+            all.extend(sight.note(self.proc.see(pid)).flatten().map(|seen| (pid, seen)));
         }
-        let mut ours = members;
-        ours.extend(self.parent);
-        ours.extend(all.keys().filter(|pid| sight.note_any(self.is_postgres(**pid)).is_some()));
-        let mut next = 0;
-        while next < ours.len() {
-            let parent = ours[next];
-            let children = all.iter().filter(|(pid, seen)| seen.parent == parent && !ours.contains(pid));
-            let children: Vec<i32> = children.map(|(pid, _)| *pid).collect();
-            ours.extend(children);
-            next += 1;
+        let mut children = BTreeMap::<i32, Vec<i32>>::new();
+        all.iter().for_each(|(pid, seen)| children.entry(seen.parent).or_default().push(*pid));
+        let mut ours = BTreeSet::new();
+        for root in members.into_iter().chain(self.parent) {
+            add_tree(&mut ours, &children, root);
         }
-        ours.sort_unstable();
-        ours.dedup();
+        for pid in all.keys() {
+            if !ours.contains(pid) && sight.note_any(self.is_postgres(*pid)).is_some() {
+                add_tree(&mut ours, &children, *pid);
+            }
+        }
         let known = ours.into_iter().filter_map(|pid| Some((pid, *all.get(&pid)?)));
         sight.left = known.filter(|(pid, seen)| !seen.zombie && *pid != own_pid()).collect();
         sight
@@ -136,30 +147,82 @@ impl Instance {
     /// If one is left, or that can't be known. Then it is to be tried again.
     pub fn kill(&self, patience: Duration) -> Result<(), String> {
         let until = crate::now_us() + u64::try_from(patience.as_micros()).unwrap_or(u64::MAX);
-        self.proc.free_reserve();
-        let outcome = loop {
-            if let Some(group) = &self.group {
-                group.kill();
-            }
-            self.kill_children();
-            self.kill_descendants();
-            let sight = self.look();
-            let Some(why) = sight.remains() else { break Ok(()) };
-            for (pid, seen) in sight.left {
-                self.kill_one(pid, |now| now.started == seen.started);
-            }
+        loop {
+            let signalled = self.fence();
+            let Some(why) = signalled.err().or_else(|| self.look().remains()) else { return Ok(()) };
             if crate::now_us() >= until {
-                break Err(why);
+                return Err(why);
             }
             std::thread::sleep(Duration::from_millis(2));
-        };
-        self.proc.keep_reserve();
+        }
+    }
+
+    /// Sends SIGKILL to every process without waiting for them to exit. After that none can commit.
+    ///
+    /// # Errors
+    /// If some may have been missed.
+    pub fn fence(&self) -> Result<(), String> {
+        let priority = Priority::current();
+        // Fencing works without it, only more slowly under load.
+        let _ = priority.raise();
+        let outcome = self.kill_suspended(self.suspend());
+        let _ = priority.apply();
         outcome
+    }
+
+    /// Stops every process, by the quickest means first, until a scan finds no new one. A process with a pending signal cannot fork.
+    pub(crate) fn suspend(&self) -> Sight {
+        self.group.iter().for_each(|group| group.set_frozen(true));
+        self.proc.free_reserve();
+        let mut stopped = self.stop_backends();
+        let mut scans = 0;
+        loop {
+            let (mut sight, known) = (self.look(), stopped.len());
+            for (pid, seen) in &sight.left {
+                if stopped.insert(*pid) {
+                    let sent = self.signal(*pid, Signal::STOP, |now| now.started == seen.started);
+                    sight.blind = sight.blind.take().or(sent.err());
+                }
+            }
+            scans += 1;
+            if scans == SCANS_MAX {
+                sight.blind = Some(io::Error::other("new processes keep appearing"));
+            }
+            if stopped.len() == known || !sight.is_complete() {
+                return sight;
+            }
+        }
+    }
+
+    /// Undoes [`suspend`](Instance::suspend).
+    pub(crate) fn resume(&self) {
+        // Backends come last and without a further check: once they run, the caller gets little CPU time.
+        let backends = self.backends();
+        for (pid, seen) in self.look().left.into_iter().filter(|(pid, _)| !backends.contains(pid)) {
+            let _ = self.signal(pid, Signal::CONT, |now| now.started == seen.started);
+        }
+        self.proc.keep_reserve();
+        for pid in backends.into_iter().filter_map(Pid::from_raw) {
+            kill_process(pid, Signal::CONT).unwrap_or_default();
+        }
+        self.group.iter().for_each(|group| group.set_frozen(false));
+    }
+
+    /// Kills the processes that [`suspend`](Instance::suspend) has found.
+    pub(crate) fn kill_suspended(&self, mut sight: Sight) -> Result<(), String> {
+        self.group.iter().for_each(|group| group.kill());
+        for (pid, seen) in std::mem::take(&mut sight.left) {
+            sight.note(self.signal(pid, Signal::KILL, |now| now.started == seen.started));
+        }
+        self.kill_children();
+        self.group.iter().for_each(|group| group.set_frozen(false));
+        self.proc.keep_reserve();
+        sight.remains().map_or(Ok(()), Err)
     }
 
     /// This process's own children need no handle: until it asks for the end of one, nobody else gets its number. What
     /// they leave behind is given to it, so this alone ends all of them where nothing can be opened.
-    fn kill_children(&self) {
+    pub(crate) fn kill_children(&self) {
         if self.parent == Some(own_pid()) {
             let children = self.proc.own_children().unwrap_or_default();
             for pid in children.into_iter().filter_map(Pid::from_raw) {
@@ -169,35 +232,48 @@ impl Instance {
         }
     }
 
-    /// What descends from the parent is found without a search of all processes, which may take nearly as long as there
-    /// is for killing where there are thousands.
-    fn kill_descendants(&self) {
-        let Some(top) = self.parent else { return };
-        let mut family = vec![(top, top)];
-        let mut next = 0;
-        while next < family.len() {
-            let (parent, _) = family[next];
-            // Whoever isn't found here is looked for among all.
-            let children = self.proc.children(parent).unwrap_or_default();
-            family.extend(children.into_iter().map(|child| (child, parent)));
-            next += 1;
-        }
-        // Children first, while they still have the parent by which they are known. Whoever has lost it is a child of
-        // the top.
-        for (pid, parent) in family.into_iter().skip(1).rev() {
-            self.kill_one(pid, |now| now.parent == parent || now.parent == top);
-        }
+    /// The parent's children and grandchildren: the postmaster and its backends. Needs no scan of all processes.
+    pub(crate) fn backends(&self) -> BTreeSet<i32> {
+        let children = self.parent.into_iter().flat_map(|parent| self.children(parent));
+        children.flat_map(|child| self.children(child).into_iter().chain([child])).collect()
     }
 
-    /// Kills the process of this number if it is still the one that was meant.
-    fn kill_one(&self, number: i32, is_it: impl FnOnce(&Seen) -> bool) {
-        let Some(pid) = Pid::from_raw(number) else { return };
-        // The handle means whoever has the number now, for ever; then it is checked who that is.
-        let Ok(handle) = pidfd_open(pid, PidfdFlags::empty()) else { return };
-        if self.proc.see(number).ok().flatten().is_some_and(|now| is_it(&now)) {
-            // It may have ended meanwhile; whoever is left is looked at again.
-            pidfd_send_signal(&handle, Signal::KILL).unwrap_or_default();
+    fn children(&self, pid: i32) -> Vec<i32> {
+        self.proc.children(pid).unwrap_or_default()
+    }
+
+    /// Stops the processes that can be found cheaply, and returns them.
+    fn stop_backends(&self) -> BTreeSet<i32> {
+        let stop = |pid: &i32| Pid::from_raw(*pid).is_some_and(|pid| kill_process(pid, Signal::STOP).is_ok());
+        let children = self.parent.map(|parent| self.children(parent)).unwrap_or_default();
+        let mut stopped: BTreeSet<i32> = children.into_iter().filter(stop).collect();
+        // A stopped parent does not reap its children, so their PIDs are not reused.
+        for child in stopped.clone() {
+            stopped.extend(self.children(child).into_iter().rev().filter(stop));
         }
+        if stopped.is_empty() {
+            // Newest first: a guard that has died may not have registered those yet.
+            let is_postgres = |pid| matches!(self.is_postgres(pid), Ok(Some(())));
+            let found =
+                self.proc.numbers().unwrap_or_default().into_iter().rev().filter(|pid| is_postgres(*pid));
+            stopped
+                .extend(found.filter(|pid| {
+                    matches!(self.signal(*pid, Signal::STOP, |_| is_postgres(*pid)), Ok(true))
+                }));
+        }
+        stopped
+    }
+
+    /// Signals the process of this number if it is still the one that was meant. Returns whether it did.
+    fn signal(&self, number: i32, signal: Signal, is_it: impl FnOnce(&Seen) -> bool) -> io::Result<bool> {
+        let Some(pid) = Pid::from_raw(number) else { return Ok(false) };
+        // The handle means whoever has the number now, for ever; then it is checked who that is.
+        let handle = pidfd_open(pid, PidfdFlags::empty());
+        if !self.proc.see(number)?.is_some_and(|now| !now.zombie && is_it(&now)) {
+            return Ok(false);
+        }
+        // Refused if it has just exited, or runs as another user, which no backend does.
+        Ok(pidfd_send_signal(&handle?, signal).is_ok())
     }
 
     /// Says so if it is one that works in the data directory.
@@ -205,8 +281,20 @@ impl Instance {
         if self.proc.link(pid, "cwd")?.is_none_or(|cwd| cwd != self.data_dir) {
             return Ok(None);
         }
-        let program = self.proc.link(pid, "exe")?;
-        Ok(program.filter(|program| is_program(program)).map(drop))
+        Ok(match self.proc.link(pid, "exe")? {
+            Some(program) => is_program(&program).then_some(()),
+            // An exiting process loses this link before it detaches from shared memory.
+            None => self.proc.see(pid)?.filter(|seen| seen.named_postgres).map(drop),
+        })
+    }
+}
+
+fn add_tree(found: &mut BTreeSet<i32>, children: &BTreeMap<i32, Vec<i32>>, root: i32) {
+    let mut pending = vec![root];
+    while let Some(pid) = pending.pop() {
+        if found.insert(pid) {
+            pending.extend(children.get(&pid).into_iter().flatten());
+        }
     }
 }
 
@@ -221,7 +309,7 @@ fn own_pid() -> i32 {
 
 #[cfg(test)]
 mod tests {
-    use super::Instance;
+    use super::{Instance, Signal};
     use crate::proc::Proc;
     use std::fs;
     use std::path::Path;
@@ -252,10 +340,10 @@ mod tests {
         let pid = stranger.id().cast_signed();
         let instance = instance(Path::new("/nowhere"));
         let real = instance.proc.see(pid).unwrap().unwrap();
-        instance.kill_one(pid, |now| now.started == real.started - 1);
+        instance.signal(pid, Signal::KILL, |now| now.started == real.started - 1).unwrap();
         std::thread::sleep(Duration::from_millis(20));
         assert_eq!(stranger.try_wait().unwrap(), None);
-        instance.kill_one(pid, |now| now.started == real.started);
+        instance.signal(pid, Signal::KILL, |now| now.started == real.started).unwrap();
         assert!(!stranger.wait().unwrap().success());
     }
 
@@ -274,7 +362,9 @@ mod tests {
             assert!(Instant::now() < until, "{:?}", family());
         }
         let family = family();
-        instance.kill_descendants();
+        assert_eq!(instance.stop_backends(), family.iter().copied().collect());
+        let left = family.iter().map(|pid| (*pid, instance.proc.see(*pid).unwrap().unwrap())).collect();
+        instance.kill_suspended(super::Sight { left, blind: None }).unwrap();
         assert_eq!(parent.wait().unwrap().code(), Some(7), "the parent itself is let be");
         let alive = |pid: &i32| instance.proc.see(*pid).unwrap().is_some_and(|seen| !seen.zombie);
         // Whoever is killed dies when it is next to run.

@@ -11,7 +11,8 @@
 //! - [`proc`](mod@proc) is what it sees of processes, also where nothing more can be opened.
 //! - [`watchdog`] is the device that stands behind it, if there is one.
 //! - [`client`] is the agent's end.
-//! - [`wire`] is what they say to each other, a line of JSON each.
+//! - [`wire`] is what they say to each other, a line of JSON each; [`protocol`] adds versions to it.
+//! - [`kernel`] checks the required kernel features.
 //!
 //! Rules, in the order of their weight:
 //!
@@ -22,11 +23,16 @@
 //!    recovery while the guard isn't armed, it is killed.
 //! 4. One agent speaks at a time. A new connection replaces the old one: an agent that thaws finds its own closed.
 
+mod broadcast;
 pub mod cgroup;
 pub mod client;
+pub mod kernel;
 pub mod kill;
+mod load;
 mod log;
+mod priority;
 pub mod proc;
+pub mod protocol;
 pub mod server;
 pub mod watchdog;
 pub mod wire;

@@ -35,6 +35,9 @@ pub(crate) struct Seen {
     /// In clock ticks since boot: with the number, it names a process for ever.
     pub started: u64,
     pub zombie: bool,
+    /// The state letter of `proc_pid_stat(5)`.
+    pub state: char,
+    pub named_postgres: bool,
 }
 
 impl Proc {
@@ -176,10 +179,16 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The fields of `/proc/PID/stat` follow the name, which may hold blanks and brackets of its own.
 fn parse_stat(stat: &str) -> Option<Seen> {
-    let (_, rest) = stat.rsplit_once(") ")?;
-    let fields: Vec<&str> = rest.split(' ').collect();
+    let (name, rest) = stat.rsplit_once(") ")?;
+    let fields: Vec<&str> = rest.split(' ').take(20).collect();
     let zombie = matches!(*fields.first()?, "Z" | "X");
-    Some(Seen { parent: fields.get(1)?.parse().ok()?, started: fields.get(19)?.parse().ok()?, zombie })
+    Some(Seen {
+        parent: fields.get(1)?.parse().ok()?,
+        started: fields.get(19)?.parse().ok()?,
+        zombie,
+        state: rest.chars().next()?,
+        named_postgres: name.ends_with(" (postgres"),
+    })
 }
 
 #[cfg(test)]

@@ -1,17 +1,26 @@
 //! The guard itself: one loop. Only the watchdog and the log have threads of their own, as both may hang.
 
+mod fencing;
+
+use crate::broadcast::Broadcast;
 use crate::cgroup::Group;
 use crate::kill::Instance;
+use crate::load::Load;
 use crate::log::{self, tell};
+use crate::priority::Priority;
 use crate::proc::Proc;
+use crate::protocol::{self, AgentMessage, GuardMessage, Response, VERSION};
 use crate::watchdog::{Watchdog, Wish};
-use crate::wire::{Ask, News, Reply, Request, Say, Start, Status, Why};
+use crate::wire::{News, Request, Start, Status, Why};
 use crate::{cgroup, now_us};
+use fencing::Stage;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FlockOperation, flock, inotify};
 use rustix::io::Errno;
 use rustix::mm::MlockAllFlags;
-use rustix::process::{Pid, PidfdFlags, Signal, WaitOptions, pidfd_open, pidfd_send_signal, wait};
+use rustix::process::{
+    Pid, PidfdFlags, Resource, Rlimit, Signal, WaitOptions, getrlimit, pidfd_open, setrlimit, wait,
+};
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime,
 };
@@ -92,8 +101,8 @@ pub const SOCKET: &str = "guard.sock";
 pub const LOG: &str = "guard.log";
 /// The lock's name in the run directory.
 pub const LOCK: &str = "guard.lock";
-/// The longest one round of killing goes on before the loop looks around again.
-const KILL_ROUND: Duration = Duration::from_millis(200);
+/// How often an armed guard looks for new sessions and at the load.
+const ARMED_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 /// Between two attempts at what the kernel has no memory, or no descriptors, for.
 const NAP: Duration = Duration::from_millis(5);
 /// With nothing to watch over and no agent, a guard goes after this long.
@@ -207,6 +216,17 @@ struct Guard {
     signal: Option<OwnedFd>,
     /// Why nothing tells of that, if so. It is looked for once a second then.
     blind: Option<String>,
+    stage: Stage,
+    /// During an unfinished kill: the notification to send when all processes have exited.
+    ending: Option<News>,
+    /// When the deadline last moved.
+    renewed: u64,
+    /// Watched only without real-time priority.
+    load: Option<Load>,
+    broadcast: Option<Broadcast>,
+    registration_failed: bool,
+    /// The priority and the limit of open files before the guard changed its own. PostgreSQL starts with these.
+    inherited: (Priority, Rlimit),
 }
 
 /// What there is to do.
@@ -228,6 +248,11 @@ struct Agent {
 
 impl Guard {
     fn new(options: &Options, lock: File) -> io::Result<Guard> {
+        let inherited = (Priority::current(), getrlimit(Resource::Nofile));
+        let realtime = inherited.0.raise();
+        prefer("real-time priority (set LimitRTPRIO=1)", realtime.as_ref().copied());
+        let broadcast = Broadcast::new();
+        prefer("sessions killed when the guard dies", broadcast.as_ref().map(drop));
         let proc = Arc::new(Proc::open()?);
         let socket = options.run_dir.join(SOCKET);
         // The lock is ours, so whoever made this socket is gone.
@@ -254,11 +279,18 @@ impl Guard {
             timer: timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?,
             signal: None,
             blind: None,
+            stage: Stage::Running,
+            ending: None,
+            renewed: 0,
+            load: realtime.is_err().then(Load::open),
+            broadcast: broadcast.ok(),
+            registration_failed: false,
+            inherited,
         })
     }
 
     fn is_alone(&self) -> bool {
-        let watches = self.postmaster.is_some() || self.state != State::Idle;
+        let watches = self.postmaster.is_some() || self.state != State::Idle || self.ending.is_some();
         // A device that is left open would reset the host.
         self.agent.is_none() && !watches && self.watchdog.is_settled()
     }
@@ -266,12 +298,14 @@ impl Guard {
     /// Waits for something to do, and does it. The fence comes before everything else.
     fn turn(&mut self) {
         let ready = self.wait();
-        reap();
+        self.continue_kill();
         if self.fence_fell() {
             self.kill_by_itself(Why::Fence);
         }
+        self.suspend_if_overloaded();
+        reap();
         self.look_for_promotion();
-        if ready.postmaster {
+        if ready.postmaster && self.postmaster.is_some() && self.ending.is_none() {
             self.postmaster_ended();
         }
         self.take_hold();
@@ -281,6 +315,7 @@ impl Guard {
         if ready.agent {
             self.hear();
         }
+        self.register_processes();
     }
 
     /// Looks around once a second even if nothing happens: orphans are reaped then. Where the kernel can't even wait,
@@ -291,7 +326,11 @@ impl Guard {
         let agent = self.agent.as_ref().map(|agent| add(&mut fds, PollFd::new(&agent.stream, PollFlags::IN)));
         fds.extend(self.signal.iter().map(|fd| PollFd::new(fd, PollFlags::IN)));
         let postmaster = self.postmaster.as_ref().map(|fd| add(&mut fds, PollFd::new(fd, PollFlags::IN)));
-        let pause = Timespec { tv_sec: 1, tv_nsec: 0 };
+        let pause = match self.state {
+            _ if self.ending.is_some() => Timespec::default(),
+            State::Armed { .. } => ARMED_INTERVAL,
+            State::Idle => Timespec { tv_sec: 1, tv_nsec: 0 },
+        };
         match poll(&mut fds, Some(&pause)) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(_) => {
@@ -305,34 +344,6 @@ impl Guard {
 
     fn fence_fell(&self) -> bool {
         matches!(self.state, State::Armed { until, .. } if now_us() >= until)
-    }
-
-    /// One round of killing, which says why it isn't the last. The handle of the postmaster comes first: for that
-    /// nothing has to be found or opened. It is the kernel that says at last whether any child is left.
-    fn kill(&mut self) -> Result<(), String> {
-        if let Some(postmaster) = &self.postmaster {
-            // Refused only if it has ended.
-            pidfd_send_signal(postmaster, Signal::KILL).unwrap_or_default();
-        }
-        let mut outcome = self.instance.kill(KILL_ROUND);
-        if reap() && outcome.is_ok() {
-            outcome = Err("a process that PostgreSQL has started is not gone yet".to_owned());
-        }
-        let why = outcome.as_ref().err();
-        if let Some(why) = why.filter(|why| self.unfinished.as_ref() != Some(why)) {
-            tell(&format!("goes on killing: {why}"));
-        }
-        self.unfinished = why.cloned();
-        outcome
-    }
-
-    /// Kills everything, and stays armed until nothing is left.
-    fn kill_by_itself(&mut self, why: Why) {
-        if self.kill().is_err() {
-            return self.set_timer();
-        }
-        self.nothing_left();
-        self.say(&Say::News(News::Killed(why)));
     }
 
     /// `standby.signal` goes before the first write of a promotion. Unless it was ordered, that is one too many. Looked
@@ -368,17 +379,19 @@ impl Guard {
         // What isn't of this process's family ends by itself, and may be the next one.
         let family = self.instance.family();
         let all = std::mem::replace(&mut self.instance, family);
-        let killed = self.kill();
+        let killed = self.kill(NAP * 4);
         self.instance = all;
-        if killed.is_ok() {
+        if killed == Ok(true) {
             self.watchdog.close();
             self.forget_postmaster();
-            self.say(&Say::News(News::Exited));
+            self.say(&GuardMessage::News(News::Exited));
         }
     }
 
     fn forget_postmaster(&mut self) {
         (self.postmaster, self.signal, self.by_hand, self.let_be) = (None, None, false, false);
+        self.stage = Stage::Running;
+        self.broadcast.iter_mut().for_each(Broadcast::clear);
     }
 
     /// No process of the instance is left.
@@ -389,7 +402,7 @@ impl Guard {
         self.set_timer();
     }
 
-    /// Sets the timer to the fence; while a kill is unfinished, to a moment from now.
+    /// Sets the timer to the fence.
     fn set_timer(&self) {
         let until = match self.state {
             State::Idle => 0,
@@ -437,12 +450,15 @@ impl Guard {
             }
         }
         for line in self.lines() {
-            let Ok(ask) = serde_json::from_slice::<Ask>(&line) else {
+            let Ok(ask) = serde_json::from_slice::<AgentMessage>(&line) else {
                 self.agent = None;
                 return;
             };
+            if let Some(budget) = ask.kill_budget {
+                self.watchdog.set_kill_budget(budget);
+            }
             let reply = self.answer(ask.request);
-            self.say(&Say::Answer(ask.id, reply));
+            self.say(&GuardMessage::Answer(ask.id, reply));
         }
     }
 
@@ -459,7 +475,7 @@ impl Guard {
     }
 
     /// Never waits for an agent that doesn't read: it is as good as gone then.
-    fn say(&mut self, say: &Say) {
+    fn say(&mut self, say: &GuardMessage) {
         let Some(agent) = &mut self.agent else { return };
         let Ok(mut line) = serde_json::to_vec(say) else { return };
         line.push(b'\n');
@@ -468,21 +484,31 @@ impl Guard {
         }
     }
 
-    fn answer(&mut self, request: Request) -> Reply {
-        let refused = match request {
-            Request::Status => None,
-            Request::Look => return Reply::Status(Status { left: Some(self.any_left()), ..self.status() }),
-            Request::Arm { epoch, until } => self.arm(epoch, until).err(),
-            Request::Start(start) => self.start(&start).err(),
-            Request::Kill => self.kill_on_demand().err(),
+    fn answer(&mut self, command: protocol::Command) -> Response {
+        use protocol::Command::{Fence, Unknown, V1};
+        let left = match command {
+            V1(Request::Status) => Ok(None),
+            V1(Request::Look) => Ok(Some(self.any_left())),
+            V1(Request::Arm { epoch, until }) => self.arm(epoch, until).map(|()| None),
+            V1(Request::Start(start)) => self.start(&start).map(|()| None),
+            V1(Request::Kill) => match self.kill_on_demand() {
+                Ok(false) => Err("some processes are not gone yet".to_owned()),
+                other => other.map(|_| None),
+            },
+            Fence => self.kill_on_demand().map(|gone| Some(!gone)),
+            Unknown(_) => return Response::Unsupported { version: VERSION },
         };
-        refused.map_or_else(|| Reply::Status(self.status()), Reply::Refused)
+        left.map_or_else(Response::Refused, |left| Response::Status {
+            status: Status { left, ..self.status() },
+            version: VERSION,
+        })
     }
 
     /// A search takes a while on a host with many processes, and meanwhile the fence isn't moved. While the postmaster
     /// lives there is no need for one.
     fn any_left(&self) -> bool {
-        self.postmaster.as_ref().is_some_and(is_alive) || self.instance.any_left()
+        let exiting = self.ending.is_some() || self.stage == Stage::Signalled;
+        exiting || self.postmaster.as_ref().is_some_and(is_alive) || self.instance.any_left()
     }
 
     /// Without a search of all processes: it is asked for at each beat of the lease.
@@ -522,18 +548,15 @@ impl Guard {
         if until == NEVER {
             // Whoever works on this host in a pause needs no reset.
             self.watchdog.close();
-        } else if self.postmaster.is_some() {
+        } else if self.postmaster.is_some() && self.stage != Stage::Signalled {
             let fence = if let State::Armed { until, .. } = self.state { until } else { u64::MAX };
             self.watchdog.arm(until, fence)?;
         }
+        if self.state != (State::Armed { epoch, until }) && self.ending.is_none() {
+            self.note_renewal();
+        }
         self.state = State::Armed { epoch, until };
         self.set_timer();
-        Ok(())
-    }
-
-    fn kill_on_demand(&mut self) -> Result<(), String> {
-        self.kill()?;
-        self.nothing_left();
         Ok(())
     }
 
@@ -565,8 +588,10 @@ impl Guard {
             Ok(postmaster) => self.postmaster = Some(postmaster),
             Err(e) => {
                 // Whatever it has started by then. Who is left is told, and keeps the next one from being started.
-                if self.kill().is_ok() {
-                    self.watchdog.close();
+                if self.kill(NAP * 4) == Ok(true) {
+                    self.forget_postmaster();
+                } else {
+                    self.ending = Some(News::Exited);
                 }
                 return Err(format!("start {:?}: {e}", start.argv.first()));
             }
@@ -582,11 +607,16 @@ impl Guard {
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         command.envs(spare_the_backends(&start.env));
         let (own, group) = (rustix::process::getpid(), self.group.as_ref().ok().cloned());
+        let ((priority, open_files), realtime) = (self.inherited, self.load.is_none());
         // SAFETY: between fork and exec only system calls are made: nothing allocates, no lock is taken.
         unsafe {
             command.pre_exec(move || {
                 rustix::process::setsid()?;
                 die_with(own)?;
+                // PostgreSQL must not run at real-time priority. Without that, the call itself may be forbidden.
+                priority.apply().or_else(|error| if realtime { Err(error) } else { Ok(()) })?;
+                // Refused only if the hard limit was lowered meanwhile.
+                setrlimit(Resource::Nofile, open_files).unwrap_or_default();
                 group.as_ref().map_or(Ok(()), |group| group.enter())
             });
         }

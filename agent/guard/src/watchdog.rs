@@ -157,6 +157,13 @@ impl Watchdog {
         Err(refused)
     }
 
+    /// Sets the time from the kill deadline to the reset, in microseconds.
+    pub(crate) fn set_kill_budget(&mut self, budget: u64) {
+        if let Some(wish) = &mut self.wish {
+            wish.beyond = budget;
+        }
+    }
+
     /// Whether the device is as it was ordered to be.
     pub(crate) fn is_settled(&self) -> bool {
         let said = self.line.said();
@@ -168,7 +175,7 @@ impl Watchdog {
         self.wish.is_some()
     }
 
-    /// No process of the instance is left.
+    /// No process of the instance can run any more.
     pub(crate) fn close(&self) {
         if self.wish.is_some() {
             self.line.ask(PATIENCE, Said::close);

@@ -681,3 +681,61 @@ fn rubbish_ends_the_connection_and_nothing_else() {
     assert_eq!(agent.hear(), Err("closed".into()));
     place.agent().ask(Request::Status).unwrap();
 }
+
+#[test]
+fn an_unknown_request_is_answered_as_unsupported() {
+    let place = Place::new();
+    let mut agent = place.agent();
+    agent.stream.write_all(b"{\"id\":7,\"version\":9,\"request\":{\"later\":{\"x\":1}}}\n").unwrap();
+    let mut line = String::new();
+    agent.reader.read_line(&mut line).unwrap();
+    assert_eq!(line, "{\"answer\":[7,{\"unsupported\":{\"version\":2}}]}\n");
+    agent.ask(Request::Status).unwrap();
+}
+
+#[test]
+fn sessions_die_with_the_guard_without_an_agent() {
+    let mut place = Place::new();
+    let mut agent = place.agent();
+    agent.ask(Request::Arm { epoch: 1, until: soon(60_000) }).unwrap();
+    let session = format!("{} -c 'while sleep 1; do :; done' &", place.dir.join("bin/postgres").display());
+    agent.ask(place.start(&format!("{session} {session} wait"), Some(1))).unwrap();
+    place.wait_for(5);
+    // The guard registers new processes between two requests.
+    agent.ask(Request::Status).and_then(|_| agent.ask(Request::Status)).unwrap();
+    place.end_guard();
+    place.wait_for(0);
+}
+
+#[test]
+fn postgresql_inherits_neither_the_priority_nor_the_file_limit_of_the_guard() {
+    let place = Place::new();
+    let script = "echo $(ulimit -n) $(cut -d' ' -f19,40,41 /proc/self/stat)";
+    place.agent().ask(place.start(&format!("{script} > words; mv words told"), None)).unwrap();
+    let own = Command::new("sh").args(["-c", script]).output().unwrap().stdout;
+    assert_eq!(place.words("told"), String::from_utf8(own).unwrap().trim());
+}
+
+#[tokio::test]
+async fn a_slow_guard_is_busy_and_a_stopped_one_is_not() {
+    use primacy_guard::client::{self, Client, Error};
+    let (place, proc) = (Place::new(), Proc::open().unwrap());
+    drop(place.agent());
+    let address = client::Place { program: PathBuf::new(), options: options(&place.dir) };
+    let (client, _events) = Client::attach(&address).await.unwrap();
+    let within = |ms| tokio::time::Instant::now() + Duration::from_millis(ms);
+    let until = soon(60_000);
+    client.ask(Request::Arm { epoch: 1, until }, within(10_000)).await.unwrap();
+    // Opening this log blocks the guard until the FIFO has a reader.
+    assert!(Command::new("mkfifo").arg(place.dir.join("log")).status().unwrap().success());
+    assert!(matches!(client.ask(place.start("sleep 61", Some(1)), within(50)).await, Err(Error::TimedOut)));
+    assert!(client.is_busy(&proc));
+    assert_eq!(client.armed(), Some((1, until)));
+    let _reader = File::open(place.dir.join("log")).unwrap();
+    client.fence(within(10_000)).await.unwrap();
+    place.wait_for(0);
+    let guard = Pid::from_child(&place.guard);
+    kill_process(guard, Signal::STOP).unwrap();
+    rustix::process::waitpid(Some(guard), rustix::process::WaitOptions::UNTRACED).unwrap();
+    assert!(!client.is_busy(&proc));
+}

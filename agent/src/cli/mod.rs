@@ -237,6 +237,7 @@ async fn validate(path: Option<&Path>) -> Result<(), Failure> {
         .server()
         .and_then(|_| settings.rest.check_dates())
         .map_err(|error| Failure(Code::NotDone, format!("{error:#}")))?;
+    primacy_guard::kernel::check().map_err(|why| Failure(Code::NotDone, why))?;
     settings.refuse_slips(|_| false).map_err(|why| Failure(Code::NotDone, why))?;
     instance::try_parameters(&settings)
         .await

@@ -5,8 +5,9 @@ use primacy_core::{Epoch, Guard, Time};
 use primacy_guard::client::{Client, Error, Event, Place};
 use primacy_guard::kill::Instance as Processes;
 use primacy_guard::proc::Proc;
-use primacy_guard::watchdog;
 use primacy_guard::wire::{News, Request, Start, Status};
+use primacy_guard::{cgroup, protocol, watchdog};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, getpid, kill_process, pidfd_open, pidfd_send_signal};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -18,11 +19,14 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-/// The time for a guard's answer to anything but a kill.
+/// The time for a guard's answer.
 const PATIENCE: Duration = Duration::from_millis(450);
 
-/// How long a kill may take before it is reported as unfinished.
-const KILL_PATIENCE: Duration = Duration::from_millis(800);
+/// How long a new agent waits for a busy guard, and for killed processes to exit.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Between two checks whether processes have exited.
+const EXIT_POLL: Duration = Duration::from_millis(20);
 
 /// The connection to a guard, as long as it lasts.
 pub struct Hold {
@@ -71,10 +75,24 @@ impl Hold {
     /// Takes hold of a guard that outlived the agent before this one. What it runs goes on.
     pub async fn adopt(&self) -> Option<Status> {
         let (client, events) = Client::attach(&self.place).await?;
-        match client.ask(Request::Status, Instant::now() + PATIENCE).await {
+        let end = Instant::now() + BUSY_TIMEOUT;
+        let answer = {
+            let mut asked = std::pin::pin!(client.ask(Request::Status, end));
+            loop {
+                match tokio::time::timeout(PATIENCE, &mut asked).await {
+                    Ok(answer) => break answer,
+                    Err(_) if client.is_busy(&self.proc) => {}
+                    Err(_) => break Err(Error::TimedOut),
+                }
+            }
+        };
+        match answer {
             Ok(status) => {
                 self.hold(client, events, &status);
-                self.hear(state(&status));
+                self.hear(state(status.armed));
+                if status.armed.is_none() {
+                    self.retire_outdated_guard().await;
+                }
                 Some(status)
             }
             Err(error) => {
@@ -101,12 +119,39 @@ impl Hold {
         match asked {
             Ok(status) => {
                 self.note_weakness(status.weak.clone());
-                state(&status)
+                state(status.armed)
             }
             Err(error) => {
                 tracing::warn!(%error, "the guard could not be armed");
-                Guard::Lost
+                self.state_if_busy().unwrap_or(Guard::Lost)
             }
+        }
+    }
+
+    /// The last acknowledged state of a guard that is slow but working. It still enforces that deadline.
+    pub fn state_if_busy(&self) -> Option<Guard> {
+        self.connected().filter(|client| client.is_busy(&self.proc)).map(|client| state(client.armed()))
+    }
+
+    fn connected(&self) -> Option<Rc<Client>> {
+        self.connection.borrow().as_ref().map(|connection| connection.client.clone())
+    }
+
+    /// Ends a guard of an older version if PostgreSQL is not running. The next request starts a new one.
+    async fn retire_outdated_guard(&self) {
+        if self.connected().is_none_or(|client| client.version() >= protocol::VERSION)
+            || self.any_left().await
+        {
+            return;
+        }
+        tracing::info!("replacing the guard of an older version while PostgreSQL is stopped");
+        // Its socket and its lock are free once it has exited, which makes the pidfd readable.
+        let Some(process) = self.end_guard() else { return };
+        let end = Instant::now() + BUSY_TIMEOUT;
+        let exited =
+            || poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&Timespec::default())) == Ok(1);
+        while !exited() && Instant::now() < end {
+            tokio::time::sleep(EXIT_POLL).await;
         }
     }
 
@@ -149,6 +194,10 @@ impl Hold {
     /// Starts PostgreSQL below the guard.
     pub async fn start(&self, start: Start, until: Time) -> Result<(), Error> {
         let by = instant(until);
+        // A primary needs the deadline that the present guard holds.
+        if start.primary.is_none() {
+            self.retire_outdated_guard().await;
+        }
         self.ended.set(false);
         let started = self.client(by).await?.ask(Request::Start(start), by).await;
         if let Err(Error::Refused(why)) = &started {
@@ -165,16 +214,36 @@ impl Hold {
         self.weak.replace(weak);
     }
 
-    /// Kills every process of the instance, with the guard or without it. Says whether none is left.
-    ///
-    /// A guard that doesn't answer is killed first: it may be frozen, and its successor needs the lock.
+    /// Kills every process of the instance and waits for them to exit, as a restart requires. Says whether none is left.
     pub async fn kill(&self) -> bool {
-        let held = self.connection.borrow().as_ref().map(|connection| connection.client.clone());
-        if let Some(client) = held {
-            match client.ask(Request::Kill, Instant::now() + KILL_PATIENCE).await {
+        let end = Instant::now() + BUSY_TIMEOUT;
+        let mut signalled = false;
+        while Instant::now() < end {
+            signalled = signalled || self.signal_all().await;
+            if signalled && !self.any_left().await {
+                return true;
+            }
+            tokio::time::sleep(EXIT_POLL).await;
+        }
+        false
+    }
+
+    /// Sends SIGKILL to every process of the instance, with the guard or without it, and says whether that succeeded. It is enough
+    /// for releasing the lease; a large instance takes seconds more to exit.
+    ///
+    /// A guard that is stopped or hung is killed first: its successor needs the lock.
+    pub async fn signal_all(&self) -> bool {
+        if let Some(client) = self.connected() {
+            match client.fence(Instant::now() + PATIENCE).await {
                 Ok(_) => return true,
                 Err(Error::Refused(why)) => {
                     tracing::warn!(why, "the guard is not done killing");
+                    return false;
+                }
+                Err(Error::TimedOut) if client.is_busy(&self.proc) => {
+                    tracing::warn!("the guard is busy; the agent kills PostgreSQL's processes too");
+                    self.signal_directly().await;
+                    // Only the guard's answer proves that it is not about to carry out an earlier start.
                     return false;
                 }
                 Err(error) => {
@@ -183,25 +252,29 @@ impl Hold {
             }
         }
         self.end_guard();
-        let processes = self.processes();
-        let killed = tokio::task::spawn_blocking(move || processes.kill(KILL_PATIENCE)).await;
-        let killed = killed.unwrap_or_else(|error| Err(error.to_string()));
-        match &killed {
-            Ok(()) => self.end_watchdog(),
-            Err(why) => tracing::warn!(why, "what the guard has left is not killed yet"),
+        let signalled = self.signal_directly().await;
+        if signalled {
+            self.end_watchdog();
         }
-        killed.is_ok()
+        signalled
     }
 
-    /// Switches off what a guard has left running that was killed. No process of the instance is left.
+    async fn signal_directly(&self) -> bool {
+        let processes = self.processes();
+        let sent = tokio::task::spawn_blocking(move || processes.fence()).await;
+        let sent = sent.unwrap_or_else(|error| Err(error.to_string()));
+        sent.inspect_err(|why| tracing::warn!(why, "could not kill all of PostgreSQL's processes; retrying"))
+            .is_ok()
+    }
+
+    /// Switches off what a guard has left running that was killed. No process of the instance can run any more.
     pub fn end_watchdog(&self) {
         self.place.options.watchdog.iter().for_each(|wish| drop(wish.try_out()));
     }
 
     /// Whether any process of the instance is left, whoever started it.
     pub async fn any_left(&self) -> bool {
-        let held = self.connection.borrow().as_ref().map(|connection| connection.client.clone());
-        if let Some(client) = held
+        if let Some(client) = self.connected()
             && let Ok(Status { left: Some(left), weak, .. }) =
                 client.ask(Request::Look, Instant::now() + PATIENCE).await
         {
@@ -214,7 +287,8 @@ impl Hold {
     }
 
     fn processes(&self) -> Processes {
-        Processes::new(&self.place.options.data_dir, None, self.proc.clone())
+        let data_dir = &self.place.options.data_dir;
+        Processes::new(data_dir, cgroup::existing(data_dir).map(Arc::new), self.proc.clone())
     }
 
     /// Waits until the guard says something by itself.
@@ -258,6 +332,11 @@ impl Hold {
         let connection = Connection { client: client.clone(), events, process };
         self.connection.replace(Some(connection));
         self.note_weakness(status.weak.clone());
+        if client.version() < protocol::VERSION {
+            tracing::warn!(
+                "the running guard is of an older version; it is replaced when PostgreSQL next starts as a standby"
+            );
+        }
         if self.place.options.watchdog.is_some() && !status.watched {
             tracing::warn!(
                 "this guard was started without a watchdog: the next one has it, once PostgreSQL and the agent were stopped"
@@ -325,16 +404,17 @@ impl Hold {
         arguments.get(1) == Some(&b"guard".as_slice()) && arguments.contains(&run_dir)
     }
 
-    fn end_guard(&self) {
-        if let Some(Connection { process: Some(process), .. }) = self.connection.borrow_mut().take() {
-            // If it is gone already, so much the better.
-            let _ = pidfd_send_signal(&process, Signal::KILL);
-        }
+    /// Kills the guard, and returns its pidfd.
+    fn end_guard(&self) -> Option<OwnedFd> {
+        let process = self.connection.borrow_mut().take()?.process?;
+        // If it is gone already, so much the better.
+        let _ = pidfd_send_signal(&process, Signal::KILL);
+        Some(process)
     }
 }
 
-fn state(status: &Status) -> Guard {
-    match status.armed {
+fn state(armed: Option<(u32, u64)>) -> Guard {
+    match armed {
         Some((epoch, until)) => Guard::Armed { epoch: Epoch(epoch), until: Time(until) },
         None => Guard::Idle,
     }

@@ -9,6 +9,7 @@ mod below;
 mod drought;
 mod guard;
 mod hooks;
+mod log_rotation;
 mod look;
 pub mod losses;
 mod mend;
@@ -139,6 +140,7 @@ impl Local {
         local.look_for_half_filled();
         tokio::spawn(progress::watch(local.postgres.clone(), local.board.clone()));
         tokio::spawn(asides::tend(local.postgres.clone(), local.settings.aside));
+        tokio::spawn(log_rotation::run(local.postgres.log()));
         local.adopt().await;
         local.end_leftovers().await;
         Ok(local)
@@ -272,7 +274,7 @@ impl Local {
                 self.postgres.stop(&below, instant(order.until - KILLING)).await.map_err(failure)
             }
             Op::Kill => {
-                while !self.guard.kill().await {
+                while !self.guard.signal_all().await {
                     BootClock.sleep_until(now() + AGAIN).await;
                 }
                 self.foreign.set(false);
@@ -434,6 +436,10 @@ impl primacy_driver::Postgres for Local {
 
     async fn arm(&self, epoch: Epoch, until: Time) -> Guard {
         self.guard.arm(epoch, until).await
+    }
+
+    fn busy_guard(&self) -> Option<Guard> {
+        self.guard.state_if_busy()
     }
 
     async fn guard(&self) -> Guard {

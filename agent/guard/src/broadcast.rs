@@ -1,0 +1,123 @@
+//! Signals all registered processes with one system call, and automatically when the guard dies.
+//!
+//! Each backend has its own process group, and a busy one outlives its postmaster. Signal-driven I/O reaches them all: the guard
+//! opens one reader of a pipe per process, with that process as its owner (`F_SETOWN`) and SIGSTOP or SIGKILL as its signal
+//! (`F_SETSIG`). The kernel signals every owner when the pipe is written to, or when its writer is closed. An owner is a reference
+//! to the process, so a reused PID is not signalled.
+//!
+//! Linux releases the files of an exiting process from the highest descriptor down. The writers take the two highest, so the
+//! readers still exist at that moment, and SIGSTOP comes before SIGKILL.
+
+use rustix::io::fcntl_dupfd_cloexec;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::OpenOptionsExt;
+
+/// From `asm-generic/fcntl.h`.
+const F_SETSIG: libc::c_int = 10;
+/// Descriptors below this number stay free for the guard's other work.
+const FIRST_READER: i32 = 64;
+/// Bounds the size of the descriptor table. Each process takes two.
+const DESCRIPTORS_MAX: u64 = 1 << 15;
+
+/// See the [module](self).
+pub(crate) struct Broadcast {
+    // Fields are dropped in this order, so a panic signals the processes too.
+    stop: Pipe,
+    kill: Pipe,
+    readers: BTreeMap<i32, [OwnedFd; 2]>,
+}
+
+impl Broadcast {
+    /// Also changes this process's soft limit of open files.
+    pub(crate) fn new() -> io::Result<Broadcast> {
+        // Older kernels send the signals whenever any reader is closed.
+        if !crate::kernel::is_at_least(5, 7) {
+            return Err(io::Error::other("Linux 5.7 or later is required"));
+        }
+        let maximum = getrlimit(Resource::Nofile).maximum;
+        let limit = maximum.unwrap_or(u64::MAX).min(DESCRIPTORS_MAX);
+        setrlimit(Resource::Nofile, Rlimit { current: Some(limit), maximum })?;
+        let highest = i32::try_from(limit).map_err(io::Error::other)? - 1;
+        let (stop, kill) = (Pipe::new(libc::SIGSTOP, highest)?, Pipe::new(libc::SIGKILL, highest - 1)?);
+        Ok(Broadcast { stop, kill, readers: BTreeMap::new() })
+    }
+
+    /// Registers exactly the processes that `list` returns.
+    pub(crate) fn update(&mut self, list: impl Fn() -> BTreeSet<i32>) -> io::Result<()> {
+        let mut pids = list();
+        let new: Vec<i32> = pids.iter().copied().filter(|pid| !self.readers.contains_key(pid)).collect();
+        let outcome = new.iter().try_for_each(|pid| match self.register(*pid) {
+            Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(()),
+            other => other,
+        });
+        if !new.is_empty() {
+            // A PID may have been reused between the listing and its registration.
+            pids = list();
+        }
+        self.readers.retain(|pid, _| pids.contains(pid));
+        outcome
+    }
+
+    fn register(&mut self, pid: i32) -> io::Result<()> {
+        self.readers.insert(pid, [self.stop.reader_for(pid)?, self.kill.reader_for(pid)?]);
+        Ok(())
+    }
+
+    /// Sends SIGSTOP to the registered processes.
+    pub(crate) fn stop(&self) {
+        self.stop.send();
+    }
+
+    /// Sends SIGKILL to the registered processes.
+    pub(crate) fn kill(&self) {
+        self.kill.send();
+    }
+
+    /// Forgets all processes without signalling them.
+    pub(crate) fn clear(&mut self) {
+        self.readers.clear();
+    }
+}
+
+struct Pipe {
+    writer: File,
+    drain: File,
+    signal: libc::c_int,
+}
+
+impl Pipe {
+    fn new(signal: libc::c_int, descriptor: i32) -> io::Result<Pipe> {
+        let (reader, writer) = io::pipe()?;
+        Ok(Pipe { writer: fcntl_dupfd_cloexec(writer, descriptor)?.into(), drain: reopen(&reader)?, signal })
+    }
+
+    fn reader_for(&self, pid: i32) -> io::Result<OwnedFd> {
+        let reader = fcntl_dupfd_cloexec(reopen(&self.drain)?, FIRST_READER)?;
+        for (command, value) in
+            [(F_SETSIG, self.signal), (libc::F_SETOWN, pid), (libc::F_SETFL, libc::O_ASYNC)]
+        {
+            // SAFETY: these commands take an integer and access no memory.
+            if unsafe { libc::fcntl(reader.as_raw_fd(), command, value) } == -1 {
+                return Err(io::Error::last_os_error());
+            }
+        }
+        Ok(reader)
+    }
+
+    /// A failure only costs time: the caller also signals each process that it finds.
+    fn send(&self) {
+        let _ = (&self.writer).write_all(&[0]).and_then(|()| (&self.drain).read_exact(&mut [0]));
+    }
+}
+
+/// Unlike a duplicate, a reopened pipe has an owner of its own.
+fn reopen(pipe: &impl AsRawFd) -> io::Result<File> {
+    OpenOptions::new()
+        .read(true)
+        .custom_flags(libc::O_NONBLOCK)
+        .open(format!("/proc/self/fd/{}", pipe.as_raw_fd()))
+}

@@ -1,0 +1,90 @@
+//! Versioned messages between agent and guard. A running guard outlives an upgrade of its agent.
+//!
+//! Version 1 is [`wire`](crate::wire). Its peers ignore unknown fields, but close the socket on an unknown message. A later
+//! version may therefore add fields freely, and sends a new request only to a guard that has announced support for it.
+
+use crate::wire::{News, Request, Status};
+use serde::{Deserialize, Serialize};
+
+/// The protocol version of this build.
+pub const VERSION: u32 = 2;
+
+fn unversioned() -> u32 {
+    1
+}
+
+/// A line from the agent.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct AgentMessage {
+    pub id: u64,
+    pub request: Command,
+    #[serde(default = "unversioned")]
+    pub version: u32,
+    /// Microseconds from the kill deadline to the lease deadline. It may have changed since the guard started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kill_budget: Option<u64>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Command {
+    /// Since version 2. Like [`Request::Kill`], but succeeds once every process has received SIGKILL.
+    Fence,
+    #[serde(untagged)]
+    V1(Request),
+    #[serde(untagged)]
+    Unknown(serde_json::Value),
+}
+
+/// A line from the guard.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum GuardMessage {
+    Answer(u64, Response),
+    News(News),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Response {
+    Status {
+        #[serde(flatten)]
+        status: Status,
+        #[serde(default = "unversioned")]
+        version: u32,
+    },
+    Refused(String),
+    /// The guard does not know the request. Nothing has changed, and the connection stays open.
+    Unsupported {
+        version: u32,
+    },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::{Ask, Say};
+    use serde_json::{from_str, to_string};
+
+    #[test]
+    fn requests_of_version_1_are_read_and_stay_readable_for_its_guards() {
+        for line in include_str!("../tests/fixtures/v1-agent.jsonl").lines() {
+            let message: AgentMessage = from_str(line).unwrap();
+            assert!(matches!(message, AgentMessage { request: Command::V1(_), version: 1, .. }), "{line}");
+            let sent =
+                to_string(&AgentMessage { version: VERSION, kill_budget: Some(1), ..message }).unwrap();
+            assert_eq!(to_string(&from_str::<Ask>(&sent).unwrap()).unwrap(), line);
+        }
+    }
+
+    #[test]
+    fn replies_of_version_1_are_read_and_stay_readable_for_its_agents() {
+        for line in include_str!("../tests/fixtures/v1-guard.jsonl").lines() {
+            let message: GuardMessage = from_str(line).unwrap();
+            if let GuardMessage::Answer(_, Response::Status { version, .. }) = &message {
+                assert_eq!(*version, 1);
+            }
+            assert_eq!(to_string(&from_str::<Say>(&to_string(&message).unwrap()).unwrap()).unwrap(), line);
+        }
+    }
+}
