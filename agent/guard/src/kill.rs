@@ -134,8 +134,14 @@ impl Instance {
 
     /// Whether any process is left, or may be.
     pub fn any_left(&self) -> bool {
+        self.remains().is_some()
+    }
+
+    fn remains(&self) -> Option<String> {
+        self.proc.free_reserve();
+        let sight = self.look();
         self.proc.keep_reserve();
-        self.look().remains().is_some()
+        sight.remains()
     }
 
     /// Kills all processes, as often as it takes until none is left or `patience` is over.
@@ -149,7 +155,7 @@ impl Instance {
         let until = crate::now_us() + u64::try_from(patience.as_micros()).unwrap_or(u64::MAX);
         loop {
             let signalled = self.fence();
-            let Some(why) = signalled.err().or_else(|| self.look().remains()) else { return Ok(()) };
+            let Some(why) = signalled.err().or_else(|| self.remains()) else { return Ok(()) };
             if crate::now_us() >= until {
                 return Err(why);
             }
