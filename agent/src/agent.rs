@@ -17,7 +17,7 @@ use crate::store::directory::Directory;
 use crate::store::dynamic::{self, Section};
 use crate::store::mirror::{Mirror, Published, SharedLease};
 use crate::store::records::Paths;
-use crate::store::{EtcdStore, TRY, upkeep};
+use crate::store::{EtcdStore, TRY, latency, upkeep};
 use crate::{patroni, place, service, telemetry};
 use anyhow::Context;
 use primacy_core::{Boot, Command, Node};
@@ -134,7 +134,8 @@ fn store(
         others.extend(legacy.etcd.iter().filter_map(|endpoint| endpoint.parse().ok()));
     }
     let near = crate::machine::here_first(&mut etcd.endpoints);
-    let client = Client::new(etcd).context("etcd3.hosts")?;
+    let client = Client::adaptive(etcd).context("etcd3.hosts")?;
+    client.limit_timeout(latency::limit(&settings.core));
     if near {
         tokio::spawn(upkeep::stay_near(client.clone()));
     }
@@ -252,9 +253,12 @@ fn join_store(
         dynamic: pause::without(settings.dynamic.clone()),
     };
     let mirror = tokio::spawn(mirror.run(wanted));
+    let limit = latency::limit(&settings.core);
+    client.limit_timeout(limit);
+    tokio::spawn(latency::recover(client.clone(), paths.clone(), directory.clone(), limit));
     let beat = duration(settings.core.beat_every);
     let store = EtcdStore::new(client, paths.clone(), me, directory.clone(), lease, beat);
-    (store, published, mirror)
+    (store.checking(settings.etcd_v2.clone()), published, mirror)
 }
 
 /// Goes on where the agent before this one has left off, if there was one, and lets requests in.

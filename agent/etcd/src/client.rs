@@ -13,6 +13,7 @@ use tonic::Status;
 use crate::connect::Resolver;
 use crate::connection::Connection;
 use crate::login::{Badge, Link, Login};
+use crate::timeouts::Timeouts;
 use crate::{Config, ConfigError, Endpoint, Error, identity};
 
 /// The pause after all endpoints in turn have failed, so that refused connections don't become a busy loop.
@@ -22,6 +23,8 @@ const PAUSE_AFTER_ROUND: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug)]
 pub struct Client {
     shared: Arc<Shared>,
+    /// Whether a deadline also ends a try that has begun.
+    strict: bool,
 }
 
 #[derive(Debug)]
@@ -36,6 +39,8 @@ struct Shared {
     /// Complaints about clusters: each is made once.
     told: Mutex<BTreeSet<String>>,
     current: Mutex<Current>,
+    /// Of an adaptive client.
+    timeouts: Option<Mutex<Timeouts>>,
 }
 
 #[derive(Debug)]
@@ -51,12 +56,47 @@ impl Client {
     /// # Errors
     /// If there is no endpoint, one can't be used, or the time for a try is zero.
     pub fn new(config: Config) -> Result<Client, ConfigError> {
+        Client::build(config, None)
+    }
+
+    /// A client that also works if the whole cluster answers more slowly than [`Config::try_timeout`]. Connecting and each request
+    /// have timeouts of their own, which grow while the cluster is slow. A deadline only keeps further tries from starting.
+    ///
+    /// # Errors
+    /// As for [`Client::new`].
+    pub fn adaptive(config: Config) -> Result<Client, ConfigError> {
+        let timeouts = Timeouts::new(config.try_timeout, Instant::now());
+        Client::build(config, Some(Mutex::new(timeouts)))
+    }
+
+    /// Sets how far the request timeout of an adaptive client and its clones may grow. The default is 7 s.
+    pub fn limit_timeout(&self, limit: Duration) {
+        if let Some(mut timeouts) = self.timeouts() {
+            timeouts.limit = Some(limit);
+        }
+    }
+
+    /// A clone whose calls always return by their deadline.
+    #[must_use]
+    pub fn strict(&self) -> Client {
+        Client { strict: true, ..self.clone() }
+    }
+
+    /// How long a member may take to answer a read at present.
+    pub fn request_timeout(&self) -> Duration {
+        self.timeouts()
+            .map_or(self.shared.config.try_timeout, |timeouts| timeouts.request(Instant::now(), true))
+    }
+
+    fn build(config: Config, timeouts: Option<Mutex<Timeouts>>) -> Result<Client, ConfigError> {
         let endpoints = config.parse_endpoints()?;
         let all = endpoints.iter().chain(config.others.iter().flatten());
         let round: Vec<_> = all.map(|endpoint| (endpoint.clone(), Resolver::default())).collect();
         let connection = Connection::new(endpoints[0].clone(), round[0].1.clone(), config.tls.clone());
         Ok(Client {
+            strict: timeouts.is_none(),
             shared: Arc::new(Shared {
+                timeouts,
                 endpoints,
                 round: Mutex::new(round),
                 login: Login::new(config.user.clone()),
@@ -139,17 +179,64 @@ impl Client {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let end = self.try_end(deadline)?;
-        let result = match self.check(connection, end).await {
-            Ok(()) => self.try_over(connection, end, call).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = &result
-            && error.is_retriable()
-        {
-            self.retire(connection, &error.to_string());
+        self.attempt(connection, deadline, false, call).await
+    }
+
+    async fn attempt<T, F>(
+        &self,
+        connection: &Arc<Connection>,
+        deadline: Instant,
+        repeatable: bool,
+        call: impl Fn(Link) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let (end, fixed) = (self.try_end(deadline)?, self.shared.config.try_timeout);
+        // The timeout of each step is chosen when it starts: the step before may have shown that the cluster is slow.
+        let handshake = || self.timeouts().map_or(fixed, |timeouts| timeouts.handshake(Instant::now()));
+        let request =
+            || self.timeouts().map_or(fixed, |timeouts| timeouts.request(Instant::now(), repeatable));
+        let first_contact = self.timeouts().map_or(fixed, |timeouts| timeouts.long_handshake());
+        let settled = self.step(connection, end, first_contact, |end| self.settled(end)).await?;
+        self.step(connection, end, handshake(), |end| self.check(connection, settled, end)).await?;
+        let sent = Instant::now();
+        let answer =
+            self.step(connection, end, request(), |end| self.try_over(connection, end, call)).await?;
+        self.note_answer(sent);
+        Ok(answer)
+    }
+
+    /// One step of a try. A failure retires the connection, unless the caller's deadline left the member too little time.
+    async fn step<T, F>(
+        &self,
+        connection: &Arc<Connection>,
+        deadline: Instant,
+        timeout: Duration,
+        work: impl FnOnce(Instant) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let started = Instant::now();
+        let end = if self.strict { deadline.min(started + timeout) } else { started + timeout };
+        let result = work(end).await;
+        let Some(error) = result.as_ref().err().filter(|error| error.is_retriable()) else { return result };
+        let (in_use, endpoints) = (Arc::ptr_eq(&self.connection(), connection), self.round().len());
+        if let Some(mut timeouts) = self.timeouts().filter(|_| in_use && Instant::now() >= end) {
+            if end < started + timeout * 3 / 4 {
+                return result;
+            }
+            timeouts.note_timeout(Instant::now(), endpoints);
         }
+        self.retire(connection, &error.to_string());
         result
+    }
+
+    fn note_answer(&self, sent: Instant) {
+        if let Some(mut timeouts) = self.timeouts() {
+            timeouts.note_answer(Instant::now(), sent.elapsed());
+        }
     }
 
     /// One try of `call` over `connection` that ends at `end`. If etcd doesn't know its token any more there is a new one,
@@ -209,7 +296,7 @@ impl Client {
     {
         let mut tries = 0;
         loop {
-            let result = self.once(deadline, &call).await;
+            let result = self.attempt(&self.connection(), deadline, true, &call).await;
             tries += 1;
             let pause = pause_after(tries, self.round().len());
             match result {
@@ -266,11 +353,10 @@ impl Client {
     }
 
     /// Makes sure that `connection` leads to the cluster in use, before anything is sent over it.
-    async fn check(&self, connection: &Connection, end: Instant) -> Result<(), Error> {
-        let settled = self.settled(end).await?;
+    async fn check(&self, connection: &Connection, settled: u64, end: Instant) -> Result<(), Error> {
         let found = connection.cluster(&self.shared.login, end).await?;
         if found == settled {
-            return Ok(());
+            return self.badge(connection, end, None).await.map(drop);
         }
         let reason = identity::stranger(connection.endpoint(), found, settled);
         Err(self.complain(connection.endpoint(), reason))
@@ -290,14 +376,7 @@ impl Client {
     /// Settles on a cluster, as far as the endpoints that answer say which one it is. A silent one must not use up the
     /// time of the request that waits for this.
     async fn settle(&self, end: Instant) -> Result<u64, Error> {
-        let now = Instant::now();
-        let mut asked = JoinSet::new();
-        for index in 0..self.endpoints().len() {
-            let (connection, client) = (self.connection_to(index), self.clone());
-            let end = now + end.saturating_duration_since(now) / 2;
-            asked.spawn(async move { (index, connection.cluster(&client.shared.login, end).await) });
-        }
-        let mut said = asked.join_all().await;
+        let mut said = self.ask_all_endpoints(end).await;
         said.sort_by_key(|(index, _)| *index);
         let (mut answers, mut failed) = (Vec::new(), None);
         for (index, result) in said {
@@ -317,6 +396,32 @@ impl Client {
             tracing::warn!("etcd is another cluster than before: {id:x} in place of {earlier:x}");
         }
         Ok(id)
+    }
+
+    /// The cluster ID of each endpoint, by index. After the first answer the others get as long again, or half a try.
+    async fn ask_all_endpoints(&self, end: Instant) -> Vec<(usize, Result<u64, Error>)> {
+        let started = Instant::now();
+        let available = end.saturating_duration_since(started);
+        let mut asked = JoinSet::new();
+        for index in 0..self.endpoints().len() {
+            // Using the current connection saves a handshake.
+            let current =
+                Some(self.connection()).filter(|current| *current.endpoint() == self.endpoints()[index]);
+            let (connection, client) =
+                (current.unwrap_or_else(|| Arc::new(self.connection_to(index))), self.clone());
+            let end =
+                started + if self.shared.timeouts.is_some() { available * 9 / 10 } else { available / 2 };
+            asked.spawn(async move { (index, connection.cluster(&client.shared.login, end).await) });
+        }
+        let (mut said, mut cutoff) = (Vec::new(), None);
+        while let Ok(Some(Ok((index, result)))) = timeout_at(cutoff.unwrap_or(end), asked.join_next()).await {
+            if result.is_ok() && cutoff.is_none() {
+                self.note_answer(started);
+                cutoff = Some(started + (started.elapsed() * 2).max(self.shared.config.try_timeout / 2));
+            }
+            said.push((index, result));
+        }
+        said
     }
 
     /// An endpoint can't be used for a reason that only a person can mend.
@@ -350,7 +455,15 @@ impl Client {
             let reason = "the deadline had passed".to_owned();
             return Err(Error::NotSent { endpoint: self.current_endpoint(), reason });
         }
-        Ok(deadline.min(now + self.shared.config.try_timeout))
+        Ok(match self.timeouts() {
+            None => deadline.min(now + self.shared.config.try_timeout),
+            Some(_) if self.strict => deadline,
+            Some(timeouts) => now + timeouts.long_handshake(),
+        })
+    }
+
+    fn timeouts(&self) -> Option<MutexGuard<'_, Timeouts>> {
+        Some(self.shared.timeouts.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn round(&self) -> MutexGuard<'_, Vec<(Endpoint, Resolver)>> {

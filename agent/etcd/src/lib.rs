@@ -5,6 +5,7 @@
 //! - **One try.** A call makes exactly one try, on the current endpoint, and ends at its deadline or after
 //!   the time allowed for a try ([`Config::try_timeout`]), whichever comes first. A frozen member never holds
 //!   a caller longer than that. Only [`Client::read`], which changes nothing, tries on until its deadline.
+//! - **Slow clusters.** A client made by [`Client::adaptive`] lengthens that time while all members are slow.
 //! - **Rotation.** A try without a definitive answer retires the connection: its watches end with
 //!   [`Notice::Lost`] at once and the next call goes to the next endpoint. Otherwise the client stays
 //!   where it is.
@@ -58,6 +59,7 @@ mod member;
 mod op;
 #[allow(unreachable_pub)]
 mod proto;
+mod timeouts;
 mod txn;
 mod watch;
 

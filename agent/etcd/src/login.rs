@@ -17,7 +17,7 @@ use crate::proto::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 
 /// How long one login may take. etcd makes passwords costly to check, a tenth of a second on an idle host.
-const LOGIN: Duration = Duration::from_secs(3);
+const LOGIN: Duration = Duration::from_secs(7);
 
 /// What a refused login, or a token that was just given, says about the next one holds for so long. etcd's time is for
 /// others, too.
@@ -103,9 +103,7 @@ impl Login {
             let (mut known, now) = (held(&known), Instant::now());
             match &new {
                 Ok(badge) => *known = Known { badge: Some((badge.clone(), now)), refused: None },
-                Err(why) if why.message().starts_with("etcdserver: ") => {
-                    known.refused = Some((why.clone(), now))
-                }
+                Err(why) if rejects_credentials(why) => known.refused = Some((why.clone(), now)),
                 Err(_) => {}
             }
             new
@@ -133,6 +131,11 @@ pub(crate) fn forbids(message: &str) -> bool {
     OVER.iter().any(|words| message.contains(words)) || message.contains(DENIED)
 }
 
+/// Other failures of a login, such as a leader change, are transient: the next request must try again.
+fn rejects_credentials(status: &Status) -> bool {
+    status.message().contains("authentication failed")
+}
+
 fn held(known: &Mutex<Known>) -> MutexGuard<'_, Known> {
     known.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -149,5 +152,20 @@ async fn log_in(channel: Channel, user: User) -> Result<Badge, Status> {
             Ok(Badge::default())
         }
         Err(status) => Err(status),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_wrong_credentials_delay_the_next_login() {
+        let wrong =
+            Status::invalid_argument("etcdserver: authentication failed, invalid user ID or password");
+        assert!(rejects_credentials(&wrong));
+        for transient in ["leader changed", "request timed out", "no leader", "too many requests"] {
+            assert!(!rejects_credentials(&Status::unavailable(format!("etcdserver: {transient}"))));
+        }
     }
 }

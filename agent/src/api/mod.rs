@@ -205,7 +205,7 @@ impl Api {
 
     /// Requests are answered beside the thread that the agent's own client belongs to.
     fn store(&self) -> Result<Client, Answer> {
-        let client = Client::new(self.etcd.borrow().clone());
+        let client = Client::adaptive(self.etcd.borrow().clone());
         client.map_err(|error| Answer::text(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
     }
 

@@ -45,6 +45,11 @@ pub(super) async fn run(args: &AdoptArgs) -> Result<(), Failure> {
         mark(&settings, &saved).await?;
         return print(&format!("the copy of {me} belongs to the cluster: start its agent"));
     }
+    if let Some(v2) = &settings.etcd_v2
+        && let Some(cluster) = v2.find(&settings.prefix).await.map_err(not_done)?
+    {
+        cluster.check_adoption(&data.system.to_string(), &settings.dynamic).map_err(not_done)?;
+    }
     agreed(warning(me, &resting, &found.view), "Begin the cluster with this copy?")?;
     check_stopped_all(me, &found.contents).await?;
     let fresh = Nonce(draw()?);

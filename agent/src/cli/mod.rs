@@ -253,6 +253,11 @@ async fn validate(path: Option<&Path>) -> Result<(), Failure> {
             "pg_hba: by a socket only the agent's user becomes the superuser, whatever your local lines say; others need TCP"
         );
     }
+    if settings.etcd_v2.is_some() {
+        eprintln!(
+            "etcd: Patroni keeps this cluster in the v2 keyspace, and Primacy uses v3; it will not bootstrap beside such a cluster"
+        );
+    }
     let ttl = settings.core.ttl;
     if ttl > Span::secs(TTL_SECONDS) {
         eprintln!(
@@ -308,7 +313,7 @@ fn client(settings: &Settings) -> Result<Client, Failure> {
     let data_dir = data_dir.canonicalize().unwrap_or_else(|_| data_dir.clone());
     let cluster = upkeep::earlier(&place::run_dir_of(&data_dir));
     let config = Config { try_timeout: TRY, cluster, ..settings.etcd.clone() };
-    Client::new(config).map_err(|error| Failure(Code::NotDone, error.to_string()))
+    Client::adaptive(config).map_err(|error| Failure(Code::NotDone, error.to_string()))
 }
 
 /// Reads everything of a cluster. One of which there is nothing at all has most likely another name.

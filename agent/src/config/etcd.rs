@@ -1,11 +1,12 @@
 //! The way to etcd: its members, and how the agent proves who it is.
 
 use super::{Wrong, raw};
+use crate::store::v2::Keyspace;
 use primacy_etcd::{Config, User};
 use primacy_tls::{Check, Client, Files};
 
 /// Reads the section that names members. Patroni has two, by the version of the interface; here they mean the same.
-pub(super) fn config(etcd3: raw::Etcd, etcd: raw::Etcd, wrong: &mut Wrong) -> Config {
+pub(super) fn config(etcd3: raw::Etcd, etcd: raw::Etcd, wrong: &mut Wrong) -> (Config, Option<Keyspace>) {
     let (section, given) = match etcd3.hosts().is_empty() && !etcd.hosts().is_empty() {
         true => ("etcd", etcd),
         false => ("etcd3", etcd3),
@@ -48,8 +49,14 @@ pub(super) fn config(etcd3: raw::Etcd, etcd: raw::Etcd, wrong: &mut Wrong) -> Co
         key: some(given.key).map(Into::into),
         password: None,
     };
+    let v2 = (section == "etcd").then(|| Keyspace {
+        endpoints: endpoints.clone(),
+        // An error in the files is reported below.
+        tls: encrypted.then(|| Client::new(files.clone(), Check::Names, "http/1.1")).and_then(Result::ok),
+        user: user.clone(),
+    });
     let tls = encrypted.then(|| Client::new(files, Check::Names, "h2"));
     let tls = tls.and_then(|tls| tls.map_err(|error| wrong.push(format!("{section}: TLS: {error}"))).ok());
     let others = (given.proxy.is_none() && given.use_proxies != Some(true)).then(Vec::new);
-    Config { others, tls, user, ..Config::new(endpoints) }
+    (Config { others, tls, user, ..Config::new(endpoints) }, v2)
 }

@@ -58,7 +58,7 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (Kind::Used(Shape::Flag), "etcd3", &["use_proxies"]),
     (Later, "etcd3", &["srv", "srv_suffix"]),
     (Section, "primacy", &["aside"]),
-    (TEXT, "primacy", &["health_age"]),
+    (TEXT, "primacy", &["health_age", "kill_budget"]),
     (Kind::Used(Shape::Flag), "primacy", &["early_failover"]),
     (COUNT, "primacy.aside", &["keep"]),
     (TEXT, "primacy.aside", &["max_age"]),

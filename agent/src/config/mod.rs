@@ -11,6 +11,7 @@ mod slots;
 mod source;
 #[cfg(test)]
 mod tests;
+mod timing;
 
 use crate::api::origin::Allowed;
 use crate::callbacks::Commands;
@@ -45,6 +46,8 @@ pub struct Settings {
     pub prefix: String,
     /// The way to the store.
     pub etcd: primacy_etcd::Config,
+    /// Where Patroni would keep this cluster, if the section is `etcd` rather than `etcd3`.
+    pub etcd_v2: Option<crate::store::v2::Keyspace>,
     /// See [`Rest`].
     pub rest: Rest,
     /// See [`Postgres`].
@@ -273,7 +276,7 @@ fn build(file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<
         wrong.push("name: this one stands for nobody in synchronous_standby_names: choose another");
     }
     let rest = rest::config(file.restapi, file.ctl, &mut wrong);
-    let etcd = etcd::config(file.etcd3, file.etcd, &mut wrong);
+    let (etcd, etcd_v2) = etcd::config(file.etcd3, file.etcd, &mut wrong);
     let mut core = core_config(&name, &file.bootstrap.dcs, &file.tags, &mut wrong);
     let use_pg_rewind = file.postgresql.use_pg_rewind.or(file.bootstrap.dcs.postgresql.use_pg_rewind);
     core.rewind = use_pg_rewind.unwrap_or(core.rewind);
@@ -302,6 +305,7 @@ fn build(file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<
     if file.primacy.early_failover.unwrap_or(true) {
         core.suspect_after = SUSPECT_AFTER;
     }
+    timing::apply(&mut core, file.primacy.kill_budget.as_deref(), &mut wrong);
     let aside = keep(&file.primacy.aside, &mut wrong);
     let watchdog = watchdog(file.watchdog, &core, &mut wrong);
     let slots = slots::config(&file.bootstrap.dcs, &mut ignored, &mut wrong);
@@ -315,6 +319,7 @@ fn build(file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<
         scope,
         name: name.as_str().into(),
         etcd,
+        etcd_v2,
         rest,
         postgres,
         bootstrap: Bootstrap { initdb, basebackup },

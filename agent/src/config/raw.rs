@@ -58,6 +58,7 @@ pub(super) struct Primacy {
     pub aside: Aside,
     /// As text: a number of seconds, or one with a unit.
     pub health_age: Option<String>,
+    pub kill_budget: Option<String>,
     pub early_failover: Option<bool>,
 }
 

@@ -154,7 +154,7 @@ pub async fn put(
 
 /// What an agent that starts may go by, the best first: what the store says, and what the agent before this one went by.
 pub async fn at_start(client: &Client, paths: &Paths, run_dir: &Path) -> Vec<Section> {
-    let stored = read(client, paths, AT_START).await;
+    let stored = read(&client.strict(), paths, AT_START).await;
     let copy =
         fs::read(run_dir.join(COPY)).ok().and_then(|text| serde_json::from_slice::<Section>(&text).ok());
     // Nobody could end a pause that only copies know of.

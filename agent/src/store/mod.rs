@@ -2,6 +2,7 @@
 
 pub mod directory;
 pub mod dynamic;
+pub mod latency;
 pub mod mirror;
 #[cfg(test)]
 mod parity;
@@ -9,6 +10,7 @@ pub mod records;
 #[cfg(test)]
 pub mod tests;
 pub mod upkeep;
+pub mod v2;
 mod watch;
 
 pub use watch::see_all;
@@ -18,7 +20,7 @@ use crate::patroni::{self, PROMOTED};
 use directory::Directory;
 use mirror::SharedLease;
 use primacy_core::store::{Answer, Key, News, Record, Request, Response, Txn, View};
-use primacy_core::{Name, Span, Time};
+use primacy_core::{Lsn, Name, Span, Time};
 use primacy_driver::Store;
 use primacy_etcd::{Client, Code, Compare, Error, Instant, Is, KeyValue, Keys, LeaseId, Op};
 use records::{Meaning, Paths, Told};
@@ -30,11 +32,17 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// One try on one member. Shorter than the core's patience, so that a member without an answer is left before the
-/// core gives up on the request.
+/// core gives up on the request. It grows while all members are slow: see [`latency`].
 pub const TRY: Duration = Duration::from_millis(350);
 
 /// How much earlier than the core's `until` a request ends, so that its end is noticed here.
 const MARGIN: Span = Span::millis(20);
+
+/// The least time between two writes of `status` with a plain heartbeat. etcd keeps every revision until it is compacted.
+const STATUS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// An unchanged `status` is rewritten after this long, in case it was deleted.
+const STATUS_REFRESH: Duration = Duration::from_secs(60);
 
 /// No more of the history is mirrored, the oldest first: etcd refuses large requests, and the mirror must not keep the
 /// record beside it from being written.
@@ -61,6 +69,9 @@ pub struct EtcdStore {
     reads: Cell<Heard>,
     writes: Cell<Heard>,
     told: Told,
+    /// The position last written to `status`, and when.
+    status: Cell<Option<(Lsn, Instant)>>,
+    v2: Option<v2::BootstrapCheck>,
 }
 
 impl EtcdStore {
@@ -84,7 +95,9 @@ impl EtcdStore {
         };
         tokio::spawn(watch::run(client.clone(), sign_of_life, teller));
         EtcdStore {
-            client,
+            client: client.strict(),
+            status: Cell::default(),
+            v2: None,
             paths,
             me,
             directory,
@@ -96,6 +109,14 @@ impl EtcdStore {
         }
     }
 
+    /// Refuses to bootstrap while this v2 keyspace may hold a cluster.
+    pub fn checking(self, v2: Option<v2::Keyspace>) -> EtcdStore {
+        EtcdStore {
+            v2: v2.map(|keyspace| v2::BootstrapCheck::new(keyspace, self.paths.prefix.clone())),
+            ..self
+        }
+    }
+
     async fn read(&self, deadline: Instant) -> Option<View> {
         let read = self.client.read(Keys::prefix(self.paths.prefix.clone()), deadline).await;
         self.note("reads", &self.reads, read.as_ref().err());
@@ -104,6 +125,10 @@ impl EtcdStore {
     }
 
     async fn transact(&self, txn: &Txn, deadline: Instant) -> Answer {
+        let bootstraps = txn.compare.iter().any(|(key, revision)| *key == Key::Initialize && revision.0 == 0);
+        if bootstraps && self.v2.as_ref().is_some_and(|check| !check.has_passed()) {
+            return Answer::Unknown;
+        }
         let lease = self.lease.get();
         let first = self.send(txn, lease, deadline).await;
         let result = match first {
@@ -115,6 +140,9 @@ impl EtcdStore {
             first => first,
         };
         self.note("writes", &self.writes, result.as_ref().err());
+        if !result.as_ref().is_ok_and(|done| done.succeeded) {
+            self.status.set(None);
+        }
         match result {
             Ok(done) if done.succeeded => Answer::Committed(records::revision(done.header.revision)),
             Ok(done) => {
@@ -178,7 +206,13 @@ impl EtcdStore {
                 }
             }
             Record::Beat(beat) => {
-                puts.push(Op::put(self.paths.mirror("status"), json!({"optime": beat.end}).to_string()));
+                let due = self.status.get().is_none_or(|(end, at)| {
+                    at.elapsed() >= if end == beat.end { STATUS_REFRESH } else { STATUS_INTERVAL }
+                });
+                if due || txn.put.len() > 1 {
+                    self.status.set(Some((beat.end, Instant::now())));
+                    puts.push(Op::put(self.paths.mirror("status"), json!({"optime": beat.end}).to_string()));
+                }
             }
             Record::Rule(rule) => {
                 let path = self.paths.mirror("sync");

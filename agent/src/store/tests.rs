@@ -191,6 +191,30 @@ async fn a_transaction_is_written_at_one_revision_and_read_back() {
 }
 
 #[tokio::test]
+async fn an_unchanged_status_is_not_written_with_each_heartbeat() {
+    let etcd = Etcd::start().await;
+    let store = etcd.store();
+    transact(&store, &[], vec![beat()]).await;
+    etcd.put("status", "marker").await;
+    assert!(matches!(transact(&store, &[], vec![beat()]).await, Answer::Committed(_)));
+    assert_eq!(etcd.get("status").await.as_deref(), Some("marker"));
+    transact(&store, &[], vec![reign(None), beat()]).await;
+    assert_eq!(etcd.get("status").await.as_deref(), Some("{\"optime\":117440728}"));
+}
+
+#[tokio::test]
+async fn a_watch_on_an_idle_etcd_neither_breaks_nor_repeats_a_change() {
+    let etcd = Etcd::start().await;
+    etcd.put("leader", "a").await;
+    let client = Client::new(Config { try_timeout: PATIENCE, ..etcd.config() }).expect("a client");
+    let every = Duration::from_millis(500);
+    let store =
+        EtcdStore::new(client, paths(), "a".into(), Directory::default(), SharedLease::default(), every);
+    assert_eq!(news(&store).await, News::Interrupted);
+    assert_eq!(tokio::time::timeout(PATIENCE * 2, store.news()).await.ok(), None);
+}
+
+#[tokio::test]
 async fn a_refused_transaction_shows_everything_as_it_was() {
     let etcd = Etcd::start().await;
     let store = etcd.store();

@@ -44,7 +44,7 @@ pub(super) async fn run(client: Client, sign_of_life: Duration, teller: Teller) 
     }
 }
 
-/// Opens the watch behind the last revision seen, or behind one that is read now.
+/// Opens the watch at the last revision seen, or at one that is read now.
 async fn open(client: &Client, paths: &Paths, seen: &mut Option<i64>) -> Option<Watch> {
     let keys = Keys::prefix(paths.prefix.clone());
     let from = match *seen {
@@ -54,7 +54,8 @@ async fn open(client: &Client, paths: &Paths, seen: &mut Option<i64>) -> Option<
             client.read(Keys::one(one), Instant::now() + PATIENCE).await.ok()?.header.revision
         }
     };
-    let watch = client.watch(keys, from + 1, Instant::now() + PATIENCE).await.ok()?;
+    // Not from the next revision: etcd ignores progress requests while a watch starts in the future.
+    let watch = client.watch(keys, from, Instant::now() + PATIENCE).await.ok()?;
     *seen = Some(from);
     Some(watch)
 }
@@ -72,7 +73,7 @@ impl Follow<'_> {
                 Ok(notice) => notice,
                 Err(_) => {
                     self.watch.ping();
-                    match timeout(PATIENCE, self.watch.next()).await {
+                    match timeout(PATIENCE.max(client.request_timeout()), self.watch.next()).await {
                         Ok(notice) => notice,
                         Err(_) => {
                             client.rotate("its watch is silent");
@@ -97,8 +98,9 @@ impl Follow<'_> {
     }
 
     fn changed(&mut self, events: Events) {
-        *self.seen = Some(events.revision);
-        let mut events = events.events.as_slice();
+        let known = self.seen.replace(events.revision);
+        let repeated = events.events.partition_point(|event| Some(event.mod_revision()) <= known);
+        let mut events = &events.events[repeated..];
         while let Some(first) = events.first() {
             let at = first.mod_revision();
             let count = events.iter().take_while(|event| event.mod_revision() == at).count();
