@@ -18,7 +18,7 @@ use crate::store::dynamic::{self, Section};
 use crate::store::mirror::{Mirror, Published, SharedLease};
 use crate::store::records::Paths;
 use crate::store::{EtcdStore, TRY, latency, upkeep};
-use crate::{patroni, place, service, telemetry};
+use crate::{member_addresses, patroni, place, preflight, service, telemetry};
 use anyhow::Context;
 use primacy_core::{Boot, Command, Node};
 use primacy_etcd::Client;
@@ -103,6 +103,9 @@ impl Here {
                 "Linux before 5.8 limits fencing and the detection of mount points; see docs/fencing.md"
             );
         }
+        if legacy.is_none() {
+            preflight::check_version(settings).await?;
+        }
         let data_dir = place::resolve(&settings.postgres.data_dir)?;
         place::check_owner(&data_dir)?;
         let run_dir = place::run_dir(&data_dir)?;
@@ -172,6 +175,7 @@ async fn run(
     let found = dynamic::at_start(&client, &paths, &run_dir).await;
     let found = with_dynamic(&source, found, (&data_dir, &run_dir)).await;
     let (mut settings, document, dynamic) = found.unwrap_or((settings, document, None));
+    preflight::check_start(&settings, dynamic.is_some()).await?;
     // Files begin no pause: nobody could end it.
     settings.core.paused &= dynamic.is_some();
     let as_read = settings.clone();
@@ -182,6 +186,7 @@ async fn run(
     watch_people(&client, &paths, &settings, &board, &directory);
     let (store, published, mirror) = join_store(client, &paths, &settings, &board, &directory);
     let local = Local::begin(settings.clone(), run_dir.clone(), board.clone(), directory.clone()).await?;
+    member_addresses::track(&settings, &board, &directory, local.postgres(), &run_dir);
     let (node, journal) = node(&settings, &local, &run_dir)?;
     let restarts = Restarts::begin(board.clone(), &run_dir);
     tokio::spawn(restarts.clone().run());
@@ -201,6 +206,7 @@ async fn run(
     tokio::spawn(take_up(legacy, board.clone(), door.clone()));
     let anew = Arc::new(Notify::new());
     let reloader = Reloader {
+        accepted: source.snapshot(),
         source,
         settings: as_read,
         document,
@@ -212,6 +218,7 @@ async fn run(
         anew: anew.clone(),
         confirmed: false,
         untried: None,
+        refused: None,
         tls,
     };
     tokio::spawn(reloader.run(hangup));

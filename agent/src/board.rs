@@ -53,6 +53,8 @@ pub struct Seen {
     pub copy_leader: bool,
     /// The watchdog that is required can't be used.
     pub watchdog_failed: bool,
+    /// See [`crate::member_addresses`].
+    pub source_addresses: std::collections::BTreeSet<std::net::IpAddr>,
     /// The agent was asked to end.
     pub stopping: bool,
 }

@@ -8,6 +8,8 @@
 //! | start and end of an agent | [`agent`], [`anew`] |
 //! | the configuration file | [`config`] |
 //! | the data directory's name and its lock | [`place`] |
+//! | checks before anything is changed | [`preflight`] |
+//! | the members' addresses for `pg_hba.conf` | [`member_addresses`] |
 //! | where this agent runs | [`machine`] |
 //! | the records in etcd, and Patroni's keys beside them | [`store`] |
 //! | the core's orders to PostgreSQL | [`instance`] |
@@ -36,12 +38,14 @@ mod fuzz;
 mod instance;
 mod journal;
 mod machine;
+mod member_addresses;
 mod outside;
 mod patroni;
 mod pause;
 mod peers;
 mod place;
 mod planned;
+mod preflight;
 mod reload;
 mod restart;
 mod service;

@@ -1,6 +1,7 @@
 //! Where an instance lives, made sure of before anything is started there.
 
 use anyhow::{Context, bail};
+use primacy_postgres::Version;
 use rustix::fs::{Access, AtFlags, CWD, FlockOperation, StatxAttributes, StatxFlags, access, flock, statx};
 use rustix::process::geteuid;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -26,14 +27,43 @@ pub fn resolve(data_dir: &Path) -> anyhow::Result<PathBuf> {
         }
         found => found.with_context(|| format!("postgresql.data_dir: resolve {shown}"))?,
     };
-    if resolved.file_name().is_none() || is_mount_point(&resolved) {
+    check_not_mounted(&resolved)?;
+    Ok(resolved)
+}
+
+fn check_not_mounted(resolved: &Path) -> anyhow::Result<()> {
+    if resolved.file_name().is_none() || is_mount_point(resolved) {
         bail!(
             "postgresql.data_dir: {} is a mount point, so a new copy could neither be put in its place nor this one \
              moved aside: use a folder below it",
             resolved.display()
         );
     }
-    Ok(resolved)
+    Ok(())
+}
+
+/// The agent's checks of an existing data directory, for `validate`: creates nothing, and any user can run it.
+pub fn check_existing(data_dir: &Path, port: u16) -> anyhow::Result<()> {
+    let Ok(resolved) = data_dir.canonicalize() else { return Ok(()) };
+    check_not_mounted(&resolved)?;
+    check_socket(&run_dir_of(&resolved), port)?;
+    let parent = resolved.parent().unwrap_or(&resolved);
+    let (owner, above) = (resolved.metadata()?.uid(), parent.metadata()?);
+    if owner == geteuid().as_raw() {
+        return check_owner(&resolved);
+    }
+    // The owner's groups are unknown here, so any write permission beyond the parent's owner is accepted.
+    if above.uid() != owner && above.mode() & 0o022 == 0 {
+        return Err(unwritable(owner, parent));
+    }
+    Ok(())
+}
+
+fn unwritable(user: u32, parent: &Path) -> anyhow::Error {
+    let parent = parent.display();
+    anyhow::anyhow!(
+        "postgresql.data_dir: user {user} can't read and write {parent}, where copies are made and moved aside: chown {user} {parent}"
+    )
 }
 
 fn is_mount_point(path: &Path) -> bool {
@@ -73,11 +103,7 @@ pub fn check_owner(data_dir: &Path) -> anyhow::Result<()> {
     }
     let above = data_dir.parent().unwrap_or(data_dir);
     if access(above, Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK).is_err() {
-        bail!(
-            "postgresql.data_dir: user {user} can't read and write {}, where copies are made and moved aside: chown {user} {}",
-            above.display(),
-            above.display()
-        );
+        return Err(unwritable(user, above));
     }
     Ok(())
 }
@@ -123,19 +149,29 @@ const NEEDED: [&str; 8] = [
     "psql",
 ];
 
-/// Where they are: in this folder, else where `initdb` is on the `PATH`.
+/// Where they are: in `bin_dir`, else where `initdb` is on the `PATH`, else where packages install them.
 ///
 /// # Errors
 /// Unless all are there: one that is missed later, after a failover above all, would keep a member away.
-pub fn programs(bin_dir: Option<&Path>) -> anyhow::Result<PathBuf> {
+pub fn programs(postgres: &crate::config::Postgres) -> anyhow::Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = || std::env::split_paths(&path).find(|dir| dir.join("initdb").is_file());
-    let bin_dir = bin_dir
-        .map(Path::to_owned)
-        .or_else(on_path)
-        .context("postgresql.bin_dir: not given, and there is no initdb on the PATH")?;
+    let bin_dir = postgres.bin_dir.clone().or_else(on_path).or_else(|| packaged(&postgres.data_dir)).context(
+        "postgresql.bin_dir: not given, and there is no initdb on the PATH; name the directory of PostgreSQL's programs",
+    )?;
     check_programs(&bin_dir)?;
     Ok(bin_dir)
+}
+
+/// The programs from Debian or RPM packages for the version of the data; without data, those of the only installed version.
+fn packaged(data_dir: &Path) -> Option<PathBuf> {
+    let wanted = std::fs::read_to_string(data_dir.join("PG_VERSION")).ok();
+    let versions = Version::all()
+        .filter(|version| wanted.as_ref().is_none_or(|text| text.trim() == version.to_string()));
+    let dirs = versions
+        .flat_map(|major| [format!("/usr/lib/postgresql/{major}/bin"), format!("/usr/pgsql-{major}/bin")]);
+    let mut installed = dirs.map(PathBuf::from).filter(|dir| dir.join("initdb").is_file());
+    installed.next().filter(|_| installed.next().is_none())
 }
 
 fn check_programs(bin_dir: &Path) -> anyhow::Result<()> {

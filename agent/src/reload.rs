@@ -3,13 +3,14 @@
 //! [a new one](crate::anew) in its own place. Names and places count from the agent's next start on, and are named.
 
 use crate::board::Board;
+use crate::config::unsupported::{Prevents, Unsupported};
 use crate::config::{Settings, Source, changed};
 use crate::instance::wishes;
 use crate::store::directory::Directory;
 use crate::store::dynamic::{Section, keep};
 use crate::telemetry;
 use primacy_core::{Node, Role};
-use primacy_postgres::{Error, Instant, Postgres, Wishes};
+use primacy_postgres::{Error, Instant, Postgres, WALSENDER_DEFAULTS, Wishes};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -62,6 +63,8 @@ const BY_HAND: &[&str] = &[
     "postgresql.authentication.rewind.username",
 ];
 
+const LIBRARY: &str = "archive_library";
+
 /// Between two looks for settings that wait for a restart: `ALTER SYSTEM` makes some, too.
 const LOOK: Duration = Duration::from_secs(10);
 
@@ -79,6 +82,8 @@ const ANSWER: Duration = Duration::from_millis(200);
 pub struct Reloader {
     /// Where it is.
     pub source: Source,
+    /// The file as it was when it was last accepted.
+    pub accepted: Source,
     /// What the agent goes by.
     pub settings: Settings,
     /// The document that it is from.
@@ -101,6 +106,8 @@ pub struct Reloader {
     pub confirmed: bool,
     /// What no running PostgreSQL has been asked about yet.
     pub untried: Option<Wishes>,
+    /// Why the stored dynamic configuration is not completely in force. It is tried again periodically.
+    pub refused: Option<String>,
 }
 
 /// What came of it.
@@ -134,9 +141,10 @@ impl Reloader {
         let mut dynamic = self.directory.look().dynamic.subscribe();
         dynamic.mark_changed();
         // After that pause the agent is to begin anew.
-        let (mut request, mut anew) = (0, None);
+        let (mut request, mut anew, mut reported) = (0, None, Vec::new());
         loop {
-            let rest = if self.board.look().pending_restart.is_some() { LOOK } else { FIRST };
+            let settled = self.untried.is_none() && !self.postgres.is_deferred();
+            let rest = if settled && self.board.look().pending_restart.is_some() { LOOK } else { FIRST };
             let cause = tokio::select! {
                 _ = hangup.recv() => Cause::Person,
                 Ok(()) = requests.changed() => Cause::Person,
@@ -168,6 +176,7 @@ impl Reloader {
             if let Ok(pending) = &pending {
                 self.board.look().pending_restart = Some(pending.clone());
             }
+            self.review(&mut reported).await;
             let Some(done) = done else { continue };
             self.tell(request, &done, &pending.unwrap_or_default());
             anew = match done {
@@ -176,6 +185,30 @@ impl Reloader {
                 Err(_) => anew.map(|_| LOOK),
             };
         }
+    }
+
+    /// Warns once of each configured parameter that is not in force here, and restores the grants for `pg_rewind`.
+    async fn review(&self, reported: &mut Vec<String>) {
+        let overridden = self.postgres.overridden().into_iter();
+        let mut warnings: Vec<_> = overridden
+            .map(|name| format!("ALTER SYSTEM overrides the configured {name} on this member; run ALTER SYSTEM RESET {name}"))
+            .collect();
+        let leads = self.board.look().node.as_ref().is_some_and(|node| node.lease().is_some());
+        if leads {
+            let pending = self.board.look().waits_for_restart().and_then(Value::as_object).cloned();
+            let warning = |(name, _)| {
+                format!("the configured {name} is not in force on the leader; run primacy restart --pending")
+            };
+            warnings.extend(pending.into_iter().flatten().map(warning));
+            if let Err(error) = self.postgres.grant_rewind(Instant::now() + FIRST).await {
+                tracing::debug!(%error, "could not check the grants of the rewind role");
+            }
+        }
+        warnings
+            .iter()
+            .filter(|warning| !reported.contains(warning))
+            .for_each(|warning| tracing::warn!("{warning}"));
+        *reported = warnings;
     }
 
     async fn renew_certificates(&self) {
@@ -192,11 +225,13 @@ impl Reloader {
         let before = self.read().await.map(|(settings, _)| all(&settings));
         let known = self.dynamic.replace(stored.section);
         let done = match self.read().await {
-            Ok((settings, _)) if before == Ok(all(&settings)) => None,
+            Ok((settings, _)) if self.refused.is_none() && before == Ok(all(&settings)) => None,
             Ok(_) => Some(self.reload(Cause::Dynamic).await),
             Err(why) => Some(Err(why)),
         };
-        if matches!(done, Some(Err(_))) {
+        self.refused = done.as_ref().and_then(|done| done.as_ref().err().cloned());
+        if self.refused.is_some() {
+            self.apply_in_part().await;
             self.dynamic = known;
             return done;
         }
@@ -205,6 +240,37 @@ impl Reloader {
             self.catch_up().await;
         }
         done
+    }
+
+    /// Applies the cluster's parameters despite a mistake in this member's file or in `pg_hba`, because this member can still
+    /// be promoted.
+    async fn apply_in_part(&mut self) {
+        let Ok((settings, _)) = self.accepted.read(self.dynamic.as_ref()) else { return };
+        let wanted = self.live_wishes(&settings);
+        let parameters = with_access_of(&wanted, &self.postgres.wanted());
+        for wishes in [wanted, parameters] {
+            if self.postgres.has_taken(&wishes) {
+                return;
+            }
+            if let Ok(taken) = self.postgres.reconfigure(wishes, soon()).await {
+                self.untried = None;
+                if taken {
+                    tracing::warn!(
+                        "applied the parameters of the dynamic configuration, although the rest is refused"
+                    );
+                }
+                return;
+            }
+        }
+    }
+
+    /// A new `archive_library` is left to the next agent, which can suspend it around a promotion.
+    fn live_wishes(&self, settings: &Settings) -> Wishes {
+        let mut postgres = settings.postgres.clone();
+        if !self.settings.postgres.parameters.contains_key(LIBRARY) {
+            postgres.parameters.remove(LIBRARY);
+        }
+        wishes(&postgres)
     }
 
     /// Settings may have changed while no agent ran; and mistakes in what counts only after a failover are better found now. Not before
@@ -234,6 +300,12 @@ impl Reloader {
         settings
             .refuse_slips(|slip| self.settings.slips.contains(slip) || slip.starts_with("bootstrap.dcs"))?;
         settings.slips.iter().for_each(|slip| tracing::warn!("{slip}"));
+        let is_new = |key: &&Unsupported| {
+            key.prevents == Prevents::Joining && !self.settings.unsupported.contains(key)
+        };
+        if let Some(key) = settings.unsupported.iter().find(is_new) {
+            return Err(key.to_string());
+        }
         telemetry::set_level(settings.log.level);
         // A password isn't in the text.
         let secrets = |settings: &Settings| {
@@ -241,12 +313,14 @@ impl Reloader {
         };
         let differs =
             secrets(&settings) != secrets(&self.settings) || lasting(&settings) != lasting(&self.settings);
-        let wishes = wishes(&settings.postgres);
+        let wishes = self.live_wishes(&settings);
         // A person may have changed files that these include.
         let same = cause != Cause::Person && self.untried.is_none() && self.postgres.has_taken(&wishes);
         let taken = same
             || self.postgres.reconfigure(wishes.clone(), soon()).await.map_err(|error| error.to_string())?;
         self.untried = (!taken).then_some(wishes);
+        let source = self.source.clone();
+        self.accepted = spawn_blocking(move || source.snapshot()).await.map_err(|error| error.to_string())?;
         // The document isn't taken over: what waits for the next start is named each time.
         let waiting = if differs { waiting(&self.document, &document) } else { Vec::new() };
         let anew = counts_anew(&waiting);
@@ -278,14 +352,22 @@ impl Reloader {
 
     /// Tries what was wanted while nothing ran: a start that was under way may have missed it, and nobody has checked it.
     async fn retry(&mut self) -> Option<Result<Done, String>> {
-        let wishes = self.untried.take()?;
+        let deferred = self.postgres.is_deferred().then(|| self.postgres.wanted());
+        let Some(wishes) = self.untried.take().or(deferred) else {
+            self.refused.as_ref()?;
+            // The refusal has been reported.
+            return self.follow_store().await.filter(Result::is_ok);
+        };
         match self.postgres.reconfigure(wishes.clone(), soon()).await {
             Ok(true) => Some(Ok(Done { waiting: Vec::new(), taken: true, anew: false })),
             Ok(false) | Err(Error::TimedOut(_)) => {
                 self.untried = Some(wishes);
                 None
             }
-            Err(error) => Some(Err(error.to_string())),
+            Err(error) => {
+                self.apply_in_part().await;
+                Some(Err(error.to_string()))
+            }
         }
     }
 
@@ -306,6 +388,24 @@ impl Reloader {
     }
 }
 
+/// The parameters of `wanted` with the `pg_hba` and `pg_ident` of `present`.
+fn with_access_of(wanted: &Wishes, present: &Wishes) -> Wishes {
+    let combine = |wanted: &Wishes, present: &Wishes| Wishes {
+        parameters: wanted.parameters.clone(),
+        primary: None,
+        ..present.clone()
+    };
+    let standby = combine(wanted, present);
+    let primary =
+        combine(wanted.primary.as_deref().unwrap_or(wanted), present.primary.as_deref().unwrap_or(present));
+    Wishes { primary: (primary != standby).then(|| Arc::new(primary)), ..standby }
+}
+
+/// Whether the agent notes at its start if this parameter is set.
+fn is_read_at_start(name: &str) -> bool {
+    name == LIBRARY || WALSENDER_DEFAULTS.iter().any(|(known, _)| *known == name)
+}
+
 /// Settings as a text to compare; passwords aren't in it.
 fn all(settings: &Settings) -> String {
     format!("{:?}", Settings { dynamic: Section::new(), ignored: Vec::new(), ..settings.clone() })
@@ -314,7 +414,10 @@ fn all(settings: &Settings) -> String {
 /// All that an agent goes by as long as it lives.
 fn lasting(settings: &Settings) -> String {
     let mut settings = settings.clone();
-    settings.postgres.parameters.clear();
+    settings.postgres.parameters.retain(|name, _| is_read_at_start(name));
+    settings.postgres.parameters.values_mut().for_each(String::clear);
+    settings.postgres.bootstrap_hba.clear();
+    settings.postgres.has_local_hba = false;
     settings.slips.clear();
     settings.core.paused = false;
     settings.postgres.hba.clear();
@@ -328,7 +431,7 @@ impl Done {
     fn sentence(&self, pending: &Value) -> String {
         let mut sentence = "has read its configuration again".to_owned();
         if !self.taken {
-            sentence += "; PostgreSQL doesn't run, and will say whether it takes its part";
+            sentence += "; PostgreSQL doesn't run or doesn't answer, and will say whether it takes its part";
         }
         let settings = pending.as_object().into_iter().flat_map(|pending| pending.keys().cloned());
         let settings = settings.collect::<Vec<_>>().join(", ");
@@ -352,7 +455,8 @@ fn waiting(before: &Value, after: &Value) -> Vec<String> {
     let mut keys = changed(before, after);
     // The agent has its own use for this one.
     let for_all = |key: &str| key.replace("_primary", "").replace("_replica", "");
-    keys.retain(|key| !is_within(&LIVE, &for_all(key)) || key.ends_with(".restore_command"));
+    let is_agents = |name: &str| name == "restore_command" || is_read_at_start(name);
+    keys.retain(|key| !is_within(&LIVE, &for_all(key)) || key.rsplit('.').next().is_some_and(is_agents));
     keys
 }
 

@@ -6,45 +6,15 @@
 
 use crate::config::literal;
 use crate::process::wait;
-use crate::{Error, Instant, Postgres, Settings, files};
+use crate::{Error, Instant, Postgres};
 
 /// When the configuration was loaded last before the clients were shut out.
 pub(crate) struct Closed(String);
-
-impl Settings {
-    /// Whether an earlier agent has kept clients out. Writing other settings must not let them in.
-    pub(crate) fn was_left_closed(&self) -> bool {
-        let text = files::read(&self.data_dir.join("pg_hba.conf")).ok().flatten().unwrap_or_default();
-        text.lines().next() == self.hba_head(true).lines().next()
-    }
-}
 
 impl Postgres {
     /// Whether clients are kept out.
     pub(crate) fn is_closed(&self) -> bool {
         self.known().closed
-    }
-
-    /// Lets clients in or not, from the next time on that PostgreSQL reads its configuration. Who is in stays.
-    pub(crate) async fn let_in(&self, open: bool) -> Result<(), Error> {
-        self.known().closed = !open;
-        files::settled().await;
-        let text = files::read(&self.settings.data_dir.join("pg_hba.conf"))?.unwrap_or_default();
-        if text.starts_with(&self.settings.hba_head(!open)) {
-            return Ok(());
-        }
-        self.write_hba(&text).await
-    }
-
-    /// Writes what was there before, but that clients are let in or not as it is now.
-    pub(crate) async fn write_hba(&self, before: &str) -> Result<(), Error> {
-        // The names of the roles in it may be others by now.
-        let heads = [true, false].map(|closed| self.settings.hba_head(closed));
-        let head = heads.iter().find(|head| head.lines().next() == before.lines().next());
-        let ours = head.map_or(0, |head| head.lines().count());
-        let lines = before.splitn(ours + 1, '\n').last().unwrap_or_default();
-        let text = self.settings.hba_head(self.is_closed()) + lines;
-        files::write(self.settings.data_dir.join("pg_hba.conf"), text.into_bytes()).await
     }
 
     /// Lets no client in any more, soon.

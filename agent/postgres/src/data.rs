@@ -148,6 +148,7 @@ impl Postgres {
         let made = initdb.args(&self.settings.initdb).run(by).await;
         files::remove(&password)?;
         made?;
+        self.write_bootstrap_hba(&new)?;
         self.finish(&new, identity)
     }
 

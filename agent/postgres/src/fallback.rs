@@ -8,13 +8,18 @@ impl Postgres {
     /// Notes that a server goes by the lines that are written.
     pub(crate) async fn keep_lines(&self) {
         let (wanted, present) = (self.wanted(), self.wishes());
-        let written = self.settings.hba_conf(&present, self.is_closed());
-        if !files::says(&self.settings.data_dir.join("pg_hba.conf"), &written) {
+        if !self.has_hba(&present.pg_hba) {
             // They are those of before, or others were wished while it started.
             return;
         }
         self.known().rejected = None;
-        for (leads, wishes) in [(false, &wanted), (true, wanted.primary.as_deref().unwrap_or(&wanted))] {
+        let roles = [(false, &wanted), (true, wanted.primary.as_deref().unwrap_or(&wanted))];
+        if roles.iter().all(|(_, wishes)| !wishes.pg_hba.is_empty())
+            && let Err(error) = self.discard_suspended_hba().await
+        {
+            tracing::warn!(%error, "could not remove the replaced lines from pg_hba.conf");
+        }
+        for (leads, wishes) in roles {
             let (path, lines) = (self.taken_lines(leads), wishes.pg_hba.join("\n"));
             if wishes.pg_hba == present.pg_hba
                 && !files::says(&path, &lines)

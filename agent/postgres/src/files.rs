@@ -50,6 +50,27 @@ pub async fn write(path: PathBuf, content: Vec<u8>) -> Result<(), Error> {
     .await
 }
 
+/// Replaces a file with what `edit` makes of its contents; no other [`write()`] comes between. Returns whether it changed.
+pub(crate) async fn update(
+    path: PathBuf,
+    edit: impl FnOnce(&[u8]) -> Vec<u8> + Send + 'static,
+) -> Result<bool, Error> {
+    apart(move |_| {
+        let before = read_bytes(&path)?;
+        let after = edit(&before);
+        if after == before { Ok(false) } else { replace(&path, &after).map(|()| true) }
+    })
+    .await
+}
+
+/// The contents of a file in any encoding; empty if it does not exist.
+pub(crate) fn read_bytes(path: &Path) -> Result<Vec<u8>, Error> {
+    match fs::read(path) {
+        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        read => read.map_err(Error::io(format!("read {}", path.display()))),
+    }
+}
+
 /// Whether just this is in it.
 pub(crate) fn says(path: &Path, text: &str) -> bool {
     read(path).is_ok_and(|said| said.as_deref() == Some(text))
@@ -129,9 +150,9 @@ pub async fn settled() {
     drop(TURN.lock().await);
 }
 
-async fn apart(
-    write: impl FnOnce(&mut BTreeMap<PathBuf, Option<Durable>>) -> Result<(), Error> + Send + 'static,
-) -> Result<(), Error> {
+async fn apart<T: Send + 'static>(
+    write: impl FnOnce(&mut BTreeMap<PathBuf, Option<Durable>>) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
     let mut turn = TURN.lock().await;
     let written = spawn_blocking(move || {
         let written = write(&mut turn);

@@ -23,3 +23,26 @@ pub(crate) fn apply(path: &Path) -> io::Result<()> {
     }
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
+
+/// Adds missing group access to the files that an agent has written, for example before the directory was given it.
+pub(crate) fn repair(data_dir: &Path) {
+    if for_file(&data_dir.join("PG_VERSION")) & 0o040 == 0 {
+        return;
+    }
+    const CONFIGURATION: [&str; 4] =
+        ["postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf"];
+    for entry in
+        [data_dir.to_owned(), data_dir.join("pg_wal")].iter().flat_map(fs::read_dir).flatten().flatten()
+    {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let ours = name.starts_with("primacy")
+            || name.ends_with(".history")
+            || CONFIGURATION.contains(&name.as_str());
+        if ours
+            && entry.file_type().is_ok_and(|kind| kind.is_file())
+            && let Err(error) = apply(&entry.path())
+        {
+            tracing::warn!(%error, file = name, "could not give the group read access to a file in the data directory");
+        }
+    }
+}

@@ -9,11 +9,13 @@ use std::ops::Deref;
 pub struct Options {
     /// The database that the agent and `pg_rewind` connect to first.
     pub database: String,
+    /// The lines of `pg_hba.conf` in a new cluster; without any, those of `initdb` stay.
+    pub bootstrap_hba: Vec<String>,
 }
 
 impl Default for Options {
     fn default() -> Options {
-        Options { database: "postgres".to_owned() }
+        Options { database: "postgres".to_owned(), bootstrap_hba: Vec::new() }
     }
 }
 

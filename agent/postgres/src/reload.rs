@@ -3,16 +3,20 @@
 use crate::config::{literal, quoted};
 use crate::process::wait;
 use crate::sources::SOURCES;
-use crate::{Error, Feature, Instant, Postgres, files};
+use crate::{Error, Feature, Instant, Postgres, defaults, files};
 use rustix::fs::{MemfdFlags, memfd_create};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::os::fd::AsRawFd as _;
 use std::sync::{Arc, MutexGuard, PoisonError};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 /// In the run directory: where other settings are looked at before they count.
 const CANDIDATE: &str = "postgresql.candidate.conf";
+
+/// A server that does not answer a query within this time is reconfigured without SQL.
+const ANSWER: Duration = Duration::from_secs(2);
 
 /// The settings that wait for a restart, with what they are and would be, in Patroni's words. Among them are the
 /// [limits](crate::limits) that a standby was given with its start, in place of those that are wanted.
@@ -49,6 +53,12 @@ pub(crate) struct Known {
     pub leads: bool,
     /// Clients aren't let in yet ([`admission`](crate::admission)).
     pub closed: bool,
+    /// The wanted configuration is not known to be completely in force.
+    pub deferred: bool,
+    /// The addresses of the other members, once they are known.
+    pub members: Option<BTreeSet<IpAddr>>,
+    /// The task that sets up the [roles](crate::roles).
+    pub role_task: Option<tokio::task::AbortHandle>,
     /// When PostgreSQL's binaries were installed, and their major version.
     pub binaries: Option<(SystemTime, String)>,
     /// Where [sockets](crate::sockets) are if nothing is wished, once that was asked.
@@ -69,29 +79,67 @@ impl Postgres {
         Arc::clone(primary.unwrap_or(&known.wanted))
     }
 
-    /// Goes by what is wanted of a primary from now on; if PostgreSQL doesn't take that, by what is wanted of all members.
+    /// Whether the configuration of a primary applies.
+    pub(crate) fn leads(&self) -> bool {
+        self.known().leads
+    }
+
+    /// Applies the configuration of a primary, including changes that the server missed as a standby. A part that
+    /// PostgreSQL refuses is logged and left out.
     ///
     /// # Errors
-    /// If it can't be asked by the deadline.
+    /// If the files cannot be written, or the server is gone.
     pub async fn lead(&self, by: Instant) -> Result<(), Error> {
         let _alone = self.taking.lock().await;
-        let wanted = Arc::clone(&self.known().wanted);
-        if wanted.primary.is_none() {
-            return Ok(());
+        self.known().leads = true;
+        let wanted = self.wanted();
+        if wanted.primary.is_none() && !self.is_deferred() {
+            return self.remove_standby_defaults().await;
         }
-        let taken = self.take(&wanted, by).await;
-        // One that is gone has refused nothing.
-        if let Err(why @ (Error::Unfit(_) | Error::Program { .. })) = &taken
-            && self.postmaster().is_some()
-        {
-            tracing::error!(%why, "a primary's own settings don't count");
-            // With them PostgreSQL wouldn't start again.
-            let without = Arc::new(Wishes { primary: None, ..Wishes::clone(&wanted) });
-            let mut known = self.known();
-            (known.wanted, known.taken) = (Arc::clone(&without), without);
-            return Ok(());
+        let parameters = self.wishes().parameters.clone();
+        let common = Wishes { primary: None, ..wanted.clone() };
+        let primary = Some(Arc::new(Wishes { parameters, ..common.clone() }));
+        for wishes in [wanted, Wishes { primary, ..common.clone() }, common] {
+            match self.take(&Arc::new(wishes), by).await {
+                // One that is gone has refused nothing.
+                Err(why @ (Error::Unfit(_) | Error::Program { .. } | Error::Sql { .. }))
+                    if self.postmaster().is_some() =>
+                {
+                    tracing::error!(%why, "PostgreSQL refuses a part of the primary's configuration; correct it and reload");
+                }
+                result => return result.map(drop),
+            }
         }
-        taken
+        self.revert();
+        self.remove_standby_defaults().await
+    }
+
+    async fn remove_standby_defaults(&self) -> Result<(), Error> {
+        let remove =
+            |text: &[u8]| String::from_utf8_lossy(text).replacen(defaults::STANDBY, "", 1).into_bytes();
+        if files::update(self.settings.data_dir.join("postgresql.conf"), remove).await? {
+            self.reload()?;
+        }
+        Ok(())
+    }
+
+    /// Whether [`Postgres::reconfigure`] has to be repeated, because the server did not run or did not answer.
+    pub fn is_deferred(&self) -> bool {
+        self.known().deferred
+    }
+
+    /// Returns to the configuration that a server last accepted.
+    fn revert(&self) {
+        let mut known = self.known();
+        (known.wanted, known.deferred) = (Arc::clone(&known.taken), false);
+    }
+
+    /// The configured parameters that `ALTER SYSTEM` has set to another value on this server.
+    pub fn overridden(&self) -> Vec<String> {
+        let mut altered = crate::parameters_in(&self.settings.data_dir.join("postgresql.auto.conf"));
+        let wishes = self.wishes();
+        altered.retain(|name, value| wishes.parameters.get(name).is_some_and(|wanted| wanted != value));
+        altered.into_keys().collect()
     }
 
     /// What was wished last, for both roles.
@@ -102,7 +150,7 @@ impl Postgres {
     /// Whether just these wishes count already.
     pub fn has_taken(&self, wishes: &Wishes) -> bool {
         let known = self.known();
-        *known.taken == *wishes && *known.wanted == *wishes
+        !known.deferred && *known.taken == *wishes && *known.wanted == *wishes
     }
 
     /// Whether a server runs whose files were written for other wishes, by an earlier agent.
@@ -111,16 +159,18 @@ impl Postgres {
             return false;
         }
         let (settings, wishes) = (&self.settings, self.wishes());
-        let main = settings.main_conf(&wishes, &self.sockets(&wishes).await, "");
+        let primary = settings.is_standby().is_ok_and(|standby| !standby);
+        let main = settings.main_conf(&wishes, &self.sockets(&wishes).await, "", primary);
         let says = |name, text: String| files::says(&settings.data_dir.join(name), &text);
         let ident = self.our_ident().unwrap_or_default();
         !(says("postgresql.conf", main)
-            && says("pg_hba.conf", settings.hba_conf(&wishes, self.is_closed()))
+            && self.has_hba(&wishes.pg_hba)
             && ident.lines().skip(1).eq(&wishes.pg_ident))
     }
 
     fn wish(&self, wishes: Arc<Wishes>) {
-        self.known().wanted = wishes;
+        let mut known = self.known();
+        (known.wanted, known.deferred) = (wishes, true);
     }
 
     /// Puts other wishes in force, for each later start, too. What can only change with a restart waits for one. Says whether a
@@ -145,43 +195,43 @@ impl Postgres {
         if self.identity().is_none() {
             return Err(Error::Unfit("the PostgreSQL that runs there isn't this agent's".to_owned()));
         }
-        let wishes = Arc::new(wishes);
-        match self.take(&wishes, by).await {
-            Ok(()) => self.known().taken = wishes,
-            // Nobody has refused them.
-            Err(error) if error.is_starting() => {
-                self.wish(wishes);
-                return Ok(false);
-            }
-            Err(error) => {
-                let before = Arc::clone(&self.known().taken);
-                self.wish(before);
-                return Err(error);
-            }
-        }
-        Ok(true)
+        self.take(&Arc::new(wishes), by).await.inspect_err(|_| self.revert())
     }
 
     /// Leaves the files as they were if the server refuses these: with a mistake in them it takes nothing any more.
-    async fn take(&self, wishes: &Arc<Wishes>, by: Instant) -> Result<(), Error> {
+    ///
+    /// Returns false if the server answers no SQL. It gets the parameters all the same, because it may be promoted in that
+    /// state; lines for `pg_hba.conf` wait until it can check them.
+    async fn take(&self, wishes: &Arc<Wishes>, by: Instant) -> Result<bool, Error> {
         self.check(wishes, by).await?;
-        self.known().leads = self.written_timeline(by).await?.is_some();
-        let paths = ["postgresql.conf", "pg_hba.conf"].map(|name| self.settings.data_dir.join(name));
-        let before = (files::read(&paths[0])?, files::read(&paths[1])?);
-        let ident = self.our_ident();
+        let answer = self.execute("connect", "SELECT 1", by.min(Instant::now() + ANSWER)).await;
+        if self.postmaster().is_none() {
+            self.wish(Arc::clone(wishes));
+            return Ok(false);
+        }
+        self.known().leads = !self.settings.is_standby()?;
+        let path = self.settings.data_dir.join("postgresql.conf");
+        let (main, hba, ident) = (files::read_bytes(&path)?, self.hba_rules()?, self.our_ident());
         self.wish(Arc::clone(wishes));
-        let taken = self.put_wishes_in_force(by).await;
-        if taken.is_err()
-            && let (Some(main), Some(hba)) = before
-        {
-            let [main_path, _] = paths;
-            files::write(main_path, main.into_bytes()).await?;
-            self.write_hba(&hba).await?;
+        if answer.is_err() {
+            self.write_parameters(&self.wishes()).await?;
+            if files::read_bytes(&path)? != main {
+                self.reload()?;
+            }
+            return Ok(false);
+        }
+        if let Err(error) = self.put_wishes_in_force(by).await {
+            files::write(path, main).await?;
+            self.edit_hba(|rules| *rules = hba).await?;
             self.put_ident_back(ident).await?;
             // It may have loaded them, and take no session because of them. If it is gone, why says the error before.
             let _ = self.reload();
+            let transient = matches!(error, Error::TimedOut(_)) || error.is_starting() || error.is_crowded();
+            return if transient { Ok(false) } else { Err(error) };
         }
-        taken
+        let mut known = self.known();
+        (known.taken, known.deferred) = (Arc::clone(wishes), false);
+        Ok(true)
     }
 
     /// Whether a server would start with what this was made with; one that isn't there yet would.
@@ -230,6 +280,7 @@ impl Postgres {
                 wishes,
                 &self.sockets(wishes).await,
                 &format!("{}/", data_dir.display()),
+                false,
             );
             files::write(path.clone(), text.into_bytes()).await?;
             let file = format!("config_file={}", path.display());
@@ -249,10 +300,12 @@ impl Postgres {
         let present = self.wishes();
         let other = if self.known().leads { Some(&wanted) } else { wanted.primary.as_ref() };
         if let Some(other) = other.filter(|other| other.pg_hba != present.pg_hba) {
-            self.try_lines(&present, &other.pg_hba, by).await?;
+            // A mistake in the other role's lines must not first show during a failover.
+            let before = self.append_trial_hba(&other.pg_hba).await?;
+            self.read_hba(before, by).await?;
         }
         self.write_wishes(&present).await?;
-        self.read_hba(self.settings.hba_head(self.is_closed()).lines().count(), by).await?;
+        self.read_hba(self.hba_head().lines().count(), by).await?;
         if !present.pg_ident.is_empty() && self.settings.has(Feature::IdentFileMappings) {
             self.read_ident(by).await?;
         }
@@ -265,24 +318,14 @@ impl Postgres {
         Ok(())
     }
 
-    /// The lines for the other role are looked at, too: it may be taken when nobody has the time for mistakes. Somebody may load
-    /// them by then, so they stand where no client comes to.
-    async fn try_lines(&self, present: &Wishes, lines: &[String], by: Instant) -> Result<(), Error> {
-        const NOBODY: &str = "local all all reject\nhost all all all reject\n\
-                              local replication all reject\nhost replication all all reject\n";
-        let text = self.settings.hba_conf(present, self.is_closed()) + NOBODY;
-        let before = text.lines().count();
-        let text = text + &lines.join("\n") + "\n";
-        files::write(self.settings.data_dir.join("pg_hba.conf"), text.into_bytes()).await?;
-        self.read_hba(before, by).await
-    }
-
     /// Has the server read the lines for clients that follow these, without going by them yet.
     async fn read_hba(&self, before: usize, by: Instant) -> Result<(), Error> {
         // Of a line that can be read there may be a warning. What follows a colon may be a secret of the line's.
+        let included = self.included_file("hba_file");
         let question = format!(
-            "SELECT string_agg(format('line %s: %s', line_number - {before}, split_part(error, ': ', 1)), '; ') \
-             FROM pg_hba_file_rules WHERE error IS NOT NULL AND type IS NULL AND line_number > {before}"
+            "SELECT string_agg(format('line %s: %s', coalesce(line_number || ' of ' || {included}, \
+             (line_number - {before})::text), split_part(error, ': ', 1)), '; ') FROM pg_hba_file_rules \
+             WHERE error IS NOT NULL AND type IS NULL AND (line_number > {before} OR {included} IS NOT NULL)"
         );
         let mistakes = self.row("check pg_hba", &question, by).await?;
         if let Some(mistakes) = mistakes.into_iter().next().flatten() {
@@ -291,12 +334,23 @@ impl Postgres {
         Ok(())
     }
 
+    /// An SQL expression for the file that a rule is in; null for the main file, which `parameter` names.
+    fn included_file(&self, parameter: &str) -> String {
+        if self.settings.has(Feature::HbaIncludes) {
+            format!("nullif(file_name, current_setting('{parameter}'))")
+        } else {
+            "NULL::text".to_owned()
+        }
+    }
+
     /// The same for `pg_ident.conf`. With mistakes in it a server would start.
     async fn read_ident(&self, by: Instant) -> Result<(), Error> {
         // A server that goes by a file elsewhere needs another start.
         let path = literal(&self.settings.ident_path().to_string_lossy());
+        let included = self.included_file("ident_file");
         let question = format!(
-            "SELECT string_agg(format('line %s: %s', line_number - 1, split_part(error, ': ', 1)), '; ') \
+            "SELECT string_agg(format('line %s: %s', coalesce(line_number || ' of ' || {included}, \
+             (line_number - 1)::text), split_part(error, ': ', 1)), '; ') \
              FROM pg_ident_file_mappings WHERE error IS NOT NULL AND current_setting('ident_file') = {path}"
         );
         let mistakes = self.row("check pg_ident", &question, by).await?;

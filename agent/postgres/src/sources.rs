@@ -74,7 +74,7 @@ impl Settings {
             Sources::Closed | Sources::Archiving => (String::new(), String::new(), ""),
             Sources::Open { source, slot, restore } => {
                 let slot = if *slot { slot_name(&self.name) } else { String::new() };
-                (self.conninfo(source), slot, restore.as_str())
+                (self.conninfo(source) + &self.walsender_options(), slot, restore.as_str())
             }
         };
         let mut text = String::new();

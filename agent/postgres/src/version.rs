@@ -43,6 +43,11 @@ impl Feature {
 pub struct Version(u32);
 
 impl Version {
+    /// All supported versions, oldest first.
+    pub fn all() -> impl Iterator<Item = Version> {
+        (OLDEST..=NEWEST).map(Version)
+    }
+
     /// Parses a version such as `15`, `15.18` or `18beta1`.
     ///
     /// # Errors

@@ -5,6 +5,7 @@ use super::{AdoptArgs, Code, Failure, Found, client, confirmed, print, settings,
 use crate::config::Settings;
 use crate::instance::resting::{self, Resting};
 use crate::instance::{saved, try_parameters};
+use crate::preflight;
 use crate::store::directory::Contents;
 use crate::store::dynamic::{self, Change, Section};
 use crate::store::records::Paths;
@@ -13,22 +14,23 @@ use primacy_core::instance::{Data, Saved};
 use primacy_core::store::View;
 use primacy_core::{CopyId, Epoch, Name, Nonce, Position, lineage, rebuild};
 use serde_json::Value;
-use std::fs;
-use std::io::ErrorKind;
 
 pub(super) async fn run(args: &AdoptArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
+    preflight::check_data_version(&settings).await.map_err(|why| not_done(format!("{why:#}")))?;
     let (found, entries) = store(&settings).await?;
     let dynamic = found.contents.dynamic.borrow().as_ref().map(|stored| stored.section.clone());
     let settings = match &dynamic {
         Some(section) => args.cluster.source().read(Some(section)).map_err(not_done)?.0,
         None => settings,
     };
-    check_site(&settings, dynamic.as_ref())?;
+    preflight::check_keys(&settings, false).map_err(|why| not_done(why.to_string()))?;
     try_parameters(&settings).await.map_err(|why| not_done(format!("{why:#}")))?;
     let resting = resting::look(settings.clone()).await.map_err(|why| not_done(format!("{why:#}")))?;
     check_copy(&resting, &found.view, &settings)?;
     check_files(&settings)?;
+    super::adopt_access::check(&settings.postgres, dynamic.is_some())
+        .map_err(|why| not_done(format!("{why:#}")))?;
     let begun = !found.view.epochs.is_empty() || found.view.reign.is_some();
     let saved = described(&resting, &found.view, begun)?;
     let agreed =
@@ -94,17 +96,6 @@ fn draw() -> Result<u64, Failure> {
     crate::agent::draw().map_err(|why| not_done(format!("{why:#}")))
 }
 
-/// Whoever follows another site's primary must not begin to write beside it.
-fn check_site(settings: &Settings, dynamic: Option<&Section>) -> Result<(), Failure> {
-    let stored = dynamic.and_then(|section| section.get("standby_cluster")).is_some_and(Value::is_object);
-    if stored || settings.ignored.iter().any(|key| key.ends_with("standby_cluster")) {
-        return Err(not_done(
-            "this is a standby cluster: it would become a second primary beside the one that it follows",
-        ));
-    }
-    Ok(())
-}
-
 /// Looks for Patroni's agents and for PostgreSQL where the members were last; one that can't be reached passes for stopped.
 async fn check_stopped_all(me: &Name, contents: &Contents) -> Result<(), Failure> {
     if contents.last_seen.keys().all(|name| name == me.as_str()) {
@@ -152,8 +143,7 @@ fn check_copy(resting: &Resting, view: &View, settings: &Settings) -> Result<(),
     Err(not_done("the copy belongs to a cluster of Primacy's already: start its agent"))
 }
 
-/// The agent starts from the `postgresql.conf` that was there, and writes `pg_hba.conf`. Whoever has edited that by hand
-/// until now would find clients locked out.
+/// The agent starts from the `postgresql.conf` that was there.
 fn check_files(settings: &Settings) -> Result<(), Failure> {
     let dir = &settings.postgres.data_dir;
     let within = ["postgresql.conf", "postgresql.base.conf"].iter().any(|name| dir.join(name).exists());
@@ -163,44 +153,7 @@ fn check_files(settings: &Settings) -> Result<(), Failure> {
             dir.display()
         )));
     }
-    let beside = settings.postgres.former_conf.as_ref().map(|conf| conf.with_file_name("pg_hba.conf"));
-    let file = beside.filter(|file| file.exists()).unwrap_or_else(|| dir.join("pg_hba.conf"));
-    let text = match fs::read_to_string(&file) {
-        Ok(text) => text,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(not_done(format!("could not read {}: {error}", file.display()))),
-    };
-    let lines = forgotten(&text, &settings.postgres.hba);
-    if lines.is_empty() {
-        return Ok(());
-    }
-    if settings.postgres.hba.is_empty() {
-        return Err(not_done(format!(
-            "{} has {} lines, and the configuration has none: the agent writes that file, so put them below \
-             postgresql.pg_hba first",
-            file.display(),
-            lines.len()
-        )));
-    }
-    let kept = dir.join("pg_hba.conf.before-primacy");
-    if !kept.exists() {
-        fs::copy(&file, &kept)
-            .map_err(|error| not_done(format!("could not keep {}: {error}", file.display())))?;
-    }
-    eprintln!(
-        "these lines of pg_hba.conf are not below postgresql.pg_hba, and won't count any more (kept as {}):\n{}",
-        kept.display(),
-        lines.join("\n")
-    );
     Ok(())
-}
-
-/// The lines for `pg_hba.conf` that the configuration doesn't have. How they are spaced makes no difference.
-fn forgotten<'a>(text: &'a str, wanted: &[String]) -> Vec<&'a str> {
-    let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-    let wanted: Vec<_> = wanted.iter().map(|line| words(line)).collect();
-    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-    lines.filter(|line| !wanted.contains(&words(line))).collect()
 }
 
 /// As what the copy is known from now on. The one that the cluster begins with stays what it is.
@@ -267,13 +220,6 @@ mod tests {
         assert_eq!(marked(&data(7, 2, 400, &[(1, 0), (2, 100)])), ahead[..2], "one that lags");
         assert_ne!(marked(&data(7, 2, 400, &[(1, 0), (2, 90)]))[1], ahead[1], "promoted elsewhere");
         assert_eq!(marked(&data(0, 1, 5, &[(1, 0)])), [(Epoch(1), Nonce(1))]);
-    }
-
-    #[test]
-    fn lines_that_the_configuration_lacks_are_found() {
-        let text = "# comment\nhost all  all 10.0.0.0/8\tmd5\n\nlocal all all peer\n";
-        let wanted = ["host all all 10.0.0.0/8 md5".to_owned()];
-        assert_eq!(forgotten(text, &wanted), ["local all all peer"]);
     }
 
     #[test]

@@ -9,6 +9,7 @@
 //! | 4 | neither the store nor a member could be reached |
 
 mod adopt;
+mod adopt_access;
 mod args;
 mod dsn;
 mod dynamic;
@@ -32,7 +33,7 @@ use crate::config::{Settings, Source, TTL_SECONDS};
 use crate::store::directory::{Contents, Directory, Member};
 use crate::store::records::{Meaning, Paths, Told, decode, view};
 use crate::store::{TRY, see_all, upkeep};
-use crate::{instance, patroni, place};
+use crate::{patroni, place, preflight};
 pub use args::*;
 use clap::CommandFactory as _;
 use primacy_core::store::{Key, Record, View};
@@ -230,8 +231,10 @@ async fn version(of: &Members) -> Result<(), Failure> {
 
 async fn validate(path: Option<&Path>) -> Result<(), Failure> {
     let settings = settings_of(&Source::of(path))?;
-    let programs = place::programs(settings.postgres.bin_dir.as_deref());
-    let programs = programs.map_err(|error| Failure(Code::NotDone, format!("{error:#}")))?;
+    let refused = |error: anyhow::Error| Failure(Code::NotDone, format!("{error:#}"));
+    preflight::check_keys(&settings, !preflight::has_data(&settings)).map_err(refused)?;
+    let programs = preflight::check_data_version(&settings).await.map_err(refused)?;
+    place::check_existing(&settings.postgres.data_dir, settings.postgres.port).map_err(refused)?;
     settings
         .rest
         .server()
@@ -239,9 +242,7 @@ async fn validate(path: Option<&Path>) -> Result<(), Failure> {
         .map_err(|error| Failure(Code::NotDone, format!("{error:#}")))?;
     primacy_guard::kernel::check().map_err(|why| Failure(Code::NotDone, why))?;
     settings.refuse_slips(|_| false).map_err(|why| Failure(Code::NotDone, why))?;
-    instance::try_parameters(&settings)
-        .await
-        .map_err(|error| Failure(Code::NotDone, format!("{error:#}")))?;
+    preflight::check_options(&settings).await.map_err(refused)?;
     let is_shadowed = |line: &String| match line.split_whitespace().collect::<Vec<_>>()[..] {
         ["local", _, user, ref method @ ..] => {
             ["all", &settings.postgres.superuser.username].contains(&user) && method != ["peer"]

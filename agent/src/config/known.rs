@@ -60,6 +60,7 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (Section, "primacy", &["aside"]),
     (TEXT, "primacy", &["health_age", "kill_budget"]),
     (Kind::Used(Shape::Flag), "primacy", &["early_failover"]),
+    (TEXTS, "primacy", &["source_addresses"]),
     (COUNT, "primacy.aside", &["keep"]),
     (TEXT, "primacy.aside", &["max_age"]),
     (Kind::Used(Shape::Flag), "tags", &["nofailover", "nosync"]),
@@ -246,6 +247,11 @@ fn nearest(section: &str, key: &str) -> Option<String> {
 /// A key at the wrong depth. More than a few places would help nobody.
 fn elsewhere(key: &str) -> Option<String> {
     let places = KEYS.iter().filter(|(kind, _, keys)| *kind != Later && keys.contains(&key));
-    let places: Vec<String> = places.map(|(_, section, _)| format!("{:?}", path_of(section, key))).collect();
+    let places: Vec<String> = places
+        .map(|(_, section, _)| match *section {
+            "" => format!("{key:?} at the top level"),
+            _ => format!("{:?}", path_of(section, key)),
+        })
+        .collect();
     (1..=3).contains(&places.len()).then(|| places.join(" or "))
 }

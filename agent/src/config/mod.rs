@@ -3,6 +3,7 @@
 mod environment;
 mod etcd;
 mod known;
+mod literals;
 mod postgres;
 mod raw;
 mod rest;
@@ -12,6 +13,7 @@ mod source;
 #[cfg(test)]
 mod tests;
 mod timing;
+pub mod unsupported;
 
 use crate::api::origin::Allowed;
 use crate::callbacks::Commands;
@@ -34,6 +36,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::PathBuf;
 use std::time::Duration;
+use unsupported::{Prevents, Unsupported};
 
 /// Everything the agent was told.
 #[derive(Clone, Debug)]
@@ -72,6 +75,10 @@ pub struct Settings {
     pub slots: Slots,
     /// The device that resets the host if all else fails.
     pub watchdog: Option<Wish>,
+    /// Addresses from which other members see this one connect, if its routing table does not show them.
+    pub source_addresses: Vec<IpAddr>,
+    /// See [`unsupported`].
+    pub unsupported: Vec<Unsupported>,
     /// Known keys of the file that have no effect yet, and variables of the environment that have none.
     pub ignored: Vec<String>,
     /// Mistakes that Patroni runs with, and so does an agent that finds them. Whoever is about to make one is refused.
@@ -206,7 +213,9 @@ impl Settings {
         variables: impl Iterator<Item = (OsString, OsString)>,
     ) -> Result<(Settings, Value), Invalid> {
         let yaml = if yaml.trim().is_empty() { "{}" } else { yaml };
+        literals::check_yaml(yaml)?;
         let mut document: Value = read(yaml)?;
+        let in_file = unsupported::in_dynamic(&document["bootstrap"]["dcs"]);
         // What another one stands in for isn't looked at.
         if let (Some(dynamic), Some(document)) = (dynamic, document.as_object_mut()) {
             let bootstrap = document.entry("bootstrap").or_insert(Value::Null);
@@ -225,14 +234,27 @@ impl Settings {
             file.bootstrap.dcs = read(&Value::Object(dynamic.clone()).to_string())?;
         }
         let taken = environment::apply(&mut file, variables).map_err(Invalid)?;
+        let mut unsupported = unsupported::in_document(&document);
+        unsupported.extend(taken.ignored.iter().filter_map(|name| unsupported::in_variable(name)));
+        // The file's own section still says what a new cluster was meant to be.
+        for mut key in in_file {
+            if !unsupported.contains(&key) {
+                key.prevents = Prevents::Bootstrap;
+                unsupported.push(key);
+            }
+        }
         ignored.extend(taken.ignored);
         let mut settings = build(file, &document, ignored).map_err(|Invalid(mut mistakes)| {
+            let joining = unsupported.iter().filter(|key| key.prevents == Prevents::Joining);
+            mistakes.splice(..0, joining.map(ToString::to_string));
             if !taken.used.is_empty() {
                 mistakes.push(format!("(of the environment, over the file: {})", taken.used.join(", ")));
             }
             Invalid(mistakes)
         })?;
         settings.slips.extend(slips);
+        settings.slips.extend(literals::unusable_passwords(&settings.postgres));
+        settings.unsupported = unsupported;
         Ok((settings, document))
     }
 }
@@ -242,16 +264,26 @@ impl Settings {
 /// # Errors
 /// Names the line and what is wrong with it.
 pub fn document(yaml: &str) -> Result<Value, String> {
-    read(yaml).map_err(|invalid| invalid.to_string())
+    literals::check_yaml(yaml).and_then(|()| read(yaml)).map_err(|invalid| invalid.to_string())
 }
 
 /// Reads YAML. A mistake is told with its line, and without the lines around it: a password may be among them.
 fn read<T: DeserializeOwned>(yaml: &str) -> Result<T, Invalid> {
     // `0640` is a mode, and to others who read it from the store, too.
-    let options = serde_saphyr::options! { leading_zero_numbers_as_strings: true };
+    let options =
+        serde_saphyr::options! { leading_zero_numbers_as_strings: true, reject_unsupported_tags: true };
     serde_saphyr::from_str_with_options(yaml, options).map_err(|error| {
         let error = error.without_snippet();
-        let words = UserMessageFormatter.format_message(error);
+        let words = match error {
+            // The supposed tag may be a password.
+            serde_saphyr::Error::UnsupportedTag { .. } => {
+                "a value that begins with ! must be in quotes".into()
+            }
+            serde_saphyr::Error::UnknownAnchor { .. } => {
+                "unknown alias; a value that begins with * must be in quotes".into()
+            }
+            _ => UserMessageFormatter.format_message(error),
+        };
         Invalid::one(match error.location() {
             Some(place) => format!("line {} column {}: {words}", place.line(), place.column()),
             None => words.into_owned(),
@@ -332,6 +364,8 @@ fn build(file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<
         aside,
         slots,
         watchdog,
+        source_addresses: file.primacy.source_addresses,
+        unsupported: Vec::new(),
         ignored,
         slips: file.tags.contradictions(),
     })

@@ -1,6 +1,6 @@
 //! The local PostgreSQL: where it is, who connects to it, and its settings.
 
-use super::{Address, Wrong, parse_port, raw};
+use super::{Address, Wrong, literals, parse_port, raw};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
@@ -45,6 +45,10 @@ pub struct Postgres {
     pub parameters: BTreeMap<String, String>,
     /// The lines of `pg_hba.conf`, if it is the agent's to write.
     pub hba: Vec<String>,
+    /// Whether this member's own `postgresql` section has lines for `pg_hba.conf`.
+    pub has_local_hba: bool,
+    /// The lines of `pg_hba.conf` after `initdb`.
+    pub bootstrap_hba: Vec<String>,
     /// The lines of `pg_ident.conf`, if it is the agent's to write.
     pub ident: Vec<String>,
     /// What is different while this member leads.
@@ -98,11 +102,14 @@ pub(super) fn config(own: raw::Postgresql, bootstrap: &raw::Bootstrap, wrong: &m
     let recovery = recovery.filter(|(name, _)| RECOVERY.contains(&name.as_str()));
     parameters.extend(recovery.filter_map(|(name, value)| Some((name.clone(), value.clone()?))));
     let restore_command = parameters.remove("restore_command").filter(|command| !command.trim().is_empty());
-    let hba = first_given([&own.pg_hba, &bootstrap.pg_hba, &all.pg_hba]);
+    let hba = first_given([&own.pg_hba, &all.pg_hba]);
+    let has_local_hba = !first_given([&own.pg_hba, &own.pg_hba_primary, &own.pg_hba_replica]).is_empty();
+    let bootstrap_hba = if own.pg_hba.is_empty() { bootstrap.pg_hba.clone() } else { Vec::new() };
     let ident = first_given([&own.pg_ident, &all.pg_ident]);
     let (primary, replica) = by_role(&own, all, wrong);
     let postgres = postgres(own, parameters, hba, wrong);
-    Postgres { ident, primary, replica, restore_command, ..postgres }
+    literals::check_names(&postgres, wrong);
+    Postgres { has_local_hba, bootstrap_hba, ident, primary, replica, restore_command, ..postgres }
 }
 
 /// Of `recovery_conf`, what isn't the agent's to say. They are settings like others.
@@ -111,9 +118,12 @@ pub(super) const RECOVERY: &[&str] =
 
 /// Settings of PostgreSQL, those in a later section over the ones before.
 fn merged(sections: [&raw::Parameters; 2], wrong: &mut Wrong) -> BTreeMap<String, String> {
-    let given: BTreeMap<_, _> = sections.into_iter().flatten().collect();
-    let given = given.into_iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
+    // PostgreSQL ignores the case of names.
+    let given: BTreeMap<_, _> =
+        sections.into_iter().flatten().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
+    let given = given.into_iter().filter_map(|(name, value)| Some((name, value.clone()?)));
     let mut parameters: BTreeMap<_, _> = given.collect();
+    parameters.iter().for_each(|(name, value)| literals::check_parameter(name, value, wrong));
     // PostgreSQL 13 has dropped it, and most clusters that are older still say it.
     match parameters.remove("wal_keep_segments").map(|count| count.parse::<u32>()) {
         Some(Ok(count)) => {
@@ -202,6 +212,8 @@ fn postgres(
         rewind,
         parameters,
         hba,
+        has_local_hba: false,
+        bootstrap_hba: Vec::new(),
         ident: Vec::new(),
         primary: ForRole::default(),
         replica: ForRole::default(),

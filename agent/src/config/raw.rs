@@ -60,6 +60,8 @@ pub(super) struct Primacy {
     pub health_age: Option<String>,
     pub kill_budget: Option<String>,
     pub early_failover: Option<bool>,
+    #[serde(deserialize_with = "or_empty")]
+    pub source_addresses: Vec<std::net::IpAddr>,
 }
 
 #[derive(Default, Deserialize)]

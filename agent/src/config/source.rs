@@ -1,7 +1,7 @@
 //! Where a configuration comes from, and what is another one when it is read again.
 
 use super::raw::Parameters;
-use super::{Settings, document, read};
+use super::{Settings, document, read, unsupported};
 use crate::store::dynamic::{Section, patch};
 use crate::{instance, place};
 use serde_json::Value;
@@ -13,13 +13,22 @@ use std::{env, fs};
 const TEXTS: [&str; 2] = ["PRIMACY_CONFIGURATION", "PATRONI_CONFIGURATION"];
 
 /// A file, a folder of them, or the environment alone.
-#[derive(Clone, Debug)]
-pub struct Source(Option<PathBuf>);
+#[derive(Clone)]
+pub struct Source {
+    path: Option<PathBuf>,
+    /// Read in place of the file.
+    text: Option<String>,
+}
 
 impl Source {
     /// That file or folder, or without one the environment.
     pub fn of(path: Option<&Path>) -> Source {
-        Source(path.map(Path::to_owned))
+        Source { path: path.map(Path::to_owned), text: None }
+    }
+
+    /// A source that keeps the present text of the file.
+    pub fn snapshot(&self) -> Source {
+        Source { path: self.path.clone(), text: self.path.as_deref().and_then(|path| text_at(path).ok()) }
     }
 
     /// The settings, and the document that they are from. The dynamic configuration, if there is one, stands in for
@@ -29,8 +38,8 @@ impl Source {
     /// Names each mistake, and where it is.
     pub fn read(&self, dynamic: Option<&Section>) -> Result<(Settings, Value), String> {
         let mut alone = false;
-        let (place, text) = match &self.0 {
-            Some(path) => (path.display().to_string(), text_at(path)?),
+        let (place, text) = match &self.path {
+            Some(path) => (path.display().to_string(), self.text.clone().map_or_else(|| text_at(path), Ok)?),
             None => {
                 let given = |name| env::var(name).ok().filter(|text| !text.trim().is_empty());
                 let text = TEXTS.into_iter().find_map(given);
@@ -93,21 +102,28 @@ impl Source {
             let own: Vec<&str> = why.lines().filter_map(|line| line.strip_prefix("bootstrap.dcs.")).collect();
             if own.is_empty() { why } else { own.join("\n") }
         };
+        let [known, keys] =
+            [&before, &after].map(|section| unsupported::in_dynamic(&Value::Object(section.clone())));
+        if let Some(key) = keys.iter().find(|key| !known.contains(key)) {
+            return Err(in_own_terms(key.to_string()));
+        }
         let same = before.get("postgresql") == after.get("postgresql");
         let (mut after, document) = self.read(Some(&after)).map_err(in_own_terms)?;
         // Of one that can't be read no slips are known, and none must keep it from being mended.
         if let Ok((before, _)) = self.read(Some(&before)) {
             after.refuse_slips(|slip| before.slips.contains(slip)).map_err(in_own_terms)?;
         }
-        if same || place::programs(after.postgres.bin_dir.as_deref()).is_err() {
+        if same || place::programs(&after.postgres).is_err() {
             return Ok(());
         }
         // What this member's file goes over, others get.
         let all = document["bootstrap"]["dcs"]["postgresql"]["parameters"].to_string();
         let all: Option<Parameters> = read(&all).map_err(|invalid| invalid.to_string())?;
-        for (name, own) in &mut after.postgres.parameters {
-            if let Some(Some(value)) = all.as_ref().and_then(|all| all.get(name)) {
-                own.clone_from(value);
+        for (name, value) in all.into_iter().flatten() {
+            if let Some((own, value)) =
+                after.postgres.parameters.get_mut(&name.to_ascii_lowercase()).zip(value)
+            {
+                *own = value;
             }
         }
         instance::try_parameters(&after).await.map_err(|why| format!("{why:#}"))

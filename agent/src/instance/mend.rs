@@ -83,9 +83,7 @@ impl Local {
     /// Opens the archive, and begins a checkpoint: nobody can be rewound to this primary before it is written.
     pub(super) async fn settle(&self, by: Instant) -> Result<(), Failure> {
         // Names and passwords may be other ones by now than when the roles were made. Somebody may have locked them.
-        if let Err(error) = self.postgres.prepare_roles(by.min(instant(now() + LOOK))).await {
-            tracing::warn!(%error, "the roles of superuser, replication and rewind are as they were");
-        }
+        self.postgres.ensure_roles(std::time::Duration::ZERO).await;
         // The command for a primary's archive may be among its settings.
         self.postgres.lead(by).await.map_err(failure)?;
         self.postgres.open_archive(by).await.map_err(failure)?;

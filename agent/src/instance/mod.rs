@@ -228,6 +228,8 @@ impl Local {
         match &order.op {
             Op::Look => Ok(()),
             Op::Initdb => {
+                let allowed = crate::preflight::check_initdb(&self.settings, &self.directory);
+                allowed.map_err(|why| Failure::Other(why.to_string().into()))?;
                 self.check_volume()?;
                 saved::forget_mending(&self.settings.postgres.data_dir).map_err(unsaved)?;
                 let made = self.postgres.initdb(&identity(), by).await;
@@ -289,6 +291,7 @@ impl Local {
         self.check_volume()?;
         saved::forget_mending(&self.settings.postgres.data_dir).map_err(unsaved)?;
         let source = self.upstream(from)?;
+        self.postgres.await_admission(&source, by.min(instant(now() + LOOK))).await;
         asides::warn_if_short(&self.postgres);
         let spared = self.directory.look().to_copy_from(&self.settings.name, order.epoch);
         let of_leader = self.board.look().copy_leader;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 pub(super) fn adapter(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<Postgres> {
     let mut options = Options::default();
     options.database.clone_from(&settings.postgres.database);
+    options.bootstrap_hba.clone_from(&settings.postgres.bootstrap_hba);
     Ok(Postgres::with_options(postgres_settings(settings, run_dir)?, options))
 }
 
@@ -59,7 +60,7 @@ fn postgres_settings(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<pr
     Ok(primacy_postgres::Settings {
         name: settings.name.to_string(),
         scope: settings.scope.clone(),
-        bin_dir: place::programs(postgres.bin_dir.as_deref())?,
+        bin_dir: place::programs(postgres)?,
         data_dir: postgres.data_dir.clone(),
         run_dir,
         listen_addresses: postgres.listen_addresses.clone(),

@@ -91,6 +91,9 @@ pub fn member(seen: &Seen, settings: &Settings, now: Time) -> Member {
     if let Some(proxy) = &postgres.proxy {
         more.insert("proxy_url".to_owned(), json!(format!("postgres://{proxy}/{}", postgres.database)));
     }
+    if !seen.source_addresses.is_empty() {
+        more.insert(crate::member_addresses::FIELD.to_owned(), json!(seen.source_addresses));
+    }
     let tags = published_tags(&settings.tags);
     if !tags.is_empty() {
         more.insert("tags".to_owned(), Value::Object(tags));

@@ -20,6 +20,8 @@ pub struct Directory(Arc<Mutex<Contents>>);
 pub struct Contents {
     /// The members that are there, by name.
     pub members: BTreeMap<String, Member>,
+    /// Notified when a member key is written.
+    pub member_changed: Arc<Notify>,
     /// Where members have last been, also those that have gone.
     pub last_seen: BTreeMap<String, Member>,
     /// The value and the lease of the `leader` key.
@@ -113,6 +115,7 @@ impl Contents {
     pub fn see_member(&mut self, name: &str, value: &[u8]) {
         match serde_json::from_slice::<Member>(value) {
             Ok(member) => {
+                self.member_changed.notify_one();
                 self.last_seen.insert(name.to_owned(), member.clone());
                 self.members.insert(name.to_owned(), member);
             }

@@ -1,0 +1,146 @@
+//! Keys of Patroni that decide which data a node has and that are not implemented. Ignoring one could create an empty
+//! writable primary in place of the intended data.
+
+use serde_json::Value;
+use std::fmt;
+
+/// The sections, and prefixes of variables, for stores other than etcd.
+const STORES: [(&str, &str); 5] = [
+    ("consul", "Consul"),
+    ("exhibitor", "Exhibitor"),
+    ("kubernetes", "Kubernetes"),
+    ("raft", "Raft"),
+    ("zookeeper", "ZooKeeper"),
+];
+
+/// The operations that an unsupported key prevents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Prevents {
+    /// Creating a new cluster.
+    Bootstrap,
+    /// Also cloning and adopting.
+    Joining,
+}
+
+/// An unsupported key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unsupported {
+    /// The path of the key, or the name of the variable.
+    pub key: String,
+    /// See [`Prevents`].
+    pub prevents: Prevents,
+    reason: String,
+}
+
+impl fmt::Display for Unsupported {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.key, self.reason)
+    }
+}
+
+fn found(key: impl Into<String>, prevents: Prevents, reason: impl Into<String>) -> Unsupported {
+    Unsupported { key: key.into(), prevents, reason: reason.into() }
+}
+
+/// Templates often leave a key, or all keys of a section, empty.
+fn is_set(value: &Value) -> bool {
+    match value {
+        Value::Null | Value::Bool(false) => false,
+        Value::String(text) => !text.is_empty(),
+        Value::Array(values) => values.iter().any(is_set),
+        Value::Object(values) => values.values().any(is_set),
+        Value::Bool(true) | Value::Number(_) => true,
+    }
+}
+
+fn entries(section: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    section.as_object().into_iter().flatten().filter(|(_, value)| is_set(value))
+}
+
+fn section(key: &str, name: &str) -> Option<Unsupported> {
+    if name == "citus" {
+        return Some(found(
+            key,
+            Prevents::Joining,
+            "Citus clusters are not supported; keep this cluster on Patroni",
+        ));
+    }
+    let (_, store) = STORES.iter().find(|(known, _)| *known == name)?;
+    Some(found(
+        key,
+        Prevents::Joining,
+        format!("{store} is not supported as a store; remove this and configure etcd3"),
+    ))
+}
+
+/// The unsupported keys in a whole configuration.
+pub(super) fn in_document(document: &Value) -> Vec<Unsupported> {
+    let mut all: Vec<_> = entries(document).filter_map(|(name, _)| section(name, name)).collect();
+    let method = &document["bootstrap"]["method"];
+    if is_set(method) && method != "initdb" {
+        let reason =
+            "only initdb is supported; restore the data yourself and run primacy adopt, or remove this key";
+        all.push(found("bootstrap.method", Prevents::Bootstrap, reason));
+    }
+    all.extend(in_postgresql("postgresql", &document["postgresql"]));
+    all.extend(in_dynamic(&document["bootstrap"]["dcs"]));
+    all
+}
+
+/// The unsupported keys in a dynamic configuration.
+pub fn in_dynamic(dcs: &Value) -> Vec<Unsupported> {
+    let mut all = in_postgresql("bootstrap.dcs.postgresql", &dcs["postgresql"]);
+    if is_set(&dcs["standby_cluster"]) {
+        let reason = "a standby cluster is not supported; remove this key only if you want an independent, writable cluster";
+        all.push(found("bootstrap.dcs.standby_cluster", Prevents::Joining, reason));
+    }
+    for key in ["slots", "permanent_slots", "permanent_replication_slots"] {
+        let is_logical =
+            |slot: &Value| slot["type"] == "logical" || slot["type"].is_null() && is_set(&slot["plugin"]);
+        for (name, _) in entries(&dcs[key]).filter(|(_, slot)| is_logical(slot)) {
+            let reason = "permanent logical slots are not supported; remove this key and create the slot with SQL on the primary";
+            all.push(found(format!("bootstrap.dcs.{key}.{name}"), Prevents::Bootstrap, reason));
+        }
+    }
+    all
+}
+
+fn in_postgresql(path: &str, postgresql: &Value) -> Vec<Unsupported> {
+    const KEYS: [&str; 6] = [
+        "primary_conninfo",
+        "recovery_target",
+        "recovery_target_lsn",
+        "recovery_target_name",
+        "recovery_target_time",
+        "recovery_target_xid",
+    ];
+    const REASON: &str = "recovery from another source or to a target is not supported; recover the data yourself and run \
+                          primacy adopt, or remove this key";
+    let mut all = Vec::new();
+    for section in ["recovery_conf", "parameters", "parameters_primary", "parameters_replica"] {
+        let keys = entries(&postgresql[section])
+            .filter(|(key, _)| KEYS.contains(&key.to_ascii_lowercase().as_str()));
+        all.extend(
+            keys.map(|(key, _)| found(format!("{path}.{section}.{key}"), Prevents::Bootstrap, REASON)),
+        );
+    }
+    all
+}
+
+/// Checks a `PATRONI_` or `PRIMACY_` variable that has no effect.
+pub(super) fn in_variable(variable: &str) -> Option<Unsupported> {
+    let lowercase = variable.to_ascii_lowercase();
+    let (name, key) = lowercase.split_once('_')?.1.split_once('_')?;
+    // Kubernetes sets such variables for a service named patroni-consul, for example.
+    if key.split('_').any(|word| ["service", "port"].contains(&word)) {
+        return None;
+    }
+    if (name, key) == ("bootstrap", "method") || format!("_{name}_{key}").contains("_standby_cluster") {
+        return Some(found(
+            variable,
+            Prevents::Bootstrap,
+            "not supported; unset it only if you want a new, empty cluster",
+        ));
+    }
+    section(variable, name)
+}
