@@ -6,6 +6,7 @@ compile_error!(
      workspace, hides that file"
 );
 
+mod archive;
 pub mod driver;
 pub mod engine;
 pub mod exhaust;

@@ -84,6 +84,7 @@ pub struct Run {
     /// What is to be drawn of it; none unless somebody wants a picture.
     pub film: Option<Film>,
     plan: Plan,
+    archive: crate::archive::Archive,
     counts: Counts,
     violation: Option<Violation>,
     fingerprint: u64,
@@ -193,6 +194,7 @@ impl Run {
             inputs: Vec::new(),
             film: None,
             plan: plan.clone(),
+            archive: crate::archive::Archive::new(seed, usize::from(HOSTS)),
             counts: Counts::default(),
             violation: None,
             fingerprint: 0xcbf2_9ce4_8422_2325,
@@ -321,7 +323,10 @@ impl Run {
                 self.quiet = progress::healthy(&self.world).is_ok();
                 self.enter(Phase::Quiet, QUIET_US);
             }
-            Phase::Quiet | Phase::Over => self.phase = Phase::Over,
+            Phase::Quiet | Phase::Over => {
+                self.demand_restore();
+                self.phase = Phase::Over;
+            }
         }
     }
 
@@ -366,6 +371,18 @@ impl Run {
             let what = format!("progress: {what} 60 s after all was mended");
             self.blame(Violation { id: "I10", what });
         }
+    }
+
+    fn demand_restore(&mut self) {
+        let Ok(primary) = progress::healthy(&self.world) else { return };
+        match self.archive.restore(&self.world, primary) {
+            Ok(segments) => *self.counts.told.entry("segment restored").or_default() += segments,
+            Err(what) => self.blame_archive(&what),
+        }
+    }
+
+    fn blame_archive(&mut self, what: &str) {
+        self.blame(Violation { id: "I19", what: format!("backup restores: {what}") });
     }
 
     /// Remembers what went wrong first.
@@ -529,6 +546,9 @@ impl Run {
         }
         if let Some(violation) = violation {
             self.blame(violation);
+        }
+        if let Err(what) = self.archive.advance(&self.world) {
+            self.blame_archive(&what);
         }
     }
 

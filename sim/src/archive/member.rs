@@ -1,0 +1,124 @@
+//! Archiving on one host: PostgreSQL's archiver, and the agent, which follows [`primacy_core::archive`].
+
+use super::repository::{File, Repository, SEGMENT, history_file};
+use crate::world::host::Host;
+use crate::world::postgres::{Data, Process};
+use primacy_core::archive::{History, Ledger, Segments, is_responsible, retain_from};
+use primacy_core::store::View;
+use primacy_core::{CopyId, Name, Node, Role};
+use std::collections::BTreeSet;
+
+/// Free disk space in segments; more than a run writes.
+const FREE: u64 = 1 << 32;
+
+/// The archive state of one host. It survives restarts.
+#[derive(Clone, Debug, Default)]
+pub struct Member {
+    pub ledger: Ledger,
+    /// The unarchived segments of ended timelines, as published to the other members.
+    pub pending: Segments,
+    /// The segments in `pg_wal`, and those saved before a rewind or re-clone.
+    held: BTreeSet<File>,
+    /// Segments that were recycled before they reached the archive.
+    recycled: BTreeSet<File>,
+    copy: CopyId,
+    /// The segment that is being written.
+    current: u64,
+}
+
+impl Member {
+    /// Whether this member has, or had, a file that is not archived.
+    pub fn received(&self, file: File) -> bool {
+        self.held.contains(&file) || self.recycled.contains(&file)
+    }
+
+    /// Notes the segments that PostgreSQL has completed. A clone or rewind brings no older WAL.
+    pub fn observe(&mut self, host: &Host) {
+        let Some(data) = &host.postgres.data else { return };
+        let current = data.end.0 / SEGMENT;
+        if self.copy == host.saved.copy {
+            self.held.extend((self.current..current).filter_map(|segment| File::of(data, segment)));
+        }
+        (self.copy, self.current) = (host.saved.copy, current);
+    }
+
+    /// Updates the pending segments, and lets PostgreSQL recycle those that the agent does not retain.
+    pub fn retain(&mut self, history: &History, repository: &Repository) {
+        let mut pending = Segments::default();
+        let ended = self.unarchived(history).filter(|file| file.timeline.epoch < history.timeline());
+        ended.for_each(|file| pending.insert(file.segment..file.segment + 1));
+        self.pending = pending;
+        // The agent's view may be older than its WAL.
+        let unknown = self.held.iter().find(|file| file.timeline.epoch > history.timeline()).copied();
+        let oldest = self.unarchived(history).take(1).chain(unknown).map(|file| file.segment).min();
+        let from = retain_from(oldest, self.current, FREE);
+        while self.held.first().is_some_and(|file| file.segment < from) {
+            self.recycled.extend(self.held.pop_first().filter(|file| !repository.has(*file)));
+        }
+    }
+
+    fn unarchived(&self, history: &History) -> impl Iterator<Item = File> {
+        let elected = |file: &File| history.owner(file.segment, SEGMENT) == file.timeline.epoch;
+        self.held.iter().copied().filter(elected).filter(|file| !self.ledger.segments.contains(file.segment))
+    }
+
+    /// The agent archives one segment of an ended timeline. Returns whether there was one.
+    pub fn archive_pending(
+        &mut self,
+        node: &Node,
+        history: &History,
+        others: &[(Name, Segments)],
+        repository: &mut Repository,
+    ) -> bool {
+        let Some(rule) = &node.view().rule else { return false };
+        let due = self.unarchived(history).find(|file| {
+            file.timeline.epoch < history.timeline()
+                && file.timeline.epoch <= self.ledger.histories
+                && is_responsible(&node.config().me, &rule.leader, file.segment, others)
+        });
+        let Some(file) = due else { return false };
+        repository.put_segment(file);
+        self.ledger.segments.insert(file.segment..file.segment + 1);
+        true
+    }
+
+    /// The leader archives one history file or one segment of its own timeline. Returns whether there was one.
+    pub fn archive_current(&mut self, host: &Host, history: &History, repository: &mut Repository) -> bool {
+        let (Some(node), Some(data)) = (host.running(), &host.postgres.data) else { return false };
+        let leads = matches!(node.role(), Role::Primary(_)) && host.postgres.process == Process::Primary;
+        if !leads || data.position().epoch != history.timeline() {
+            return false;
+        }
+        if self.ledger.may_open(history.timeline()) {
+            self.run_archiver(data, history, repository)
+        } else {
+            self.archive_history(node.view(), history, repository);
+            true
+        }
+    }
+
+    fn archive_history(&mut self, view: &View, history: &History, repository: &mut Repository) {
+        let mut missing = self.ledger.missing_histories();
+        missing.retain(|number| repository.history(*number).is_none());
+        // A batch may complete in any order; the lowest number first is the worst one.
+        match history.next_files(view, &missing).into_iter().min() {
+            Some(number) => repository.put_history(number, history.file(view, number)),
+            None => self.ledger.histories = history.timeline(),
+        }
+    }
+
+    fn run_archiver(&mut self, data: &Data, history: &History, repository: &mut Repository) -> bool {
+        let timeline = history.timeline();
+        if self.ledger.histories < timeline {
+            repository.put_history(timeline, history_file(data));
+            self.ledger.histories = timeline;
+            return true;
+        }
+        let Some(file) = self.unarchived(history).find(|file| file.timeline.epoch == timeline) else {
+            return false;
+        };
+        repository.put_segment(file);
+        self.ledger.record(history, SEGMENT, timeline, file.segment, &BTreeSet::new());
+        true
+    }
+}

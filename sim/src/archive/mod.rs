@@ -1,0 +1,141 @@
+//! A WAL archive for seeded runs, and invariant I19: a backup restores.
+//!
+//! Archiving never delays the protocol, so the archive observes the world and adds no states to the model checker.
+
+mod member;
+mod repository;
+
+use crate::schedule::Dice;
+use crate::world::World;
+use crate::world::event::{HostId, Site};
+use member::Member;
+use primacy_core::archive::{History, Ledger};
+use repository::{File, Repository, SEGMENT, history_file};
+
+/// The interval between two runs of `archive_command` on a host, in microseconds.
+const INTERVAL_US: u64 = 1_000_000;
+
+/// The archive, and each host's part in filling it.
+#[derive(Clone, Debug)]
+pub struct Archive {
+    repository: Repository,
+    members: Vec<Member>,
+    dice: Dice,
+    /// How many of 1,000 intervals pass without a completed command.
+    slowness: u32,
+    /// `archive_command` fails on all hosts until this time.
+    fails_until: u64,
+    next_round: u64,
+}
+
+impl Archive {
+    /// An empty archive whose faults are drawn from `seed`.
+    pub fn new(seed: u64, hosts: usize) -> Archive {
+        let mut dice = Dice::new(!seed);
+        let slowness = if dice.permille(500) { 700 } else { 0 };
+        let members = vec![Member::default(); hosts];
+        Archive { repository: Repository::default(), members, dice, slowness, fails_until: 0, next_round: 0 }
+    }
+
+    /// Archives the files that are due by now.
+    ///
+    /// # Errors
+    /// If a restore would now choose a timeline that misses archived commits.
+    pub fn advance(&mut self, world: &World) -> Result<(), String> {
+        if world.now < self.next_round {
+            return Ok(());
+        }
+        self.next_round = world.now + INTERVAL_US;
+        if self.dice.permille(10) {
+            self.fails_until = world.now + self.dice.between(1, 40) * INTERVAL_US;
+        }
+        self.round(world).map(drop)
+    }
+
+    /// Lets the running members finish archiving, and restores the first backup. Returns the number of segments read.
+    ///
+    /// # Errors
+    /// If the restore misses WAL of the primary that a running member has received.
+    pub fn restore(&self, world: &World, primary: HostId) -> Result<u64, String> {
+        let data = world.hosts[usize::from(primary)].postgres.data.as_ref();
+        let Some(data) = data.filter(|_| is_covered(world)) else { return Ok(0) };
+        let mut drained = Archive { slowness: 0, fails_until: 0, ..self.clone() };
+        // A round without progress may still spread ledgers.
+        while drained.round(world)? || drained.round(world)? {}
+        let (repository, timeline) = (&drained.repository, data.position().epoch);
+        let latest = repository.latest();
+        if latest != timeline || repository.history(latest).unwrap_or_default() != history_file(data) {
+            return Err(format!("history file {latest} does not lead to the primary's timeline {timeline}"));
+        }
+        let end = data.end.0 / SEGMENT;
+        let missing =
+            (0..end).filter_map(|segment| File::of(data, segment)).filter(|file| !repository.has(*file));
+        for file in missing {
+            let mut members = world.hosts.iter().zip(&drained.members);
+            if members.any(|(host, member)| host.running().is_some() && member.received(file)) {
+                return Err(format!(
+                    "segment {} of timeline {} is never archived",
+                    file.segment, file.timeline.epoch
+                ));
+            }
+        }
+        Ok(end)
+    }
+
+    /// Gives each host one turn. Returns whether any made progress.
+    fn round(&mut self, world: &World) -> Result<bool, String> {
+        let mut progress = false;
+        for host in 0..world.hosts.len() as HostId {
+            if self.turn(world, host) {
+                progress = true;
+                self.check_target(world)?;
+            }
+        }
+        Ok(progress)
+    }
+
+    fn turn(&mut self, world: &World, id: HostId) -> bool {
+        let (at, host) = (usize::from(id), &world.hosts[usize::from(id)]);
+        self.members[at].observe(host);
+        let Some(node) = host.running() else { return false };
+        let Some(history) = History::elected(node.view()) else { return false };
+        let online = |id: HostId| {
+            world.store.up
+                && world.hosts[usize::from(id)].listens()
+                && world.passes(Site::Host(id), Site::Store)
+        };
+        let peers =
+            || (0..).zip(&self.members).filter(|(peer, _)| *peer != id && online(id) && online(*peer));
+        let ledgers = peers().map(|(_, peer)| &peer.ledger).chain([&self.members[at].ledger]);
+        let ledger = Ledger::merged(node.view(), &history, SEGMENT, ledgers);
+        let others: Vec<_> =
+            peers().map(|(id, peer)| (world.setup.name(id).clone(), peer.pending.clone())).collect();
+        let member = &mut self.members[at];
+        member.ledger = ledger;
+        member.retain(&history, &self.repository);
+        if world.now < self.fails_until || self.dice.permille(self.slowness) {
+            return false;
+        }
+        member.archive_current(host, &history, &mut self.repository)
+            | member.archive_pending(node, &history, &others, &mut self.repository)
+    }
+
+    /// The default target must be a real timeline, and no older than any archived WAL.
+    fn check_target(&self, world: &World) -> Result<(), String> {
+        let (latest, newest) = (self.repository.latest(), self.repository.newest_wal());
+        if !is_covered(world) {
+            Ok(())
+        } else if latest < newest {
+            Err(format!("a restore ends on timeline {latest}, but commits of timeline {newest} are archived"))
+        } else if !world.record.promotions.contains_key(&latest) {
+            Err(format!("a restore targets timeline {latest}, which is a placeholder"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Whether the guarantee applies. An election in a restored etcd can use a timeline number twice.
+fn is_covered(world: &World) -> bool {
+    world.record.unwarned.is_empty()
+}

@@ -1,0 +1,81 @@
+//! The contents of the archive, and how PostgreSQL reads them during a restore.
+
+use crate::world::postgres::{Data, Timeline};
+use primacy_core::{Epoch, Position};
+use std::collections::BTreeMap;
+
+/// WAL records per segment.
+pub const SEGMENT: u64 = 32;
+
+/// A complete WAL segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct File {
+    pub segment: u64,
+    pub timeline: Timeline,
+}
+
+impl File {
+    /// The file from which this data directory replays a segment.
+    pub fn of(data: &Data, segment: u64) -> Option<File> {
+        let timeline = *data.timelines.iter().rfind(|timeline| timeline.start.0 / SEGMENT <= segment)?;
+        Some(File { segment, timeline })
+    }
+}
+
+/// An archive that never overwrites a file.
+#[derive(Clone, Debug, Default)]
+pub struct Repository {
+    /// The timeline that wrote each segment, by file name.
+    segments: BTreeMap<(Epoch, u64), Timeline>,
+    /// The lines of each history file.
+    histories: BTreeMap<Epoch, Vec<Position>>,
+}
+
+impl Repository {
+    pub fn put_segment(&mut self, file: File) {
+        self.segments.entry((file.timeline.epoch, file.segment)).or_insert(file.timeline);
+    }
+
+    pub fn put_history(&mut self, number: Epoch, lines: Vec<Position>) {
+        self.histories.entry(number).or_insert(lines);
+    }
+
+    pub fn has(&self, file: File) -> bool {
+        self.segments.get(&(file.timeline.epoch, file.segment)) == Some(&file.timeline)
+    }
+
+    pub fn history(&self, number: Epoch) -> Option<&[Position]> {
+        self.histories.get(&number).map(Vec::as_slice)
+    }
+
+    /// The highest timeline with an archived segment.
+    pub fn newest_wal(&self) -> Epoch {
+        self.segments.last_key_value().map_or(Epoch(1), |((timeline, _), _)| *timeline)
+    }
+
+    /// The default target timeline for a backup of timeline 1. PostgreSQL counts up to the first missing history file.
+    pub fn latest(&self) -> Epoch {
+        let consecutive =
+            self.histories.range(Epoch(2)..).zip(2..).take_while(|((number, _), n)| number.0 == *n);
+        consecutive.last().map_or(Epoch(1), |((number, _), _)| *number)
+    }
+}
+
+/// The lines of the history file that PostgreSQL writes for the last timeline of this data directory.
+pub fn history_file(data: &Data) -> Vec<Position> {
+    data.forks().values().skip(1).copied().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn latest_stops_at_the_first_missing_history_file() {
+        let mut repository = Repository::default();
+        for (number, latest) in [(2, 2), (4, 2), (3, 4)] {
+            repository.put_history(Epoch(number), Vec::new());
+            assert_eq!(repository.latest(), Epoch(latest));
+        }
+    }
+}
