@@ -148,6 +148,8 @@ pub enum What {
     PrimarySlow(HostId),
     /// Its standby accepts no SQL. This outlasts the fault while there is no primary.
     StandbyWithoutSql(HostId),
+    /// A restored backup archives the next timeline, and the leader reserves that number.
+    RestoreDrill,
 }
 
 /// A whole run.
@@ -205,7 +207,8 @@ fn plan(length_ms: u64) -> impl Strategy<Value = Plan> {
         what: What::WaitsCancelled(host),
     });
     let waits = prop_oneof![2 => Just(Vec::new()), 1 => prop::collection::vec(waits, 1..6)];
-    let wishes = (waits, pauses(length_ms), restarts(length_ms), sql_faults(length_ms));
+    let drill = prop::option::weighted(0.1, 5_000..length_ms);
+    let wishes = (waits, pauses(length_ms), restarts(length_ms), sql_faults(length_ms), drill);
     let all = (knobs(), troubles, silence, kinds, acks, early, modes, chosen, failsafe, wishes);
     all.prop_map(
         move |(
@@ -218,7 +221,7 @@ fn plan(length_ms: u64) -> impl Strategy<Value = Plan> {
             modes,
             chosen,
             failsafe,
-            (waits, pauses, restarts, sql_faults),
+            (waits, pauses, restarts, sql_faults, drill),
         )| {
             let knobs = Knobs { silence_permille, acks, strict, early, chosen, failsafe, ..knobs };
             repeat(&mut troubles, kinds);
@@ -226,6 +229,7 @@ fn plan(length_ms: u64) -> impl Strategy<Value = Plan> {
             troubles.extend(pauses.into_iter().filter(|trouble| trouble.at_ms < length_ms));
             troubles.extend(restarts);
             troubles.extend(sql_faults);
+            troubles.extend(drill.map(|at_ms| Trouble { at_ms, for_ms: 0, what: What::RestoreDrill }));
             Plan { knobs, troubles, length_ms, bereaved: true }
         },
     )
@@ -398,6 +402,7 @@ impl What {
             What::LinkCut(from, to) => vec![Fault::Cut(from, to)],
             What::StoreDown => vec![Fault::StoreDown],
             What::WatchBreaks(h) => vec![Fault::WatchBreaks(h)],
+            What::RestoreDrill => vec![Fault::RestoreDrill],
             What::LeaderKeyGone => vec![Fault::LeaderKeyGone],
             What::StoreWiped => vec![Fault::StoreWiped],
             What::StoreRestored => vec![Fault::StoreBackedUp],
@@ -467,6 +472,7 @@ impl What {
             | What::TtlChanged(_)
             | What::ModeChanged(_)
             | What::LeaderKeyGone
+            | What::RestoreDrill
             | What::StoreWiped
             | What::WalRecycled
             | What::Switchover(..)
@@ -511,6 +517,7 @@ impl What {
             What::LinkCut(..) => "link cut",
             What::StoreDown => "store down",
             What::WatchBreaks(_) => "watch breaks",
+            What::RestoreDrill => "restore drill",
             What::LeaderKeyGone => "leader key gone",
             What::StoreWiped => "store wiped",
             What::StoreRestored => "store restored",
@@ -582,6 +589,7 @@ pub fn alphabet() -> Vec<What> {
     let of_all = [
         What::StoreDown,
         What::LeaderKeyGone,
+        What::RestoreDrill,
         What::StoreWiped,
         What::StoreRestored,
         What::WalRecycled,
@@ -628,6 +636,7 @@ impl fmt::Display for What {
             }
             What::StoreDown
             | What::LeaderKeyGone
+            | What::RestoreDrill
             | What::StoreWiped
             | What::StoreRestored
             | What::WalRecycled

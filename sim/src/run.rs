@@ -3,6 +3,7 @@
 //! A [`Run`] knows when its next step is due and takes it. What waits in between is another's: here nothing does, and
 //! in [`driver`](crate::driver) the agents live meanwhile.
 
+use crate::archive::Archive;
 use crate::invariants::{Violation, first_violation, needless_failover, progress, quiescence, succession};
 use crate::picture::film::{self, Film};
 use crate::plan::{HOSTS, Plan, Trouble, What, name};
@@ -10,6 +11,7 @@ use crate::schedule::Schedule;
 use crate::world::enumerate::Bounds;
 use crate::world::event::{Event, Fault, HostId, Site};
 use crate::world::host::Host;
+use crate::world::postgres::Process;
 use crate::world::{Move, Setup, Trail, World};
 use ahash::AHashMap;
 use primacy_core::instance::Op;
@@ -84,7 +86,7 @@ pub struct Run {
     /// What is to be drawn of it; none unless somebody wants a picture.
     pub film: Option<Film>,
     plan: Plan,
-    archive: crate::archive::Archive,
+    archive: Archive,
     counts: Counts,
     violation: Option<Violation>,
     fingerprint: u64,
@@ -194,7 +196,7 @@ impl Run {
             inputs: Vec::new(),
             film: None,
             plan: plan.clone(),
-            archive: crate::archive::Archive::new(seed, usize::from(HOSTS)),
+            archive: Archive::new(seed, usize::from(HOSTS)),
             counts: Counts::default(),
             violation: None,
             fingerprint: 0xcbf2_9ce4_8422_2325,
@@ -285,6 +287,7 @@ impl Run {
         if self.phase == Phase::Bereaved && self.world.now >= self.glance_at {
             self.glance_at = self.world.now + GLANCE_US;
             if succession::leads(&self.world) || self.world.store_is_doubted() {
+                self.demand_restore();
                 return self.heal();
             }
         }
@@ -374,7 +377,13 @@ impl Run {
     }
 
     fn demand_restore(&mut self) {
-        let Ok(primary) = progress::healthy(&self.world) else { return };
+        let world = &self.world;
+        let leads = |host: &HostId| {
+            let one = &world.hosts[usize::from(*host)];
+            one.postgres.process == Process::Primary
+                && one.running().is_some_and(|node| node.is_primary(world.local(*host)))
+        };
+        let Some(primary) = succession::last_leader(world).filter(leads) else { return };
         match self.archive.restore(&self.world, primary) {
             Ok(segments) => *self.counts.told.entry("segment restored").or_default() += segments,
             Err(what) => self.blame_archive(&what),

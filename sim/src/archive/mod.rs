@@ -9,7 +9,8 @@ use crate::schedule::Dice;
 use crate::world::World;
 use crate::world::event::{HostId, Site};
 use member::Member;
-use primacy_core::archive::{History, Ledger};
+use primacy_core::archive::{History, Ledger, RESERVATION};
+use primacy_core::{Name, Node};
 use repository::{File, Repository, SEGMENT, history_file};
 
 /// The interval between two runs of `archive_command` on a host, in microseconds.
@@ -49,6 +50,16 @@ impl Archive {
         if self.dice.permille(10) {
             self.fails_until = world.now + self.dice.between(1, 40) * INTERVAL_US;
         }
+        let view = &world.store.view;
+        // Every election after the next heartbeat knows the reservation, unless etcd is restored from a backup.
+        if let (Some(used), Some(beat)) = (view.pledges.get(&Name::from(RESERVATION)), &view.beat)
+            && beat.revision > used.revision
+            && beat.epoch < used.epoch
+            && world.backup.is_none()
+            && world.record.forgotten.is_none()
+        {
+            self.repository.put_foreign(used.epoch);
+        }
         self.round(world).map(drop)
     }
 
@@ -64,15 +75,18 @@ impl Archive {
         while drained.round(world)? || drained.round(world)? {}
         let (repository, timeline) = (&drained.repository, data.position().epoch);
         let latest = repository.latest();
-        if latest != timeline || repository.history(latest).unwrap_or_default() != history_file(data) {
+        // A foreign timeline is the default target until the next promotion.
+        let target = if latest > timeline && repository.is_foreign(latest) { timeline } else { latest };
+        if target != timeline || repository.history(target).unwrap_or_default() != history_file(data) {
             return Err(format!("history file {latest} does not lead to the primary's timeline {timeline}"));
         }
+        let informed = |node: &Node| node.view().rule.as_ref().is_some_and(|rule| rule.epoch == timeline);
         let end = data.end.0 / SEGMENT;
         let missing =
             (0..end).filter_map(|segment| File::of(data, segment)).filter(|file| !repository.has(*file));
         for file in missing {
             let mut members = world.hosts.iter().zip(&drained.members);
-            if members.any(|(host, member)| host.running().is_some() && member.received(file)) {
+            if members.any(|(host, member)| host.running().is_some_and(informed) && member.received(file)) {
                 return Err(format!(
                     "segment {} of timeline {} is never archived",
                     file.segment, file.timeline.epoch
@@ -127,7 +141,7 @@ impl Archive {
             Ok(())
         } else if latest < newest {
             Err(format!("a restore ends on timeline {latest}, but commits of timeline {newest} are archived"))
-        } else if !world.record.promotions.contains_key(&latest) {
+        } else if !world.record.promotions.contains_key(&latest) && !self.repository.is_foreign(latest) {
             Err(format!("a restore targets timeline {latest}, which is a placeholder"))
         } else {
             Ok(())

@@ -1,11 +1,14 @@
 //! The contents of the archive, and how PostgreSQL reads them during a restore.
 
 use crate::world::postgres::{Data, Timeline};
-use primacy_core::{Epoch, Position};
+use primacy_core::{Epoch, Lsn, Position};
 use std::collections::BTreeMap;
 
 /// WAL records per segment.
 pub const SEGMENT: u64 = 32;
+
+/// The history of a timeline that no member shares.
+const FOREIGN: [Position; 1] = [Position { epoch: Epoch(0), lsn: Lsn(0) }];
 
 /// A complete WAL segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +41,15 @@ impl Repository {
 
     pub fn put_history(&mut self, number: Epoch, lines: Vec<Position>) {
         self.histories.entry(number).or_insert(lines);
+    }
+
+    /// Adds a history file from a server outside the cluster.
+    pub fn put_foreign(&mut self, number: Epoch) {
+        self.put_history(number, FOREIGN.to_vec());
+    }
+
+    pub fn is_foreign(&self, number: Epoch) -> bool {
+        self.history(number) == Some(&FOREIGN)
     }
 
     pub fn has(&self, file: File) -> bool {

@@ -21,6 +21,7 @@
 //! | I16 | [`accusation`] | nobody waits for a person for a promotion that was in order |
 //! | I17 | [`unfenced`] | what nothing ends has a reign that never lapses |
 //! | I18 | `needless_failover` | a primary is given up only if it is not working and has a live successor |
+//! | I19 | `archive` | a default restore of the first backup reaches every archived commit of the elected history |
 
 pub mod accusation;
 pub mod ancestor_join;

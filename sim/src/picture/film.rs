@@ -274,6 +274,7 @@ pub fn mark(event: &Event) -> Option<Site> {
         ) => Some(Site::Host(*host)),
         Event::Fault(
             Fault::LeaderKeyGone
+            | Fault::RestoreDrill
             | Fault::StoreWiped
             | Fault::StoreBackedUp
             | Fault::StoreRestored

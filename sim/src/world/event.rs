@@ -187,6 +187,8 @@ pub enum Fault {
     StandbyLosesSql(HostId),
     /// SQL works again; on a standby only if it streams from a primary.
     SqlReturns(HostId),
+    /// A restored backup archives the next timeline, and the leader reserves that number.
+    RestoreDrill,
 }
 
 /// A host's name: a, b, c, …
@@ -290,6 +292,7 @@ impl fmt::Display for Fault {
             Fault::StoreDown => f.write_str("the store is down"),
             Fault::StoreUp => f.write_str("the store is up again"),
             Fault::WatchBreaks(host) => write!(f, "the watch of {} breaks", name(*host)),
+            Fault::RestoreDrill => f.write_str("a restored backup archives the next timeline"),
             Fault::LeaderKeyGone => f.write_str("the leader key is gone"),
             Fault::ControlLost(host) => write!(f, "the pg_control of {} is lost", name(*host)),
             Fault::ControlPutBack(host) => write!(f, "a person puts back the pg_control of {}", name(*host)),

@@ -67,6 +67,7 @@ impl World {
             Fault::StoreDown => std::mem::take(&mut self.store.up),
             Fault::StoreUp => self.store_up(trail),
             Fault::WatchBreaks(host) => self.watch_breaks(host, trail) && self.fall_silent(host),
+            Fault::RestoreDrill => self.restore_drill(trail),
             Fault::LeaderKeyGone => self.leader_key_gone(trail),
             Fault::ControlLost(host) => self.control_lost(host, trail),
             Fault::ControlPutBack(host) => self.control_put_back(host, trail),
@@ -319,6 +320,17 @@ impl World {
         };
         let broken = self.flights.iter_mut().filter(silent);
         broken.for_each(|flight| flight.stalled = self.setup.bounds.prompt);
+        true
+    }
+
+    fn restore_drill(&mut self, trail: &mut Trail) -> bool {
+        if !self.store.up || self.store.view.rule.is_none() || self.record.forgotten.is_some() {
+            return false;
+        }
+        let reservation = primacy_core::archive::reservation(self.store.view.epoch().next());
+        let records = [primacy_core::store::Record::Pledge(reservation)];
+        let revision = self.store.write(&records);
+        self.spread(revision, &records, trail);
         true
     }
 
