@@ -46,6 +46,7 @@ mod orders;
 pub mod pause;
 pub mod quorum;
 pub mod rebuild;
+pub mod rejoin;
 mod requests;
 mod restart;
 pub mod role;

@@ -1,18 +1,9 @@
 //! What a standby finds when it comes back: whether the WAL that it needs next is still to be had.
 
-use crate::control::parse_lsn;
 use crate::wal::{Forks, begin_of, segment_name};
-use crate::{Error, Instant, Position, Postgres, Settings, Upstream, files};
+use crate::{Error, Found, Instant, Position, Postgres, Settings, Upstream, files};
 use std::fs;
-
-/// What a source is asked, as somebody who may list its files: which cluster it is of, how far its WAL goes, and which
-/// segments it has. The list comes last: so one that is not in it, and below that end, isn't only to come yet.
-const QUESTION: &str = "\
-SELECT (SELECT system_identifier FROM pg_control_system()),
-       CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())
-            ELSE pg_current_wal_flush_lsn() END,
-       (SELECT string_agg(name, ' ') FROM pg_ls_dir('pg_wal', true, false) AS name
-         WHERE name ~ '^[0-9A-F]{24}$')";
+use std::path::Path;
 
 /// What the archive's command is told to be the oldest file that is still needed. PostgreSQL says this, too, where it
 /// doesn't know; so nothing is cleared away.
@@ -36,14 +27,12 @@ impl Postgres {
     ) -> Result<bool, Error> {
         let segment = self.settings.control(by).await?.segment;
         let (system_id, next) = self.next_wal(segment, by).await?;
-        let said = self.settings.query(source, QUESTION, by).await?;
-        let [system, end, names] = said.split('|').collect::<Vec<_>>()[..] else { return Err(unknown()) };
-        if system.parse() != Ok(system_id.cast_signed()) {
+        let (system, end) = self.settings.identify(source, by).await?;
+        if system != system_id {
             return Err(Error::Unfit(format!("{}:{} is of another cluster", source.host, source.port)));
         }
-        let end = parse_lsn(end).ok_or_else(unknown)?;
-        let opened = segment_name(sends_from(history, next, segment), next.lsn, segment);
-        if end <= next.lsn || names.split(' ').any(|name| name == opened) {
+        let opened = Position { timeline: sends_from(history, next, segment), ..next };
+        if end.lsn <= next.lsn || self.source_has(source, opened, segment, by).await? {
             return Ok(false);
         }
         let owner = history.iter().rev().find(|(_, fork)| fork.lsn / segment <= next.lsn / segment);
@@ -56,13 +45,48 @@ impl Postgres {
         }
     }
 
+    /// Whether the source has the segment with this position. If it refuses SQL, the segment is requested by streaming.
+    async fn source_has(
+        &self,
+        source: &Upstream,
+        at: Position,
+        segment: u64,
+        by: Instant,
+    ) -> Result<bool, Error> {
+        let name = segment_name(at.timeline, at.lsn, segment);
+        let sql = format!("SELECT '{name}' IN (SELECT pg_ls_dir('pg_wal', true, false))");
+        if let Ok(answer) = self.settings.query(source, &sql, by).await {
+            return Ok(answer == "t");
+        }
+        let folder = self.settings.run_dir.join("requested.wal");
+        let (receive, _) =
+            self.settings.receive_wal(source, at, at.lsn / segment * segment, segment, &folder)?;
+        let ended = receive.arg("--no-sync").finish(by).await;
+        drop(fs::remove_dir_all(folder));
+        match ended? {
+            // The message may be translated, but only that for a missing segment names it.
+            ended
+                if ended
+                    .err
+                    .lines()
+                    .any(|line| line.contains("replication stream") && line.contains(&name)) =>
+            {
+                Ok(false)
+            }
+            ended => ended.success().map(|()| true),
+        }
+    }
+
     /// The cluster, and the place whose WAL is needed next. One that takes no connections yet shows that in the title of
     /// its startup process: after a rewind it may begin long before the place that its files are at.
     async fn next_wal(&self, segment: u64, by: Instant) -> Result<(u64, Position), Error> {
         let starting = match self.probe(by).await {
             Ok(standing) => return Ok((standing.system_id, standing.position)),
             Err(error) if error.is_starting() => error,
-            Err(error) => return Err(error),
+            Err(error) => match self.inspect(by).await? {
+                Found::Present(present) => return Ok((present.system_id, present.position)),
+                Found::Absent | Found::Foreign(_) | Found::Incomplete(_) => return Err(error),
+            },
         };
         let title = self.startup().map(|(_, title)| title).ok_or(starting)?;
         let name = title.split_once("waiting for ").map(|(_, name)| name.trim()).unwrap_or_default();
@@ -78,10 +102,23 @@ impl Settings {
     async fn is_archived(&self, command: &str, name: &str, bytes: u64, by: Instant) -> Result<bool, Error> {
         let path = self.run_dir.join("restored.wal");
         files::remove(&path)?;
+        let restored = self.restore_segment(command, name, &path, bytes, by).await;
+        files::remove(&path)?;
+        restored
+    }
+
+    /// Runs `restore_command` for a segment; `path` may be relative to the data directory. Returns whether it was found.
+    pub(crate) async fn restore_segment(
+        &self,
+        command: &str,
+        name: &str,
+        path: &Path,
+        bytes: u64,
+        by: Instant,
+    ) -> Result<bool, Error> {
         let line = filled(command, name, &path.to_string_lossy());
         let code = self.command("restore_command", &line).code(by).await;
-        let found = fs::metadata(&path).map(|file| file.len());
-        files::remove(&path)?;
+        let found = fs::metadata(self.data_dir.join(path)).map(|file| file.len());
         match (code?, found) {
             (Some(0), Ok(length)) if length == bytes => Ok(true),
             (Some(0), Ok(length)) => Err(Error::Unfit(format!(
@@ -124,10 +161,6 @@ fn filled(command: &str, file: &str, path: &str) -> String {
         }
     }
     line
-}
-
-fn unknown() -> Error {
-    Error::Unfit("the source says something unknown about its WAL".to_owned())
 }
 
 #[cfg(test)]

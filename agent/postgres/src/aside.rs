@@ -102,6 +102,12 @@ pub struct SetAside {
 }
 
 impl SetAside {
+    /// Whether a server has run on it since it was set aside, so that the manifest may be out of date.
+    pub fn was_started(&self) -> bool {
+        let modified = |path: PathBuf| fs::metadata(path).and_then(|file| file.modified()).ok();
+        modified(self.path.join("global/pg_control")) > modified(manifest_of(&self.path))
+    }
+
     /// How old it is, and how old it is at least, however the clock was set meanwhile.
     pub(crate) fn ages(&self) -> (Duration, Duration) {
         let by_the_wall = Duration::from_secs(unix_seconds().saturating_sub(self.seconds));
@@ -161,6 +167,7 @@ impl Postgres {
                        does";
             return Err(Error::Unfit(why.to_owned()));
         }
+        self.settings.remember_wal_dir()?;
         rename_to_new(dir, &path).map_err(Error::io(format!("move {} aside", dir.display())))?;
         files::sync_parent(dir)?;
         move_parts(&path, &manifest)?;

@@ -3,9 +3,9 @@
 
 use crate::elsewhere::{self, is_empty};
 use crate::progress::{Work, copied};
-use crate::wal::{Forks, write_ancestors};
+use crate::wal::Forks;
 use crate::{Error, Instant, Position, Postgres, Settings, Upstream, User, files, leftovers};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::ffi::OsStr;
 use std::fmt;
 use std::fs::{self, DirBuilder};
@@ -27,7 +27,7 @@ pub(crate) const LIFTED: &str = "primacy-standby.signal";
 pub(crate) const UNKEPT: &str = "primacy-unkept";
 
 /// Lies beside what is being made, and says that it is ours, and where it has tablespaces.
-const MAKING: &str = "primacy-making";
+pub(crate) const MAKING: &str = "primacy-making";
 
 /// What is found where the data directory should be.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,6 +134,7 @@ impl Postgres {
     /// If there is one already, or `initdb` fails; nothing is at its place then.
     pub async fn initdb(&self, identity: &Value, by: Instant) -> Result<(), Error> {
         let new = self.new_dir(by).await?;
+        let options = self.settings.with_wal_dir(&self.settings.initdb, &self.settings.basebackup)?;
         let password = self.settings.run_dir.join("initdb.password");
         let superuser = &self.settings.superuser;
         let mut initdb = self.settings.program("initdb").arg("-D").arg(&new);
@@ -145,44 +146,16 @@ impl Postgres {
             files::replace(&password, words.as_bytes())?;
             initdb = initdb.arg("--pwfile").arg(&password);
         }
-        let made = initdb.args(&self.settings.initdb).run(by).await;
+        let made = initdb.args(options).run(by).await;
         files::remove(&password)?;
         made?;
         self.write_bootstrap_hba(&new)?;
         self.finish(&new, identity)
     }
 
-    /// Copies the data directory of another member, to be started as a standby.
-    ///
-    /// The source begins with a checkpoint, and while it writes that there is no progress. It goes on writing where that
-    /// takes too long, so the next try finds less to wait for.
-    ///
-    /// # Errors
-    /// If there is one already, or `pg_basebackup` fails; nothing is at its place then.
-    pub async fn clone_from(&self, source: &Upstream, identity: &Value, by: Instant) -> Result<(), Error> {
-        let new = self.new_dir(by).await?;
-        self.settings.write_passfile()?;
-        let places = self.places_for(source, by).await?;
-        files::replace(&new.with_file_name(MAKING), json!(places).to_string().as_bytes())?;
-        let backup = self.settings.program("pg_basebackup").arg("-D").arg(&new);
-        let backup = backup.args(["-X", "stream", "--checkpoint=fast", "--no-password"]);
-        // Under a name of its own: it is no standby yet, and streams as well.
-        let application = format!("{} is copied", self.settings.name);
-        let from = self.settings.conninfo_of(&self.settings.replication, &application, source);
-        let backup = backup.arg("--progress").arg("-d").arg(from).args(&self.settings.basebackup);
-        let mut work = self.begin("copy from another member");
-        backup.watch(&mut work, by, hear_copied).await?.success()?;
-        for inherited in [IDENTITY, UNKEPT, "postmaster.pid", "postmaster.opts", "recovery.signal"] {
-            files::remove(&new.join(inherited))?;
-        }
-        files::replace(&new.join(SIGNAL), b"")?;
-        write_ancestors(&new.join("pg_wal"))?;
-        self.finish(&new, identity)
-    }
-
     /// Where a data directory is to be made: in a folder of ours beside the one it will be. Those of dead orders are
     /// cleared away.
-    async fn new_dir(&self, by: Instant) -> Result<PathBuf, Error> {
+    pub(crate) async fn new_dir(&self, by: Instant) -> Result<PathBuf, Error> {
         let dir = &self.settings.data_dir;
         if !is_empty(dir)? {
             return Err(Error::Unfit(format!("{} is not empty", dir.display())));
@@ -190,6 +163,7 @@ impl Postgres {
         let (parent, prefix) = beside(dir, ".new-")?;
         fs::create_dir_all(&parent).map_err(Error::io(format!("make {}", parent.display())))?;
         self.finish_moving()?;
+        self.vacate_wal_dir().await?;
         clear_away(&parent, &prefix, by).await?;
         for number in std::process::id().. {
             let folder = parent.join(format!("{prefix}{number}"));
@@ -208,7 +182,7 @@ impl Postgres {
     }
 
     /// Puts a finished data directory in its place: from here on it is complete, or it isn't there.
-    fn finish(&self, new: &Path, identity: &Value) -> Result<(), Error> {
+    pub(crate) fn finish(&self, new: &Path, identity: &Value) -> Result<(), Error> {
         files::replace(&new.join(IDENTITY), identity.to_string().as_bytes())?;
         let dir = &self.settings.data_dir;
         // From here on its own links tell where it has tablespaces, and in its place nobody clears them away.
@@ -217,7 +191,7 @@ impl Postgres {
         files::sync_parent(dir)?;
         // Only the marker is left in there; if it can't be removed now, it goes with the next copy.
         drop(new.parent().map(fs::remove_dir_all));
-        Ok(())
+        self.settings.forget_wal_dir()
     }
 
     /// What the agent wrote about this copy of the data; none if nothing, or nothing readable.
@@ -241,13 +215,7 @@ impl Settings {
         Ok(files::is_there(&self.data_dir.join(SIGNAL))? || files::is_there(&self.data_dir.join(LIFTED))?)
     }
 
-    /// How a standby or a copy reaches another member. It is seen by all users of the host while a copy is made, and
-    /// PostgreSQL logs it whenever it changes: the password is elsewhere.
-    pub(crate) fn conninfo(&self, source: &Upstream) -> String {
-        self.conninfo_of(&self.replication, &self.name, source)
-    }
-
-    /// The same, as whom and under what name.
+    /// A connection string for another member. It appears in process lists and logs, so the password is in a file.
     pub(crate) fn conninfo_of(&self, user: &User, application: &str, source: &Upstream) -> String {
         let mut words = vec![
             ("host", source.host.clone()),
@@ -270,7 +238,7 @@ impl Settings {
     /// The file that [`Settings::conninfo_of`] names, for this user alone.
     pub(crate) fn write_passfile(&self) -> Result<(), Error> {
         let escaped = |text: &str| text.replace('\\', "\\\\").replace(':', "\\:");
-        let lines = [&self.replication, &self.rewind].into_iter().filter_map(|user| {
+        let lines = [&self.replication, &self.rewind, &self.superuser].into_iter().filter_map(|user| {
             let password = user.password.as_ref()?;
             Some(format!("*:*:*:{}:{}\n", escaped(&user.name), escaped(password)))
         });
@@ -353,7 +321,8 @@ mod tests {
         let connection = vec![("sslmode", "verify-full".to_owned())];
         let replication = User { name: "re:pl".into(), password: Some(r"p:'\ w".into()), connection };
         let settings = Settings { run_dir: run_dir.clone(), replication, ..Settings::default() };
-        let conninfo = settings.conninfo(&Upstream { host: "h".into(), port: 1 });
+        let conninfo =
+            settings.conninfo_of(&settings.replication, "a", &Upstream { host: "h".into(), port: 1 });
         assert!(conninfo.contains("replication.pgpass'") && !conninfo.contains('\\'), "{conninfo}");
         assert!(conninfo.contains(" sslmode='verify-full'"), "{conninfo}");
         settings.write_passfile().unwrap();

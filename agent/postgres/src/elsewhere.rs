@@ -52,7 +52,7 @@ impl Postgres {
             Ok(said) => serde_json::from_str(&said).ok(),
             // The copy needs no user that may connect to a database.
             Err(error) => {
-                tracing::warn!(%error, "a copy that fails may leave its tablespaces where they are");
+                tracing::warn!(%error, "could not list the tablespaces of the source; cloning anyway");
                 None
             }
         };
@@ -107,7 +107,8 @@ fn links(dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, Error> {
     Ok(found)
 }
 
-/// What has to be moved with this data directory, and can be. WAL that can't be moved stays: it is in nobody's way.
+/// What has to be moved with this data directory, and can be. A WAL directory that cannot be renamed is
+/// vacated before the next clone.
 pub(crate) fn movable(dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, Error> {
     let mut parts = Vec::new();
     let within = dir.canonicalize().map_err(Error::io(format!("look at {}", dir.display())))?;
@@ -124,7 +125,7 @@ pub(crate) fn movable(dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, Error> {
                     place.display()
                 )));
             }
-            Some(why) => tracing::warn!(place = %place.display(), why, "WAL stays where it is"),
+            Some(why) => tracing::debug!(place = %place.display(), why, "cannot rename the WAL directory"),
         }
     }
     Ok(parts)

@@ -170,10 +170,8 @@ impl Settings {
         reading: &mut Reading,
         by: Instant,
     ) -> Result<(), Error> {
-        let mut dump = self.dump(from, to, segment).arg("--rmgr=Transaction");
-        if with_relations {
-            dump = dump.args(["--rmgr=Heap", "--rmgr=Heap2"]);
-        }
+        // PostgreSQL 14 accepts only one --rmgr, so the records of several are filtered here.
+        let dump = self.dump(from, to, segment).args((!with_relations).then_some("--rmgr=Transaction"));
         // Of a copy that was written to for days it may be gigabytes.
         let printed = dump.hear(by, |line| reading.see(line)).await?;
         // A record that isn't whole ends it with an error, and so does a part in which none begins.

@@ -11,11 +11,13 @@ pub struct Options {
     pub database: String,
     /// The lines of `pg_hba.conf` in a new cluster; without any, those of `initdb` stay.
     pub bootstrap_hba: Vec<String>,
+    /// The caller maintains the members' slots on a standby, so following a leader does not drop them.
+    pub standby_slots: bool,
 }
 
 impl Default for Options {
     fn default() -> Options {
-        Options { database: "postgres".to_owned(), bootstrap_hba: Vec::new() }
+        Options { database: "postgres".to_owned(), bootstrap_hba: Vec::new(), standby_slots: false }
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::control::parse_lsn;
 use crate::{Error, Instant, Postgres};
 use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -35,6 +36,18 @@ pub(crate) struct Work {
     pulse: Option<String>,
     moved: Instant,
     patience: Duration,
+    keep_alive: KeepAlive,
+}
+
+/// Reports progress of a [`Work`] from another future.
+#[derive(Clone, Default)]
+pub(crate) struct KeepAlive(Arc<AtomicBool>);
+
+impl KeepAlive {
+    /// Counts as progress at the next [`Work::observe`].
+    pub fn touch(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
 }
 
 impl Postgres {
@@ -48,7 +61,14 @@ impl Postgres {
         let began = Instant::now();
         let known = Progress { what, began, done_bytes: 0, total_bytes: None, position: None };
         *look(&self.board) = Some(known.clone());
-        Work { board: self.board.clone(), known, pulse: None, moved: began, patience: self.settings.stall }
+        Work {
+            board: self.board.clone(),
+            known,
+            pulse: None,
+            moved: began,
+            patience: self.settings.stall,
+            keep_alive: KeepAlive::default(),
+        }
     }
 }
 
@@ -75,6 +95,29 @@ impl Work {
             self.pulse = pulse;
             self.moved = Instant::now();
         }
+    }
+
+    pub fn keep_alive(&self) -> KeepAlive {
+        self.keep_alive.clone()
+    }
+
+    /// Takes the activity of a process as progress. So is waiting for the disk: a long sync changes no counter, and a
+    /// retry would wait for the same disk. After the last byte, `pg_basebackup` waits for its child to write the WAL.
+    pub fn observe(&mut self, pid: u32) {
+        let read =
+            |pid: &str, file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+        let parent = pid.to_string();
+        let is_copied = self.known.total_bytes == Some(self.known.done_bytes);
+        let children = if is_copied { read(&parent, &format!("task/{pid}/children")) } else { String::new() };
+        let waits_for_disk =
+            |pid| read(pid, "stat").rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('D'));
+        if self.keep_alive.0.swap(false, Ordering::Relaxed)
+            || children.split_whitespace().chain([parent.as_str()]).any(waits_for_disk)
+        {
+            self.moved = Instant::now();
+        }
+        let written: String = children.split_whitespace().map(|child| read(child, "io")).collect();
+        self.feel(pulse(pid).map(|own| own + &written));
     }
 
     /// Fails if nothing has moved for too long.

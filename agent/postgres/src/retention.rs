@@ -7,9 +7,9 @@
 //! 3. What is in it is deleted, and what of it lies elsewhere.
 //! 4. The manifest is deleted.
 
-use crate::aside::{manifest_in, manifest_of, names_in, rename_to_new};
+use crate::aside::{count, manifest_in, manifest_of, names_in, rename_to_new};
 use crate::data::beside;
-use crate::elsewhere::moved;
+use crate::elsewhere::{moved, places};
 use crate::{Error, Instant, Postgres, SetAside, files};
 use rustix::fs::statvfs;
 use std::fmt;
@@ -136,6 +136,26 @@ impl Postgres {
         Ok(pruned)
     }
 
+    /// Deletes one data directory that was set aside, regardless of the retention rules.
+    ///
+    /// # Errors
+    /// If it cannot be deleted by the deadline; [`Postgres::prune_aside`] then finishes the deletion.
+    pub async fn remove_aside(&self, copy: &SetAside, by: Instant) -> Result<(), Error> {
+        self.condemn(copy)?;
+        self.go_on_removing(&mut Pruned::default(), by).await
+    }
+
+    /// The bytes on disk of the data directory with its tablespaces; `None` if they cannot be counted by the deadline.
+    pub async fn data_bytes(&self, by: Instant) -> Option<u64> {
+        let mut bytes = 0;
+        for place in places(&self.settings.data_dir).ok()? {
+            if place != self.settings.wal_dir() {
+                bytes += count(place, by).await?;
+            }
+        }
+        Some(bytes)
+    }
+
     /// The first step, after which there is no way back.
     fn condemn(&self, copy: &SetAside) -> Result<(), Error> {
         let (parent, prefix) = beside(&self.settings.data_dir, ".removing-")?;
@@ -185,7 +205,7 @@ impl Postgres {
 }
 
 /// Removes a folder off the loop; ends between two files once nobody waits for it, or at the deadline.
-async fn remove_all(folder: PathBuf, by: Instant) -> Result<(), Error> {
+pub(crate) async fn remove_all(folder: PathBuf, by: Instant) -> Result<(), Error> {
     let stop = Stop::default();
     let stopped = stop.flag();
     let shown = folder.display().to_string();

@@ -8,16 +8,16 @@
 //! What comes from the source is its files, as they are: also its configuration and what describes its copy of the
 //! data. None of that stays.
 
-use crate::config::{BASE, OTHERS_IDENT, REWIND_CALLS, literal};
-use crate::control::shown;
+use crate::config::{BASE, OTHERS_IDENT};
 use crate::control::{Control, parse_lsn};
-use crate::data::{IDENTITY, LIFTED, SIGNAL, UNKEPT, beside, hear_copied};
+use crate::data::{IDENTITY, SIGNAL, UNKEPT, beside, hear_copied};
 use crate::files::FileSystems;
 use crate::progress::parted;
 use crate::retention::Stop;
-use crate::tools::Program;
-use crate::wal::segment_name;
-use crate::{Error, Instant, Position, Postgres, Settings, Upstream, elsewhere, files, leftovers};
+use crate::retention::remove_all;
+use crate::rewind_recovery::RECOVERED;
+use crate::rewind_wal::FETCHED;
+use crate::{Error, Instant, Position, Postgres, Setup, Upstream, elsewhere, files, leftovers};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -27,17 +27,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::task::spawn_blocking;
 
 /// What users write into a data directory by way of PostgreSQL. `pg_rewind` would bring the source's.
-const OWN: [&str; 4] = [BASE, "postgresql.auto.conf", "pg_ident.conf", OTHERS_IDENT];
+const OWN: [&str; 5] = [BASE, "pg_hba.conf", "postgresql.auto.conf", "pg_ident.conf", OTHERS_IDENT];
 
 /// What else it brings, and describes the source.
-const INHERITED: [&str; 6] =
-    [IDENTITY, UNKEPT, "postmaster.pid", "postmaster.opts", "recovery.signal", "primacy-aside.json"];
+const INHERITED: [&str; 7] = [
+    IDENTITY,
+    RECOVERED,
+    UNKEPT,
+    "postmaster.pid",
+    "postmaster.opts",
+    "recovery.signal",
+    "primacy-aside.json",
+];
 
 /// So much is copied between two looks at whether that is over.
 const PIECE: usize = 1 << 20;
-
-/// Where WAL is fetched to, in the folder of the WAL.
-const FETCHED: &str = "primacy-fetched";
 
 impl Postgres {
     /// Kills what a dead agent has left at work on the data directory that is there; a server is left alone. Before this
@@ -47,7 +51,8 @@ impl Postgres {
     /// If something is left at the deadline.
     pub async fn end_leftovers(&self, by: Instant) -> Result<(), Error> {
         leftovers::kill_tools(&self.settings.data_dir, by).await?;
-        leftovers::kill_tools(&self.settings.wal_dir().join(FETCHED), by).await
+        leftovers::kill_tools(&self.settings.wal_dir().join(FETCHED), by).await?;
+        remove_all(self.settings.wal_stash()?, by).await
     }
 
     /// Brings the data directory back to the history of a primary that writes this timeline, to be started as a standby.
@@ -79,6 +84,8 @@ impl Postgres {
         settings.check_target(&control)?;
         settings.write_passfile()?;
         settings.ask_source(source, &control, by).await?;
+        settings.rewind_login(source, by).await?;
+        self.reserve_slot(source, by).await;
         self.keep_unarchived(by).await?;
         if !control.at_rest {
             self.recover(by).await?;
@@ -95,33 +102,24 @@ impl Postgres {
             let same = format!("its source is on timeline {}, too", control.checkpoint.timeline);
             return Err(Error::Unrewindable(same));
         }
+        self.collect_wal(source, timeline, &control, by).await?;
+        let login = settings.rewind_login(source, by).await?;
+        self.warn_of_user_slots();
         let own = settings.own_files()?;
         let places = || elsewhere::places(&settings.data_dir);
         let at_once =
             if files::can_sync_at_once() { Some(FileSystems::open(places()?).await?) } else { None };
         begin().map_err(Error::io("write down that a rewind begins"))?;
-        if self.run_pg_rewind(source, &control, by).await? {
+        if self.run_pg_rewind(source, &login, &control, by).await? {
+            self.unstash_wal(control.segment).await.map_err(in_pieces)?;
             self.fetch_wal(source, before, by).await.map_err(in_pieces)?;
         }
+        remove_all(settings.wal_stash().map_err(in_pieces)?, by).await.map_err(in_pieces)?;
         self.make_ours(&own).await.map_err(in_pieces)?;
         match at_once {
             Some(systems) => systems.sync(places().map_err(in_pieces)?).await.map_err(in_pieces),
             None => Ok(()),
         }
-    }
-
-    /// Recovers to the end of the WAL that is there. Afterwards it is at rest as a primary, but for the signal.
-    async fn recover(&self, by: Instant) -> Result<(), Error> {
-        let dir = &self.settings.data_dir;
-        // Nothing of it runs, so whatever this file says is of the past; PostgreSQL would respect a reused number.
-        files::remove(&dir.join("postmaster.pid"))?;
-        let _signal = Lifted::lift(dir)?;
-        // The checkpoints at its end would remove the WAL from where the histories parted.
-        let single = self.settings.program("postgres").args(["--single", "-c", "wal_keep_size=1000TB"]);
-        let single = single.arg("-D").arg(dir).arg("template1");
-        let mut work = self.begin("recover to the end of the WAL");
-        let ended = single.watch(&mut work, by, |_, _| false).await?;
-        if ended.succeeded { Ok(()) } else { Err(Error::Unrecovered(ended.into_error().to_string())) }
     }
 
     /// Copies WAL that wasn't archived yet: `pg_rewind` would delete it, and nobody else may have it (hazard C08). A
@@ -162,12 +160,18 @@ impl Postgres {
     }
 
     /// Says whether anything was changed.
-    async fn run_pg_rewind(&self, source: &Upstream, control: &Control, by: Instant) -> Result<bool, Error> {
+    async fn run_pg_rewind(
+        &self,
+        source: &Upstream,
+        login: &str,
+        control: &Control,
+        by: Instant,
+    ) -> Result<bool, Error> {
         let rewind = self.settings.program("pg_rewind").arg("-D").arg(&self.settings.data_dir);
         // It would sync file by file.
         let rewind = rewind.args(files::can_sync_at_once().then_some("--no-sync"));
         let rewind = rewind.args(["--progress", "--no-ensure-shutdown", "--source-server"]);
-        let rewind = rewind.arg(self.settings.rewind_conninfo(source));
+        let rewind = rewind.arg(login);
         let mut work = self.begin("rewind");
         let (mut reads, mut changes) = (false, false);
         let ended = rewind.watch(&mut work, by, |line, work| {
@@ -183,6 +187,8 @@ impl Postgres {
         match ended.await {
             Ok(ended) if ended.succeeded => Ok(changes),
             Ok(ended) if changes => Err(in_pieces(ended.into_error())),
+            // For example, the last connection slot was taken just now.
+            Ok(ended) if ended.err.contains("connection to server") => Err(ended.into_error()),
             Ok(ended) => {
                 let why = ended.into_error();
                 // If the source can still be asked, it isn't the source.
@@ -193,47 +199,6 @@ impl Postgres {
             Err(why) if reads => Err(in_pieces(why)),
             Err(why) => Err(why),
         }
-    }
-
-    /// Fetches the WAL that the source has written meanwhile: `pg_rewind` copies each segment as it is at some time, and
-    /// what it copied later is consistent only behind that. So it comes up without a source, as a copy does.
-    ///
-    /// The source has to keep its WAL for as long as all this takes, by a slot or by `wal_keep_size`.
-    async fn fetch_wal(&self, source: &Upstream, from: Position, by: Instant) -> Result<(), Error> {
-        let (settings, folder) = (&self.settings, self.settings.wal_dir().join(FETCHED));
-        let control = settings.control(by).await?;
-        // The end may lie behind the header of a page that has no record yet.
-        settings.query(source, "SELECT pg_logical_emit_message(true, 'primacy', 'rewound')", by).await?;
-        // The source may have one of its own, of a rewind that it never finished.
-        drop(fs::remove_dir_all(&folder));
-        DirBuilder::new().mode(0o700).create(&folder).map_err(Error::io("make a folder for WAL"))?;
-        // It goes on behind the last whole segment that it finds.
-        let before = from.lsn.saturating_sub(control.segment);
-        let seed = folder.join(segment_name(from.timeline, before, control.segment));
-        let seeded = File::create(&seed).and_then(|file| file.set_len(control.segment));
-        seeded.map_err(Error::io("say where the WAL begins"))?;
-        let receive = settings.program("pg_receivewal").arg("-D").arg(&folder);
-        let receive =
-            receive.args(["--no-loop", "--no-password", "--endpos", &shown(control.recovery_end.lsn)]);
-        let application = format!("{} is rewound", settings.name);
-        let receive =
-            receive.arg("-d").arg(settings.conninfo_of(&settings.replication, &application, source));
-        let mut work = self.begin("fetch the WAL written meanwhile");
-        receive.watch(&mut work, by, |_, _| false).await?.success()?;
-        files::remove(&seed)?;
-        self.take_fetched(&folder)
-    }
-
-    fn take_fetched(&self, folder: &Path) -> Result<(), Error> {
-        let failed = || Error::io("take the fetched WAL");
-        for entry in fs::read_dir(folder).map_err(failed())? {
-            let path = entry.map_err(failed())?.path();
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            let name = name.trim_end_matches(".partial");
-            fs::rename(&path, self.settings.wal_dir().join(name)).map_err(failed())?;
-        }
-        fs::remove_dir(folder).map_err(failed())?;
-        files::sync_parent(folder)
     }
 
     /// Removes what describes the source, and puts back what is ours. The label that `pg_rewind` leaves is needed.
@@ -253,7 +218,7 @@ impl Postgres {
     }
 }
 
-impl Settings {
+impl Setup {
     /// Fails if no rewind can ever bring it back.
     fn check_target(&self, control: &Control) -> Result<(), Error> {
         let not = |why: &str| Err(Error::Unrewindable(why.to_owned()));
@@ -285,38 +250,12 @@ impl Settings {
 
     /// Where the WAL of the source ends. Fails unless this directory can be rewound from it now.
     async fn ask_source(&self, source: &Upstream, own: &Control, by: Instant) -> Result<Position, Error> {
-        let allowed =
-            REWIND_CALLS.map(|call| format!("has_function_privilege({}, 'EXECUTE')", literal(call)));
-        let question = format!(
-            "SELECT pg_is_in_recovery(), (SELECT system_identifier FROM pg_control_system()), \
+        let question = "SELECT pg_is_in_recovery(), (SELECT system_identifier FROM pg_control_system()), \
              (SELECT timeline_id FROM pg_control_checkpoint()), \
              CASE WHEN pg_is_in_recovery() THEN '' ELSE substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) END, \
-             CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END, {}",
-            allowed.join(" AND ")
-        );
-        let said = self.query(source, &question, by).await?;
+             CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END";
+        let said = self.query(source, question, by).await?;
         judge(&said, own)
-    }
-
-    /// Asks another member as the user that may read files there, with what a connection needs of TLS. Returns the fields of
-    /// its answer, with `|` between them.
-    pub(crate) async fn query(
-        &self,
-        source: &Upstream,
-        question: &str,
-        by: Instant,
-    ) -> Result<String, Error> {
-        let psql: Program = self.program("psql").args(["-X", "-A", "-t", "-q", "--no-password"]);
-        let psql = psql.arg("-d").arg(self.rewind_conninfo(source));
-        // It answers at once, or is frozen.
-        let by = by.min(Instant::now() + self.stall);
-        let said = psql.args(["-c", "SET synchronous_commit = local", "-c", question]).run(by).await?;
-        Ok(said.trim_end_matches('\n').to_owned())
-    }
-
-    /// To compile how `pg_rewind` asks for the source's files takes a second or two, and to run it a few milliseconds.
-    fn rewind_conninfo(&self, source: &Upstream) -> String {
-        self.conninfo_of(&self.rewind, &self.name, source) + " dbname='postgres' options='-c jit=off'"
     }
 }
 
@@ -324,7 +263,7 @@ impl Settings {
 fn judge(said: &str, own: &Control) -> Result<Position, Error> {
     let unfit = |why: &str| Error::Unfit(format!("can't be rewound from there: {why}"));
     let fields: Vec<&str> = said.trim().split('|').collect();
-    let [in_recovery, system_id, checkpoint, timeline, lsn, allowed] = fields[..] else {
+    let [in_recovery, system_id, checkpoint, timeline, lsn] = fields[..] else {
         return Err(unfit("it says something unknown about itself"));
     };
     if in_recovery != "f" {
@@ -339,40 +278,20 @@ fn judge(said: &str, own: &Control) -> Result<Position, Error> {
     if checkpoint.parse() != Ok(position.timeline) {
         return Err(unfit(&format!("it has no checkpoint on timeline {} yet", position.timeline)));
     }
-    if allowed != "t" {
-        let calls = REWIND_CALLS.join(", ");
-        return Err(unfit(&format!(
-            "the rewind user may not read files there. On the primary: GRANT EXECUTE ON FUNCTION {calls} TO it"
-        )));
-    }
     Ok(position)
 }
 
 /// From where it has begun to change files, it isn't whole before the end.
 fn in_pieces(why: Error) -> Error {
-    Error::Unrewindable(format!("it was begun and not finished: {why}"))
+    Error::Unrewindable(format!("{INTERRUPTED}: {why}"))
 }
 
-/// `standby.signal` is away for as long as this lives, and there afterwards: single-user mode refuses to start with it, and
-/// without it a recovered directory would pass for that of a primary that was stopped in order, or of a standby that
-/// somebody promoted. So another file stands for it meanwhile, should nobody be left to put it back.
-struct Lifted<'a>(&'a Path);
+const INTERRUPTED: &str = "it was begun and not finished";
 
-impl Lifted<'_> {
-    fn lift(data_dir: &Path) -> Result<Lifted<'_>, Error> {
-        files::replace(&data_dir.join(LIFTED), b"")?;
-        files::remove(&data_dir.join(SIGNAL))?;
-        Ok(Lifted(data_dir))
-    }
-}
-
-impl Drop for Lifted<'_> {
-    fn drop(&mut self) {
-        let signal = self.0.join(SIGNAL);
-        let back = fs::rename(self.0.join(LIFTED), &signal).map_err(Error::io("put standby.signal back"));
-        if let Err(error) = back.and_then(|()| files::sync_parent(&signal)) {
-            tracing::warn!(%error, "a file is not where it was");
-        }
+impl Error {
+    /// Whether a rewind failed after it may have changed files. After any other failure the data directory is intact.
+    pub fn is_interrupted_rewind(&self) -> bool {
+        matches!(self, Error::Unrewindable(why) if why.starts_with(INTERRUPTED))
     }
 }
 

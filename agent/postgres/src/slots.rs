@@ -2,8 +2,8 @@
 //!
 //! A standby makes its slot itself, at its source, before it streams: to name one that isn't there would be to stream
 //! only once somebody else has made it, and to fill the source's log until then. Where it can't have one it streams
-//! without; unless commits wait for it, when it names one at once. The primary makes the slots of members that have none, after its
-//! promotion and later, and drops those of members that are none any more.
+//! without; unless commits wait for it, when it names one at once. Every server has a slot for each other member, so that
+//! a new primary has reserved their WAL before its promotion.
 //!
 //! Users may have permanent ones, for a `pg_receivewal` say. Each member has them: those of a standby follow the primary's, so that
 //! whoever reads through one can go on after a failover.
@@ -12,6 +12,7 @@
 //! names are kept in a file in the data directory. No other slot is ever touched. The names are Patroni's, so a cluster
 //! that was Patroni's keeps its slots.
 
+use crate::aside::names_in;
 use crate::config::literal;
 use crate::{Error, Instant, Postgres, Upstream, files};
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,6 +65,14 @@ impl Postgres {
         if self.written_timeline(by).await?.is_none() {
             return Err(Error::Unfit("a standby keeps no slots for others".to_owned()));
         }
+        self.ensure_slots(members, by).await
+    }
+
+    /// The same on a server of either role. On a standby, the caller has to [advance](Postgres::advance_slot) them.
+    ///
+    /// # Errors
+    /// If a slot cannot be created or dropped; the others are still handled.
+    pub async fn ensure_slots(&self, members: &BTreeSet<String>, by: Instant) -> Result<(), Error> {
         let others = members.iter().filter(|name| **name != self.settings.name);
         let mut wanted: BTreeSet<String> = others.map(|name| slot_name(name)).collect();
         wanted.extend(self.permanent_slots());
@@ -109,31 +118,19 @@ impl Postgres {
         if wanted.is_empty() {
             return Ok(());
         }
-        let names: Vec<String> = wanted.iter().map(|name| literal(name)).collect();
-        let question = format!(
-            "SELECT slot_name || ' ' || restart_lsn FROM pg_replication_slots \
-             WHERE slot_type = 'physical' AND restart_lsn IS NOT NULL AND slot_name IN ({})",
-            names.join(", ")
-        );
-        let said = self.settings.query(source, &question, by).await?;
+        let positions = self.source_slots(source, by).await?;
         // What keeps nothing any more was just dropped, and is made anew.
         let there = self.slots(by).await?;
         let mut known = self.members_slots()?;
         known.extend(wanted.iter().cloned());
         self.set_members_slots(&known).await?;
-        for (name, lsn) in said.lines().filter_map(|line| line.split_once(' ')) {
-            let is_there = there.contains_key(name);
-            let name = literal(name);
-            if !is_there {
-                let statement = format!("SELECT pg_create_physical_replication_slot({name}, true)");
+        for (name, lsn) in positions.iter().filter(|(name, _)| wanted.contains(*name)) {
+            if !there.contains_key(name) {
+                let statement =
+                    format!("SELECT pg_create_physical_replication_slot({}, true)", literal(name));
                 self.execute("make a slot", &statement, by).await?;
             }
-            let target = format!("LEAST({}::pg_lsn, pg_last_wal_replay_lsn())", literal(lsn));
-            let statement = format!(
-                "SELECT pg_replication_slot_advance(slot_name, {target}) FROM pg_replication_slots \
-                 WHERE slot_name = {name} AND NOT active AND restart_lsn < {target}"
-            );
-            self.execute("move a slot", &statement, by).await?;
+            self.advance_slot(name, *lsn, by).await?;
         }
         Ok(())
     }
@@ -149,7 +146,7 @@ impl Postgres {
     /// on, so they would keep WAL for ever.
     pub(crate) async fn leave_slots(&self, by: Instant) -> Result<(), Error> {
         let mut known = self.members_slots()?;
-        if known.is_empty() {
+        if known.is_empty() || self.settings.options.standby_slots {
             return Ok(());
         }
         let mut there = self.slots(by).await?;
@@ -195,21 +192,44 @@ impl Postgres {
         Ok(slots.collect())
     }
 
-    /// Makes this member's slot at a source; says whether it is there.
-    /// It keeps WAL from the first answer of the stream on; until then it is one that keeps nothing.
+    /// Creates this member's slot on a source before streaming. Returns whether it exists.
     pub(crate) async fn ask_for_slot(&self, source: &Upstream, by: Instant) -> bool {
-        let settings = &self.settings;
-        let name = slot_name(&settings.name);
-        let ask = async {
-            let program = settings.program("pg_receivewal").args(["--create-slot", "--if-not-exists"]);
-            let program = program.args(["--no-password", "--slot", &name, "-d", &settings.conninfo(source)]);
-            program.run(by.min(Instant::now() + ASK)).await
+        let created = self.create_slot(source, by.min(Instant::now() + ASK)).await;
+        created
+            .inspect_err(|error| tracing::debug!(%error, "has no slot at its source, and streams without"))
+            .is_ok()
+    }
+
+    /// Makes a source retain WAL for this member from now on, before a clone or a rewind. Returns whether it does.
+    pub async fn reserve_slot(&self, source: &Upstream, by: Instant) -> bool {
+        let created = async {
+            self.settings.write_passfile()?;
+            self.create_slot(source, by).await
         };
-        let asked = ask.await;
-        if let Err(error) = &asked {
-            tracing::debug!(%error, "has no slot at its source, and streams without");
+        let warn =
+            |error: &Error| tracing::warn!(%error, "no slot on the source, which may remove WAL too early");
+        created.await.inspect_err(warn).is_ok()
+    }
+
+    async fn create_slot(&self, source: &Upstream, by: Instant) -> Result<(), Error> {
+        const DUPLICATE_OBJECT: &str = " 42710:";
+        let command =
+            format!("CREATE_REPLICATION_SLOT \"{}\" PHYSICAL RESERVE_WAL", slot_name(&self.settings.name));
+        match self.settings.replication_command(source, &command, by).await {
+            Err(Error::Program { words, .. }) if words.contains(DUPLICATE_OBJECT) => Ok(()),
+            result => result.map(drop),
         }
-        asked.is_ok()
+    }
+
+    /// `pg_rewind` removes all slots, because their positions may lie on the abandoned history.
+    pub(crate) fn warn_of_user_slots(&self) {
+        let managed = self.members_slots().unwrap_or_default();
+        for name in names_in(&self.settings.data_dir.join("pg_replslot")).unwrap_or_default() {
+            let slot = name.to_string_lossy();
+            if !managed.contains(&*slot) && !slot.starts_with("primacy_") {
+                tracing::warn!(%slot, "pg_rewind removes this replication slot; create it on the leader if it is needed");
+            }
+        }
     }
 
     fn members_slots(&self) -> Result<BTreeSet<String>, Error> {

@@ -9,7 +9,7 @@ use crate::config::quoted;
 use crate::process::wait;
 use crate::slots::slot_name;
 use crate::wal::{Forks, segment_name};
-use crate::{Error, Instant, Postgres, Settings, Upstream, files};
+use crate::{Error, Instant, Postgres, Setup, Upstream, files};
 use std::fmt::Write as _;
 
 /// The file's name, as it is included.
@@ -55,7 +55,7 @@ impl Postgres {
     }
 }
 
-impl Settings {
+impl Setup {
     /// Says where WAL comes from and goes to, for the next reload.
     pub(crate) async fn write_sources(&self, sources: &Sources<'_>) -> Result<(), Error> {
         if self.says(sources)? {

@@ -1,6 +1,6 @@
 //! PostgreSQL's programs as children that never outlive their order, with all that they start.
 
-use crate::progress::{Work, pulse};
+use crate::progress::Work;
 use crate::{Error, Instant, Settings};
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process_group, set_parent_process_death_signal};
 use std::ffi::{OsStr, OsString};
@@ -236,7 +236,9 @@ impl Running {
                 }
                 line.clear();
             }
-            work.feel(self.0.id().and_then(pulse));
+            if let Some(pid) = self.0.id() {
+                work.observe(pid);
+            }
             work.check()?;
         }
         Ok((self.0.wait().await.map_err(failed())?.success(), said))

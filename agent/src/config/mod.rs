@@ -373,7 +373,7 @@ fn build(file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<
 
 /// Further options of `pg_basebackup`, without those that the agent sets; the file's own go over those for all members.
 fn options_of_copies(sections: [&raw::Options; 2], ignored: &mut Vec<String>) -> Vec<String> {
-    const OURS: [&str; 15] = [
+    const OURS: [&str; 14] = [
         "pgdata",
         "format",
         "wal-method",
@@ -385,7 +385,6 @@ fn options_of_copies(sections: [&raw::Options; 2], ignored: &mut Vec<String>) ->
         "no-password",
         "write-recovery-conf",
         "checkpoint",
-        "waldir",
         "tablespace-mapping",
         "slot",
         "create-slot",

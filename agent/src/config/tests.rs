@@ -110,9 +110,9 @@ fn options_for_copies_are_the_users_but_for_a_few() {
     let settings = Settings::parse(&with("{max-rate: 100M}")).expect("a good file");
     assert_eq!(settings.bootstrap.basebackup, ["max-rate=100M"]);
     let settings =
-        Settings::parse(&with("[{waldir: /x}, {verbose: true}, {no-sync: false}]")).expect("a good file");
+        Settings::parse(&with("[{pgdata: /x}, {verbose: true}, {no-sync: false}]")).expect("a good file");
     assert_eq!(settings.bootstrap.basebackup, ["verbose"]);
-    assert!(settings.ignored.contains(&"postgresql.basebackup.waldir".to_owned()));
+    assert!(settings.ignored.contains(&"postgresql.basebackup.pgdata".to_owned()));
 }
 
 #[test]

@@ -97,7 +97,7 @@ impl Local {
         if full != self.full.replace(full) {
             let at = self.settings.postgres.data_dir.display();
             if full {
-                tracing::error!("less than 16 MB are free for {at} or its pg_wal: make room");
+                tracing::error!("the volume of {at} or its pg_wal is full or about to be: make room");
             } else {
                 tracing::info!("there is room again for {at}");
             }

@@ -4,8 +4,8 @@ use super::{LOOK, Local, failure, saved, unsaved};
 use crate::clock::{instant, now};
 use primacy_core::instance::{Failure, Instance, Order, Saved};
 use primacy_core::store::View;
-use primacy_core::{Epoch, Name, Span, lineage};
-use primacy_postgres::{Forks, Found as AtRest, Instant, Position};
+use primacy_core::{Epoch, Name, Node, Span, lineage, rejoin};
+use primacy_postgres::{Forks, Found as AtRest, Instant, Position, Upstream};
 
 /// How long a new primary's checkpoint may take. One that isn't done by then goes on in PostgreSQL all the same.
 const CHECKPOINT: Span = Span::secs(3_600);
@@ -31,7 +31,7 @@ impl Local {
                 saved::forget_mending(data_dir).map_err(unsaved)
             }
             // It may be in pieces: the marker stays, if there is one.
-            Err(error @ primacy_postgres::Error::Unrewindable(_)) => Err(failure(error)),
+            Err(error) if error.is_interrupted_rewind() => Err(failure(error)),
             // It may lie in what will pass: no room, no memory, a limit. Another copy would meet the same.
             Err(error @ primacy_postgres::Error::Unrecovered(_)) => {
                 let since = self.unrecovered.get().unwrap_or_else(now);
@@ -46,9 +46,44 @@ impl Local {
             // The data are still their own.
             Err(error) => {
                 saved::forget_mending(data_dir).map_err(unsaved)?;
+                let may_retry = !matches!(error, primacy_postgres::Error::Unrewindable(_));
+                if may_retry && self.is_refused_too_long(&source, by).await {
+                    tracing::warn!(%error, "the leader accepts no SQL session for pg_rewind; re-cloning instead");
+                    return Err(Failure::Hopeless);
+                }
                 Err(failure(error))
             }
         }
+    }
+
+    /// Waits for a source that could be cloned to accept a session for `pg_rewind`. Returns whether that timed out.
+    async fn is_refused_too_long(&self, source: &Upstream, by: Instant) -> bool {
+        let (since, mut timeout) = (now(), None);
+        while self.postgres.source_refuses_rewind(source, by).await {
+            if timeout.is_none() {
+                let limit = rejoin::rewind_timeout(self.postgres.data_bytes(by).await.unwrap_or(0));
+                tracing::warn!(
+                    "the leader accepts no SQL session for pg_rewind: check the rewind role's password, grants and \
+                     pg_hba.conf line, and free connection slots; re-cloning in {limit} otherwise"
+                );
+                timeout = Some(limit);
+            }
+            if Some(now().since(since)) >= timeout {
+                return true;
+            }
+            tokio::time::sleep_until(instant(now() + Span::secs(1))).await;
+        }
+        false
+    }
+
+    /// Lets a former primary start after an abandoned rewind: its recovery has only extended its own timeline.
+    pub(super) fn accept_own_recovery(&self) -> Result<(), Failure> {
+        let Some(end) = self.postgres.end_before_recovery().map_err(failure)? else { return Ok(()) };
+        let has_led = |node: &Node| {
+            node.view().epochs.get(&Epoch(end.timeline)).is_some_and(|it| it.holder == self.settings.name)
+        };
+        let has_led = self.board.look().node.as_ref().is_some_and(has_led);
+        if has_led { self.postgres.accept_local_wal().map_err(failure) } else { Ok(()) }
     }
 
     /// Moves the data directory aside, with all that is known about it.
@@ -60,14 +95,19 @@ impl Local {
             // Nothing is told as lost that stays.
             return Err(Failure::TooLate);
         }
-        let why = match (&*self.last.borrow(), order.left) {
+        // The whole timeline then counts as diverged. The actual loss was reported before the recovery.
+        let abandoned = matches!(*self.last.borrow(), Instance::Stopped { signal: false, .. })
+            && matches!(self.postgres.end_before_recovery(), Ok(Some(_)));
+        let left = order.left.filter(|_| !abandoned);
+        let why = match (&*self.last.borrow(), left) {
+            _ if abandoned => "recovery for an abandoned rewind wrote local WAL".to_owned(),
             (Instance::Incomplete, _) => "half-made: a copy or a rewind was interrupted".to_owned(),
             (_, Some(left)) => format!("it left the elected history at {left}"),
             (_, None) => {
                 "another copy takes its place: as asked, or because WAL that it needs is gone".to_owned()
             }
         };
-        let aside = self.describe(&why, order.left, half(order)).await;
+        let aside = self.describe(&why, left, half(order)).await;
         let aside = self.postgres.set_aside(&aside, may, by).await.map_err(failure)?;
         tracing::warn!(path = %aside.display(), "moved the data directory aside");
         saved::forget_mending(&self.settings.postgres.data_dir).map_err(unsaved)

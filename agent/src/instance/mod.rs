@@ -17,10 +17,12 @@ pub mod missing;
 #[cfg(test)]
 mod parity;
 pub mod progress;
+mod reclaim;
 pub mod resting;
 pub mod saved;
 mod search;
 mod setup;
+mod slot_upkeep;
 mod slots;
 mod storage;
 mod volume;
@@ -239,6 +241,7 @@ impl Local {
             Op::Rewind(from) => self.rewind(from, order).await,
             Op::SetAside => self.set_aside(order).await,
             Op::StartStandby => {
+                self.accept_own_recovery()?;
                 self.source.replace(None);
                 self.postgres.start_standby(&below, by).await.map_err(failure)
             }
@@ -297,12 +300,14 @@ impl Local {
         let of_leader = self.board.look().copy_leader;
         if let Some((standby, address)) = spared.filter(|_| !of_leader) {
             tracing::info!("copies {standby}, as it has the tag clonefrom");
-            match self.postgres.clone_from(&address, identity, by).await {
+            // The new standby will stream from the leader.
+            self.postgres.reserve_slot(&source, by).await;
+            match self.clone_with_room(&address, identity, by).await {
                 Ok(()) => return Ok(()),
                 Err(error) => tracing::warn!(%error, "no copy of {standby}: copies {from}"),
             }
         }
-        self.postgres.clone_from(&source, identity, by).await.map_err(failure)?;
+        self.clone_with_room(&source, identity, by).await.map_err(failure)?;
         self.board.look().copy_leader = false;
         Ok(())
     }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 /// The adapter for the instance that these settings describe.
 pub(super) fn adapter(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<Postgres> {
     let mut options = Options::default();
+    options.standby_slots = true;
     options.database.clone_from(&settings.postgres.database);
     options.bootstrap_hba.clone_from(&settings.postgres.bootstrap_hba);
     Ok(Postgres::with_options(postgres_settings(settings, run_dir)?, options))

@@ -1,13 +1,17 @@
-//! What a primary is told and asked now and then: slots for the members that are known, so that it keeps WAL for them, and
-//! whose commits don't wait for standbys.
+//! Schedules the upkeep of replication slots, and decides which members have one. On a primary, the same task checks
+//! for commits that do not wait for standbys.
 
+use super::slot_upkeep::{Server, Upkeep, soon};
 use super::{LOOK, Local};
 use crate::board::Board;
 use crate::clock::{instant, now};
+use primacy_core::instance::Instance;
 use primacy_core::store::Rule;
 use primacy_core::{Node, Span, Time};
-use primacy_postgres::Postgres;
+use primacy_postgres::{Postgres, slot_name};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 /// Between two looks at the slots while the members stay the same.
@@ -23,13 +27,15 @@ pub(super) struct Slots {
     /// When each member was last there, as far as this agent has seen.
     present: BTreeMap<String, Time>,
     keeper: Option<JoinHandle<()>>,
+    upkeep: Arc<Mutex<Upkeep>>,
 }
 
 impl Slots {
     /// Whether nothing has to be done for these members just now.
     fn hold(&self, members: &BTreeSet<String>) -> bool {
         let busy = self.keeper.as_ref().is_some_and(|keeper| !keeper.is_finished());
-        busy || self.members == *members && self.at.is_some_and(|at| now().since(at) < SLOTS)
+        let interval = self.upkeep.try_lock().ok().and_then(|upkeep| upkeep.interval).unwrap_or(SLOTS);
+        busy || self.members == *members && self.at.is_some_and(|at| now().since(at) < interval)
     }
 }
 
@@ -62,44 +68,61 @@ impl Local {
             .is_some_and(names)
     }
 
+    /// The role for slot upkeep; `None` unless the server accepts connections.
+    fn server(&self, writable: bool) -> Option<Server> {
+        match &*self.last.borrow() {
+            Instance::Primary { followers, .. } if writable => Some(Server::Primary(
+                followers.iter().map(|(name, lsn)| (slot_name(name.as_str()), lsn.0)).collect(),
+            )),
+            // It was promoted after the last probe.
+            _ if writable => Some(Server::Primary(BTreeMap::new())),
+            Instance::Standby { ready: true, streaming, source, .. } => {
+                let source = source.as_ref().and_then(|(name, _)| self.upstream(name).ok());
+                Some(Server::Standby { source, streaming: *streaming })
+            }
+            _ => None,
+        }
+    }
+
     /// Keeps WAL for the members that are known, whether they are there or not, and for the users of permanent slots.
     pub(super) fn keep_slots(&self, writable: bool) {
-        let known: BTreeSet<String> = {
+        let mut known: BTreeSet<String> = {
             let seen = self.board.look();
             let view = seen.node.as_ref().map(|node| node.view());
             view.iter().flat_map(|view| view.members.keys()).map(ToString::to_string).collect()
         };
+        // A member has no record until its first clone is complete.
+        known.extend(self.directory.look().last_seen.keys().cloned());
         let there = self.directory.look().members.keys().cloned().collect();
         let settings = &self.settings.slots;
         let members =
             lasting(&mut self.slots.borrow_mut().present, &known, &there, now(), settings.member_ttl);
         let mut slots = self.slots.borrow_mut();
         if slots.writable != writable {
-            (slots.writable, slots.at) = (writable, None);
+            (slots.writable, slots.at, slots.upkeep) = (writable, None, Arc::default());
             slots.keeper.take().inspect(JoinHandle::abort);
         }
         if !writable {
             self.board.look().opted_out.clear();
         }
-        let source = self.source.borrow().as_ref().and_then(|(name, _)| self.upstream(name).ok());
-        let needless = if writable { members.is_empty() } else { source.is_none() };
-        if needless || slots.hold(&members) || self.is_paused() {
+        let Some(server) = self.server(writable).filter(|_| !members.is_empty() && !slots.hold(&members))
+        else {
             return;
-        }
-        let (postgres, by) = (self.postgres.clone(), instant(now() + LOOK));
+        };
+        let (postgres, upkeep, paused) = (self.postgres.clone(), Arc::clone(&slots.upkeep), self.is_paused());
         let (heard, unheard): (BTreeSet<_>, _) =
             members.iter().cloned().partition(|name| self.has_heard_of(name));
         let board = (writable && self.settings.core.acks > 0).then(|| self.board.clone());
         let keeper = tokio::spawn(async move {
-            let kept = match source.filter(|_| !writable) {
-                Some(source) => postgres.follow_slots(&source, by).await,
-                None => match postgres.with_slot(unheard, by).await {
-                    // Who may have been gone for years keeps a slot for its time, but gets no new one.
-                    Ok(unheard) => postgres.keep_slots(&(&heard | &unheard), by).await,
-                    Err(error) => Err(error),
-                },
+            let ensure = async {
+                // Who may have been gone for years keeps a slot for its time, but gets no new one.
+                let unheard = postgres.with_slot(unheard, soon()).await?;
+                postgres.ensure_slots(&(&heard | &unheard), soon()).await
             };
-            if let Err(error) = kept {
+            // During a pause the existing slots are still advanced and bounded, or they would fill the volume.
+            let ensured = if paused { Ok(()) } else { ensure.await };
+            let names = known.iter().map(|name| slot_name(name)).collect();
+            if let Err(error) = ensured.and(upkeep.lock().await.run(&postgres, &server, &names).await) {
                 tracing::warn!(%error, "not all slots are as they should be");
             }
             if let Some(board) = board {

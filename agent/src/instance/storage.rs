@@ -28,6 +28,9 @@ const FULL_BYTES: u64 = 16 << 20;
 /// It has room again with four times as much, so that a little that comes and goes changes nothing.
 const ROOMY_BYTES: u64 = 4 * FULL_BYTES;
 
+/// A volume that would run out of space within this time is full too: a switchover has to finish before then.
+const FULL_WITHIN: Span = Span::secs(15);
+
 /// See the [module](self).
 pub struct Storage {
     seen: Arc<Mutex<Seen>>,
@@ -41,12 +44,17 @@ struct Seen {
     writes: Option<Time>,
     /// Since when there has been no room.
     full: Option<Time>,
+    /// The previous measurement of the free bytes.
+    free: Option<(Time, u64)>,
 }
 
 impl Seen {
     fn see_room(&mut self, now: Time, free_bytes: u64) {
         let bound = if self.full.is_some() { ROOMY_BYTES } else { FULL_BYTES };
-        self.full = (free_bytes < bound).then(|| self.full.unwrap_or(now));
+        let (then, before) = self.free.replace((now, free_bytes)).unwrap_or((now, free_bytes));
+        let used_soon =
+            before.saturating_sub(free_bytes).saturating_mul(FULL_WITHIN.0) / now.since(then).0.max(1);
+        self.full = (free_bytes.saturating_sub(used_soon) < bound).then(|| self.full.unwrap_or(now));
     }
 }
 

@@ -6,7 +6,7 @@ mod run;
 mod scene;
 mod store;
 pub mod text;
-mod volume;
+pub(crate) mod volume;
 
 pub use catalogue::{ALL, Fault, QUICK, Story, find};
 pub use run::{Outcome, prepare, renew, run};

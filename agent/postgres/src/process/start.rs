@@ -27,6 +27,7 @@ impl Postgres {
     /// # Errors
     /// If it doesn't come up by the deadline.
     pub async fn start_standby(&self, runner: &impl Runner, by: Instant) -> Result<(), Error> {
+        self.refuse_local_wal(by).await?;
         if !files::is_there(&self.settings.data_dir.join(SIGNAL))? {
             files::replace(&self.settings.data_dir.join(UNKEPT), b"")?;
         }

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// A primary that has gone another way than its standby, which is elected.
-async fn parted(old: Node, name: &str) -> (Node, Node) {
+pub async fn parted(old: Node, name: &str) -> (Node, Node) {
     let elected = standby(name, &old).await;
     old.ask("CREATE TABLE t AS SELECT n, 'both' AS held FROM generate_series(1, 20000) AS n");
     elected.reaches(old.position().await).await;
@@ -18,14 +18,14 @@ async fn parted(old: Node, name: &str) -> (Node, Node) {
     (old, elected)
 }
 
-async fn elect(node: &Node) {
+pub async fn elect(node: &Node) {
     node.postgres.promote(2, soon()).await.unwrap();
     node.postgres.checkpoint(soon()).await.unwrap();
     node.ask("UPDATE t SET held = 'won' WHERE n % 3 = 0");
 }
 
 /// Starts it, which it does without a source, and lets it follow.
-async fn comes_back(node: &Node, source: &Node) {
+pub async fn comes_back(node: &Node, source: &Node) {
     node.postgres.start_standby(&node.runner, soon()).await.unwrap();
     node.postgres.follow(&source.upstream(), &Forks::new(), soon()).await.unwrap();
     node.reaches(source.position().await).await;

@@ -1,0 +1,58 @@
+//! Cloning another member with `pg_basebackup`.
+
+use crate::data::{IDENTITY, MAKING, SIGNAL, UNKEPT, hear_copied};
+use crate::progress::KeepAlive;
+use crate::wal::write_ancestors;
+use crate::{Error, Instant, Postgres, Upstream, files, slot_name};
+use serde_json::{Value, json};
+use std::convert::Infallible;
+
+impl Postgres {
+    /// Copies the data directory of another member, to be started as a standby.
+    ///
+    /// This member's slot on the source retains WAL from the start of the clone until the standby streams.
+    ///
+    /// # Errors
+    /// If a data directory exists, or `pg_basebackup` fails or stalls. No data directory is created then.
+    pub async fn clone_from(&self, source: &Upstream, identity: &Value, by: Instant) -> Result<(), Error> {
+        let settings = &self.settings;
+        let new = self.new_dir(by).await?;
+        let options = settings.with_wal_dir(&settings.basebackup, &settings.initdb)?;
+        settings.write_passfile()?;
+        let places = self.places_for(source, by).await?;
+        files::replace(&new.with_file_name(MAKING), json!(places).to_string().as_bytes())?;
+        let has_slot =
+            self.reserve_slot(source, by).await && !options.iter().any(|option| option == "--no-slot");
+        // Without either option it creates a temporary slot, and fails if none is free.
+        let slot =
+            if has_slot { format!("--slot={}", slot_name(&settings.name)) } else { "--no-slot".to_owned() };
+        let backup = settings.program("pg_basebackup").arg("-D").arg(&new);
+        let backup = backup.args(["-X", "stream", "--checkpoint=fast", "--no-password", "--progress", &slot]);
+        let backup = backup.arg("-d").arg(settings.transfer_conninfo("is copied", source)).args(options);
+        let mut work = self.begin("copy from another member");
+        let checkpoint = self.await_source_checkpoint(source, work.keep_alive(), by);
+        tokio::select! {
+            biased;
+            ended = backup.watch(&mut work, by, hear_copied) => ended?.success()?,
+            never = checkpoint => match never {},
+        }
+        for inherited in [IDENTITY, UNKEPT, "postmaster.pid", "postmaster.opts", "recovery.signal"] {
+            files::remove(&new.join(inherited))?;
+        }
+        files::replace(&new.join(SIGNAL), b"")?;
+        write_ancestors(&new.join("pg_wal"))?;
+        self.finish(&new, identity)
+    }
+
+    /// PostgreSQL reports no progress for the checkpoint that starts a backup, and a retry would wait for another one.
+    /// Until the first data arrives, each reply from the source therefore counts as progress.
+    async fn await_source_checkpoint(&self, source: &Upstream, work: KeepAlive, by: Instant) -> Infallible {
+        loop {
+            tokio::time::sleep(self.settings.stall / 6).await;
+            let is_waiting = self.progress().is_some_and(|progress| progress.total_bytes.is_none());
+            if is_waiting && self.settings.identify(source, by).await.is_ok() {
+                work.touch();
+            }
+        }
+    }
+}
