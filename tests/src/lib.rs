@@ -12,6 +12,7 @@
 //! | [`faults`] | the catalogue of faults, and how one is run |
 //! | [`chaos`] | faults drawn from a seed, at random moments, for as long as one likes |
 //! | [`cases`] | regression cases for the whole agent, each on a cluster of its own |
+//! | [`fence`] | fencing of a primary with many sessions |
 //! | [`shell`] | programs and SQL run inside a host |
 //! | [`backup`] | a WAL archive with backups and restores |
 //! | [`postgres`] | the choice of the PostgreSQL version |
@@ -29,6 +30,7 @@ pub mod chaos;
 pub mod client;
 pub mod dropin;
 pub mod faults;
+pub mod fence;
 pub(crate) mod front;
 pub mod host;
 pub mod journals;

@@ -90,6 +90,7 @@ pub const PARTS: &[Part] = &[
     part("clusters", When::Full, 3_600, &["@lab", "--name", "verify", "fault", "all", "--times", "3"]),
     part("cases", When::Usual, 1_800, &["@lab", "case", "quick"]),
     part("cases", When::Full, 7_200, &["@lab", "case", "all"]),
+    part("fence", When::Full, 1_800, &["@lab", "fence", "--load=idle,busy", "--kill=agent,guard,both"]),
     part("samples", When::Always, 900, &["@lab", "--name", "verify", "samples"]),
     part("tools", When::Full, 900, &["@lab", "--name", "verify", "tools"]),
     part("stories", When::Full, 900, &["@lab", "--name", "verify", "scenario"]),

@@ -13,7 +13,7 @@ use primacy_tests::network::{self, Host};
 use primacy_tests::report::{self, Live};
 use primacy_tests::time::Moment;
 use primacy_tests::tools::Tally;
-use primacy_tests::{cases, dropin, journals, packages, place, postgres};
+use primacy_tests::{cases, dropin, fence, journals, packages, place, postgres};
 
 /// Clusters of real etcd, agents and PostgreSQL on three hosts, with faults and clients that count.
 #[derive(Parser)]
@@ -95,6 +95,8 @@ enum Act {
         #[arg(long)]
         logs: bool,
     },
+    /// Checks that a primary with many sessions commits nothing after its lease deadline.
+    Fence(fence::Arguments),
     /// Plays stories of tests/scenarios on real processes, and judges what came of them.
     Scenario {
         /// Their names; all that a lab can play without.
@@ -172,6 +174,7 @@ fn act(arguments: Arguments, words: &[String]) -> Result<bool> {
             packages::check()?;
             Ok(tell(&cases::run(&cases::select(&names)?, &options, logs)))
         }
+        Act::Fence(arguments) => Ok(tell(&fence::run(&arguments, &options)?)),
         Act::Scenario { names, times } => fault(&options, &faults::text::named(&names)?, times, false),
         Act::Chaos { minutes, seed, logs } => chaos(&options, minutes, seed, logs),
         Act::Exec { host, command } => exec(&options.name, &host, &command),

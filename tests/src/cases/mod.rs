@@ -4,6 +4,7 @@ mod archive;
 mod basics;
 mod config;
 mod election;
+mod etcd;
 mod guard;
 pub mod harness;
 mod rejoin;
@@ -25,6 +26,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("archive", archive::CASES),
     ("config", config::CASES),
     ("election", election::CASES),
+    ("etcd", etcd::CASES),
     ("guard", guard::CASES),
     ("rejoin", rejoin::CASES),
     ("sql", sql::CASES),
