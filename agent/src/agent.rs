@@ -110,6 +110,7 @@ impl Here {
         place::check_owner(&data_dir)?;
         let run_dir = place::run_dir(&data_dir)?;
         let _lock = place::lock(&run_dir)?;
+        crate::formats::check_files(&data_dir, &run_dir)?;
         place::check_socket(&run_dir, settings.postgres.port)?;
         let listen = settings.rest.listen.to_string();
         let listener = match legacy {

@@ -4,6 +4,7 @@
 use crate::board::Board;
 use crate::clock::now;
 use primacy_core::{Node, Role};
+use primacy_postgres::format;
 use serde::{Deserialize, Serialize};
 use std::net::TcpListener;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -51,12 +52,16 @@ impl Legacy {
         let mut said = env::args_os();
         let mut next = process::Command::new("/proc/self/exe");
         next.arg0(said.next().unwrap_or_else(|| "primacy".into())).args(said);
-        next.env(VARIABLE, serde_json::json!(self).to_string()).stdin(OwnedFd::from(listener)).exec()
+        next.env(VARIABLE, serde_json::json!(format::versioned(self)).to_string())
+            .stdin(OwnedFd::from(listener))
+            .exec()
     }
 
     /// That of the agent before this one, if there was one in this process.
     pub fn inherited() -> Option<Legacy> {
-        let legacy: Legacy = serde_json::from_str(&env::var(VARIABLE).ok()?).ok()?;
+        let legacy: Legacy = format::decode(env::var(VARIABLE).ok()?.as_bytes())
+            .inspect_err(|error| tracing::warn!("{VARIABLE} is ignored: {error}"))
+            .ok()?;
         (legacy.process == process::id()).then_some(legacy)
     }
 

@@ -9,6 +9,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{LocalBoxFuture, ready};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use primacy_core::{Command, Epoch, Lsn, Name, Nonce, Plea, Promise, Span, Time};
+use primacy_postgres::format;
 use primacy_tls::Client;
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
@@ -55,7 +56,7 @@ impl Request {
         Command::Promise { epoch: self.epoch, nonce: self.nonce, ttl: self.ttl, end: self.end }
     }
 
-    /// What whoever has promised says.
+    /// The body of a positive reply. Agents of all releases compare it byte for byte, so its wording is protocol.
     pub fn accepted(&self) -> String {
         format!("Accepted: {} does not stand against {}", self.member, self.nonce)
     }
@@ -200,7 +201,7 @@ impl Ways {
         };
         let stream = TcpStream::connect(place).await.map_err(|error| format!("{address}: {error}"))?;
         let sender = over(tls, address, stream).await.map_err(failed)?;
-        let body = serde_json::to_string(request).unwrap_or_default();
+        let body = serde_json::to_string(&format::versioned(request)).unwrap_or_default();
         let answer = send(sender, &self.rest, address, "/failsafe", &body).await.map_err(failed)?;
         match answer {
             (200, said) if said == request.accepted() => Ok(()),

@@ -1,8 +1,12 @@
 //! Every input and every fact as lines of JSON, in a ring of two files, so that a decision can be replayed
 //! (`cargo sim journal`).
 
+pub mod reader;
+
 use crate::drain::Drain;
+use primacy_core::journal::CORE_VERSION;
 use primacy_core::{Boot, Config, Event, Input, Node, Time};
+use primacy_postgres::format;
 use serde_json::json;
 use std::cell::Cell;
 use std::fs::{File, OpenOptions};
@@ -30,8 +34,9 @@ impl Journal {
     ) -> std::io::Result<Journal> {
         let journal =
             Journal { drain: Drain::new("journal", Ring::open(path)?)?, dropped: 0.into(), bytes: 0.into() };
-        let at = crate::clock::calendar_now();
-        journal.write(&json!({"at": at, "start": {"boot": boot, "config": config, "saved": saved}}));
+        let mut line = header();
+        line["start"] = json!({"boot": boot, "config": config, "saved": saved});
+        journal.write(&line);
         Ok(journal)
     }
 
@@ -43,7 +48,10 @@ impl Journal {
         }
         self.write(&json!({"t": now, "input": input}));
         if self.bytes.get() >= FILE_BYTES_MAX / 4 {
-            self.write(&json!({"at": crate::clock::calendar_now(), "t": now, "node": node}));
+            let mut line = header();
+            line["t"] = json!(now);
+            line["node"] = json!(node);
+            self.write(&line);
             self.bytes.set(0);
         }
     }
@@ -64,6 +72,11 @@ impl Journal {
         self.bytes.set(self.bytes.get() + text.len() as u64);
         self.drain.send(text);
     }
+}
+
+/// The first fields of a start or snapshot line. Readers find the beginning of such a line by `at`.
+fn header() -> serde_json::Value {
+    json!({"at": crate::clock::calendar_now(), "version": format::VERSION, "core": CORE_VERSION})
 }
 
 struct Ring {

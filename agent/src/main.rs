@@ -33,6 +33,7 @@ mod config;
 mod drain;
 mod events;
 mod failsafe;
+mod formats;
 #[cfg(test)]
 mod fuzz;
 mod instance;

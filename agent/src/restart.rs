@@ -9,7 +9,7 @@ use crate::patroni;
 use jiff::{SignedDuration, Timestamp};
 use primacy_core::effect::Reply;
 use primacy_core::{Command, Node, Role};
-use primacy_postgres::files;
+use primacy_postgres::{files, format};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::fs;
@@ -20,6 +20,9 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
+
+/// The file in the run directory that holds a scheduled restart.
+pub const FILE: &str = "restart.json";
 
 /// Between two looks at the calendar.
 const LOOK: Duration = Duration::from_millis(500);
@@ -112,8 +115,8 @@ pub enum Forgotten {
 impl Restarts {
     /// Goes on with what an earlier agent was asked for.
     pub fn begin(board: Board, run_dir: &Path) -> Restarts {
-        let file = run_dir.join("restart.json");
-        let kept = fs::read(&file).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        let file = run_dir.join(FILE);
+        let kept = fs::read(&file).ok().and_then(|text| format::decode(&text).ok());
         board.look().scheduled_restart = kept;
         Restarts { board, file, alone: Arc::default() }
     }
@@ -127,7 +130,7 @@ impl Restarts {
         if self.board.look().scheduled_restart.is_some() {
             return Ok(false);
         }
-        files::write(self.file.clone(), serde_json::to_vec(one)?).await?;
+        files::write(self.file.clone(), format::encode(one)?).await?;
         self.board.look().scheduled_restart = Some(one.clone());
         Ok(true)
     }

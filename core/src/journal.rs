@@ -45,3 +45,22 @@ impl Start {
         Node::new(Arc::new(self.config), self.boot, self.saved)
     }
 }
+
+/// Identifies the core's behaviour. Increase it in a release whose core can react differently to the same inputs.
+pub const CORE_VERSION: u32 = 2;
+
+/// The fields of a start or snapshot line that identify the writer, readable even if the rest of the line is not.
+#[derive(serde::Deserialize)]
+pub struct Header {
+    /// Other lines lack this field, and so do not parse as a header.
+    #[serde(rename = "at")]
+    _at: String,
+    core: Option<u32>,
+}
+
+impl Header {
+    /// The writer's [`CORE_VERSION`].
+    pub fn core_version(&self) -> u32 {
+        self.core.unwrap_or(1)
+    }
+}

@@ -9,7 +9,7 @@ use crate::world::Move;
 use crate::world::agent::word;
 use anyhow::{Context, Result, bail};
 use primacy_core::effect::Effect;
-use primacy_core::journal::Line;
+use primacy_core::journal::{CORE_VERSION, Header, Line};
 use primacy_core::{Event, Input, Node, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -49,13 +49,18 @@ impl Replayed {
     /// # Errors
     /// A line that makes no sense, with its number.
     pub fn journal(&mut self, text: &str) -> Result<()> {
-        let mut life = None;
+        let (mut life, mut note) = (None, String::new());
         for (line, number) in text.lines().zip(1..) {
             // An agent may have been killed in the middle of a line, and the next one goes on behind it.
             let line = line.find("{\"at\":").map_or(line, |start| &line[start..]);
-            let line =
-                serde_json::from_str(line).with_context(|| format!("line {number} is of no journal"))?;
+            if let Ok(header) = serde_json::from_str(line) {
+                note = version_note(&header).map(|note| format!(" ({note})")).unwrap_or_default();
+            }
+            let line = serde_json::from_str(line)
+                .with_context(|| format!("line {number} is of no journal{note}"))?;
+            let before = self.wrong.len();
             self.line(&mut life, line, number);
+            self.wrong[before..].iter_mut().for_each(|difference| difference.push_str(&note));
         }
         Ok(())
     }
@@ -134,6 +139,13 @@ impl Replayed {
     }
 }
 
+fn version_note(header: &Header) -> Option<String> {
+    let version = header.core_version();
+    (version != CORE_VERSION).then(|| {
+        format!("written by core version {version}, replayed by {CORE_VERSION}: an exact replay needs the release that wrote it")
+    })
+}
+
 /// Replays these files, those of one folder as the journal of one agent.
 ///
 /// # Errors
@@ -162,6 +174,12 @@ pub fn replay(files: &[PathBuf], story: bool) -> Result<Replayed> {
 /// As [`replay`], or a journal that the core doesn't agree with.
 pub fn command(files: &[PathBuf], story: bool) -> Result<()> {
     let all = replay(files, story)?;
+    for file in files {
+        let text = std::fs::read_to_string(file)?;
+        if let Some(note) = text.lines().find_map(|line| version_note(&serde_json::from_str(line).ok()?)) {
+            println!("{}: {note}", file.display());
+        }
+    }
     print!("{}", all.story.as_deref().unwrap_or_default());
     println!(
         "{} lives, {} inputs; {} lines passed over, lines lost {} times",
@@ -190,7 +208,7 @@ mod tests {
         let mut config = Config::new("a".into(), Span::secs(5));
         config.priority = 0;
         let mut node = Node::new(Arc::new(config.clone()), Boot(1), Saved::default());
-        let start = json!({"at": "today", "start": {"boot": 1, "config": config, "saved": Saved::default()}});
+        let start = json!({"at": "today", "core": CORE_VERSION, "start": {"boot": 1, "config": config, "saved": Saved::default()}});
         let mut lines =
             vec![json!({"t": 1, "event": Event::Stopped}).to_string(), format!("{{\"t\":3,\"in{start}")];
         let foreign = json!({"performed": [1, {"failure": null, "found": {"instance": {"foreign": "not_postgres"}, "saved": Saved::default()}}]});
@@ -203,7 +221,7 @@ mod tests {
                     lines.push(json!({"t": t, "event": event}).to_string());
                 }
             }
-            lines.push(json!({"at": "today", "t": t, "node": node}).to_string());
+            lines.push(json!({"at": "today", "core": CORE_VERSION, "t": t, "node": node}).to_string());
         }
         let mut text: String = lines.iter().map(|line| format!("{line}\n")).collect();
         if let Some(told) = told {
@@ -257,6 +275,13 @@ mod tests {
         assert!(wrong[0].contains("before, and the agent didn't"), "{wrong:?}");
         let lost = replayed(&text(Some("{\"t\":9,\"dropped\":3}\n{\"t\":10,\"input\":\"wake\"}\n")));
         assert_eq!((lost.lost, lost.passed_over, lost.wrong.len()), (1, 2, 0), "{lost:?}");
+    }
+
+    #[test]
+    fn a_difference_names_another_core_version() {
+        let current = text(Some("{\"t\":9,\"event\":\"stopped\"}\n"));
+        let wrong = replayed(&current.replace(&format!("\"core\":{CORE_VERSION},"), "")).wrong;
+        assert!(wrong[0].contains("written by core version 1"), "{wrong:?}");
     }
 
     #[test]

@@ -158,7 +158,7 @@ impl Postgres {
         let elsewhere = parts(found, number, counted).await;
         let manifest =
             Manifest { from: dir.clone(), bytes, elsewhere, boot: Uptime::now(), aside: aside.clone() };
-        let text = serde_json::to_vec_pretty(&manifest)
+        let text = serde_json::to_vec_pretty(&crate::format::versioned(&manifest))
             .map_err(|why| Error::Io { what: "write a manifest".to_owned(), why: why.into() })?;
         files::replace(&manifest_of(&path), &text)?;
         if !may() {
@@ -247,9 +247,8 @@ fn read_manifest(path: &Path, name: &str) -> Result<SetAside, String> {
 /// The manifest in this file.
 pub(crate) fn manifest_in(path: &Path) -> Result<Manifest, String> {
     match files::read(path) {
-        Ok(Some(text)) => {
-            serde_json::from_str(&text).map_err(|why| format!("{} makes no sense: {why}", path.display()))
-        }
+        Ok(Some(text)) => crate::format::decode(text.as_bytes())
+            .map_err(|why| format!("{} makes no sense: {why}", path.display())),
         Ok(None) => Err("it has no manifest".to_owned()),
         Err(why) => Err(why.to_string()),
     }

@@ -20,6 +20,7 @@ mod defaults;
 mod elsewhere;
 mod fallback;
 pub mod files;
+pub mod format;
 #[cfg(test)]
 mod fuzz;
 mod hba;

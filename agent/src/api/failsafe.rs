@@ -4,10 +4,12 @@ use super::{Answer, Api};
 use crate::failsafe::Request;
 use axum::http::StatusCode;
 use primacy_core::effect::Reply;
+use primacy_postgres::format;
 use serde_json::Value;
 
 pub(super) fn parse(body: &[u8]) -> Result<Request, Answer> {
-    serde_json::from_slice(body).map_err(|_| {
+    format::check(body).map_err(|newer| Answer::text(StatusCode::BAD_REQUEST, newer.to_string()))?;
+    format::decode(body).map_err(|_| {
         let expected =
             "expected a JSON object with scope, member, epoch, nonce, ttl and end, as agents send it";
         Answer::text(StatusCode::BAD_REQUEST, expected)

@@ -3,24 +3,14 @@
 
 use super::{Code, ExplainArgs, Failure, print, settings};
 use crate::instance::missing;
+use crate::journal::reader::{Moment, moment};
 use crate::place;
 use jiff::{SignedDuration, Timestamp};
 use primacy_core::instance::Instance;
-use primacy_core::journal::Line;
-use primacy_core::{Node, Span, Time};
+use primacy_core::{Name, Node, Time};
 use std::fmt::Write as _;
 use std::fs;
 use std::io::ErrorKind;
-
-/// What the journal has of a moment.
-struct Moment {
-    /// The node after the last input before it.
-    node: Node,
-    /// The moment on the node's clock.
-    now: Time,
-    /// What it told around it, and when.
-    told: Vec<(Timestamp, String)>,
-}
 
 pub(super) fn run(args: &ExplainArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
@@ -33,72 +23,34 @@ pub(super) fn run(args: &ExplainArgs) -> Result<(), Failure> {
         Err(none) if none.kind() == ErrorKind::NotFound => Ok(String::new()),
         Err(why) => Err(not_done(format!("{}: {why}", run_dir.join(name).display()))),
     };
-    let journal = read("journal.old")? + &read("journal.jsonl")?;
+    let (old, current) = (read("journal.old")?, read("journal.jsonl")?);
     let at = args.at.unwrap_or_else(Timestamp::now);
     let around = SignedDuration::from_secs(args.around.into());
-    let moment = moment(&journal, at, around).ok_or_else(|| {
+    let moment = moment(&[("journal.old", &old), ("journal.jsonl", &current)], at, around);
+    if !moment.covered {
         let place = run_dir.display();
-        not_done(format!("the journal of this host's agent, in {place}, has nothing of that time"))
-    })?;
-    print(&explained(&moment, at, &settings.prefix))
-}
-
-/// Lives through the journal up to this moment, and hears what is told until a while after it.
-fn moment(journal: &str, at: Timestamp, around: SignedDuration) -> Option<Moment> {
-    let mut node: Option<Node> = None;
-    // One moment on both clocks.
-    let mut anchor: Option<(Time, Timestamp)> = None;
-    let mut begins: Option<Timestamp> = None;
-    let mut found: Option<(Node, Time)> = None;
-    let mut told = Vec::new();
-    for line in journal.lines() {
-        // An agent may have been killed in the middle of a line, and the next one goes on behind it.
-        let line = line.find("{\"at\":").map_or(line, |start| &line[start..]);
-        let Ok(line) = serde_json::from_str::<Line>(line) else { continue };
-        let calendar = line.at.as_ref().and_then(|at| at.parse().ok());
-        if let Some(start) = line.start {
-            (node, anchor, begins) = (Some(start.node()), None, calendar);
-            continue;
-        }
-        if let Some(begun) = begins.take().or(calendar) {
-            anchor = Some((line.t, begun));
-        }
-        let Some((t, calendar)) = anchor else { continue };
-        let micros = i64::try_from(line.t.0).unwrap_or_default() - i64::try_from(t.0).unwrap_or_default();
-        let Ok(when) = calendar.checked_add(SignedDuration::from_micros(micros)) else { continue };
-        if when.duration_since(at) > around {
-            break;
-        }
-        if let Some(event) = line.event.filter(|_| at.duration_since(when) <= around) {
-            told.push((when, event.to_string()));
-        }
-        if let Some(whole) = line.node {
-            node = Some(*whole);
-        }
-        if line.dropped.is_some() {
-            node = None;
-        }
-        if let (Some(node), Some(input)) = (&mut node, line.input) {
-            drop(node.handle(line.t, input));
-        }
-        if when <= at {
-            let since = Span(u64::try_from(at.duration_since(when).as_micros()).unwrap_or_default());
-            found = node.clone().map(|node| (node, line.t + since));
-        }
+        let why = format!("the journal of this host's agent, in {place}, has nothing of that time");
+        return Err(not_done([vec![why], moment.notes].concat().join("; ")));
     }
-    let (node, now) = found?;
-    Some(Moment { node, now, told })
+    print(&explained(&moment, &settings.name, at, &settings.prefix))
 }
 
-fn explained(moment: &Moment, at: Timestamp, prefix: &str) -> String {
-    let Moment { node, now, told } = moment;
-    let mut text = format!("{} at {at}\n", node.config().me);
+fn explained(moment: &Moment, name: &Name, at: Timestamp, prefix: &str) -> String {
+    let name = moment.state.as_ref().map_or(name, |(node, _)| &node.config().me);
+    let mut text = format!("{name} at {at}\n");
     let mut line =
         |title: &str, what: String| writeln!(text, "{title:7}{what}").expect("writing to a string");
-    line("is", format!("{}; {}", node.role().word(), postgres(node.instance())));
-    line("knows", leader(node, *now));
-    line("why", why(node, *now, prefix));
-    for (when, sentence) in told {
+    if let Some((node, now)) = &moment.state {
+        line("is", format!("{}; {}", node.role().word(), postgres(node.instance())));
+        line("knows", leader(node, *now));
+        line("why", why(node, *now, prefix));
+    } else {
+        line("note", "the member's state cannot be recomputed; only recorded events are shown".to_owned());
+    }
+    for note in &moment.notes {
+        line("note", note.clone());
+    }
+    for (when, sentence) in &moment.events {
         let mark = if *when > at { " and then" } else { "" };
         line("told", format!("{when:.3}{mark}  {sentence}"));
     }
@@ -171,7 +123,7 @@ mod tests {
     use super::*;
     use primacy_core::instance::Saved;
     use primacy_core::store::View;
-    use primacy_core::{Boot, Config, Effect, Input};
+    use primacy_core::{Boot, Config, Effect, Input, Span};
     use serde_json::{Value, json};
     use std::sync::Arc;
 
@@ -202,8 +154,8 @@ mod tests {
 
     fn said(journal: &str, at: &str) -> Option<String> {
         let at = at.parse().expect("a time");
-        let moment = moment(journal, at, SignedDuration::from_secs(5))?;
-        Some(explained(&moment, at, "/service/x/"))
+        let moment = moment(&[("journal.jsonl", journal)], at, SignedDuration::from_secs(5));
+        moment.covered.then(|| explained(&moment, &"a".into(), at, "/service/x/"))
     }
 
     #[test]

@@ -341,6 +341,7 @@ async fn store(settings: &Settings) -> Result<(Found, Vec<(Vec<u8>, i64)>), Fail
         .read(Keys::prefix(paths.prefix.clone()), deadline)
         .await
         .map_err(|error| Failure(Code::Unreachable, error.to_string()))?;
+    crate::formats::check_records(&paths, &range.entries).map_err(|why| Failure(Code::NotDone, why))?;
     let directory = Directory::default();
     see_all(&paths, &directory, &range.entries);
     let beat = range.entries.iter().find(|entry| paths.meaning(&entry.key) == Meaning::Record(Key::Beat));

@@ -7,6 +7,7 @@ use crate::board::Notes;
 use crate::clock::calendar_now;
 use primacy_core::Position;
 use primacy_core::instance::Instance;
+use primacy_postgres::format;
 use primacy_postgres::{Aside, Instant, Loss, files};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder};
@@ -43,7 +44,8 @@ impl Lost {
 
     /// As it is published: every read of the store's records carries it.
     fn publish(&self, notes: &mut Notes) {
-        notes.insert(self.key(), serde_json::to_value(self.summary()).unwrap_or_default());
+        notes
+            .insert(self.key(), serde_json::to_value(format::versioned(&self.summary())).unwrap_or_default());
     }
 }
 
@@ -123,7 +125,7 @@ fn keep(folder: &Path, lost: &Lost) -> io::Result<PathBuf> {
     if path.try_exists()? {
         return Ok(path);
     }
-    files::replace(&path, &serde_json::to_vec_pretty(lost)?).map_err(io::Error::other)?;
+    files::replace(&path, &serde_json::to_vec_pretty(&format::versioned(lost))?).map_err(io::Error::other)?;
     Ok(path)
 }
 
@@ -138,7 +140,7 @@ fn kept(folder: &Path) -> io::Result<Vec<Lost>> {
     let files = paths.iter().filter(|path| path.extension().is_some_and(|extension| extension == "json"));
     let read = files.filter_map(|path| {
         let lost = fs::read(path).map_err(|error| error.to_string());
-        let lost = lost.and_then(|text| serde_json::from_slice(&text).map_err(|error| error.to_string()));
+        let lost = lost.and_then(|text| format::decode(&text).map_err(|error| error.to_string()));
         lost.inspect_err(|error| tracing::warn!(path = %path.display(), error, "is no report of a loss")).ok()
     });
     let mut losses: Vec<Lost> = read.collect();

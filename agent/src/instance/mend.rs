@@ -26,7 +26,7 @@ impl Local {
             Ok(()) => {
                 self.unrecovered.set(None);
                 let whole = Saved { mending: false, ..order.saved.clone() };
-                let identity = serde_json::to_value(&whole).map_err(|why| unsaved(why.into()))?;
+                let identity = saved::identity(&whole).map_err(|why| unsaved(why.into()))?;
                 self.postgres.set_identity(&identity).await.map_err(failure)?;
                 saved::forget_mending(data_dir).map_err(unsaved)
             }

@@ -226,7 +226,7 @@ impl Local {
         }
         let by = instant(order.until);
         let below = Below { guard: &self.guard, epoch: order.epoch, until: order.until };
-        let identity = || serde_json::to_value(&order.saved).unwrap_or_default();
+        let identity = || saved::identity(&order.saved).unwrap_or_default();
         match &order.op {
             Op::Look => Ok(()),
             Op::Initdb => {
@@ -386,7 +386,7 @@ impl Local {
         if known.unwrap_or_default().copy != order.saved.copy {
             return Err(failed("save", &"another copy of the data lies there"));
         }
-        let identity = serde_json::to_value(&order.saved).map_err(|why| failed("save", &why))?;
+        let identity = saved::identity(&order.saved).map_err(|why| failed("save", &why))?;
         self.postgres.set_identity(&identity).await.map_err(failure)
     }
 

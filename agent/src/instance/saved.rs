@@ -4,7 +4,7 @@
 
 use primacy_core::CopyId;
 use primacy_core::instance::Saved;
-use primacy_postgres::files;
+use primacy_postgres::{files, format};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -34,7 +34,7 @@ pub fn load(data_dir: &Path, run_dir: &Path) -> io::Result<Saved> {
 /// # Errors
 /// The old file may still be there then.
 pub async fn store(dir: &Path, saved: &Saved) -> io::Result<()> {
-    files::keep(dir.join(FILE), serde_json::to_vec(saved)?).await.map_err(io::Error::other)
+    files::keep(dir.join(FILE), format::encode(saved)?).await.map_err(io::Error::other)
 }
 
 /// Whether this says anything about a copy of the data. One that nobody has described may be somebody else's, and nothing
@@ -43,12 +43,20 @@ pub fn describes(saved: &Saved) -> bool {
     saved.copy != CopyId(0) || !saved.lineage.is_empty()
 }
 
+/// The content of [`FILE`], for the PostgreSQL adapter to write.
+///
+/// # Errors
+/// If it cannot be serialized.
+pub fn identity(saved: &Saved) -> serde_json::Result<serde_json::Value> {
+    serde_json::to_value(format::versioned(saved))
+}
+
 fn write(path: &Path, saved: &Saved) -> io::Result<()> {
-    files::replace(path, &serde_json::to_vec(saved)?).map_err(io::Error::other)
+    files::replace(path, &format::encode(saved)?).map_err(io::Error::other)
 }
 
 /// What lies beside a data directory that is being mended. Inside, `pg_rewind` would replace it by its source's.
-fn marker(data_dir: &Path) -> PathBuf {
+pub fn marker(data_dir: &Path) -> PathBuf {
     let mut name = data_dir.as_os_str().to_owned();
     name.push(".mending");
     PathBuf::from(name)
@@ -85,9 +93,12 @@ pub fn read(dir: &Path) -> io::Result<Option<Saved>> {
 
 fn read_file(path: &Path) -> io::Result<Option<Saved>> {
     match std::fs::read(path) {
-        Ok(text) => serde_json::from_slice(&text).map(Some).map_err(|error| {
+        Ok(text) => format::decode(&text).map(Some).map_err(|error| {
             let shown = path.display();
-            let why = format!("{shown} makes no sense: {error}. {}", remedy(path));
+            let why = match format::check(&text) {
+                Ok(()) => format!("{shown} makes no sense: {error}. {}", remedy(path)),
+                Err(newer) => format!("{shown}: {newer}"),
+            };
             io::Error::new(ErrorKind::InvalidData, why)
         }),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),

@@ -5,6 +5,7 @@
 
 use super::Local;
 use primacy_core::instance::{Failure, Instance};
+use primacy_postgres::format;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
@@ -37,7 +38,8 @@ impl Local {
         let data_dir = self.settings.postgres.data_dir.clone();
         match self.postgres.mount_point() {
             Ok(mount_point) => {
-                let noted = serde_json::to_value(Seen { data_dir, mount_point }).unwrap_or_default();
+                let noted = serde_json::to_value(format::versioned(&Seen { data_dir, mount_point }))
+                    .unwrap_or_default();
                 self.board.look().notes.insert(key, noted);
             }
             Err(error) => tracing::debug!(%error, "where the data lies isn't noted"),
@@ -48,6 +50,9 @@ impl Local {
     pub(super) fn check_volume(&self) -> Result<(), Failure> {
         let key = self.volume_key();
         let noted = self.directory.look().notes.get(&key).cloned();
+        if let Some(Err(newer)) = noted.as_ref().map(|note| format::check(note.to_string().as_bytes())) {
+            return Err(Failure::Other(format!("{}primacy/{key}: {newer}", self.settings.prefix).into()));
+        }
         let Some(seen) = noted.and_then(|noted| serde_json::from_value::<Seen>(noted).ok()) else {
             return Ok(());
         };
@@ -72,6 +77,12 @@ impl Local {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_version_1_note_is_read_whole() {
+        use crate::formats::tests::{etcd_value, round_trip};
+        assert_eq!(round_trip::<Seen>(&etcd_value("primacy/volumes/")).mount_point, Path::new("/"));
+    }
 
     #[test]
     fn only_a_file_system_that_is_gone_from_above_the_data_is_missed() {

@@ -227,7 +227,12 @@ impl Mirror {
             if noted.get(name) == Some(value) {
                 continue;
             }
-            if self.directory.look().notes.get(name) != Some(value) {
+            let stored = self.directory.look().notes.get(name).cloned();
+            if let Some(Err(newer)) =
+                stored.as_ref().map(|note| primacy_postgres::format::check(note.to_string().as_bytes()))
+            {
+                tracing::warn!("{} is not updated: {newer}", self.paths.note(name));
+            } else if stored.as_ref() != Some(value) {
                 let key = self.paths.note(name);
                 self.client.put(key, value.to_string(), None, Instant::now() + PATIENCE).await?;
             }

@@ -6,6 +6,7 @@
 use primacy_core::store::{At, Initialize, Key, Leader, Record, View};
 use primacy_core::{Boot, Epoch, Name, Revision, SystemId};
 use primacy_etcd::KeyValue;
+use primacy_postgres::format;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -154,15 +155,15 @@ fn foreign(key: &str) -> Meaning {
 /// The value of a record.
 pub fn encode(record: &Record) -> Vec<u8> {
     let encoded = match record {
-        Record::Initialize(v) => serde_json::to_vec(v),
-        Record::Reign(v) => serde_json::to_vec(v),
-        Record::Beat(v) => serde_json::to_vec(v),
-        Record::Rule(v) => serde_json::to_vec(v),
-        Record::Switchover(v) => serde_json::to_vec(v),
+        Record::Initialize(v) => format::encode(v),
+        Record::Reign(v) => format::encode(v),
+        Record::Beat(v) => format::encode(v),
+        Record::Rule(v) => format::encode(v),
+        Record::Switchover(v) => format::encode(v),
         Record::Leader(v) => Ok(v.name.as_ref().map(|name| name.as_str().into()).unwrap_or_default()),
-        Record::Epoch(v) => serde_json::to_vec(v),
-        Record::Pledge(v) => serde_json::to_vec(v),
-        Record::Member(v) => serde_json::to_vec(v),
+        Record::Epoch(v) => format::encode(v),
+        Record::Pledge(v) => format::encode(v),
+        Record::Member(v) => format::encode(v),
     };
     // The core's types have text keys and plain values only, so they always have a JSON form.
     encoded.unwrap_or_default()
@@ -171,7 +172,7 @@ pub fn encode(record: &Record) -> Vec<u8> {
 /// The record behind a key.
 pub fn decode(key: &Key, path: &[u8], value: &[u8]) -> Result<Record, Garbage> {
     fn json<T: serde::de::DeserializeOwned>(value: &[u8], record: fn(T) -> Record) -> Result<Record, String> {
-        serde_json::from_slice(value).map(record).map_err(|error| error.to_string())
+        format::decode(value).map(record).map_err(|error| error.to_string())
     }
     let record = match key {
         Key::Initialize => json(value, Record::Initialize),
@@ -193,7 +194,8 @@ pub fn decode(key: &Key, path: &[u8], value: &[u8]) -> Result<Record, Garbage> {
         true => Err("no epoch could follow it, as PostgreSQL has no more timelines".to_owned()),
     });
     let path = || String::from_utf8_lossy(path).into_owned();
-    record.map_err(|why| Garbage { key: path(), why, decides: decides(key) })
+    // A record that is merely left out could be overwritten, which must not happen to one in a newer format.
+    record.map_err(|why| Garbage { key: path(), why, decides: decides(key) || format::check(value).is_err() })
 }
 
 /// Whether it is of an epoch that no reign can get to: whoever stood for the one after it would have no number.

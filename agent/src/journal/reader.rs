@@ -1,0 +1,147 @@
+//! Reconstructs a moment from a journal, which another release may have written.
+//!
+//! Recorded events are always shown. The node's state is recomputed by the core, and is used only while the core
+//! reproduces the recorded events.
+
+use jiff::{SignedDuration, Timestamp};
+use primacy_core::journal::{CORE_VERSION, Header, Line};
+use primacy_core::{Effect, Event, Node, Span, Time};
+use primacy_postgres::format;
+use serde_json::Value;
+
+/// Without the node's state, this many events from before the requested interval are shown in its place.
+const EARLIER_EVENTS: usize = 8;
+
+/// The journal's account of a moment.
+#[derive(Default)]
+pub struct Moment {
+    /// Whether the journal begins before the moment.
+    pub covered: bool,
+    /// The node after the last input before the moment, and the moment on its clock.
+    pub state: Option<(Node, Time)>,
+    /// The events around the moment.
+    pub events: Vec<(Timestamp, String)>,
+    /// Reasons why the account may be incomplete.
+    pub notes: Vec<String>,
+}
+
+/// Reads journal files, given as name and content with the oldest first, up to `around` after `at`.
+pub fn moment(files: &[(&str, &str)], at: Timestamp, around: SignedDuration) -> Moment {
+    let (mut moment, mut parser, mut clock, mut replay) =
+        (Moment::default(), Parser::default(), Clock::default(), Replay::default());
+    let (mut now, mut core) = (Time(0), CORE_VERSION);
+    let lines = files.iter().flat_map(|(file, text)| text.lines().zip(1..).map(move |line| (file, line)));
+    for (file, (text, number)) in lines {
+        let Some((line, unknown_event)) = parser.parse(text, file, number) else { continue };
+        let Some(when) = clock.calendar_time(&line) else { continue };
+        if when.duration_since(at) > around {
+            break;
+        }
+        let event = line.event.as_ref().map(Event::to_string).or(unknown_event);
+        moment.events.extend(event.map(|event| (when, event)));
+        if when <= at {
+            now = line.t + Span(u64::try_from(at.duration_since(when).as_micros()).unwrap_or_default());
+            (moment.covered, core) = (true, parser.core.unwrap_or(CORE_VERSION));
+            replay.apply(line);
+        }
+    }
+    moment.state = replay.node.map(|node| (node, now));
+    let earlier = moment.events.iter().take_while(|(when, _)| at.duration_since(*when) > around).count();
+    moment.events.drain(..earlier.saturating_sub(if moment.state.is_some() { 0 } else { EARLIER_EVENTS }));
+    if core != CORE_VERSION {
+        moment.notes.push(format!(
+            "the journal was written by core version {core}, and this is version {CORE_VERSION}: events are shown as \
+             recorded, but recomputed reasons can differ"
+        ));
+    }
+    if let Some(first) = parser.first_error {
+        moment.notes.push(format!("unreadable lines: {}; the first is {first}", parser.errors));
+    }
+    moment
+}
+
+#[derive(Default)]
+struct Parser {
+    /// From the last header.
+    core: Option<u32>,
+    newer: Option<format::Newer>,
+    errors: usize,
+    first_error: Option<String>,
+}
+
+impl Parser {
+    /// Returns the readable part of a line, and the JSON of an event that this release does not know.
+    fn parse(&mut self, text: &str, file: &str, number: usize) -> Option<(Line, Option<String>)> {
+        // A killed agent can leave half a line, to which the next agent appends its header.
+        let text = text.find("{\"at\":").map_or(text, |start| &text[start..]);
+        if let Ok(header) = serde_json::from_str::<Header>(text) {
+            (self.core, self.newer) = (Some(header.core_version()), format::check(text.as_bytes()).err());
+        }
+        let error = match (self.newer, serde_json::from_str(text)) {
+            (Some(newer), _) => newer.to_string(),
+            (None, Ok(line)) => return Some((line, None)),
+            (None, Err(error)) => error.to_string(),
+        };
+        self.errors += 1;
+        self.first_error.get_or_insert_with(|| format!("{file}:{number}: {error}"));
+        let json: Value = serde_json::from_str(text).ok()?;
+        // A replay can continue past a snapshot or an event, but not past a missing input.
+        let skippable = self.newer.is_none() && (json.get("node").is_some() || json.get("event").is_some());
+        let line = Line {
+            t: Time(json["t"].as_u64().unwrap_or_default()),
+            at: json["at"].as_str().map(String::from),
+            start: None,
+            node: None,
+            input: None,
+            event: None,
+            dropped: (!skippable).then_some(1),
+        };
+        Some((line, json.get("event").map(Value::to_string)))
+    }
+}
+
+/// Maps the node's clock to the calendar.
+#[derive(Default)]
+struct Clock {
+    calendar: Option<Timestamp>,
+    /// The node's time at `calendar`. A start line has none, so the next line supplies it.
+    anchor: Option<Time>,
+}
+
+impl Clock {
+    fn calendar_time(&mut self, line: &Line) -> Option<Timestamp> {
+        if let Some(calendar) = line.at.as_ref().and_then(|at| at.parse().ok()) {
+            *self = Clock { calendar: Some(calendar), anchor: Some(line.t).filter(|t| *t != Time(0)) };
+            return self.calendar;
+        }
+        let elapsed = line.t.0.checked_sub(self.anchor.get_or_insert(line.t).0)?;
+        self.calendar?.checked_add(SignedDuration::from_micros(elapsed.try_into().ok()?)).ok()
+    }
+}
+
+#[derive(Default)]
+struct Replay {
+    node: Option<Node>,
+    /// The events of the last input; `None` if the replay began after that input.
+    events: Option<Vec<Event>>,
+}
+
+impl Replay {
+    fn apply(&mut self, line: Line) {
+        if let Some(node) = line.start.map(|start| start.node()).or(line.node.map(|node| *node)) {
+            *self = Replay { node: Some(node), events: None };
+        }
+        if let (Some(node), Some(input)) = (&mut self.node, line.input) {
+            let events = node.handle(line.t, input).into_iter().filter_map(|effect| match effect {
+                Effect::Tell(event) => Some(event),
+                _ => None,
+            });
+            self.events = Some(events.collect());
+        }
+        let diverged =
+            line.event.zip(self.events.as_ref()).is_some_and(|(event, events)| !events.contains(&event));
+        if diverged || line.dropped.is_some() {
+            *self = Replay::default();
+        }
+    }
+}
