@@ -98,7 +98,7 @@ impl Archive {
     /// Prepares the repository. With pgBackRest, archiving fails until this or [`Archive::backup`] has run.
     pub fn initialize(&self, primary: &Shell) -> Result<()> {
         if self.tool == Tool::PgBackRest {
-            primary.sh(&format!("{} --pg1-socket-path=$PGHOST stanza-create", pgbackrest(&self.root)))?;
+            primary.sh(&format!("{} --pg1-socket-path=$PGHOST stanza-create", pgbackrest(&self.root))).context("create the stanza (if pgBackRest is older than this PostgreSQL, put a newer one first in PATH)")?;
         }
         Ok(())
     }
@@ -123,8 +123,7 @@ impl Archive {
 
     /// Switches to a new WAL segment and waits until the finished one is archived. Returns its name.
     pub fn flush(&self, primary: &Shell, seconds: u64) -> Result<String> {
-        primary.sql("SELECT pg_logical_emit_message(false, 'lab', 'flush')")?;
-        let segment = primary.sql("SELECT pg_walfile_name(pg_switch_wal() - 1)")?;
+        let segment = switch_wal(primary)?;
         wait_until(&format!("{segment} is archived"), seconds, || Ok(self.files().contains(&segment)))?;
         Ok(segment)
     }
@@ -161,8 +160,16 @@ impl Archive {
     }
 }
 
+/// Finishes the current WAL segment and returns its name.
+pub(crate) fn switch_wal(primary: &Shell) -> Result<String> {
+    primary.sql("SELECT pg_logical_emit_message(false, 'lab', 'flush')")?;
+    primary.sql("SELECT pg_walfile_name(pg_switch_wal() - 1)")
+}
+
 fn pgbackrest(root: &str) -> String {
-    format!("pgbackrest --config={root}/pgbackrest.conf --stanza=lab --pg1-path=\"$HOME/data\"")
+    let program = crate::place::program("pgbackrest").unwrap_or_else(|| "pgbackrest".into());
+    let program = program.display();
+    format!("'{program}' --config={root}/pgbackrest.conf --stanza=lab --pg1-path=\"$HOME/data\"")
 }
 
 fn collect_wal(directory: &Path, files: &mut BTreeSet<String>) {

@@ -16,7 +16,7 @@ use crate::keeper::protocol::{Reply, Request, Signal, Status, Target};
 use crate::keeper::{self, janitor};
 use crate::network::{CLIENT, Host, NODES, Rule};
 use crate::time::Moment;
-use crate::{packages, place, postgres};
+use crate::{packages, place, postgres, released};
 
 /// What a lab is started with.
 #[derive(Clone, Debug)]
@@ -39,7 +39,8 @@ pub struct Lab {
 }
 
 /// The files of a host that tell what happened on it.
-const KEPT: [&str; 7] = [
+const KEPT: [&str; 8] = [
+    "postgres/pgbench.log",
     "postgres/restore.log",
     "agent.log",
     "etcd.log",
@@ -247,7 +248,11 @@ pub fn again_as_root(arguments: &[String]) -> Result<bool> {
     let own = std::env::current_exe()?;
     let status = Command::new("sudo")
         .args(["-n", "env", &agent])
-        .args(std::env::var(postgres::VARIABLE).map(|choice| format!("{}={choice}", postgres::VARIABLE)))
+        .args(
+            [postgres::VARIABLE, released::VARIABLE]
+                .iter()
+                .flat_map(|name| std::env::var(name).map(|value| format!("{name}={value}"))),
+        )
         .arg(own)
         .args(arguments)
         .status()

@@ -16,6 +16,7 @@
 //! | [`shell`] | programs and SQL run inside a host |
 //! | [`backup`] | a WAL archive with backups and restores |
 //! | [`postgres`] | the choice of the PostgreSQL version |
+//! | [`released`] | the released agent, for upgrade cases |
 //! | [`record`] | what the agents logged: how reigns began, and by which way nodes came back |
 //! | [`journals`] | the agents' journals, given to the core once more |
 //! | [`report`] | the same outcome for people and as JSON |
@@ -43,6 +44,7 @@ pub mod parts;
 pub mod place;
 pub mod postgres;
 pub mod record;
+pub mod released;
 pub mod report;
 pub mod shell;
 pub mod time;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 
 use crate::keeper::processes;
-use crate::{packages, place};
+use crate::{packages, place, postgres};
 
 /// In which runs a part takes place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,6 +94,10 @@ pub const PARTS: &[Part] = &[
     part("samples", When::Always, 900, &["@lab", "--name", "verify", "samples"]),
     part("tools", When::Full, 900, &["@lab", "--name", "verify", "tools"]),
     part("stories", When::Full, 900, &["@lab", "--name", "verify", "scenario"]),
+    part("postgres-14", When::Full, 3_600, &["@verify", "--postgres", "14", "tests", "clusters", "cases"]),
+    part("postgres-16", When::Full, 3_600, &["@verify", "--postgres", "16", "tests", "clusters", "cases"]),
+    part("postgres-17", When::Full, 3_600, &["@verify", "--postgres", "17", "tests", "clusters", "cases"]),
+    part("postgres-18", When::Full, 3_600, &["@verify", "--postgres", "18", "tests", "clusters", "cases"]),
 ];
 
 const CLIPPY: &[&str] =
@@ -135,7 +139,9 @@ impl Part {
 
     /// Where its output goes.
     pub fn log(&self) -> PathBuf {
-        place::target().join("verify").join(format!("{}.log", self.name))
+        let major = std::env::var_os(postgres::VARIABLE).and_then(|_| postgres::major().ok());
+        let suffix = major.map(|major| format!("-{major}")).unwrap_or_default();
+        place::target().join("verify").join(format!("{}{suffix}.log", self.name))
     }
 
     fn command(&self, command: &[&str]) -> Result<String> {

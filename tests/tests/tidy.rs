@@ -76,6 +76,7 @@ mod tidy {
                 || root().join(name).is_file()
                 || root().join("sim/mistakes").join(name).with_extension("patch").is_file()
                 || primacy_tests::faults::find(name).is_some()
+|| primacy_tests::cases::select(std::slice::from_ref(name)).is_ok()
         };
         let missing: Vec<&String> = witnesses.iter().filter(|name| !exists(name)).collect();
         assert!(missing.is_empty(), "docs/hazards.md names what isn't there: {missing:#?}");

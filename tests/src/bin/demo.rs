@@ -4,10 +4,11 @@ use std::process::{ExitCode, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
+use clap::Parser;
 use primacy_tests::faults::{self, Outcome};
 use primacy_tests::lab::{Lab, Options, again_as_root, inner_role, is_root};
 use primacy_tests::report::{self, Live};
-use primacy_tests::{packages, parts, place};
+use primacy_tests::{packages, parts, place, postgres};
 
 /// What is shown, with a line about it.
 const ACTS: [(&str, &str); 3] = [
@@ -16,19 +17,21 @@ const ACTS: [(&str, &str); 3] = [
     ("C5", "A planned switchover to a named standby."),
 ];
 
+/// Runs a cluster of three real nodes through a bootstrap, a failover and a switchover. Installs the packages it needs.
+#[derive(Parser)]
+#[command(name = "cargo demo")]
+struct Arguments {
+    /// The PostgreSQL to run: a major version from 14 to 18, or its bin directory [env: PRIMACY_TEST_PG].
+    #[arg(long, value_name = "MAJOR|BIN_DIR")]
+    postgres: Option<postgres::Choice>,
+}
+
 fn main() -> ExitCode {
     let all: Vec<String> = std::env::args().collect();
     if let Some(inner) = inner_role(&all) {
         return exit(inner.map(|()| true));
     }
-    if all.len() > 1 {
-        println!(
-            "cargo demo: a cluster of three real nodes, its birth, the loss of its primary and a switchover."
-        );
-        println!("It takes no arguments, installs the Debian packages it needs and cleans up after itself.");
-        return if all[1] == "--help" { ExitCode::SUCCESS } else { ExitCode::from(2) };
-    }
-    exit(demo())
+    exit(demo(Arguments::parse()))
 }
 
 fn exit(done: Result<bool>) -> ExitCode {
@@ -43,17 +46,22 @@ fn exit(done: Result<bool>) -> ExitCode {
 }
 
 /// Whether nothing happened that must not.
-fn demo() -> Result<bool> {
+fn demo(arguments: Arguments) -> Result<bool> {
     let installed = packages::install()?;
     if !installed.is_empty() {
         println!("Installed; none of their services runs.\n");
     }
+    // SAFETY: no thread has been started yet.
+    unsafe { postgres::select(arguments.postgres) }?;
     build()?;
     if !is_root() {
         return again_as_root(&[]);
     }
     let start = Instant::now();
-    println!("Three hosts with etcd, an agent and PostgreSQL each, on a network of their own.");
+    println!(
+        "Three hosts with etcd, an agent and PostgreSQL {} each, on a network of their own.",
+        postgres::major()?
+    );
     println!("A client writes 40 rows a second; another one on each host tries to write there alone.\n");
     let options = Options { name: "demo".into(), agent: place::agent(), dynamic: Vec::new() };
     let lab = Lab::start(&options)?;

@@ -117,6 +117,8 @@ enum Act {
         /// Keeps the logs of all hosts even if all went well.
         #[arg(long)]
         logs: bool,
+        #[command(flatten)]
+        workload: chaos::WorkloadOptions,
     },
     /// Has HAProxy, PgBouncer, keepalived, patronictl, check_patroni and etcdctl work with the cluster; installs them.
     Tools,
@@ -159,6 +161,9 @@ fn act(arguments: Arguments, words: &[String]) -> Result<bool> {
     let options = options(&arguments)?;
     // SAFETY: no thread has been started yet.
     unsafe { postgres::select(arguments.postgres) }?;
+    if let Act::Case { names, .. } = &arguments.act {
+        cases::prepare(&cases::select(names)?)?;
+    }
     match arguments.act {
         Act::Case { names, .. } if names.is_empty() => list_cases(),
         Act::Fault { ids, .. } if ids.is_empty() => list(),
@@ -176,7 +181,7 @@ fn act(arguments: Arguments, words: &[String]) -> Result<bool> {
         }
         Act::Fence(arguments) => Ok(tell(&fence::run(&arguments, &options)?)),
         Act::Scenario { names, times } => fault(&options, &faults::text::named(&names)?, times, false),
-        Act::Chaos { minutes, seed, logs } => chaos(&options, minutes, seed, logs),
+        Act::Chaos { minutes, seed, logs, workload } => chaos(&options, minutes, seed, logs, &workload),
         Act::Exec { host, command } => exec(&options.name, &host, &command),
         Act::Tools => tools(&options),
         Act::Samples => Ok(tell(&dropin::try_samples(&bare(&options)?))),
@@ -252,21 +257,35 @@ fn list_cases() -> Result<bool> {
     Ok(true)
 }
 
-fn chaos(options: &Options, minutes: u64, seed: Option<u64>, logs: bool) -> Result<bool> {
+fn chaos(
+    options: &Options,
+    minutes: u64,
+    seed: Option<u64>,
+    logs: bool,
+    workload: &chaos::WorkloadOptions,
+) -> Result<bool> {
     let interrupt = Interrupt::listen()?;
     let seed = seed.unwrap_or_else(|| Moment::now().0 as u64 % 1_000_000);
     println!("seed {seed}");
-    let lab = ready(options)?;
     let asked = chaos::Options { seconds: minutes * 60, seed };
     let name = format!("chaos-{seed}");
     let mut say = |line: &str| println!("{line}");
-    let verdict = chaos::run(&lab, &asked, &interrupt, &mut say).inspect_err(|_| keep_logs(&lab, &name))?;
+    let (lab, workload) = if workload.is_set() {
+        packages::check()?;
+        let lab = Lab::start(options)?;
+        let workload = workload.start(&lab, &mut say).inspect_err(|_| keep_logs(&lab, &name))?;
+        (lab, workload)
+    } else {
+        (ready(options)?, chaos::Workload::default())
+    };
+    let verdict = chaos::run_with(&lab, &asked, workload, &interrupt, &mut say)
+        .inspect_err(|_| keep_logs(&lab, &name))?;
     let report = verdict.save(&place::reports(), &name)?;
     println!("\n{}the report is {}", verdict.text(), report.display());
-    let told_the_same = journals_agree(&lab)?;
     if logs || !verdict.passed() {
         keep_logs(&lab, &name);
     }
+    let told_the_same = journals_agree(&lab)?;
     Ok(verdict.passed() && told_the_same)
 }
 

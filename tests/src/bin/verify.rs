@@ -4,15 +4,37 @@ use std::io::Write;
 use std::process::ExitCode;
 use std::time::Instant;
 
+use clap::Parser;
 use primacy_tests::parts::{PARTS, Part, Verdict, When, essence};
+use primacy_tests::{packages, postgres};
+
+/// Runs the checks of this repository.
+#[derive(Parser)]
+#[command(name = "cargo verify")]
+struct Arguments {
+    /// Adds the long checks and the other PostgreSQL versions.
+    #[arg(long)]
+    full: bool,
+    /// The PostgreSQL to run: a major version from 14 to 18, or its bin directory [env: PRIMACY_TEST_PG].
+    #[arg(long, value_name = "MAJOR|BIN_DIR")]
+    postgres: Option<postgres::Choice>,
+    /// The parts to run; all by default.
+    #[arg(value_name = "PART")]
+    names: Vec<String>,
+}
 
 fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let full = arguments.iter().any(|argument| argument == "--full");
-    let names: Vec<&String> = arguments.iter().filter(|argument| *argument != "--full").collect();
+    let Arguments { full, postgres, names } = Arguments::parse();
     if let Some(wrong) = names.iter().find(|name| !PARTS.iter().any(|part| part.name == name.as_str())) {
         let all: Vec<&str> = PARTS.iter().map(|part| part.name).collect();
         eprintln!("cargo verify [--full] [PART]...: no part is called {wrong}; there are {}", all.join(" "));
+        return ExitCode::from(2);
+    }
+    // Debian's packages come first, because they may provide the chosen version.
+    let installed = if postgres.is_some() { packages::install().map(drop) } else { Ok(()) };
+    // SAFETY: no thread has been started yet.
+    if let Err(error) = installed.and_then(|()| unsafe { postgres::select(postgres) }) {
+        eprintln!("cargo verify: {error:#}");
         return ExitCode::from(2);
     }
     let chosen = |part: &&Part| names.is_empty() || names.iter().any(|name| *name == part.name);

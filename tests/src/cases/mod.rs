@@ -5,10 +5,12 @@ mod basics;
 mod config;
 mod election;
 mod etcd;
+mod formats;
 mod guard;
 pub mod harness;
 mod rejoin;
 mod sql;
+mod upgrade;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
@@ -30,6 +32,8 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("guard", guard::CASES),
     ("rejoin", rejoin::CASES),
     ("sql", sql::CASES),
+    ("formats", formats::CASES),
+    ("upgrade", upgrade::CASES),
 ];
 
 /// The cases selected by names of cases or areas, `quick` or `all`.
@@ -45,6 +49,14 @@ pub fn select(names: &[String]) -> Result<Vec<Case>> {
         ensure!(selected.len() > before, "no case matches \"{name}\"; `cargo lab case` lists them");
     }
     Ok(selected)
+}
+
+/// Builds the released agent if one of the cases needs it. Call this before becoming root, who may have no cargo.
+pub fn prepare(cases: &[Case]) -> Result<()> {
+    if cases.iter().any(|case| upgrade::CASES.iter().any(|upgrade| upgrade.name == case.name)) {
+        crate::released::agent()?;
+    }
+    Ok(())
 }
 
 /// Runs each case in a new lab. The logs of a failed case are always kept.

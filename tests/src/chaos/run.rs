@@ -9,8 +9,9 @@ use super::interrupt::Interrupt;
 use super::losses;
 use super::plan::Round;
 use super::verdict::{Checkpoint, Inflicted, Verdict};
+use super::workload::Workload;
 use crate::client::{Clients, Missing};
-use crate::faults::{SETTLED, Store, wait_healthy};
+use crate::faults::{SETTLED, Store, wait_healthy_within};
 use crate::judge;
 use crate::lab::Lab;
 use crate::network::CLIENT;
@@ -33,6 +34,7 @@ struct Chaos<'a> {
     interrupt: &'a Interrupt,
     start: Moment,
     end: Moment,
+    recovery_timeout: Duration,
     /// Told line by line.
     say: &'a mut dyn FnMut(&str),
     faults: Vec<Inflicted>,
@@ -48,9 +50,22 @@ pub fn run(
     interrupt: &Interrupt,
     say: &mut dyn FnMut(&str),
 ) -> Result<Verdict> {
+    run_with(lab, options, Workload::default(), interrupt, say)
+}
+
+/// Like [`run`], with a workload whose checks become part of the verdict.
+pub fn run_with(
+    lab: &Lab,
+    options: &Options,
+    workload: Workload,
+    interrupt: &Interrupt,
+    say: &mut dyn FnMut(&str),
+) -> Result<Verdict> {
+    let recovery_timeout = workload.recovery_timeout();
     let clients = Clients::start(lab)?;
     let record = Record::from_now(&lab.name);
-    wait_healthy(&clients, Moment::now(), SETTLED).context("before the first fault")?;
+    wait_healthy_within(&clients, Moment::now(), SETTLED, recovery_timeout)
+        .context("before the first fault")?;
     let start = Moment::now();
     let mut chaos = Chaos {
         clients: &clients,
@@ -58,6 +73,7 @@ pub fn run(
         interrupt,
         start,
         end: start.plus(Duration::from_secs(options.seconds)),
+        recovery_timeout,
         say,
         faults: Vec::new(),
         checkpoints: Vec::new(),
@@ -72,6 +88,9 @@ pub fn run(
         problems.push(format!("the rows can't be compared: {error:#}"));
         Missing::new()
     });
+    // Rows that the cluster itself has lost are judged separately.
+    let kept: Vec<_> = seen.acks.iter().filter(|ack| !missing.contains(&ack.id)).copied().collect();
+    problems.extend(workload.finish(lab, &kept, say).err().map(|error| format!("{error:#}")));
     let (waits, takings) = (lab.waits_for_standbys()?, record.takings());
     let reports = losses::reports(&Store { namespace: lab.namespace(CLIENT)? }).unwrap_or_default();
     let mut verdict = Verdict {
@@ -174,7 +193,7 @@ impl Chaos<'_> {
     /// With everything undone, the cluster must become healthy by itself, and keep what it kept.
     fn check(&mut self, round: u64) -> bool {
         let undone = Moment::now();
-        if let Err(error) = wait_healthy(self.clients, undone, SETTLED) {
+        if let Err(error) = wait_healthy_within(self.clients, undone, SETTLED, self.recovery_timeout) {
             self.problems.push(format!("after round {round}: {error:#}"));
             self.say(&format!("checkpoint {round}: {error:#}"));
             return false;

@@ -84,7 +84,7 @@ pub const ALL: &[Fault] = &[
         netsplit(scene, true)
     }),
     fault("B7", "primary's host cut off from etcd alone for 15 s", STAYS, store_out_of_reach).unnoticed(),
-    fault("B8", "all of the primary's PostgreSQL frozen for 15 s", LOSES, postgres_frozen),
+    fault("B8", "all of the primary's PostgreSQL frozen for 20 s", LOSES, postgres_frozen),
     fault("disk-full", "no room left for the primary's data and WAL for 12 s", LOSES, disk_full),
     fault("B10", "a standby's host lost for 10 s", STAYS, standby_death).by(Way::Stream).unnoticed(),
     fault("B10-kill", "kill -9 of a standby's postmaster", STAYS, standby_killed).by(Way::Stream).unnoticed(),
@@ -275,7 +275,10 @@ const POSTGRES: [Target; 3] = [Target::Postmaster, Target::Checkpointer, Target:
 fn postgres_frozen(scene: &mut Scene) -> Result<()> {
     let primary = scene.primary()?;
     scene.signal(primary, &POSTGRES, Signal::Stop)?;
-    scene.pass(15);
+    scene.pass(20);
+    if scene.clients.look(|seen| seen.acks.last().is_none_or(|ack| ack.host == primary)) {
+        scene.problems.push(format!("the frozen primary {primary} was not replaced"));
+    }
     thaw(scene, primary);
     Ok(())
 }

@@ -10,7 +10,7 @@ pub(crate) mod volume;
 
 pub use catalogue::{ALL, Fault, QUICK, Story, find};
 pub use run::{Outcome, prepare, renew, run};
-pub(crate) use run::{SETTLED, wait_healthy};
+pub(crate) use run::{SETTLED, wait_healthy_within};
 pub use scene::{Mark, STORE_PORTS, Scene};
 pub use store::Store;
 pub use volume::release_all;

@@ -150,7 +150,16 @@ pub(crate) const SETTLED: Duration = Duration::from_secs(2);
 
 /// Waits until the cluster has been healthy for a while after a moment, with the steady client writing.
 pub(crate) fn wait_healthy(clients: &Clients, from: Moment, duration: Duration) -> Result<()> {
-    let end = Instant::now() + HEALTHY_WITHIN;
+    wait_healthy_within(clients, from, duration, HEALTHY_WITHIN)
+}
+
+pub(crate) fn wait_healthy_within(
+    clients: &Clients,
+    from: Moment,
+    duration: Duration,
+    timeout: Duration,
+) -> Result<()> {
+    let end = Instant::now() + timeout;
     let mut since = None;
     loop {
         let now = Moment::now();
@@ -161,7 +170,7 @@ pub(crate) fn wait_healthy(clients: &Clients, from: Moment, duration: Duration) 
             return Ok(());
         }
         if Instant::now() > end {
-            bail!("not healthy within {} s: {}", HEALTHY_WITHIN.as_secs(), describe(clients));
+            bail!("not healthy within {} s: {}", timeout.as_secs(), describe(clients));
         }
         std::thread::sleep(Duration::from_millis(20));
     }

@@ -1,0 +1,148 @@
+//! Optional additions to a chaos run: pgbench, and an archive whose first backup is restored at the end.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use super::restore::FirstBackup;
+use crate::backup::{Archive, Tool};
+use crate::client::Ack;
+use crate::faults::HEALTHY_WITHIN;
+use crate::lab::Lab;
+use crate::network::{CLIENT, NODES};
+use crate::place;
+use crate::shell::{Job, Shell, wait_for};
+
+/// The number of pgbench transactions, and whether the balances agree with them.
+const PGBENCH_STATE: &str = "SELECT count(*), sum(delta) = ALL (ARRAY[(SELECT sum(abalance) FROM pgbench_accounts), \
+     (SELECT sum(tbalance) FROM pgbench_tellers), (SELECT sum(bbalance) FROM pgbench_branches)]) FROM pgbench_history";
+
+/// The command-line options for a workload.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct WorkloadOptions {
+    /// Runs pgbench at this scale during the faults.
+    #[arg(long, value_name = "SCALE", value_parser = clap::value_parser!(u32).range(1..))]
+    pgbench: Option<u32>,
+    /// pgbench transactions per second. Each can write two full pages of WAL, which the archive must keep up with.
+    #[arg(long, value_name = "TPS", default_value_t = 100, requires = "pgbench", value_parser = clap::value_parser!(u32).range(1..))]
+    rate: u32,
+    /// shared_buffers of each node, for example 1GB.
+    #[arg(long, value_name = "SIZE")]
+    shared_buffers: Option<String>,
+    /// Archives with pgBackRest, delayed by this many seconds per file, and restores the first backup at the end.
+    #[arg(long, value_name = "SECONDS")]
+    archive: Option<u32>,
+}
+
+impl WorkloadOptions {
+    /// Whether any option is set, in which case the run needs a new lab.
+    pub fn is_set(&self) -> bool {
+        self.pgbench.is_some() || self.shared_buffers.is_some() || self.archive.is_some()
+    }
+
+    /// Bootstraps the cluster of a new lab, loads the data, takes the backup and starts pgbench.
+    pub fn start(&self, lab: &Lab, say: &mut dyn FnMut(&str)) -> Result<Workload> {
+        lab.power_on_idle(CLIENT)?;
+        let archive = self.archive.map(|_| Archive::create(&lab.name, Tool::PgBackRest)).transpose()?;
+        self.configure(lab, archive.as_ref())?;
+        crate::faults::prepare(lab)?;
+        let mut workload = Workload::default();
+        if let Some(archive) = &archive {
+            archive.initialize(&primary(lab)?)?;
+        }
+        if let Some(scale) = self.pgbench {
+            say(&format!("loading pgbench at scale {scale}"));
+            primary(lab)?.spawn(&["pgbench", "-iq", "-s", &scale.to_string()])?.wait(3_600)?.checked()?;
+            workload.clone_time = Duration::from_secs(3) * scale;
+        }
+        if let Some((archive, delay)) = archive.zip(self.archive) {
+            say("taking the first backup");
+            workload.backup = Some(FirstBackup::take(archive.clone(), &primary(lab)?)?);
+            archive.set_delay(delay.into())?;
+        }
+        if self.pgbench.is_some() {
+            // pgbench does not reconnect, and hangs on a frozen server, so it is run again and again.
+            let script = format!(
+                "while sleep 0.2; do timeout 12 pgbench -n -c 8 -T 10 -R {} \
+                 'host={} target_session_attrs=read-write connect_timeout=2 tcp_user_timeout=2000'; done >> pgbench.log 2>&1",
+                self.rate,
+                NODES.map(|host| host.address()).join(",")
+            );
+            workload.pgbench = Some(Shell::new(&lab.name, CLIENT).spawn(&["sh", "-c", &script])?);
+        }
+        Ok(workload)
+    }
+
+    /// Extends the agents' files, which end with `postgresql.parameters`.
+    fn configure(&self, lab: &Lab, archive: Option<&Archive>) -> Result<()> {
+        for host in NODES {
+            let file = place::of_lab(&lab.name).join(host.to_string()).join("agent.yml");
+            let mut lines: Vec<String> = fs::read_to_string(&file)?.lines().map(String::from).collect();
+            if let Some(size) = &self.shared_buffers {
+                lines.retain(|line| !line.contains("shared_buffers:"));
+                lines.push(format!("    shared_buffers: {size:?}"));
+            }
+            if let Some(archive) = archive {
+                lines.push(format!(
+                    "    archive_mode: 'on'\n    archive_command: {}",
+                    archive.archive_command()
+                ));
+                lines.push(format!("  recovery_conf:\n    restore_command: {}", archive.restore_command()));
+            }
+            fs::write(&file, lines.join("\n") + "\n")?;
+        }
+        Ok(())
+    }
+}
+
+/// A running workload. The default one does nothing.
+#[derive(Debug, Default)]
+pub struct Workload {
+    pgbench: Option<Job>,
+    backup: Option<FirstBackup>,
+    clone_time: Duration,
+}
+
+impl Workload {
+    /// The time that the cluster may take to become healthy, which can include a re-clone.
+    pub(super) fn recovery_timeout(&self) -> Duration {
+        HEALTHY_WITHIN + self.clone_time
+    }
+
+    /// Stops pgbench, and checks its tables and the restore. `rows` are the acknowledged rows that must be restored.
+    pub(super) fn finish(self, lab: &Lab, rows: &[Ack], say: &mut dyn FnMut(&str)) -> Result<()> {
+        let mut expected = None;
+        if let Some(job) = self.pgbench {
+            drop(job);
+            let primary = primary(lab)?;
+            primary.sql("SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE application_name = 'pgbench'")?;
+            let state = primary.sql(PGBENCH_STATE)?;
+            let count = state.strip_suffix("|t").with_context(|| {
+                format!("pgbench's history is empty or does not match its balances: {state}")
+            })?;
+            say(&format!("pgbench: {count} transactions, balances consistent"));
+            expected = Some(state);
+        }
+        if let Some(backup) = self.backup {
+            let restored = backup.verify(lab, &primary(lab)?, rows, say)?;
+            if let Some(expected) = expected {
+                let found = restored.sql(PGBENCH_STATE)?;
+                ensure!(
+                    found == expected,
+                    "pgbench's tables are {found} in the restore and {expected} on the primary"
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+fn primary(lab: &Lab) -> Result<Shell> {
+    let is_primary =
+        |shell: &Shell| shell.sql("SELECT pg_is_in_recovery()").is_ok_and(|answer| answer == "f");
+    let shells = NODES.map(|host| Shell::new(&lab.name, host));
+    wait_for("a primary", HEALTHY_WITHIN.as_secs(), || {
+        Ok(shells.iter().find(|shell| is_primary(shell)).cloned())
+    })
+}
