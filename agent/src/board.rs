@@ -47,6 +47,8 @@ pub struct Seen {
     pub pending_restart: Option<Value>,
     /// A restart at a time to come.
     pub scheduled_restart: Option<Scheduled>,
+    /// The state of WAL archiving, if it is enabled.
+    pub archive: Option<crate::instance::archive::Status>,
     /// See [`Notes`].
     pub notes: Notes,
     /// The next copy is to be one of the primary, whoever else offers it.

@@ -147,7 +147,7 @@ fn sends_from(history: &Forks, next: Position, segment: u64) -> u32 {
 }
 
 /// The command as PostgreSQL would run it.
-fn filled(command: &str, file: &str, path: &str) -> String {
+pub(crate) fn filled(command: &str, file: &str, path: &str) -> String {
     let mut line = String::new();
     let mut characters = command.chars();
     while let Some(character) = characters.next() {

@@ -10,6 +10,7 @@
 mod absence;
 mod acks;
 mod admission;
+pub mod archive;
 mod aside;
 mod clone;
 mod conf_reader;

@@ -10,21 +10,16 @@
 
 use crate::config::{BASE, OTHERS_IDENT};
 use crate::control::{Control, parse_lsn};
-use crate::data::{IDENTITY, SIGNAL, UNKEPT, beside, hear_copied};
+use crate::data::{IDENTITY, SIGNAL, UNKEPT, hear_copied};
 use crate::files::FileSystems;
 use crate::progress::parted;
-use crate::retention::Stop;
 use crate::retention::remove_all;
 use crate::rewind_recovery::RECOVERED;
 use crate::rewind_wal::FETCHED;
 use crate::{Error, Instant, Position, Postgres, Setup, Upstream, elsewhere, files, leftovers};
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
-use tokio::task::spawn_blocking;
+use std::fs;
+use std::io::ErrorKind;
 
 /// What users write into a data directory by way of PostgreSQL. `pg_rewind` would bring the source's.
 const OWN: [&str; 5] = [BASE, "pg_hba.conf", "postgresql.auto.conf", "pg_ident.conf", OTHERS_IDENT];
@@ -39,9 +34,6 @@ const INHERITED: [&str; 7] = [
     "recovery.signal",
     "primacy-aside.json",
 ];
-
-/// So much is copied between two looks at whether that is over.
-const PIECE: usize = 1 << 20;
 
 impl Postgres {
     /// Kills what a dead agent has left at work on the data directory that is there; a server is left alone. Before this
@@ -120,43 +112,6 @@ impl Postgres {
             Some(systems) => systems.sync(places().map_err(in_pieces)?).await.map_err(in_pieces),
             None => Ok(()),
         }
-    }
-
-    /// Copies WAL that wasn't archived yet: `pg_rewind` would delete it, and nobody else may have it (hazard C08). A
-    /// standby wouldn't archive it either, and removes it in time. So it lies beside the data directory, for good.
-    pub(crate) async fn keep_unarchived(&self, by: Instant) -> Result<(), Error> {
-        let (wal, kept) = (self.settings.wal_dir(), self.unarchived_dir()?);
-        clear_unfinished(&kept)?;
-        let names = unarchived(&wal.join("archive_status"))?;
-        let mut work = self.begin("keep WAL that is not archived");
-        for name in names {
-            let (from, to) = (wal.join(&name), kept.join(&name));
-            // Of one name there is but one content, once it is complete.
-            if !files::is_there(&from)? || files::is_there(&to)? {
-                continue;
-            }
-            if Instant::now() >= by {
-                return Err(Error::TimedOut(work.what()));
-            }
-            tracing::warn!(name, kept = %kept.display(), "keeps WAL that is not archived");
-            let stop = Stop::default();
-            let stopped = stop.flag();
-            let copied =
-                spawn_blocking(move || copy(&from, &to, &|| stopped() || Instant::now() >= by)).await;
-            let bytes = copied.unwrap_or_else(|panic| Err(Error::io("keep WAL")(panic.into())))?;
-            let bytes = bytes.ok_or(Error::TimedOut(work.what()))?;
-            work.tell(|progress| progress.done_bytes += bytes);
-        }
-        Ok(())
-    }
-
-    /// Where WAL is kept that was not archived before a rewind.
-    ///
-    /// # Errors
-    /// If the data directory is at no place that has anything beside it.
-    pub fn unarchived_dir(&self) -> Result<PathBuf, Error> {
-        let (parent, name) = beside(&self.settings.data_dir, ".unarchived")?;
-        Ok(parent.join(name))
     }
 
     /// Says whether anything was changed.
@@ -292,130 +247,5 @@ impl Error {
     /// Whether a rewind failed after it may have changed files. After any other failure the data directory is intact.
     pub fn is_interrupted_rewind(&self) -> bool {
         matches!(self, Error::Unrewindable(why) if why.starts_with(INTERRUPTED))
-    }
-}
-
-/// What the archiver still has to archive, in order.
-fn unarchived(status: &Path) -> Result<Vec<String>, Error> {
-    let failed = || Error::io(format!("read {}", status.display()));
-    let mut names = Vec::new();
-    let entries = match fs::read_dir(status) {
-        // Backups leave it out, and PostgreSQL makes it at its next start.
-        Err(none) if none.kind() == ErrorKind::NotFound => return Ok(names),
-        entries => entries.map_err(failed())?,
-    };
-    for entry in entries {
-        let name = entry.map_err(failed())?.file_name();
-        names.extend(name.to_str().and_then(|name| name.strip_suffix(".ready")).map(str::to_owned));
-    }
-    names.sort();
-    Ok(names)
-}
-
-/// What is copied has a name of this kind until it is whole.
-const UNFINISHED: &str = ".primacy-new";
-
-/// Copies a file durably, as a whole or not at all, into a folder that is made if need be. None once it is over.
-fn copy(from: &Path, to: &Path, is_over: &impl Fn() -> bool) -> Result<Option<u64>, Error> {
-    /// So that no two have the same name: one whose order was dropped may not have noticed yet.
-    static COPIES: AtomicU64 = AtomicU64::new(0);
-    let failed = || Error::io(format!("copy {} to {}", from.display(), to.display()));
-    let folder = to.parent().unwrap_or(Path::new("/"));
-    DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed())?;
-    let number = COPIES.fetch_add(1, Ordering::Relaxed);
-    let name = to.file_name().unwrap_or_default().to_string_lossy();
-    let beside = folder.join(format!("{name}.{}-{number}{UNFINISHED}", std::process::id()));
-    let bytes = copy_bytes(from, &beside, is_over).map_err(failed())?;
-    if bytes.is_none() {
-        files::remove(&beside)?;
-        return Ok(None);
-    }
-    fs::rename(&beside, to).map_err(failed())?;
-    files::sync_parent(to)?;
-    files::sync_parent(folder)?;
-    Ok(bytes)
-}
-
-fn copy_bytes(from: &Path, to: &Path, is_over: &impl Fn() -> bool) -> io::Result<Option<u64>> {
-    let mut source = File::open(from)?;
-    let mut target = File::options().write(true).create_new(true).mode(0o600).open(to)?;
-    let (mut piece, mut bytes) = (vec![0; PIECE], 0);
-    loop {
-        let read = source.read(&mut piece)?;
-        if read == 0 {
-            target.sync_all()?;
-            return Ok(Some(bytes));
-        }
-        target.write_all(&piece[..read])?;
-        bytes += read as u64;
-        if is_over() {
-            return Ok(None);
-        }
-    }
-}
-
-/// Removes what was being copied when an agent died, or an order was dropped.
-fn clear_unfinished(folder: &Path) -> Result<(), Error> {
-    let entries = match fs::read_dir(folder) {
-        Err(none) if none.kind() == ErrorKind::NotFound => return Ok(()),
-        entries => entries.map_err(Error::io(format!("read {}", folder.display())))?,
-    };
-    for entry in entries.flatten() {
-        if entry.file_name().to_string_lossy().ends_with(UNFINISHED) {
-            files::remove(&entry.path())?;
-        }
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::cell::Cell;
-
-    fn scratch(test: &str) -> PathBuf {
-        let folder = std::env::temp_dir().join(format!("primacy-rewind-{}-{test}", std::process::id()));
-        fs::create_dir_all(folder.join("kept")).unwrap();
-        folder
-    }
-
-    fn names(folder: &Path) -> Vec<String> {
-        fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
-    }
-
-    #[test]
-    fn a_copy_whose_order_was_dropped_is_in_no_other_s_way() {
-        let folder = scratch("two");
-        let (from, to) = (folder.join("wal"), folder.join("kept/wal"));
-        let content: Vec<u8> = (0..3 * PIECE).map(|at| (at / 7) as u8).collect();
-        fs::write(&from, &content).unwrap();
-        // The next order's begins and ends while the first is half way.
-        let second = Cell::new(false);
-        let first = copy(&from, &to, &|| {
-            if !second.replace(true) {
-                assert_eq!(copy(&from, &to, &|| false).unwrap(), Some(content.len() as u64));
-            }
-            false
-        });
-        assert_eq!(first.unwrap(), Some(content.len() as u64));
-        assert_eq!(fs::read(&to).unwrap(), content);
-        assert_eq!(names(&folder.join("kept")), ["wal"]);
-        fs::remove_dir_all(folder).unwrap();
-    }
-
-    #[test]
-    fn what_is_not_whole_has_no_name_of_wal_and_goes_before_the_next_rewind() {
-        let folder = scratch("over");
-        let (from, kept) = (folder.join("wal"), folder.join("kept"));
-        fs::write(&from, vec![1; 2 * PIECE]).unwrap();
-        assert_eq!(copy(&from, &kept.join("wal"), &|| true).unwrap(), None);
-        assert_eq!(names(&kept), Vec::<String>::new());
-        // One whose agent was killed.
-        fs::write(kept.join(format!("wal.1-2{UNFINISHED}")), "half").unwrap();
-        fs::write(kept.join("00000001000000000000000A"), "whole").unwrap();
-        clear_unfinished(&kept).unwrap();
-        assert_eq!(names(&kept), ["00000001000000000000000A"]);
-        clear_unfinished(&folder.join("none")).unwrap();
-        fs::remove_dir_all(folder).unwrap();
     }
 }

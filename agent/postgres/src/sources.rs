@@ -94,7 +94,7 @@ impl Setup {
     /// Without either the archiver waits. A command that fails would make it try, complain and rest for a minute.
     fn is_to_be_held(&self, name: &str, sources: &Sources<'_>) -> bool {
         // Not every version knows of a library.
-        let known = name == "archive_command" || self.wishes.parameters.contains_key(name);
+        let known = name == "archive_command" || self.has(crate::version::Feature::ArchiveLibrary);
         known && matches!(sources, Sources::Closed)
     }
 

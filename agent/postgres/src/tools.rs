@@ -94,6 +94,12 @@ impl Program {
         self
     }
 
+    /// Replaces the whole environment.
+    pub fn environment(mut self, variables: &[(String, String)]) -> Program {
+        self.command.env_clear().envs(variables.iter().cloned());
+        self
+    }
+
     pub fn arg(mut self, arg: impl AsRef<OsStr>) -> Program {
         self.command.arg(arg);
         self
@@ -113,6 +119,12 @@ impl Program {
     /// Runs it to its end without listening, and returns its exit code; none if a signal ended it.
     pub async fn code(mut self, by: Instant) -> Result<Option<i32>, Error> {
         self.command.stdout(Stdio::null()).stderr(Stdio::null());
+        Ok(self.status(by).await?.code())
+    }
+
+    /// As [`Program::code`], with standard error appended to `log`.
+    pub async fn code_logged(mut self, log: std::fs::File, by: Instant) -> Result<Option<i32>, Error> {
+        self.command.stdout(Stdio::null()).stderr(log);
         Ok(self.status(by).await?.code())
     }
 

@@ -4,7 +4,7 @@ use super::rebuild::{check_stopped, listens, write};
 use super::{AdoptArgs, Code, Failure, Found, client, confirmed, print, settings, store};
 use crate::config::Settings;
 use crate::instance::resting::{self, Resting};
-use crate::instance::{saved, try_parameters};
+use crate::instance::{archive, saved, try_parameters};
 use crate::preflight;
 use crate::store::directory::Contents;
 use crate::store::dynamic::{self, Change, Section};
@@ -55,14 +55,24 @@ pub(super) async fn run(args: &AdoptArgs) -> Result<(), Failure> {
     agreed(warning(me, &resting, &found.view), "Begin the cluster with this copy?")?;
     check_stopped_all(me, &found.contents).await?;
     let fresh = Nonce(draw()?);
-    let records = rebuild::records(&found.view, me, &saved, data, settings.core.ttl, fresh)
+    let used = archive::highest_used(&resting.postgres, last_timeline(&found.contents, data)).await;
+    let records = rebuild::adopted(used, me, &saved, data, settings.core.ttl, fresh)
         .ok_or_else(|| not_done("the history of its timelines is not complete: use another member's copy"))?;
     mark(&settings, &saved).await?;
+    archive::record_adoption(&resting, &saved).await.map_err(|why| not_done(format!("{why:#}")))?;
     end_pause(&settings, dynamic.as_ref()).await;
     write(&settings, &entries, &records).await?;
     print(
         "the cluster begins with this copy: start this member's agent, then adopt the other members' copies",
     )
+}
+
+/// The highest timeline of this data directory and of Patroni's history, whose lines name the timelines that ended.
+fn last_timeline(contents: &Contents, data: &Data) -> Epoch {
+    let own = data.position.epoch.0;
+    let begun =
+        contents.history.iter().filter_map(|line| u32::try_from(line[0].as_u64()?).ok()?.checked_add(1));
+    Epoch(begun.filter(|timeline| timeline.saturating_sub(own) <= rebuild::MARGIN).fold(own, u32::max))
 }
 
 /// What somebody has to know before the cluster begins with this copy.
@@ -168,8 +178,10 @@ fn described(resting: &Resting, view: &View, begun: bool) -> Result<Saved, Failu
         // at the same place; so this one is copied anew, and its old data are kept.
         *mark = Nonce(draw()?.max(1));
     }
+    // A timeline above the cluster's is no epoch of it, and must not make the store look outdated.
+    let seen = if begun { last.min(view.epoch()) } else { last };
     // Whoever was promoted until now was so by somebody's order.
-    let (copy, highest) = (CopyId(draw()?), resting.saved.highest.max(last));
+    let (copy, highest) = (CopyId(draw()?), resting.saved.highest.max(seen));
     Ok(Saved { copy, lineage, highest, led: last, ..Saved::default() })
 }
 

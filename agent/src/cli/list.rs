@@ -52,7 +52,7 @@ async fn shown(args: &ListArgs, order: Order) -> Result<String, Failure> {
             let planned = found.contents.planned.as_ref().map(planned).unwrap_or_default();
             let dynamic = found.contents.dynamic.borrow();
             let paused = dynamic.as_ref().map(|stored| paused(&stored.section)).unwrap_or_default();
-            table(&settings.scope, &rows, order) + &paused + &planned
+            table(&settings.scope, &rows, order) + &archive_errors(&rows) + &paused + &planned
         }
         Output::Json => Value::Array(rows).to_string(),
         Output::Yaml => {
@@ -64,7 +64,10 @@ async fn shown(args: &ListArgs, order: Order) -> Result<String, Failure> {
     Ok(time + text.trim_end_matches('\n'))
 }
 
-const COLUMNS: [&str; 14] = [
+/// An archive lag below this many seconds is normal.
+const ARCHIVE_LAG_SHOWN: u64 = 10;
+
+const COLUMNS: [&str; 15] = [
     "Member",
     "Host",
     "Role",
@@ -79,6 +82,7 @@ const COLUMNS: [&str; 14] = [
     "Scheduled restart",
     "Tags",
     "Guard",
+    "Archive",
 ];
 
 /// A map for each member, with patronictl's names. Lags are in megabytes.
@@ -115,6 +119,10 @@ fn rows(scope: &str, found: &Found, order: Order) -> Vec<Value> {
         if let Some(scheduled) = member["scheduled_restart"]["schedule"].as_str() {
             row["Scheduled restart"] = json!(scheduled);
         }
+        let archive = &member["archive"];
+        if archive["error"].is_string() || archive["lag_seconds"].as_u64() >= Some(ARCHIVE_LAG_SHOWN) {
+            row["Archive"] = archive.clone();
+        }
         if !leads(member) {
             for kind in ["receive", "replay"] {
                 let title = if kind == "receive" { "Receive" } else { "Replay" };
@@ -133,7 +141,7 @@ fn rows(scope: &str, found: &Found, order: Order) -> Vec<Value> {
 /// Progress is worth a column only where there is any, and a guard where one is weak.
 fn columns(rows: &[Value]) -> Vec<&'static str> {
     let is_shown = |column: &&str| match *column {
-        "Progress" | "Pending restart" | "Scheduled restart" | "Tags" | "Guard" => {
+        "Progress" | "Pending restart" | "Scheduled restart" | "Tags" | "Guard" | "Archive" => {
             rows.iter().any(|row| !row[*column].is_null())
         }
         _ => true,
@@ -144,6 +152,10 @@ fn columns(rows: &[Value]) -> Vec<&'static str> {
 fn cells(row: &Value, columns: &[&str]) -> Vec<String> {
     let shown = |column: &&str| match &row[*column] {
         progress @ Value::Object(_) if *column == "Progress" => in_a_line(progress),
+        archive @ Value::Object(_) if *column == "Archive" => {
+            let error = if archive["error"].is_string() { "error, " } else { "" };
+            format!("{error}{} pending, {} s", archive["pending_files"], archive["lag_seconds"])
+        }
         other => cell(other),
     };
     columns.iter().map(shown).collect()
@@ -172,6 +184,13 @@ fn table(scope: &str, rows: &[Value], order: Order) -> String {
         }
     }
     format!("Cluster: {scope}\n{table}")
+}
+
+fn archive_errors(rows: &[Value]) -> String {
+    let line = |row: &Value| {
+        Some(format!("\n WAL archive on {}: {}", cell(&row["Member"]), row["Archive"]["error"].as_str()?))
+    };
+    rows.iter().filter_map(line).collect()
 }
 
 /// As patronictl has it below the table, and what it doesn't know.

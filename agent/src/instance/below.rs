@@ -37,7 +37,7 @@ impl Runner for Below<'_> {
 
 /// The agent's own environment, without what is meant for the agent: PostgreSQL would tell the service manager that it
 /// stops (hazard L20).
-fn environment() -> Vec<(String, String)> {
+pub(super) fn environment() -> Vec<(String, String)> {
     texts(std::env::vars_os()).filter(|(name, _)| is_for_postgres(name)).collect()
 }
 

@@ -108,6 +108,11 @@ impl Local {
             }
         };
         let aside = self.describe(&why, left, half(order)).await;
+        if !aside.partial
+            && let Err(error) = self.postgres.spool_before_removal(aside.left_at).await
+        {
+            tracing::warn!(%error, "unarchived WAL remains only in the data directory that is moved aside");
+        }
         let aside = self.postgres.set_aside(&aside, may, by).await.map_err(failure)?;
         tracing::warn!(path = %aside.display(), "moved the data directory aside");
         saved::forget_mending(&self.settings.postgres.data_dir).map_err(unsaved)
@@ -126,7 +131,7 @@ impl Local {
         self.postgres.ensure_roles(std::time::Duration::ZERO).await;
         // The command for a primary's archive may be among its settings.
         self.postgres.lead(by).await.map_err(failure)?;
-        self.postgres.open_archive(by).await.map_err(failure)?;
+        self.archiver.open(by).await.map_err(failure)?;
         if !matches!(*self.last.borrow(), Instance::Primary { checkpointed: true, .. }) {
             let postgres = self.postgres.clone();
             tokio::spawn(async move {

@@ -4,6 +4,7 @@
 //! here is only what belongs at the edge: an order that comes too late, or without an armed guard, isn't begun (hazard
 //! L01), and what describes the copy of the data is durable before anything happens to it.
 
+pub mod archive;
 mod asides;
 mod below;
 mod drought;
@@ -68,6 +69,7 @@ const AGAIN: Span = Span::millis(30);
 
 /// See the [module](self).
 pub struct Local {
+    archiver: archive::Archiver,
     settings: Arc<Settings>,
     run_dir: PathBuf,
     board: Board,
@@ -117,6 +119,7 @@ impl Local {
         let guard = Hold::new(Place { program, options }).context("open /proc")?;
         let postgres = adapter(&settings, run_dir.clone())?;
         let local = Local {
+            archiver: archive::Archiver::start(postgres.clone(), board.clone(), directory.clone()),
             settings,
             run_dir,
             board,

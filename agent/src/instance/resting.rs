@@ -24,6 +24,8 @@ pub struct Resting {
     pub data: Data,
     /// It was a standby's.
     pub standby: bool,
+    /// The stopped instance.
+    pub postgres: primacy_postgres::Postgres,
     _lock: File,
 }
 
@@ -52,7 +54,7 @@ pub async fn look(mut settings: Settings) -> anyhow::Result<Resting> {
             let data = data(present.system_id, present.position, &present.forks);
             let (clean, signal) = (present.clean, present.signal);
             saved.notice_unordered_promotion(&Instance::Stopped { data: data.clone(), clean, signal });
-            Ok(Resting { saved, data, standby: signal, _lock: lock })
+            Ok(Resting { saved, data, standby: signal, postgres, _lock: lock })
         }
         Found::Absent => bail!("{shown}: there is no data"),
         Found::Incomplete(why) => bail!("{shown}: {why}"),

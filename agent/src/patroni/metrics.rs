@@ -102,7 +102,22 @@ pub fn metrics(seen: &Seen, settings: &Settings, answered: u64, now: Time) -> St
         page.flag(name, meaning, false);
     }
     own(&mut page, seen, &status, now);
+    if let Some(status) = &seen.archive {
+        archiving(&mut page, status);
+    }
     page.text
+}
+
+fn archiving(page: &mut Page, status: &crate::instance::archive::Status) {
+    for (name, kind, meaning, value) in [
+        ("pending_files", "gauge", "Local WAL files not known to be archived", status.pending_files),
+        ("pending_bytes", "gauge", "Size of the pending WAL segments", status.pending_bytes),
+        ("lag_seconds", "gauge", "Age of the oldest pending WAL file", status.lag_seconds()),
+        ("failures_total", "counter", "Failed attempts to archive a file", status.failures),
+        ("error", "gauge", "1 if archiving needs attention; see GET /patroni", status.error.is_some().into()),
+    ] {
+        page.put(&format!("primacy_archive_{name}"), kind, meaning, value);
+    }
 }
 
 /// Whether this member may be elected, and so has to promise not to stand.

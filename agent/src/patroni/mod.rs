@@ -5,7 +5,7 @@ mod metrics;
 
 use crate::board::Seen;
 use crate::config::Settings;
-use crate::instance::missing;
+use crate::instance::{archive, missing};
 use crate::pause;
 use crate::planned::Planned;
 use crate::store::directory::{Contents, Member};
@@ -15,6 +15,7 @@ use primacy_core::instance::Instance;
 use primacy_core::lineage;
 use primacy_core::store::{Beat, Rule, View};
 use primacy_core::{Lsn, Name, Node, Role, Time};
+use serde::Deserialize as _;
 use serde_json::{Map, Value, json};
 
 /// The version of Patroni whose interface this is. Its nodes treat older ones differently.
@@ -114,6 +115,9 @@ pub fn member(seen: &Seen, settings: &Settings, now: Time) -> Member {
     if let Some(progress) = &seen.progress {
         more.insert("progress".to_owned(), json!(progress));
     }
+    if let Some(archive) = &seen.archive {
+        more.insert("archive".to_owned(), json!(archive));
+    }
     let data = seen.node.as_ref().and_then(|node| node.instance().data().filter(|_| node.instance().runs()));
     if let Some(data) = data {
         let end = data.position.lsn.max(seen.details.received.unwrap_or_default());
@@ -167,6 +171,9 @@ pub fn status(seen: &Seen, settings: &Settings, answered: u64, now: Time) -> Val
     }
     if let Some(progress) = &seen.progress {
         put("progress", json!(progress));
+    }
+    if let Some(archive) = &seen.archive {
+        put("archive", archive.summary());
     }
     let instance = seen.node.as_ref().map(Node::instance);
     if let Some(data) = instance.and_then(Instance::data) {
@@ -338,6 +345,9 @@ fn cluster_member(name: &str, member: &Member, role: &str, end: Option<Lsn>) -> 
         if let Some(value) = member.more.get(field) {
             put(field, value.clone());
         }
+    }
+    if let Some(Ok(archive)) = member.more.get("archive").map(archive::Status::deserialize) {
+        put("archive", archive.summary());
     }
     if role != "leader" {
         for (kind, field) in [("receive_", "receive_lsn"), ("replay_", "replay_lsn"), ("", "xlog_location")] {

@@ -56,7 +56,7 @@ pub struct Published {
 }
 
 /// Fields that change all the time.
-const POSITIONS: [&str; 3] = ["xlog_location", "receive_lsn", "replay_lsn"];
+const POSITIONS: [&str; 4] = ["xlog_location", "receive_lsn", "replay_lsn", "archive"];
 
 fn without_positions(mut member: Member) -> Member {
     POSITIONS.iter().for_each(|field| drop(member.more.shift_remove(*field)));

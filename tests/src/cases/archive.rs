@@ -1,5 +1,215 @@
 //! Cases for WAL archiving and restores.
 
-use super::harness::Case;
+use std::fs;
 
-pub const CASES: &[Case] = &[];
+use anyhow::Result;
+use serde_json::{Value, json};
+
+use super::harness::{Case, Cluster, Node, Tool};
+use crate::backup::Archive;
+use crate::shell::wait_until;
+
+pub const CASES: &[Case] = &[
+    Case::quick("archive-lost-primary", lost_primary),
+    Case::full("archive-switchovers", switchovers),
+    Case::full("archive-rewind", |cluster| former_primary(cluster, false)),
+    Case::full("archive-reclone", |cluster| former_primary(cluster, true)),
+    Case::full("archive-rebuild-store", rebuild_store),
+    Case::full("archive-duplicate", duplicate),
+    Case::full("archive-restore-drill", restore_drill),
+];
+
+/// Seconds allowed for the archive to catch up.
+const TIMEOUT: u64 = 180;
+
+/// Creates an archive for servers that retain no WAL by themselves.
+fn archive(cluster: &Cluster) -> Result<Archive> {
+    cluster.configure(json!({"bootstrap": {"initdb": [{"wal-segsize": "1"}]}}));
+    cluster.parameters(json!({"wal_keep_size": 0}));
+    cluster.archive(Tool::Cp)
+}
+
+fn backup(archive: &Archive, primary: &Node) -> Result<String> {
+    primary.sql("CREATE TABLE t (n int)")?;
+    archive.backup(primary)
+}
+
+/// Writes each row into a segment of its own, and returns the name of the last one.
+fn write(primary: &Node, rows: usize) -> Result<String> {
+    let statements = ["INSERT INTO t VALUES (1)", "SELECT pg_walfile_name(pg_switch_wal() - 1)"];
+    let names = primary.sql_in("postgres", &statements.repeat(rows))?;
+    Ok(names.lines().last().unwrap_or_default().to_owned())
+}
+
+/// Makes a standby remove the WAL that nothing retains.
+fn recycle(primary: &Node, standby: &Node) -> Result<()> {
+    for _ in 0..2 {
+        let lsn = primary.sql_in("postgres", &["CHECKPOINT", "SELECT pg_current_wal_lsn()"])?;
+        standby.wait_sql(&format!("SELECT pg_last_wal_replay_lsn() >= '{lsn}'"), "t")?;
+        standby.sql("CHECKPOINT")?;
+    }
+    Ok(())
+}
+
+fn status(node: &Node) -> Result<Value> {
+    Ok(node.get("/patroni")?.body["archive"].take())
+}
+
+fn wait_error(node: &Node, text: &str) -> Result<()> {
+    wait_until(text, TIMEOUT, || {
+        Ok(status(node)?["error"].as_str().is_some_and(|error| error.contains(text)))
+    })
+}
+
+/// Waits until these nodes have nothing pending, then restores the backup. The first node is the primary.
+fn restored_rows(archive: &Archive, backup: &str, nodes: &[&Node]) -> Result<String> {
+    archive.flush(nodes[0], TIMEOUT)?;
+    for node in nodes {
+        wait_until("nothing is pending", TIMEOUT, || {
+            let status = status(node)?;
+            Ok(status["pending_files"].as_u64().unwrap_or(0) == 0 && status["error"].is_null())
+        })?;
+    }
+    archive.restore(backup)?.sql("SELECT count(*) FROM t")
+}
+
+/// The promoted standby archives the backlog of a primary that never returns, and then releases it.
+fn lost_primary(cluster: &Cluster) -> Result<()> {
+    let archive = archive(cluster)?;
+    let [a, b] = cluster.start()?;
+    let backup = backup(&archive, &a)?;
+    archive.set_failing(true)?;
+    write(&a, 12)?;
+    recycle(&a, &b)?;
+    a.crash()?;
+    b.wait_ok("/primary")?;
+    let last = write(&b, 2)?;
+    archive.set_failing(false)?;
+    assert_eq!(restored_rows(&archive, &backup, &[&b])?, "14");
+    let slot = "FROM pg_replication_slots WHERE slot_name = 'primacy_wal_archive'";
+    b.wait_sql(&format!("SELECT pg_walfile_name(restart_lsn) >= '{last}' {slot}"), "t")
+}
+
+/// A backlog of three timelines, with their history files, survives an agent restart and is reported meanwhile.
+fn switchovers(cluster: &Cluster) -> Result<()> {
+    let archive = archive(cluster)?;
+    let [a, b] = cluster.start()?;
+    let backup = backup(&archive, &a)?;
+    archive.set_failing(true)?;
+    for (from, to) in [(&a, &b), (&b, &a), (&a, &b)] {
+        write(from, 2)?;
+        recycle(from, to)?;
+        cluster.switchover(from, to)?;
+        cluster.wait_healthy()?;
+    }
+    a.stop()?;
+    a.start()?;
+    write(&b, 1)?;
+    wait_error(&b, "could not archive")?;
+    let metrics = b.get("/metrics")?.text;
+    assert!(metrics.lines().any(|line| line.starts_with("primacy_archive_error") && line.ends_with(" 1")));
+    wait_until("the list shows the error", TIMEOUT, || {
+        Ok(b.cli(&["list"])?.text.contains("WAL archive on h2"))
+    })?;
+    archive.set_delay(0.5)?;
+    archive.set_failing(false)?;
+    assert_eq!(restored_rows(&archive, &backup, &[&b, &a])?, "7");
+    Ok(())
+}
+
+/// Only the former primary has the backlog. It archives that, but not its diverged WAL.
+fn former_primary(cluster: &Cluster, reclone: bool) -> Result<()> {
+    let archive = archive(cluster)?;
+    cluster.dcs(json!({"maximum_lag_on_failover": 1 << 30, "postgresql": {"use_pg_rewind": !reclone}}));
+    let [a] = cluster.start()?;
+    let backup = backup(&archive, &a)?;
+    archive.set_failing(true)?;
+    write(&a, 4)?;
+    let [_, b] = cluster.nodes();
+    b.start()?;
+    cluster.wait_healthy()?;
+    b.crash()?;
+    let diverged = write(&a, 2)?;
+    a.crash()?;
+    b.start()?;
+    b.wait_ok("/primary")?;
+    a.start()?;
+    cluster.wait_healthy()?;
+    assert_eq!(a.sh("ls")?.contains("data.aside-"), reclone);
+    write(&b, 1)?;
+    archive.set_failing(false)?;
+    assert_eq!(restored_rows(&archive, &backup, &[&b, &a])?, "5");
+    assert!(!archive.files().contains(&diverged));
+    assert!(a.home().join("data.unarchived/diverged").join(diverged).exists());
+    Ok(())
+}
+
+/// All skipped numbers have a history file before the first new segment is archived, and a real one is kept.
+fn rebuild_store(cluster: &Cluster) -> Result<()> {
+    let archive = archive(cluster)?;
+    let overwriting =
+        format!("sleep 0.5; cp %p $HOME/%f && mv $HOME/%f {}/%f", archive.directory().display());
+    cluster.parameters(json!({"archive_command": overwriting}));
+    let [a] = cluster.start()?;
+    let backup = backup(&archive, &a)?;
+    write(&a, 2)?;
+    a.stop()?;
+    let (forgotten, text) = (archive.directory().join("00000002.history"), "1\t0/F000000\tforgotten\n");
+    fs::write(&forgotten, text)?;
+    cluster.etcdctl(&["del", "--prefix", "/service/lab/"])?;
+    a.cli(&["rebuild-store", "--accept-loss"])?.checked()?;
+    a.start()?;
+    a.wait_ok("/primary")?;
+    let first = write(&a, 1)?;
+    wait_until("the first segment is archived", TIMEOUT, || Ok(archive.files().contains(&first)))?;
+    assert_eq!(archive.files().iter().filter(|name| name.ends_with(".history")).count(), 101);
+    assert_eq!(fs::read_to_string(forgotten)?, text);
+    assert_eq!(restored_rows(&archive, &backup, &[&a])?, "3");
+    Ok(())
+}
+
+/// A refused duplicate blocks no later WAL, whether or not the agent can read the archive.
+fn duplicate(cluster: &Cluster) -> Result<()> {
+    let archive = archive(cluster)?;
+    let [a] = cluster.start()?;
+    let backup = backup(&archive, &a)?;
+    let directory = archive.directory().display().to_string();
+    let set = |command: &str| {
+        a.sql_in(
+            "postgres",
+            &[&format!("ALTER SYSTEM SET archive_command = '{command}'"), "SELECT pg_reload_conf()"],
+        )?;
+        a.wait_sql("SHOW archive_command", command)
+    };
+    let refusing = format!("test ! -f {directory}/%f && cp %p {directory}/%f");
+    for command in [refusing.clone(), format!("({refusing}) 2>&1")] {
+        set("false")?;
+        let name = write(&a, 1)?;
+        a.sh(&format!("cp data/pg_wal/{name} {directory}"))?;
+        set(&command)?;
+        for _ in 0..2 {
+            archive.flush(&a, TIMEOUT)?;
+        }
+    }
+    wait_error(&a, "set restore_command")?;
+    set(&refusing)?;
+    assert_eq!(restored_rows(&archive, &backup, &[&a])?, "2");
+    Ok(())
+}
+
+/// A timeline number that another server has archived is reported, and the next promotion skips it.
+fn restore_drill(cluster: &Cluster) -> Result<()> {
+    let archive = archive(cluster)?;
+    cluster.parameters(json!({"restore_command": archive.restore_command()}));
+    let [a, b] = cluster.start()?;
+    let backup = backup(&archive, &a)?;
+    archive.restore(&backup)?.sh("cp data/pg_wal/00000002.history archive/repo")?;
+    write(&a, 1)?;
+    wait_error(&a, "another server has archived timeline 2")?;
+    let reservation = || cluster.etcdctl(&["get", "/service/lab/primacy/pledge/@archive"]);
+    wait_until("the number is reserved", TIMEOUT, || Ok(!reservation()?.is_empty()))?;
+    cluster.switchover(&a, &b)?;
+    assert!(write(&b, 1)?.starts_with("00000003"));
+    assert_eq!(restored_rows(&archive, &backup, &[&b, &a])?, "2");
+    Ok(())
+}

@@ -1,0 +1,142 @@
+//! Finds out whether the archive has a file.
+
+use super::{Archive, blocking};
+use crate::absence::filled;
+use crate::{Error, Instant};
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader};
+use std::path::{Path, PathBuf};
+
+/// The archiving subcommands of pgBackRest and WAL-G, and their counterparts.
+const COUNTERPARTS: [(&str, &str); 2] = [("archive-push", "archive-get"), ("wal-push", "wal-fetch")];
+
+/// The exit codes for a missing file: that of most tools, and that of WAL-G.
+const NOT_FOUND: [i32; 2] = [1, 74];
+
+/// The state of a file in the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lookup {
+    /// It exists and equals the local file.
+    Identical,
+    /// It exists, and the local file differs or does not exist.
+    Different,
+    /// It does not exist. Some commands report an unreachable archive in the same way.
+    Absent,
+    /// The archive cannot be read.
+    Unknown,
+}
+
+impl Lookup {
+    /// Whether the archive has a file of that name.
+    pub fn exists(self) -> bool {
+        matches!(self, Lookup::Identical | Lookup::Different)
+    }
+}
+
+/// A way to read from the archive.
+#[derive(Debug, PartialEq, Eq)]
+enum Reader {
+    Command(String),
+    Directory(PathBuf),
+}
+
+impl Archive {
+    /// Whether `restore_command` is set, or can be derived from `archive_command`.
+    pub fn is_readable(&self) -> bool {
+        self.reader().is_some()
+    }
+
+    /// Fetches a file from the archive and compares it with the one in the spool or in `pg_wal`.
+    pub async fn look_up(&self, name: &str, by: Instant) -> Lookup {
+        self.fetch(name, by).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, name, "could not read from the WAL archive");
+            Lookup::Unknown
+        })
+    }
+
+    fn reader(&self) -> Option<Reader> {
+        self.postgres.settings.restore_command.clone().map(Reader::Command).or_else(|| derived(&self.command))
+    }
+
+    async fn fetch(&self, name: &str, by: Instant) -> Result<Lookup, Error> {
+        let Some(reader) = self.reader() else { return Ok(Lookup::Unknown) };
+        let stage = self.stage().await?;
+        let directory = match &reader {
+            Reader::Directory(directory) => directory.clone(),
+            Reader::Command(command) => {
+                let line = filled(command, name, &format!("{}/{name}", stage.relative));
+                match self.run("restore_command", &line, by).await? {
+                    Some(0) => stage.directory.clone(),
+                    Some(code) if NOT_FOUND.contains(&code) => return Ok(Lookup::Absent),
+                    Some(_) | None => return Ok(Lookup::Unknown),
+                }
+            }
+        };
+        let fetched = directory.join(name);
+        let local =
+            [self.postgres.unarchived_dir()?, self.postgres.settings.wal_dir()].map(|dir| dir.join(name));
+        let compared = blocking(move || {
+            Ok(match fetched.metadata() {
+                Err(why) if why.kind() == io::ErrorKind::NotFound && directory.is_dir() => Lookup::Absent,
+                Err(_) => Lookup::Unknown,
+                Ok(_) if local.iter().any(|local| equal(local, &fetched).unwrap_or(false)) => {
+                    Lookup::Identical
+                }
+                // A pipeline may succeed with empty output for a missing file.
+                Ok(file) if file.len() == 0 && matches!(reader, Reader::Command(_)) => Lookup::Unknown,
+                Ok(_) => Lookup::Different,
+            })
+        });
+        tokio::time::timeout_at(by, compared).await.map_err(|_| Error::TimedOut("read from the archive"))?
+    }
+}
+
+/// Recognises a command that ends with pgBackRest or WAL-G, or with a plain copy into a local directory.
+fn derived(command: &str) -> Option<Reader> {
+    let (head, last) = command.rsplit_once(' ')?;
+    let last = last.trim_matches(['"', '\'']);
+    if last == "%p" && !head.contains("%p") && !head.contains("%f") {
+        let (push, get) = COUNTERPARTS.iter().find(|(push, _)| head.split(' ').any(|word| word == *push))?;
+        let words: Vec<_> = head.split(' ').map(|word| if word == *push { get } else { word }).collect();
+        return Some(Reader::Command(format!("{} %f %p", words.join(" "))));
+    }
+    let copies = ["cp %p ", "cp \"%p\" ", "cp '%p' "]
+        .iter()
+        .any(|copy| format!(" {command}").contains(&format!(" {copy}")));
+    let directory = last.strip_suffix("/%f").filter(|directory| copies && directory.starts_with('/'))?;
+    Some(Reader::Directory(directory.into()))
+}
+
+fn equal(first: &Path, second: &Path) -> io::Result<bool> {
+    let (mut first, mut second) = (BufReader::new(File::open(first)?), BufReader::new(File::open(second)?));
+    loop {
+        let (left, right) = (first.fill_buf()?, second.fill_buf()?);
+        let length = left.len().min(right.len());
+        if length == 0 || left[..length] != right[..length] {
+            return Ok(left.is_empty() && right.is_empty());
+        }
+        first.consume(length);
+        second.consume(length);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Reader, derived};
+
+    #[test]
+    fn a_reader_is_derived_only_from_well_known_commands() {
+        let command = |line: &str| Some(Reader::Command(line.to_owned()));
+        assert_eq!(
+            derived("pgbackrest --stanza=a archive-push %p"),
+            command("pgbackrest --stanza=a archive-get %f %p")
+        );
+        assert_eq!(derived("envdir /e wal-g wal-push \"%p\""), command("envdir /e wal-g wal-fetch %f %p"));
+        assert_eq!(derived("test ! -f /a/%f && cp %p /a/%f"), Some(Reader::Directory("/a".into())));
+        for other in
+            ["cp %p /a/%f && wal-g wal-push %p", "gzip < %p > /a/%f", "scp %p host:/a/%f", "push %p", ""]
+        {
+            assert_eq!(derived(other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The running server's part: the slot that retains unarchived WAL, and the archiver process.
+
+use super::{Archive, blocking, spool};
+use crate::control::{parse_lsn, shown};
+use crate::{Error, Instant, files};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The physical replication slot that retains unarchived WAL on every member.
+pub const SLOT: &str = "primacy_wal_archive";
+
+/// The interval between checks for a status file.
+const POLL: Duration = Duration::from_millis(50);
+
+const STATS: &str = "\
+SELECT current_setting('archive_mode') <> 'off', archived_count, failed_count,
+       CASE WHEN last_failed_time > coalesce(last_archived_time, '-infinity') THEN last_failed_wal END
+  FROM pg_stat_archiver";
+
+/// An extract of `pg_stat_archiver`.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ArchiverStats {
+    /// The server was started with archiving enabled.
+    pub enabled: bool,
+    /// Successful attempts.
+    pub archived: u64,
+    /// Failed attempts.
+    pub failed: u64,
+    /// The file of the latest attempt, if that failed.
+    pub failing: Option<String>,
+}
+
+impl Archive {
+    /// Reads the statistics of PostgreSQL's archiver.
+    ///
+    /// # Errors
+    /// If the query fails.
+    pub async fn stats(&self, by: Instant) -> Result<ArchiverStats, Error> {
+        let row = self.postgres.row("read pg_stat_archiver", STATS, by).await?;
+        let text = |column: usize| row.get(column).cloned().flatten();
+        let count = |column| text(column).and_then(|count| count.parse().ok()).unwrap_or(0);
+        let enabled = text(0).as_deref() == Some("t");
+        Ok(ArchiverStats { enabled, archived: count(1), failed: count(2), failing: text(3) })
+    }
+
+    /// Creates the slot if needed and advances it to segment `from`. Returns the first segment that is safely retained:
+    /// a slot cannot move back, and only half of `max_slot_wal_keep_size` before segment `current` is relied on.
+    ///
+    /// # Errors
+    /// If a statement fails, as when all slots are in use.
+    pub async fn retain(&self, from: u64, current: u64, by: Instant) -> Result<u64, Error> {
+        const WHAT: &str = "retain WAL for the archive";
+        let slot = format!("FROM pg_replication_slots WHERE slot_name = '{SLOT}'");
+        let replayed = "CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() END";
+        let target = format!("least('{}'::pg_lsn, {replayed})", shown(from * self.segment));
+        let script = format!(
+            "SELECT pg_drop_replication_slot(slot_name) {slot} AND (restart_lsn IS NULL OR wal_status = 'lost');
+             SELECT pg_create_physical_replication_slot('{SLOT}', true) WHERE NOT EXISTS (SELECT {slot});
+             SELECT pg_replication_slot_advance(slot_name, {target}) {slot} AND restart_lsn < {target}"
+        );
+        self.postgres.execute(WHAT, &script, by).await?;
+        let query =
+            format!("SELECT restart_lsn, pg_size_bytes(current_setting('max_slot_wal_keep_size')) {slot}");
+        let mut row = self.postgres.row(WHAT, &query, by).await?.into_iter();
+        let restart = row.next().flatten().and_then(|lsn| parse_lsn(&lsn));
+        let restart = restart.ok_or_else(|| Error::Unfit(format!("slot {SLOT} was invalidated")))?;
+        let limit = row.next().flatten().and_then(|bytes| bytes.parse().ok()).unwrap_or(u64::MAX);
+        Ok((restart / self.segment).max(current.saturating_sub(limit / 2 / self.segment)))
+    }
+
+    /// Drops the slot, if it exists.
+    ///
+    /// # Errors
+    /// If the statement fails.
+    pub async fn release(&self, by: Instant) -> Result<(), Error> {
+        let path = self.postgres.settings.data_dir.join("pg_replslot").join(SLOT);
+        if blocking(move || files::is_there(&path)).await? {
+            self.postgres
+                .execute("drop a slot", &format!("SELECT pg_drop_replication_slot('{SLOT}')"), by)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Makes PostgreSQL's archiver check its queue now instead of within a minute.
+    pub async fn wake(&self, by: Instant) {
+        let query = "SELECT max(pid) FROM pg_stat_activity WHERE backend_type = 'archiver'";
+        let row = self.postgres.row("find the archiver", query, by).await.unwrap_or_default();
+        let Some(pid) = row.into_iter().flatten().find_map(|pid| Pid::from_raw(pid.parse().ok()?)) else {
+            return;
+        };
+        // The process ID may have been reused, so it is checked after the handle is open.
+        let Ok(handle) = pidfd_open(pid, PidfdFlags::empty()) else { return };
+        if fs::read(format!("/proc/{}/cmdline", pid.as_raw_pid()))
+            .is_ok_and(|title| title.starts_with(b"postgres: "))
+        {
+            pidfd_send_signal(&handle, Signal::USR1).unwrap_or_default();
+        }
+    }
+
+    /// Queues a file for PostgreSQL's archiver and waits for it. After a timeout the file stays queued.
+    pub(super) async fn push_through_server(
+        &self,
+        staged: PathBuf,
+        name: &str,
+        by: Instant,
+    ) -> Result<(), Error> {
+        let path = self.postgres.settings.wal_dir().join(name);
+        let (ready, done) = (self.marker(name, "ready"), self.marker(name, "done"));
+        let queued = ready.clone();
+        blocking(move || {
+            files::remove(&done)?;
+            if !files::is_there(&path)? {
+                spool::copy(&staged, &path, &|| false)?;
+                crate::modes::apply(&path).map_err(Error::io("set the mode of a WAL file"))?;
+            }
+            files::replace(&ready, b"")
+        })
+        .await?;
+        self.wake(by).await;
+        while Instant::now() < by {
+            let queued = queued.clone();
+            if !blocking(move || files::is_there(&queued)).await? {
+                let done = self.marker(name, "done");
+                let archived = blocking(move || files::is_there(&done)).await?;
+                return if archived {
+                    Ok(())
+                } else {
+                    Err(Error::Unfit("the file was removed from pg_wal".to_owned()))
+                };
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        Err(Error::TimedOut("archive_library"))
+    }
+}

@@ -1,0 +1,219 @@
+//! The leader's work on timeline history files, which makes `latest` resolve to its timeline.
+
+use super::survey::{Survey, is_done};
+use super::{Archiver, TICK, lookup_deadline, query_deadline};
+use crate::instance::below::environment;
+use futures_util::future::join_all;
+use primacy_core::Epoch;
+use primacy_core::archive::{BATCH_MAX, RESERVATION, RESERVED_MAX, reservation, reserved};
+use primacy_postgres::archive::{Archive, Lookup, history_name};
+use primacy_postgres::{Instant, Position, Postgres};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How long PostgreSQL's archiver waits for history files that make no progress.
+const HOLD: Duration = Duration::from_secs(600);
+
+/// The same if the failing file may be a duplicate, which would never succeed.
+const HOLD_FOR_DUPLICATE: Duration = Duration::from_secs(30);
+
+/// The interval at which the archive is searched for the next timeline number.
+const SEARCH: Duration = Duration::from_secs(10);
+
+/// The history files of one timeline that are not archived yet.
+#[derive(Default)]
+struct Backlog {
+    timeline: Epoch,
+    missing: BTreeSet<Epoch>,
+    /// Those that fail although the command works. They are retried, but lower numbers do not wait for them.
+    refused: BTreeSet<Epoch>,
+    /// When the first of the current failures occurred.
+    failing_since: Option<Instant>,
+}
+
+impl Archiver {
+    pub(super) async fn upload_histories(self) {
+        let mut backlog = Backlog::default();
+        loop {
+            let survey = self.next_survey().await;
+            let (timeline, ledger) = (survey.history.timeline(), self.state().persistent.ledger.clone());
+            if !survey.leads
+                || ledger.timeline != timeline
+                || ledger.histories >= timeline
+                || !survey.can_upload(&self.state())
+            {
+                continue;
+            }
+            if backlog.timeline != timeline {
+                backlog = Backlog { timeline, missing: ledger.missing_histories(), ..Backlog::default() };
+            }
+            for number in backlog.refused.clone() {
+                if self.state().is_due(&history_name(number.0)) && self.upload_history(&survey, number).await
+                {
+                    backlog.refused.remove(&number);
+                }
+            }
+            self.work_off(&survey, &mut backlog).await;
+            if !backlog.missing.is_empty() {
+                continue;
+            }
+            self.end_hold(timeline).await;
+            let complete = backlog.refused.first().map_or(timeline, |refused| Epoch(refused.0 - 1));
+            let ledger = &mut self.state().persistent.ledger;
+            ledger.histories = ledger.histories.max(complete);
+        }
+    }
+
+    /// Archives missing files in order, up to the first failure.
+    async fn work_off(&self, survey: &Survey, backlog: &mut Backlog) {
+        let timeline = backlog.timeline;
+        let own = survey.file(&history_name(timeline.0));
+        if own.is_some_and(is_done) {
+            backlog.missing.remove(&timeline);
+        } else if own.is_some_and(|own| survey.is_queued(own)) && self.state().hold.is_none() {
+            return;
+        }
+        let mut searched = false;
+        while self.leads(timeline) {
+            let batch = survey.history.next_files(&survey.view, &backlog.missing);
+            if batch.is_empty() || !batch.iter().all(|number| self.state().is_due(&history_name(number.0))) {
+                return;
+            }
+            // Only after the newest file is archived: an unreachable archive may look like an empty one.
+            if batch != [timeline] && !std::mem::replace(&mut searched, true) {
+                self.skip_archived(survey, backlog).await;
+                continue;
+            }
+            let results = join_all(batch.iter().map(|number| self.upload_history(survey, *number))).await;
+            for (number, archived) in batch.iter().zip(results) {
+                if !archived && self.is_refused(survey, *number, backlog) {
+                    backlog.refused.insert(*number);
+                } else if !archived {
+                    continue;
+                }
+                backlog.missing.remove(number);
+                self.note_progress();
+            }
+            if batch.iter().any(|number| backlog.missing.contains(number)) {
+                return;
+            }
+        }
+    }
+
+    /// Whether a file keeps failing for a reason of its own, and not because the archive is down.
+    fn is_refused(&self, survey: &Survey, number: Epoch, backlog: &mut Backlog) -> bool {
+        let (state, since) = (self.state(), *backlog.failing_since.get_or_insert_with(Instant::now));
+        let works = state.succeeded_at.is_some_and(|at| at > since);
+        // The file of an ancestor was normally archived by that timeline's leader.
+        let ancestor = number < backlog.timeline && survey.history.begin(number).is_some();
+        state.failures.get(&history_name(number.0)).is_some_and(|failure| {
+            failure.lookup == Lookup::Different
+                || failure.lookup == Lookup::Unknown && (works || ancestor) && failure.attempts > 1
+        })
+    }
+
+    /// Drops the numbers that the archive already has, so that no placeholder replaces a real file.
+    async fn skip_archived(&self, survey: &Survey, backlog: &mut Backlog) {
+        let numbers: Vec<_> =
+            backlog.missing.iter().map(|number| (*number, history_name(number.0))).collect();
+        for batch in numbers.chunks(BATCH_MAX) {
+            let lookups =
+                join_all(batch.iter().map(|(_, name)| survey.archive.look_up(name, lookup_deadline()))).await;
+            for ((number, name), _) in batch.iter().zip(lookups).filter(|(_, lookup)| lookup.exists()) {
+                backlog.missing.remove(number);
+                self.state().failures.remove(name);
+            }
+        }
+    }
+
+    async fn upload_history(&self, survey: &Survey, number: Epoch) -> bool {
+        let (archive, name, by) = (&survey.archive, history_name(number.0), self.state().push_deadline());
+        let switches = survey.history.file(&survey.view, number);
+        let switches: Vec<_> =
+            switches.iter().map(|at| Position { timeline: at.epoch.0, lsn: at.lsn.0 }).collect();
+        let archived =
+            self.confirm(archive, &name, archive.push_history(number.0, &switches, by).await).await;
+        if archived {
+            tracing::info!(name, "archived a timeline history file");
+        }
+        archived && self.leads(survey.history.timeline()) && archive.dequeue(&name).await.is_ok()
+    }
+
+    fn note_progress(&self) {
+        if let Some((_, since)) = &mut self.state().hold {
+            *since = Instant::now();
+        }
+    }
+
+    /// Ends a hold that is not needed any more, or has timed out.
+    pub(super) async fn end_holds(self) {
+        loop {
+            sleep(TICK).await;
+            let Some((timeline, since)) = self.state().hold else { continue };
+            let unverified = self.state().failures.values().any(|failure| failure.lookup != Lookup::Absent);
+            let expired = since.elapsed() >= if unverified { HOLD_FOR_DUPLICATE } else { HOLD };
+            if !self.leads(timeline) {
+                self.state().hold = None;
+            } else if self.state().may_open(timeline) {
+                self.end_hold(timeline).await;
+            } else if expired && self.end_hold(timeline).await {
+                tracing::warn!(
+                    "archiving WAL although history files are still pending; until they are archived, restore with \
+                     recovery_target_timeline = {timeline}"
+                );
+            }
+        }
+    }
+
+    /// Returns whether this call let PostgreSQL's archiver begin.
+    async fn end_hold(&self, timeline: Epoch) -> bool {
+        let held = self.state().hold.is_some_and(|(held, _)| held == timeline);
+        let opened =
+            held && self.leads(timeline) && self.postgres.open_archive(query_deadline()).await.is_ok();
+        if opened {
+            self.state().hold.take_if(|(held, _)| *held == timeline);
+        }
+        opened
+    }
+
+    /// Reserves the next timeline numbers if another server, such as a restored backup, has archived them.
+    pub(super) async fn watch_timelines(self) {
+        loop {
+            let survey = self.next_survey().await;
+            let timeline = survey.history.timeline();
+            if !survey.leads {
+                continue;
+            }
+            let used = newest(&survey.archive, timeline).await;
+            let foreign = Some(used).filter(|used| *used > timeline && self.leads(timeline));
+            self.state().foreign = foreign;
+            if foreign > Some(reserved(&survey.view)) {
+                self.board
+                    .look()
+                    .notes
+                    .insert(format!("pledge/{RESERVATION}"), serde_json::json!(reservation(used)));
+            }
+            sleep(SEARCH).await;
+        }
+    }
+}
+
+/// The timeline to which `latest` resolves from `timeline`, as far as the archive can be read.
+async fn newest(archive: &Archive, timeline: Epoch) -> Epoch {
+    let mut newest = timeline;
+    while newest.0 < timeline.0.saturating_add(RESERVED_MAX)
+        && archive.look_up(&history_name(newest.0 + 1), lookup_deadline()).await.exists()
+    {
+        newest = newest.next();
+    }
+    newest
+}
+
+/// The highest timeline number that is in use in the archive of a stopped instance, counting up from `timeline`.
+pub async fn highest_used(postgres: &Postgres, timeline: Epoch) -> Epoch {
+    match postgres.archive(environment(), query_deadline()).await {
+        Ok(archive) if archive.is_enabled() => newest(&archive, timeline).await,
+        Ok(_) | Err(_) => timeline,
+    }
+}

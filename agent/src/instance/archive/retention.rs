@@ -1,0 +1,112 @@
+//! Keeps pending WAL on this member until it is archived, and no longer.
+
+use super::survey::{Survey, number};
+use super::{Archiver, query_deadline};
+use crate::clock::now;
+use crate::complaint::Complaint;
+use primacy_core::archive::retain_from;
+use primacy_core::instance::Instance;
+use primacy_postgres::archive::{Kind, Marker, WalFile};
+use primacy_postgres::{Error, Instant};
+use std::time::Duration;
+
+/// The interval at which a slot is checked that has no reason to move.
+const SLOT_CHECK: Duration = Duration::from_secs(10);
+
+/// The most segments that are spooled in one tick.
+const COPIES_MAX: u64 = 8;
+
+impl Archiver {
+    pub(super) async fn retain_wal(self) {
+        let (mut advanced, mut checked) = (None, Instant::now());
+        let (errors, shortage) = (Complaint::default(), Complaint::default());
+        loop {
+            let survey = self.next_survey().await;
+            let unspooled = || survey.pending.iter().filter(|file| !file.spooled);
+            let oldest = unspooled().filter_map(number).min();
+            // A former primary may have the only copy of its queue, which does not grow any more.
+            let own = unspooled().filter(|file| file.marker == Marker::Ready).filter_map(number);
+            let from = own.fold(retain_from(oldest, survey.current, survey.inventory.wal_free), u64::min);
+            if oldest.is_some_and(|oldest| oldest < from) && shortage.is_due(now(), "space").is_some() {
+                tracing::warn!(
+                    "not enough disk space to retain all unarchived WAL; repair archiving on the leader"
+                );
+            }
+            let (wanted, mut result) = (Some((from, survey.current, survey.copy)), Ok(()));
+            if self.accepts_sql() && (advanced != wanted || checked.elapsed() >= SLOT_CHECK) {
+                let retained = survey.archive.retain(from, survey.current, query_deadline()).await;
+                (advanced, checked) = (wanted, Instant::now());
+                result = retained.map(|first| self.state().retained = Some((first, survey.copy)));
+            }
+            if let Err(error) = result.and(self.tidy(&survey).await).and(self.protect(&survey, from).await)
+                && self.current().is_some()
+                && errors.is_due(now(), &error.to_string()).is_some()
+            {
+                tracing::warn!(%error, "could not update the retention of unarchived WAL; retrying");
+            }
+        }
+    }
+
+    pub(super) fn accepts_sql(&self) -> bool {
+        let accepts = |instance: &Instance| {
+            matches!(instance, Instance::Primary { .. } | Instance::Standby { ready: true, .. })
+        };
+        self.board.look().node.as_ref().is_some_and(|node| accepts(node.instance()))
+    }
+
+    fn retained(&self, survey: &Survey) -> Option<u64> {
+        self.state().retained.filter(|(_, copy)| *copy == survey.copy).map(|(first, _)| first)
+    }
+
+    /// Whether the slot protects this file from recycling.
+    pub(super) fn is_retained(&self, survey: &Survey, file: &WalFile) -> bool {
+        self.retained(survey).zip(number(file)).is_some_and(|(first, number)| first <= number)
+    }
+
+    /// Spools the pending segments that the slot does not cover, and those that would keep it from advancing.
+    async fn protect(&self, survey: &Survey, from: u64) -> Result<(), Error> {
+        let segments = survey.pending.iter().filter(|file| !file.spooled && number(file) >= Some(from));
+        let names = segments.clone().map(|file| file.name.clone()).collect();
+        let exposed = |file: &&WalFile| file.marker == Marker::Ready || !self.is_retained(survey, file);
+        let exposed: Vec<_> = segments.filter(|file| !survey.is_queued(file)).filter(exposed).collect();
+        survey.archive.record_retention(self.retained(survey), names).await?;
+        for (file, _) in exposed.into_iter().zip(0..survey.spool_room().min(COPIES_MAX)) {
+            if self.current().is_some() {
+                survey.archive.spool(&file.name).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes archived files from the spool and from PostgreSQL's queue, where a duplicate would block the archiver.
+    async fn tidy(&self, survey: &Survey) -> Result<(), Error> {
+        let (archive, ledger) = (&survey.archive, self.state().persistent.ledger.clone());
+        for file in &survey.inventory.files {
+            if !file.spooled && file.marker != Marker::Ready {
+                continue;
+            }
+            if ledger.timeline != survey.history.timeline()
+                || self.current().is_none_or(|now| now.copy != survey.copy)
+            {
+                break;
+            }
+            let archived = match file.kind {
+                Kind::Segment(number) => survey.is_elected(file) && ledger.segments.contains(number),
+                Kind::History => file.timeline <= ledger.histories.0,
+                Kind::Auxiliary => false,
+            };
+            let diverged = !survey.is_elected(file) && file.timeline < ledger.timeline.0;
+            if file.spooled && file.kind != Kind::History && (diverged || file.written.is_none()) {
+                let path = archive.quarantine(&file.name).await?;
+                tracing::info!(path = %path.display(), "WAL file is not part of the elected history; not archiving it");
+            } else if archived {
+                // With archive_mode = always, each member may have its own archive.
+                if !archive.is_always() {
+                    archive.dequeue(&file.name).await?;
+                }
+                archive.unspool(&file.name).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,119 @@
+//! The state that the archive tasks share, and the part of it that survives a restart.
+
+use super::survey::Survey;
+use crate::instance::resting::Resting;
+use primacy_core::archive::Ledger;
+use primacy_core::instance::Saved;
+use primacy_core::{CopyId, Epoch};
+use primacy_postgres::archive::{ArchiverStats, Lookup};
+use primacy_postgres::{Error, Instant, Postgres, files};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// In the run directory.
+const FILE: &str = "archive.json";
+
+/// The first timeout of `archive_command`. It doubles with each timeout, so that a slow command finishes.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The contents of [`FILE`]. If it is lost, some files are archived twice.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Persistent {
+    pub ledger: Ledger,
+    /// The last timeline written here, and by which data directory. Only its `.done` files prove archiving.
+    pub led: Option<(Epoch, CopyId)>,
+    /// The last segment of the newest gap, and when it was found, in seconds since 1970.
+    pub gap: Option<(u64, u64)>,
+}
+
+impl Persistent {
+    pub async fn store(&self, postgres: &Postgres) -> anyhow::Result<()> {
+        let (path, text) = (postgres.settings().run_dir.join(FILE), serde_json::to_vec(self)?);
+        Ok(tokio::task::spawn_blocking(move || files::replace(&path, &text)).await??)
+    }
+}
+
+/// The failed attempts for one file.
+pub(super) struct Failure {
+    pub attempts: u32,
+    pub retry_at: Instant,
+    pub lookup: Lookup,
+    pub message: String,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub persistent: Persistent,
+    pub survey: Option<Arc<Survey>>,
+    /// The configuration was read, and has no `archive_command` in effect.
+    pub without_command: bool,
+    /// The timeline whose archiving waits for history files, and the time of the last progress.
+    pub hold: Option<(Epoch, Instant)>,
+    /// The first segment that the slot retains, and in which data directory.
+    pub retained: Option<(u64, CopyId)>,
+    pub stats: Option<ArchiverStats>,
+    /// By file name.
+    pub failures: BTreeMap<String, Failure>,
+    pub failure_count: u64,
+    /// When PostgreSQL or the agent last archived a file.
+    pub succeeded_at: Option<Instant>,
+    /// The highest timeline that another server has archived above the current one.
+    pub foreign: Option<Epoch>,
+    timeouts: u32,
+}
+
+impl State {
+    pub fn load(postgres: &Postgres) -> State {
+        let text = std::fs::read(postgres.settings().run_dir.join(FILE)).unwrap_or_default();
+        State { persistent: serde_json::from_slice(&text).unwrap_or_default(), ..State::default() }
+    }
+
+    pub fn may_open(&self, timeline: Epoch) -> bool {
+        self.without_command || self.persistent.ledger.may_open(timeline)
+    }
+
+    pub fn push_deadline(&self) -> Instant {
+        Instant::now() + TIMEOUT * (1 << self.timeouts.min(6))
+    }
+
+    pub fn is_due(&self, name: &str) -> bool {
+        self.failures.get(name).is_none_or(|failure| failure.retry_at <= Instant::now())
+    }
+
+    /// Records and logs a failed attempt, and schedules the next one.
+    pub fn fail(&mut self, name: &str, error: &Error, lookup: Lookup) {
+        let attempts = self.failures.get(name).map_or(1, |failure| failure.attempts + 1);
+        let remedy = match lookup {
+            Lookup::Different => "the archive has a different or incomplete file of that name; move it away",
+            Lookup::Unknown => {
+                "see postgres.log; if the file is a duplicate, set restore_command so that it can be compared"
+            }
+            Lookup::Identical | Lookup::Absent => "see postgres.log",
+        };
+        let message = format!("could not archive {name}: {error}; {remedy}");
+        if attempts.is_power_of_two() {
+            tracing::warn!(attempts, "{message}");
+        }
+        let pause = Duration::from_secs(if attempts < 60 { attempts.min(5).into() } else { 60 });
+        self.failures
+            .insert(name.to_owned(), Failure { attempts, retry_at: Instant::now() + pause, lookup, message });
+        self.failure_count += 1;
+        self.timeouts += u32::from(matches!(error, Error::TimedOut(_)));
+    }
+}
+
+/// Takes over the archive status of an adopted primary, so that its files are not archived a second time.
+///
+/// # Errors
+/// If the state cannot be written.
+pub async fn record_adoption(resting: &Resting, saved: &Saved) -> anyhow::Result<()> {
+    let Some(&(timeline, nonce)) = saved.lineage.last().filter(|_| !resting.standby) else { return Ok(()) };
+    let consecutive = (1..).map(Epoch).take_while(|number| resting.data.forks.contains_key(number));
+    let mut ledger = Ledger::default();
+    (ledger.timeline, ledger.nonce, ledger.histories) =
+        (timeline, nonce, consecutive.last().unwrap_or_default());
+    Persistent { ledger, led: Some((timeline, saved.copy)), gap: None }.store(&resting.postgres).await
+}

@@ -1,0 +1,104 @@
+//! Watches PostgreSQL's archiver, which retries a refused duplicate forever and archives nothing after it.
+
+use super::survey::{Survey, number};
+use super::{Archiver, lookup_deadline, query_deadline};
+use primacy_postgres::archive::{Lookup, WalFile};
+use primacy_postgres::{Error, Instant};
+use std::time::Duration;
+
+/// The interval at which `pg_stat_archiver` is read while files are queued, and otherwise.
+const BUSY: Duration = Duration::from_secs(2);
+const IDLE: Duration = Duration::from_secs(30);
+
+/// The interval at which the same failing file is examined again.
+const RETRY: Duration = Duration::from_secs(10);
+
+impl Archiver {
+    pub(super) async fn watch_archiver(self) {
+        let (mut read, mut examined) = (None::<Instant>, (String::new(), Instant::now()));
+        loop {
+            let survey = self.next_survey().await;
+            let interval =
+                if survey.inventory.files.iter().any(|file| survey.is_queued(file)) { BUSY } else { IDLE };
+            if !self.accepts_sql() || read.is_some_and(|read| read.elapsed() < interval) {
+                continue;
+            }
+            read = Some(Instant::now());
+            let Ok(stats) = survey.archive.stats(query_deadline()).await else { continue };
+            let before = self.state().stats.replace(stats.clone());
+            if before.is_some_and(|before| before.archived < stats.archived) {
+                self.state().succeeded_at = read;
+            }
+            let failing =
+                stats.failing.and_then(|name| survey.file(&name)).filter(|file| survey.is_queued(file));
+            let Some(file) = failing.filter(|file| file.name != examined.0 || examined.1.elapsed() >= RETRY)
+            else {
+                continue;
+            };
+            if let Err(error) = self.unblock(&survey, file).await {
+                tracing::warn!(%error, name = file.name, "could not remove a file from the archiver's queue");
+            }
+            survey.archive.wake(query_deadline()).await;
+            examined = (file.name.clone(), Instant::now());
+        }
+    }
+
+    /// Takes a duplicate from the queue. Unless it is known to be archived, it goes to the spool and is retried there.
+    async fn unblock(&self, survey: &Survey, file: &WalFile) -> Result<(), Error> {
+        let (archive, name) = (&survey.archive, file.name.as_str());
+        let lookup = archive.look_up(name, lookup_deadline()).await;
+        let refused = match lookup {
+            Lookup::Identical => true,
+            // A library is called through this queue, so the file could not be retried elsewhere.
+            _ if !archive.has_command() => false,
+            Lookup::Different => true,
+            Lookup::Absent => false,
+            Lookup::Unknown => self.later_file_succeeds(survey, file).await?,
+        };
+        if !refused || self.current().is_none_or(|now| now.copy != survey.copy) {
+            return Ok(());
+        }
+        if lookup == Lookup::Identical {
+            tracing::info!(name, "archive_command refused a file that is already archived; skipping it");
+        } else {
+            archive.spool(name).await?;
+            tracing::warn!(
+                name,
+                "archive_command refuses this file; retrying it separately so that later WAL is archived"
+            );
+        }
+        archive.dequeue(name).await
+    }
+
+    /// Distinguishes a refused file from an unavailable archive by archiving the newest queued segment.
+    async fn later_file_succeeds(&self, survey: &Survey, failing: &WalFile) -> Result<bool, Error> {
+        let by = {
+            let state = self.state();
+            if state.hold.is_some() {
+                return Ok(false);
+            }
+            // With archive_mode = always, another member may have archived it first.
+            if survey.leads
+                && number(failing).is_some_and(|number| state.persistent.ledger.segments.contains(number))
+            {
+                return Ok(true);
+            }
+            state.push_deadline()
+        };
+        let later = survey.pending.iter().rfind(|file| survey.is_queued(file) && number(file).is_some());
+        let Some(later) = later.filter(|later| later.name != failing.name) else { return Ok(false) };
+        // The copy protects the command from a rewind that begins meanwhile.
+        if survey.spool_room() > 0 {
+            survey.archive.spool(&later.name).await?;
+        }
+        let archived = survey.archive.push(&later.name, by).await.is_ok();
+        if self.current().is_some_and(|now| now.copy == survey.copy && now.leads == survey.leads) {
+            if archived {
+                self.state().succeeded_at = Some(Instant::now());
+                survey.archive.dequeue(&later.name).await?;
+            }
+            survey.archive.unspool(&later.name).await?;
+        }
+        Ok(archived)
+    }
+}

@@ -1,0 +1,116 @@
+//! Archives the pending files that PostgreSQL's archiver does not handle.
+
+use super::survey::{Survey, number};
+use super::{Archiver, lookup_deadline};
+use primacy_core::archive::is_responsible;
+use primacy_postgres::archive::{Archive, Lookup, Marker, WalFile};
+use primacy_postgres::{Error, Instant};
+use std::time::Duration;
+
+/// The time after a role change that members need to publish their ledgers.
+const EXCHANGE: Duration = Duration::from_secs(5);
+
+/// How long a segment waits for the history files that lead to its timeline. An older agent never reports them.
+const HISTORIES: Duration = Duration::from_secs(30);
+
+impl Archiver {
+    pub(super) async fn upload_files(self) {
+        let mut auxiliary = None;
+        loop {
+            self.next_survey().await;
+            while let Some(survey) = self.current()
+                && let Some(file) = self.next_file(&survey, auxiliary.as_deref())
+                && self.upload(&survey, file).await
+            {
+                if number(file).is_none() {
+                    // The ledger does not list such a file, so it stays pending until the next survey.
+                    auxiliary = Some(file.name.clone());
+                    break;
+                }
+            }
+        }
+    }
+
+    /// The oldest file that is due. Files that have failed go last, so that they block no others.
+    fn next_file<'a>(&self, survey: &'a Survey, except: Option<&str>) -> Option<&'a WalFile> {
+        let (state, leader) = (self.state(), &survey.view.rule.as_ref()?.leader);
+        let early = survey.since.elapsed() < EXCHANGE && !(survey.leads && survey.archive.is_readable());
+        if early || !survey.can_upload(&state) {
+            return None;
+        }
+        let others = survey.others.iter().filter(|(_, status)| status.uploads);
+        let others: Vec<_> = others.map(|(name, status)| (name.clone(), status.held.clone())).collect();
+        let ledger = &state.persistent.ledger;
+        let is_ours = |file: &WalFile| match number(file) {
+            Some(number) if ledger.segments.contains(number) => false,
+            // PostgreSQL has passed over it, or it was taken from the queue.
+            Some(number) if file.timeline == ledger.timeline.0 => {
+                survey.leads
+                    && (file.spooled || file.marker == Marker::None && Some(number) < ledger.segments.last())
+            }
+            Some(_) if file.timeline > ledger.histories.0 && survey.since.elapsed() < HISTORIES => false,
+            Some(number) => is_responsible(&self.me, leader, number, &others),
+            None => except != Some(&file.name),
+        };
+        let due = survey
+            .pending
+            .iter()
+            .filter(|file| !survey.is_queued(file) && is_ours(file) && state.is_due(&file.name));
+        due.min_by_key(|file| state.failures.get(&file.name).map(|failure| failure.retry_at))
+    }
+
+    /// Archives one file, and returns whether the archive has it now.
+    pub(super) async fn upload(&self, survey: &Survey, file: &WalFile) -> bool {
+        let (archive, name) = (&survey.archive, file.name.as_str());
+        // On a full disk, archiving must work without a copy.
+        let in_place = survey.spool_room() == 0 && (self.is_retained(survey, file) || survey.is_queued(file));
+        let by = self.state().push_deadline();
+        let push = async {
+            if !in_place {
+                archive.spool(name).await?;
+            }
+            archive.push(name, by).await
+        };
+        if !self.confirm(archive, name, push.await).await {
+            return false;
+        }
+        tracing::info!(name, "archived a pending WAL file");
+        if let Some(number) = number(file) {
+            let state = &mut *self.state();
+            let ledger = &mut state.persistent.ledger;
+            let latest = state.survey.as_ref().filter(|latest| latest.history.timeline() == ledger.timeline);
+            if latest.is_some_and(|latest| latest.is_elected(file)) {
+                ledger.segments.insert(number..number + 1);
+            }
+        } else if self.current().is_some()
+            && let Err(error) = archive.dequeue(name).await.and(archive.unspool(name).await)
+        {
+            tracing::warn!(%error, name, "could not mark a WAL file as archived");
+        }
+        true
+    }
+
+    /// Records the result of an attempt. A refused duplicate counts as archived if the contents are equal.
+    pub(super) async fn confirm(&self, archive: &Archive, name: &str, result: Result<(), Error>) -> bool {
+        match result {
+            Ok(()) => self.state().succeeded_at = Some(Instant::now()),
+            Err(error) => {
+                let lookup = archive.look_up(name, lookup_deadline()).await;
+                // Two promotions in one segment leave different `.partial` files of the same name.
+                if lookup != Lookup::Identical && !(lookup.exists() && name.ends_with(".partial")) {
+                    self.state().fail(name, &error, lookup);
+                    return false;
+                }
+            }
+        }
+        self.state().failures.remove(name);
+        true
+    }
+}
+
+impl Survey {
+    pub(super) fn can_upload(&self, state: &super::State) -> bool {
+        let enabled = state.stats.as_ref().is_none_or(|stats| stats.enabled);
+        enabled && (self.archive.has_command() || self.leads && self.archive.uses_library())
+    }
+}
