@@ -81,6 +81,8 @@ pub struct Details {
     pub replayed: Option<Lsn>,
     /// The time of the last replayed transaction.
     pub replayed_timestamp: Option<Moment>,
+    /// The server rejects all connections, as in crash recovery or without hot standby.
+    pub rejects_connections: bool,
     /// Replay is paused.
     pub paused: bool,
     /// Why the guard's hold on the instance isn't complete, if so.

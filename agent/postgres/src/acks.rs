@@ -3,7 +3,7 @@
 //! A new value isn't in force once a session shows it. Every walsender releases waiting commits by the value that it has read
 //! last, and whether commits wait at all is told to everybody by the checkpointer. Each of them takes its time.
 
-use crate::config::{literal, quoted};
+use crate::config::quoted;
 use crate::data::SIGNAL;
 use crate::process::wait;
 use crate::{Error, Instant, Postgres, Settings, files};
@@ -124,8 +124,8 @@ impl Postgres {
             self.let_in(true).await?;
         } else if Acks::read(&self.required(by).await?).as_ref() == Some(acks) {
             // Whoever promoted it may have died before it could end the sessions of a standby's clients.
-            let closed = self.close(by).await?;
-            self.end_clients(&closed, by).await?;
+            self.let_in(false).await?;
+            self.end_clients(by).await?;
         } else {
             self.let_in(false).await?;
         }
@@ -140,7 +140,7 @@ impl Postgres {
     async fn too_few(&self, acks: &Acks, by: Instant) {
         let mut were = false;
         loop {
-            if let Ok(standing) = self.probe(by).await {
+            if let Ok(standing) = self.probe(self.step_deadline(by)).await {
                 let counted = |name: &&String| acks.members.contains(*name);
                 let enough = standing.followers.keys().filter(counted).count() >= acks.needed;
                 if were && !enough {
@@ -204,41 +204,36 @@ impl Postgres {
     }
 
     async fn required(&self, by: Instant) -> Result<String, Error> {
-        let question = "SELECT current_setting('synchronous_standby_names')";
-        let row = self.row_again("ask what commits wait for", question, by).await?;
-        Ok(row.into_iter().next().flatten().unwrap_or_default())
+        self.setting("synchronous_standby_names", self.step_deadline(by)).await
     }
 
     async fn put_in_force(&self, acks: &Acks, form: Form, by: Instant) -> Result<(), Error> {
-        let text = acks.text(form);
+        let by = self.step_deadline(by);
+        // Where it would win over the file.
+        self.clean_auto_conf().await?;
         // After a crash PostgreSQL would let clients in by itself, and show them commits that still wait.
-        let write = async {
-            // Where it would win over the file.
-            self.clean_auto_conf().await?;
-            self.settings.write_acks(&text, "restart_after_crash = off\n").await
-        };
-        let (before, ()) = tokio::try_join!(self.loaded_at(by), write)?;
-        self.reload()?;
-        while !self.is_in_force(acks, form, &before, by).await? {
+        self.settings.write_acks(&acks.text(form), "restart_after_crash = off\n").await?;
+        self.reload_and_wait(by).await?;
+        while !self.is_in_force(acks, form, by).await? {
             wait(by, "let commits wait for others").await?;
         }
         Ok(())
     }
 
-    async fn is_in_force(&self, acks: &Acks, form: Form, before: &str, by: Instant) -> Result<bool, Error> {
-        let question = format!(
-            "SELECT current_setting('synchronous_standby_names') = {} AND pg_conf_load_time() <> {}::timestamptz, \
-             (SELECT string_agg(sync_priority || '=' || application_name, E'\\n') FROM pg_stat_replication)",
-            literal(&acks.text(form)),
-            literal(before)
-        );
-        let holds = |row: &[Option<String>]| {
-            let shown = row.first().and_then(Option::as_deref) == Some("t");
-            shown && goes_by(acks, form, row.get(1).and_then(Option::as_deref).unwrap_or_default())
-        };
-        // A session that is there reads the file itself, perhaps before the server does.
-        Ok(holds(&self.row_again("ask what commits wait for", &question, by).await?)
-            && holds(&self.row("ask what commits wait for", &question, by).await?))
+    async fn is_in_force(&self, acks: &Acks, form: Form, by: Instant) -> Result<bool, Error> {
+        let question = "SELECT current_setting('synchronous_standby_names'), \
+                        (SELECT string_agg(sync_priority || '=' || application_name, E'\\n') \
+                         FROM pg_stat_get_wal_senders() JOIN pg_stat_get_activity(NULL) USING (pid))";
+        let sql_by = if acks.needed == 0 { self.brief_deadline(by) } else { by };
+        match self.row("ask what commits wait for", question, sql_by).await {
+            Ok(row) => {
+                let column = |at: usize| row.get(at).and_then(Option::as_deref).unwrap_or_default();
+                Ok(column(0) == acks.text(form) && goes_by(acks, form, column(1)))
+            }
+            // No guarantee depends on when the WAL senders read an empty list.
+            Err(_) if acks.needed == 0 => Ok(self.required(by).await?.is_empty()),
+            Err(error) => Err(error),
+        }
     }
 }
 
@@ -264,6 +259,13 @@ pub fn waits_for_others(data_dir: &Path) -> bool {
 }
 
 impl Settings {
+    /// The synchronous standbys that the agent's file names.
+    pub(crate) fn written_acks(&self) -> Result<Option<Acks>, Error> {
+        let text = files::read(&self.data_dir.join(ACKS))?.unwrap_or_default();
+        let names = text.lines().find_map(|line| line.strip_prefix("synchronous_standby_names = '"));
+        Ok(names.and_then(|names| Acks::read(&names.strip_suffix('\'')?.replace("''", "'"))))
+    }
+
     /// For the next start: where commits wait for others, nothing is acknowledged before somebody says for whom.
     pub(crate) async fn write_first_acks(&self) -> Result<(), Error> {
         let acks = if self.synchronous { Acks::nothing() } else { Acks::default() };

@@ -5,11 +5,9 @@
 //! `pg_hba.conf` rejects everybody but the agents and what replicates.
 
 use crate::config::literal;
-use crate::process::wait;
+use crate::process::Kind;
 use crate::{Error, Instant, Postgres};
-
-/// When the configuration was loaded last before the clients were shut out.
-pub(crate) struct Closed(String);
+use rustix::process::Signal;
 
 impl Postgres {
     /// Whether clients are kept out.
@@ -17,31 +15,24 @@ impl Postgres {
         self.known().closed
     }
 
-    /// Lets no client in any more, soon.
-    pub(crate) async fn close(&self, by: Instant) -> Result<Closed, Error> {
-        let before = self.loaded_at(by).await?;
-        self.let_in(false).await?;
-        self.reload()?;
-        Ok(Closed(before))
-    }
-
-    /// Ends the sessions of all clients that came before that.
-    pub(crate) async fn end_clients(&self, Closed(before): &Closed, by: Instant) -> Result<(), Error> {
-        let settings = &self.settings;
-        // A session knows the configuration that was loaded when it began, as does who may begin one.
-        let order = format!(
-            "SELECT pg_conf_load_time() <> {}::timestamptz, (SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
-             WHERE backend_type = 'client backend' AND usename NOT IN ({}, {}))",
-            literal(before),
-            literal(&settings.superuser.name),
-            literal(&settings.rewind.name)
+    /// Terminates the sessions of clients, after `pg_hba.conf` was written to reject them.
+    pub(crate) async fn end_clients(&self, by: Instant) -> Result<(), Error> {
+        self.reload_and_wait(by).await?;
+        let roles = [&self.settings.superuser.name, &self.settings.rewind.name];
+        let statement = format!(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) \
+             WHERE backend_type = 'client backend' AND pg_get_userbyid(usesysid) NOT IN ({})",
+            roles.map(|role| literal(role)).join(", ")
         );
-        loop {
-            let row = self.row("end the sessions of clients", &order, by).await?;
-            if row.first().and_then(Option::as_deref) == Some("t") {
-                return Ok(());
+        let ended = self.execute("end the sessions of clients", &statement, self.brief_deadline(by)).await;
+        // The agent needs a connection slot to admit synchronous standbys.
+        let crowded = ended.is_err_and(|error| error.is_crowded());
+        // Titles need no SQL, and also show the clients that are still logging in.
+        for client in self.children()?.into_iter().filter(|child| child.kind == Kind::Client) {
+            if crowded || !roles.iter().any(|role| client.has_role(role)) {
+                client.process.signal(Signal::TERM);
             }
-            wait(by, "keep clients out").await?;
         }
+        Ok(())
     }
 }

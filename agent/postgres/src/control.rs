@@ -28,6 +28,17 @@ pub(crate) struct Control {
     pub full_pages: bool,
     /// What a standby needs at least.
     pub least: Least,
+    pub state: State,
+    /// Recovery has not yet replayed the end of the base backup that it began with.
+    pub in_backup: bool,
+}
+
+/// The database cluster state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    Production,
+    ArchiveRecovery,
+    Other,
 }
 
 /// Its size, whatever it holds.
@@ -88,6 +99,12 @@ pub(crate) fn parse(text: &str) -> Option<Control> {
         at_rest: state == "shut down",
         logs_hints: is_on("wal_log_hints setting")? || number("Data page checksum version")? > 0,
         full_pages: is_on("Latest checkpoint's full_page_writes")?,
+        state: match state {
+            "in production" => State::Production,
+            "in archive recovery" => State::ArchiveRecovery,
+            _ => State::Other,
+        },
+        in_backup: lsn("Backup start location") != Some(0),
         least: LIMITS.map(|(_, said)| number(said).unwrap_or_default()),
     })
 }

@@ -150,6 +150,13 @@ pub async fn settled() {
     drop(TURN.lock().await);
 }
 
+/// Runs blocking file operations in turn with [`write()`], without blocking the calling thread.
+pub(crate) async fn off_thread(
+    write: impl FnOnce() -> Result<(), Error> + Send + 'static,
+) -> Result<(), Error> {
+    apart(move |_| write()).await
+}
+
 async fn apart<T: Send + 'static>(
     write: impl FnOnce(&mut BTreeMap<PathBuf, Option<Durable>>) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {

@@ -63,6 +63,7 @@ pub use limits::is_limit;
 pub use loss::{Commit, Gap, Loss};
 pub use options::Options;
 pub(crate) use options::Setup;
+pub use process::{Activity, Observation};
 pub use progress::{Progress, STALL};
 pub use reload::Wishes;
 pub use retention::{Bytes, Keep, Pruned, Space};
@@ -264,8 +265,7 @@ pub struct Postgres {
     /// Held while a server takes other wishes: two at a time would undo each other.
     taking: Arc<tokio::sync::Mutex<()>>,
     board: progress::Board,
-    /// The session that was last asked, while it is recent.
-    recent: Arc<Mutex<Option<sql::Session>>>,
+    pool: Arc<sql::Pool>,
 }
 
 impl Postgres {
@@ -290,7 +290,7 @@ impl Postgres {
             known,
             taking: Arc::default(),
             board: progress::Board::default(),
-            recent: Arc::default(),
+            pool: Arc::default(),
         }
     }
 

@@ -1,11 +1,23 @@
 //! Finding and signalling the postmaster. The submodules change the server's state.
 
+mod activity;
+mod checkpoint;
 mod detach;
+mod failure;
 mod follow;
+mod observe;
+mod ping;
 mod promote;
+mod restore;
+mod senders;
 mod start;
 mod stop;
 mod titles;
+
+pub use activity::Activity;
+pub use observe::Observation;
+pub(crate) use restore::interruptible;
+pub(crate) use titles::Kind;
 
 use crate::data::Found;
 use crate::sql::Standing;
@@ -28,6 +40,25 @@ impl Postgres {
     /// The postmaster's process as its own file names it; none if there is no file.
     pub fn postmaster(&self) -> Option<i32> {
         find_postmaster(&self.settings.data_dir).map(|(pid, _)| pid)
+    }
+
+    /// Whether the postmaster has begun to accept connections.
+    pub fn is_ready(&self) -> bool {
+        self.has_status("ready")
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.has_status("stopping")
+    }
+
+    fn has_status(&self, status: &str) -> bool {
+        let text = fs::read_to_string(self.settings.data_dir.join("postmaster.pid")).unwrap_or_default();
+        text.lines().nth(7).is_some_and(|line| line.trim() == status)
+    }
+
+    /// The deadline for a step whose progress cannot be measured, within an operation that may take much longer.
+    pub(crate) fn step_deadline(&self, by: Instant) -> Instant {
+        by.min(Instant::now() + crate::STALL)
     }
 
     /// Makes PostgreSQL read its configuration again.

@@ -1,7 +1,6 @@
 //! What the user may change while the server runs.
 
 use crate::config::{literal, quoted};
-use crate::process::wait;
 use crate::sources::SOURCES;
 use crate::{Error, Feature, Instant, Postgres, defaults, files};
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -309,11 +308,7 @@ impl Postgres {
         if !present.pg_ident.is_empty() && self.settings.has(Feature::IdentFileMappings) {
             self.read_ident(by).await?;
         }
-        let before = self.loaded_at(by).await?;
-        self.reload()?;
-        while self.loaded_at(by).await? == before {
-            wait(by, "load the configuration").await?;
-        }
+        self.reload_and_check(by).await?;
         self.keep_lines().await;
         Ok(())
     }

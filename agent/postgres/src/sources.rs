@@ -6,7 +6,7 @@
 //! before somebody says that the timeline it belongs to has its place.
 
 use crate::config::quoted;
-use crate::process::wait;
+use crate::process::interruptible;
 use crate::slots::slot_name;
 use crate::wal::{Forks, segment_name};
 use crate::{Error, Instant, Postgres, Setup, Upstream, files};
@@ -45,13 +45,8 @@ impl Postgres {
         if self.written_timeline(by).await?.is_none() {
             return Err(Error::Unfit("a standby has nothing to archive".to_owned()));
         }
-        let write = self.settings.write_sources(&Sources::Archiving);
-        let (before, ()) = tokio::try_join!(self.loaded_at(by), write)?;
-        self.reload()?;
-        while self.loaded_at(by).await? == before {
-            wait(by, "open the archive").await?;
-        }
-        Ok(())
+        self.settings.write_sources(&Sources::Archiving).await?;
+        self.reload_and_wait(by).await
     }
 }
 
@@ -102,7 +97,7 @@ impl Setup {
     /// placeholders, and ends as the user's does.
     pub(crate) async fn restore(&self, history: &Forks, by: Instant) -> Result<String, Error> {
         match &self.restore_command {
-            Some(command) => Ok(guarded(command, history, self.control(by).await?.segment)),
+            Some(command) => Ok(guarded(&interruptible(command), history, self.control(by).await?.segment)),
             None => Ok(String::new()),
         }
     }

@@ -1,18 +1,20 @@
-//! What a running server says, over a session that is new, or was a moment ago: an old one tells nothing about a server that
-//! takes no new ones.
+//! Statements that the agent runs on the local server.
 
-use crate::config::literal;
+mod databases;
+mod pool;
+mod session;
+
+pub(crate) use pool::Pool;
+
 use crate::control::parse_lsn;
 use crate::wal::Forks;
 use crate::{Acks, Error, Instant, Position, Postgres};
 use serde_json::Value;
+use session::{Libraries, Session};
 use std::collections::BTreeMap;
 use std::str::FromStr;
-use std::sync::{Arc, MutexGuard, PoisonError};
-use std::time::Duration;
-use tokio::task::JoinHandle;
-use tokio::time::{sleep_until, timeout_at};
-use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
+use tokio::time::timeout_at;
+use tokio_postgres::SimpleQueryMessage;
 
 /// How a running instance stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,29 +73,19 @@ impl Moment {
     }
 }
 
-/// What holds for each session of ours. Nothing of it is logged: statements set passwords. It may write where the user's
-/// default is that nobody does, and is told times as [`Moment`] has them.
-const OPTIONS: &str = "-c log_statement=none -c log_min_duration_statement=-1 -c log_min_duration_sample=-1 \
-                       -c log_transaction_sample_rate=0 -c log_min_error_statement=panic \
-                       -c default_transaction_read_only=off -c DateStyle=ISO -c TimeZone=UTC -c jit=off";
-
-/// So much longer than its deadline a statement may run at most. Whoever waits for a lock doesn't see that nobody waits
-/// for the answer any more.
-const BEYOND: Duration = Duration::from_millis(100);
-
-/// For so long a session may be asked once more. A new one costs the server a process that reads the catalogs first.
-const RECENT: Duration = Duration::from_millis(300);
-
+/// Uses functions only: a view, or a catalog behind it, can be locked.
 const QUESTION: &str = "\
+WITH senders AS (SELECT usesysid, application_name, client_addr, sender.*
+                   FROM pg_stat_get_wal_senders() AS sender JOIN pg_stat_get_activity(NULL) USING (pid))
 SELECT (SELECT system_identifier FROM pg_control_system()),
        pg_is_in_recovery(),
        CASE WHEN pg_is_in_recovery() THEN pg_last_wal_receive_lsn() ELSE pg_current_wal_flush_lsn() END,
        CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END,
        CASE WHEN pg_is_in_recovery() THEN NULL
             ELSE ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int END,
-       (SELECT status = 'streaming' FROM pg_stat_wal_receiver),
+       (SELECT status = 'streaming' FROM pg_stat_get_wal_receiver()),
        (SELECT string_agg(application_name || '=' || flush_lsn::text, E'\\n')
-          FROM pg_stat_replication WHERE state = 'streaming' AND flush_lsn IS NOT NULL),
+          FROM senders WHERE state = 'streaming' AND flush_lsn IS NOT NULL),
        current_setting('server_version_num'),
        pg_postmaster_start_time() || ':00=' || (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint,
        (SELECT bytes_per_wal_segment FROM pg_control_init()),
@@ -104,10 +96,10 @@ SELECT (SELECT system_identifier FROM pg_control_system()),
                  || (extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000000)::bigint END,
        CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END,
        current_setting('synchronous_standby_names'),
-       (SELECT json_agg(json_build_object('usename', usename, 'application_name', application_name,
+       (SELECT json_agg(json_build_object('usename', pg_get_userbyid(usesysid), 'application_name', application_name,
                                           'client_addr', client_addr, 'state', state, 'sync_state', sync_state,
                                           'sync_priority', sync_priority))
-          FROM pg_stat_replication)";
+          FROM senders)";
 
 impl Postgres {
     /// Asks a running server how it stands.
@@ -115,7 +107,7 @@ impl Postgres {
     /// # Errors
     /// If it takes no connection or doesn't answer by the deadline, or its history can't be read.
     pub async fn probe(&self, by: Instant) -> Result<Probe, Error> {
-        let row = self.row_again("look at the server", QUESTION, by).await?;
+        let row = self.row("look at the server", QUESTION, by).await?;
         let row: Vec<Option<&str>> = row.iter().map(Option::as_deref).collect();
         let row = row.try_into().map_err(|_| unknown())?;
         self.standing(row, by).await
@@ -200,32 +192,39 @@ impl Postgres {
         self.row("connect", "SELECT 1", by).await.map(drop)
     }
 
-    /// Whether a new session gets any answer, be it a refusal. Only a server that takes a connection and then says
-    /// nothing gives none.
+    /// Whether a new connection gets any answer, including a refusal.
     pub async fn answers(&self, by: Instant) -> bool {
-        !matches!(self.knock(by).await, Err(Error::TimedOut(_)))
+        !matches!(self.ping(by).await, Err(Error::TimedOut(_)))
     }
 
-    /// When the configuration was loaded.
-    pub(crate) async fn loaded_at(&self, by: Instant) -> Result<String, Error> {
-        let row = self.row("ask when the configuration was loaded", "SELECT pg_conf_load_time()", by).await?;
-        Ok(row.into_iter().next().flatten().unwrap_or_default())
+    /// Reloads the configuration, and fails if that makes the server reject new sessions.
+    pub(crate) async fn reload_and_check(&self, by: Instant) -> Result<(), Error> {
+        let config = self.session_config(self.configured_database(), Libraries::Load);
+        let accepted =
+            matches!(timeout_at(self.brief_deadline(by), Session::connect(&config)).await, Ok(Ok(_)));
+        self.reload_and_wait(by).await?;
+        if accepted
+            && let Ok(Err(error)) = timeout_at(by, Session::connect(&config)).await
+            && error.depends_on_database()
+        {
+            return Err(error.during("connect with the new configuration"));
+        }
+        Ok(())
     }
 
-    /// Whether a fresh session shows no source of WAL, loaded at another time than `before`: clocks may go back.
-    pub(crate) async fn sources_are_closed(&self, before: &str, by: Instant) -> Result<bool, Error> {
-        let question = format!(
-            "SELECT current_setting('primary_conninfo') = '' AND current_setting('restore_command') = '' \
-             AND pg_conf_load_time() <> {}::timestamptz",
-            literal(before)
-        );
-        let row = self.row("ask for the sources of WAL", &question, by).await?;
-        Ok(row.first().and_then(Option::as_deref) == Some("t"))
+    /// The value of a parameter. Without SQL it is read from the configuration files, which fails if they contain an error.
+    pub(crate) async fn setting(&self, name: &str, by: Instant) -> Result<String, Error> {
+        let question = format!("SHOW {name}");
+        if let Ok(value) = self.value("read a setting", &question, self.brief_deadline(by)).await {
+            return Ok(value);
+        }
+        let reader = self.settings.program("postgres").arg("-D").arg(&self.settings.data_dir);
+        Ok(reader.args(["-C", name]).run(by).await?.trim_end().to_owned())
     }
 
     /// Whether replay waits for a session that reads what it would change: the settings may let that take for ever.
     pub(crate) async fn waits_for_readers(&self, by: Instant) -> Result<bool, Error> {
-        let question = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'startup' \
+        let question = "SELECT count(*) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup' \
                         AND (wait_event LIKE 'RecoveryConflict%' OR wait_event_type IN ('Lock', 'BufferPin'))";
         let row = self.row("ask what replay waits for", question, by).await?;
         Ok(row.first().and_then(Option::as_deref) == Some("1"))
@@ -233,7 +232,7 @@ impl Postgres {
 
     /// Ends all sessions that are in a transaction. Which of them is in the way isn't told.
     pub(crate) async fn end_readers(&self, by: Instant) -> Result<(), Error> {
-        let order = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'client backend' \
+        let order = "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'client backend' \
                      AND pid <> pg_backend_pid() AND xact_start IS NOT NULL";
         self.execute("end sessions that hold up a promotion", order, by).await
     }
@@ -242,8 +241,14 @@ impl Postgres {
     pub(crate) async fn written_timeline(&self, by: Instant) -> Result<Option<u32>, Error> {
         let question = "SELECT CASE WHEN pg_is_in_recovery() THEN NULL \
                         ELSE ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int END";
-        let row = self.row("ask for the timeline", question, by).await?;
-        Ok(row.first().and_then(Option::as_deref).and_then(|number| number.parse().ok()))
+        match self.value("ask for the timeline", question, self.brief_deadline(by)).await {
+            Ok(timeline) => Ok(timeline.parse().ok()),
+            Err(error) if error.is_starting() => Err(error),
+            Err(error) => {
+                let observed = self.observe(by).await.map_err(|_| error)?;
+                Ok((!observed.in_recovery).then_some(observed.position.timeline))
+            }
+        }
     }
 
     /// Writes the epoch and its mark into a place that is replicated and seen from each database.
@@ -253,21 +258,13 @@ impl Postgres {
     pub async fn mark_epoch(&self, epoch: u32, nonce: u64, by: Instant) -> Result<(), Error> {
         let (name, mark) = (self.settings.superuser.name.replace('"', "\"\""), format!("{epoch}:{nonce}"));
         let script = format!(
-            "SET synchronous_commit = local; ALTER ROLE \"{name}\" SET primacy.epoch = '{mark}'; \
-             SELECT pg_logical_emit_message(false, 'primacy', '{mark}')"
+            "SELECT pg_logical_emit_message(false, 'primacy', '{mark}'); \
+             ALTER ROLE \"{name}\" SET primacy.epoch = '{mark}'"
         );
         self.execute("write the epoch's mark", &script, by).await
     }
 
-    /// Writes a checkpoint.
-    ///
-    /// # Errors
-    /// If it isn't done by the deadline; it goes on then.
-    pub async fn checkpoint(&self, by: Instant) -> Result<(), Error> {
-        self.execute("checkpoint", "CHECKPOINT", by).await
-    }
-
-    /// Runs statements over a fresh connection.
+    /// Runs statements.
     pub(crate) async fn execute(&self, what: &'static str, script: &str, by: Instant) -> Result<(), Error> {
         self.ask(what, script, by).await.map(drop)
     }
@@ -281,113 +278,14 @@ impl Postgres {
         row_of(what, self.ask(what, question, by).await?)
     }
 
-    /// The same, over a session that was begun a moment ago, if there is one. It may show a configuration that the next one
-    /// wouldn't, and goes by the deadline of whoever began it.
-    pub(crate) async fn row_again(
+    /// The first column of the first row; empty if it is null.
+    pub(crate) async fn value(
         &self,
         what: &'static str,
         question: &str,
         by: Instant,
-    ) -> Result<Vec<Option<String>>, Error> {
-        let recent = self.recent().take().filter(Session::is_recent);
-        if let Some(session) = recent {
-            // Whatever is wrong, the server may be another one by now.
-            if let Ok(Ok(messages)) = timeout_at(by, session.client.simple_query(question)).await {
-                self.keep(session);
-                return row_of(what, messages);
-            }
-        }
-        self.row(what, question, by).await
-    }
-
-    /// Connecting, asking and parting share one deadline: a frozen postmaster accepts and says nothing. Whether it is met
-    /// or not, or this is dropped: no connection is left behind, and soon after the deadline no session.
-    async fn ask(
-        &self,
-        what: &'static str,
-        script: &str,
-        by: Instant,
-    ) -> Result<Vec<SimpleQueryMessage>, Error> {
-        if Instant::now() >= by {
-            return Err(Error::TimedOut(what));
-        }
-        let settings = &self.settings;
-        let mut config = Config::new();
-        config.host_path(&settings.run_dir).port(settings.port).dbname("postgres");
-        config.user(&settings.superuser.name).application_name("primacy");
-        if let Some(password) = &settings.superuser.password {
-            config.password(password);
-        }
-        let left = by.saturating_duration_since(Instant::now());
-        let at_most = i32::try_from((left + BEYOND).as_millis()).unwrap_or(i32::MAX);
-        config.options(format!("{OPTIONS} -c statement_timeout={at_most}"));
-        let asked = timeout_at(by, async {
-            let session = Session::begin(&config).await?;
-            let messages = session.client.simple_query(script).await?;
-            Ok::<_, tokio_postgres::Error>((session, messages))
-        });
-        match asked.await {
-            Err(_) => Err(Error::TimedOut(what)),
-            Ok(Ok((session, messages))) => {
-                self.keep(session);
-                Ok(messages)
-            }
-            Ok(Err(why)) => {
-                let state = why.code().map(|code| code.code().to_owned());
-                let words =
-                    why.as_db_error().map_or_else(|| why.to_string(), |error| error.message().to_owned());
-                Err(Error::Sql { what, why: words, state })
-            }
-        }
-    }
-
-    /// For whoever asks next, and not for longer than it is recent.
-    fn keep(&self, session: Session) {
-        let begun = session.begun;
-        *self.recent() = Some(session).filter(Session::is_recent);
-        let recent = Arc::downgrade(&self.recent);
-        tokio::spawn(async move {
-            sleep_until(begun + RECENT).await;
-            if let Some(recent) = recent.upgrade() {
-                let mut kept = recent.lock().unwrap_or_else(PoisonError::into_inner);
-                drop(kept.take_if(|session| session.begun == begun));
-            }
-        });
-    }
-
-    fn recent(&self) -> MutexGuard<'_, Option<Session>> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// A connection. Its task would go on after the client is dropped for as long as an answer is due.
-#[derive(Debug)]
-pub(crate) struct Session {
-    client: Client,
-    task: JoinHandle<()>,
-    begun: Instant,
-}
-
-impl Session {
-    async fn begin(config: &Config) -> Result<Session, tokio_postgres::Error> {
-        let begun = Instant::now();
-        let (client, connection) = config.connect(NoTls).await?;
-        let task = tokio::spawn(async move {
-            if let Err(why) = connection.await {
-                tracing::debug!(%why, "connection ended");
-            }
-        });
-        Ok(Session { client, task, begun })
-    }
-
-    fn is_recent(&self) -> bool {
-        self.begun.elapsed() < RECENT
-    }
-}
-
-impl Drop for Session {
-    fn drop(&mut self) {
-        self.task.abort();
+    ) -> Result<String, Error> {
+        Ok(self.row(what, question, by).await?.into_iter().next().flatten().unwrap_or_default())
     }
 }
 

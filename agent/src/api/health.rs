@@ -35,7 +35,8 @@ impl Facts {
     pub fn at(now: Time, seen: &Seen, settings: &Settings) -> Facts {
         let instance = seen.node.as_ref().map(Node::instance);
         Facts {
-            primary: seen.node.as_ref().is_some_and(|node| node.is_primary(now)),
+            primary: seen.node.as_ref().is_some_and(|node| node.is_primary(now))
+                && !seen.details.rejects_connections,
             replica: matches!(instance, Some(Instance::Standby { .. })),
             running: patroni::state(seen) == "running",
             streaming: matches!(instance, Some(Instance::Standby { streaming: true, .. })),

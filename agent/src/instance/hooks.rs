@@ -1,6 +1,6 @@
 //! Commands of the user's that belong to an order: others are only told ([`callbacks`](crate::callbacks)).
 
-use super::{Local, failure};
+use super::{Local, STEP, failure};
 use crate::clock::{instant, now};
 use primacy_core::Span;
 use primacy_core::instance::{Failure, Order};
@@ -91,5 +91,5 @@ impl Local {
 
 fn half_way(order: &Order) -> Instant {
     let now = now();
-    instant(now) + Duration::from_micros(order.until.since(now).0 / 2)
+    instant(now) + Duration::from_micros(order.until.since(now).min(STEP).0 / 2)
 }

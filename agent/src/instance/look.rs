@@ -1,12 +1,12 @@
 //! Looks at the instance: what the core gets to know, and what is kept true between two orders.
 
-use super::{AGAIN, BUSY, LOOK, Local, below::Below, failure};
+use super::{AGAIN, BUSY, LOOK, Local, failure};
 use crate::board::Details;
 use crate::clock::{instant, now};
 use primacy_core::instance::{Data, Foreign, Found, Instance};
 use primacy_core::quorum::Acks;
 use primacy_core::{Epoch, Lsn, Name, Position, Span, SystemId};
-use primacy_postgres::{Found as AtRest, Probe, waits_for_others};
+use primacy_postgres::{Error, Found as AtRest, Probe, waits_for_others};
 use std::sync::Arc;
 
 /// The pause between two looks when nothing has happened to the instance for a while, at most.
@@ -24,37 +24,10 @@ const FULL_FOR: Span = Span::secs(3);
 impl Local {
     /// Looks at the instance, and tells the board what only others want to know.
     pub(super) async fn look(&self) -> Found {
-        if let Some(lasts) = self.storage.hangs(self.settings.core.health_age.times(2)) {
-            self.complain(&format!(
-                "a write to {} hasn't ended for {lasts}",
-                self.settings.postgres.data_dir.display()
-            ));
-            return Found::NOTHING;
-        }
-        let until = now() + LOOK;
-        let below = Below { guard: &self.guard, epoch: Epoch(0), until };
-        // Asking the server is cheaper than searching the process table; that it is gone is told by the guard.
-        let probed = if self.runs.get() { self.postgres.probe(instant(until)).await.ok() } else { None };
-        let looked = match probed {
-            Some(standing) => Ok(Ok(Box::new(standing))),
-            None => self.postgres.look(&below, instant(until)).await,
-        };
-        let (mut instance, details) = match looked {
-            Ok(Ok(standing)) => (self.running(&standing), details(&standing)),
-            Ok(Err(found)) => (self.at_rest(found), Details::default()),
-            // It lives, and works for those who are in.
-            Err(error) if error.is_crowded() && matches!(*self.last.borrow(), Instance::Primary { .. }) => {
-                self.complain(&error.to_string());
-                (self.last.borrow().clone(), self.board.look().details.clone())
-            }
-            Err(error) if error.is_starting() && self.starts_in_recovery() => {
-                (self.starting(instant(until)).await, Details::default())
-            }
-            Err(error) => {
-                self.complain(&error.to_string());
-                (Instance::Unknown, Details::default())
-            }
-        };
+        let (mut instance, details) = self.examine().await.unwrap_or_else(|error| {
+            self.complain(&error.to_string());
+            (Instance::Unknown, Details::default())
+        });
         let saved = self.saved();
         if let Err(error) = &saved
             && instance != Instance::Unknown
@@ -88,7 +61,47 @@ impl Local {
             self.changed.set(now());
         }
         self.last.replace(instance.clone());
+        self.outdated.set(false);
         Found { instance, saved: saved.ok(), full: self.is_full() }
+    }
+
+    /// Probes by SQL, and falls back to files and processes.
+    async fn examine(&self) -> Result<(Instance, Details), Error> {
+        let by = instant(now() + LOOK);
+        let probe = || self.postgres.probe(self.postgres.brief_deadline(by));
+        // Asking the server is cheaper than searching the process table; that it is gone is told by the guard.
+        let probed = if self.runs.get() { Some(probe().await) } else { None };
+        if !matches!(probed, Some(Ok(_))) && !self.guard.any_left().await {
+            self.report_exit();
+            return Ok((self.at_rest(self.postgres.inspect(by).await?), Details::default()));
+        }
+        self.exits.borrow_mut().running();
+        let probed = match probed {
+            Some(probed) => probed,
+            None => probe().await,
+        };
+        match probed {
+            Ok(standing) => {
+                self.check_health(&standing, by).await?;
+                self.without_sql.forget();
+                Ok((self.running(&standing), details(&standing)))
+            }
+            Err(error) => {
+                self.check_health_without_sql(&error, by).await?;
+                self.examine_without_sql(&error).await
+            }
+        }
+    }
+
+    /// The synchronous standbys, if the agent has set them.
+    pub(super) fn own_acks(&self, acks: Option<&primacy_postgres::Acks>) -> Acks {
+        // Once the mode is over, what the user has set elsewhere may look the same; but that is none that could be relied on.
+        let ours = || self.settings.core.acks > 0 || waits_for_others(&self.settings.postgres.data_dir);
+        let acks = acks.filter(|acks| acks.needed > 0 && ours()).map(|acks| Acks {
+            members: acks.members.iter().map(|name| Name::from(name.as_str())).collect(),
+            needed: acks.needed,
+        });
+        acks.unwrap_or_default()
     }
 
     /// Whether there is no room for more, which is said once.
@@ -217,13 +230,7 @@ impl Local {
         let followers = standing.followers.iter();
         let followers = followers.map(|(name, lsn)| (Name::from(name.as_str()), Lsn(*lsn))).collect();
         let checkpointed = standing.checkpoint == standing.position.timeline;
-        // Once the mode is over, what the user has set elsewhere may look the same; but that is none that could be relied on.
-        let ours = || self.settings.core.acks > 0 || waits_for_others(&self.settings.postgres.data_dir);
-        let acks = standing.acks.as_ref().filter(|acks| acks.needed > 0 && ours()).map(|acks| Acks {
-            members: acks.members.iter().map(|name| Name::from(name.as_str())).collect(),
-            needed: acks.needed,
-        });
-        let acks = acks.unwrap_or_default();
+        let acks = self.own_acks(standing.acks.as_ref());
         Instance::Primary { data, followers, checkpointed, acks }
     }
 
@@ -232,7 +239,7 @@ impl Local {
         let idle = Span(u64::try_from(self.settings.loop_wait.as_micros()).unwrap_or(u64::MAX)).min(IDLE);
         if !self.runs.get() && *self.last.borrow() != Instance::Unknown && !self.is_paused() {
             DOWN
-        } else if now().since(self.changed.get()) < BUSY_FOR {
+        } else if now().since(self.changed.get()) < BUSY_FOR || self.restore_watch.borrow().is_urgent() {
             let last = self.last.borrow();
             let waits = matches!(&*last, Instance::Primary { acks, .. } if *acks == Acks::nothing());
             // No commit is acknowledged before it was seen that others have all.

@@ -5,7 +5,7 @@ use crate::clock::{instant, now};
 use primacy_core::instance::{Failure, Instance, Order, Saved};
 use primacy_core::store::View;
 use primacy_core::{Epoch, Name, Node, Span, lineage, rejoin};
-use primacy_postgres::{Forks, Found as AtRest, Instant, Position, Upstream};
+use primacy_postgres::{Forks, Instant, Position, Upstream};
 
 /// How long a new primary's checkpoint may take. One that isn't done by then goes on in PostgreSQL all the same.
 const CHECKPOINT: Span = Span::secs(3_600);
@@ -147,29 +147,6 @@ impl Local {
     pub(super) fn history(&self) -> Forks {
         let seen = self.board.look();
         seen.node.as_ref().map(|node| elected(node.view())).unwrap_or_default()
-    }
-
-    /// Whether what runs was started in recovery.
-    pub(super) fn starts_in_recovery(&self) -> bool {
-        self.settings.postgres.data_dir.join("standby.signal").is_file()
-    }
-
-    /// A standby that takes no connections yet: its files tell how far it is.
-    pub(super) async fn starting(&self, by: Instant) -> Instance {
-        match self.postgres.inspect(by).await {
-            Ok(AtRest::Present(present)) => Instance::Standby {
-                data: super::look::data(present.system_id, present.position, &present.forks),
-                source: self.source.borrow().clone(),
-                streaming: false,
-                ready: false,
-                starved: self.source.borrow().is_some() && self.starved.get(),
-            },
-            Ok(AtRest::Absent | AtRest::Foreign(_) | AtRest::Incomplete(_)) => Instance::Unknown,
-            Err(error) => {
-                tracing::warn!(%error, "could not look at an instance that is starting");
-                Instance::Unknown
-            }
-        }
     }
 }
 

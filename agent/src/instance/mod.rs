@@ -8,7 +8,9 @@ pub mod archive;
 mod asides;
 mod below;
 mod drought;
+mod exits;
 mod guard;
+mod health;
 mod hooks;
 mod log_rotation;
 mod look;
@@ -20,6 +22,7 @@ mod parity;
 pub mod progress;
 mod reclaim;
 pub mod resting;
+mod restore;
 pub mod saved;
 mod search;
 mod setup;
@@ -27,6 +30,7 @@ mod slot_upkeep;
 mod slots;
 mod storage;
 mod volume;
+mod without_sql;
 
 use crate::board::Board;
 use crate::clock::{BootClock, instant, now};
@@ -61,8 +65,8 @@ const BUSY: Span = Span::millis(200);
 /// Of the time for an orderly stop so much is kept for killing whoever doesn't end.
 const KILLING: Span = Span::secs(1);
 
-/// A write that waits for a checkpoint, or a stop, to write what it has may take so long.
-const FLUSHING: Span = Span::secs(30);
+/// The limit for a step whose progress cannot be measured, within an operation that may take much longer.
+const STEP: Span = Span::secs(60);
 
 /// Between two tries of the same step.
 const AGAIN: Span = Span::millis(30);
@@ -99,7 +103,13 @@ pub struct Local {
     /// When the instance last changed.
     changed: Cell<Time>,
     last: RefCell<Instance>,
+    /// An operation may have changed the synchronous standbys or the role since `last` was observed.
+    outdated: Cell<bool>,
     storage: Storage,
+    health: RefCell<health::History>,
+    exits: RefCell<exits::Exits>,
+    restore_watch: RefCell<restore::Watch>,
+    without_sql: Complaint,
 }
 
 impl Local {
@@ -139,7 +149,12 @@ impl Local {
             foreign: Cell::new(false),
             changed: Cell::new(now()),
             last: RefCell::new(Instance::Unknown),
+            outdated: Cell::new(false),
             storage,
+            health: RefCell::default(),
+            exits: RefCell::default(),
+            restore_watch: RefCell::default(),
+            without_sql: Complaint::default(),
         };
         local.publish_losses();
         local.look_for_half_filled();
@@ -186,25 +201,6 @@ impl Local {
         }
     }
 
-    /// Ends when a server that is to do this takes a connection and says nothing, or its storage hangs.
-    async fn hangs(&self, op: &Op) {
-        let age = self.settings.core.health_age;
-        if age == Span::ZERO || !op.asks_the_server() {
-            return std::future::pending().await;
-        }
-        let longest = longest_write(op, age);
-        // Most orders are done before anybody has to ask.
-        BootClock.sleep_until(now() + BUSY).await;
-        while self.postgres.answers(instant(now() + age)).await {
-            if let Some(lasts) = self.storage.hangs(longest) {
-                return tracing::warn!("a write beside the WAL hasn't ended for {lasts}: gives up to {op}");
-            }
-            self.storage.look(true);
-            BootClock.sleep_until(now() + BUSY).await;
-        }
-        tracing::warn!("PostgreSQL takes connections and answers nothing: gives up to {op}");
-    }
-
     /// What is durable about the copy of the data.
     ///
     /// # Errors
@@ -246,6 +242,7 @@ impl Local {
             Op::StartStandby => {
                 self.accept_own_recovery()?;
                 self.source.replace(None);
+                self.delay_restart().await;
                 self.postgres.start_standby(&below, by).await.map_err(failure)
             }
             Op::StartInPlace => {
@@ -258,6 +255,7 @@ impl Local {
                 self.postgres.follow(&source, &self.history(), by).await.map_err(failure)?;
                 self.source.replace(Some((from.clone(), order.saved.highest)));
                 self.drought.take();
+                self.restore_watch.take();
                 self.forget_wal();
                 Ok(())
             }
@@ -273,9 +271,9 @@ impl Local {
                 self.keep_slots(true);
                 self.open(order).await
             }
-            Op::Settle => self.settle(by).await,
+            Op::Settle => self.settle(by.min(instant(now() + STEP))).await,
             Op::Require(acks) => self.postgres.require(&asked(acks), by).await.map_err(failure),
-            Op::Checkpoint => self.postgres.checkpoint(by).await.map_err(failure),
+            Op::Checkpoint => self.postgres.checkpoint_until_short(by).await.map_err(failure),
             // Whoever is left by then is killed, and that takes its time, too.
             Op::Stop => {
                 self.before_stop(order).await;
@@ -315,36 +313,33 @@ impl Local {
         Ok(())
     }
 
-    /// What a writable PostgreSQL is told first. Tried until the order's time is over: a cluster without its roles
-    /// would have no standbys.
+    /// The first statements on a writable server. Only a bootstrap depends on them: without its roles it would have no standbys.
     async fn open(&self, order: &Order) -> Result<(), Failure> {
-        let by = instant(order.until);
+        let by = instant(order.until.min(now() + STEP));
         let nonce = order.saved.lineage.last().map_or(Nonce(0), |(_, nonce)| *nonce);
         let reign = Some((order.epoch, nonce));
         if self.opened.get() == reign {
             self.await_standbys().await;
             return Ok(());
         }
-        loop {
-            let done = async {
-                if order.op == Op::StartInPlace {
-                    self.postgres.prepare_roles(by).await?;
+        let bootstraps = self.board.look().node.as_ref().is_none_or(|node| node.view().rule.is_none());
+        if order.op == Op::StartInPlace && bootstraps {
+            while let Err(error) = self.postgres.prepare_roles(by).await {
+                if instant(now()) >= by || !self.guard.any_left().await {
+                    return Err(failure(error));
                 }
-                self.postgres.mark_epoch(order.epoch.0, nonce.0, by).await
-            };
-            let Err(error) = done.await else {
-                self.opened.set(reign);
-                if order.op == Op::StartInPlace {
-                    self.fill();
-                }
-                return Ok(());
-            };
-            if !self.guard.any_left().await {
-                return Err(failure(error));
+                tracing::warn!(%error, "could not create the roles; retrying");
+                BootClock.sleep_until(now() + AGAIN).await;
             }
-            tracing::warn!(%error, "the first statements failed, tries again");
-            BootClock.sleep_until(now() + AGAIN).await;
         }
+        match self.postgres.mark_epoch(order.epoch.0, nonce.0, self.postgres.brief_deadline(by)).await {
+            Ok(()) => self.opened.set(reign),
+            Err(error) => tracing::warn!(%error, "primacy.epoch was not updated; the setting is only informational"),
+        }
+        if order.op == Op::StartInPlace {
+            self.fill();
+        }
+        Ok(())
     }
 
     /// Standbys are back a tenth of a second after a restart in place. Without them the first order would name nobody for commits to wait
@@ -407,6 +402,11 @@ impl primacy_driver::Postgres for Local {
     async fn perform(&self, order: Order) -> Performed {
         let _doing = Doing::begin(&self.board, activity(&order.op));
         self.changed.set(now());
+        match order.op {
+            Op::Promote | Op::StartInPlace | Op::Require(_) => self.outdated.set(true),
+            Op::Stop | Op::Kill => self.exits.borrow_mut().expect(),
+            _ => {}
+        }
         let failure = tokio::select! {
             biased;
             done = self.carry_out(&order) => done.err(),
@@ -440,6 +440,11 @@ impl primacy_driver::Postgres for Local {
         if !was_paused {
             self.keep_up().await;
         }
+        if self.pause() > AGAIN {
+            let postgres = self.postgres.clone();
+            tokio::spawn(async move { postgres.review_sessions(instant(now() + LOOK)).await });
+        }
+        self.watch_restore(&found.instance).await;
         self.keep_following().await;
         self.keep_slots(matches!(found.instance, Instance::Primary { .. }));
         found
@@ -511,26 +516,5 @@ fn failure(error: Error) -> Failure {
             Failure::Hopeless
         }
         other => Failure::Other(other.to_string().into()),
-    }
-}
-
-/// How long a small write beside the WAL or the data may take while this is done.
-///
-/// What writes a lot keeps other writes waiting; to kill it would lose what the standbys have not received yet.
-fn longest_write(op: &Op, health_age: Span) -> Span {
-    let usual = health_age.times(2);
-    if matches!(op, Op::Checkpoint | Op::Require(_) | Op::Stop) { FLUSHING.max(usual) } else { usual }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_stop_that_keeps_the_storage_busy_is_no_hang() {
-        let (age, busy) = (Span::secs(3), Span::secs(20));
-        assert!(longest_write(&Op::Stop, age) > busy && longest_write(&Op::Checkpoint, age) > busy);
-        assert!(longest_write(&Op::Promote, age) < busy);
-        assert_eq!(longest_write(&Op::Stop, Span::secs(60)), Span::secs(120), "never less than usual");
     }
 }

@@ -50,6 +50,7 @@ pub fn state(seen: &Seen) -> &'static str {
     match seen.node.as_ref().map(Node::instance) {
         // It takes no connections yet, whether or not an order waits for that.
         Some(Instance::Standby { ready: false, .. }) => "starting",
+        Some(_) if seen.details.rejects_connections => "starting",
         Some(Instance::Standby { .. } | Instance::Primary { .. }) => "running",
         Some(Instance::Stopped { .. } | Instance::Absent | Instance::Incomplete | Instance::Foreign(_)) => {
             "stopped"

@@ -1,84 +1,78 @@
 //! Closing a standby's sources of WAL, and proving that they are closed.
 
-use super::titles::children;
-use super::{APART, LINGERS, wait};
+use super::titles::{Kind, Process, children_of};
+use super::{APART, LINGERS, restore, wait};
 use crate::sources::Sources;
 use crate::{Error, Instant, Postgres};
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::Signal;
+use std::time::Duration;
 
-/// What brings WAL.
+/// After this time a `restore_command` is ended even if that shuts the server down. The next start has no sources.
+const RESTORE_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// A process that brings WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Carrier {
-    /// The walreceiver of this number.
-    Stream(u32),
-    /// A command that fetches it from an archive.
-    Command,
+    Receiver(Process),
+    /// The shell of a `restore_command`.
+    Restore(Process),
 }
 
 impl Postgres {
-    /// Closes every source of WAL and proves it. How far the WAL goes is to be asked afterwards.
+    /// Closes every source of WAL and proves it, with or without SQL. A later probe reports the final position.
     ///
-    /// Proved is: a fresh session shows the empty settings and another time of loading; and at two looks there is no
-    /// walreceiver among the processes (one that is just connecting is in no view), and nothing is being fetched from an
-    /// archive. From here on nothing is archived either.
+    /// The proof: the postmaster has reloaded, the settings are empty, and for a while the process table shows neither a WAL receiver
+    /// nor a `restore_command`. From here on nothing is archived either.
     ///
     /// # Errors
     /// If it can't be proved by the deadline; WAL may go on arriving then.
     pub async fn close_sources(&self, by: Instant) -> Result<(), Error> {
-        let before = self.loaded_at(by).await?;
+        let by = self.step_deadline(by);
+        self.clean_auto_conf().await?;
         self.settings.write_sources(&Sources::Closed).await?;
-        self.reload()?;
-        while !self.sources_are_closed(&before, by).await? {
-            wait(by, "close the sources of WAL").await?;
+        self.reload_and_wait(by).await?;
+        if !self.setting("primary_conninfo", by).await?.is_empty()
+            || !self.setting("restore_command", by).await?.is_empty()
+        {
+            let log = self.log();
+            let why = format!("PostgreSQL did not apply its configuration files; see {}", log.display());
+            return Err(Error::Unfit(why));
         }
         let closed = Instant::now();
-        let mut clear_since: Option<Instant> = None;
+        let mut current = (self.carrier()?, Instant::now());
         loop {
+            let lasted = current.1.elapsed();
             let carrier = self.carrier()?;
-            match (carrier, clear_since) {
-                (None, Some(since)) if Instant::now() >= since + APART => return Ok(()),
-                (None, Some(_)) => {}
-                (None, None) => clear_since = Some(Instant::now()),
-                (Some(carrier), _) => {
-                    clear_since = None;
-                    if closed.elapsed() >= LINGERS {
-                        self.end_stream(carrier)?;
-                    }
+            match carrier {
+                _ if carrier != current.0 => current = (carrier, Instant::now()),
+                None if lasted >= APART => return Ok(()),
+                _ if closed.elapsed() < LINGERS => {}
+                // The startup process does not stop the receiver while replay is paused or waits for a query. When it continues, it
+                // reads its settings before it requests another one.
+                Some(Carrier::Receiver(receiver)) => receiver.signal(Signal::TERM),
+                Some(Carrier::Restore(shell))
+                    if restore::is_interruptible(shell) || lasted >= RESTORE_TIMEOUT =>
+                {
+                    tracing::warn!("interrupting restore_command, which delays the election");
+                    restore::interrupt(shell);
                 }
+                Some(Carrier::Restore(_)) | None => {}
             }
             wait(by, "stop what brings WAL").await?;
         }
     }
 
-    /// What still brings WAL: a walreceiver, by the title PostgreSQL gives its processes, or the process that replays, if it
-    /// is running a command.
     fn carrier(&self) -> Result<Option<Carrier>, Error> {
-        let none = || Error::Unfit("no postmaster runs".to_owned());
-        let postmaster = self.postmaster().ok_or_else(none)?;
-        for (child, title) in children(postmaster)?.ok_or_else(none)? {
-            if title.contains("walreceiver") {
-                return Ok(Some(Carrier::Stream(child)));
+        for child in self.children()? {
+            if child.kind == Kind::WalReceiver {
+                return Ok(Some(Carrier::Receiver(child.process)));
             }
-            // One that has ended meanwhile runs nothing any more.
-            if title.contains(": startup") && children(child)?.is_some_and(|own| !own.is_empty()) {
-                return Ok(Some(Carrier::Command));
+            if child.kind == Kind::Startup
+                && let Some(shell) = children_of(child.process.pid)?.unwrap_or_default().pop()
+            {
+                return Ok(Some(Carrier::Restore(shell)));
             }
         }
         Ok(None)
-    }
-
-    /// The process that replays ends the walreceiver when its settings change; but not while it is paused, or waits for
-    /// somebody who reads old rows. When it goes on, it reads its settings before it asks for another one.
-    fn end_stream(&self, carrier: Carrier) -> Result<(), Error> {
-        let Carrier::Stream(child) = carrier else { return Ok(()) };
-        let pid = i32::try_from(child).ok().and_then(Pid::from_raw);
-        // The number may be another's by now: the handle comes first, and then whose it is.
-        let Some(handle) = pid.and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok()) else {
-            return Ok(());
-        };
-        if self.carrier()? == Some(carrier) {
-            pidfd_send_signal(&handle, Signal::TERM).unwrap_or_default();
-        }
-        Ok(())
     }
 }

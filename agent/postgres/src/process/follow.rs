@@ -3,6 +3,7 @@
 use crate::data::UNKEPT;
 use crate::sources::Sources;
 use crate::{Error, Forks, Instant, Postgres, Upstream, files};
+use std::sync::Arc;
 
 impl Postgres {
     /// Takes WAL from another member, through a slot of its own there if it can have one, and from the user's archive
@@ -20,7 +21,9 @@ impl Postgres {
             files::remove(&unkept)?;
         }
         let restore = self.settings.restore(history, by).await?;
-        self.settings.write_passfile()?;
+        let settings = Arc::clone(&self.settings);
+        files::off_thread(move || settings.write_passfile().map(drop)).await?;
+        self.clean_auto_conf().await?;
         // Without one, a session that is gone without the source's knowing would count beside the new one. A new primary has made
         // it, as a rule, and commits wait for whoever asks first.
         let needed = self.settings.synchronous;
@@ -30,7 +33,7 @@ impl Postgres {
         if needed {
             self.ask_for_slot(source, by).await;
         }
-        if let Err(error) = self.leave_slots(by).await {
+        if let Err(error) = self.leave_slots(self.brief_deadline(by)).await {
             tracing::warn!(%error, "some slots of an earlier reign still keep WAL");
         }
         Ok(())

@@ -1,9 +1,21 @@
 //! Promoting a standby.
 
+use super::titles::{Kind, field, state};
 use super::{LINGERS, wait};
-use crate::progress::pulse;
+use crate::data::SIGNAL;
 use crate::sources::Sources;
 use crate::{Error, Instant, Postgres, files};
+use rustix::process::Signal;
+use std::convert::Infallible;
+use std::fs;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The file that `pg_ctl promote` creates. The server removes it, also at each start.
+const REQUEST: &str = "promote";
+
+/// Without SQL, replay that sleeps this long is taken to wait for a query. A pause ends by itself within a second.
+const BLOCKED: Duration = Duration::from_millis(1200);
 
 /// So far above its own timeline may a promotion go: each one between costs a file, and a forged record may name
 /// billions.
@@ -21,14 +33,20 @@ impl Postgres {
     /// If it isn't writable by the deadline, or replays nothing more, or is on another timeline; then it may be writable all
     /// the same. If the timeline is out of reach; nothing was done then.
     pub async fn promote(&self, timeline: u32, by: Instant) -> Result<(), Error> {
-        let standing = self.probe(by).await?;
-        let own = standing.position.timeline;
+        let (own, archives, paused) = match self.probe(self.brief_deadline(by)).await {
+            Ok(standing) if !standing.in_recovery => return Err(not_a_standby()),
+            Ok(standing) => (standing.position.timeline, standing.archives, standing.paused),
+            Err(_) => match self.observe(self.step_deadline(by)).await? {
+                observed if observed.consistent => (observed.position.timeline, true, false),
+                _ => return Err(not_a_standby()),
+            },
+        };
         if timeline.saturating_sub(own) > SKIPPED_MAX {
             return Err(Error::Unfit(format!("timeline {timeline} is more than {SKIPPED_MAX} above {own}")));
         }
         // No file of an archive's may have a say in the number, and nothing of the new timeline goes there yet. Without an
         // archive there is nothing to close: PostgreSQL ends its walreceiver itself.
-        let archive = standing.archives || self.settings.restore_command.is_some();
+        let archive = archives || self.settings.restore_command.is_some();
         if archive && !self.settings.says(&Sources::Closed)? {
             self.close_sources(by).await?;
         }
@@ -36,32 +54,70 @@ impl Postgres {
         let others = (lowest..timeline).filter(|other| *other != own);
         let names = others.map(|other| format!("{other:08X}.history")).collect();
         files::make_empty(self.settings.data_dir.join("pg_wal"), names).await?;
-        let closed = if self.settings.synchronous { Some(self.close(by).await?) } else { None };
-        self.execute("promote", "SELECT pg_promote(false)", by).await?;
-        if standing.paused {
-            // The promotion ends the pause by itself, but a second later; it may have done so by now.
-            self.execute("resume replay", "SELECT pg_wal_replay_resume()", by).await.unwrap_or_default();
+        if self.settings.synchronous {
+            self.let_in(false).await?;
+            self.reload()?;
         }
-        let (asked, mut work) = (Instant::now(), self.begin("replay what is left of the WAL"));
-        let mut waits: Option<Instant> = None;
-        loop {
-            if let Some(reached) = self.written_timeline(by).await? {
-                if reached != timeline {
-                    let why = format!("promoted to timeline {reached} instead of {timeline}");
-                    return Err(Error::Unfit(why));
-                }
-                return if let Some(closed) = closed { self.end_clients(&closed, by).await } else { Ok(()) };
+        fs::write(self.settings.data_dir.join(REQUEST), b"").map_err(Error::io("request the promotion"))?;
+        self.signal(Signal::USR1)?;
+        if paused {
+            // The promotion ends the pause by itself, but a second later; it may have done so by now.
+            let resume = "SELECT pg_wal_replay_resume()";
+            self.execute("resume replay", resume, self.brief_deadline(by)).await.unwrap_or_default();
+        }
+        let reached = tokio::select! {
+            biased;
+            reached = self.end_of_recovery(by) => reached?,
+            stalled = self.stalled("replay what is left of the WAL") => return Err(stalled),
+            never = self.end_conflicts(by) => match never {},
+        };
+        if reached != timeline {
+            return Err(Error::Unfit(format!("promoted to timeline {reached} instead of {timeline}")));
+        }
+        if self.settings.synchronous { self.end_clients(by).await } else { Ok(()) }
+    }
+
+    /// Waits until the server is writable, and returns its timeline.
+    async fn end_of_recovery(&self, by: Instant) -> Result<u32, Error> {
+        while self.postmaster().is_some() {
+            if !files::is_there(&self.settings.data_dir.join(SIGNAL))?
+                && self.is_ready()
+                && let Ok(Some(timeline)) = self.written_timeline(by).await
+            {
+                return Ok(timeline);
             }
-            // Whoever waits for a moment only needs no help.
-            let long = asked.elapsed() >= LINGERS;
-            waits =
-                if long && self.waits_for_readers(by).await? { waits.or(Some(Instant::now())) } else { None };
-            if waits.is_some_and(|since| since.elapsed() >= LINGERS) {
-                self.end_readers(by).await?;
-            }
-            work.feel(self.startup().and_then(|(startup, _)| pulse(startup)));
-            work.check()?;
             wait(by, "promote").await?;
         }
+        Err(Error::Unfit(format!(
+            "PostgreSQL exited during promotion: {}",
+            self.last_failure().unwrap_or_default()
+        )))
     }
+
+    /// Terminates the sessions that replay waits for; without SQL, all client sessions.
+    async fn end_conflicts(&self, by: Instant) -> Infallible {
+        let mut waited = false;
+        let mut read = (None, Instant::now());
+        loop {
+            sleep(LINGERS).await;
+            let sleeping = self.startup().filter(|(pid, _)| state(*pid) == Some('S'));
+            let bytes = sleeping.and_then(|(pid, _)| field(pid, "io", "rchar"));
+            if bytes.is_none() || bytes != read.0 {
+                read = (bytes, Instant::now());
+            }
+            match self.waits_for_readers(self.brief_deadline(by)).await {
+                Ok(true) if waited => self.end_readers(self.brief_deadline(by)).await.unwrap_or_default(),
+                Ok(waits) => waited = waits,
+                Err(_) if read.1.elapsed() >= BLOCKED => {
+                    self.children_of_kind(Kind::Client)
+                        .for_each(|client| client.process.signal(Signal::TERM));
+                }
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+fn not_a_standby() -> Error {
+    Error::Unfit("cannot promote: the server is not a consistent standby".to_owned())
 }

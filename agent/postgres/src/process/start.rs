@@ -1,21 +1,20 @@
 //! Starting the server.
 
-use super::LOOK;
-use super::titles::{STARTUP, children};
+use super::failure::COLLECTED;
+use super::titles::state;
+use super::wait;
 use crate::control::Control;
 use crate::data::{LIFTED, SIGNAL, UNKEPT};
 use crate::progress::{Work, pulse};
 use crate::wal::begin_of;
 use crate::{Error, Instant, Postgres, Runner, files};
-use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
-use tokio::time::sleep;
 
 /// A log of PostgreSQL's that is larger when it is started gives way to a new one.
 const LOG_BYTES_MAX: u64 = 64 << 20;
-/// For so long is a connection waited for that nobody takes, before the process is looked at again.
-const KNOCK: Duration = Duration::from_secs(2);
+/// A consistent standby whose replay has been idle this long is not going to accept connections by itself.
+const IDLE: Duration = Duration::from_secs(1);
 /// A standby that recovers, and for so long hasn't come to the next segment, may lack WAL that only a source has.
 const DRY: Duration = Duration::from_secs(5);
 
@@ -29,13 +28,13 @@ impl Postgres {
     pub async fn start_standby(&self, runner: &impl Runner, by: Instant) -> Result<(), Error> {
         self.refuse_local_wal(by).await?;
         if !files::is_there(&self.settings.data_dir.join(SIGNAL))? {
-            files::replace(&self.settings.data_dir.join(UNKEPT), b"")?;
+            files::write(self.settings.data_dir.join(UNKEPT), Vec::new()).await?;
         }
         (self.known().closed, self.known().leads) = (false, false);
         self.write_config().await?;
         self.settings.remove_placeholders()?;
         self.settings.remove_half_segments(by).await?;
-        files::replace(&self.settings.data_dir.join(SIGNAL), b"")?;
+        files::write(self.settings.data_dir.join(SIGNAL), Vec::new()).await?;
         files::remove(&self.settings.data_dir.join(LIFTED))?;
         self.start(runner, false, by).await
     }
@@ -57,6 +56,8 @@ impl Postgres {
         // Nothing of it runs, so whatever these files say is of the past. PostgreSQL would respect a number that another
         // process of this user has by now, as after a power cut.
         files::remove(&self.settings.data_dir.join("postmaster.pid"))?;
+        files::remove(&self.settings.data_dir.join(COLLECTED))?;
+        self.pool.clear();
         self.remove_socket_locks().await?;
         let log = self.log();
         if let Err(error) = files::rotate(&log, LOG_BYTES_MAX) {
@@ -71,16 +72,13 @@ impl Postgres {
         runner.start(argv, log, primary).await.map_err(Error::runner("start PostgreSQL"))?;
         let mut title = (None, Instant::now());
         loop {
-            // Whoever tries before costs it a process, while it has other things to do.
-            if self.takes_connections() || Instant::now() >= by {
-                match self.knock(by.min(Instant::now() + KNOCK)).await {
-                    Ok(()) => {
-                        self.keep_lines().await;
-                        return Ok(());
-                    }
-                    Err(why) if Instant::now() >= by => return Err(why),
-                    Err(_) => {}
+            if self.is_ready() {
+                // Opens the persistent sessions before clients can take all slots.
+                if let Err(error) = self.knock(self.brief_deadline(by)).await {
+                    tracing::debug!(%error, "PostgreSQL has started, but SQL is unavailable");
                 }
+                self.keep_lines().await;
+                return Ok(());
             }
             if !runner.any_left().await.map_err(Error::runner("look for PostgreSQL"))? {
                 let why = self.notice_rejection().unwrap_or_else(|| self.last_words());
@@ -90,11 +88,17 @@ impl Postgres {
             work.check()?;
             if recovers != title.0 {
                 title = (recovers, Instant::now());
-            } else if !primary && recovers.is_some() && title.1.elapsed() >= DRY {
+            } else if !primary && recovers.is_some() && self.needs_source(title.1.elapsed(), by).await {
                 return Ok(());
             }
-            sleep(LOOK).await;
+            wait(by, "start PostgreSQL").await?;
         }
+    }
+
+    /// Whether a standby that has shown the same segment for this long has done all that it can without a source.
+    async fn needs_source(&self, unchanged: Duration, by: Instant) -> bool {
+        let idle = unchanged >= IDLE && self.startup().is_some_and(|(pid, _)| state(pid) == Some('S'));
+        unchanged >= DRY || idle && self.observe(by).await.is_ok_and(|observed| observed.consistent)
     }
 
     /// How far recovery is, and whether anything moves. At its end the checkpointer works, and the startup process waits
@@ -103,8 +107,7 @@ impl Postgres {
     /// Says what the startup process shows that it does, if there is one.
     fn watch_start(&self, control: &Control, work: &mut Work) -> Option<String> {
         let postmaster = self.postmaster()?;
-        let children = children(postmaster).ok().flatten().unwrap_or_default();
-        let Some((startup, title)) = children.iter().find(|(_, title)| title.contains(STARTUP)) else {
+        let Some((_, title)) = self.startup() else {
             work.feel(pulse(postmaster.unsigned_abs()));
             return None;
         };
@@ -116,35 +119,12 @@ impl Postgres {
                 progress.done_bytes = lsn.saturating_sub(control.redo.lsn);
             });
         }
-        if !title.contains("waiting for") {
-            let checkpointer = children.iter().find(|(_, title)| title.contains("checkpointer"));
-            let pulses = [Some(*startup), checkpointer.map(|(pid, _)| *pid)].map(|pid| pid.and_then(pulse));
-            work.feel(Some(pulses.into_iter().flatten().collect()));
-        }
-        Some(title.clone())
+        self.record_activity(work);
+        Some(title)
     }
 
     /// Where PostgreSQL's output goes.
     pub fn log(&self) -> PathBuf {
         self.settings.run_dir.join("postgres.log")
-    }
-
-    /// The last thing that PostgreSQL couldn't do, if that is at the end of its log. Nothing else of its output is
-    /// told: it may hold secrets of the user's.
-    pub fn last_failure(&self) -> Option<String> {
-        let text = files::tail(&self.log(), 2_000);
-        text.lines().rev().find(|line| line.contains("FATAL:")).map(str::to_owned)
-    }
-
-    fn last_words(&self) -> String {
-        let text = files::tail(&self.log(), 2_000);
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(4)..].join("; ")
-    }
-
-    /// Whether it says so itself, as `pg_ctl` asks it.
-    fn takes_connections(&self) -> bool {
-        let text = fs::read_to_string(self.settings.data_dir.join("postmaster.pid")).unwrap_or_default();
-        text.lines().nth(7).is_some_and(|state| matches!(state.trim(), "ready" | "standby"))
     }
 }

@@ -21,11 +21,13 @@ impl Postgres {
     }
 
     /// Shuts down in order. Whoever hangs on when all is written is killed after a while: an archive command, or a
-    /// walsender whose receiver says nothing. At the deadline everything is. So this ends with no process left, or fails.
+    /// walsender whose receiver says nothing. At the deadline, or without progress, everything is.
+    /// So this ends with no process left, or fails.
     ///
     /// # Errors
     /// If processes are left even then.
     pub async fn stop(&self, runner: &impl Runner, by: Instant) -> Result<(), Error> {
+        let logical = self.logical_senders(by).await;
         // Without a postmaster the others end by themselves, or are killed.
         self.interrupt()?;
         let gone = async {
@@ -36,7 +38,7 @@ impl Postgres {
         let rested = async {
             loop {
                 self.rests().await;
-                sleep(GRACE).await;
+                self.await_senders(GRACE).await;
                 // It may have been just about to start.
                 if self.is_at_rest().await {
                     break;
@@ -49,6 +51,11 @@ impl Postgres {
                 biased;
                 () = gone => true,
                 () = rested => false,
+                never = self.end_slow_senders(&logical) => match never {},
+                error = self.stalled("shut down") => {
+                    tracing::warn!(%error, "killing PostgreSQL; its next start will need crash recovery");
+                    false
+                }
             }
         });
         if !matches!(ended.await, Ok(true)) {

@@ -1,0 +1,140 @@
+//! One connection to the local server, with settings that no default of the user's can override.
+
+use crate::{Error, Feature, Instant, Postgres};
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
+
+/// Options in the startup packet take precedence over `ALTER SYSTEM`, `ALTER ROLE` and `ALTER DATABASE`.
+const PINNED: &[&str] = &[
+    // Statements may contain password verifiers.
+    "log_statement=none",
+    "log_duration=off",
+    "log_min_duration_statement=-1",
+    "log_min_duration_sample=-1",
+    "log_transaction_sample_rate=0",
+    "log_min_error_statement=panic",
+    r"default_transaction_isolation=read\ committed",
+    "default_transaction_read_only=off",
+    "synchronous_commit=local",
+    "statement_timeout=0",
+    "lock_timeout=0",
+    "idle_session_timeout=0",
+    "idle_in_transaction_session_timeout=0",
+    "post_auth_delay=0",
+    "exit_on_error=off",
+    "role=none",
+    "search_path=pg_catalog",
+    // Ordinary event triggers do not fire.
+    "session_replication_role=replica",
+    "backslash_quote=on",
+    "standard_conforming_strings=on",
+    "client_min_messages=error",
+    "DateStyle=ISO",
+    "TimeZone=UTC",
+    "jit=off",
+    "max_parallel_workers_per_gather=0",
+];
+
+/// A missing library would end the session.
+const NO_LIBRARIES: &[&str] = &["session_preload_libraries=", "local_preload_libraries="];
+
+const VERSION_DEPENDENT: [(Feature, &str); 2] =
+    [(Feature::TransactionTimeout, "transaction_timeout=0"), (Feature::LoginTriggers, "event_triggers=off")];
+
+/// The server cancels a statement this long after the caller's deadline.
+const CANCEL_DELAY: Duration = Duration::from_millis(100);
+
+/// The longest wait for a lock. A prepared transaction can hold one indefinitely.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Whether a session loads the libraries that client sessions load.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Libraries {
+    Load,
+    Skip,
+}
+
+impl Postgres {
+    pub(super) fn session_config(&self, database: &str, libraries: Libraries) -> Config {
+        let settings = &self.settings;
+        let mut options = PINNED.to_vec();
+        options.extend(NO_LIBRARIES.iter().filter(|_| libraries == Libraries::Skip));
+        let supported = VERSION_DEPENDENT.into_iter().filter(|(feature, _)| settings.has(*feature));
+        options.extend(supported.map(|(_, option)| option));
+        let mut config = Config::new();
+        config.host_path(&settings.run_dir).port(settings.port).dbname(database);
+        config.user(&settings.superuser.name).application_name("primacy");
+        config.options(format!("-c {}", options.join(" -c ")));
+        if let Some(password) = &settings.superuser.password {
+            config.password(password);
+        }
+        config
+    }
+}
+
+/// An error of the server or the driver.
+#[derive(Clone, Debug)]
+pub(super) struct SqlError {
+    message: String,
+    state: Option<String>,
+}
+
+impl From<tokio_postgres::Error> for SqlError {
+    fn from(error: tokio_postgres::Error) -> SqlError {
+        SqlError {
+            message: error.as_db_error().map_or_else(|| error.to_string(), |e| e.message().to_owned()),
+            state: error.code().map(|code| code.code().to_owned()),
+        }
+    }
+}
+
+impl SqlError {
+    pub fn during(self, what: &'static str) -> Error {
+        Error::Sql { what, why: self.message, state: self.state }
+    }
+
+    /// Whether a connection to another database may succeed: this is no error of authorization, resources or server state.
+    pub fn depends_on_database(&self) -> bool {
+        self.state.as_ref().is_some_and(|state| !matches!(state.get(..2), Some("28" | "53" | "57")))
+    }
+}
+
+/// A connection, closed when dropped.
+#[derive(Debug)]
+pub(super) struct Session {
+    client: Client,
+    task: JoinHandle<()>,
+}
+
+impl Session {
+    pub async fn connect(config: &Config) -> Result<Session, SqlError> {
+        let (client, connection) = config.connect(NoTls).await?;
+        let task = tokio::spawn(async move {
+            if let Err(why) = connection.await {
+                tracing::debug!(%why, "connection ended");
+            }
+        });
+        Ok(Session { client, task })
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.client.is_closed()
+    }
+
+    /// Runs the script. Returns `None` if the session turns out to be unusable before the script is sent.
+    pub async fn run(&self, script: &str, by: Instant) -> Option<Result<Vec<SimpleQueryMessage>, SqlError>> {
+        let left = by.saturating_duration_since(Instant::now()) + CANCEL_DELAY;
+        let statement = i32::try_from(left.as_millis()).unwrap_or(i32::MAX);
+        let lock = (left / 8).min(LOCK_TIMEOUT).as_millis();
+        let reset = format!("RESET ALL; SET statement_timeout = {statement}; SET lock_timeout = {lock}");
+        self.client.batch_execute(&reset).await.ok()?;
+        Some(self.client.simple_query(script).await.map_err(SqlError::from))
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
