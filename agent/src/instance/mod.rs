@@ -334,7 +334,9 @@ impl Local {
         }
         match self.postgres.mark_epoch(order.epoch.0, nonce.0, self.postgres.brief_deadline(by)).await {
             Ok(()) => self.opened.set(reign),
-            Err(error) => tracing::warn!(%error, "primacy.epoch was not updated; the setting is only informational"),
+            Err(error) => {
+                tracing::warn!(%error, "primacy.epoch was not updated; the setting is only informational")
+            }
         }
         if order.op == Op::StartInPlace {
             self.fill();

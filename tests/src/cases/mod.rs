@@ -8,6 +8,7 @@ mod etcd;
 mod formats;
 mod guard;
 pub mod harness;
+mod health;
 mod rejoin;
 mod sql;
 mod upgrade;
@@ -34,6 +35,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("sql", sql::CASES),
     ("formats", formats::CASES),
     ("upgrade", upgrade::CASES),
+    ("health", health::CASES),
 ];
 
 /// The cases selected by names of cases or areas, `quick` or `all`.

@@ -48,7 +48,10 @@ impl Postgres {
         for _ in 0..CATCH_UP_INTERVALS {
             let before: Vec<_> = self.children_of_kind(Kind::WalSender).collect();
             sleep(interval).await;
-            if self.children_of_kind(Kind::WalSender).all(|sender| sent(&sender).is_none() || before.contains(&sender)) {
+            if self
+                .children_of_kind(Kind::WalSender)
+                .all(|sender| sent(&sender).is_none() || before.contains(&sender))
+            {
                 return;
             }
         }

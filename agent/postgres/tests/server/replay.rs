@@ -103,3 +103,33 @@ fn a_standby_that_its_primary_outgrows_is_known_and_comes_back_with_higher_limit
         });
     }
 }
+
+#[test]
+fn a_standby_without_sql_reports_its_final_position_and_is_promoted_past_a_reader() {
+    if as_postgres("replay::a_standby_without_sql_reports_its_final_position_and_is_promoted_past_a_reader") {
+        runtime().block_on(async {
+            let a = primary("i").await;
+            a.ask("CREATE TABLE t AS SELECT 1 AS n");
+            let parameters =
+                [("max_standby_streaming_delay", "-1"), ("cluster_name", "walreceiver: startup")];
+            let b = joined(Node::with("j", &[], &parameters), &a, &Forks::new()).await;
+            let mut reader = b.session("SELECT pg_sleep(600) FROM t");
+            while b.ask("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'") != "1" {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            a.ask("TRUNCATE t; INSERT INTO t VALUES (2)");
+            b.reaches(a.position().await).await;
+
+            let without_sql = b.with_settings(|settings| settings.superuser.name = "missing".into());
+            assert!(without_sql.observe(promptly()).await.unwrap().streaming);
+            without_sql.close_sources(promptly()).await.unwrap();
+            let closed = without_sql.observe(promptly()).await.unwrap();
+            a.ask("INSERT INTO t VALUES (3)");
+            assert!(closed.consistent && !closed.streaming);
+            assert_eq!(closed.position, b.position().await);
+            without_sql.promote(3, promptly()).await.unwrap();
+            assert_eq!(b.ask("TABLE t"), "2");
+            assert!(!reader.wait().unwrap().success());
+        });
+    }
+}

@@ -1,64 +1,96 @@
-//! What a statement of the agent's leaves behind when nobody waits for it any more.
+//! The agent's persistent sessions.
 
 use crate::common::{Node, as_postgres, begun, primary, runtime, soon};
-use primacy_postgres::{Error, Instant};
+use primacy_postgres::Instant;
 use std::fs;
+use std::process::Child;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const OURS: &str = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'primacy'";
+const PAUSE: Duration = Duration::from_millis(50);
 
-/// A session that was asked is there for longer than it is asked again.
-const KEPT: Duration = Duration::from_millis(400);
+/// The client backends whose title contains `text`, counted without SQL.
+fn backends(node: &Node, text: &str) -> usize {
+    let pid = node.postgres.postmaster().unwrap();
+    let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
+    let titles =
+        children.split(' ').filter_map(|pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).ok());
+    titles.filter(|title| title.contains("[local]") && title.contains(text)).count()
+}
 
-const WAITING: &str = "SELECT count(*) FROM pg_locks WHERE NOT granted";
-
-fn open_files() -> usize {
-    fs::read_dir("/proc/self/fd").unwrap().count()
+/// Probes as the agent does until the client has finished.
+async fn succeeds(node: &Node, mut client: Child) -> bool {
+    while client.try_wait().unwrap().is_none() {
+        drop(node.postgres.probe(soon()).await);
+        node.postgres.review_sessions(soon()).await;
+        sleep(PAUSE).await;
+    }
+    client.wait().unwrap().success()
 }
 
 #[test]
-fn a_look_that_is_given_up_leaves_no_session_and_no_connection() {
-    if as_postgres("sessions::a_look_that_is_given_up_leaves_no_session_and_no_connection") {
+fn probes_behind_a_lock_do_not_pile_up() {
+    if as_postgres("sessions::probes_behind_a_lock_do_not_pile_up") {
         runtime().block_on(async {
             let a = primary("s").await;
-            a.postgres.probe(soon()).await.unwrap();
-            let mut lock = a.session("BEGIN; LOCK TABLE pg_stat_wal_receiver; SELECT pg_sleep(3600)");
-            let held = "SELECT count(*) FROM pg_locks WHERE mode = 'AccessExclusiveLock' AND granted";
-            while a.ask(held) == "0" {
-                sleep(Duration::from_millis(10)).await;
+            let mut lock = a
+                .psql("BEGIN; LOCK pg_authid")
+                .args(["-c", "DO 'BEGIN PERFORM pg_sleep(3600); END'"])
+                .spawn()
+                .unwrap();
+            while backends(&a, "] DO") == 0 {
+                sleep(PAUSE).await;
             }
-            sleep(KEPT).await;
-            let before = open_files();
-            for _ in 0..5 {
-                let looked = a.postgres.probe(Instant::now() + Duration::from_millis(400)).await;
-                assert!(matches!(looked, Err(Error::TimedOut(_) | Error::Sql { .. })), "{looked:?}");
+            let (restarted, before) = (a.with_settings(|_| ()), backends(&a, ""));
+            for _ in 0..20 {
+                restarted.probe(Instant::now() + 4 * PAUSE).await.unwrap_err();
             }
-            // One that was dropped, too: a new order ends a look.
-            let mut dropped = Box::pin(a.postgres.probe(Instant::now() + Duration::from_secs(10)));
-            while a.ask(WAITING) == "0" {
-                tokio::select! {
-                    looked = &mut dropped => panic!("{looked:?}"),
-                    () = sleep(Duration::from_millis(10)) => {}
-                }
-            }
-            drop(dropped);
-            let end = soon();
-            while a.ask(OURS) != "0" || open_files() > before {
-                assert!(
-                    Instant::now() < end,
-                    "{} sessions, {} files more",
-                    a.ask(OURS),
-                    open_files() - before
-                );
-                sleep(Duration::from_millis(50)).await;
-            }
-            assert_eq!(lock.try_wait().unwrap(), None, "it held the lock all the time");
+            assert!(backends(&a, "") <= before + 4);
+            assert!(restarted.answers(soon()).await);
             lock.kill().unwrap();
             lock.wait().unwrap();
-            a.ask("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query LIKE 'BEGIN; LOCK%'");
-            a.postgres.probe(soon()).await.unwrap();
         });
+    }
+}
+
+#[test]
+fn databases_can_be_copied_closed_and_dropped() {
+    if as_postgres("sessions::databases_can_be_copied_closed_and_dropped") {
+        runtime().block_on(async {
+            let a = primary("d").await;
+            let statements = [
+                ("template1", "CREATE DATABASE app TEMPLATE postgres"),
+                ("app", "ALTER DATABASE template1 ALLOW_CONNECTIONS false"),
+                ("app", "DROP DATABASE postgres"),
+            ];
+            for (database, statement) in statements {
+                assert!(
+                    succeeds(&a, a.psql(statement).args(["-d", database]).spawn().unwrap()).await,
+                    "{statement}"
+                );
+                a.postgres.probe(soon()).await.unwrap();
+            }
+            a.with_settings(|_| ()).probe(soon()).await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn triggers_do_not_fire_and_terminated_sessions_are_replaced() {
+    if as_postgres("sessions::triggers_do_not_fire_and_terminated_sessions_are_replaced") {
+        runtime().block_on(async {
+let a = primary("e").await;
+let login = a.postgres.settings().has(primacy_postgres::Feature::LoginTriggers);
+let event = if login { "login" } else { "ddl_command_start" };
+a.ask(&format!(
+                "CREATE FUNCTION fail() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE division_by_zero; END'; \
+                 CREATE EVENT TRIGGER fail ON {event} EXECUTE FUNCTION fail(); \
+                 SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE application_name = 'primacy'"
+));
+a.postgres.probe(soon()).await.unwrap();
+let renamed = a.with_settings(|settings| settings.rewind.name = "another".into());
+renamed.prepare_roles(soon()).await.unwrap();
+});
     }
 }
 
@@ -82,15 +114,16 @@ fn a_server_without_room_for_another_session_says_so() {
             let a = begun(Node::with("u", &[], &[("max_connections", "4")])).await;
             let (mut sessions, end) = (Vec::new(), soon());
             loop {
-                match a.postgres.probe(soon()).await {
+                match a.with_settings(|_| ()).probe(soon()).await {
                     Err(error) if error.is_crowded() => break,
                     looked => assert!(Instant::now() < end, "{looked:?}"),
                 }
                 // There is room for one more, once the session of this look has ended.
-                sleep(KEPT).await;
+                sleep(8 * PAUSE).await;
                 sessions.push(a.session("SELECT pg_sleep(3600)"));
                 sleep(Duration::from_millis(100)).await;
             }
+            a.postgres.probe(soon()).await.expect("the earlier sessions are kept");
             for session in &mut sessions {
                 session.kill().unwrap();
                 session.wait().unwrap();

@@ -1,9 +1,10 @@
 //! An orderly stop waits for nobody who doesn't end.
 
-use crate::common::{Node, as_postgres, begun, process, runtime, soon, standby};
-use primacy_postgres::Instant;
+use crate::common::{BIN, Node, as_postgres, begun, process, runtime, soon, standby};
+use primacy_postgres::{Error, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -85,6 +86,55 @@ fn a_session_that_does_not_end_is_killed_when_the_time_is_over() {
             // Here nobody else does: the harness kills the postmaster alone.
             kill_process(backend, Signal::KILL).unwrap_or_default();
             session.wait().unwrap();
+        });
+    }
+}
+
+#[test]
+fn a_logical_consumer_is_not_waited_for() {
+    if as_postgres("stop::a_logical_consumer_is_not_waited_for") {
+        runtime().block_on(async {
+            let a =
+                begun(Node::with("h", &[], &[("wal_level", "logical"), ("wal_sender_timeout", "0")])).await;
+            let b = standby("i", &a).await;
+            a.ask("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')");
+            let mut consumer = Command::new(format!("{BIN}/pg_recvlogical"));
+            consumer.args([
+                "--start",
+                "--slot=cdc",
+                "--file=/dev/null",
+                "--dbname=postgres",
+                "-p",
+                &a.port.to_string(),
+                "-h",
+            ]);
+            let mut consumer = consumer.arg(a.root.join("run")).spawn().unwrap();
+            while a.ask("SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'") != "2" {
+                assert_eq!(consumer.try_wait().unwrap(), None);
+            }
+            kill_process(Pid::from_child(&consumer), Signal::STOP).unwrap();
+            a.ask("CREATE TABLE t AS SELECT 1 AS n");
+            stops(&a).await;
+            consumer.kill().unwrap();
+            consumer.wait().unwrap();
+            assert_eq!(b.position().await, a.found().await.position, "the last checkpoint was sent");
+        });
+    }
+}
+
+#[test]
+fn a_checkpoint_and_a_shutdown_without_progress_end_before_their_deadline() {
+    if as_postgres("stop::a_checkpoint_and_a_shutdown_without_progress_end_before_their_deadline") {
+        runtime().block_on(async {
+            let a = begun(Node::new("j")).await.but(|settings| settings.stall = Duration::from_secs(1));
+            let checkpointer = process(&a, "checkpointer");
+            kill_process(checkpointer, Signal::STOP).unwrap();
+            let by = soon();
+            let checkpoint = a.postgres.checkpoint(by).await;
+            a.postgres.stop(&a.runner, by).await.unwrap();
+            kill_process(checkpointer, Signal::KILL).unwrap_or_default();
+            assert!(matches!(checkpoint, Err(Error::Stalled(_))), "{checkpoint:?}");
+            assert!(Instant::now() < by && !a.runner.lives());
         });
     }
 }
