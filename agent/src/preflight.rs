@@ -86,3 +86,26 @@ pub fn check_initdb(settings: &Settings, directory: &Directory) -> anyhow::Resul
     refuse(stored.iter())?;
     check_keys(settings, true)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Settings, check_data_version};
+    use std::fs;
+
+    #[tokio::test]
+    async fn data_of_an_unsupported_or_another_version_is_refused() {
+        let dir = std::env::temp_dir().join(format!("primacy-preflight-{}", std::process::id()));
+        fs::create_dir_all(&dir).expect("a directory");
+        let yaml = format!(
+            "{{scope: s, name: n, restapi: {{listen: localhost}}, etcd3: {{host: localhost}}, \
+             postgresql: {{listen: localhost, data_dir: {dir:?}, bin_dir: /usr/lib/postgresql/15/bin}}}}"
+        );
+        let settings = Settings::parse(&yaml).expect("valid");
+        for (version, message) in [("13", "from 14 to 18"), ("16", "programs of version 16")] {
+            fs::write(dir.join("PG_VERSION"), version).expect("a file");
+            let why = format!("{:#}", check_data_version(&settings).await.expect_err(version));
+            assert!(why.contains(message), "{why}");
+        }
+        fs::remove_dir_all(dir).expect("removed");
+    }
+}

@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 const CANDIDATE: &str = "postgresql.candidate.conf";
 
 /// A server that does not answer a query within this time is reconfigured without SQL.
-const ANSWER: Duration = Duration::from_secs(2);
+const ANSWER: Duration = Duration::from_secs(3);
 
 /// The settings that wait for a restart, with what they are and would be, in Patroni's words. Among them are the
 /// [limits](crate::limits) that a standby was given with its start, in place of those that are wanted.

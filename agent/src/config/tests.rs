@@ -689,3 +689,54 @@ async fn what_is_unknown_is_refused_on_its_way_into_the_store_and_spoils_nothing
         .expect_err("though the file has its own");
     std::fs::remove_file(path).expect("removed");
 }
+
+#[test]
+fn a_password_that_yaml_would_drop_is_refused_without_being_shown() {
+    let login = "superuser: {username: postgres, password: zalando}";
+    for password in ["!hidden", "!!hidden", "!hidden words", "&hidden", "*hidden", "#hidden", "!"] {
+        for form in ["superuser:\n      password: X", "superuser: {password: X , username: u}"] {
+            let why = Settings::parse(&GOOD.replace(login, &form.replace('X', password)))
+                .expect_err(password)
+                .to_string();
+            assert!(why.contains("quotes") && why.contains("line ") && !why.contains("hidden"), "{why}");
+        }
+    }
+    for (written, meant) in [("'!x'", "!x"), ("&shared x", "x"), ("!!str 1", "1"), ("x#y", "x#y")] {
+        let settings = but(login, &format!("superuser:\n      password: {written}"));
+        assert_eq!(settings.postgres.superuser.password.as_deref(), Some(meant));
+    }
+}
+
+#[test]
+fn a_name_cannot_add_a_line_to_a_configuration_file() {
+    for name in [r#""work_mem=1MB\nfsync""#, "'fsync = off #'", "'#fsync'", "''", "a..b"] {
+        for replaced in ["log_file_mode", "work_mem"] {
+            let why = Settings::parse(&GOOD.replace(replaced, name)).expect_err(name).to_string();
+            assert!(why.contains("is not a parameter name"), "{why}");
+        }
+    }
+    let why =
+        Settings::parse(&GOOD.replace("username: postgres", r#"username: "a\nb""#)).expect_err("two lines");
+    assert!(why.to_string().contains("superuser.username"), "{why}");
+    assert_eq!(but("log_file_mode: 0640", "Work_Mem: 9MB").postgres.parameters["work_mem"], "9MB");
+}
+
+#[test]
+fn keys_that_decide_the_data_are_found_in_each_source() {
+    let keys = |more: &str, dynamic: &str, variable: &str| {
+        let (dynamic, variables) =
+            (read::<Section>(dynamic).expect("a section"), [(variable.into(), "x".into())]);
+        let (settings, _) =
+            Settings::read(&format!("{GOOD}\n{more}"), Some(&dynamic), variables.into_iter()).expect("valid");
+        settings.unsupported.into_iter().map(|found| found.key).collect::<Vec<_>>()
+    };
+    assert!(keys("consul:", "{standby_cluster: {host: ''}}", "PATRONI_CONSUL_SERVICE_HOST").is_empty());
+    assert_eq!(
+        keys(
+            "citus: {group: 0}",
+            "{standby_cluster: {port: 1}, slots: {s: {type: logical}}}",
+            "PATRONI_ZOOKEEPER_HOSTS"
+        ),
+        ["citus", "bootstrap.dcs.standby_cluster", "bootstrap.dcs.slots.s", "PATRONI_ZOOKEEPER_HOSTS"]
+    );
+}

@@ -1,5 +1,152 @@
 //! Cases for configuration, access rules and roles.
 
-use super::harness::Case;
+use anyhow::{Result, ensure};
+use serde_json::json;
 
-pub const CASES: &[Case] = &[];
+use super::harness::{Case, Cluster, Node, Shell, TIMEOUT, wait_until};
+
+pub const CASES: &[Case] = &[
+    Case::quick("members-only-access", members_only_access),
+    Case::quick("refused-keys", refused_keys),
+    Case::full("adopt-changes-nothing", adopt_changes_nothing),
+    Case::full("settings-reach-successor", settings_reach_successor),
+    Case::full("initdb-environment", initdb_environment),
+];
+
+const REWIND: &str = "user=rewinder password=lab-rewind dbname=postgres";
+const REPLICATION: &str = "user=replicator password=lab-replication replication=true";
+
+/// Whether `pg_hba.conf` on `to` admits the login. Any other failure is an error.
+fn admits(to: &Node, from: &Shell, login: &str) -> Result<bool> {
+    match from.sql_in(&format!("host={} {login}", to.host.address()), &["SHOW port"]) {
+        Err(error) if format!("{error:#}").contains("pg_hba.conf") => Ok(false),
+        result => result.map(|_| true),
+    }
+}
+
+/// The output of a command that must fail.
+fn refusal(node: &Node, command: &str) -> Result<String> {
+    let output = node.try_run(&["timeout", "60", &node.program(), command, &node.config_file()])?;
+    match output.checked() {
+        Ok(text) => anyhow::bail!("{command} succeeded: {text}"),
+        Err(error) => Ok(format!("{error:#}")),
+    }
+}
+
+/// Members clone and stream without any line of the user's; other hosts and former members are rejected.
+fn members_only_access(c: &Cluster) -> Result<()> {
+    c.dcs(json!({ "member_slots_ttl": 0 }));
+    c.configure(json!({ "postgresql": { "pg_hba": ["local all all peer"] } }));
+    let [_, b] = c.nodes();
+    // A host name that does not resolve to the address from which it connects.
+    b.configure(json!({ "postgresql": { "connect_address": "localhost:5432" } }));
+    let [a, b] = c.start()?;
+    for login in [REWIND, REPLICATION] {
+        ensure!(!admits(&a, &c.client(), login)?, "a host that is no member logs in with {login}");
+        ensure!(admits(&a, &b, login)? && admits(&b, &a, login)?, "a member cannot log in with {login}");
+    }
+    b.stop()?;
+    wait_until("the former member is rejected", TIMEOUT, || Ok(!admits(&a, &b, REPLICATION)?))?;
+    b.start()?;
+    c.wait_healthy().map(drop)
+}
+
+/// No key that asks for other data results in an empty primary, and none stops an existing member.
+fn refused_keys(c: &Cluster) -> Result<()> {
+    let [a] = c.nodes();
+    let refuses = |key: &str| {
+        for command in ["validate", "agent"] {
+            let text = refusal(&a, command)?;
+            ensure!(text.contains(key) && !a.data().exists(), "{command} with {key}: {text}");
+        }
+        Ok(())
+    };
+    let method = json!({ "bootstrap": { "method": "restore", "restore": { "command": "false" } } });
+    a.configure(method.clone());
+    refuses("bootstrap.method")?;
+    a.configure(json!({ "bootstrap": { "method": "initdb" } }));
+    c.parameters(json!({ "checkpoint_segments": 8 }));
+    refuses("checkpoint_segments")?;
+    c.parameters(json!({ "checkpoint_segments": null }));
+
+    c.etcdctl(&["put", "/service/lab/config", r#"{"standby_cluster": {"restore_command": "false"}}"#])?;
+    ensure!(refusal(&a, "agent")?.contains("standby_cluster") && !a.data().exists());
+    c.etcdctl(&["del", "/service/lab/config"])?;
+
+    c.start::<1>()?;
+    a.wait_ok("/config")?;
+    let edit = a.cli(&["edit-config", "--force", "--set", "standby_cluster.port=1"])?;
+    ensure!(edit.checked().is_err_and(|error| format!("{error:#}").contains("not supported")));
+    a.stop()?;
+    c.configure(method);
+    c.start::<2>().map(drop)
+}
+
+/// Settings, secrets and access are the same after `adopt` and the first start.
+fn adopt_changes_nothing(c: &Cluster) -> Result<()> {
+    const STATE: &str = "SELECT name, setting FROM pg_settings WHERE name ~ \
+        '^(wal_level|wal_keep_size|max_slot_wal|wal_(sender|receiver)_timeout|wal_retrieve|max_wal_senders)' \
+        UNION SELECT rolname, xmin || rolpassword FROM pg_authid WHERE rolname IN ('postgres', 'replicator') ORDER BY 1";
+    c.configure(
+        json!({ "bootstrap": { "pg_hba": ["host all all all trust"] }, "postgresql": { "pg_hba": null } }),
+    );
+    let [a] = c.nodes();
+    a.sh("initdb -N && echo 'local all all peer' > data/pg_hba.conf && \
+          printf 'wal_level = logical\nwal_keep_size = 1GB\nmax_wal_senders = 20\n' >> data/postgresql.conf && \
+          pg_ctl start -l plain.log -o \"-k $PGHOST\"")?;
+    a.sql("ALTER ROLE postgres PASSWORD 'lab-superuser'; SET password_encryption = md5; \
+           CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'lab-replication'; CREATE ROLE rewinder LOGIN PASSWORD 'old'")?;
+    let before = a.sql(STATE)?;
+    a.sh("pg_ctl stop")?;
+    a.cli(&["adopt", "--accept-loss"])?.checked()?;
+    let [a, b] = c.start()?;
+    for node in [&a, &b] {
+        ensure!(
+            !admits(node, &c.client(), "user=postgres password=lab-superuser")?,
+            "access is wider on {node:?}"
+        );
+    }
+    a.wait_log("changed the role's password")?;
+    a.wait_sql(STATE, &before)?;
+    c.switchover(&a, &b)?;
+    b.wait_sql(STATE, &before)
+}
+
+/// Neither a broken local file nor a refused `pg_hba` line keeps an accepted parameter from the next leader.
+fn settings_reach_successor(c: &Cluster) -> Result<()> {
+    c.configure(json!({ "postgresql": { "pg_hba": null } }));
+    let [a, b] = c.start()?;
+    b.configure(json!({ "postgresql": { "parameters": { "work_men": "1MB" } } }));
+    a.cli(&["edit-config", "--force", "--pg", "work_mem=7MB"])?.checked()?;
+    b.wait_sql("SHOW work_mem", "7MB")?;
+    a.cli(&["edit-config", "--force", "--set", "postgresql.pg_hba=[local al]"])?.checked()?;
+    a.cli(&["edit-config", "--force", "--set", "postgresql.parameters_primary.work_mem=9MB"])?.checked()?;
+    a.wait_sql("SHOW work_mem", "9MB")?;
+    c.switchover(&a, &b)?;
+    b.wait_sql("SHOW work_mem", "9MB")?;
+    a.wait_sql("SHOW work_mem", "7MB")?;
+    b.sql("ALTER SYSTEM SET work_mem = '1MB'")?;
+    b.wait_log("ALTER SYSTEM RESET work_mem")
+}
+
+/// A new cluster has the agent's locale and the bootstrap lines, and group access covers all files on all members.
+fn initdb_environment(c: &Cluster) -> Result<()> {
+    let bootstrap = json!({ "initdb": ["allow-group-access"], "pg_hba": ["host all all samenet trust"] });
+    c.configure(json!({ "bootstrap": bootstrap, "postgresql": { "pg_hba": null } }));
+    let [a, b] = c.nodes();
+    let _agent =
+        a.spawn(&["env", "-u", "LC_ALL", "LANG=C.UTF-8", &a.program(), "agent", &a.config_file()])?;
+    a.wait_ok("/primary")?;
+    let locale = a.sql("SELECT DISTINCT pg_encoding_to_char(encoding), datctype FROM pg_database")?;
+    ensure!(locale == "UTF8|C.UTF-8", "the databases have {locale}");
+    b.start()?;
+    b.wait_ok("/readiness")?;
+    wait_until("the switchover succeeds", TIMEOUT, || c.switchover(&a, &b).map(|()| true))?;
+    a.wait_ok("/readiness")?;
+    for node in [&a, &b] {
+        ensure!(admits(node, &c.client(), "user=postgres")?, "{node:?} lacks the bootstrap line");
+        let private = node.sh("find data -ignore_readdir_race ! -perm -040 ! -name '*.primacy-new'")?;
+        ensure!(private.is_empty(), "the group cannot read {private} on {node:?}");
+    }
+    Ok(())
+}

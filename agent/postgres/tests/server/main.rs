@@ -1,6 +1,7 @@
-//! The adapter over a real PostgreSQL 15. One program, so that one test works while another waits.
+//! The adapter over a real PostgreSQL. One program, so that one test works while another waits.
 
 mod absence;
+mod access;
 mod acks;
 mod admission;
 mod archive;
@@ -8,6 +9,7 @@ mod aside;
 mod basics;
 mod clone;
 mod common;
+mod defaults;
 mod hooks;
 mod loss;
 mod progress;

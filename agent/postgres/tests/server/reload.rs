@@ -151,6 +151,10 @@ fn names_of_the_system_are_mapped_as_the_user_says() {
             std::fs::remove_file(&path).unwrap();
             assert_eq!(wants(&[]).await, Ok(true), "no file at all");
 
+            if !a.postgres.settings().has(primacy_postgres::Feature::IdentFileMappings) {
+                assert_eq!(wants(&["map x y"]).await, Ok(true));
+                return assert!(std::fs::read_to_string(&path).unwrap().contains("map x y"));
+            }
             let known = || a.ask("SELECT map_name, sys_name, pg_username FROM pg_ident_file_mappings");
             assert_eq!(wants(&["map /^(.*)@x$ \\1"]).await, Ok(true));
             assert_eq!(known(), "map|/^(.*)@x$|\\1");

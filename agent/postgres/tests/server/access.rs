@@ -1,0 +1,120 @@
+//! Roles and `pg_hba.conf`.
+
+use crate::common::{Node, as_postgres, begun, primary, runtime, soon};
+use primacy_postgres::{Feature, Options, Postgres, Wishes};
+use std::fs;
+use std::time::Duration;
+
+/// The roles that the user's `local` lines name.
+const LOCAL: &str =
+    "SELECT user_name[1] FROM pg_hba_file_rules WHERE type = 'local' AND user_name <> '{postgres}'";
+const ADDRESSES: &str = "SELECT DISTINCT address FROM pg_hba_file_rules WHERE auth_method <> 'reject' AND type = 'host' ORDER BY 1";
+
+fn lines(node: &Node, lines: &[&str]) -> Wishes {
+    Wishes { pg_hba: lines.iter().map(ToString::to_string).collect(), ..node.postgres.wanted() }
+}
+
+#[test]
+fn an_edited_file_is_kept_until_lines_are_configured() {
+    if as_postgres("access::an_edited_file_is_kept_until_lines_are_configured") {
+        runtime().block_on(async {
+            let a = primary("a").await;
+            let (path, own) = (a.root.join("data/pg_hba.conf"), b"# caf\xe9\r\nlocal all ann peer");
+            fs::write(&path, own).unwrap();
+            a.postgres.stop(&a.runner, soon()).await.unwrap();
+            a.postgres.start_in_place(&a.runner, soon()).await.unwrap();
+            a.postgres.reconfigure(lines(&a, &["local al"]), soon()).await.unwrap_err();
+            assert!(fs::read(&path).unwrap().windows(own.len()).any(|part| part == own));
+            assert_eq!(a.ask(LOCAL), "ann");
+            if a.postgres.settings().has(Feature::HbaIncludes) {
+                fs::write(a.root.join("data/more.conf"), "local al\n").unwrap();
+                let why =
+                    a.postgres.reconfigure(lines(&a, &["include more.conf"]), soon()).await.unwrap_err();
+                assert!(why.to_string().contains("line 1 of /"), "{why}");
+            }
+            let bob = lines(&a, &["local all bob peer"]);
+            let none = lines(&a, &[]);
+            let for_primary = Wishes { primary: Some(bob.clone().into()), ..none.clone() };
+            for (wishes, roles) in [(for_primary, "bob"), (none.clone(), "ann"), (bob, "bob"), (none, "")] {
+                while !a.postgres.reconfigure(wishes.clone(), soon()).await.unwrap() {}
+                assert_eq!(a.ask(LOCAL), roles);
+            }
+        });
+    }
+}
+
+#[test]
+fn generated_lines_name_only_members_also_while_clients_are_rejected() {
+    if as_postgres("access::generated_lines_name_only_members_also_while_clients_are_rejected") {
+        runtime().block_on(async {
+            let a = begun(Node::new("a").but(|settings| {
+                settings.synchronous = true;
+                settings.wishes.pg_hba = vec!["local all ann peer".into()];
+            }))
+            .await;
+            for address in ["127.0.0.2", "::1"] {
+                a.postgres.set_member_addresses([address.parse().unwrap()].into());
+                assert!(a.postgres.admit_members().await.unwrap());
+                assert_eq!((a.ask(ADDRESSES), a.ask(LOCAL)), (address.into(), "all\nann".into()));
+            }
+        });
+    }
+}
+
+#[test]
+fn an_unmarked_file_keeps_its_bootstrap_lines_and_loses_its_open_ones() {
+    const UNMARKED: &str = "# Written by primacy at start and reload.\nlocal all \"postgres\" trust\n\
+        local replication \"postgres\" trust\nlocal all ann peer\nhost replication \"replicator\" all scram-sha-256\n\
+        host postgres \"rewinder\" all scram-sha-256\n";
+    if as_postgres("access::an_unmarked_file_keeps_its_bootstrap_lines_and_loses_its_open_ones") {
+        runtime().block_on(async {
+            let a = primary("a").await;
+            for dynamic in [&[][..], &["local all bob peer"]] {
+                fs::write(a.root.join("data/pg_hba.conf"), UNMARKED).unwrap();
+                let (mut settings, mut options) = (a.postgres.settings().clone(), Options::default());
+                (settings.wishes, options.bootstrap_hba) =
+                    (lines(&a, dynamic), vec!["local all ann peer".into()]);
+                let upgraded = Postgres::with_options(settings, options);
+                upgraded.admit_members().await.unwrap();
+                for (dynamic, role) in [(dynamic, "ann"), (&["local all eve peer"], "eve")] {
+                    while !upgraded.reconfigure(lines(&a, dynamic), soon()).await.unwrap() {}
+                    assert_eq!((a.ask(LOCAL), a.ask(ADDRESSES)), (role.into(), "samehost".into()));
+                }
+            }
+        });
+    }
+}
+
+#[test]
+fn roles_are_written_once_despite_odd_names_triggers_and_locks() {
+    const VERSIONS: &str = "SELECT xmin::text FROM pg_authid UNION SELECT xmin::text FROM pg_proc ORDER BY 1";
+    if as_postgres("access::roles_are_written_once_despite_odd_names_triggers_and_locks") {
+        runtime().block_on(async {
+            let a = begun(Node::with("a", &[], &[("max_prepared_transactions", "1")])).await;
+            a.ask(
+                "CREATE FUNCTION deny() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''no''; END'; \
+                   CREATE EVENT TRIGGER deny ON ddl_command_start EXECUTE FUNCTION deny()",
+            );
+            let next = a.with_settings(|settings| {
+                settings.rewind.name = "a$do$'\"\\".into();
+                settings.rewind.password = Some("soft\u{ad}hyphen".into());
+            });
+            next.prepare_roles(soon()).await.unwrap();
+            let before = a.ask(VERSIONS);
+            next.prepare_roles(soon()).await.unwrap();
+            assert_eq!(a.ask(VERSIONS), before);
+
+            a.ask("ALTER ROLE replicator NOLOGIN");
+            a.ask("BEGIN; LOCK pg_authid IN EXCLUSIVE MODE; PREPARE TRANSACTION 'lock'");
+            next.ensure_roles(Duration::from_secs(2)).await;
+            let can_log_in = || a.ask("SELECT rolcanlogin FROM pg_roles WHERE rolname = 'replicator'") == "t";
+            assert!(!can_log_in());
+            a.ask("ROLLBACK PREPARED 'lock'");
+            let deadline = soon();
+            while !can_log_in() {
+                assert!(deadline.elapsed().is_zero(), "the role is not repaired");
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+        });
+    }
+}

@@ -1,0 +1,62 @@
+//! The agent's defaults and the user's settings.
+
+use crate::common::{as_postgres, primary, runtime, soon, standby};
+use primacy_postgres::Forks;
+use std::fs;
+
+#[test]
+fn only_what_replication_needs_overrides_the_base_configuration() {
+    if as_postgres("defaults::only_what_replication_needs_overrides_the_base_configuration") {
+        runtime().block_on(async {
+            let a = primary("a").await;
+            a.postgres.stop(&a.runner, soon()).await.unwrap();
+            let data = a.root.join("data");
+            fs::create_dir(data.join("conf.d")).unwrap();
+            fs::write(data.join("postgresql.base.conf"), "include_dir 'conf.d'\n").unwrap();
+            let own =
+                "wal_level = minimal\nmax_wal_senders = 0\nwal_keep_size = 0\nwal_receiver_timeout = 90s\n";
+            fs::write(data.join("conf.d/own.conf"), own).unwrap();
+            a.postgres.start_in_place(&a.runner, soon()).await.unwrap();
+            let b = standby("b", &a).await;
+            for (name, value) in
+                [("wal_keep_size", "0"), ("wal_receiver_timeout", "90s"), ("wal_sender_timeout", "1min")]
+            {
+                assert_eq!([&a, &b].map(|node| node.ask(&format!("SHOW {name}"))), [value; 2], "{name}");
+            }
+            assert!(b.ask("SHOW primary_conninfo").contains("wal_sender_timeout=5s"));
+            b.ask("ALTER SYSTEM SET wal_sender_timeout = '2min'");
+            b.postgres.follow(&a.upstream(), &Forks::new(), soon()).await.unwrap();
+            let written = b.ask("SELECT setting FROM pg_file_settings WHERE name = 'primary_conninfo'");
+            assert!(written.contains("host=") && !written.contains("wal_sender_timeout"), "{written}");
+        });
+    }
+}
+
+#[test]
+fn a_change_that_a_standby_without_sql_received_is_in_force_after_promotion() {
+    if as_postgres("defaults::a_change_that_a_standby_without_sql_received_is_in_force_after_promotion") {
+        runtime().block_on(async {
+            let a = primary("a").await;
+            let b = standby("b", &a).await;
+            b.postgres.stop(&b.runner, soon()).await.unwrap();
+            let b =
+                b.but(|settings| drop(settings.wishes.parameters.insert("hot_standby".into(), "off".into())));
+            b.postgres.start_standby(&b.runner, soon()).await.unwrap();
+            let mut wishes = b.postgres.wanted();
+            wishes.parameters.insert("work_mem".into(), "7MB".into());
+            wishes.pg_hba.push("local all bob reject".into());
+            assert!(!b.postgres.reconfigure(wishes, soon()).await.unwrap());
+            let mut promote = std::process::Command::new(b.postgres.settings().bin_dir.join("pg_ctl"));
+            assert!(promote.args(["promote", "-sD"]).arg(b.root.join("data")).status().unwrap().success());
+            assert_eq!(b.ask("SHOW work_mem"), "7MB");
+            while b.postgres.is_deferred() {
+                b.postgres.lead(soon()).await.unwrap();
+            }
+            assert_eq!(
+                b.ask("SELECT user_name FROM pg_hba_file_rules WHERE auth_method = 'reject'"),
+                "{bob}"
+            );
+            assert_eq!(b.ask("SHOW wal_receiver_timeout"), "1min");
+        });
+    }
+}
