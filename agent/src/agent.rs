@@ -219,7 +219,7 @@ async fn run(
         anew: anew.clone(),
         confirmed: false,
         untried: None,
-        refused: None,
+        refused: false,
         tls,
     };
     tokio::spawn(reloader.run(hangup));

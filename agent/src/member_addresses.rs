@@ -9,7 +9,7 @@ use crate::config::Settings;
 use crate::store::directory::{Directory, Member};
 use futures_util::future::join_all;
 use primacy_core::Node;
-use primacy_postgres::{Instant, Postgres, files};
+use primacy_postgres::{Instant, Postgres, files, format};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
@@ -28,6 +28,11 @@ const CACHE: &str = "member-addresses.json";
 const REFRESH: Duration = Duration::from_secs(1);
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 const DNS_TTL: Duration = Duration::from_secs(5);
+
+#[derive(Default, Deserialize, Serialize)]
+struct Cache<T> {
+    members: T,
+}
 
 #[derive(Deserialize, Serialize)]
 struct Peer {
@@ -82,7 +87,8 @@ pub fn track(
     run_dir: &Path,
 ) {
     let cache = run_dir.join(CACHE);
-    let known = serde_json::from_slice(&std::fs::read(&cache).unwrap_or_default()).unwrap_or_default();
+    let Cache { members: known } =
+        format::decode(&std::fs::read(&cache).unwrap_or_default()).unwrap_or_default();
     let (settings, board, directory) = (settings.clone(), board.clone(), directory.clone());
     let tracker = Tracker { settings, board, directory, postgres, cache, known };
     tracker.postgres.set_member_addresses(tracker.addresses());
@@ -113,7 +119,7 @@ impl Tracker {
                 }
                 applied = matches!(result, Ok(true)).then_some(addresses);
             }
-            let text = serde_json::to_vec(&self.known).unwrap_or_default();
+            let text = format::encode(&Cache { members: &self.known }).unwrap_or_default();
             if text != cached && files::write(self.cache.clone(), text.clone()).await.is_ok() {
                 cached = text;
             }

@@ -106,8 +106,8 @@ pub struct Reloader {
     pub confirmed: bool,
     /// What no running PostgreSQL has been asked about yet.
     pub untried: Option<Wishes>,
-    /// Why the stored dynamic configuration is not completely in force. It is tried again periodically.
-    pub refused: Option<String>,
+    /// The stored dynamic configuration was refused, and may be in force in part.
+    pub refused: bool,
 }
 
 /// What came of it.
@@ -225,12 +225,12 @@ impl Reloader {
         let before = self.read().await.map(|(settings, _)| all(&settings));
         let known = self.dynamic.replace(stored.section);
         let done = match self.read().await {
-            Ok((settings, _)) if self.refused.is_none() && before == Ok(all(&settings)) => None,
+            Ok((settings, _)) if !self.refused && before == Ok(all(&settings)) => None,
             Ok(_) => Some(self.reload(Cause::Dynamic).await),
             Err(why) => Some(Err(why)),
         };
-        self.refused = done.as_ref().and_then(|done| done.as_ref().err().cloned());
-        if self.refused.is_some() {
+        self.refused = matches!(done, Some(Err(_)));
+        if self.refused {
             self.apply_in_part().await;
             self.dynamic = known;
             return done;
@@ -316,8 +316,7 @@ impl Reloader {
         let wishes = self.live_wishes(&settings);
         // A person may have changed files that these include.
         let same = cause != Cause::Person && self.untried.is_none() && self.postgres.has_taken(&wishes);
-        let taken = same
-            || self.postgres.reconfigure(wishes.clone(), soon()).await.map_err(|error| error.to_string())?;
+        let taken = same || self.reconfigure(&wishes).await?;
         self.untried = (!taken).then_some(wishes);
         let source = self.source.clone();
         self.accepted = spawn_blocking(move || source.snapshot()).await.map_err(|error| error.to_string())?;
@@ -342,6 +341,15 @@ impl Reloader {
         Ok(Done { waiting, taken, anew })
     }
 
+    /// Returns false if the change has to be tried again. A timeout or a full disk is not a refusal.
+    async fn reconfigure(&self, wishes: &Wishes) -> Result<bool, String> {
+        match self.postgres.reconfigure(wishes.clone(), soon()).await {
+            Err(Error::TimedOut(_)) => Ok(false),
+            Err(Error::Io { why, .. }) if why.kind() == std::io::ErrorKind::StorageFull => Ok(false),
+            result => result.map_err(|error| error.to_string()),
+        }
+    }
+
     /// Whether something is under way that would have to be begun again, or that another agent would know nothing of.
     fn is_busy(&self) -> bool {
         let seen = self.board.look();
@@ -353,20 +361,16 @@ impl Reloader {
     /// Tries what was wanted while nothing ran: a start that was under way may have missed it, and nobody has checked it.
     async fn retry(&mut self) -> Option<Result<Done, String>> {
         let deferred = self.postgres.is_deferred().then(|| self.postgres.wanted());
-        let Some(wishes) = self.untried.take().or(deferred) else {
-            self.refused.as_ref()?;
-            // The refusal has been reported.
-            return self.follow_store().await.filter(Result::is_ok);
-        };
-        match self.postgres.reconfigure(wishes.clone(), soon()).await {
+        let wishes = self.untried.take().or(deferred)?;
+        match self.reconfigure(&wishes).await {
             Ok(true) => Some(Ok(Done { waiting: Vec::new(), taken: true, anew: false })),
-            Ok(false) | Err(Error::TimedOut(_)) => {
+            Ok(false) => {
                 self.untried = Some(wishes);
                 None
             }
             Err(error) => {
                 self.apply_in_part().await;
-                Some(Err(error.to_string()))
+                Some(Err(error))
             }
         }
     }

@@ -225,7 +225,7 @@ impl Postgres {
             self.put_ident_back(ident).await?;
             // It may have loaded them, and take no session because of them. If it is gone, why says the error before.
             let _ = self.reload();
-            let transient = matches!(error, Error::TimedOut(_)) || error.is_starting() || error.is_crowded();
+            let transient = is_transient(&error) || self.postmaster().is_none();
             return if transient { Ok(false) } else { Err(error) };
         }
         let mut known = self.known();
@@ -363,5 +363,15 @@ impl Postgres {
         let row = self.row("ask what waits for a restart", PENDING, by).await?;
         let pending = row.into_iter().next().flatten();
         Ok(pending.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default())
+    }
+}
+
+/// Whether the server was busy, starting or stopping (SQLSTATE classes 53, 55 and 57), rather than refusing a change.
+fn is_transient(error: &Error) -> bool {
+    match error {
+        Error::Sql { state: Some(state), .. } => {
+            ["53", "55", "57"].iter().any(|class| state.starts_with(class))
+        }
+        other => matches!(other, Error::TimedOut(_) | Error::Sql { .. }),
     }
 }

@@ -24,6 +24,13 @@ fn admits(to: &Node, from: &Shell, login: &str) -> Result<bool> {
     }
 }
 
+/// Retries, because the leader sees a new standby later than the standby reports itself.
+fn switch_over(c: &Cluster, from: &Node, to: &Node) -> Result<()> {
+    wait_until("the switchover succeeds", TIMEOUT, || {
+        Ok(to.is_ok("/primary") || c.switchover(from, to).map(|()| true)?)
+    })
+}
+
 /// The output of a command that must fail.
 fn refusal(node: &Node, command: &str) -> Result<String> {
     let output = node.try_run(&["timeout", "60", &node.program(), command, &node.config_file()])?;
@@ -108,7 +115,7 @@ fn adopt_changes_nothing(c: &Cluster) -> Result<()> {
     }
     a.wait_log("changed the role's password")?;
     a.wait_sql(STATE, &before)?;
-    c.switchover(&a, &b)?;
+    switch_over(c, &a, &b)?;
     b.wait_sql(STATE, &before)
 }
 
@@ -122,7 +129,7 @@ fn settings_reach_successor(c: &Cluster) -> Result<()> {
     a.cli(&["edit-config", "--force", "--set", "postgresql.pg_hba=[local al]"])?.checked()?;
     a.cli(&["edit-config", "--force", "--set", "postgresql.parameters_primary.work_mem=9MB"])?.checked()?;
     a.wait_sql("SHOW work_mem", "9MB")?;
-    c.switchover(&a, &b)?;
+    switch_over(c, &a, &b)?;
     b.wait_sql("SHOW work_mem", "9MB")?;
     a.wait_sql("SHOW work_mem", "7MB")?;
     b.sql("ALTER SYSTEM SET work_mem = '1MB'")?;
@@ -141,7 +148,7 @@ fn initdb_environment(c: &Cluster) -> Result<()> {
     ensure!(locale == "UTF8|C.UTF-8", "the databases have {locale}");
     b.start()?;
     b.wait_ok("/readiness")?;
-    wait_until("the switchover succeeds", TIMEOUT, || c.switchover(&a, &b).map(|()| true))?;
+    switch_over(c, &a, &b)?;
     a.wait_ok("/readiness")?;
     for node in [&a, &b] {
         ensure!(admits(node, &c.client(), "user=postgres")?, "{node:?} lacks the bootstrap line");
