@@ -46,7 +46,7 @@ fn a_patroni_file_is_read() {
     assert_eq!(settings.postgres.listen_addresses, "127.0.0.1,localhost");
     assert_eq!(settings.postgres.connect.to_string(), "127.0.0.1:5433");
     assert_eq!(settings.bootstrap.initdb, ["encoding=UTF8", "data-checksums"]);
-    assert_eq!(settings.postgres.hba, ["host all all 127.0.0.1/32 md5"]);
+    assert_eq!(settings.postgres.bootstrap_hba, ["host all all 127.0.0.1/32 md5"]);
     assert_eq!(settings.core.ttl, Span::secs(5));
     assert_eq!(settings.core.priority, 3);
     assert_eq!(settings.loop_wait, Duration::from_secs(2));
