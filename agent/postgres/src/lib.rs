@@ -29,7 +29,7 @@ mod hooks;
 mod leftovers;
 mod limits;
 mod loss;
-mod modes;
+pub mod modes;
 mod options;
 mod process;
 mod progress;

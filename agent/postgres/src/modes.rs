@@ -15,8 +15,11 @@ pub(crate) fn for_file(path: &Path) -> u32 {
     0o600 | data_dir.map_or(0, |dir| mode(dir) & 0o040 | mode(path) & 0o066)
 }
 
-/// Gives an existing file the mode of [`for_file`], regardless of the umask.
-pub(crate) fn apply(path: &Path) -> io::Result<()> {
+/// Gives an existing file the group access of its data directory, regardless of the umask.
+///
+/// # Errors
+/// If the mode cannot be read or changed.
+pub fn apply(path: &Path) -> io::Result<()> {
     let mode = for_file(path);
     if fs::metadata(path)?.permissions().mode() & 0o777 == mode {
         return Ok(());

@@ -129,7 +129,7 @@ fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
 fn write(path: &Path) {
     let written = File::options().create(true).truncate(true).write(true).open(path);
     let written = written.and_then(|mut file| file.write_all(b"primacy\n").and_then(|()| file.sync_all()));
-    if let Err(why) = written {
+    if let Err(why) = written.and_then(|()| primacy_postgres::modes::apply(path)) {
         tracing::debug!(%why, "could not write {}", path.display());
     }
 }

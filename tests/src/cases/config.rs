@@ -141,8 +141,19 @@ fn initdb_environment(c: &Cluster) -> Result<()> {
     let bootstrap = json!({ "initdb": ["allow-group-access"], "pg_hba": ["host all all samenet trust"] });
     c.configure(json!({ "bootstrap": bootstrap, "postgresql": { "pg_hba": null } }));
     let [a, b] = c.nodes();
-    let _agent =
-        a.spawn(&["env", "-u", "LC_ALL", "LANG=C.UTF-8", &a.program(), "agent", &a.config_file()])?;
+    let _agent = a.spawn(&[
+        "sh",
+        "-c",
+        "umask 077; exec \"$@\"",
+        "sh",
+        "env",
+        "-u",
+        "LC_ALL",
+        "LANG=C.UTF-8",
+        &a.program(),
+        "agent",
+        &a.config_file(),
+    ])?;
     a.wait_ok("/primary")?;
     let locale = a.sql("SELECT DISTINCT pg_encoding_to_char(encoding), datctype FROM pg_database")?;
     ensure!(locale == "UTF8|C.UTF-8", "the databases have {locale}");
