@@ -264,6 +264,21 @@ impl Postgres {
         self.execute("write the epoch's mark", &script, by).await
     }
 
+    /// In synchronous mode, restores the roles if the superuser has lost `LOGIN`. Only an existing session can, and after the next restart
+    /// no standby could be admitted without one.
+    pub async fn restore_login(&self, by: Instant) {
+        if !self.settings.synchronous || self.pool.is_empty() {
+            return;
+        }
+        let question = "SELECT rolcanlogin FROM pg_authid WHERE rolname = session_user";
+        let login = self.value("read the superuser role", question, self.brief_deadline(by)).await;
+        if login.is_ok_and(|login| login == "f")
+            && let Err(error) = self.prepare_roles(self.step_deadline(by)).await
+        {
+            tracing::warn!(%error, "the superuser cannot log in; run ALTER ROLE ... LOGIN before the next restart");
+        }
+    }
+
     /// Runs statements.
     pub(crate) async fn execute(&self, what: &'static str, script: &str, by: Instant) -> Result<(), Error> {
         self.ask(what, script, by).await.map(drop)

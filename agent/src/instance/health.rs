@@ -63,7 +63,7 @@ impl Local {
         }
         let replied = async {
             signals.server_replied = error.is_starting() || self.postgres.ping(by).await.is_ok();
-            signals.is_working() || self.postgres.postmaster().is_none()
+            signals.is_working()
         };
         let advanced = tokio::select! {
             true = replied => false,
@@ -76,7 +76,7 @@ impl Local {
     /// Whether a primary's WAL files grow before the deadline.
     async fn wal_advances(&self, by: Instant) -> bool {
         let mut first = None;
-        while Instant::now() < by {
+        while Instant::now() < by && self.postgres.postmaster().is_some() {
             tokio::time::sleep_until(by.min(instant(now() + BUSY))).await;
             if let Ok(observed) = self.postgres.observe(by).await
                 && !observed.in_recovery

@@ -75,7 +75,9 @@ impl Local {
             self.report_exit();
             return Ok((self.at_rest(self.postgres.inspect(by).await?), Details::default()));
         }
-        self.exits.borrow_mut().running();
+        if matches!(probed, Some(Ok(_))) || self.postgres.postmaster().is_some() {
+            self.exits.borrow_mut().running();
+        }
         let probed = match probed {
             Some(probed) => probed,
             None => probe().await,

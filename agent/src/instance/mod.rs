@@ -273,7 +273,10 @@ impl Local {
             }
             Op::Settle => self.settle(by.min(instant(now() + STEP))).await,
             Op::Require(acks) => self.postgres.require(&asked(acks), by).await.map_err(failure),
-            Op::Checkpoint => self.postgres.checkpoint_until_short(by).await.map_err(failure),
+            Op::Checkpoint => {
+                self.postgres.restore_login(by).await;
+                self.postgres.checkpoint_until_short(by).await.map_err(failure)
+            }
             // Whoever is left by then is killed, and that takes its time, too.
             Op::Stop => {
                 self.before_stop(order).await;
@@ -404,10 +407,12 @@ impl primacy_driver::Postgres for Local {
     async fn perform(&self, order: Order) -> Performed {
         let _doing = Doing::begin(&self.board, activity(&order.op));
         self.changed.set(now());
-        match order.op {
-            Op::Promote | Op::StartInPlace | Op::Require(_) => self.outdated.set(true),
-            Op::Stop | Op::Kill => self.exits.borrow_mut().expect(),
-            _ => {}
+        let stops = matches!(order.op, Op::Stop | Op::Kill);
+        if stops {
+            self.exits.borrow_mut().expect();
+        }
+        if stops || order.op.opens() || matches!(order.op, Op::Require(_)) {
+            self.outdated.set(true);
         }
         let failure = tokio::select! {
             biased;
@@ -419,6 +424,10 @@ impl primacy_driver::Postgres for Local {
             }
         };
         let found = self.look().await;
+        if order.op == Op::Kill {
+            // The processes may still be exiting.
+            self.exits.borrow_mut().expect();
+        }
         self.changed.set(now());
         let failure = match (&found.instance, failure) {
             (Instance::Primary { data, .. }, Some(_))
@@ -444,7 +453,14 @@ impl primacy_driver::Postgres for Local {
         }
         if self.pause() > AGAIN {
             let postgres = self.postgres.clone();
-            tokio::spawn(async move { postgres.review_sessions(instant(now() + LOOK)).await });
+            let leads = matches!(found.instance, Instance::Primary { .. }) && !self.is_paused();
+            tokio::spawn(async move {
+                let by = instant(now() + LOOK);
+                if leads {
+                    postgres.restore_login(by).await;
+                }
+                postgres.review_sessions(by).await;
+            });
         }
         self.watch_restore(&found.instance).await;
         self.keep_following().await;

@@ -27,7 +27,9 @@ impl Local {
         let reusable = matches!(*self.last.borrow(), Instance::Primary { .. }) && !self.outdated.get();
         let observed =
             match self.postgres.observe(instant(now() + if reusable { REFRESH } else { LOOK })).await {
-                Err(_) if reusable => return Ok((self.last.borrow().clone(), details)),
+                Err(_) if reusable && self.postgres.postmaster().is_some() => {
+                    return Ok((self.last.borrow().clone(), details));
+                }
                 observed => observed?,
             };
         let data = data(observed.system_id, observed.position, &observed.forks);

@@ -12,6 +12,7 @@ pub const CASES: &[Case] = &[
     Case::full("session-defaults", session_defaults),
     Case::full("prepared-locks", prepared_locks),
     Case::full("superuser-nologin", superuser_nologin),
+    Case::full("accept-loss-without-sql", accept_loss_without_sql),
     Case::full("restore-command-hangs", restore_command_hangs),
     Case::full("restore-command-missing", restore_command_missing),
 ];
@@ -117,15 +118,26 @@ fn prepared_locks(cluster: &Cluster) -> Result<()> {
     assert_writable(cluster)
 }
 
-/// The new primary has no session of the agent's from before the change.
 fn superuser_nologin(cluster: &Cluster) -> Result<()> {
+    let [primary, _standby] = start_in_strict_mode(cluster)?;
+    primary.sql("ALTER ROLE postgres NOLOGIN")?;
+    assert_eq!(primary.rest("POST", "/restart", json!({}))?.code, 200);
+    assert_writable(cluster)
+}
+
+/// The standby is not eligible, and has no SQL before or after its promotion.
+fn accept_loss_without_sql(cluster: &Cluster) -> Result<()> {
     cluster.mode("quorum");
     let [primary, standby] = cluster.start()?;
-    primary.sql("ALTER ROLE postgres NOLOGIN")?;
-    standby.crash()?;
+    standby.stop()?;
+    primary.wait_sql("SHOW synchronous_standby_names", "")?;
     primary.crash()?;
+    standby.configure(json!({"postgresql": {"authentication": {"superuser": {"username": "missing"}}}}));
     standby.start()?;
-    standby.wait_ok("/primary")
+    standby.wait_log("primacy failover")?;
+    standby.cli(&["failover", "--accept-loss"])?.checked()?;
+    standby.wait_ok("/primary")?;
+    standby.sql("CREATE TABLE t ()").map(drop)
 }
 
 fn restore_command_hangs(cluster: &Cluster) -> Result<()> {
