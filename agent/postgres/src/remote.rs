@@ -6,6 +6,7 @@
 use crate::config::{REWIND_CALLS, literal};
 use crate::control::parse_lsn;
 use crate::data::conninfo;
+use crate::rewind::SOURCE_STATE;
 use crate::version::Feature;
 use crate::{Error, Instant, Position, Postgres, Setup, Upstream, User};
 
@@ -28,7 +29,8 @@ impl Postgres {
     /// Whether the source accepts replication connections, and so could be cloned, but no session for `pg_rewind`.
     pub async fn source_refuses_rewind(&self, source: &Upstream, by: Instant) -> bool {
         self.settings.identify(source, by).await.is_ok()
-            && self.settings.rewind_login(source, by).await.is_err()
+            && (self.settings.rewind_login(source, by).await.is_err()
+                || self.settings.query(source, SOURCE_STATE, by).await.is_err())
     }
 }
 

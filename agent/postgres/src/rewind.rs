@@ -35,6 +35,12 @@ const INHERITED: [&str; 7] = [
     "primacy-aside.json",
 ];
 
+/// The query whose result [`judge`] checks.
+pub(crate) const SOURCE_STATE: &str = "SELECT pg_is_in_recovery(), (SELECT system_identifier FROM pg_control_system()), \
+    (SELECT timeline_id FROM pg_control_checkpoint()), \
+    CASE WHEN pg_is_in_recovery() THEN '' ELSE substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) END, \
+    CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END";
+
 impl Postgres {
     /// Kills what a dead agent has left at work on the data directory that is there; a server is left alone. Before this
     /// nothing else may be done with the directory.
@@ -205,11 +211,7 @@ impl Setup {
 
     /// Where the WAL of the source ends. Fails unless this directory can be rewound from it now.
     async fn ask_source(&self, source: &Upstream, own: &Control, by: Instant) -> Result<Position, Error> {
-        let question = "SELECT pg_is_in_recovery(), (SELECT system_identifier FROM pg_control_system()), \
-             (SELECT timeline_id FROM pg_control_checkpoint()), \
-             CASE WHEN pg_is_in_recovery() THEN '' ELSE substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) END, \
-             CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END";
-        let said = self.query(source, question, by).await?;
+        let said = self.query(source, SOURCE_STATE, by).await?;
         judge(&said, own)
     }
 }

@@ -27,7 +27,7 @@ impl Postgres {
     pub(crate) async fn recover(&self, by: Instant) -> Result<(), Error> {
         let (settings, dir) = (&self.settings, &self.settings.data_dir);
         if settings.is_standby()? && self.end_before_recovery()?.is_none() {
-            let received = settings.wal_end(&settings.control(by).await?, by).await?;
+            let received = self.crash_recovery_end(by).await?;
             let marker = serde_json::json!(Marker { version: VERSION, received });
             files::write(dir.join(RECOVERED), marker.to_string().into_bytes()).await?;
         }
@@ -44,6 +44,15 @@ impl Postgres {
             return Ok(());
         }
         Err(Error::Unrecovered(ended.into_error().to_string()))
+    }
+
+    /// Crash recovery stays on the newest timeline that `pg_control` names, even if WAL of a later one was received.
+    async fn crash_recovery_end(&self, by: Instant) -> Result<Position, Error> {
+        let control = self.settings.control(by).await?;
+        let timeline = control.redo.timeline.max(control.recovery_end.timeline);
+        let lsn =
+            self.settings.forks(timeline)?.get(&timeline).map_or(0, |fork| fork.lsn).max(control.redo.lsn);
+        self.settings.scan(Position { timeline, lsn }, control.segment, by).await
     }
 
     /// Where the received WAL ends, if this standby was recovered for a rewind that has not happened.

@@ -43,7 +43,7 @@ impl Settings {
     ///
     /// Only the last segment is read: that those before it are whole is known from its being there. Where a record
     /// spans whole segments none begins in the last, and further ones are read.
-    async fn scan(&self, start: Position, segment: u64, by: Instant) -> Result<Position, Error> {
+    pub(crate) async fn scan(&self, start: Position, segment: u64, by: Instant) -> Result<Position, Error> {
         let end = self.segments_end(start, segment)?;
         let (mut from, mut segments) = (end, 1);
         while from > start.lsn {

@@ -46,6 +46,7 @@ impl Local {
             // The data are still their own.
             Err(error) => {
                 saved::forget_mending(data_dir).map_err(unsaved)?;
+                self.end_leftovers().await;
                 let may_retry = !matches!(error, primacy_postgres::Error::Unrewindable(_));
                 if may_retry && self.is_refused_too_long(&source, by).await {
                     tracing::warn!(%error, "the leader accepts no SQL session for pg_rewind; re-cloning instead");
@@ -83,7 +84,8 @@ impl Local {
             node.view().epochs.get(&Epoch(end.timeline)).is_some_and(|it| it.holder == self.settings.name)
         };
         let has_led = self.board.look().node.as_ref().is_some_and(has_led);
-        if has_led { self.postgres.accept_local_wal().map_err(failure) } else { Ok(()) }
+        let is_on_it = self.last.borrow().data().is_some_and(|data| data.position.epoch.0 == end.timeline);
+        if has_led && is_on_it { self.postgres.accept_local_wal().map_err(failure) } else { Ok(()) }
     }
 
     /// Moves the data directory aside, with all that is known about it.
