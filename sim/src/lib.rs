@@ -18,6 +18,7 @@ pub mod picture;
 pub mod plan;
 pub mod regressions;
 pub mod report;
+mod retention;
 pub mod run;
 pub mod scenario;
 pub mod schedule;

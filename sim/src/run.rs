@@ -87,6 +87,7 @@ pub struct Run {
     pub film: Option<Film>,
     plan: Plan,
     archive: Archive,
+    retention: crate::retention::Retention,
     counts: Counts,
     violation: Option<Violation>,
     fingerprint: u64,
@@ -197,6 +198,7 @@ impl Run {
             film: None,
             plan: plan.clone(),
             archive: Archive::new(seed, usize::from(HOSTS)),
+            retention: crate::retention::Retention::new(seed, usize::from(HOSTS)),
             counts: Counts::default(),
             violation: None,
             fingerprint: 0xcbf2_9ce4_8422_2325,
@@ -555,6 +557,9 @@ impl Run {
         }
         if let Some(violation) = violation {
             self.blame(violation);
+        }
+        if let Err(what) = self.retention.advance(&self.world) {
+            self.blame(Violation { id: "I20", what: format!("retention: {what}") });
         }
         if let Err(what) = self.archive.advance(&self.world) {
             self.blame_archive(&what);

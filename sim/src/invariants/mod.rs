@@ -22,6 +22,7 @@
 //! | I17 | [`unfenced`] | what nothing ends has a reign that never lapses |
 //! | I18 | `needless_failover` | a primary is given up only if it is not working and has a live successor |
 //! | I19 | `archive` | a default restore of the first backup reaches every archived commit of the elected history |
+//! | I20 | `retention` | only WAL and data that can be spared are discarded |
 
 pub mod accusation;
 pub mod ancestor_join;
