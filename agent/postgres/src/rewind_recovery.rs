@@ -5,7 +5,7 @@
 //! directory with WAL beyond it may be rewound to that position or an earlier one, but must not run as a standby.
 
 use crate::data::{LIFTED, SIGNAL};
-use crate::{Error, Instant, Position, Postgres, files};
+use crate::{Error, Instant, Position, Postgres, files, format};
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::Path;
@@ -13,11 +13,8 @@ use std::path::Path;
 /// The marker, in the data directory.
 pub(crate) const RECOVERED: &str = "primacy-recovered.json";
 
-const VERSION: u32 = 1;
-
 #[derive(Serialize, Deserialize)]
 struct Marker {
-    version: u32,
     /// The end of the WAL before the first recovery.
     received: Position,
 }
@@ -26,9 +23,10 @@ impl Postgres {
     /// Recovers to the end of the local WAL and shuts down cleanly.
     pub(crate) async fn recover(&self, by: Instant) -> Result<(), Error> {
         let (settings, dir) = (&self.settings, &self.settings.data_dir);
-        if settings.is_standby()? && self.end_before_recovery()?.is_none() {
+        let is_standby = settings.is_standby()?;
+        if is_standby && self.end_before_recovery()?.is_none() {
             let received = self.crash_recovery_end(by).await?;
-            let marker = serde_json::json!(Marker { version: VERSION, received });
+            let marker = serde_json::json!(format::versioned(&Marker { received }));
             files::write(dir.join(RECOVERED), marker.to_string().into_bytes()).await?;
         }
         // No server runs, and PostgreSQL would refuse to start if the process ID had been reused.
@@ -36,7 +34,10 @@ impl Postgres {
         let _signal = Lifted::lift(dir)?;
         // The final checkpoints must not remove WAL. A prepared transaction may hold a lock on a catalog.
         let options = ["--single", "-c", "wal_keep_size=1000TB", "-c", "lock_timeout=1s"];
-        let single = settings.program("postgres").args(options).arg("-D").arg(dir).arg("template1");
+        // The shutdown would queue the segment with the local WAL for the archive, under the name of the real one.
+        let no_archive = is_standby.then_some("--archive_mode=off");
+        let single =
+            settings.program("postgres").args(options).args(no_archive).arg("-D").arg(dir).arg("template1");
         let mut work = self.begin("recover to the end of the WAL");
         let ended = single.watch(&mut work, by, |_, _| false).await?;
         // The session starts after recovery. If it fails, as without template1, the shutdown is still clean.
@@ -62,9 +63,9 @@ impl Postgres {
     pub fn end_before_recovery(&self) -> Result<Option<Position>, Error> {
         let path = self.settings.data_dir.join(RECOVERED);
         let Some(text) = files::read(&path)? else { return Ok(None) };
-        match serde_json::from_str(&text) {
-            Ok(Marker { version: VERSION, received }) => Ok(Some(received)),
-            Ok(_) | Err(_) => Err(Error::Unfit(format!(
+        match format::decode(text.as_bytes()) {
+            Ok(Marker { received }) => Ok(Some(received)),
+            Err(_) => Err(Error::Unfit(format!(
                 "{} is damaged or from a newer version: upgrade the agent, or run primacy reinit for this member",
                 path.display()
             ))),

@@ -157,6 +157,7 @@ fn rewind_without_sql(cluster: &Cluster) -> Result<()> {
 /// the positions that the recovery has written.
 fn abandoned_rewind(cluster: &Cluster) -> Result<()> {
     small_wal(cluster);
+    cluster.parameters(json!({ "archive_mode": "on", "archive_command": "true" }));
     let [a, b, c] = cluster.start()?;
     diverge(&a, &b)?;
     catch_up(&c, &a)?;
@@ -169,6 +170,10 @@ fn abandoned_rewind(cluster: &Cluster) -> Result<()> {
     c.start()?;
     c.wait_log("write down that a rewind begins")?;
     c.crash()?;
+    ensure!(
+        !c.sh("ls data/pg_wal/archive_status")?.contains(".ready"),
+        "local WAL is queued for the archive"
+    );
     c.sh("rmdir data.primacy-new")?;
     b.crash()?;
     a.start()?;
