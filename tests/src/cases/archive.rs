@@ -168,7 +168,7 @@ fn rebuild_store(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A refused duplicate blocks no later WAL, whether or not the agent can read the archive.
+/// A refused duplicate blocks no later WAL, whether or not the agent can read the archive. A truncated one is replaced.
 fn duplicate(cluster: &Cluster) -> Result<()> {
     let archive = archive(cluster)?;
     let [a] = cluster.start()?;
@@ -182,18 +182,20 @@ fn duplicate(cluster: &Cluster) -> Result<()> {
         a.wait_sql("SHOW archive_command", command)
     };
     let refusing = format!("test ! -f {directory}/%f && cp %p {directory}/%f");
-    for command in [refusing.clone(), format!("({refusing}) 2>&1")] {
+    let unreadable = format!("({refusing}) 2>&1");
+    for (command, bytes) in [(&refusing, "1M"), (&unreadable, "1M"), (&refusing, "4K")] {
         set("false")?;
         let name = write(&a, 1)?;
-        a.sh(&format!("cp data/pg_wal/{name} {directory}"))?;
-        set(&command)?;
+        a.sh(&format!("head -c {bytes} data/pg_wal/{name} > {directory}/{name}"))?;
+        set(command)?;
         for _ in 0..2 {
             archive.flush(&a, TIMEOUT)?;
         }
+        if *command == unreadable {
+            wait_error(&a, "set restore_command")?;
+        }
     }
-    wait_error(&a, "set restore_command")?;
-    set(&refusing)?;
-    assert_eq!(restored_rows(&archive, &backup, &[&a])?, "2");
+    assert_eq!(restored_rows(&archive, &backup, &[&a])?, "3");
     Ok(())
 }
 

@@ -13,6 +13,9 @@ const COUNTERPARTS: [(&str, &str); 2] = [("archive-push", "archive-get"), ("wal-
 /// The exit codes for a missing file: that of most tools, and that of WAL-G.
 const NOT_FOUND: [i32; 2] = [1, 74];
 
+/// An incomplete file in the archive that is unchanged for this long is no longer being written.
+const ABANDONED: std::time::Duration = std::time::Duration::from_secs(10);
+
 /// The state of a file in the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lookup {
@@ -52,6 +55,29 @@ impl Archive {
             tracing::debug!(%error, name, "could not read from the WAL archive");
             Lookup::Unknown
         })
+    }
+
+    /// Renames the remains of an interrupted `cp`, which a command that refuses to overwrite would never replace.
+    /// The archived file must be a proper prefix of the spooled one, and must have stopped growing.
+    pub async fn set_truncated_aside(&self, name: &str, by: Instant) {
+        let (Some(Reader::Directory(directory)), Ok(spool)) =
+            (derived(&self.command), self.postgres.unarchived_dir())
+        else {
+            return;
+        };
+        let (archived, local) = (directory.join(name), spool.join(name));
+        let aside = directory.join(format!("{name}.truncated"));
+        let rename = tokio::task::spawn_blocking(move || {
+            let file = archived.metadata()?;
+            let idle = file.modified()?.elapsed().is_ok_and(|age| age >= ABANDONED);
+            if idle && file.len() < local.metadata()?.len() && starts_with(&local, &archived)? {
+                std::fs::rename(archived, &aside)?;
+                tracing::warn!(path = %aside.display(), "renamed a truncated file in the archive; archiving it again");
+            }
+            io::Result::Ok(())
+        });
+        // The caller reports the file for as long as it differs.
+        drop(tokio::time::timeout_at(by, rename).await);
     }
 
     fn reader(&self) -> Option<Reader> {
@@ -108,12 +134,17 @@ fn derived(command: &str) -> Option<Reader> {
 }
 
 fn equal(first: &Path, second: &Path) -> io::Result<bool> {
+    Ok(first.metadata()?.len() == second.metadata()?.len() && starts_with(first, second)?)
+}
+
+/// Whether `second` is a prefix of `first`.
+fn starts_with(first: &Path, second: &Path) -> io::Result<bool> {
     let (mut first, mut second) = (BufReader::new(File::open(first)?), BufReader::new(File::open(second)?));
     loop {
         let (left, right) = (first.fill_buf()?, second.fill_buf()?);
         let length = left.len().min(right.len());
         if length == 0 || left[..length] != right[..length] {
-            return Ok(left.is_empty() && right.is_empty());
+            return Ok(right.is_empty());
         }
         first.consume(length);
         second.consume(length);

@@ -6,7 +6,7 @@ use super::inventory::names;
 use super::{Archive, SLOT, blocking};
 use crate::data::beside;
 use crate::retention::Stop;
-use crate::{Error, Instant, Position, Postgres, files};
+use crate::{Error, Instant, Position, Postgres, files, format};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -74,7 +74,7 @@ impl Postgres {
         let (settings, spool) = (&self.settings, self.unarchived_dir()?);
         clear_unfinished(&spool)?;
         let text = files::read(&settings.run_dir.join(RETAINED))?.unwrap_or_default();
-        let retained: Retained = serde_json::from_str(&text).unwrap_or_default();
+        let retained: Retained = format::decode(text.as_bytes()).unwrap_or_default();
         let status = names(&settings.wal_dir().join("archive_status"))?;
         let mut risked: BTreeSet<_> =
             status.iter().filter_map(|name| name.strip_suffix(".ready")).map(str::to_owned).collect();
@@ -105,7 +105,7 @@ impl Archive {
     /// If the file cannot be written.
     pub async fn record_retention(&self, from: Option<u64>, pending: BTreeSet<String>) -> Result<(), Error> {
         let from = from.map(|number| self.segment_name(0, number).split_off(8));
-        let text = serde_json::json!(Retained { from, pending }).to_string();
+        let text = serde_json::json!(format::versioned(&Retained { from, pending })).to_string();
         let path = self.postgres.settings.run_dir.join(RETAINED);
         blocking(
             move || if files::says(&path, &text) { Ok(()) } else { files::replace(&path, text.as_bytes()) },

@@ -6,7 +6,7 @@ use primacy_core::archive::Ledger;
 use primacy_core::instance::Saved;
 use primacy_core::{CopyId, Epoch};
 use primacy_postgres::archive::{ArchiverStats, Lookup};
-use primacy_postgres::{Error, Instant, Postgres, files};
+use primacy_postgres::{Error, Instant, Postgres, files, format};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(super) struct Persistent {
 
 impl Persistent {
     pub async fn store(&self, postgres: &Postgres) -> anyhow::Result<()> {
-        let (path, text) = (postgres.settings().run_dir.join(FILE), serde_json::to_vec(self)?);
+        let (path, text) = (postgres.settings().run_dir.join(FILE), format::encode(self)?);
         Ok(tokio::task::spawn_blocking(move || files::replace(&path, &text)).await??)
     }
 }
@@ -68,7 +68,7 @@ pub(super) struct State {
 impl State {
     pub fn load(postgres: &Postgres) -> State {
         let text = std::fs::read(postgres.settings().run_dir.join(FILE)).unwrap_or_default();
-        State { persistent: serde_json::from_slice(&text).unwrap_or_default(), ..State::default() }
+        State { persistent: format::decode(&text).unwrap_or_default(), ..State::default() }
     }
 
     pub fn may_open(&self, timeline: Epoch) -> bool {

@@ -13,9 +13,13 @@ const IDLE: Duration = Duration::from_secs(30);
 /// The interval at which the same failing file is examined again.
 const RETRY: Duration = Duration::from_secs(10);
 
+/// Less likely causes are considered after this many examinations of one file.
+const ROUNDS: u32 = 6;
+
 impl Archiver {
     pub(super) async fn watch_archiver(self) {
         let (mut read, mut examined) = (None::<Instant>, (String::new(), Instant::now()));
+        let mut round = 0;
         loop {
             let survey = self.next_survey().await;
             let interval =
@@ -35,7 +39,8 @@ impl Archiver {
             else {
                 continue;
             };
-            if let Err(error) = self.unblock(&survey, file).await {
+            round = if file.name == examined.0 { round + 1 } else { 0 };
+            if let Err(error) = self.unblock(&survey, file, round).await {
                 tracing::warn!(%error, name = file.name, "could not remove a file from the archiver's queue");
             }
             survey.archive.wake(query_deadline()).await;
@@ -44,7 +49,7 @@ impl Archiver {
     }
 
     /// Takes a duplicate from the queue. Unless it is known to be archived, it goes to the spool and is retried there.
-    async fn unblock(&self, survey: &Survey, file: &WalFile) -> Result<(), Error> {
+    async fn unblock(&self, survey: &Survey, file: &WalFile, round: u32) -> Result<(), Error> {
         let (archive, name) = (&survey.archive, file.name.as_str());
         let lookup = archive.look_up(name, lookup_deadline()).await;
         let refused = match lookup {
@@ -52,10 +57,13 @@ impl Archiver {
             // A library is called through this queue, so the file could not be retried elsewhere.
             _ if !archive.has_command() => false,
             Lookup::Different => true,
-            Lookup::Absent => false,
-            Lookup::Unknown => self.later_file_succeeds(survey, file).await?,
+            // A broken restore_command reports every file as absent.
+            Lookup::Absent if round < ROUNDS => false,
+            Lookup::Absent | Lookup::Unknown => self.later_file_succeeds(survey, file, round).await?,
         };
-        if !refused || self.current().is_none_or(|now| now.copy != survey.copy) {
+        let is_queued =
+            |now: &Survey| now.copy == survey.copy && now.file(name).is_some_and(|file| now.is_queued(file));
+        if !refused || !self.current().is_some_and(|now| is_queued(&now)) {
             return Ok(());
         }
         if lookup == Lookup::Identical {
@@ -70,8 +78,13 @@ impl Archiver {
         archive.dequeue(name).await
     }
 
-    /// Distinguishes a refused file from an unavailable archive by archiving the newest queued segment.
-    async fn later_file_succeeds(&self, survey: &Survey, failing: &WalFile) -> Result<bool, Error> {
+    /// Distinguishes a refused file from an unavailable archive by archiving a later queued segment.
+    async fn later_file_succeeds(
+        &self,
+        survey: &Survey,
+        failing: &WalFile,
+        round: u32,
+    ) -> Result<bool, Error> {
         let by = {
             let state = self.state();
             if state.hold.is_some() {
@@ -85,8 +98,13 @@ impl Archiver {
             }
             state.push_deadline()
         };
-        let later = survey.pending.iter().rfind(|file| survey.is_queued(file) && number(file).is_some());
-        let Some(later) = later.filter(|later| later.name != failing.name) else { return Ok(false) };
+        let queued = survey.pending.iter().filter(|file| survey.is_queued(file) && number(file).is_some());
+        let mut queued = queued.filter(|file| file.name != failing.name);
+        // The next segment keeps the archive nearly in order, but may be a duplicate too.
+        let duplicates = round % ROUNDS == 2 || survey.archive.is_always();
+        let Some(later) = (if duplicates { queued.next_back() } else { queued.next() }) else {
+            return Ok(false);
+        };
         // The copy protects the command from a rewind that begins meanwhile.
         if survey.spool_room() > 0 {
             survey.archive.spool(&later.name).await?;

@@ -99,6 +99,9 @@ impl Archiver {
                 // Two promotions in one segment leave different `.partial` files of the same name.
                 if lookup != Lookup::Identical && !(lookup.exists() && name.ends_with(".partial")) {
                     self.state().fail(name, &error, lookup);
+                    if lookup == Lookup::Different {
+                        archive.set_truncated_aside(name, lookup_deadline()).await;
+                    }
                     return false;
                 }
             }
