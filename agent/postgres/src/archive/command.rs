@@ -89,7 +89,8 @@ impl Archive {
         line: &str,
         by: Instant,
     ) -> Result<Option<i32>, Error> {
-        let mut program = self.postgres.settings.command(what, line).environment(&self.environment);
+        let line = without_async_options(line);
+        let mut program = self.postgres.settings.command(what, &line).environment(&self.environment);
         if !line.contains("--spool-path") {
             // A second asynchronous pgBackRest would delete the status files that PostgreSQL's own command waits for.
             program = program.env("PGBACKREST_ARCHIVE_ASYNC", "n");
@@ -125,5 +126,31 @@ impl Archive {
             false => format!("+{byte:02X}"),
         });
         Ok((parent, escaped.collect()))
+    }
+}
+
+/// Removes the options of pgBackRest's asynchronous mode, if that needs no parsing of shell syntax.
+fn without_async_options(line: &str) -> String {
+    let is_plain =
+        |path: &str| path.chars().all(|letter| letter.is_alphanumeric() || "/._-$".contains(letter));
+    let is_option = |word: &str| {
+        matches!(word, "--archive-async" | "--archive-async=y")
+            || word.strip_prefix("--spool-path=").is_some_and(is_plain)
+    };
+    let stripped = line.split(' ').filter(|word| !is_option(word)).collect::<Vec<_>>().join(" ");
+    if line.contains("pgbackrest") && !stripped.contains("--spool-path") { stripped } else { line.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::without_async_options;
+
+    #[test]
+    fn only_plain_options_of_pgbackrest_are_removed() {
+        let line = "pgbackrest --archive-async --spool-path=/s archive-push 'a  b'";
+        assert_eq!(without_async_options(line), "pgbackrest archive-push 'a  b'");
+        for line in ["pgbackrest --archive-async --spool-path='/s t'", "other --spool-path=/s"] {
+            assert_eq!(without_async_options(line), line);
+        }
     }
 }
