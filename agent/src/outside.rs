@@ -41,6 +41,8 @@ pub struct Desk {
     settings: Arc<Settings>,
     /// Orders that fail are given again for as long as it takes.
     failures: Complaint,
+    /// With a slow etcd, failsafe mode bridges every heartbeat.
+    failsafe_entries: Complaint,
 }
 
 impl Desk {
@@ -72,6 +74,7 @@ impl Desk {
             callbacks,
             settings,
             failures,
+            failsafe_entries: Complaint::default(),
         }
     }
 
@@ -121,7 +124,9 @@ impl Outside for Desk {
         // Only what is tried for as long as it takes: whoever stops or promotes fails once.
         let known = matches!(event, Event::Failed { op, .. } if op.may_wait() || *op == Op::StartInPlace)
             && self.failures.is_due(now, &event.to_string()).is_none();
-        if !known {
+        let repeated =
+            *event == Event::LivesOnPromises && self.failsafe_entries.is_due(now, "failsafe").is_none();
+        if !known && !repeated {
             telemetry::tell(event);
         }
         self.board.events.fact(event);

@@ -8,6 +8,7 @@
 //! - [`server`] is the guard: one loop, states `idle` and `armed(epoch, F)`.
 //! - [`kill`] finds and kills the processes of an instance, and never a stranger. The agent uses it, too, when the
 //!   guard itself has died.
+//! - `broadcast` has the kernel kill the sessions if the guard dies.
 //! - [`proc`](mod@proc) is what it sees of processes, also where nothing more can be opened.
 //! - [`watchdog`] is the device that stands behind it, if there is one.
 //! - [`client`] is the agent's end.

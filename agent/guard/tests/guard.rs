@@ -739,3 +739,51 @@ async fn a_slow_guard_is_busy_and_a_stopped_one_is_not() {
     rustix::process::waitpid(Some(guard), rustix::process::WaitOptions::UNTRACED).unwrap();
     assert!(!client.is_busy(&proc));
 }
+
+#[test]
+fn the_watchdog_and_a_release_need_only_sigkill_but_a_start_needs_the_exit() {
+    let (place, mut device) = Place::watched();
+    let mut agent = place.agent();
+    agent.ask(Request::Arm { epoch: 3, until: soon(60_000) }).unwrap();
+    agent.ask(place.start("sleep 61 & echo $! > pid; mv pid told; wait", Some(3))).unwrap();
+    let session = place.told("told");
+    tried_out(&mut device);
+    // A traced process remains until its tracer has waited for it.
+    // SAFETY: this request accesses no memory.
+    assert_eq!(unsafe { libc::ptrace(libc::PTRACE_SEIZE, session, 0_usize, 0_usize) }, 0);
+    agent.stream.write_all(b"{\"id\":0,\"version\":2,\"request\":\"fence\"}\n").unwrap();
+    assert!(matches!(agent.hear(), Ok(Say::Answer(0, Reply::Status(Status { left: Some(true), .. })))));
+    written(&mut device, b'V');
+    assert!(agent.ask(Request::Kill).unwrap_err().contains("not gone"));
+    assert!(agent.ask(place.start("sleep 61", None)).unwrap_err().contains("left"));
+    rustix::process::waitpid(Pid::from_raw(session), rustix::process::WaitOptions::empty()).unwrap();
+    assert_eq!(agent.news(), News::Exited);
+    agent.ask(place.start("sleep 61", None)).unwrap();
+}
+
+#[tokio::test]
+async fn a_guard_of_version_1_receives_only_requests_that_it_knows() {
+    use primacy_guard::client::{self, Client};
+    let mut place = Place::new();
+    drop(place.agent());
+    place.end_guard();
+    let socket = place.dir.join("run").join(SOCKET);
+    fs::remove_file(&socket).unwrap();
+    let listener = std::os::unix::net::UnixListener::bind(socket).unwrap();
+    let old = std::thread::spawn(move || {
+        let (stream, _) = listener.accept().unwrap();
+        let exchanges =
+            include_str!("fixtures/v1-guard.jsonl").lines().take(2).zip(BufReader::new(&stream).lines());
+        let requests = exchanges.map(|(reply, request)| {
+            writeln!(&stream, "{reply}").unwrap();
+            serde_json::from_str::<Ask>(&request.unwrap()).unwrap().request
+        });
+        requests.collect::<Vec<_>>()
+    });
+    let address = client::Place { program: PathBuf::new(), options: options(&place.dir) };
+    let (client, _events) = Client::attach(&address).await.unwrap();
+    let by = tokio::time::Instant::now() + Duration::from_secs(10);
+    client.ask(Request::Status, by).await.unwrap();
+    assert!(client.fence(by).await.unwrap());
+    assert_eq!(old.join().unwrap(), [Request::Status, Request::Kill]);
+}
