@@ -18,7 +18,7 @@ use tonic::transport::Uri;
 use tower_service::Service;
 
 /// How long a connection may take to come about, with TLS.
-const CONNECT: Duration = Duration::from_secs(7);
+const CONNECT: Duration = Duration::from_secs(3);
 
 /// What a channel runs over, with or without TLS. Its URI is `http://` always, or tonic would insist on TLS of its own.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
