@@ -11,21 +11,19 @@ pub const CASES: &[Case] = &[Case::full("guard-overload", overload), Case::full(
 fn overload(cluster: &Cluster) -> Result<()> {
     cluster.dcs(json!({ "ttl": 20 }));
     let [node] = cluster.nodes();
-    // With one CPU, the same load is an overload on any machine.
-    let pinned = "exec taskset -c $(taskset -pc $$ | grep -o '[0-9]*$')";
-    let _agent =
-        node.spawn(&["sh", "-c", &format!("{pinned} {} agent {}", node.program(), node.config_file())])?;
-    node.wait_ok("/primary")?;
+    // Real overload would make the timing unpredictable. The host has a /proc of its own.
+    node.sh("echo '0.00 0.00 0.00 999999/999999 1' > loadavg")?;
+    let init = std::fs::read_to_string(node.home().with_file_name("init.pid"))?;
+    let mut mount = std::process::Command::new("nsenter");
+    mount.args(["--target", &init, "--mount", "--pid", "mount", "--bind"]);
+    ensure!(mount.arg(node.home().join("loadavg")).arg("/proc/loadavg").status()?.success());
+    cluster.start::<1>()?;
     let started = node.sql("SELECT pg_postmaster_start_time()")?;
-    // In a session of their own and at idle priority, they count as runnable but take little from others.
-    let spin = "for i in $(seq 600); do (flock -s gate true; exec chrt -i 0 yes >/dev/null) 9>&- & done";
-    let script = format!("{pinned} setsid sh -c 'exec 9>gate; flock 9; {spin}; echo ready; exec 9>&-; wait'");
-    let load = node.spawn(&["sh", "-c", &script])?;
-    wait_until("the load has started", TIMEOUT, || Ok(load.text() == "ready"))?;
     let log = node.home().join("data.run/guard.log");
     let logs = |text| wait_until(text, TIMEOUT, || Ok(std::fs::read_to_string(&log)?.contains(text)));
     node.signal(&[Target::Agent], Signal::Stop)?;
     logs("PostgreSQL is suspended")?;
+    ensure!(!node.try_run(&["pg_isready", "--timeout=1"])?.success, "PostgreSQL still answers");
     node.signal(&[Target::Agent], Signal::Continue)?;
     logs("PostgreSQL continues")?;
     ensure!(node.sql_in("postgres", &["CREATE TABLE t ()", "SELECT pg_postmaster_start_time()"])? == started);
