@@ -137,7 +137,7 @@ fn accept_loss_without_sql(cluster: &Cluster) -> Result<()> {
     standby.wait_log("primacy failover")?;
     standby.cli(&["failover", "--accept-loss"])?.checked()?;
     standby.wait_ok("/primary")?;
-    standby.sql("CREATE TABLE t ()").map(drop)
+    standby.sql_in("host=192.0.2.2 dbname=postgres", &["CREATE TABLE t ()"]).map(drop)
 }
 
 fn restore_command_hangs(cluster: &Cluster) -> Result<()> {
