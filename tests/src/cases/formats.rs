@@ -75,5 +75,5 @@ fn version_1_files(cluster: &Cluster) -> Result<()> {
     assert_eq!(node.sh("cat data/postgresql.base.conf")?, base, "a generated file was taken for the user's");
     // Only the slot list says that this slot belongs to a former member.
     node.cli(&["edit-config", "--force", "--set", "member_slots_ttl=0"])?.checked()?;
-    node.wait_sql("SELECT count(*) FROM pg_replication_slots", "0")
+    node.wait_sql("SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'n2'", "0")
 }
