@@ -15,14 +15,39 @@ impl Postgres {
     /// # Errors
     /// If a data directory exists, or `pg_basebackup` fails or stalls. No data directory is created then.
     pub async fn clone_from(&self, source: &Upstream, identity: &Value, by: Instant) -> Result<(), Error> {
+        match self.clone_once(source, identity, true, by).await {
+            // With a small max_slot_wal_keep_size the backup's own checkpoint invalidates the slot, and PostgreSQL 18
+            // refuses to stream from an invalidated slot.
+            Err(Error::Program { words, .. }) if words.contains("wal_removed") => {
+                tracing::warn!(
+                    "the source invalidated this member's slot; cloning without it. Raise max_slot_wal_keep_size"
+                );
+                let drop = format!("DROP_REPLICATION_SLOT \"{}\"", slot_name(&self.settings.name));
+                if let Err(error) = self.settings.replication_command(source, &drop, by).await {
+                    tracing::debug!(%error, "could not drop the invalidated slot");
+                }
+                self.clone_once(source, identity, false, by).await
+            }
+            result => result,
+        }
+    }
+
+    async fn clone_once(
+        &self,
+        source: &Upstream,
+        identity: &Value,
+        use_slot: bool,
+        by: Instant,
+    ) -> Result<(), Error> {
         let settings = &self.settings;
         let new = self.new_dir(by).await?;
         let options = settings.with_wal_dir(&settings.basebackup, &settings.initdb)?;
         settings.write_passfile()?;
         let places = self.places_for(source, by).await?;
         files::replace(&new.with_file_name(MAKING), json!(places).to_string().as_bytes())?;
-        let has_slot =
-            self.reserve_slot(source, by).await && !options.iter().any(|option| option == "--no-slot");
+        let has_slot = use_slot
+            && self.reserve_slot(source, by).await
+            && !options.iter().any(|option| option == "--no-slot");
         // Without either option it creates a temporary slot, and fails if none is free.
         let slot =
             if has_slot { format!("--slot={}", slot_name(&settings.name)) } else { "--no-slot".to_owned() };

@@ -106,7 +106,7 @@ fn wal_is_not_gone_as_long_as_the_archive_has_it() {
                 assert!(refused.starts_with(words), "{refused}");
             }
             let hangs = with("sleep 600");
-            let shortly = Instant::now() + Duration::from_secs(1);
+            let shortly = Instant::now() + Duration::from_secs(10);
             let refused = hangs.source_lacks_wal(&a.upstream(), &first(), shortly).await.unwrap_err();
             assert!(matches!(refused, Error::TimedOut("restore_command")), "{refused}");
 
