@@ -6,6 +6,7 @@ use crate::wal::write_ancestors;
 use crate::{Error, Instant, Postgres, Upstream, files, slot_name};
 use serde_json::{Value, json};
 use std::convert::Infallible;
+use std::path::Path;
 
 impl Postgres {
     /// Copies the data directory of another member, to be started as a standby.
@@ -55,7 +56,7 @@ impl Postgres {
         let backup = backup.args(["-X", "stream", "--checkpoint=fast", "--no-password", "--progress", &slot]);
         let backup = backup.arg("-d").arg(settings.transfer_conninfo("is copied", source)).args(options);
         let mut work = self.begin("copy from another member");
-        let checkpoint = self.await_source_checkpoint(source, work.keep_alive(), by);
+        let checkpoint = self.await_source_checkpoint(source, &new, work.keep_alive(), by);
         tokio::select! {
             biased;
             ended = backup.watch(&mut work, by, hear_copied) => ended?.success()?,
@@ -71,11 +72,19 @@ impl Postgres {
 
     /// PostgreSQL reports no progress for the checkpoint that starts a backup, and a retry would wait for another one.
     /// Until the first data arrives, each reply from the source therefore counts as progress.
-    async fn await_source_checkpoint(&self, source: &Upstream, work: KeepAlive, by: Instant) -> Infallible {
+    async fn await_source_checkpoint(
+        &self,
+        source: &Upstream,
+        target: &Path,
+        work: KeepAlive,
+        by: Instant,
+    ) -> Infallible {
         loop {
             tokio::time::sleep(self.settings.stall / 6).await;
             let is_waiting = self.progress().is_some_and(|progress| progress.total_bytes.is_none());
-            if is_waiting && self.settings.identify(source, by).await.is_ok() {
+            // pg_basebackup creates this directory after the checkpoint, before its first progress report.
+            let has_started = target.join("pg_wal/archive_status").exists();
+            if is_waiting && !has_started && self.settings.identify(source, by).await.is_ok() {
                 work.touch();
             }
         }

@@ -24,6 +24,8 @@ pub enum Feature {
     TransactionTimeout,
     /// Login event triggers, and the parameter `event_triggers`.
     LoginTriggers,
+    /// `initdb` enables data checksums unless it is given `--no-data-checksums`.
+    ChecksumsByDefault,
 }
 
 impl Feature {
@@ -34,6 +36,7 @@ impl Feature {
             Feature::ArchiveLibrary | Feature::IdentFileMappings => 15..=NEWEST,
             Feature::HbaIncludes => 16..=NEWEST,
             Feature::TransactionTimeout | Feature::LoginTriggers => 17..=NEWEST,
+            Feature::ChecksumsByDefault => 18..=NEWEST,
         }
     }
 }

@@ -437,8 +437,11 @@ fn who_is_being_copied_does_not_pass_for_a_standby() {
             b.postgres.clone_from(&a.upstream(), &json!({"copy": 2}), soon()).await.unwrap();
             let log = fs::read_to_string(a.postgres.log()).unwrap();
             let streams = || log.lines().filter(|line| line.contains("replication connection authorized"));
-            assert!(streams().count() >= 2, "{log}");
-            assert!(streams().all(|line| line.contains("application_name=y is copied")), "{log}");
+            assert!(
+                streams().filter(|line| line.ends_with("application_name=y is copied")).count() >= 2,
+                "{log}"
+            );
+            assert!(!streams().any(|line| line.ends_with("application_name=y")), "{log}");
         });
     }
 }

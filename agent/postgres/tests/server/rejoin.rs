@@ -173,7 +173,9 @@ fn from_what_is_no_settled_primary_nothing_is_taken() {
 
             b.ask("REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text) FROM rewinder");
             b.postgres.checkpoint(soon()).await.unwrap();
-            let refused = unfit(a.postgres.rewind(&b.upstream(), 2, never, soon()).await);
+            // Otherwise the rewind falls back to the superuser.
+            let limited = a.with_settings(|settings| settings.superuser.password = Some("wrong".into()));
+            let refused = unfit(limited.rewind(&b.upstream(), 2, never, soon()).await);
             assert!(refused.contains("may not read files") && refused.contains("GRANT EXECUTE"), "{refused}");
             assert_eq!(a.postgres.identity(), Some(json!({"copy": 1})), "it is still what it was");
             b.postgres.prepare_roles(soon()).await.unwrap();
@@ -191,8 +193,12 @@ fn from_what_is_no_settled_primary_nothing_is_taken() {
 fn what_can_never_be_rewound_is_said_to_be_so() {
     if as_postgres("rejoin::what_can_never_be_rewound_is_said_to_be_so") {
         runtime().block_on(async {
+            let bin_dir = std::path::PathBuf::from(BIN.to_string());
+            let version = primacy_postgres::Version::of_binaries(&bin_dir, soon()).await.unwrap();
+            let no_checksums =
+                version.has(primacy_postgres::Feature::ChecksumsByDefault).then_some("--no-data-checksums");
             for (name, initdb, parameter, why) in [
-                ("k", None, ("wal_log_hints", "off"), Some("wal_log_hints")),
+                ("k", no_checksums, ("wal_log_hints", "off"), Some("wal_log_hints")),
                 ("m", Some("--data-checksums"), ("wal_log_hints", "off"), None),
                 ("o", None, ("full_page_writes", "off"), Some("full_page_writes")),
             ] {

@@ -19,7 +19,12 @@ fn sockets_are_where_the_user_wants_them_and_nobody_is_trusted_there() {
             )
             .await;
             let socket = a.root.join(format!(".s.PGSQL.{}", a.port));
-            let trusts = || fs::read_to_string(a.root.join("data/pg_hba.conf")).unwrap().contains("trust");
+            let trusts = || {
+                fs::read_to_string(a.root.join("data/pg_hba.conf"))
+                    .unwrap()
+                    .lines()
+                    .any(|line| !line.starts_with('#') && line.contains("trust"))
+            };
             assert!(socket.exists() && !trusts());
             assert_eq!(fs::read_to_string(others).unwrap(), "1\n/other\n");
 
