@@ -45,7 +45,8 @@ impl Postgres {
             let carrier = self.carrier()?;
             match carrier {
                 _ if carrier != current.0 => current = (carrier, Instant::now()),
-                None if lasted >= APART => return Ok(()),
+                // Promotion reads the last record again, and panics if it finds a partly streamed copy of that segment.
+                None if lasted >= APART => return self.settings.remove_half_segments(by).await,
                 _ if closed.elapsed() < LINGERS => {}
                 // The startup process does not stop the receiver while replay is paused or waits for a query. When it continues, it
                 // reads its settings before it requests another one.

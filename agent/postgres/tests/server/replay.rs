@@ -133,3 +133,31 @@ fn a_standby_without_sql_reports_its_final_position_and_is_promoted_past_a_reade
         });
     }
 }
+
+#[test]
+fn a_partly_streamed_first_segment_of_a_timeline_does_not_prevent_promotion() {
+    if as_postgres("replay::a_partly_streamed_first_segment_of_a_timeline_does_not_prevent_promotion") {
+        runtime().block_on(async {
+            let a = primary("k").await;
+            let b = standby("l", &a).await;
+            a.ask("CREATE TABLE t AS SELECT generate_series(1, 10000) AS n");
+            let segment = a.ask("SELECT pg_walfile_name(pg_current_wal_lsn())");
+            a.postgres.stop(&a.runner, promptly()).await.unwrap();
+            while b.ask("SELECT pg_last_wal_replay_lsn() = pg_last_wal_receive_lsn()") != "t" {}
+            let (wal, fork) = (b.root.join("data/pg_wal"), b.ask("SELECT pg_last_wal_replay_lsn()"));
+            let mut partial = std::fs::read(wal.join(&segment)).unwrap();
+            partial[8192..].fill(0);
+            std::fs::write(wal.join(format!("00000002{}", &segment[8..])), partial).unwrap();
+            let history = format!("1\t{fork}\tpromoted\n");
+            primacy_postgres::files::replace(&wal.join("00000002.history"), history.as_bytes()).unwrap();
+            let by = promptly();
+            while !std::fs::read_to_string(b.postgres.log()).unwrap().contains("new target timeline is 2") {
+                assert!(Instant::now() < by);
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            b.postgres.close_sources(promptly()).await.unwrap();
+            b.postgres.promote(3, promptly()).await.unwrap();
+            assert_eq!(b.ask("SELECT count(*) FROM t"), "10000");
+        });
+    }
+}
