@@ -97,7 +97,11 @@ impl Archiver {
             };
             let diverged = !survey.is_elected(file) && file.timeline < ledger.timeline.0;
             if file.spooled && file.kind != Kind::History && (diverged || file.written.is_none()) {
-                let path = archive.quarantine(&file.name).await?;
+                let path = match archive.quarantine(&file.name).await {
+                    // The survey may be older than the previous call.
+                    Err(Error::Io { why, .. }) if why.kind() == std::io::ErrorKind::NotFound => continue,
+                    result => result?,
+                };
                 tracing::info!(path = %path.display(), "WAL file is not part of the elected history; not archiving it");
             } else if archived {
                 // With archive_mode = always, each member may have its own archive.

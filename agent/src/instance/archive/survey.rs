@@ -168,6 +168,10 @@ impl Archiver {
                 Ok(())
             };
         }
+        // Recovery before a rewind appends records that no leader wrote.
+        if !node.instance().runs() && self.postgres.end_before_recovery()?.is_some() {
+            return Ok(());
+        }
         let (view, size, timeline) = (node.view().clone(), archive.segment_size(), history.timeline());
         let end = node.instance().data().and_then(|data| lineage::left(&view, timeline, node.saved(), data));
         let Some(current) = end.map(|end| end.lsn.0 / size) else { return Ok(()) };
