@@ -175,6 +175,8 @@ impl Archiver {
         let (view, size, timeline) = (node.view().clone(), archive.segment_size(), history.timeline());
         let end = node.instance().data().and_then(|data| lineage::left(&view, timeline, node.saved(), data));
         let Some(current) = end.map(|end| end.lsn.0 / size) else { return Ok(()) };
+        // WAL that recovery before a rewind has appended is not part of the history.
+        let current = self.postgres.end_before_recovery()?.map_or(current, |end| current.min(end.lsn / size));
         let others = self.others();
         let archived = {
             let ledger = &mut self.state().persistent.ledger;
