@@ -36,6 +36,9 @@ impl Postgres {
         let login = [("user", user), ("replication", "true"), ("application_name", "primacy slot upkeep")];
         frontend::startup_message(login, &mut request)?;
         exchange(&mut stream, &mut request, READY_FOR_QUERY).await?;
+        // A standby of PostgreSQL 14 refuses to stream before this command.
+        frontend::query("IDENTIFY_SYSTEM", &mut request)?;
+        exchange(&mut stream, &mut request, READY_FOR_QUERY).await?;
         let start =
             format!("START_REPLICATION SLOT \"{}\" PHYSICAL {}", slot.replace('"', "\"\""), shown(lsn));
         frontend::query(&start, &mut request)?;
