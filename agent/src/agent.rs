@@ -309,7 +309,7 @@ fn node(settings: &Settings, local: &Local, run_dir: &Path) -> anyhow::Result<(N
     let journal = Journal::open(&run_dir.join("journal.jsonl"), &config, boot, &saved)
         .map_err(|error| tracing::warn!(%error, "no journal is written"))
         .ok();
-    Ok((Node::new(config, boot, saved), journal))
+    Ok((Node::new(config, boot, saved).with_peer_queries(true), journal))
 }
 
 /// Before anything that may take a while: one that a killed guard has left running resets this host.

@@ -42,7 +42,7 @@ pub struct Start {
 impl Start {
     /// The node that has just begun.
     pub fn node(self) -> Node {
-        Node::new(Arc::new(self.config), self.boot, self.saved)
+        Node::new(Arc::new(self.config), self.boot, self.saved).with_peer_queries(true)
     }
 }
 

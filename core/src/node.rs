@@ -64,6 +64,9 @@ pub struct Node {
     /// When the last query was sent that found a [successor](crate::successor).
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     pub(crate) successor_seen: Option<Time>,
+    /// See [`Node::with_peer_queries`].
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub(crate) queries_peers: bool,
     /// The holder has gone silent, and nothing has been heard of it since.
     pub(crate) silent: bool,
     /// When the holder was last asked for a sign of life and has given one.
@@ -172,6 +175,7 @@ impl Node {
             offered: None,
             health: Health::default(),
             successor_seen: None,
+            queries_peers: false,
             silent: false,
             reached: Time(0),
             bound: None,

@@ -39,6 +39,14 @@ impl Candidacy {
 }
 
 impl Node {
+    /// Declares whether the caller runs the queries of [this module](crate::successor). If not, which is the default, every listed
+    /// member counts as live.
+    #[must_use]
+    pub fn with_peer_queries(mut self, enabled: bool) -> Node {
+        self.queries_peers = enabled;
+        self
+    }
+
     /// This member's answer to a query, given its replay backlog; `None` if it cannot take part in an election now.
     pub fn candidacy(&self, backlog: u64) -> Option<Candidacy> {
         let available =
@@ -102,6 +110,9 @@ impl Node {
 
     /// Whether a successor has answered recently, and after the primary's health timeout expired.
     pub(crate) fn has_live_successor(&self, now: Time) -> bool {
+        if !self.queries_peers {
+            return self.may_be_replaced();
+        }
         self.successor_seen.is_some_and(|asked| self.hangs(asked) && now < asked + ANSWER_LIFETIME)
     }
 

@@ -130,7 +130,7 @@ mod tests {
     /// A member that begins at eight o'clock, finds a directory that isn't its own four seconds later, and is as it was at nine.
     fn journal() -> String {
         let config = Config::new("a".into(), Span::secs(5));
-        let mut node = Node::new(Arc::new(config.clone()), Boot(1), Saved::default());
+        let mut node = Node::new(Arc::new(config.clone()), Boot(1), Saved::default()).with_peer_queries(true);
         let start = json!({"boot": 1, "config": config, "saved": Saved::default()});
         let mut lines = vec![json!({"at": "2026-12-21T08:00:00.000000+00:00", "start": start})];
         let foreign = json!({"instance": {"foreign": "not_postgres"}, "saved": Saved::default()});

@@ -177,6 +177,16 @@ fn what_is_being_ordered_fails_by_itself_if_it_hangs() {
 }
 
 #[test]
+fn without_peer_queries_a_listed_member_counts_as_live() {
+    for (enabled, role) in [(true, "primary"), (false, "leaving")] {
+        let mut a = primary(&["b"]);
+        a.peers.clear();
+        a.node = a.node.with_peer_queries(enabled);
+        assert_eq!(without_proof(a).role(), role);
+    }
+}
+
+#[test]
 fn crash_recovery_is_given_up_only_after_the_start_timeout_and_for_a_live_successor() {
     for (needed, live) in [(0, true), (1, true), (1, false)] {
         let config = Config { health_age: AGE, acks: needed, ..one() };

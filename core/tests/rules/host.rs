@@ -238,7 +238,7 @@ impl Host {
             full: false,
             peers: peers(&[("b", 200), ("c", 200)]),
             backlog: 0,
-            node: Node::new(Arc::new(config), Boot(7), saved.clone()),
+            node: Node::new(Arc::new(config), Boot(7), saved.clone()).with_peer_queries(true),
             now: START,
             store,
             postgres,

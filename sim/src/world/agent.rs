@@ -212,7 +212,8 @@ impl World {
         let one = self.host(host);
         one.closed = config.acks > 0 || one.postgres.waits();
         one.boot.0 += 1;
-        one.agent = Agent::Up(Box::new(Node::new(config, one.boot, one.saved.clone())));
+        one.agent =
+            Agent::Up(Box::new(Node::new(config, one.boot, one.saved.clone()).with_peer_queries(true)));
         let guard = one.guard.heard();
         self.hand(host, Input::Guard(guard), trail);
         self.tell_pause(host, trail);
