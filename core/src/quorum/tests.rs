@@ -80,6 +80,8 @@ impl State {
         self.acknowledged = self.acknowledged.max(self.durable(acks));
         if acks.needed > 0 && (self.quorum.acks > 0 || self.quorum.members.is_empty()) {
             self.promised = self.acknowledged;
+        } else if acks.needed > 0 {
+            self.promised = self.promised.max(self.durable(acks));
         }
     }
 
@@ -170,13 +172,13 @@ fn explore(names: usize, commits: u8) -> usize {
 
 #[test]
 fn nothing_acknowledged_is_lost_whenever_the_leader_dies() {
-    assert_eq!(explore(2, 2), 69_988);
+    assert_eq!(explore(2, 2), 44_455);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn nor_with_three_members() {
-    assert_eq!(explore(3, 2), 2_150_943);
+    assert_eq!(explore(3, 2), 802_993);
 }
 
 #[test]

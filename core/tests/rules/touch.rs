@@ -131,7 +131,7 @@ fn elsewhere(name: &str, saved: &Saved, store: &View, position: Position) -> Hos
     touch_view(&mut store, &mut Shift);
     store.as_of.0 += 1;
     let mut host = Host::new(config(name), saved.clone(), store, stopped(position));
-    host.node = Node::new(std::sync::Arc::new(config(name)), Boot(8), saved);
+    host.node = Node::new(std::sync::Arc::new(config(name)), Boot(8), saved).with_peer_queries(true);
     host.now = START + secs(3_600);
     host
 }
