@@ -14,6 +14,9 @@ use std::path::PathBuf;
 /// Where a user's own settings were before us.
 pub(crate) const BASE: &str = "postgresql.base.conf";
 
+/// The file in the run directory with this member's paths. A backup lacks it, so a restore starts on any host.
+const PATHS: &str = "paths.conf";
+
 /// A `pg_ident.conf` that wasn't ours, while ours is in its place.
 pub(crate) const OTHERS_IDENT: &str = "pg_ident.base.conf";
 
@@ -73,6 +76,10 @@ impl Postgres {
     /// Writes `postgresql.conf`.
     pub(crate) async fn write_parameters(&self, wishes: &Wishes) -> Result<(), Error> {
         let sockets = self.sockets(wishes).await;
+        let (path, text) = (self.settings.run_dir.join(PATHS), self.settings.paths_conf(wishes, &sockets));
+        if !files::says(&path, &text) {
+            files::write(path, text.into_bytes()).await?;
+        }
         let main = self.settings.main_conf(wishes, &sockets, "", self.leads());
         files::write(self.settings.data_dir.join("postgresql.conf"), main.into_bytes()).await
     }
@@ -146,6 +153,18 @@ impl Settings {
         self.custom_conf.clone().unwrap_or_else(|| self.data_dir.join(BASE))
     }
 
+    fn paths_conf(&self, wishes: &Wishes, sockets: &[PathBuf]) -> String {
+        let sockets: Vec<_> = sockets.iter().map(|folder| folder.to_string_lossy()).collect();
+        let hba = quoted(&self.data_dir.join("pg_hba.conf").to_string_lossy());
+        let mut text =
+            format!("unix_socket_directories = {}\nhba_file = {hba}\n", quoted(&sockets.join(",")));
+        if !wishes.pg_ident.is_empty() {
+            writeln!(text, "ident_file = {}", quoted(&self.ident_path().to_string_lossy()))
+                .expect("writing to a string");
+        }
+        text
+    }
+
     /// Who is who.
     pub(crate) fn ident_path(&self) -> PathBuf {
         self.data_dir.join("pg_ident.conf")
@@ -158,16 +177,11 @@ impl Settings {
             required.iter().map(|(name, value)| (*name, value.as_str())).collect();
         parameters.extend(wishes.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         parameters.retain(|name, _| !OURS.contains(&name.to_ascii_lowercase().as_str()));
-        let hba = self.data_dir.join("pg_hba.conf").to_string_lossy().into_owned();
-        parameters.insert("hba_file", &hba);
         if self.has(Feature::PromoteTriggerFile) {
             parameters.insert("promote_trigger_file", "");
         }
-        let ident = self.ident_path().to_string_lossy().into_owned();
-        if !wishes.pg_ident.is_empty() {
-            parameters.insert("ident_file", &ident);
-        }
-        let sockets: Vec<_> = sockets.iter().map(|folder| folder.to_string_lossy()).collect();
+        let sockets = sockets.iter().filter(|folder| **folder != self.run_dir);
+        let sockets: Vec<_> = sockets.map(|folder| folder.to_string_lossy()).collect();
         let (port, sockets) = (self.port.to_string(), sockets.join(","));
         parameters.insert("port", &port);
         parameters.insert("listen_addresses", &self.listen_addresses);
@@ -185,6 +199,8 @@ impl Settings {
         for (name, value) in parameters {
             writeln!(text, "{name} = {}", quoted(value)).expect("writing to a string");
         }
+        let paths = quoted(&self.run_dir.join(PATHS).to_string_lossy());
+        writeln!(text, "include_if_exists {paths}").expect("writing to a string");
         for ours in [SOURCES, ACKS] {
             writeln!(text, "include {}", quoted(&format!("{dir}{ours}"))).expect("writing to a string");
         }

@@ -338,6 +338,7 @@ fn build(file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<
         core.suspect_after = SUSPECT_AFTER;
     }
     timing::apply(&mut core, file.primacy.kill_budget.as_deref(), &mut wrong);
+    let source_addresses = source_addresses(&file.primacy.source_addresses, &mut wrong);
     let aside = keep(&file.primacy.aside, &mut wrong);
     let watchdog = watchdog(file.watchdog, &core, &mut wrong);
     let slots = slots::config(&file.bootstrap.dcs, &mut ignored, &mut wrong);
@@ -364,11 +365,19 @@ fn build(file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<
         aside,
         slots,
         watchdog,
-        source_addresses: file.primacy.source_addresses,
+        source_addresses,
         unsupported: Vec::new(),
         ignored,
         slips: file.tags.contradictions(),
     })
+}
+
+fn source_addresses(texts: &[String], wrong: &mut Wrong) -> Vec<IpAddr> {
+    let parse = |text: &String| {
+        let problem = format!("primacy.source_addresses: expected a single IP address, found {text:?}");
+        text.parse().inspect_err(|_| wrong.push(problem)).ok()
+    };
+    texts.iter().filter_map(parse).collect()
 }
 
 /// Further options of `pg_basebackup`, without those that the agent sets; the file's own go over those for all members.

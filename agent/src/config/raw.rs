@@ -61,7 +61,7 @@ pub(super) struct Primacy {
     pub kill_budget: Option<String>,
     pub early_failover: Option<bool>,
     #[serde(deserialize_with = "or_empty")]
-    pub source_addresses: Vec<std::net::IpAddr>,
+    pub source_addresses: Vec<String>,
 }
 
 #[derive(Default, Deserialize)]

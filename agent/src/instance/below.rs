@@ -15,6 +15,8 @@ pub struct Below<'a> {
     pub epoch: Epoch,
     /// The order's end.
     pub until: Time,
+    /// A replication password is configured. `PGPASSWORD` would override it in the WAL receiver.
+    pub has_password: bool,
 }
 
 impl Runner for Below<'_> {
@@ -22,7 +24,9 @@ impl Runner for Below<'_> {
         let argv = argv.into_iter().map(OsString::into_string).collect::<Result<Vec<_>, _>>();
         let argv = argv.map_err(|argument| format!("{argument:?} is not UTF-8"))?;
         let primary = primary.then_some(self.epoch.0);
-        let start = Start { argv, env: environment(), log, primary };
+        let mut env = environment();
+        env.retain(|(name, _)| !(self.has_password && name == "PGPASSWORD"));
+        let start = Start { argv, env, log, primary };
         self.guard.start(start, self.until).await.map_err(|error| error.to_string())
     }
 

@@ -224,18 +224,12 @@ impl Local {
             return Err(Failure::TooLate);
         }
         let by = instant(order.until);
-        let below = Below { guard: &self.guard, epoch: order.epoch, until: order.until };
+        let has_password = self.settings.postgres.replication.password.is_some();
+        let below = Below { guard: &self.guard, epoch: order.epoch, until: order.until, has_password };
         let identity = || saved::identity(&order.saved).unwrap_or_default();
         match &order.op {
             Op::Look => Ok(()),
-            Op::Initdb => {
-                let allowed = crate::preflight::check_initdb(&self.settings, &self.directory);
-                allowed.map_err(|why| Failure::Other(why.to_string().into()))?;
-                self.check_volume()?;
-                saved::forget_mending(&self.settings.postgres.data_dir).map_err(unsaved)?;
-                let made = self.postgres.initdb(&identity(), by).await;
-                made.map(|()| self.plan_filling()).map_err(failure)
-            }
+            Op::Initdb => self.initdb(&identity(), by).await,
             Op::Clone(from) => self.copy(from, order, &identity()).await,
             Op::Rewind(from) => self.rewind(from, order).await,
             Op::SetAside => self.set_aside(order).await,
@@ -290,6 +284,19 @@ impl Local {
                 Ok(())
             }
         }
+    }
+
+    async fn initdb(
+        &self,
+        identity: &serde_json::Value,
+        by: primacy_postgres::Instant,
+    ) -> Result<(), Failure> {
+        let allowed = crate::preflight::check_initdb(&self.settings, &self.directory);
+        allowed.map_err(|why| Failure::Other(why.to_string().into()))?;
+        self.check_volume()?;
+        saved::forget_mending(&self.settings.postgres.data_dir).map_err(unsaved)?;
+        let made = self.postgres.initdb(identity, by).await;
+        made.map(|()| self.plan_filling()).map_err(failure)
     }
 
     /// Takes a new copy, of a standby that offers it or else of this primary.

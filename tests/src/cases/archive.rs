@@ -17,6 +17,8 @@ pub const CASES: &[Case] = &[
     Case::full("archive-rebuild-store", rebuild_store),
     Case::full("archive-duplicate", duplicate),
     Case::full("archive-restore-drill", restore_drill),
+    Case::full("archive-upgrade", upgrade),
+    Case::full("restore-on-new-host", new_host),
 ];
 
 /// Seconds allowed for the archive to catch up.
@@ -114,6 +116,52 @@ fn switchovers(cluster: &Cluster) -> Result<()> {
     archive.set_delay(0.5)?;
     archive.set_failing(false)?;
     assert_eq!(restored_rows(&archive, &backup, &[&b, &a])?, "7");
+    Ok(())
+}
+
+/// The released agent leaves a gap and skips a timeline in a failed promotion. Both are repaired after the upgrade.
+fn upgrade(cluster: &Cluster) -> Result<()> {
+    anyhow::ensure!(crate::postgres::major()? <= 15, "the released agent needs --postgres 14 or 15");
+    let archive = archive(cluster)?;
+    let released = crate::released::agent()?;
+    let [a, b] = cluster.nodes();
+    a.install_agent(&released)?;
+    b.install_agent(&released)?;
+    let marker = b.home().join("refuse-once");
+    b.configure(json!({"postgresql": {"pre_promote": format!("sh -c '! rm {}'", marker.display())}}));
+    cluster.start::<2>()?;
+    let backup = backup(&archive, &a)?;
+    archive.set_failing(true)?;
+    write(&a, 3)?;
+    recycle(&a, &b)?;
+    b.sh("touch refuse-once")?;
+    a.stop()?;
+    b.wait_ok("/primary")?;
+    a.start()?;
+    cluster.wait_healthy()?;
+    archive.set_failing(false)?;
+    assert!(write(&b, 2)?.starts_with("00000003"), "timeline 2 is skipped");
+    archive.flush(&b, TIMEOUT)?;
+    recycle(&b, &a)?;
+    assert_eq!(archive.restore(&backup)?.sql("SELECT count(*) FROM t")?, "0");
+    for node in [&a, &b] {
+        node.stop()?;
+        node.install_tested_agent()?;
+        node.start()?;
+        cluster.wait_healthy()?;
+    }
+    assert_eq!(restored_rows(&archive, &backup, &[&cluster.wait_healthy()?, &a, &b])?, "5");
+    Ok(())
+}
+
+/// A base backup starts without any directory of the member that it was taken from.
+fn new_host(cluster: &Cluster) -> Result<()> {
+    let [a] = cluster.start()?;
+    a.sql("CREATE TABLE t AS SELECT 7")?;
+    a.sh("pg_basebackup -c fast -D restored")?;
+    a.stop()?;
+    a.sh("mv data lost; mv data.run lost.run; pg_ctl start -D restored -l restored.log")?;
+    assert_eq!(a.sql("TABLE t")?, "7");
     Ok(())
 }
 

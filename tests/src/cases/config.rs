@@ -11,6 +11,7 @@ pub const CASES: &[Case] = &[
     Case::full("adopt-changes-nothing", adopt_changes_nothing),
     Case::full("settings-reach-successor", settings_reach_successor),
     Case::full("initdb-environment", initdb_environment),
+    Case::full("pgpassword-in-environment", pgpassword),
 ];
 
 const REWIND: &str = "user=rewinder password=lab-rewind dbname=postgres";
@@ -134,6 +135,16 @@ fn settings_reach_successor(c: &Cluster) -> Result<()> {
     a.wait_sql("SHOW work_mem", "7MB")?;
     b.sql("ALTER SYSTEM SET work_mem = '1MB'")?;
     b.wait_log("ALTER SYSTEM RESET work_mem")
+}
+
+/// The configured replication password takes precedence over the agent's environment.
+fn pgpassword(c: &Cluster) -> Result<()> {
+    let lines = ["local all all trust", "host replication all all scram-sha-256", "host all all all trust"];
+    c.configure(json!({ "postgresql": { "pg_hba": lines } }));
+    let [a, b] = c.nodes();
+    c.start::<1>()?;
+    let _agent = b.spawn(&["env", "PGPASSWORD=wrong", &b.program(), "agent", &b.config_file()])?;
+    a.wait_sql("SELECT state FROM pg_stat_replication WHERE application_name = 'h2'", "streaming")
 }
 
 /// A new cluster has the agent's locale and the bootstrap lines, and group access covers all files on all members.
