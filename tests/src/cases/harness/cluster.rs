@@ -124,8 +124,12 @@ impl Cluster {
 
     /// Requests a switchover and waits until `to` is the primary.
     pub fn switchover(&self, from: &Node, to: &Node) -> Result<()> {
-        let answer =
-            from.rest("POST", "/switchover", json!({ "leader": from.name(), "candidate": to.name() }))?;
+        // The leader notices a standby that has just connected at its next probe.
+        let answer = wait_for("the leader sees the candidate stream", TIMEOUT, || {
+            let request = json!({ "leader": from.name(), "candidate": to.name() });
+            let answer = from.rest("POST", "/switchover", request)?;
+            Ok(Some(answer).filter(|answer| !answer.text.contains("doesn't stream")))
+        })?;
         ensure!(answer.code == 200, "the switchover returned {}: {}", answer.code, answer.text);
         to.wait_ok("/primary")
     }
