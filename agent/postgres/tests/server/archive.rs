@@ -95,6 +95,8 @@ fn what_the_source_has_no_more_comes_from_the_archive_and_no_ghost_with_it() {
             b.postgres.stop(&b.runner, soon()).await.unwrap();
             a.followed_by(&[]).await;
             recycle(&a, &a.segment(b.found().await.position.lsn)).await;
+            // The leader's agent replaces an invalidated slot, which PostgreSQL 18 does not let a standby use.
+            a.postgres.keep_slots(&["b".to_owned()].into(), soon()).await.unwrap();
 
             // Somebody was promoted a little further on, and never elected.
             a.run_sql("CREATE TABLE t AS SELECT generate_series(1, 1000)").await;
