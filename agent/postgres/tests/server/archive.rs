@@ -297,7 +297,7 @@ fn nothing_is_archived_of_a_reign_before_its_place_is_known() {
             b.postgres.promote(2, soon()).await.unwrap();
             let waits = |count: usize| {
                 let log = fs::read_to_string(b.root.join("run/postgres.log")).unwrap();
-                log.matches("archiving is not configured").count() >= count
+                log.matches("archive_mode enabled, yet").count() >= count
             };
             until("the archiver has looked", || waits(1)).await;
             b.run_sql("SELECT pg_switch_wal()").await;

@@ -10,7 +10,7 @@ use std::process::Command;
 fn certificate(dir: &Path) -> [PathBuf; 2] {
     let files = ["server.crt", "server.key"].map(|name| dir.join(name));
     let mut openssl = Command::new("openssl");
-    openssl.args(["req", "-x509", "-nodes", "-days", "2", "-subj", "/CN=x"]);
+    openssl.args(["req", "-x509", "-nodes", "-days", "2", "-subj", "/CN=127.0.0.1"]);
     openssl.args(["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]);
     openssl
         .args(["-addext", "subjectAltName=IP:127.0.0.1", "-out"])
