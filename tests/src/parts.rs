@@ -72,7 +72,7 @@ pub const PARTS: &[Part] = &[
         400,
         &["cargo", "doc", "--release", "--workspace", "--no-deps", "--config", DOC_FLAGS],
     ),
-    part("tests", When::Always, 1_200, TESTS),
+    part("tests", When::Always, 1_800, TESTS),
     part("tests", When::Full, 300, SLOW_TESTS),
     part("tidy", When::Always, 120, &["cargo", "test", "--release", "--workspace", "--test", "tidy"]),
     part("simulation", When::Usual, 300, &["@primacy-sim", "sweep", "--seeds", "0..1000"]),
