@@ -1,26 +1,26 @@
 //! An agent's life: its parts are built in order, run until the node has stopped, and end within bounds.
 
-use crate::anew::Legacy;
-use crate::api::{self, Api, Door};
-use crate::board::Board;
+use crate::anew::ReexecState;
+use crate::api::{self, AcceptGate, Api};
+use crate::board::StatusHandle;
 use crate::cli::Code;
 use crate::clock::{BootClock, duration, now};
 use crate::config::{Settings, Source};
-use crate::instance::{self, Local};
+use crate::instance::{self, InstanceManager};
 use crate::journal::Journal;
-use crate::outside::Desk;
+use crate::outside::AgentIo;
 use crate::pause::{self, Pause};
-use crate::planned::Planner;
+use crate::planned::SwitchoverScheduler;
 use crate::reload::Reloader;
 use crate::restart::Restarts;
 use crate::store::directory::Directory;
 use crate::store::dynamic::{self, Section};
-use crate::store::mirror::{Mirror, Published, SharedLease};
+use crate::store::mirror::{CompatKeyWriter, Published, SharedLease};
 use crate::store::records::Paths;
 use crate::store::{EtcdStore, TRY, latency, upkeep};
 use crate::{member_addresses, patroni, place, preflight, service, telemetry};
 use anyhow::Context;
-use primacy_core::{Boot, Command, Node};
+use primacy_core::{Command, Incarnation, Node};
 use primacy_etcd::Client;
 use primacy_guard::kernel;
 use primacy_guard::server::Options;
@@ -69,7 +69,7 @@ pub async fn main(config: Option<&Path>) -> Code {
         Ok(End::Anew { board, etcd, listener }) => {
             // A signal may have come meanwhile.
             tokio::time::sleep(Duration::from_millis(1)).await;
-            let error = Legacy::of(&board, &etcd.borrow()).pass_on(listener);
+            let error = ReexecState::of(&board, &etcd.borrow()).pass_on(listener);
             eprintln!("primacy: could not start the agent anew: {error}");
             Code::NotDone
         }
@@ -82,7 +82,7 @@ enum End {
     /// Its node has stopped in order.
     Stopped,
     /// Another one shall go on in its place, by another configuration.
-    Anew { board: Board, etcd: watch::Receiver<primacy_etcd::Config>, listener: TcpListener },
+    Anew { board: StatusHandle, etcd: watch::Receiver<primacy_etcd::Config>, listener: TcpListener },
 }
 
 /// What an agent must have for itself on its host before it does anything.
@@ -95,7 +95,7 @@ struct Here {
 }
 
 impl Here {
-    async fn take(settings: &Settings, legacy: Option<&Legacy>) -> anyhow::Result<Here> {
+    async fn take(settings: &Settings, legacy: Option<&ReexecState>) -> anyhow::Result<Here> {
         place::check_user()?;
         kernel::check().map_err(anyhow::Error::msg)?;
         if !kernel::is_at_least(5, 8) {
@@ -130,7 +130,7 @@ impl Here {
 fn store(
     settings: &Settings,
     run_dir: &Path,
-    legacy: Option<&Legacy>,
+    legacy: Option<&ReexecState>,
 ) -> anyhow::Result<(watch::Receiver<primacy_etcd::Config>, Client)> {
     let cluster = upkeep::earlier(run_dir);
     let mut etcd = primacy_etcd::Config { try_timeout: TRY, cluster, ..settings.etcd.clone() };
@@ -166,10 +166,10 @@ async fn run(
     signals: [Signal; 3],
 ) -> anyhow::Result<End> {
     let [terminated, interrupted, hangup] = signals;
-    let legacy = Legacy::inherited();
+    let legacy = ReexecState::inherited();
     let Here { data_dir, run_dir, _lock, listener, tls } = Here::take(&settings, legacy.as_ref()).await?;
     let watched = try_watchdog(&settings, &data_dir, &run_dir);
-    let (board, commands) = Board::new();
+    let (board, commands) = StatusHandle::new();
     let directory = Directory::default();
     let (etcd, client) = store(&settings, &run_dir, legacy.as_ref())?;
     let paths = Paths { prefix: settings.prefix.clone() };
@@ -186,7 +186,8 @@ async fn run(
     let settings = Arc::new(settings);
     watch_people(&client, &paths, &settings, &board, &directory);
     let (store, published, mirror) = join_store(client, &paths, &settings, &board, &directory);
-    let local = Local::begin(settings.clone(), run_dir.clone(), board.clone(), directory.clone()).await?;
+    let local =
+        InstanceManager::begin(settings.clone(), run_dir.clone(), board.clone(), directory.clone()).await?;
     member_addresses::track(&settings, &board, &directory, local.postgres(), &run_dir);
     let (node, journal) = node(&settings, &local, &run_dir)?;
     let restarts = Restarts::begin(board.clone(), &run_dir);
@@ -226,13 +227,13 @@ async fn run(
     tokio::spawn(shut_down_on(terminated, interrupted, board.clone()));
 
     say_started(&settings);
-    let desk = Desk::new(board.clone(), directory, commands, journal, published, settings);
+    let desk = AgentIo::new(board.clone(), directory, commands, journal, published, settings);
     let exit = tokio::select! {
         exit = primacy_driver::run(node, &BootClock, &store, &local, &desk) => Some(exit),
         () = anew.notified() => None,
     };
     // In a pause PostgreSQL goes on.
-    desk.close(exit.as_ref().is_some_and(|exit| !exit.node.is_free_to_go())).await;
+    desk.close(exit.as_ref().is_some_and(|exit| !exit.node.may_detach())).await;
     // A store that doesn't take them lets the key expire.
     let _ = tokio::join!(timeout(LAST_WORDS, mirror), door.close());
     Ok(if exit.is_some() { End::Stopped } else { End::Anew { board, etcd, listener } })
@@ -243,15 +244,15 @@ fn join_store(
     client: Client,
     paths: &Paths,
     settings: &Settings,
-    board: &Board,
+    board: &StatusHandle,
     directory: &Directory,
 ) -> (EtcdStore, watch::Sender<Published>, JoinHandle<()>) {
     let (published, wanted) = watch::channel(Published {
-        member: patroni::member(&board.look(), settings, now()),
+        member: patroni::member(&board.lock(), settings, now()),
         ..Published::default()
     });
     let (lease, me) = (SharedLease::default(), settings.name.clone());
-    let mirror = Mirror {
+    let mirror = CompatKeyWriter {
         client: client.clone(),
         paths: paths.clone(),
         me: me.clone(),
@@ -270,7 +271,7 @@ fn join_store(
 }
 
 /// Goes on where the agent before this one has left off, if there was one, and lets requests in.
-async fn take_up(legacy: Option<Legacy>, board: Board, door: Door) {
+async fn take_up(legacy: Option<ReexecState>, board: StatusHandle, door: AcceptGate) {
     if let Some(legacy) = legacy {
         legacy.is_taken_up(&board).await;
         if legacy.stopping {
@@ -287,7 +288,13 @@ fn say_started(settings: &Settings) {
 }
 
 /// Has planned switchovers begun in time, and pauses begin and end, for as long as the runtime lives.
-fn watch_people(client: &Client, paths: &Paths, settings: &Settings, board: &Board, directory: &Directory) {
+fn watch_people(
+    client: &Client,
+    paths: &Paths,
+    settings: &Settings,
+    board: &StatusHandle,
+    directory: &Directory,
+) {
     let (client, paths, board, directory) = (client.clone(), paths.clone(), board.clone(), directory.clone());
     let pauses = Pause {
         client: client.clone(),
@@ -295,14 +302,18 @@ fn watch_people(client: &Client, paths: &Paths, settings: &Settings, board: &Boa
         directory: directory.clone(),
         board: board.clone(),
     };
-    let planner = Planner { client, paths, me: settings.name.clone(), board, directory };
+    let planner = SwitchoverScheduler { client, paths, me: settings.name.clone(), board, directory };
     tokio::spawn(pauses.run(settings.core.paused));
     tokio::spawn(planner.run());
 }
 
 /// The node with what it had written down in its last life, and the journal of its new one.
-fn node(settings: &Settings, local: &Local, run_dir: &Path) -> anyhow::Result<(Node, Option<Journal>)> {
-    let boot = Boot(draw()?);
+fn node(
+    settings: &Settings,
+    local: &InstanceManager,
+    run_dir: &Path,
+) -> anyhow::Result<(Node, Option<Journal>)> {
+    let boot = Incarnation(draw()?);
     let saved = local.saved()?;
     let machine = crate::machine::here(run_dir)?;
     let config = Arc::new(primacy_core::Config { machine, ..settings.core.clone() });
@@ -322,12 +333,12 @@ fn try_watchdog(settings: &Settings, data_dir: &Path, run_dir: &Path) -> Result<
 }
 
 /// Without a device that is required this member isn't elected, until its agent is started again.
-fn go_by_watchdog(settings: &mut Settings, board: &Board, tried: Result<(), String>) {
+fn go_by_watchdog(settings: &mut Settings, board: &StatusHandle, tried: Result<(), String>) {
     let Err(why) = tried else { return };
     if settings.watchdog.take().is_some_and(|wish| wish.required) {
         tracing::error!(why, "the watchdog that is required can't be used: this member won't be elected");
         settings.core.priority = 0;
-        board.look().watchdog_failed = true;
+        board.lock().watchdog_failed = true;
     } else {
         tracing::warn!(why, "no watchdog stands behind the guard");
     }
@@ -379,7 +390,7 @@ pub fn draw() -> anyhow::Result<u64> {
 }
 
 /// The first signal asks for an orderly end; more change nothing.
-async fn shut_down_on(mut terminated: Signal, mut interrupted: Signal, board: Board) {
+async fn shut_down_on(mut terminated: Signal, mut interrupted: Signal, board: StatusHandle) {
     loop {
         tokio::select! {
             _ = terminated.recv() => {}
@@ -389,9 +400,9 @@ async fn shut_down_on(mut terminated: Signal, mut interrupted: Signal, board: Bo
     }
 }
 
-fn shut_down(board: &Board) {
+fn shut_down(board: &StatusHandle) {
     tracing::info!("asked to stop");
     service::stops();
-    board.look().stopping = true;
-    board.order(Command::Shutdown);
+    board.lock().stopping = true;
+    board.send(Command::Shutdown);
 }

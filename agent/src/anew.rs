@@ -1,7 +1,7 @@
 //! An agent puts a new one in its own place, in the same process, to go by another configuration. PostgreSQL goes on meanwhile, as it
 //! does when an agent dies; and REST's socket stays open, so that a health check waits for a moment instead of failing.
 
-use crate::board::Board;
+use crate::board::StatusHandle;
 use crate::clock::now;
 use primacy_core::{Node, Role};
 use primacy_postgres::format;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use std::{env, fs, io, process};
 use tokio::time::{sleep, timeout};
 
-/// The variable of the environment that has the [`Legacy`].
+/// The variable of the environment that has the [`ReexecState`].
 const VARIABLE: &str = "_PRIMACY_LEGACY";
 
 /// For so long requests wait until the new agent knows what it is. A primary may need this member's promise.
@@ -24,7 +24,7 @@ const LOOK: Duration = Duration::from_millis(2);
 
 /// What the next agent is told. It gets REST's socket as its standard input.
 #[derive(Serialize, Deserialize)]
-pub struct Legacy {
+pub struct ReexecState {
     /// Commands that the agent runs see the variable, too, and aren't meant.
     process: u32,
     /// Members of etcd that were discovered.
@@ -35,11 +35,11 @@ pub struct Legacy {
     pub stopping: bool,
 }
 
-impl Legacy {
+impl ReexecState {
     /// Of this agent.
-    pub fn of(board: &Board, etcd: &primacy_etcd::Config) -> Legacy {
-        let seen = board.look();
-        Legacy {
+    pub fn of(board: &StatusHandle, etcd: &primacy_etcd::Config) -> ReexecState {
+        let seen = board.lock();
+        ReexecState {
             process: process::id(),
             etcd: etcd.others.iter().flatten().map(ToString::to_string).collect(),
             led: seen.node.as_ref().is_some_and(|node| node.lease().is_some()),
@@ -58,8 +58,8 @@ impl Legacy {
     }
 
     /// That of the agent before this one, if there was one in this process.
-    pub fn inherited() -> Option<Legacy> {
-        let legacy: Legacy = format::decode(env::var(VARIABLE).ok()?.as_bytes())
+    pub fn inherited() -> Option<ReexecState> {
+        let legacy: ReexecState = format::decode(env::var(VARIABLE).ok()?.as_bytes())
             .inspect_err(|error| tracing::warn!("{VARIABLE} is ignored: {error}"))
             .ok()?;
         (legacy.process == process::id()).then_some(legacy)
@@ -76,11 +76,11 @@ impl Legacy {
     }
 
     /// Ends when the node has found its role again, or that takes too long.
-    pub async fn is_taken_up(&self, board: &Board) {
+    pub async fn is_taken_up(&self, board: &StatusHandle) {
         let knows =
             |node: &Node| if self.led { node.is_primary(now()) } else { *node.role() != Role::Starting };
         let known = async {
-            while !board.look().node.as_ref().is_some_and(knows) {
+            while !board.lock().node.as_ref().is_some_and(knows) {
                 sleep(LOOK).await;
             }
         };

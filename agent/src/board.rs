@@ -1,7 +1,7 @@
 //! What the REST interface and the mirror see of the node, and how commands reach it.
 
 use crate::events::Events;
-use crate::instance::progress::Shown;
+use crate::instance::progress::ProgressReport;
 use crate::restart::Scheduled;
 use primacy_core::effect::Reply;
 use primacy_core::{Command, Lsn, Node, Time};
@@ -13,14 +13,14 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 /// Shared by all parts of the agent.
 #[derive(Clone)]
-pub struct Board {
+pub struct StatusHandle {
     /// See [`Events`].
     pub events: Events,
     /// How often somebody has asked for the configuration to be read again.
     pub reloads: watch::Sender<u64>,
     /// How often it was.
     pub reloaded: watch::Sender<u64>,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<StatusSnapshot>>,
     commands: mpsc::UnboundedSender<(Command, oneshot::Sender<Reply>)>,
 }
 
@@ -29,7 +29,7 @@ pub type Notes = BTreeMap<String, Value>;
 
 /// The node as it was after its last input, and what PostgreSQL says beyond what the core needs.
 #[derive(Clone, Default)]
-pub struct Seen {
+pub struct StatusSnapshot {
     /// None before the first input.
     pub node: Option<Node>,
     /// When that input came.
@@ -37,7 +37,7 @@ pub struct Seen {
     /// What is being done to PostgreSQL, in Patroni's words.
     pub activity: Option<&'static str>,
     /// How far that has come, if it takes long.
-    pub progress: Option<Shown>,
+    pub progress: Option<ProgressReport>,
     /// See [`Details`].
     pub details: Details,
     /// Whose commits don't wait for standbys, though the mode says so.
@@ -61,7 +61,7 @@ pub struct Seen {
     pub stopping: bool,
 }
 
-impl Seen {
+impl StatusSnapshot {
     /// What waits for a restart, if something does.
     pub fn waits_for_restart(&self) -> Option<&Value> {
         self.pending_restart.as_ref().filter(|settings| !settings.is_null())
@@ -94,12 +94,12 @@ pub struct Details {
 /// Commands on their way to the node.
 pub type Commands = mpsc::UnboundedReceiver<(Command, oneshot::Sender<Reply>)>;
 
-impl Board {
+impl StatusHandle {
     /// An empty board, and the other end of its commands.
-    pub fn new() -> (Board, Commands) {
+    pub fn new() -> (StatusHandle, Commands) {
         let (commands, receiver) = mpsc::unbounded_channel();
         (
-            Board {
+            StatusHandle {
                 events: Events::default(),
                 reloads: watch::Sender::default(),
                 reloaded: watch::Sender::default(),
@@ -111,12 +111,12 @@ impl Board {
     }
 
     /// A look at it. Never held over an await.
-    pub fn look(&self) -> MutexGuard<'_, Seen> {
+    pub fn lock(&self) -> MutexGuard<'_, StatusSnapshot> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Wants the configuration to be read again, and returns the number of this request.
-    pub fn ask_for_reload(&self) -> u64 {
+    pub fn request_reload(&self) -> u64 {
         let mut request = 0;
         self.reloads.send_modify(|requests| {
             *requests += 1;
@@ -133,7 +133,7 @@ impl Board {
     }
 
     /// Gives the node a command that isn't answered.
-    pub fn order(&self, command: Command) {
+    pub fn send(&self, command: Command) {
         // Nobody takes it only when the agent ends.
         let _ = self.commands.send((command, oneshot::channel().0));
     }

@@ -57,9 +57,9 @@ impl Callbacks {
     pub fn see(&self, node: &Node, now: Time) {
         if node.is_restarting() {
             // Only that is told, once it is done.
-        } else if node.leads(now) {
+        } else if node.is_leader(now) {
             self.enter(State::Primary);
-        } else if !matches!(node.role(), Role::Primary(_)) || !node.awaits_beat() {
+        } else if !matches!(node.role(), Role::Primary(_)) || !node.awaits_heartbeat() {
             let follows = matches!(node.instance(), Instance::Standby { .. });
             self.enter(if follows { State::Replica } else { State::Down });
         }

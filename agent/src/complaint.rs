@@ -9,7 +9,7 @@ const EVERY: Span = Span::secs(60);
 
 /// Something that is said again and again.
 #[derive(Default)]
-pub struct Complaint(RefCell<Option<Said>>);
+pub struct LogRateLimiter(RefCell<Option<Said>>);
 
 struct Said {
     what: String,
@@ -17,7 +17,7 @@ struct Said {
     since: u32,
 }
 
-impl Complaint {
+impl LogRateLimiter {
     /// How often it was swallowed since it was last said, if it is to be said now.
     pub fn is_due(&self, now: Time, what: &str) -> Option<u32> {
         let what: String = what.chars().filter(|letter| !letter.is_ascii_digit()).collect();
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn the_same_is_said_once_a_minute_with_its_number() {
-        let (complaint, at) = (Complaint::default(), |seconds| Time(1) + Span::secs(seconds));
+        let (complaint, at) = (LogRateLimiter::default(), |seconds| Time(1) + Span::secs(seconds));
         assert_eq!(complaint.is_due(at(0), "no"), Some(0));
         assert_eq!((complaint.is_due(at(1), "no"), complaint.is_due(at(59), "no")), (None, None));
         assert_eq!(complaint.is_due(at(60), "no"), Some(2));

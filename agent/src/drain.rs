@@ -11,16 +11,16 @@ const WAITING_MAX: usize = 4_096;
 
 /// Takes lines for one place. Clones share it.
 #[derive(Clone)]
-pub struct Drain {
+pub struct NonBlockingWriter {
     lines: SyncSender<Vec<u8>>,
     dropped: Arc<AtomicU64>,
     written: Arc<AtomicU64>,
     sent: Arc<AtomicU64>,
 }
 
-impl Drain {
+impl NonBlockingWriter {
     /// Writes lines to `sink` on a thread of its own.
-    pub fn new(name: &str, sink: impl Write + Send + 'static) -> std::io::Result<Drain> {
+    pub fn new(name: &str, sink: impl Write + Send + 'static) -> std::io::Result<NonBlockingWriter> {
         let (lines, waiting) = sync_channel(WAITING_MAX);
         let (written, dropped) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
         let counters = (written.clone(), dropped.clone());
@@ -28,7 +28,7 @@ impl Drain {
             .name(name.to_owned())
             .stack_size(64 << 10)
             .spawn(move || pour(&waiting, sink, &counters.0, &counters.1))?;
-        Ok(Drain { lines, dropped, written, sent: Arc::default() })
+        Ok(NonBlockingWriter { lines, dropped, written, sent: Arc::default() })
     }
 
     /// Takes a line, or counts it as dropped if too many wait.
@@ -70,7 +70,7 @@ mod tests {
     #[test]
     fn what_finds_no_room_is_counted() {
         let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux");
-        let drain = Drain::new("test", full).unwrap();
+        let drain = NonBlockingWriter::new("test", full).unwrap();
         drain.send(b"a line\n".to_vec());
         drain.flush(Duration::from_secs(20));
         assert_eq!(drain.dropped(), 1);

@@ -58,17 +58,17 @@ impl Default for Events {
 
 impl Events {
     /// Tells a fact of the node's.
-    pub fn fact(&self, event: &Event) {
+    pub fn emit_core(&self, event: &Event) {
         let (kind, fields) = match serde_json::to_value(event) {
             Ok(Value::Object(tagged)) => tagged.into_iter().next().unwrap_or_default(),
             Ok(Value::String(kind)) => (kind, Value::Object(Map::new())),
             Ok(_) | Err(_) => return,
         };
-        self.tell(&kind, event, &fields);
+        self.emit(&kind, event, &fields);
     }
 
     /// Tells what the node's facts don't say.
-    pub fn tell(&self, kind: &str, sentence: &impl Display, fields: &impl Serialize) {
+    pub fn emit(&self, kind: &str, sentence: &impl Display, fields: &impl Serialize) {
         let is_progress = kind == PROGRESS;
         let mut kept = self.kept();
         let id = kept.last + 1;
@@ -174,8 +174,8 @@ mod tests {
     #[tokio::test(flavor = "current_thread")]
     async fn facts_are_told_with_their_sentence_and_fields() {
         let events = Events::default();
-        events.fact(&Event::Leads { epoch: Epoch(2), fork: Position { epoch: Epoch(1), lsn: Lsn(96) } });
-        events.fact(&Event::Stopped);
+        events.emit_core(&Event::Leads { epoch: Epoch(2), fork: Position { epoch: Epoch(1), lsn: Lsn(96) } });
+        events.emit_core(&Event::Stopped);
         let lines = listen(&events, None).next().await.expect("not too slow").expect("two lines");
         let lines: Vec<Value> = lines.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         let first = lines[0]["id"].as_u64().expect("a number");
@@ -194,15 +194,15 @@ mod tests {
     #[tokio::test(flavor = "current_thread")]
     async fn a_listener_hears_what_was_and_what_comes_until_the_end() {
         let events = Events::default();
-        events.tell("a", &"1", &json!({}));
+        events.emit("a", &"1", &json!({}));
         let mut listener = listen(&events, None);
         assert_eq!(kinds(listener.next().await.expect("not too slow")), [("a".into(), "1".into())]);
         let (told, heard) = (events.clone(), tokio::spawn(async move { (listener.next().await, listener) }));
         tokio::task::yield_now().await;
-        told.tell("b", &"2", &json!({}));
+        told.emit("b", &"2", &json!({}));
         let (next, mut listener) = heard.await.expect("it ends");
         assert_eq!(kinds(next.expect("not too slow")), [("b".into(), "2".into())]);
-        events.tell("c", &"3", &json!({}));
+        events.emit("c", &"3", &json!({}));
         events.close();
         assert_eq!(kinds(listener.next().await.expect("not too slow")), [("c".into(), "3".into())]);
         assert_eq!(listener.next().await, Ok(None));
@@ -214,15 +214,15 @@ mod tests {
     #[tokio::test(flavor = "current_thread")]
     async fn who_falls_behind_what_is_kept_is_cut_off_and_may_come_back() {
         let events = Events::default();
-        events.tell("a", &"first", &json!({}));
+        events.emit("a", &"first", &json!({}));
         let mut slow = listen(&events, None);
         let heard = slow.next().await;
         let first = events.kept().last;
         assert_eq!(kinds(heard.expect("not too slow")).len(), 1);
-        (0..KEPT_MAX).for_each(|_| events.tell("b", &"more", &json!({})));
+        (0..KEPT_MAX).for_each(|_| events.emit("b", &"more", &json!({})));
         // What it has heard is gone, what follows is there.
         assert_eq!(kinds(slow.next().await.expect("just in time")).len(), KEPT_MAX);
-        (0..=KEPT_MAX).for_each(|_| events.tell("b", &"more", &json!({})));
+        (0..=KEPT_MAX).for_each(|_| events.emit("b", &"more", &json!({})));
         assert_eq!(slow.next().await, Err(TooSlow));
         let last = events.kept().last;
         for (since, expected) in [(first, KEPT_MAX), (last - 3, 3), (last + 3, KEPT_MAX), (0, KEPT_MAX)] {
@@ -234,10 +234,10 @@ mod tests {
     #[tokio::test(flavor = "current_thread")]
     async fn a_long_copy_leaves_the_other_events_where_they_are() {
         let events = Events::default();
-        events.tell("a", &"first", &json!({}));
+        events.emit("a", &"first", &json!({}));
         let mut listener = listen(&events, None);
         assert_eq!(kinds(listener.next().await.expect("not too slow")).len(), 1);
-        (0..=KEPT_MAX).for_each(|percent| events.tell(PROGRESS, &percent, &json!({})));
+        (0..=KEPT_MAX).for_each(|percent| events.emit(PROGRESS, &percent, &json!({})));
         let newest = ("progress".to_owned(), KEPT_MAX.to_string());
         let missed_nothing_else = kinds(listener.next().await.expect("only old progress is gone"));
         let all = kinds(listen(&events, None).next().await.expect("not too slow"));

@@ -2,13 +2,13 @@
 
 use crate::cli::http::{Error, over, send};
 use crate::clock::now;
-use crate::complaint::Complaint;
+use crate::complaint::LogRateLimiter;
 use crate::config::Rest;
-use crate::silence::Places;
+use crate::silence::DnsCache;
 use futures_util::FutureExt as _;
 use futures_util::future::{LocalBoxFuture, ready};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use primacy_core::{Command, Epoch, Lsn, Name, Nonce, Plea, Promise, Span, Time};
+use primacy_core::{Command, Epoch, FailsafeGrant, FailsafeRequest, Lsn, Name, Nonce, Span, Time};
 use primacy_postgres::format;
 use primacy_tls::Client;
 use serde::{Deserialize, Serialize};
@@ -67,7 +67,7 @@ struct Ways {
     scope: String,
     rest: Rest,
     tls: Result<Client, primacy_tls::Error>,
-    places: Rc<Places>,
+    places: Rc<DnsCache>,
 }
 
 /// What is asked of a member.
@@ -75,34 +75,34 @@ struct Ways {
 struct Asked {
     /// Not before this time; none while it is being asked.
     again: Option<Time>,
-    complaint: Complaint,
+    complaint: LogRateLimiter,
 }
 
 /// Questions under way.
-pub struct Pleas {
+pub struct FailsafeClient {
     ways: Rc<Ways>,
     asked: RefCell<BTreeMap<Name, Asked>>,
     answers: RefCell<FuturesUnordered<LocalBoxFuture<'static, Answer>>>,
 }
 
 /// From whom, and when it was asked; or why it doesn't promise.
-type Answer = (Name, Result<Promise, String>);
+type Answer = (Name, Result<FailsafeGrant, String>);
 
-impl Pleas {
+impl FailsafeClient {
     /// None yet.
-    pub fn new(scope: &str, rest: Rest, places: Rc<Places>) -> Pleas {
+    pub fn new(scope: &str, rest: Rest, places: Rc<DnsCache>) -> FailsafeClient {
         // Read here: the loop that keeps the lease doesn't wait for files.
         let tls = Client::new(rest.ask.clone(), rest.check, "http/1.1");
         let ways = Rc::new(Ways { scope: scope.to_owned(), rest, tls, places });
-        Pleas { ways, asked: RefCell::default(), answers: RefCell::default() }
+        FailsafeClient { ways, asked: RefCell::default(), answers: RefCell::default() }
     }
 
     /// Waits until there is somebody to ask, asks, and says who has promised. `address` is where a member's REST interface is.
     pub async fn promised(
         &self,
-        plea: impl Fn() -> Option<Plea>,
+        plea: impl Fn() -> Option<FailsafeRequest>,
         address: impl Fn(&Name) -> Option<String>,
-    ) -> Promise {
+    ) -> FailsafeGrant {
         loop {
             if let Some(promise) = self.answer().await {
                 return promise;
@@ -120,8 +120,8 @@ impl Pleas {
         self.asked.borrow().get(member).is_none_or(|asked| asked.again.is_some_and(|again| now() >= again))
     }
 
-    fn ask(&self, plea: &Plea, member: Name, address: String) {
-        let Plea { epoch, nonce, ttl, end, .. } = *plea;
+    fn ask(&self, plea: &FailsafeRequest, member: Name, address: String) {
+        let FailsafeRequest { epoch, nonce, ttl, end, .. } = *plea;
         let (scope, name) = (self.ways.scope.clone(), member.clone());
         let request = Request { scope, member: name, epoch, nonce, ttl, end };
         self.asked.borrow_mut().entry(member.clone()).or_default().again = None;
@@ -129,13 +129,13 @@ impl Pleas {
         let answer = async move {
             let answer = timeout(PATIENCE, ways.ask(&address, &request)).await;
             let promise = answer.unwrap_or_else(|_| Err(format!("no answer from {address} in time")));
-            (member.clone(), promise.map(|asked| Promise { member, epoch, asked }))
+            (member.clone(), promise.map(|asked| FailsafeGrant { member, epoch, asked }))
         };
         self.answers.borrow_mut().push(answer.boxed_local());
     }
 
     /// The next promise; none after a while.
-    async fn answer(&self) -> Option<Promise> {
+    async fn answer(&self) -> Option<FailsafeGrant> {
         let mut pause = pin!(sleep(PAUSE));
         poll_fn(|cx| {
             while let Poll::Ready(Some((member, answer))) = self.answers.borrow_mut().poll_next_unpin(cx) {
@@ -148,7 +148,7 @@ impl Pleas {
         .await
     }
 
-    fn note(&self, member: &Name, answer: Result<Promise, String>) -> Option<Promise> {
+    fn note(&self, member: &Name, answer: Result<FailsafeGrant, String>) -> Option<FailsafeGrant> {
         let mut all = self.asked.borrow_mut();
         let asked = all.entry(member.clone()).or_default();
         let pause = if answer.is_ok() { Span::ZERO } else { AGAIN };
@@ -218,11 +218,16 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
-    const PLEA: Plea =
-        Plea { epoch: Epoch(2), nonce: Nonce(7), ttl: Span::secs(5), end: Lsn(9), members: Vec::new() };
+    const PLEA: FailsafeRequest = FailsafeRequest {
+        epoch: Epoch(2),
+        nonce: Nonce(7),
+        ttl: Span::secs(5),
+        end: Lsn(9),
+        members: Vec::new(),
+    };
 
     fn request(member: &str) -> Request {
-        let Plea { epoch, nonce, ttl, end, .. } = PLEA;
+        let FailsafeRequest { epoch, nonce, ttl, end, .. } = PLEA;
         Request { scope: "x".into(), member: member.into(), epoch, nonce, ttl, end }
     }
 
@@ -243,11 +248,11 @@ mod tests {
     }
 
     /// What comes of asking `b`, who answers so, for a while; and how often it was asked.
-    async fn asks(deaf: usize, code: u16, body: &str) -> (Option<Promise>, usize) {
+    async fn asks(deaf: usize, code: u16, body: &str) -> (Option<FailsafeGrant>, usize) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
-        let pleas = Pleas::new("x", api("").settings.rest.clone(), Rc::default());
-        let plea = || Some(Plea { members: vec!["b".into()], ..PLEA });
+        let pleas = FailsafeClient::new("x", api("").settings.rest.clone(), Rc::default());
+        let plea = || Some(FailsafeRequest { members: vec!["b".into()], ..PLEA });
         let asked = Cell::new(0);
         let promise = tokio::select! {
             () = answers(&listener, deaf, code, body, &asked) => unreachable!(),

@@ -3,9 +3,9 @@
 
 pub mod reader;
 
-use crate::drain::Drain;
+use crate::drain::NonBlockingWriter;
 use primacy_core::journal::CORE_VERSION;
-use primacy_core::{Boot, Config, Event, Input, Node, Time};
+use primacy_core::{Config, Event, Incarnation, Input, Node, Time};
 use primacy_postgres::format;
 use serde_json::json;
 use std::cell::Cell;
@@ -18,7 +18,7 @@ const FILE_BYTES_MAX: u64 = 32 << 20;
 
 /// See the [module](self).
 pub struct Journal {
-    drain: Drain,
+    drain: NonBlockingWriter,
     dropped: Cell<u64>,
     /// Since the last line that says all of the node.
     bytes: Cell<u64>,
@@ -29,11 +29,14 @@ impl Journal {
     pub fn open(
         path: &Path,
         config: &Config,
-        boot: Boot,
+        boot: Incarnation,
         saved: &impl serde::Serialize,
     ) -> std::io::Result<Journal> {
-        let journal =
-            Journal { drain: Drain::new("journal", Ring::open(path)?)?, dropped: 0.into(), bytes: 0.into() };
+        let journal = Journal {
+            drain: NonBlockingWriter::new("journal", Ring::open(path)?)?,
+            dropped: 0.into(),
+            bytes: 0.into(),
+        };
         let mut line = header();
         line["start"] = json!({"boot": boot, "config": config, "saved": saved});
         journal.write(&line);

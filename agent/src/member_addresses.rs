@@ -3,7 +3,7 @@
 //! A member may connect from another address than it advertises, so each one also publishes the local addresses that its
 //! routing table selects for the others. Host names are resolved here: in `pg_hba.conf` they would need reverse DNS.
 
-use crate::board::Board;
+use crate::board::StatusHandle;
 use crate::clock::duration;
 use crate::config::Settings;
 use crate::store::directory::{Directory, Member};
@@ -71,7 +71,7 @@ impl Peer {
 
 struct Tracker {
     settings: Arc<Settings>,
-    board: Board,
+    board: StatusHandle,
     directory: Directory,
     postgres: Postgres,
     cache: PathBuf,
@@ -81,7 +81,7 @@ struct Tracker {
 /// Gives `postgres` the cached addresses, and keeps them current for as long as the runtime lives.
 pub fn track(
     settings: &Arc<Settings>,
-    board: &Board,
+    board: &StatusHandle,
     directory: &Directory,
     postgres: Postgres,
     run_dir: &Path,
@@ -97,18 +97,18 @@ pub fn track(
 
 impl Tracker {
     async fn run(mut self) {
-        let changed = self.directory.look().member_changed.clone();
+        let changed = self.directory.lock().member_changed.clone();
         let (mut applied, mut cached, mut failed) = (None, Vec::new(), false);
         loop {
             let _ = timeout(REFRESH, changed.notified()).await;
-            let members = self.directory.look().members.clone();
+            let members = self.directory.lock().members.clone();
             if members.is_empty() {
                 // Not even this member's key has been read from etcd.
                 continue;
             }
             self.update(&members).await;
             let (addresses, sources) = (self.addresses(), self.own_sources());
-            self.board.look().source_addresses = sources;
+            self.board.lock().source_addresses = sources;
             if applied.as_ref() != Some(&addresses) {
                 self.postgres.set_member_addresses(addresses.clone());
                 let result = self.postgres.admit_members().await;
@@ -137,7 +137,7 @@ impl Tracker {
             self.known.insert(name.clone(), peer);
         }
         // A standby keeps replicating while its agent is stopped in a pause or cannot reach etcd.
-        if !self.board.look().node.as_ref().is_some_and(Node::is_paused) {
+        if !self.board.lock().node.as_ref().is_some_and(Node::is_paused) {
             let grace = duration(self.settings.slots.member_ttl.max(self.settings.core.ttl));
             self.known.retain(|_, peer| peer.seen.elapsed() < grace);
         }

@@ -1,21 +1,21 @@
 //! The driver's view of everybody else: log, journal, board, mirror, operators.
 
-use crate::board::{Board, Commands};
+use crate::board::{Commands, StatusHandle};
 use crate::callbacks::Callbacks;
 use crate::clock::now;
-use crate::complaint::Complaint;
+use crate::complaint::LogRateLimiter;
 use crate::config::Settings;
-use crate::failsafe::Pleas;
+use crate::failsafe::FailsafeClient;
 use crate::journal::Journal;
 use crate::peers::Peers;
-use crate::silence::Places;
+use crate::silence::DnsCache;
 use crate::store::directory::Directory;
 use crate::store::mirror::Published;
 use crate::{patroni, telemetry};
 use primacy_core::effect::Reply;
 use primacy_core::instance::Op;
-use primacy_core::{Command, Contact, Event, Input, Name, Node, Promise, RequestId, Time};
-use primacy_driver::Outside;
+use primacy_core::{Command, Event, FailsafeGrant, Input, Name, Node, ProbeResult, RequestId, Time};
+use primacy_driver::ExternalIo;
 use serde_json::json;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -26,11 +26,11 @@ use std::task::Poll;
 use tokio::sync::{oneshot, watch};
 
 /// See the [module](self).
-pub struct Desk {
-    board: Board,
+pub struct AgentIo {
+    board: StatusHandle,
     directory: Directory,
-    places: Rc<Places>,
-    pleas: Pleas,
+    places: Rc<DnsCache>,
+    pleas: FailsafeClient,
     peers: Peers,
     commands: RefCell<Commands>,
     waiting: RefCell<BTreeMap<RequestId, oneshot::Sender<Reply>>>,
@@ -40,31 +40,31 @@ pub struct Desk {
     callbacks: Callbacks,
     settings: Arc<Settings>,
     /// Orders that fail are given again for as long as it takes.
-    failures: Complaint,
+    failures: LogRateLimiter,
     /// With a slow etcd, failsafe mode bridges every heartbeat.
-    failsafe_entries: Complaint,
+    failsafe_entries: LogRateLimiter,
 }
 
-impl Desk {
+impl AgentIo {
     /// The desk of an agent.
     pub fn new(
-        board: Board,
+        board: StatusHandle,
         directory: Directory,
         commands: Commands,
         journal: Option<Journal>,
         published: watch::Sender<Published>,
         settings: Arc<Settings>,
-    ) -> Desk {
+    ) -> AgentIo {
         let (waiting, last_request) = (RefCell::default(), Cell::new(0));
-        let (commands, failures) = (RefCell::new(commands), Complaint::default());
+        let (commands, failures) = (RefCell::new(commands), LogRateLimiter::default());
         let reloaded = board.reloaded.subscribe();
-        let places = Rc::new(Places::default());
+        let places = Rc::new(DnsCache::default());
         let callbacks = Callbacks::start(settings.callbacks.clone(), &settings.scope, reloaded);
-        Desk {
+        AgentIo {
             peers: Peers::new(board.clone(), directory.clone(), Arc::clone(&settings), Rc::clone(&places)),
             board,
             directory,
-            pleas: Pleas::new(&settings.scope, settings.rest.clone(), Rc::clone(&places)),
+            pleas: FailsafeClient::new(&settings.scope, settings.rest.clone(), Rc::clone(&places)),
             places,
             commands,
             waiting,
@@ -74,13 +74,13 @@ impl Desk {
             callbacks,
             settings,
             failures,
-            failsafe_entries: Complaint::default(),
+            failsafe_entries: LogRateLimiter::default(),
         }
     }
 
     /// Tells it if the role is another one.
     fn tell_role(&self, before: Option<&Node>, node: &Node) {
-        let (before, role) = (before.map(|node| node.role().word()), node.role().word());
+        let (before, role) = (before.map(|node| node.role().label()), node.role().label());
         if before == Some(role) {
             return;
         }
@@ -88,12 +88,12 @@ impl Desk {
             Some(before) => format!("is {role}, was {before}"),
             None => format!("is {role}"),
         };
-        self.board.events.tell("role", &sentence, &json!({"role": role, "before": before}));
+        self.board.events.emit("role", &sentence, &json!({"role": role, "before": before}));
     }
 
     /// Publishes the member's state, as far as it changed.
     fn publish(&self, node: &Node, now: Time) {
-        let seen = self.board.look();
+        let seen = self.board.lock();
         let member = patroni::member(&seen, &self.settings, now);
         let notes = seen.notes.clone();
         drop(seen);
@@ -119,17 +119,17 @@ impl Desk {
     }
 }
 
-impl Outside for Desk {
+impl ExternalIo for AgentIo {
     fn tell(&self, now: Time, event: &Event) {
         // Only what is tried for as long as it takes: whoever stops or promotes fails once.
-        let known = matches!(event, Event::Failed { op, .. } if op.may_wait() || *op == Op::StartInPlace)
+        let known = matches!(event, Event::Failed { op, .. } if op.is_deferrable() || *op == Op::StartInPlace)
             && self.failures.is_due(now, &event.to_string()).is_none();
         let repeated =
             *event == Event::LivesOnPromises && self.failsafe_entries.is_due(now, "failsafe").is_none();
         if !known && !repeated {
-            telemetry::tell(event);
+            telemetry::log_event(event);
         }
-        self.board.events.fact(event);
+        self.board.events.emit_core(event);
         if let Some(journal) = &self.journal {
             journal.event(now, event);
         }
@@ -159,16 +159,17 @@ impl Outside for Desk {
         (request, command)
     }
 
-    async fn contact(&self) -> Contact {
+    async fn contact(&self) -> ProbeResult {
         let leader = self.places.contact(|| {
-            let doubt = self.board.look().node.as_ref()?.doubts(now())?;
-            let holder = self.directory.look().last_seen.get(doubt.holder.as_str())?.clone();
+            let doubt = self.board.lock().node.as_ref()?.probe_target(now())?;
+            let holder = self.directory.lock().last_seen.get(doubt.holder.as_str())?.clone();
             Some((doubt.epoch, holder))
         });
         // A query to a silent leader must not be cancelled: that would delay the failover.
         let successor = async {
             let contact = self.peers.successor().await;
-            let doubts = self.board.look().node.as_ref().is_some_and(|node| node.doubts(now()).is_some());
+            let doubts =
+                self.board.lock().node.as_ref().is_some_and(|node| node.probe_target(now()).is_some());
             (!doubts).then_some(contact)
         };
         tokio::select! {
@@ -177,9 +178,9 @@ impl Outside for Desk {
         }
     }
 
-    fn promised(&self) -> impl Future<Output = Promise> {
-        let plea = || self.board.look().node.as_ref()?.pleads(now());
-        let address = |name: &Name| self.directory.look().last_seen.get(name.as_str())?.api_address();
+    fn promised(&self) -> impl Future<Output = FailsafeGrant> {
+        let plea = || self.board.lock().node.as_ref()?.failsafe_request(now());
+        let address = |name: &Name| self.directory.lock().last_seen.get(name.as_str())?.api_address();
         self.pleas.promised(plea, address)
     }
 
@@ -187,7 +188,7 @@ impl Outside for Desk {
         if let Some(journal) = &self.journal {
             journal.input(now, input, node);
         }
-        let mut seen = self.board.look();
+        let mut seen = self.board.lock();
         let before = seen.node.replace(node.clone());
         seen.handled = now;
         drop(seen);

@@ -2,7 +2,7 @@
 //!
 //! Whoever gets there first takes a pause away whose end has come. What it means to a node is the core's matter.
 
-use crate::board::Board;
+use crate::board::StatusHandle;
 use crate::planned;
 use crate::store::directory::Directory;
 use crate::store::dynamic::{Change, Refusal, Section, Stored, change};
@@ -73,15 +73,15 @@ pub struct Pause {
     pub paths: Paths,
     /// See [`Directory`].
     pub directory: Directory,
-    /// See [`Board`].
-    pub board: Board,
+    /// See [`StatusHandle`].
+    pub board: StatusHandle,
 }
 
 impl Pause {
     /// Goes on for as long as the agent does. `known` is what the node was told when it began. Nothing else in the configuration keeps
     /// a node from hearing of a pause.
     pub async fn run(self, mut known: bool) {
-        let mut dynamic = self.directory.look().dynamic.subscribe();
+        let mut dynamic = self.directory.lock().dynamic.subscribe();
         dynamic.mark_changed();
         loop {
             // Without a change it is only looked at the calendar.
@@ -89,7 +89,7 @@ impl Pause {
             let Some(Stored { section, revision }) = dynamic.borrow_and_update().clone() else { continue };
             let wanted = described(&section).is_some();
             if std::mem::replace(&mut known, wanted) != wanted {
-                self.board.order(Command::Pause(wanted));
+                self.board.send(Command::Pause(wanted));
             }
             if let Some(after) = tidied(&section, Timestamp::now()) {
                 let change = change(

@@ -1,18 +1,18 @@
 //! Asks the other members whether one of them can lead in place of this one. [`primacy_core::successor`] evaluates the answers.
 
-use crate::board::{Board, Seen};
+use crate::board::{StatusHandle, StatusSnapshot};
 use crate::cli::http;
 use crate::clock::{duration, now};
-use crate::complaint::Complaint;
+use crate::complaint::LogRateLimiter;
 use crate::config::Settings;
-use crate::silence::{Places, postgres_answers};
+use crate::silence::{DnsCache, postgres_answers};
 use crate::store::directory::{Directory, Member};
 use futures_util::StreamExt as _;
 use futures_util::future::{join, select_ok};
 use futures_util::stream::FuturesUnordered;
 use http_body_util::{BodyExt as _, Full, Limited};
 use primacy_core::successor::{ANSWER_LIFETIME, Candidacy};
-use primacy_core::{Contact, Lsn, Name, Time};
+use primacy_core::{Lsn, Name, ProbeResult, Time};
 use primacy_tls::Client;
 use serde_json::{Value, json};
 use std::cell::RefCell;
@@ -34,20 +34,25 @@ const STATUS_BYTES_MAX: usize = 1 << 20;
 
 /// See the [module](self).
 pub struct Peers {
-    board: Board,
+    board: StatusHandle,
     directory: Directory,
     settings: Arc<Settings>,
-    places: Rc<Places>,
+    places: Rc<DnsCache>,
     tls: Option<Client>,
     next_query: RefCell<Instant>,
     /// Since when each member has been registered in the store without answering on its REST API.
     unreachable: RefCell<BTreeMap<Name, Time>>,
-    warning: Complaint,
+    warning: LogRateLimiter,
 }
 
 impl Peers {
     /// Reads the TLS files now, because a query may run while storage hangs.
-    pub fn new(board: Board, directory: Directory, settings: Arc<Settings>, places: Rc<Places>) -> Peers {
+    pub fn new(
+        board: StatusHandle,
+        directory: Directory,
+        settings: Arc<Settings>,
+        places: Rc<DnsCache>,
+    ) -> Peers {
         let tls = Client::new(settings.rest.ask.clone(), settings.rest.check, "http/1.1").ok();
         let (next_query, unreachable) = (RefCell::new(Instant::now()), RefCell::default());
         Peers {
@@ -58,17 +63,17 @@ impl Peers {
             tls,
             next_query,
             unreachable,
-            warning: Complaint::default(),
+            warning: LogRateLimiter::default(),
         }
     }
 
     /// Waits until the node needs a successor and one is found.
-    pub async fn successor(&self) -> Contact {
+    pub async fn successor(&self) -> ProbeResult {
         loop {
             let due = *self.next_query.borrow();
             sleep_until(due).await;
             let names = {
-                let seen = self.board.look();
+                let seen = self.board.lock();
                 seen.node.as_ref().map(|node| node.peers_to_query(now(), backlog(&seen))).unwrap_or_default()
             };
             if names.is_empty() {
@@ -84,18 +89,18 @@ impl Peers {
     }
 
     /// Returns as soon as the answers suffice, so that a dead member delays nothing.
-    async fn query(&self, names: &[Name]) -> Option<Contact> {
+    async fn query(&self, names: &[Name]) -> Option<ProbeResult> {
         let (asked, mut answers) = (now(), BTreeMap::new());
         let mut pending: FuturesUnordered<_> =
             names.iter().map(|name| async move { (name, self.ask(name).await) }).collect();
         while let Some((name, answer)) = pending.next().await {
             answers.extend(answer.map(|answer| (name.clone(), answer)));
-            let seen = self.board.look();
+            let seen = self.board.lock();
             if let Some(contact) = seen.node.as_ref()?.find_successor(asked, backlog(&seen), &answers) {
                 return Some(contact);
             }
         }
-        let leads = self.board.look().node.as_ref()?.lease().is_some();
+        let leads = self.board.lock().node.as_ref()?.lease().is_some();
         let live_standbys = answers.keys().map(Name::as_str).collect::<Vec<_>>().join(",");
         if leads && self.warning.is_due(now(), &live_standbys).is_some() {
             tracing::warn!(
@@ -109,7 +114,7 @@ impl Peers {
 
     /// A member's candidacy. Its PostgreSQL is asked too, because its agent takes seconds to notice a freeze.
     async fn ask(&self, name: &Name) -> Option<Candidacy> {
-        let member = self.directory.look().last_seen.get(name.as_str())?.clone();
+        let member = self.directory.lock().last_seen.get(name.as_str())?.clone();
         let limit = duration(ANSWER_LIFETIME) * 3 / 4;
         let postgres = async { postgres_answers(self.places.find(member.address()).await).await };
         let (status, postgres) =
@@ -139,8 +144,8 @@ impl Peers {
     /// The fallback for a firewall or TLS settings that block REST between members: an agent is alive if its key in the store
     /// outlasts the key's lease.
     fn registered(&self, name: &Name) -> Option<Candidacy> {
-        let store_answers = self.board.look().node.as_ref().is_some_and(|node| !node.lives_on_promises());
-        let (contents, mut unreachable) = (self.directory.look(), self.unreachable.borrow_mut());
+        let store_answers = self.board.lock().node.as_ref().is_some_and(|node| !node.is_in_failsafe());
+        let (contents, mut unreachable) = (self.directory.lock(), self.unreachable.borrow_mut());
         let Some(member) = contents.members.get(name.as_str()).filter(|_| store_answers) else {
             unreachable.remove(name);
             return None;
@@ -153,13 +158,13 @@ impl Peers {
 }
 
 /// Bytes of WAL that this member has received but not replayed; 0 if unknown.
-fn backlog(seen: &Seen) -> u64 {
+fn backlog(seen: &StatusSnapshot) -> u64 {
     let positions = seen.details.received.zip(seen.details.replayed);
     positions.map_or(0, |(received, replayed)| received.0.saturating_sub(replayed.0))
 }
 
 /// The value of `primacy.candidacy` in this member's status document; null if it cannot take part in an election.
-pub fn candidacy(seen: &Seen) -> Value {
+pub fn candidacy(seen: &StatusSnapshot) -> Value {
     let own = seen.node.as_ref().and_then(|node| node.candidacy(backlog(seen)));
     own.map_or(
         Value::Null,

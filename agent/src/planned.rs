@@ -5,7 +5,7 @@
 //! than the one it was meant for, or if nobody could begin it in time.
 
 use crate::api::switchover;
-use crate::board::Board;
+use crate::board::StatusHandle;
 use crate::clock::now;
 use crate::store::directory::Directory;
 use crate::store::records::Paths;
@@ -30,7 +30,7 @@ const LATE_SECONDS: i64 = 30;
 
 /// See the [module](self).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Planned {
+pub struct ScheduledSwitchover {
     /// Who leads until then; whoever it is if none is named.
     pub leader: Option<String>,
     /// Who shall lead; the best member if none is named.
@@ -41,9 +41,9 @@ pub struct Planned {
     pub revision: i64,
 }
 
-impl Planned {
+impl ScheduledSwitchover {
     /// Reads the value of the key. One that names nobody is what Patroni leaves there.
-    pub fn of(entry: &KeyValue) -> Option<Planned> {
+    pub fn of(entry: &KeyValue) -> Option<ScheduledSwitchover> {
         let value: Value = serde_json::from_slice(&entry.value).ok()?;
         let text = |field: &str| value[field].as_str().filter(|text| !text.is_empty());
         let at = match text("scheduled_at") {
@@ -52,7 +52,7 @@ impl Planned {
         };
         let [leader, candidate] = ["leader", "member"].map(|field| text(field).map(str::to_owned));
         let names = leader.is_some() || candidate.is_some();
-        names.then_some(Planned { leader, candidate, at, revision: entry.mod_revision })
+        names.then_some(ScheduledSwitchover { leader, candidate, at, revision: entry.mod_revision })
     }
 
     /// Whether `me`, who leads, has to begin it or to drop it.
@@ -77,7 +77,7 @@ impl Planned {
     }
 }
 
-impl fmt::Display for Planned {
+impl fmt::Display for ScheduledSwitchover {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.at {
             Some(at) => write!(f, "the switchover planned for {at}"),
@@ -124,16 +124,16 @@ pub async fn plan(
 ///
 /// # Errors
 /// The store doesn't answer.
-pub async fn read(client: &Client, paths: &Paths) -> Result<Option<Planned>, Error> {
+pub async fn read(client: &Client, paths: &Paths) -> Result<Option<ScheduledSwitchover>, Error> {
     let read = client.read(Keys::one(paths.mirror("failover")), Instant::now() + PATIENCE).await?;
-    Ok(read.entries.first().and_then(Planned::of))
+    Ok(read.entries.first().and_then(ScheduledSwitchover::of))
 }
 
 /// Takes it away; says whether it was still there.
 ///
 /// # Errors
 /// It isn't known whether it was taken away, or it surely wasn't.
-pub async fn remove(client: &Client, paths: &Paths, planned: &Planned) -> Result<bool, Error> {
+pub async fn remove(client: &Client, paths: &Paths, planned: &ScheduledSwitchover) -> Result<bool, Error> {
     let key = paths.mirror("failover");
     let same = Compare::mod_revision(key.clone(), Is::Equal, planned.revision);
     let done = client
@@ -143,15 +143,15 @@ pub async fn remove(client: &Client, paths: &Paths, planned: &Planned) -> Result
 }
 
 /// Begins it when its time has come.
-pub struct Planner {
+pub struct SwitchoverScheduler {
     /// The store.
     pub client: Client,
     /// Where its keys are.
     pub paths: Paths,
     /// This member.
     pub me: Name,
-    /// See [`Board`].
-    pub board: Board,
+    /// See [`StatusHandle`].
+    pub board: StatusHandle,
     /// See [`Directory`].
     pub directory: Directory,
 }
@@ -160,28 +160,28 @@ pub struct Planner {
 #[derive(Default)]
 struct Memory {
     /// Taken away, perhaps.
-    doubtful: Option<Planned>,
+    doubtful: Option<ScheduledSwitchover>,
     /// The revision that was seen last, and since when.
     seen: Option<(i64, Instant)>,
 }
 
-impl Planner {
+impl SwitchoverScheduler {
     /// Goes on for as long as the agent does.
     pub async fn run(self) {
         let mut memory = Memory::default();
-        let written = self.directory.look().planned_anew.clone();
+        let written = self.directory.lock().planned_anew.clone();
         loop {
             let _ = timeout(LOOK, written.notified()).await;
             self.look(&mut memory, || {
                 let leads = |node: &Node| node.is_primary(now()) && !node.is_paused();
-                self.board.look().node.as_ref().is_some_and(leads)
+                self.board.lock().node.as_ref().is_some_and(leads)
             })
             .await;
         }
     }
 
     async fn look(&self, memory: &mut Memory, leads: impl Fn() -> bool) {
-        let planned = self.directory.look().planned.clone();
+        let planned = self.directory.lock().planned.clone();
         if let Some(gone) = memory.doubtful.take_if(|doubtful| planned.as_ref() != Some(doubtful)) {
             self.tell(&gone, "not begun: the store failed in that moment");
         }
@@ -216,10 +216,10 @@ impl Planner {
         self.tell(&planned, &outcome);
     }
 
-    fn tell(&self, planned: &Planned, outcome: &str) {
+    fn tell(&self, planned: &ScheduledSwitchover, outcome: &str) {
         let sentence = format!("{planned}: {outcome}");
         tracing::info!("{sentence}");
-        self.board.events.tell("planned", &sentence, &json!({}));
+        self.board.events.emit("planned", &sentence, &json!({}));
     }
 }
 
@@ -234,9 +234,16 @@ mod tests {
         text.parse().expect("a time")
     }
 
-    fn planned(value: &str) -> Option<Planned> {
+    fn planned(value: &str) -> Option<ScheduledSwitchover> {
         let (key, value) = (Vec::new(), value.into());
-        Planned::of(&KeyValue { key, value, create_revision: 1, mod_revision: 1, version: 1, lease: None })
+        ScheduledSwitchover::of(&KeyValue {
+            key,
+            value,
+            create_revision: 1,
+            mod_revision: 1,
+            version: 1,
+            lease: None,
+        })
     }
 
     #[test]
@@ -280,8 +287,8 @@ mod tests {
     async fn a_plan_is_carried_out_once() {
         let etcd = Etcd::start().await;
         let (client, paths) = (etcd.client(), paths());
-        let (board, mut commands) = Board::new();
-        let planner = Planner {
+        let (board, mut commands) = StatusHandle::new();
+        let planner = SwitchoverScheduler {
             client: client.clone(),
             paths: paths.clone(),
             me: "a".into(),
@@ -290,7 +297,7 @@ mod tests {
         };
         plan(&client, &paths, "a", Some("b"), Timestamp::now()).await.expect("written");
         let planned = read(&client, &paths).await.expect("an answer");
-        planner.directory.look().planned.clone_from(&planned);
+        planner.directory.lock().planned.clone_from(&planned);
         let mut memory = Memory::default();
         planner.look(&mut memory, || false).await;
         assert!(commands.try_recv().is_err(), "nobody leads here");
@@ -304,7 +311,7 @@ mod tests {
         assert_eq!(read(&client, &paths).await.expect("an answer"), None);
         // The news of that are late.
         planner.look(&mut memory, || true).await;
-        planner.directory.look().planned = None;
+        planner.directory.lock().planned = None;
         planner.look(&mut memory, || true).await;
         assert!(commands.try_recv().is_err());
         let told =

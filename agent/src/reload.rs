@@ -2,15 +2,15 @@
 //! PostgreSQL's settings and of who may connect is put in force. For most of the rest the agent puts
 //! [a new one](crate::anew) in its own place. Names and places count from the agent's next start on, and are named.
 
-use crate::board::Board;
+use crate::board::StatusHandle;
 use crate::config::unsupported::{Prevents, Unsupported};
 use crate::config::{Settings, Source, changed};
-use crate::instance::wishes;
+use crate::instance::desired_config;
 use crate::store::directory::Directory;
 use crate::store::dynamic::{Section, keep};
 use crate::telemetry;
 use primacy_core::{Node, Role};
-use primacy_postgres::{Error, Instant, Postgres, WALSENDER_DEFAULTS, Wishes};
+use primacy_postgres::{DesiredConfig, Error, Instant, Postgres, WALSENDER_DEFAULTS};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -94,8 +94,8 @@ pub struct Reloader {
     pub run_dir: PathBuf,
     /// See [`Postgres`].
     pub postgres: Postgres,
-    /// See [`Board`].
-    pub board: Board,
+    /// See [`StatusHandle`].
+    pub board: StatusHandle,
     /// See [`Directory`].
     pub directory: Directory,
     /// Told when the agent is to begin anew.
@@ -105,7 +105,7 @@ pub struct Reloader {
     /// The store has said what the agent goes by.
     pub confirmed: bool,
     /// What no running PostgreSQL has been asked about yet.
-    pub untried: Option<Wishes>,
+    pub untried: Option<DesiredConfig>,
     /// The stored dynamic configuration was refused, and may be in force in part.
     pub refused: bool,
 }
@@ -138,13 +138,13 @@ impl Reloader {
             // Asked for before this began.
             requests.mark_changed();
         }
-        let mut dynamic = self.directory.look().dynamic.subscribe();
+        let mut dynamic = self.directory.lock().dynamic.subscribe();
         dynamic.mark_changed();
         // After that pause the agent is to begin anew.
         let (mut request, mut anew, mut reported) = (0, None, Vec::new());
         loop {
             let settled = self.untried.is_none() && !self.postgres.is_deferred();
-            let rest = if settled && self.board.look().pending_restart.is_some() { LOOK } else { FIRST };
+            let rest = if settled && self.board.lock().pending_restart.is_some() { LOOK } else { FIRST };
             let cause = tokio::select! {
                 _ = hangup.recv() => Cause::Person,
                 Ok(()) = requests.changed() => Cause::Person,
@@ -174,7 +174,7 @@ impl Reloader {
             // Without an answer nothing runs, or it is busy with something else.
             let pending = self.postgres.pending_restart(soon()).await;
             if let Ok(pending) = &pending {
-                self.board.look().pending_restart = Some(pending.clone());
+                self.board.lock().pending_restart = Some(pending.clone());
             }
             self.review(&mut reported).await;
             let Some(done) = done else { continue };
@@ -193,9 +193,9 @@ impl Reloader {
         let mut warnings: Vec<_> = overridden
             .map(|name| format!("ALTER SYSTEM overrides the configured {name} on this member; run ALTER SYSTEM RESET {name}"))
             .collect();
-        let leads = self.board.look().node.as_ref().is_some_and(|node| node.lease().is_some());
+        let leads = self.board.lock().node.as_ref().is_some_and(|node| node.lease().is_some());
         if leads {
-            let pending = self.board.look().waits_for_restart().and_then(Value::as_object).cloned();
+            let pending = self.board.lock().waits_for_restart().and_then(Value::as_object).cloned();
             let warning = |(name, _)| {
                 format!("the configured {name} is not in force on the leader; run primacy restart --pending")
             };
@@ -221,7 +221,7 @@ impl Reloader {
     /// Goes by the dynamic configuration as it is in the store; none if that changes nothing. One that is refused isn't taken over:
     /// it must not keep the file from being read again.
     async fn follow_store(&mut self) -> Option<Result<Done, String>> {
-        let stored = self.directory.look().dynamic.borrow().clone()?;
+        let stored = self.directory.lock().dynamic.borrow().clone()?;
         let before = self.read().await.map(|(settings, _)| all(&settings));
         let known = self.dynamic.replace(stored.section);
         let done = match self.read().await {
@@ -265,12 +265,12 @@ impl Reloader {
     }
 
     /// A new `archive_library` is left to the next agent, which can suspend it around a promotion.
-    fn live_wishes(&self, settings: &Settings) -> Wishes {
+    fn live_wishes(&self, settings: &Settings) -> DesiredConfig {
         let mut postgres = settings.postgres.clone();
         if !self.settings.postgres.parameters.contains_key(LIBRARY) {
             postgres.parameters.remove(LIBRARY);
         }
-        wishes(&postgres)
+        desired_config(&postgres)
     }
 
     /// Settings may have changed while no agent ran; and mistakes in what counts only after a failover are better found now. Not before
@@ -342,7 +342,7 @@ impl Reloader {
     }
 
     /// Returns false if the change has to be tried again. A timeout or a full disk is not a refusal.
-    async fn reconfigure(&self, wishes: &Wishes) -> Result<bool, String> {
+    async fn reconfigure(&self, wishes: &DesiredConfig) -> Result<bool, String> {
         match self.postgres.reconfigure(wishes.clone(), soon()).await {
             Err(Error::TimedOut(_)) => Ok(false),
             Err(Error::Io { why, .. }) if why.kind() == std::io::ErrorKind::StorageFull => Ok(false),
@@ -352,7 +352,7 @@ impl Reloader {
 
     /// Whether something is under way that would have to be begun again, or that another agent would know nothing of.
     fn is_busy(&self) -> bool {
-        let seen = self.board.look();
+        let seen = self.board.lock();
         let promotes = seen.node.as_ref().is_some_and(|node| matches!(node.role(), Role::Promoting));
         let restarts = seen.node.as_ref().is_some_and(Node::is_restarting);
         seen.activity.is_some() || promotes || restarts || seen.stopping
@@ -388,13 +388,13 @@ impl Reloader {
             Err(_) => tracing::error!("{sentence}"),
         }
         let fields = json!({"request": request, "done": done.is_ok()});
-        self.board.events.tell("reload", &sentence, &fields);
+        self.board.events.emit("reload", &sentence, &fields);
     }
 }
 
 /// The parameters of `wanted` with the `pg_hba` and `pg_ident` of `present`.
-fn with_access_of(wanted: &Wishes, present: &Wishes) -> Wishes {
-    let combine = |wanted: &Wishes, present: &Wishes| Wishes {
+fn with_access_of(wanted: &DesiredConfig, present: &DesiredConfig) -> DesiredConfig {
+    let combine = |wanted: &DesiredConfig, present: &DesiredConfig| DesiredConfig {
         parameters: wanted.parameters.clone(),
         primary: None,
         ..present.clone()
@@ -402,7 +402,7 @@ fn with_access_of(wanted: &Wishes, present: &Wishes) -> Wishes {
     let standby = combine(wanted, present);
     let primary =
         combine(wanted.primary.as_deref().unwrap_or(wanted), present.primary.as_deref().unwrap_or(present));
-    Wishes { primary: (primary != standby).then(|| Arc::new(primary)), ..standby }
+    DesiredConfig { primary: (primary != standby).then(|| Arc::new(primary)), ..standby }
 }
 
 /// Whether the agent notes at its start if this parameter is set.

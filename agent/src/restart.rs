@@ -3,7 +3,7 @@
 //! One for later is kept beside the data, as another agent may have begun by then. It is tried until it is late, and dropped if
 //! PostgreSQL was started anew meanwhile.
 
-use crate::board::{Board, Seen};
+use crate::board::{StatusHandle, StatusSnapshot};
 use crate::clock::now;
 use crate::patroni;
 use jiff::{SignedDuration, Timestamp};
@@ -58,7 +58,7 @@ pub struct Scheduled {
 
 impl Conditions {
     /// What isn't as it has to be, if anything.
-    pub fn unmet(&self, seen: &Seen) -> Option<&'static str> {
+    pub fn unmet(&self, seen: &StatusSnapshot) -> Option<&'static str> {
         // Also of one that is down.
         let leads = seen.node.as_ref().is_some_and(|node| matches!(node.role(), Role::Primary(_)));
         let role = if leads { "primary" } else { patroni::role(seen, now()) };
@@ -94,8 +94,8 @@ pub fn version(text: &str) -> Result<u32, String> {
 /// What is to be restarted, and when.
 #[derive(Clone)]
 pub struct Restarts {
-    /// See [`Board`].
-    pub board: Board,
+    /// See [`StatusHandle`].
+    pub board: StatusHandle,
     file: PathBuf,
     /// Held while one is planned or forgotten: the file and the board say the same then.
     alone: Arc<Mutex<()>>,
@@ -114,10 +114,10 @@ pub enum Forgotten {
 
 impl Restarts {
     /// Goes on with what an earlier agent was asked for.
-    pub fn begin(board: Board, run_dir: &Path) -> Restarts {
+    pub fn begin(board: StatusHandle, run_dir: &Path) -> Restarts {
         let file = run_dir.join(FILE);
         let kept = fs::read(&file).ok().and_then(|text| format::decode(&text).ok());
-        board.look().scheduled_restart = kept;
+        board.lock().scheduled_restart = kept;
         Restarts { board, file, alone: Arc::default() }
     }
 
@@ -127,11 +127,11 @@ impl Restarts {
     /// It can't be written, and all is as it was.
     pub async fn plan(&self, one: &Scheduled) -> anyhow::Result<bool> {
         let _alone = self.alone.lock().await;
-        if self.board.look().scheduled_restart.is_some() {
+        if self.board.lock().scheduled_restart.is_some() {
             return Ok(false);
         }
         files::write(self.file.clone(), format::encode(one)?).await?;
-        self.board.look().scheduled_restart = Some(one.clone());
+        self.board.lock().scheduled_restart = Some(one.clone());
         Ok(true)
     }
 
@@ -142,7 +142,7 @@ impl Restarts {
     pub async fn forget(&self) -> io::Result<Forgotten> {
         let _alone = self.alone.lock().await;
         let kept = self.remove().await?;
-        let planned = self.board.look().scheduled_restart.take();
+        let planned = self.board.lock().scheduled_restart.take();
         Ok(match planned {
             Some(_) => Forgotten::Planned,
             None if kept => Forgotten::Begun,
@@ -181,13 +181,13 @@ impl Restarts {
             self.clean_up().await;
             let sentence = format!("the restart planned for {}: {outcome}", one.schedule);
             tracing::info!("{sentence}");
-            self.board.events.tell("planned", &sentence, &json!({}));
+            self.board.events.emit("planned", &sentence, &json!({}));
         }
     }
 
     /// The one whose time has come, and why it can't be begun, if so. Its file stays until it is done.
     fn take_due(&self, now: Timestamp) -> Option<(Scheduled, Option<&'static str>)> {
-        let mut seen = self.board.look();
+        let mut seen = self.board.lock();
         // An agent that has just begun, or a PostgreSQL that hasn't answered, will say since when it runs, and what waits.
         let starts = seen.details.postmaster_start_time.is_some();
         let waits = seen.pending_restart.is_some();
@@ -203,7 +203,7 @@ impl Restarts {
         let _alone = self.alone.lock().await;
         let file = self.file.clone();
         let kept = spawn_blocking(move || file.exists()).await.unwrap_or_default();
-        let mut seen = self.board.look();
+        let mut seen = self.board.lock();
         let wanted = kept && seen.scheduled_restart.is_none();
         if wanted {
             seen.scheduled_restart = Some(one);
@@ -214,7 +214,7 @@ impl Restarts {
     /// Nothing is planned any more, unless somebody has planned another one meanwhile.
     async fn clean_up(&self) {
         let _alone = self.alone.lock().await;
-        let planned = self.board.look().scheduled_restart.is_some();
+        let planned = self.board.lock().scheduled_restart.is_some();
         if !planned {
             // Another agent that finds it sees that PostgreSQL was started anew.
             let _ = self.remove().await;
@@ -226,17 +226,17 @@ impl Restarts {
 ///
 /// # Errors
 /// It wasn't, or nobody knows.
-pub async fn begin(board: &Board) -> Result<String, String> {
+pub async fn begin(board: &StatusHandle) -> Result<String, String> {
     let why = match board.command(Command::Restart).await {
         Some(Reply::Restarted) => {
-            board.look().pending_restart = Some(Value::Null);
+            board.lock().pending_restart = Some(Value::Null);
             return Ok("restarted successfully".to_owned());
         }
         Some(Reply::NotStarted(why)) => format!("restart failed: {why}"),
         Some(Reply::NoStore) => {
             "etcd doesn't answer: in a pause a primary can be restarted only while it does".to_owned()
         }
-        Some(Reply::Refused(_)) => match board.look().node.as_ref().and_then(Node::needs_operator) {
+        Some(Reply::Refused(_)) => match board.lock().node.as_ref().and_then(Node::needs_operator) {
             Some(why) => format!("this member needs an operator: {why}"),
             None => {
                 "its copy has left the cluster's history: end the pause, and it is brought back".to_owned()
@@ -255,7 +255,7 @@ impl Scheduled {
     }
 
     /// Why it is dropped, if so.
-    fn refusal(&self, seen: &Seen, now: Timestamp) -> Option<&'static str> {
+    fn refusal(&self, seen: &StatusSnapshot, now: Timestamp) -> Option<&'static str> {
         let start = seen.details.postmaster_start_time.as_ref().map(|start| &start.text);
         if self.is_late(now) {
             Some("nobody could begin it then")
@@ -290,8 +290,11 @@ mod tests {
 
     #[test]
     fn nothing_is_restarted_that_is_not_as_was_said() {
-        let seen =
-            Seen { details: since("noon"), pending_restart: Some(json!({"x": {}})), ..Seen::default() };
+        let seen = StatusSnapshot {
+            details: since("noon"),
+            pending_restart: Some(json!({"x": {}})),
+            ..StatusSnapshot::default()
+        };
         let unmet = |conditions: &Conditions| conditions.unmet(&seen).is_some();
         let version =
             |text: &str| Conditions { postgres_version: Some(text.into()), ..Conditions::default() };
@@ -299,7 +302,7 @@ mod tests {
         let role = |text: &str| Conditions { role: Some(text.into()), ..Conditions::default() };
         assert_eq!(["primary", "uninitialized"].map(|text| unmet(&role(text))), [true, false]);
         let pending = Conditions { restart_pending: true, ..Conditions::default() };
-        assert!(!unmet(&pending) && pending.unmet(&Seen::default()).is_some());
+        assert!(!unmet(&pending) && pending.unmet(&StatusSnapshot::default()).is_some());
     }
 
     #[test]
@@ -308,12 +311,12 @@ mod tests {
         let (postmaster_start_time, conditions) = (Some("noon".to_owned()), Conditions::default());
         let one = Scheduled { schedule, postmaster_start_time, conditions };
         let refused = |start: &str, late: i64| {
-            let seen = Seen { details: since(start), ..Seen::default() };
+            let seen = StatusSnapshot { details: since(start), ..StatusSnapshot::default() };
             one.refusal(&seen, schedule + SignedDuration::from_secs(late)).is_some()
         };
         assert_eq!((refused("noon", 30), refused("noon", 31), refused("one", 0)), (false, true, true));
         let unknown = Scheduled { postmaster_start_time: None, ..one.clone() };
-        let seen = Seen { details: since("noon"), ..Seen::default() };
+        let seen = StatusSnapshot { details: since("noon"), ..StatusSnapshot::default() };
         assert_eq!(unknown.refusal(&seen, schedule), None, "it was down when that was asked for");
     }
 
@@ -321,8 +324,8 @@ mod tests {
     async fn one_that_is_taken_back_while_it_is_begun_does_not_come_back() {
         let dir = std::env::temp_dir().join(format!("primacy-restart-back-{}", std::process::id()));
         fs::create_dir_all(&dir).expect("a folder");
-        let (board, _commands) = Board::new();
-        board.look().details = since("noon");
+        let (board, _commands) = StatusHandle::new();
+        board.lock().details = since("noon");
         let restarts = Restarts::begin(board, &dir);
         let (schedule, postmaster_start_time) = (Timestamp::now(), None);
         let one = Scheduled { schedule, postmaster_start_time, conditions: Conditions::default() };
@@ -347,23 +350,26 @@ mod tests {
         let conditions = Conditions { restart_pending: true, ..Conditions::default() };
         let start = Some("noon".to_owned());
         let one = Scheduled { schedule: Timestamp::now(), postmaster_start_time: start, conditions };
-        assert!(Restarts::begin(Board::new().0, &dir).plan(&one).await.expect("written"));
+        assert!(Restarts::begin(StatusHandle::new().0, &dir).plan(&one).await.expect("written"));
 
-        let (board, mut commands) = Board::new();
-        *board.look() =
-            Seen { details: since("noon"), pending_restart: Some(json!({"x": {}})), ..Seen::default() };
+        let (board, mut commands) = StatusHandle::new();
+        *board.lock() = StatusSnapshot {
+            details: since("noon"),
+            pending_restart: Some(json!({"x": {}})),
+            ..StatusSnapshot::default()
+        };
         let next = Restarts::begin(board.clone(), &dir);
-        assert_eq!(board.look().scheduled_restart, Some(one));
+        assert_eq!(board.lock().scheduled_restart, Some(one));
         let running = tokio::spawn(next.clone().run());
         for outcome in [Reply::Busy, Reply::Restarted] {
             let (command, reply) = commands.recv().await.expect("a command");
-            assert_eq!((command, board.look().scheduled_restart.is_none()), (Command::Restart, true));
+            assert_eq!((command, board.lock().scheduled_restart.is_none()), (Command::Restart, true));
             reply.send(outcome).expect("somebody waits");
         }
         let told = board.events.listen(None, true).expect("room").next().await.expect("not too slow");
         assert!(told.is_some_and(|line| line.contains("restarted successfully")));
         running.abort();
-        assert_eq!(Restarts::begin(Board::new().0, &dir).board.look().scheduled_restart, None);
+        assert_eq!(Restarts::begin(StatusHandle::new().0, &dir).board.lock().scheduled_restart, None);
         fs::remove_dir_all(&dir).expect("removed");
     }
 }

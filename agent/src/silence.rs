@@ -8,7 +8,7 @@ use crate::store::directory::Member;
 use futures_util::StreamExt as _;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
-use primacy_core::{Contact, Epoch};
+use primacy_core::{Epoch, ProbeResult};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -40,7 +40,7 @@ const SPEAKS_TLS: &[u8] = &[0, 0, 0, 8, 4, 210, 22, 47];
 
 /// Where members were found last. Name servers may be gone with the host that is asked about, or with the store.
 #[derive(Default)]
-pub struct Places(RefCell<BTreeMap<(String, u16), Place>>);
+pub struct DnsCache(RefCell<BTreeMap<(String, u16), Place>>);
 
 #[derive(Default)]
 struct Place {
@@ -49,9 +49,9 @@ struct Place {
     looking: Option<JoinHandle<Vec<SocketAddr>>>,
 }
 
-impl Places {
+impl DnsCache {
     /// Waits until there is a holder to ask, asks it, and says what came of it.
-    pub async fn contact(&self, holder: impl Fn() -> Option<(Epoch, Member)>) -> Contact {
+    pub async fn contact(&self, holder: impl Fn() -> Option<(Epoch, Member)>) -> ProbeResult {
         sleep(PAUSE).await;
         loop {
             let Some((epoch, holder)) = holder() else {
@@ -61,7 +61,7 @@ impl Places {
             if let Some(places) = self.of(&holder).await {
                 let asked = now();
                 let answered = lives(places).await;
-                return Contact { epoch, asked, answered };
+                return ProbeResult { epoch, asked, answered };
             }
             // Of whom nothing is known, nothing can be said.
             sleep(PAUSE).await;
@@ -142,7 +142,7 @@ mod tests {
             format!("http://127.0.0.1:{agent}/patroni"),
         );
         let member = Member { conn_url, api_url, ..Member::default() };
-        Places::default().contact(|| Some((Epoch(2), member.clone()))).await.answered
+        DnsCache::default().contact(|| Some((Epoch(2), member.clone()))).await.answered
     }
 
     /// Takes connections, and ends each at once.
@@ -192,7 +192,7 @@ mod tests {
         let member =
             || Member { api_url: "http://nobody.invalid:8008/patroni".to_owned(), ..Member::default() };
         let question = || Some((Epoch(2), member()));
-        let places = Places::default();
+        let places = DnsCache::default();
         let said = timeout(Duration::from_secs(2), places.contact(question)).await;
         assert!(said.is_err(), "{said:?}");
     }

@@ -1,7 +1,7 @@
 //! The log: lines of text or JSON, on stderr or in files. Each event of the core is one, with its sentence and its fields.
 
 use crate::config::{Log, LogFiles};
-use crate::drain::Drain;
+use crate::drain::NonBlockingWriter;
 use primacy_core::Event;
 use std::fs::{self, File};
 use std::io::Write;
@@ -18,7 +18,7 @@ const LOG: &str = "primacy.log";
 ///
 /// # Errors
 /// If no thread can be had for it. A folder that can't be written keeps nobody from working.
-pub fn start(log: &Log) -> std::io::Result<Drain> {
+pub fn start(log: &Log) -> std::io::Result<NonBlockingWriter> {
     let files = log.files.as_ref().and_then(|wanted| {
         let place = wanted.dir.display();
         Files::open(wanted)
@@ -28,8 +28,8 @@ pub fn start(log: &Log) -> std::io::Result<Drain> {
             .ok()
     });
     let drain = match files {
-        Some(files) => Drain::new("log", files),
-        None => Drain::new("log", std::io::stderr()),
+        Some(files) => NonBlockingWriter::new("log", files),
+        None => NonBlockingWriter::new("log", std::io::stderr()),
     }?;
     let (subscriber, level) = subscriber(log, ToDrain(drain.clone()));
     // Either fails only if there is one already, which then does as well.
@@ -65,7 +65,7 @@ pub fn set_level(level: tracing::Level) {
 }
 
 /// Logs a fact of the core's. What someone must look at is a warning.
-pub fn tell(event: &Event) {
+pub fn log_event(event: &Event) {
     let fields = serde_json::to_string(event).unwrap_or_default();
     if is_warning(event) {
         tracing::warn!(event = fields, "{event}");
@@ -166,7 +166,7 @@ impl Write for Files {
     }
 }
 
-struct ToDrain(Drain);
+struct ToDrain(NonBlockingWriter);
 
 impl<'a> MakeWriter<'a> for ToDrain {
     type Writer = Line;
@@ -177,7 +177,7 @@ impl<'a> MakeWriter<'a> for ToDrain {
 
 /// Collects one line, and hands it over whole.
 pub struct Line {
-    drain: Drain,
+    drain: NonBlockingWriter,
     text: Vec<u8>,
 }
 

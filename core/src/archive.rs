@@ -9,8 +9,8 @@ mod tests;
 
 pub use segments::Segments;
 
-use crate::store::{Pledge, View};
-use crate::{CopyId, Epoch, Lsn, Name, Nonce, Position, lineage};
+use crate::store::{View, WalSeal};
+use crate::{DataDirId, Epoch, Lsn, Name, Nonce, Position, lineage};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
@@ -200,9 +200,9 @@ pub fn retain_from(oldest: Option<u64>, current: u64, free: u64) -> u64 {
 /// The record that makes elections skip the timeline numbers up to `used`, which another server has archived.
 ///
 /// It has the form of a withdrawn pledge, which agents of every version can read and no election counts.
-pub fn reservation(used: Epoch) -> Pledge {
+pub fn reservation(used: Epoch) -> WalSeal {
     let (member, position) = (RESERVATION.into(), Position::default());
-    Pledge { member, epoch: used, held: false, position, copy: CopyId(0) }
+    WalSeal { member, epoch: used, held: false, position, copy: DataDirId(0) }
 }
 
 /// The highest timeline number that a [`reservation`] excludes from elections; 0 without one.

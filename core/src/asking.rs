@@ -1,10 +1,12 @@
 //! What a node knows of the store, what it asks, and when it believes that the store went back.
 
-use crate::event::Frozen;
+use crate::event::NeedsOperator;
 use crate::failsafe::Bound;
 use crate::node::{Node, Out};
-use crate::store::{Answer, At, Beat, Key, Member, Record, Reign, Request, Response, Txn, View};
-use crate::{CopyId, Effect, Epoch, Lsn, OpId, Revision, Role, Span, Time};
+use crate::store::{
+    Heartbeat, Key, LeaseRecord, Member, Record, Request, Response, Txn, TxnResult, Versioned, View,
+};
+use crate::{DataDirId, Effect, Epoch, Lsn, OpId, Revision, Role, Span, Time};
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -27,8 +29,8 @@ pub(crate) struct Asking {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Watched {
-    pub reign: Option<At<Reign>>,
-    pub beat: Option<At<Beat>>,
+    pub reign: Option<Versioned<LeaseRecord>>,
+    pub beat: Option<Versioned<Heartbeat>>,
     /// Of the claim to the bootstrap.
     pub initialize: Revision,
 }
@@ -53,14 +55,14 @@ impl Node {
                 }
                 self.see_view(out.now, view, asking.floor);
                 // What an earlier agent of this member may have promised. It waits for the lapse anyway, if not for a silence.
-                let watched = |reign: &At<Reign>| first && reign.suspect_after > Span::ZERO;
+                let watched = |reign: &Versioned<LeaseRecord>| first && reign.suspect_after > Span::ZERO;
                 if let Some(reign) = self.view.reign.clone().filter(watched) {
                     self.bind(Bound { epoch: reign.epoch, until: out.now + reign.ttl, end: Lsn(0) });
                 }
                 self.read = Some(asking.sent);
                 self.stale = self.view.epoch() < asking.doubt_below;
             }
-            Response::Transact(Answer::Committed(revision)) => {
+            Response::Transact(TxnResult::Committed(revision)) => {
                 let withdraws = |record: &Record| matches!(record, Record::Pledge(pledge) if !pledge.held);
                 // Whoever stands again by now is about to pledge anew.
                 let stands = matches!(self.role, Role::Candidate(_));
@@ -69,8 +71,8 @@ impl Node {
                 }
                 self.see_records(out.now, asking.put, revision);
             }
-            Response::Transact(Answer::Refused(view)) => self.see_view(out.now, view, asking.floor),
-            Response::Read(None) | Response::Transact(Answer::Unknown) => {
+            Response::Transact(TxnResult::Refused(view)) => self.see_view(out.now, view, asking.floor),
+            Response::Read(None) | Response::Transact(TxnResult::Unknown) => {
                 self.stale = true;
                 self.ask_again = out.now + self.config.retry_after;
             }
@@ -91,7 +93,7 @@ impl Node {
     pub(crate) fn see_view(&mut self, now: Time, view: View, floor: Revision) {
         let known = self.saved.highest.max(self.view.epoch());
         if view.as_of < floor || (view.as_of >= self.view.as_of && view.epoch() < known) {
-            self.frozen = Some(Frozen::StoreWentBack { seen: known, found: view.epoch() });
+            self.frozen = Some(NeedsOperator::StoreWentBack { seen: known, found: view.epoch() });
         }
         let before = self.watched();
         if view.as_of < self.view.as_of && view.as_of >= floor {
@@ -139,11 +141,11 @@ impl Node {
     /// Whether the store has forgotten a reign, as somebody who has seen it wrote down: those who were away and can't know
     /// of it neither stand nor begin anew then. A holder that beats after that knows better: whoever wrote it is of another
     /// cluster, or of a copy of this one.
-    pub(crate) fn store_is_behind(&self) -> Option<Frozen> {
+    pub(crate) fn store_is_behind(&self) -> Option<NeedsOperator> {
         let (seen, record) = self.view.epochs.last_key_value()?;
         let found = self.view.epoch();
         let refuted = found > Epoch(0) && self.view.revision(&Key::Beat) > record.revision;
-        (*seen > found && !refuted).then_some(Frozen::StoreWentBack { seen: *seen, found })
+        (*seen > found && !refuted).then_some(NeedsOperator::StoreWentBack { seen: *seen, found })
     }
 
     /// Reads everything anew if something may have been missed.
@@ -177,7 +179,7 @@ impl Node {
     /// Lets others know of this member's copy, so that a holder can list it.
     pub(crate) fn publish(&mut self, out: &mut Out) {
         let idle = matches!(self.role, Role::Standby | Role::Primary(_)) && !self.stale;
-        if !idle || self.saved.copy == CopyId(0) || self.instance.data().is_none() {
+        if !idle || self.saved.copy == DataDirId(0) || self.instance.data().is_none() {
             return;
         }
         let (name, copy) = (self.config.me.clone(), self.saved.copy);

@@ -97,20 +97,20 @@ impl core::hash::Hash for Config {
 
 /// A setting that can't work, and why.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BadConfig {
+pub struct ConfigError {
     /// The name of the field.
     pub field: &'static str,
     /// What must hold.
     pub rule: &'static str,
 }
 
-impl fmt::Display for BadConfig {
+impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.field, self.rule)
     }
 }
 
-impl core::error::Error for BadConfig {}
+impl core::error::Error for ConfigError {}
 
 /// What an agent went by that hasn't written it down.
 #[cfg(feature = "serde")]
@@ -168,7 +168,7 @@ impl Config {
     }
 
     /// How long after its request was sent a committed beat gives authority.
-    pub fn authority(&self) -> Span {
+    pub fn lease_duration(&self) -> Span {
         self.ttl - self.drift
     }
 
@@ -176,8 +176,8 @@ impl Config {
     ///
     /// # Errors
     /// Names the first field that breaks a rule.
-    pub fn validate(&self) -> Result<(), BadConfig> {
-        let fence = self.authority() - self.stop_budget;
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        let fence = self.lease_duration() - self.stop_budget;
         let rules = [
             ("ttl", "must be at least 3 s", self.ttl >= Span::secs(3)),
             ("stop_budget", "must leave more than half of ttl", fence.0 * 2 > self.ttl.0),
@@ -197,7 +197,7 @@ impl Config {
             ("suspect_after", "must be at most half of ttl", self.suspect_after.times(2) <= self.ttl),
         ];
         match rules.iter().find(|(_, _, holds)| !holds) {
-            Some((field, rule, _)) => Err(BadConfig { field, rule }),
+            Some((field, rule, _)) => Err(ConfigError { field, rule }),
             None => Ok(()),
         }
     }
@@ -242,6 +242,6 @@ mod tests {
     #[test]
     fn authority_ends_before_any_allowed_clock_shows_the_lapse() {
         let config = Config::new("a".into(), Span::secs(5));
-        assert_eq!(config.authority(), Span::millis(4_990));
+        assert_eq!(config.lease_duration(), Span::millis(4_990));
     }
 }

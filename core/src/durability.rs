@@ -6,9 +6,9 @@
 
 use crate::instance::{Instance, Op};
 use crate::node::Node;
-use crate::quorum::{self, Acks, Quorum, Step};
-use crate::store::{Member, Record, Rule};
-use crate::{CopyId, Epoch, Lsn, Name, Time};
+use crate::quorum::{self, Quorum, Step, SyncStandbys};
+use crate::store::{Member, QuorumRecord, Record};
+use crate::{DataDirId, Epoch, Lsn, Name, Time};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -18,11 +18,11 @@ use core::cmp::Reverse;
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Since {
     /// What that is.
-    pub acks: Acks,
+    pub acks: SyncStandbys,
     /// Whatever lies before this may have been acknowledged by others.
     pub lsn: Lsn,
     /// The copies of the members it is about, from before it came into force.
-    pub copies: BTreeMap<Name, CopyId>,
+    pub copies: BTreeMap<Name, DataDirId>,
 }
 
 impl Node {
@@ -56,7 +56,7 @@ impl Node {
 
     /// An order is about to change what commits wait for.
     pub(crate) fn forget_acks(&mut self, op: &Op) {
-        let nobody = Acks::default();
+        let nobody = SyncStandbys::default();
         let acks = match op {
             Op::Require(acks) => acks,
             Op::Promote | Op::StartInPlace => &nobody,
@@ -83,7 +83,7 @@ impl Node {
     }
 
     /// The members that commits wait for, in order, each with the copy it has now.
-    fn copies(&self, acks: &Acks) -> impl Iterator<Item = (&Name, &CopyId)> {
+    fn copies(&self, acks: &SyncStandbys) -> impl Iterator<Item = (&Name, &DataDirId)> {
         let known = acks.members.iter().filter_map(|name| self.view.members.get(name));
         known.map(|member| (&member.name, &member.copy))
     }
@@ -142,11 +142,11 @@ impl Node {
     }
 
     /// The rule to write in place of the one that is in force, if that has to change.
-    pub(crate) fn due_rule(&self, epoch: Epoch, now: Time) -> Option<Rule> {
+    pub(crate) fn due_rule(&self, epoch: Epoch, now: Time) -> Option<QuorumRecord> {
         let rule = if self.is_synchronous() {
             let quorum = self.due_quorum(epoch, now)?;
             let (leader, leader_copy) = (self.config.me.clone(), self.saved.copy);
-            Rule { epoch, leader, leader_copy, quorum }
+            QuorumRecord { epoch, leader, leader_copy, quorum }
         } else {
             self.wanted_rule(epoch, now)
         };
@@ -179,8 +179,8 @@ impl Node {
     }
 
     /// What is in force before anybody is admitted.
-    pub(crate) fn first_acks(&self) -> Acks {
-        if self.config.acks > 0 { Acks::nothing() } else { Acks::default() }
+    pub(crate) fn first_acks(&self) -> SyncStandbys {
+        if self.config.acks > 0 { SyncStandbys::block_commits() } else { SyncStandbys::default() }
     }
 
     /// Whether commits are acknowledged by others, or by nobody, though nobody is admitted: the server was started otherwise.
@@ -195,7 +195,7 @@ impl Node {
     }
 
     /// What commits have to wait for from now on, if that has to change.
-    pub(crate) fn due_acks(&self, now: Time) -> Option<Acks> {
+    pub(crate) fn due_acks(&self, now: Time) -> Option<SyncStandbys> {
         let epoch = self.lease.as_ref()?.epoch;
         if !self.is_synchronous() || self.admitted() != epoch || self.rule_may_change() {
             return None;
@@ -232,7 +232,7 @@ impl Node {
         })
     }
 
-    fn step_from(&self, acks: &Acks, rule: &Quorum, now: Time) -> Option<Step> {
+    fn step_from(&self, acks: &SyncStandbys, rule: &Quorum, now: Time) -> Option<Step> {
         let proved = self.proved().is_some();
         if !proved && quorum::is_safe(acks, rule) {
             // Some process may still go by what was in force before an order that failed, and a change has to be safe for
@@ -242,7 +242,7 @@ impl Node {
         let wanted = self.wanted_quorum(now);
         let has_all = |name: &Name| self.has_all(name);
         // Clients see all that a server began with as soon as it lets them in, and then it must not be lost any more.
-        let shows = *acks == Acks::nothing();
+        let shows = *acks == SyncStandbys::block_commits();
         if shows && self.config.acks > 0 {
             let backed = wanted.is_backed(&has_all);
             if !rule.promises() {
@@ -254,7 +254,11 @@ impl Node {
         }
         match quorum::next(acks, rule, &wanted, &has_all) {
             // While there is nobody else to wait for, commits go on waiting for the last ones.
-            Some(Step::Server(next)) if proved && acks.needed > 0 && next == Acks::nothing() => None,
+            Some(Step::Server(next))
+                if proved && acks.needed > 0 && next == SyncStandbys::block_commits() =>
+            {
+                None
+            }
             Some(Step::Server(_)) if shows && !rule.is_backed(&has_all) => None,
             Some(Step::Server(acks)) => Some(Step::Server(acks)),
             // That nobody else may lead is for want of members that have all, which some are about to.

@@ -1,6 +1,6 @@
 //! Everything a node can ask for.
 
-use crate::instance::{Failure, Order};
+use crate::instance::{Failure, Operation};
 use crate::store::{Refusal, Request};
 use crate::{Epoch, Event, Name, OpId, Position, RequestId, Time};
 
@@ -18,7 +18,7 @@ pub enum Effect {
         request: Request,
     },
     /// Order something of PostgreSQL. Ends the order before it, whose answer isn't wanted any more.
-    Postgres(OpId, Order),
+    Postgres(OpId, Operation),
     /// Let the guard kill the instance at `until`. It only moves forward. Answered by [`Guard`](crate::Guard), as
     /// `Lost` if the guard doesn't acknowledge in time. A guard that isn't there is started.
     Arm {

@@ -12,31 +12,33 @@
 //! While a holder hasn't been admitted yet (its rule isn't written), the rule before it stays the one that elects:
 //! nothing that it wrote can have been acknowledged to anybody.
 
-use crate::event::Right;
+use crate::event::Eligibility;
 use crate::instance::{Data, Instance};
 use crate::node::Node;
 use crate::quorum::Quorum;
-use crate::store::{Pledge, Refusal, Reign, Rule};
-use crate::{CopyId, Epoch, Lsn, Name, Position, Span, Time, lineage};
+use crate::store::{LeaseRecord, QuorumRecord, Refusal, WalSeal};
+use crate::{DataDirId, Epoch, Lsn, Name, Position, Span, Time, lineage};
 use alloc::collections::BTreeMap;
 use core::cmp::Reverse;
 
 impl Node {
     /// The right by which this node may stand, and the time from which it may; none if it may not.
-    pub fn standing(&self) -> Option<(Right, Time)> {
+    pub fn eligibility(&self) -> Option<(Eligibility, Time)> {
         let (right, from) = self.right()?;
         let given_back = self.view.reign.as_ref().is_some_and(|reign| reign.released.is_some());
         if self.keeps_off() && !given_back && !self.is_allowed(self.view.epoch()) {
             return None;
         }
         // A person knows whether what failed was mended. And others may need its pledge.
-        let rest =
-            self.rest.as_ref().filter(|_| !self.is_allowed(self.view.epoch()) && right != Right::Pledged);
-        Some((right, rest.map_or(from, |rest| from.max(rest.until)).max(self.bound_until())))
+        let rest = self
+            .rest
+            .as_ref()
+            .filter(|_| !self.is_allowed(self.view.epoch()) && right != Eligibility::Pledged);
+        Some((right, rest.map_or(from, |rest| from.max(rest.until)).max(self.granted_until())))
     }
 
     /// The same for one that doesn't rest, and has promised nothing.
-    pub(crate) fn right(&self) -> Option<(Right, Time)> {
+    pub(crate) fn right(&self) -> Option<(Eligibility, Time)> {
         let Instance::Standby { data, ready: true, .. } = &self.instance else { return None };
         let (reign, rule) = (self.view.reign.as_ref()?, self.view.rule.as_ref()?);
         let behind = reign.epoch < self.saved.highest || self.store_is_behind().is_some();
@@ -50,26 +52,27 @@ impl Node {
         if self.config.priority == 0 || lacks_room {
             // Others may need its pledge.
             let pledges = rule.quorum.acks > 0 && listed && self.belongs(data);
-            return pledges.then(|| (Right::Pledged, self.pledged_from(reign)));
+            return pledges.then(|| (Eligibility::Pledged, self.pledged_from(reign)));
         }
         if listed && let Some(from) = self.handed_over(reign, data.position) {
-            return Some((Right::HandedOver, from));
+            return Some((Eligibility::HandedOver, from));
         }
         let led = rule.leader == self.config.me && rule.leader_copy == self.saved.copy;
         if led && !self.has_lost_wal(rule.epoch, data.position) {
-            return Some((Right::Leader, self.leader_from(reign)));
+            return Some((Eligibility::Leader, self.leader_from(reign)));
         }
         if allowed {
-            return Some((Right::Consented, self.consented_from(reign)));
+            return Some((Eligibility::Consented, self.consented_from(reign)));
         }
         let newer = data.position.epoch > rule.epoch;
         if rule.quorum.acks > 0 && newer && self.belongs(data) {
-            return Some((Right::Complete, self.listed_from(reign)));
+            return Some((Eligibility::Complete, self.listed_from(reign)));
         }
         if rule.quorum.acks > 0 {
-            return (listed && self.belongs(data)).then(|| (Right::Pledged, self.pledged_from(reign)));
+            return (listed && self.belongs(data)).then(|| (Eligibility::Pledged, self.pledged_from(reign)));
         }
-        ((listed || led || newer) && self.belongs(data)).then(|| (Right::Listed, self.listed_from(reign)))
+        ((listed || led || newer) && self.belongs(data))
+            .then(|| (Eligibility::Listed, self.listed_from(reign)))
     }
 
     /// How far a copy goes in what was written since somebody was admitted. Who promoted and never was, perhaps this member
@@ -111,7 +114,7 @@ impl Node {
         })
     }
 
-    fn handed_over(&self, reign: &Reign, position: Position) -> Option<Time> {
+    fn handed_over(&self, reign: &LeaseRecord, position: Position) -> Option<Time> {
         let released = reign.released.as_ref()?;
         let end = Position { epoch: reign.epoch, lsn: released.end? };
         // WAL of that reign that came from elsewhere, by itself: its way here isn't known, and what follows from it
@@ -124,7 +127,7 @@ impl Node {
         (position >= end).then_some(from)
     }
 
-    fn leader_from(&self, reign: &Reign) -> Time {
+    fn leader_from(&self, reign: &LeaseRecord) -> Time {
         if self.holds_on_paper() {
             return Time(0);
         }
@@ -138,7 +141,7 @@ impl Node {
         }
     }
 
-    fn listed_from(&self, reign: &Reign) -> Time {
+    fn listed_from(&self, reign: &LeaseRecord) -> Time {
         match &reign.released {
             Some(released) if released.end.is_some() => self.seen + self.config.handover_patience.times(3),
             Some(_) if self.came_to_nothing(reign) => self.seen + self.config.handover_patience,
@@ -148,25 +151,25 @@ impl Node {
     }
 
     /// A person vouches that the holder's PostgreSQL is stopped. While it gives a sign of life that isn't believed.
-    fn consented_from(&self, reign: &Reign) -> Time {
+    fn consented_from(&self, reign: &LeaseRecord) -> Time {
         if reign.released.is_some() { self.listed_from(reign) } else { self.seen + self.patience(reign) }
     }
 
     /// Who has pledged needs no clock where commits wait for others.
-    fn pledged_from(&self, reign: &Reign) -> Time {
+    fn pledged_from(&self, reign: &LeaseRecord) -> Time {
         let lapse = self.listed_from(reign);
         if self.is_suspect(reign) { self.suspect_from(reign).min(lapse) } else { lapse }
     }
 
     /// Whether whoever gave this reign back had taken over, and was never admitted. Then the last leader, if it is there,
     /// lacks nothing, and others may: it goes first.
-    fn came_to_nothing(&self, released: &Reign) -> bool {
+    fn came_to_nothing(&self, released: &LeaseRecord) -> bool {
         self.view.rule.as_ref().is_some_and(|rule| rule.leader != released.holder)
     }
 
     /// The bytes this copy lacks against the position last published by the holder.
     pub(crate) fn behind(&self, position: Position) -> u64 {
-        self.published().0.saturating_sub(position.lsn.0)
+        self.published_wal_end().0.saturating_sub(position.lsn.0)
     }
 
     /// The member a switchover goes to: the named one if it is fit for it, or the best.
@@ -216,7 +219,7 @@ impl Node {
     /// The rule this holder wants in force. Who streams from it may be elected once it has all that was there when this reign began:
     /// others may have acknowledged that. Whoever could be before stays, as long as it is the same copy and hasn't been away for long
     /// while others were there. Who is not part of the elected history by then can't use it.
-    pub(crate) fn wanted_rule(&self, epoch: Epoch, now: Time) -> Rule {
+    pub(crate) fn wanted_rule(&self, epoch: Epoch, now: Time) -> QuorumRecord {
         let me = &self.config.me;
         let begun =
             self.instance.data().and_then(|data| data.forks.get(&epoch)).map_or(Lsn(0), |fork| fork.lsn);
@@ -226,7 +229,7 @@ impl Node {
         let complete = complete.filter(|(_, flushed)| self.has_synchronous_commits(**flushed));
         let members =
             complete.filter_map(|(name, _)| self.view.members.get(name)).filter(|member| member.priority > 0);
-        let mut electable: BTreeMap<Name, CopyId> =
+        let mut electable: BTreeMap<Name, DataDirId> =
             members.map(|member| (member.name.clone(), member.copy)).collect();
         let (forget, others) = (self.config.forget_after, !electable.is_empty());
         let streamed =
@@ -234,7 +237,7 @@ impl Node {
         let forgotten = |name: &Name| others && forget > Span::ZERO && now >= streamed(name) + forget;
         if let Some(rule) = &self.view.rule {
             let before = rule.quorum.members.iter().chain([(&rule.leader, &rule.leader_copy)]);
-            let same = |name: &Name, copy: &CopyId| {
+            let same = |name: &Name, copy: &DataDirId| {
                 self.view.members.get(name).is_none_or(|member| member.copy == *copy)
             };
             electable.extend(
@@ -244,7 +247,7 @@ impl Node {
             );
         }
         electable.remove(me);
-        Rule {
+        QuorumRecord {
             epoch,
             leader: me.clone(),
             leader_copy: self.saved.copy,
@@ -254,6 +257,6 @@ impl Node {
 }
 
 /// How good a candidate is; the greatest goes first. Position before everything else, then preference, then name.
-pub(crate) fn merit(pledge: &Pledge, priority: u32) -> (Position, u32, Reverse<&Name>) {
+pub(crate) fn merit(pledge: &WalSeal, priority: u32) -> (Position, u32, Reverse<&Name>) {
     (pledge.position, priority, Reverse(&pledge.member))
 }

@@ -15,7 +15,7 @@ pub enum Event {
     Lapsed { holder: Name, after: Span },
     SawRelease { holder: Name },
     HolderIsSilent { holder: Name },
-    Stands { epoch: Epoch, right: Right, position: Position },
+    Stands { epoch: Epoch, right: Eligibility, position: Position },
     NotBest { best: Name, theirs: Position, ours: Position },
     TooFarBehind { behind: u64, bound: u64 },
     LacksPledges { have: usize, needed: usize },
@@ -46,7 +46,7 @@ pub enum Event {
     Reinitializes { source: Name, position: Position },
     Restarts,
     Failed { op: Op, why: Failure },
-    Froze { why: Frozen },
+    Froze { why: NeedsOperator },
     LetGoOfFence,
     FencedAgain,
     LeftAlone,
@@ -58,7 +58,7 @@ pub enum Event {
 /// By what right a node stands for election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-pub enum Right {
+pub enum Eligibility {
     /// It wrote the rule, and its copy is unchanged.
     Leader,
     /// The lease lapsed or was released, and it is on the list.
@@ -76,7 +76,7 @@ pub enum Right {
 /// Why a node does nothing any more until a person has looked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-pub enum Frozen {
+pub enum NeedsOperator {
     /// The store has forgotten a reign that this node has seen.
     StoreWentBack {
         /// The highest epoch this node knows of.
@@ -103,72 +103,72 @@ pub enum Frozen {
     Deserted,
 }
 
-impl fmt::Display for Right {
+impl fmt::Display for Eligibility {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Right::Leader => "as the last leader",
-            Right::Listed => "as a listed member",
-            Right::Complete => "as one that has all acknowledged commits",
-            Right::Pledged => "as the best of enough members",
-            Right::HandedOver => "as the one it was handed to",
-            Right::Consented => "by an operator's consent",
+            Eligibility::Leader => "as the last leader",
+            Eligibility::Listed => "as a listed member",
+            Eligibility::Complete => "as one that has all acknowledged commits",
+            Eligibility::Pledged => "as the best of enough members",
+            Eligibility::HandedOver => "as the one it was handed to",
+            Eligibility::Consented => "by an operator's consent",
         })
     }
 }
 
-impl fmt::Display for Frozen {
+impl fmt::Display for NeedsOperator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Frozen::StoreWentBack { seen, found } => write!(
+            NeedsOperator::StoreWentBack { seen, found } => write!(
                 f,
                 "the store knows of epoch {found} at most, but epoch {seen} has been: it was wiped or restored from an \
                  old backup; stop all agents, run primacy rebuild-store where the data goes furthest, and start them"
             ),
-            Frozen::OtherSystem { ours, clusters } => {
+            NeedsOperator::OtherSystem { ours, clusters } => {
                 write!(
                     f,
                     "the data directory belongs to system {ours}, the cluster is system {clusters}: correct scope or \
                      postgresql.data_dir, or move the directory away to get a copy of the cluster's; then restart the agent"
                 )
             }
-            Frozen::ForeignData(Foreign::NotPostgres) => {
+            NeedsOperator::ForeignData(Foreign::NotPostgres) => {
                 f.write_str(
                     "the data directory holds something that isn't a PostgreSQL cluster: move it away, or correct \
                      postgresql.data_dir; then restart the agent",
                 )
             }
-            Frozen::ForeignData(Foreign::OtherVersion) => {
+            NeedsOperator::ForeignData(Foreign::OtherVersion) => {
                 f.write_str(
                     "the data directory was made by another major version of PostgreSQL: correct postgresql.bin_dir, \
                      or upgrade the data; then restart the agent",
                 )
             }
-            Frozen::ForeignData(Foreign::Damaged) => {
+            NeedsOperator::ForeignData(Foreign::Damaged) => {
                 f.write_str(
                     "pg_control is missing or damaged in a data directory that was whole, and may be the only one with \
                      some commits: put the file back, or move the directory away to get a copy of the primary's; then \
                      restart the agent",
                 )
             }
-            Frozen::ForeignData(Foreign::RunsElsewhere) => {
+            NeedsOperator::ForeignData(Foreign::RunsElsewhere) => {
                 f.write_str(
                     "a PostgreSQL that this agent did not start runs on the data directory: stop it; then restart the \
                      agent",
                 )
             }
-            Frozen::UnknownData => f.write_str(
+            NeedsOperator::UnknownData => f.write_str(
                 "there are data in the data directory that no agent has made, and the store knows of no cluster: if they \
                  are to be this cluster's, stop the agent and run primacy adopt; else correct scope, etcd3 or \
                  postgresql.data_dir, or move the directory away; then restart the agent",
             ),
-            Frozen::PromotedByHand => {
+            NeedsOperator::PromotedByHand => {
                 f.write_str("somebody promoted this copy without an order, and no other primary is in sight")
             }
-            Frozen::Deserted => f.write_str(
+            NeedsOperator::Deserted => f.write_str(
                 "the last primary was left running in a pause, and its agent is gone: start that; or make sure that its \
                  PostgreSQL is stopped for good, and run primacy failover",
             ),
-            Frozen::ForeignCluster => f.write_str(
+            NeedsOperator::ForeignCluster => f.write_str(
                 "another manager has initialised this scope in the store: to take its cluster over, stop all members and run \
                  primacy adopt; or name another scope or namespace, and restart the agent",
             ),

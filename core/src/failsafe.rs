@@ -10,13 +10,13 @@
 use crate::effect::Reply;
 use crate::node::{Node, Out};
 use crate::quorum::Quorum;
-use crate::store::{Record, Reign};
-use crate::{CopyId, Epoch, Event, Lsn, Name, Nonce, Role, Span, Time};
+use crate::store::{LeaseRecord, Record};
+use crate::{DataDirId, Epoch, Event, Lsn, Name, Nonce, Role, Span, Time};
 use alloc::vec::Vec;
 
 /// Whom a holder's agent has to ask for a promise, and what.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plea {
+pub struct FailsafeRequest {
     /// The reign it is about.
     pub epoch: Epoch,
     /// Its mark.
@@ -44,7 +44,7 @@ pub(crate) struct Bound {
 /// A member has promised not to stand against a holder.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Promise {
+pub struct FailsafeGrant {
     /// Who.
     pub member: Name,
     /// The reign it is about.
@@ -56,35 +56,35 @@ pub struct Promise {
 impl Node {
     /// Whom this node's agent has to ask for a promise now, as no beat is confirmed. More than are needed: whoever has promised also
     /// knows that this one lives, if an operator wants to replace it.
-    pub fn pleads(&self, now: Time) -> Option<Plea> {
+    pub fn failsafe_request(&self, now: Time) -> Option<FailsafeRequest> {
         let lease = self.lease.as_ref().filter(|_| matches!(self.role, Role::Primary(_)))?;
         let wanted = self.config.failsafe || self.may_be_outvoted();
         // A little later than the next beat was due.
         let pause = Span(self.beat_every().0 * 5 / 4);
-        let missing = self.lives_on_promises() || now >= self.sure_since()? + pause;
+        let missing = self.is_in_failsafe() || now >= self.sure_since()? + pause;
         let due = |name: &Name| lease.promises.get(name).is_none_or(|asked| now >= *asked + pause);
         let others = self.view.members.keys().filter(|name| **name != self.config.me && due(name));
         let members: Vec<_> = others.filter(|_| wanted && missing).cloned().collect();
         let (epoch, nonce, ttl, end) =
             (lease.epoch, lease.nonce, self.config.ttl, self.end_of(lease.epoch, false));
-        (!members.is_empty()).then_some(Plea { epoch, nonce, ttl, end, members })
+        (!members.is_empty()).then_some(FailsafeRequest { epoch, nonce, ttl, end, members })
     }
 
     /// Whether the store hasn't confirmed for a while that this node holds the lease, and others vouch for it.
-    pub fn lives_on_promises(&self) -> bool {
+    pub fn is_in_failsafe(&self) -> bool {
         self.lease.as_ref().is_some_and(|lease| lease.covered.is_some() && self.sure_since() == lease.covered)
     }
 
     /// On whose promises that is, as far as they last.
-    pub fn promises(&self, now: Time) -> impl Iterator<Item = &Name> {
-        let lease = self.lease.iter().filter(|_| self.lives_on_promises());
-        let length = self.config.authority();
+    pub fn failsafe_grantors(&self, now: Time) -> impl Iterator<Item = &Name> {
+        let lease = self.lease.iter().filter(|_| self.is_in_failsafe());
+        let length = self.config.lease_duration();
         let promises = lease.flat_map(|lease| &lease.promises);
         promises.filter(move |(_, asked)| now < **asked + length).map(|(name, _)| name)
     }
 
     /// Takes a promise.
-    pub(crate) fn promised(&mut self, out: &mut Out, promise: Promise) {
+    pub(crate) fn promised(&mut self, out: &mut Out, promise: FailsafeGrant) {
         let Some(lease) = self.lease.as_mut().filter(|lease| lease.epoch == promise.epoch) else { return };
         let asked = lease.promises.entry(promise.member).or_default();
         *asked = promise.asked.max(*asked);
@@ -93,7 +93,7 @@ impl Node {
 
     /// Counts on what was promised so far. Whoever stops its PostgreSQL doesn't: that has to end.
     pub(crate) fn live_on_promises(&mut self, out: &mut Out) {
-        let (lived, length) = (self.lives_on_promises(), self.config.authority());
+        let (lived, length) = (self.is_in_failsafe(), self.config.lease_duration());
         // Whoever was away may find this before its fence, which has fallen: somebody else may lead by now.
         let lasts = self.fence().is_some_and(|fence| out.now < fence);
         let counts = self.config.failsafe && lasts && matches!(self.role, Role::Primary(_));
@@ -115,7 +115,7 @@ impl Node {
             let mut asked: Vec<_> =
                 quorum.members.keys().filter_map(|name| lease.promises.get(name)).collect();
             asked.sort_unstable();
-            match quorum.members.len() + 1 - quorum.pledges() {
+            match quorum.members.len() + 1 - quorum.seals_needed() {
                 0 => Some(now),
                 needed => asked.iter().rev().nth(needed - 1).map(|asked| **asked),
             }
@@ -148,7 +148,7 @@ impl Node {
     /// Whether others may be elected by what this member has pledged about this reign, perhaps with a copy that was replaced since.
     pub(crate) fn may_have_pledged(&self, epoch: Epoch) -> bool {
         let known = self.view.pledges.get(&self.config.me);
-        let forgotten = self.saved.copy == CopyId(0) && self.is_synchronous();
+        let forgotten = self.saved.copy == DataDirId(0) && self.is_synchronous();
         forgotten
             || self.saved.pledged >= epoch
             || known.is_some_and(|pledge| pledge.held && pledge.epoch >= epoch)
@@ -163,7 +163,7 @@ impl Node {
     }
 
     /// Until when this member has promised the present holder not to stand.
-    pub fn bound_until(&self) -> Time {
+    pub fn granted_until(&self) -> Time {
         let reign = self.view.reign.as_ref();
         let reign = reign.filter(|reign| reign.released.is_none() && reign.holder != self.config.me);
         let bound = self.bound.filter(|bound| reign.is_some_and(|reign| bound.epoch >= reign.epoch));
@@ -171,12 +171,12 @@ impl Node {
     }
 
     /// When the lease of another member has lapsed that isn't given back, as far as this node can tell.
-    pub fn lapses(&self, reign: &Reign) -> Time {
-        (self.seen + self.patience(reign)).max(self.bound_until())
+    pub fn lease_expiry(&self, reign: &LeaseRecord) -> Time {
+        (self.seen + self.patience(reign)).max(self.granted_until())
     }
 
     /// How far the last holder's WAL went, as it has said: in the store, or when it asked for a promise.
-    pub fn published(&self) -> Lsn {
+    pub fn published_wal_end(&self) -> Lsn {
         let asked =
             self.bound.filter(|bound| bound.epoch == self.view.epoch()).map_or(Lsn(0), |bound| bound.end);
         self.view.beat.as_ref().map_or(Lsn(0), |beat| beat.end).max(asked)

@@ -2,7 +2,7 @@
 
 use crate::instance::{Failure, Instance, Op};
 use crate::node::{Node, Out};
-use crate::role::leaving::Why;
+use crate::role::leaving::DemotionReason;
 use crate::{Event, Role, Span, Time};
 
 /// Whoever is woken so much later than it wanted was away.
@@ -35,7 +35,7 @@ impl Node {
             if self.is_down_to_restart() {
                 self.answer_restart(out, Some(&Failure::TimedOut));
             }
-            self.leave(out, Why::GivenUp);
+            self.leave(out, DemotionReason::GivenUp);
         }
         hangs
     }

@@ -41,7 +41,7 @@ number! {
 }
 number! {
     /// One life of an agent process, random. Two agents that call themselves the same differ in it (hazard A28).
-    Boot(u64)
+    Incarnation(u64)
 }
 number! {
     /// Where an agent runs: equal numbers mean that whatever an earlier life of it has started would be seen from here.
@@ -50,7 +50,7 @@ number! {
 }
 number! {
     /// One copy of the data directory. Made anew by every clone, so that a re-cloned member can't pass for the old one.
-    CopyId(u64)
+    DataDirId(u64)
 }
 number! {
     /// PostgreSQL's system identifier.

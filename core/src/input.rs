@@ -1,8 +1,8 @@
 //! Everything a node can learn.
 
-use crate::instance::{Found, Performed};
-use crate::store::{News, Response};
-use crate::{Epoch, Lsn, Name, Nonce, OpId, Promise, RequestId, Span, Time};
+use crate::instance::{Observation, OperationResult};
+use crate::store::{Response, WatchEvent};
+use crate::{Epoch, FailsafeGrant, Lsn, Name, Nonce, OpId, RequestId, Span, Time};
 
 /// Something a node learns.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -11,19 +11,19 @@ pub enum Input {
     /// The time of [`Node::deadline`](crate::Node::deadline) has come. May be late, or sent without need.
     Wake,
     /// The store's watch says something.
-    News(News),
+    News(WatchEvent),
     /// A request to the store was answered, or its time is over.
     Answered(OpId, Response),
     /// An order to PostgreSQL was carried out, or failed.
-    Performed(OpId, Performed),
+    Performed(OpId, OperationResult),
     /// The instance says something by itself: a process ended, a regular look.
-    Instance(Found),
+    Instance(Observation),
     /// The guard says how it stands.
     Guard(Guard),
     /// Those have answered, or haven't for a while, whom [`Node::doubts`](crate::Node::doubts) has named.
-    Contact(Contact),
+    Contact(ProbeResult),
     /// One of those has promised something whom [`Node::pleads`](crate::Node::pleads) has named.
-    Promised(Promise),
+    Promised(FailsafeGrant),
     /// An operator, or another member, wants something.
     Operator(RequestId, Command),
 }
@@ -31,7 +31,7 @@ pub enum Input {
 /// What came of asking others for a sign of life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-pub struct Contact {
+pub struct ProbeResult {
     /// The epoch in which the leader was asked, or the next epoch if the query was for a [successor](crate::successor).
     pub epoch: Epoch,
     /// When.

@@ -1,7 +1,7 @@
 //! The local PostgreSQL instance: what it says of itself, and what it can be ordered to do.
 
-use crate::quorum::Acks;
-use crate::{CopyId, Epoch, Lsn, Name, Nonce, Position, SystemId, Time};
+use crate::quorum::SyncStandbys;
+use crate::{DataDirId, Epoch, Lsn, Name, Nonce, Position, SystemId, Time};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -55,7 +55,7 @@ pub enum Instance {
         checkpointed: bool,
         /// What commits wait for, as it says itself.
         #[cfg_attr(feature = "serde", serde(default))]
-        acks: Acks,
+        acks: SyncStandbys,
     },
 }
 
@@ -98,7 +98,7 @@ impl Instance {
     }
 
     /// Whether a postmaster runs.
-    pub fn runs(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         matches!(self, Instance::Standby { .. } | Instance::Primary { .. })
     }
 }
@@ -106,9 +106,9 @@ impl Instance {
 /// What survives a crash of the agent, kept inside the data directory: it describes this copy of the data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Saved {
+pub struct PersistentState {
     /// This copy; 0 if there is none.
-    pub copy: CopyId,
+    pub copy: DataDirId,
     /// The reigns whose WAL this copy holds or may hold, oldest first. A reign is added before its first byte can
     /// arrive.
     pub lineage: Vec<(Epoch, Nonce)>,
@@ -133,11 +133,11 @@ fn is_none(epoch: &Epoch) -> bool {
 /// Stands in a lineage for a timeline that nobody was elected to write. No reign has this mark.
 pub(crate) const UNORDERED: Nonce = Nonce(0);
 
-impl Saved {
+impl PersistentState {
     /// Marks a timeline that somebody began by hand, before the traces go: its history file may well be the same as that of
     /// an elected reign (hazard C01), also of one that the copy was about to follow. The store has no say in it, as it may
     /// have been wiped since.
-    pub fn notice_unordered_promotion(&mut self, instance: &Instance) {
+    pub fn detect_manual_promotion(&mut self, instance: &Instance) {
         let epoch = match instance {
             Instance::Primary { data, .. } | Instance::Stopped { data, signal: false, .. } => {
                 data.position.epoch
@@ -187,7 +187,7 @@ pub enum Op {
     /// checkpoint, which may still be under way when this is done.
     Settle,
     /// Let commits wait for this, prove that no session goes by anything else any more, and read the position after that.
-    Require(Acks),
+    Require(SyncStandbys),
     /// Write a checkpoint, so that the following stop is short.
     Checkpoint,
     /// Shut down in order; when the order's time is over, kill.
@@ -198,12 +198,12 @@ pub enum Op {
 
 impl Op {
     /// Whether the op puts another copy, or none, in the place of the one that is there.
-    pub fn replaces(&self) -> bool {
+    pub fn replaces_data(&self) -> bool {
         matches!(self, Op::Initdb | Op::Clone(_) | Op::Rewind(_) | Op::SetAside)
     }
 
     /// Whether nothing else has to wait for the op if it fails again and again.
-    pub fn may_wait(&self) -> bool {
+    pub fn is_deferrable(&self) -> bool {
         match self {
             Op::Initdb
             | Op::Clone(_)
@@ -224,7 +224,7 @@ impl Op {
     }
 
     /// Whether the op is done by a server that runs already.
-    pub fn asks_the_server(&self) -> bool {
+    pub fn needs_running_server(&self) -> bool {
         match self {
             Op::Follow(_)
             | Op::CloseSources
@@ -245,7 +245,7 @@ impl Op {
     }
 
     /// Whether the op lets PostgreSQL acknowledge commits, and so may only begin under a fence armed for its epoch.
-    pub fn opens(&self) -> bool {
+    pub fn enables_writes(&self) -> bool {
         matches!(self, Op::StartInPlace | Op::Promote)
     }
 }
@@ -253,7 +253,7 @@ impl Op {
 /// An order to PostgreSQL. Only one is carried out at a time; a new one ends the one before.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Order {
+pub struct Operation {
     /// What to do.
     pub op: Op,
     /// The reign it belongs to. An order that [opens](Op::opens) must find the guard armed for just this epoch.
@@ -265,7 +265,7 @@ pub struct Order {
     /// Made durable before anything else happens; if that fails, so does the order, unless it only looks or stops. An
     /// order that [replaces](Op::replaces) the copy does it with the new one. Never written to another copy than it
     /// describes.
-    pub saved: Saved,
+    pub saved: PersistentState,
     /// Where the copy leaves the elected history, if it does: what it has beyond that is lost with an order that
     /// [replaces](Op::replaces) it, and is worth a report.
     pub left: Option<Position>,
@@ -274,29 +274,29 @@ pub struct Order {
 /// What came of an [`Order`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Performed {
+pub struct OperationResult {
     /// Done as ordered, or why not. A failed order may have been carried out in part.
     pub failure: Option<Failure>,
     /// How it was afterwards.
-    pub found: Found,
+    pub found: Observation,
 }
 
 /// What a look at the local instance finds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Found {
+pub struct Observation {
     /// The instance.
     pub instance: Instance,
     /// What is durable beside it; none if that couldn't be read, as when nothing was looked at.
-    pub saved: Option<Saved>,
+    pub saved: Option<PersistentState>,
     /// There is no room for more WAL or data.
     #[cfg_attr(feature = "serde", serde(default))]
     pub full: bool,
 }
 
-impl Found {
+impl Observation {
     /// Nothing could be looked at.
-    pub const NOTHING: Found = Found { instance: Instance::Unknown, saved: None, full: false };
+    pub const NOTHING: Observation = Observation { instance: Instance::Unknown, saved: None, full: false };
 }
 
 /// Why an order was not carried out.

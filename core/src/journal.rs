@@ -1,8 +1,8 @@
 //! What an agent keeps of its node's life, so that it can live once more: since a node decides from its inputs alone, the same comes
 //! of them again.
 
-use crate::instance::Saved;
-use crate::{Boot, Config, Event, Input, Node, Time};
+use crate::instance::PersistentState;
+use crate::{Config, Event, Incarnation, Input, Node, Time};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -31,12 +31,12 @@ pub struct Line {
 /// The beginning of an agent's life.
 #[derive(serde::Deserialize)]
 pub struct Start {
-    /// See [`Boot`].
-    pub boot: Boot,
+    /// See [`Incarnation`].
+    pub boot: Incarnation,
     /// See [`Config`].
     pub config: Config,
-    /// See [`Saved`].
-    pub saved: Saved,
+    /// See [`PersistentState`].
+    pub saved: PersistentState,
 }
 
 impl Start {

@@ -14,8 +14,8 @@
 use crate::node::{Node, Out};
 use crate::pause::{Fence, NEVER};
 use crate::quorum::Quorum;
-use crate::role::leaving::Why;
-use crate::store::{Answer, Beat, Key, Record, Request, Txn, View};
+use crate::role::leaving::DemotionReason;
+use crate::store::{Heartbeat, Key, Record, Request, Txn, TxnResult, View};
 use crate::{Effect, Epoch, Event, Lsn, Name, Nonce, OpId, Revision, Role, Time};
 use alloc::collections::BTreeMap;
 use alloc::vec;
@@ -76,26 +76,26 @@ impl Node {
     /// The end of this node's authority, if it holds the lease.
     ///
     /// Whoever answers clients or routes them asks this at that moment (invariant I12).
-    pub fn authority(&self) -> Option<Time> {
+    pub fn lease_deadline(&self) -> Option<Time> {
         self.lease.as_ref().map(|lease| lease.authority)
     }
 
     /// Whether the store is about to say whether this node still holds the lease.
-    pub fn awaits_beat(&self) -> bool {
+    pub fn awaits_heartbeat(&self) -> bool {
         self.lease.as_ref().is_some_and(|lease| lease.sending.is_some())
     }
 
     /// The fence F: when the guard has to begin killing.
     pub(crate) fn fence(&self) -> Option<Time> {
         let fence = |authority| if authority == NEVER { NEVER } else { authority - self.config.stop_budget };
-        self.authority().map(fence)
+        self.lease_deadline().map(fence)
     }
 
     /// Begins a lease whose first transaction was sent at `sent` and is known to be committed.
     pub(crate) fn begin_lease(&mut self, out: &mut Out, epoch: Epoch, nonce: Nonce, sent: Time) {
         // In a pause PostgreSQL has no fence, and needs none.
         let paused = self.is_endless() && self.keeps_off();
-        let authority = if paused { NEVER } else { sent + self.config.authority() };
+        let authority = if paused { NEVER } else { sent + self.config.lease_duration() };
         self.lease = Some(Lease {
             epoch,
             nonce,
@@ -155,7 +155,7 @@ impl Node {
         let down = self.pause.wanted && self.is_at_rest();
         if self.is_fence_near(out.now) && !down && !matches!(self.role, Role::Leaving(_)) {
             out.tell(Event::LeaseEnds { fence_in: fence.since(out.now) });
-            self.leave(out, Why::LeaseEnds);
+            self.leave(out, DemotionReason::LeaseEnds);
         }
     }
 
@@ -182,7 +182,7 @@ impl Node {
     /// Whether a release may be among what was sent with an unknown outcome: nothing runs any more.
     fn may_have_given_back(&self) -> bool {
         let unsettled = self.lease.as_ref().is_some_and(|lease| lease.unsettled.is_some());
-        unsettled && matches!(self.role, Role::Leaving(_)) && !self.instance.runs()
+        unsettled && matches!(self.role, Role::Leaving(_)) && !self.instance.is_running()
     }
 
     /// Whether this lease may have been given back, and taken, before the store went back. It isn't kept then, nor given
@@ -201,7 +201,7 @@ impl Node {
             out.tell(event);
             // What a person has stopped in a pause isn't started for that.
             let stays_down = self.keeps_off() && self.is_at_rest();
-            self.leave(out, Why::Lost);
+            self.leave(out, DemotionReason::Lost);
             self.pause.owes &= !stays_down;
         }
     }
@@ -231,7 +231,7 @@ impl Node {
             compare.push((Key::Rule, self.view.revision(&Key::Rule)));
         }
         let end = self.end_of(epoch, admits(&wanted, self.admitted()));
-        let mut put = vec![Record::Beat(Beat { epoch, end, mark: Nonce(self.draw()) })];
+        let mut put = vec![Record::Beat(Heartbeat { epoch, end, mark: Nonce(self.draw()) })];
         put.extend(wanted);
         let id = self.new_op();
         let sending = Sending { id, sent: out.now, floor: self.view.as_of, put: put.clone() };
@@ -262,19 +262,19 @@ impl Node {
     }
 
     /// Takes the answer to the beat under way.
-    pub(crate) fn beat_answered(&mut self, out: &mut Out, answer: Answer) {
+    pub(crate) fn beat_answered(&mut self, out: &mut Out, answer: TxnResult) {
         let Some(sending) = self.lease.as_mut().and_then(|lease| lease.sending.take()) else { return };
         match answer {
-            Answer::Committed(revision) => self.beat_committed(out, sending, revision),
-            Answer::Refused(view) => self.beat_refused(out, sending.floor, view),
-            Answer::Unknown => self.beat_unknown(out, sending),
+            TxnResult::Committed(revision) => self.beat_committed(out, sending, revision),
+            TxnResult::Refused(view) => self.beat_refused(out, sending.floor, view),
+            TxnResult::Unknown => self.beat_unknown(out, sending),
         }
     }
 
     /// Its compares held, so no beat of unknown outcome was applied before it, and none can be any more.
     fn beat_committed(&mut self, out: &mut Out, sending: Sending, revision: Revision) {
         self.see_records(out.now, sending.put, revision);
-        let authority = sending.sent + self.config.authority();
+        let authority = sending.sent + self.config.lease_duration();
         let next = sending.sent + self.beat_every();
         let reign = self.view.revision(&Key::Reign);
         if let Some(lease) = &mut self.lease {
@@ -298,7 +298,7 @@ impl Node {
             return self.lose(out, Event::LostLease { to: None });
         }
         let (reign, beat) = (self.view.revision(&Key::Reign), self.view.revision(&Key::Beat));
-        let length = self.config.authority();
+        let length = self.config.lease_duration();
         let Some(lease) = &mut self.lease else { return };
         if let Some(unsettled) = lease.unsettled.as_ref().filter(|_| beat > lease.beat) {
             lease.authority = lease.authority.max(unsettled.sent + length);
@@ -321,7 +321,7 @@ impl Node {
         lease.unsettled.get_or_insert(Unsettled { sent, rule });
         lease.next = again;
         let authority_left = lease.authority.since(out.now);
-        if !self.lives_on_promises() && !self.has_no_fence() {
+        if !self.is_in_failsafe() && !self.has_no_fence() {
             out.tell(Event::BeatMissed { authority_left });
         }
         self.live_on_promises(out);

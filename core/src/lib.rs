@@ -57,16 +57,16 @@ mod suspicion;
 mod time;
 pub mod touch;
 
-pub use config::{BadConfig, Config};
+pub use config::{Config, ConfigError};
 pub use effect::Effect;
 pub use event::Event;
-pub use failsafe::{Plea, Promise};
+pub use failsafe::{FailsafeGrant, FailsafeRequest};
 pub use ids::{
-    Boot, CopyId, Epoch, Lsn, MachineId, Name, Nonce, OpId, Position, RequestId, Revision, SystemId,
+    DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, OpId, Position, RequestId, Revision, SystemId,
 };
-pub use input::{Command, Contact, Guard, Input};
+pub use input::{Command, Guard, Input, ProbeResult};
 pub use node::{Node, Timer};
 pub use obstacle::Obstacle;
 pub use role::Role;
-pub use suspicion::Doubt;
+pub use suspicion::ProbeTarget;
 pub use time::{Span, Time};

@@ -1,6 +1,6 @@
 //! Is a copy of the data contained in the elected history? Decided by ancestry, never by comparing bytes received.
 
-use crate::instance::{Data, Saved};
+use crate::instance::{Data, PersistentState};
 use crate::store::View;
 use crate::{Epoch, Lsn, Nonce, Position};
 use alloc::vec::Vec;
@@ -31,7 +31,7 @@ pub fn path(view: &View, epoch: Epoch) -> Option<Vec<(Epoch, Nonce)>> {
 ///
 /// The nonces matter: two promotions at the same place leave identical history files (hazard C01). So do the copy's own
 /// timelines: a reign may be in the lineage that has sent nothing.
-pub fn contains(view: &View, epoch: Epoch, saved: &Saved, data: &Data) -> Option<bool> {
+pub fn contains(view: &View, epoch: Epoch, saved: &PersistentState, data: &Data) -> Option<bool> {
     let (path, position) = (path(view, epoch)?, data.position);
     let through = data.forks.keys().filter(|timeline| **timeline <= position.epoch);
     let followed = through.map(|timeline| saved.lineage.iter().find(|(e, _)| e == timeline).copied());
@@ -55,7 +55,7 @@ pub fn contains(view: &View, epoch: Epoch, saved: &Saved, data: &Data) -> Option
 
 /// Whether it is known which reign each timeline of this copy is. The place in the history of what is led from it could
 /// never be verified otherwise, and nobody would follow.
-pub fn is_known(saved: &Saved, data: &Data) -> bool {
+pub fn is_known(saved: &PersistentState, data: &Data) -> bool {
     let known = |timeline: &Epoch| saved.lineage.iter().any(|(epoch, _)| epoch == timeline);
     known(&data.position.epoch)
         && data.forks.range(..=data.position.epoch).all(|(timeline, _)| known(timeline))
@@ -72,7 +72,7 @@ pub fn extend(lineage: &mut Vec<(Epoch, Nonce)>, path: &[(Epoch, Nonce)]) {
 
 /// The last place that a copy has in common with the history of `epoch`: where the one
 /// leaves the other. `None` if they have no beginning in common, or the way isn't known yet.
-pub fn left(view: &View, epoch: Epoch, saved: &Saved, data: &Data) -> Option<Position> {
+pub fn divergence_point(view: &View, epoch: Epoch, saved: &PersistentState, data: &Data) -> Option<Position> {
     let path = path(view, epoch)?;
     let common = common(&path, saved, data);
     let (last, _) = path.get(common.checked_sub(1)?)?;
@@ -83,7 +83,7 @@ pub fn left(view: &View, epoch: Epoch, saved: &Saved, data: &Data) -> Option<Pos
 
 /// Whether `pg_rewind` finds that place. It looks no further than to where the first timelines begin that only one of them has; but a
 /// later leader may have gone less far than the one that its timeline names as its parent.
-pub fn is_found(view: &View, epoch: Epoch, saved: &Saved, data: &Data) -> bool {
+pub fn rewind_finds_divergence(view: &View, epoch: Epoch, saved: &PersistentState, data: &Data) -> bool {
     let path = path(view, epoch).unwrap_or_default();
     let common = common(&path, saved, data);
     let ours = data.forks.values().nth(common).map(|fork| fork.lsn);
@@ -93,7 +93,7 @@ pub fn is_found(view: &View, epoch: Epoch, saved: &Saved, data: &Data) -> bool {
 }
 
 /// How many timelines a copy has in common with this way. Not by its lineage alone: a reign in that may have sent nothing.
-fn common(path: &[(Epoch, Nonce)], saved: &Saved, data: &Data) -> usize {
+fn common(path: &[(Epoch, Nonce)], saved: &PersistentState, data: &Data) -> usize {
     let steps = data.forks.keys().zip(path);
     steps.take_while(|(epoch, step)| **epoch == step.0 && saved.lineage.contains(step)).count()
 }
@@ -105,7 +105,7 @@ fn forks<'a>(view: &'a View, path: &'a [(Epoch, Nonce)]) -> impl Iterator<Item =
 
 /// Whether `pg_rewind` tells this copy's timelines apart from those of the elected history. It knows them by their
 /// numbers alone, so each of the copy's must be that of the one reign that was ever elected under it (hazard C01).
-pub fn tells_apart(view: &View, saved: &Saved) -> bool {
+pub fn rewind_distinguishes(view: &View, saved: &PersistentState) -> bool {
     saved
         .lineage
         .iter()
@@ -118,7 +118,7 @@ pub fn tells_apart(view: &View, saved: &Saved) -> bool {
 /// The source was the holder of the reign before; so the WAL is that member's own next reign, or of one whose place in the
 /// history is verified and that the source follows in turn. The copy's own history file must agree. Anything else (somebody
 /// promoted by hand, say) stays unknown, and makes the copy one that isn't contained.
-pub fn followed(view: &View, saved: &Saved, data: &Data) -> Vec<(Epoch, Nonce)> {
+pub fn followed(view: &View, saved: &PersistentState, data: &Data) -> Vec<(Epoch, Nonce)> {
     let own = data.forks.range(..=data.position.epoch);
     let unknown: Vec<_> =
         own.filter(|(epoch, _)| !saved.lineage.iter().any(|(known, _)| known == *epoch)).collect();
@@ -141,7 +141,7 @@ pub fn followed(view: &View, saved: &Saved, data: &Data) -> Vec<(Epoch, Nonce)> 
 mod tests {
     use super::*;
     use crate::store::{EpochRecord, Record};
-    use crate::{CopyId, Lsn, Revision};
+    use crate::{DataDirId, Lsn, Revision};
 
     fn at(epoch: u32, lsn: u64) -> Position {
         Position { epoch: Epoch(epoch), lsn: Lsn(lsn) }
@@ -181,9 +181,9 @@ mod tests {
         );
     }
 
-    fn saved(lineage: &[(u32, u64)]) -> Saved {
+    fn saved(lineage: &[(u32, u64)]) -> PersistentState {
         let lineage = lineage.iter().map(|(e, n)| (Epoch(*e), Nonce(*n))).collect();
-        Saved { copy: CopyId(1), lineage, highest: Epoch(4), ..Saved::default() }
+        PersistentState { copy: DataDirId(1), lineage, highest: Epoch(4), ..PersistentState::default() }
     }
 
     /// A copy at this place that went there through the elected timelines; what is above 4 comes from 4.
@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn a_copy_leaves_the_history_where_an_equal_number_bears_another_mark() {
         let copy = data(&[(1, at(0, 0)), (2, at(1, 90))]);
-        let leaves = |lineage: &[(u32, u64)]| left(&history(), Epoch(4), &saved(lineage), &copy);
+        let leaves = |lineage: &[(u32, u64)]| divergence_point(&history(), Epoch(4), &saved(lineage), &copy);
         assert_eq!(leaves(&[(1, 10), (2, 20)]), Some(at(2, 200)));
         assert_eq!(leaves(&[(1, 10), (2, 21)]), Some(at(1, 90)));
         assert_eq!(leaves(&[(1, 11), (2, 20)]), None);
@@ -308,8 +308,8 @@ mod tests {
             let record = EpochRecord { epoch, holder, nonce, fork: Some(at(4, fork)), checkpointed: true };
             view.put(Record::Epoch(record), Revision(9));
             let (copy, saved) = (data(&[(1, at(0, 0)), (2, at(1, 100))]), saved(&[(1, 10), (2, 20)]));
-            assert_eq!(left(&view, epoch, &saved, &copy), Some(at(2, fork)));
-            assert_eq!(is_found(&view, epoch, &saved, &copy), found);
+            assert_eq!(divergence_point(&view, epoch, &saved, &copy), Some(at(2, fork)));
+            assert_eq!(rewind_finds_divergence(&view, epoch, &saved, &copy), found);
         }
     }
 

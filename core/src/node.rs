@@ -5,19 +5,20 @@
 
 use crate::asking::Asking;
 use crate::durability::Since;
-use crate::event::Frozen;
+use crate::event::NeedsOperator;
 use crate::failsafe::Bound;
 use crate::health::Health;
-use crate::instance::{Found, Instance, Saved};
+use crate::instance::{Instance, Observation, PersistentState};
 use crate::lease::Lease;
 use crate::orders::{Backoff, Blind, Failing, Lane};
 use crate::pause::{NEVER, Pause};
-use crate::quorum::Acks;
+use crate::quorum::SyncStandbys;
 use crate::requests::Pending;
 use crate::restart::Restart;
-use crate::store::{News, Record, View};
+use crate::store::{Record, View, WatchEvent};
 use crate::{
-    Boot, Config, CopyId, Effect, Epoch, Event, Guard, Input, Lsn, Name, OpId, Role, Span, Time, lineage,
+    Config, DataDirId, Effect, Epoch, Event, Guard, Incarnation, Input, Lsn, Name, OpId, Role, Span, Time,
+    lineage,
 };
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -28,14 +29,14 @@ use alloc::vec::Vec;
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Node {
     pub(crate) config: Arc<Config>,
-    pub(crate) boot: Boot,
+    pub(crate) boot: Incarnation,
     /// How many values were derived from `boot` so far.
     pub(crate) draws: u64,
     pub(crate) next_op: u32,
     /// The lease was released: the position has to be read anew before anything is concluded from it.
     pub(crate) look: bool,
     /// What is, or is about to be, durable beside the data.
-    pub(crate) saved: Saved,
+    pub(crate) saved: PersistentState,
     pub(crate) view: Arc<View>,
     /// Since when reign and beat (or, before there is a reign, the claim to the bootstrap) are unchanged, on this
     /// node's clock, as far as it has seen.
@@ -90,18 +91,18 @@ pub struct Node {
     pub(crate) rest: Option<Backoff>,
     pub(crate) role: Role,
     /// The copy that could not be rewound: another try wouldn't do better.
-    pub(crate) beyond_rewinding: CopyId,
+    pub(crate) beyond_rewinding: DataDirId,
     /// The copy that is given up for a new one from the holder of this reign: it lacks WAL which that one has no more, or
     /// an operator wants it so.
-    pub(crate) given_up: Option<(CopyId, Epoch)>,
+    pub(crate) given_up: Option<(DataDirId, Epoch)>,
     /// From where on commits wait for what is in force, if for anything.
     pub(crate) since: Option<Since>,
     /// When this holder has last made PostgreSQL writable, or has begun.
     pub(crate) opened: Time,
     /// The copies of the members that the order under way is about to let commits wait for.
-    pub(crate) requiring: BTreeMap<Name, CopyId>,
+    pub(crate) requiring: BTreeMap<Name, DataDirId>,
     /// A reason to do nothing any more.
-    pub(crate) frozen: Option<Frozen>,
+    pub(crate) frozen: Option<NeedsOperator>,
     pub(crate) pending: Option<Pending>,
     pub(crate) restart: Option<Restart>,
     /// People want hands off.
@@ -151,7 +152,7 @@ const STEPS_MAX: usize = 16;
 impl Node {
     /// A node whose agent has just started. `boot` is drawn at random for each life of an agent; `saved` is what was
     /// found beside the data.
-    pub fn new(config: Arc<Config>, boot: Boot, saved: Saved) -> Node {
+    pub fn new(config: Arc<Config>, boot: Incarnation, saved: PersistentState) -> Node {
         let pause = Pause { wanted: config.paused, ..Pause::default() };
         Node {
             config,
@@ -187,7 +188,7 @@ impl Node {
             failing: None,
             rest: None,
             role: Role::Starting,
-            beyond_rewinding: CopyId(0),
+            beyond_rewinding: DataDirId(0),
             given_up: None,
             since: None,
             opened: Time(0),
@@ -225,7 +226,7 @@ impl Node {
     }
 
     /// Whether it waits for an answer of the store, or has to ask.
-    pub fn asks_the_store(&self) -> bool {
+    pub fn awaits_store(&self) -> bool {
         self.asking.is_some() || self.stale
     }
 
@@ -260,7 +261,7 @@ impl Node {
     }
 
     /// What it keeps beside the data.
-    pub fn saved(&self) -> &Saved {
+    pub fn persistent_state(&self) -> &PersistentState {
         &self.saved
     }
 
@@ -272,27 +273,29 @@ impl Node {
     /// Whether this node may be called the primary at `now`: it holds the lease, its authority lasts, and its
     /// PostgreSQL is writable and lets clients in (invariant I12).
     pub fn is_primary(&self, now: Time) -> bool {
-        let open = matches!(&self.instance, Instance::Primary { acks, .. } if *acks != Acks::nothing());
-        open && self.leads(now)
+        let open = matches!(&self.instance, Instance::Primary { acks, .. } if *acks != SyncStandbys::block_commits());
+        open && self.is_leader(now)
     }
 
     /// The same, also while its PostgreSQL is started again in place.
-    pub fn leads(&self, now: Time) -> bool {
+    pub fn is_leader(&self, now: Time) -> bool {
         matches!(self.role, Role::Primary(_)) && self.leads_until().is_some_and(|end| now < end)
     }
 
     /// Why this node can't go on by itself, if so (invariant I16: no node is stuck without saying why).
-    pub fn needs_operator(&self) -> Option<Frozen> {
-        let by_hand = self.saved.is_promoted_by_hand().then_some(Frozen::PromotedByHand);
-        let deserted = self.pause.deserted.then_some(Frozen::Deserted);
+    pub fn needs_operator(&self) -> Option<NeedsOperator> {
+        let by_hand = self.saved.is_promoted_by_hand().then_some(NeedsOperator::PromotedByHand);
+        let deserted = self.pause.deserted.then_some(NeedsOperator::Deserted);
         self.frozen.or(self.store_is_behind()).or(by_hand).or(deserted)
     }
 
     fn absorb(&mut self, out: &mut Out, input: Input) {
         match input {
             Input::Wake => {}
-            Input::News(News::Changed(revision, records)) => self.see_records(out.now, records, revision),
-            Input::News(News::Interrupted) => self.doubt_below(Epoch(u32::MAX)),
+            Input::News(WatchEvent::Changed(revision, records)) => {
+                self.see_records(out.now, records, revision)
+            }
+            Input::News(WatchEvent::Interrupted) => self.doubt_below(Epoch(u32::MAX)),
             Input::Answered(id, response) => self.answered(out, id, response),
             Input::Performed(id, performed) => self.performed(out, id, performed),
             // While an order is carried out, its answer tells how the instance is; a look in between would show a
@@ -314,7 +317,7 @@ impl Node {
     }
 
     /// Takes over what a look has found.
-    pub(crate) fn see_instance(&mut self, now: Time, Found { instance, saved, full }: Found) {
+    pub(crate) fn see_instance(&mut self, now: Time, Observation { instance, saved, full }: Observation) {
         self.recognise_copy(saved);
         // WAL of an epoch that this node hasn't heard of: either the store has moved on, or somebody promoted by hand. The
         // store has to be asked before anything is concluded from it.
@@ -333,15 +336,15 @@ impl Node {
         }
         let torn = self.saved.mending && matches!(instance, Instance::Stopped { .. });
         self.instance = if torn { Instance::Incomplete } else { instance };
-        self.saved.notice_unordered_promotion(&self.instance);
+        self.saved.detect_manual_promotion(&self.instance);
         self.note_synchronous_end();
     }
 
     /// An order may have put another copy in place without our having heard of it: what lies beside the data says whose
     /// it is. About the same copy this node knows at least as much as was made durable.
-    fn recognise_copy(&mut self, saved: Option<Saved>) {
+    fn recognise_copy(&mut self, saved: Option<PersistentState>) {
         let Some(saved) = saved.filter(|saved| saved.copy != self.saved.copy) else { return };
-        self.saved = Saved { highest: saved.highest.max(self.saved.highest), ..saved };
+        self.saved = PersistentState { highest: saved.highest.max(self.saved.highest), ..saved };
     }
 
     fn hear_guard(&mut self, out: &mut Out, guard: Guard) {
@@ -383,7 +386,7 @@ impl Node {
     /// PostgreSQL may have followed its source onto a newer timeline by itself, also just before it was promoted. Nobody could
     /// follow if that stayed unknown.
     fn learn_lineage(&mut self) {
-        self.saved.notice_unordered_promotion(&self.instance);
+        self.saved.detect_manual_promotion(&self.instance);
         let Some(data) = self.instance.data().filter(|data| !lineage::is_known(&self.saved, data)) else {
             return;
         };
@@ -429,7 +432,7 @@ impl Node {
             }
         }
         if let Some(reign) = self.view.reign.as_ref().filter(|reign| self.may_be_deserted(reign)) {
-            timer(self.lapses(reign), Timer::Election);
+            timer(self.lease_expiry(reign), Timer::Election);
         }
         if let Some(pending) = &self.pending {
             timer(pending.until, Timer::Answer);

@@ -1,6 +1,6 @@
 //! The reasons for refusing a manual failover although data loss is accepted, each with its remedy.
 
-use crate::event::Frozen;
+use crate::event::NeedsOperator;
 use crate::instance::Instance;
 use crate::lineage;
 use crate::node::Node;
@@ -11,7 +11,7 @@ use core::fmt;
 #[non_exhaustive]
 pub enum Obstacle {
     /// The member takes no action until an operator resolves this condition.
-    NeedsOperator(Frozen),
+    NeedsOperator(NeedsOperator),
     /// Its failover priority is 0.
     Excluded,
     /// It has no complete data directory.
@@ -27,7 +27,7 @@ pub enum Obstacle {
 impl Node {
     /// Why a manual failover to this member would be refused, if it would.
     pub fn failover_obstacle(&self) -> Option<Obstacle> {
-        if let Some(why) = self.needs_operator().filter(|why| *why != Frozen::Deserted) {
+        if let Some(why) = self.needs_operator().filter(|why| *why != NeedsOperator::Deserted) {
             return Some(Obstacle::NeedsOperator(why));
         }
         match &self.instance {
@@ -38,8 +38,8 @@ impl Node {
             }
             Instance::Standby { ready: false, .. } => Some(Obstacle::Inconsistent),
             Instance::Standby { data, .. } => {
-                let known =
-                    lineage::is_known(&self.saved, data) && lineage::tells_apart(&self.view, &self.saved);
+                let known = lineage::is_known(&self.saved, data)
+                    && lineage::rewind_distinguishes(&self.view, &self.saved);
                 (!known).then_some(Obstacle::UnknownHistory)
             }
         }

@@ -1,8 +1,8 @@
 //! What PostgreSQL is ordered, one thing at a time, and what comes of it.
 
-use crate::instance::{Failure, Instance, Op, Order, Performed, Saved};
+use crate::instance::{Failure, Instance, Op, Operation, OperationResult, PersistentState};
 use crate::node::{Node, Out};
-use crate::{CopyId, Effect, Epoch, Event, OpId, Role, Span, Time, lineage};
+use crate::{DataDirId, Effect, Epoch, Event, OpId, Role, Span, Time, lineage};
 
 /// What was tried while the instance is unknown, since it last was known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -114,23 +114,27 @@ impl Node {
             Op::Look | Op::SetAside | Op::Follow(_) => self.config.instance_patience,
         };
         let until = out.now + patience;
-        let start_by = if op.opens() { self.fence().unwrap_or(out.now) } else { until };
+        let start_by = if op.enables_writes() { self.fence().unwrap_or(out.now) } else { until };
         let saved = self.saved_with(&op);
         let epoch = self.lease.as_ref().map_or(self.saved.highest, |lease| lease.epoch);
-        let left = if op.replaces() { self.left_elected() } else { None };
+        let left = if op.replaces_data() { self.left_elected() } else { None };
         self.forget_acks(&op);
         self.owe(&op);
         let id = self.new_op();
         self.lane = Some(Lane { id, op: op.clone() });
-        out.push(Effect::Postgres(id, Order { op, epoch, start_by, until, saved, left }));
+        out.push(Effect::Postgres(id, Operation { op, epoch, start_by, until, saved, left }));
     }
 
     /// What describes the copy of the data that `op` is about. The lineage is extended before the order goes out, so
     /// that it never lacks a reign whose WAL the copy may hold.
-    fn saved_with(&mut self, op: &Op) -> Saved {
+    fn saved_with(&mut self, op: &Op) -> PersistentState {
         match op {
             Op::Initdb => {
-                return Saved { copy: self.new_copy(), highest: self.saved.highest, ..Saved::default() };
+                return PersistentState {
+                    copy: self.new_copy(),
+                    highest: self.saved.highest,
+                    ..PersistentState::default()
+                };
             }
             Op::Clone(_) | Op::Rewind(_) => {
                 let reign = self.view.epoch();
@@ -142,9 +146,18 @@ impl Node {
                 let forgotten = if self.is_synchronous() { reign } else { Epoch(0) };
                 let pledged = if mending { self.saved.pledged } else { forgotten };
                 let highest = self.saved.highest;
-                return Saved { copy, lineage, mending, highest, pledged, ..Saved::default() };
+                return PersistentState {
+                    copy,
+                    lineage,
+                    mending,
+                    highest,
+                    pledged,
+                    ..PersistentState::default()
+                };
             }
-            Op::SetAside => return Saved { highest: self.saved.highest, ..Saved::default() },
+            Op::SetAside => {
+                return PersistentState { highest: self.saved.highest, ..PersistentState::default() };
+            }
             Op::Follow(_) => {
                 let reign = self.view.epoch();
                 let path = lineage::path(&self.view, reign).unwrap_or_default();
@@ -176,11 +189,11 @@ impl Node {
         }
     }
 
-    fn new_copy(&mut self) -> CopyId {
-        CopyId(self.draw())
+    fn new_copy(&mut self) -> DataDirId {
+        DataDirId(self.draw())
     }
 
-    pub(crate) fn performed(&mut self, out: &mut Out, id: OpId, performed: Performed) {
+    pub(crate) fn performed(&mut self, out: &mut Out, id: OpId, performed: OperationResult) {
         let Some(lane) = self.lane.take_if(|lane| lane.id == id) else { return };
         let does = performed.failure.is_none() && lane.op != Op::Look;
         self.note_proof(out.now, does || matches!(performed.found.instance, Instance::Primary { .. }));
@@ -213,7 +226,7 @@ impl Node {
     /// nobody could stand in. What else opens a PostgreSQL under a lease, or ends one, never waits longer.
     fn note_failure(&mut self, now: Time, op: &Op) {
         let opens_first = *op == Op::StartInPlace && matches!(self.role, Role::Promoting);
-        if !(op.may_wait() || opens_first) || self.config.retry_longest <= self.config.retry_after {
+        if !(op.is_deferrable() || opens_first) || self.config.retry_longest <= self.config.retry_after {
             return;
         }
         let epoch = self.view.epoch();

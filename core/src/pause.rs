@@ -17,10 +17,10 @@
 //!
 //! A holder that doesn't come back after that is replaced only if a person vouches that its PostgreSQL is stopped.
 
-use crate::event::Right;
+use crate::event::Eligibility;
 use crate::instance::{Instance, Op};
 use crate::node::{Node, Out};
-use crate::store::{At, Key, Record, Reign, Released};
+use crate::store::{Key, LeaseRecord, Record, Released, Versioned};
 use crate::{Effect, Event, Role, Span, Time};
 use alloc::vec;
 
@@ -101,7 +101,7 @@ impl Node {
 
     /// A new reign in a pause is a person's doing. Whoever runs, and doesn't fit it, is made to.
     pub(crate) fn note_new_reign(&mut self) {
-        let may_run = self.instance.runs() || self.instance == Instance::Unknown;
+        let may_run = self.instance.is_running() || self.instance == Instance::Unknown;
         self.pause.owes |= self.pause.wanted && may_run;
     }
 
@@ -129,7 +129,7 @@ impl Node {
     /// Lets go of the fence once the reign never lapses, and asks for one before it lapses again.
     pub(crate) fn tend_fence(&mut self, out: &mut Out) {
         let (endless, wants) = (self.is_endless(), self.wants_no_fence());
-        let (length, budget) = (self.config.authority(), self.config.stop_budget);
+        let (length, budget) = (self.config.lease_duration(), self.config.stop_budget);
         let Some(lease) = &mut self.lease else { return };
         match (lease.fence, endless, wants) {
             (Fence::Falls, true, true) => {
@@ -171,7 +171,7 @@ impl Node {
             Fence::Falls | Fence::Gone => return None,
         };
         let suspect_after = self.suspect_after(ttl);
-        Some(Record::Reign(Reign { ttl, suspect_after, ..Reign::clone(&reign.value) }))
+        Some(Record::Reign(LeaseRecord { ttl, suspect_after, ..LeaseRecord::clone(&reign.value) }))
     }
 
     /// After what silence the holder of a reign with this T may be replaced early: never if it doesn't lapse.
@@ -181,13 +181,13 @@ impl Node {
 
     /// Whether this member was named as holder when a pause began, whatever has become of its host since.
     pub(crate) fn holds_in_pause(&self) -> bool {
-        let own = |reign: &At<Reign>| reign.holder == self.config.me && reign.released.is_none();
+        let own = |reign: &Versioned<LeaseRecord>| reign.holder == self.config.me && reign.released.is_none();
         self.pause.wanted && self.is_endless() && self.view.reign.as_ref().is_some_and(own)
     }
 
     /// Whether PostgreSQL was left without a fence, and nobody can have been elected since but by a person's word.
     pub(crate) fn is_left_alone(&self) -> bool {
-        let own = |reign: &Reign| {
+        let own = |reign: &LeaseRecord| {
             let known = self.saved.lineage.last() == Some(&(reign.epoch, reign.nonce));
             known && reign.ttl == FOREVER && reign.released.is_none()
         };
@@ -196,7 +196,7 @@ impl Node {
     }
 
     /// Whether the agent may end, and PostgreSQL go on.
-    pub fn is_free_to_go(&self) -> bool {
+    pub fn may_detach(&self) -> bool {
         match self.instance {
             Instance::Primary { .. } | Instance::Unknown => self.is_left_alone(),
             Instance::Standby { .. } => {
@@ -246,7 +246,7 @@ impl Node {
 
     /// How long a holder may be silent before a person's word against it counts, and nobody takes a copy from it any more. Nobody stands
     /// by the clock against one whose reign never lapses.
-    pub(crate) fn patience(&self, reign: &Reign) -> Span {
+    pub(crate) fn patience(&self, reign: &LeaseRecord) -> Span {
         if reign.ttl == FOREVER { self.config.ttl } else { reign.ttl }
     }
 
@@ -254,21 +254,23 @@ impl Node {
     /// lead itself lets others, once the pause is over.
     pub(crate) fn yields_endless_reign(&mut self, out: &mut Out) -> bool {
         // Whoever has never heard of that reign has this name, and is somebody else; or its data lie elsewhere.
-        let own = |reign: &&At<Reign>| reign.holder == self.config.me && self.saved.highest >= reign.epoch;
+        let own = |reign: &&Versioned<LeaseRecord>| {
+            reign.holder == self.config.me && self.saved.highest >= reign.epoch
+        };
         let reign = self.view.reign.as_ref().filter(own).filter(|reign| reign.released.is_none());
         let Some(reign) = reign else { return false };
-        let leads = self.right().is_some_and(|(right, _)| right == Right::Leader);
+        let leads = self.right().is_some_and(|(right, _)| right == Eligibility::Leader);
         let tried = match self.instance {
             Instance::Standby { ready, .. } => ready,
             Instance::Absent | Instance::Incomplete => true,
             _ => self.failing.as_ref().is_some_and(|failing| failing.op == Op::StartStandby),
         };
-        let due = !self.pause.wanted && self.is_endless() && out.now >= self.lapses(reign);
+        let due = !self.pause.wanted && self.is_endless() && out.now >= self.lease_expiry(reign);
         if !due || leads || !tried || self.stale {
             return false;
         }
         let released = Some(Released { end: None, to: None });
-        let given_back = Record::Reign(Reign { released, ..Reign::clone(&reign.value) });
+        let given_back = Record::Reign(LeaseRecord { released, ..LeaseRecord::clone(&reign.value) });
         self.ask_to_put(out, &[Key::Beat], vec![given_back]);
         true
     }
@@ -276,14 +278,15 @@ impl Node {
     /// Notices that a pause is over, and its holder doesn't come back: nobody is elected then without a person.
     pub(crate) fn notice_desertion(&mut self, out: &mut Out) {
         let reign = self.view.reign.as_ref().filter(|reign| !self.stale && self.may_be_deserted(reign));
-        let holder = reign.filter(|reign| out.now >= self.lapses(reign)).map(|reign| reign.holder.clone());
+        let holder =
+            reign.filter(|reign| out.now >= self.lease_expiry(reign)).map(|reign| reign.holder.clone());
         let known = core::mem::replace(&mut self.pause.deserted, holder.is_some());
         if let Some(holder) = holder.filter(|_| !known) {
             out.tell(Event::Deserted { holder });
         }
     }
 
-    pub(crate) fn may_be_deserted(&self, reign: &Reign) -> bool {
+    pub(crate) fn may_be_deserted(&self, reign: &LeaseRecord) -> bool {
         let over = !self.pause.wanted && reign.ttl == FOREVER;
         over && reign.released.is_none() && reign.holder != self.config.me
     }

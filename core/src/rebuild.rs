@@ -2,10 +2,10 @@
 //! the data (hazards E05, A43). A person says which copy counts, after all agents have been stopped: no node can know
 //! that by itself.
 
-use crate::instance::{Data, Saved};
+use crate::instance::{Data, PersistentState};
 use crate::quorum::Quorum;
-use crate::store::{Beat, EpochRecord, Initialize, Record, Reign, Released, Rule, View};
-use crate::{Boot, Epoch, MachineId, Name, Nonce, Span};
+use crate::store::{EpochRecord, Heartbeat, Initialize, LeaseRecord, QuorumRecord, Record, Released, View};
+use crate::{Epoch, Incarnation, MachineId, Name, Nonce, Span};
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -18,7 +18,7 @@ pub const MARGIN: u32 = 100;
 pub fn records(
     view: &View,
     me: &Name,
-    saved: &Saved,
+    saved: &PersistentState,
     data: &Data,
     ttl: Span,
     mark: Nonce,
@@ -32,7 +32,7 @@ pub fn records(
 pub fn adopted(
     used: Epoch,
     me: &Name,
-    saved: &Saved,
+    saved: &PersistentState,
     data: &Data,
     ttl: Span,
     mark: Nonce,
@@ -45,7 +45,7 @@ pub fn adopted(
 fn released_at(
     epoch: Epoch,
     me: &Name,
-    saved: &Saved,
+    saved: &PersistentState,
     data: &Data,
     ttl: Span,
     mark: Nonce,
@@ -67,14 +67,23 @@ fn released_at(
         }))
     };
     let mut records = data.forks.range(..=position.epoch).map(step).collect::<Option<Vec<_>>>()?;
-    let (by, boot, holder) = (me.clone(), Boot(0), me.clone());
+    let (by, boot, holder) = (me.clone(), Incarnation(0), me.clone());
     let released = Some(Released { end: None, to: None });
     let (machine, suspect_after) = (MachineId(0), Span::ZERO);
     records.extend(vec![
         Record::Initialize(Initialize { by, boot, system: Some(data.system), foreign: false }),
-        Record::Reign(Reign { epoch, holder, boot, machine, nonce: mark, ttl, suspect_after, released }),
-        Record::Beat(Beat { epoch, end: position.lsn, mark }),
-        Record::Rule(Rule {
+        Record::Reign(LeaseRecord {
+            epoch,
+            holder,
+            boot,
+            machine,
+            nonce: mark,
+            ttl,
+            suspect_after,
+            released,
+        }),
+        Record::Beat(Heartbeat { epoch, end: position.lsn, mark }),
+        Record::Rule(QuorumRecord {
             epoch: position.epoch,
             leader: me.clone(),
             leader_copy: saved.copy,

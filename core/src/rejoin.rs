@@ -1,6 +1,6 @@
 //! Policies for members that rejoin: the WAL that slots retain for them, and the disk space that a re-clone needs.
 
-use crate::instance::Saved;
+use crate::instance::PersistentState;
 use crate::store::View;
 use crate::{Lsn, Position, Span, lineage};
 
@@ -45,7 +45,7 @@ pub fn rewind_timeout(data_bytes: u64) -> Span {
 }
 
 /// Whether the current leader's history contains all WAL of a data directory up to `end`.
-pub fn is_redundant(view: &View, saved: &Saved, end: Position) -> bool {
+pub fn is_redundant(view: &View, saved: &PersistentState, end: Position) -> bool {
     let path = lineage::path(view, view.epoch()).unwrap_or_default();
     let shared = path.iter().position(|step| step.0 == end.epoch && saved.lineage.contains(step));
     let forks_later =
@@ -57,8 +57,8 @@ pub fn is_redundant(view: &View, saved: &Saved, end: Position) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::{EpochRecord, Record, Reign};
-    use crate::{Boot, Epoch, MachineId, Nonce, Revision};
+    use crate::store::{EpochRecord, LeaseRecord, Record};
+    use crate::{Epoch, Incarnation, MachineId, Nonce, Revision};
 
     const WAL: WalVolume = WalVolume { redo: Lsn(900), end: Lsn(1000), segment: 16, free: 500 };
 
@@ -85,14 +85,14 @@ mod tests {
             let record = EpochRecord { epoch, holder, nonce, fork: Some(fork), checkpointed: true };
             view.put(Record::Epoch(record), Revision(1));
         }
-        let saved = |nonce| Saved {
+        let saved = |nonce| PersistentState {
             lineage: [1, 2, 3].map(|it| (Epoch(it), Nonce(nonce))).into(),
-            ..Saved::default()
+            ..PersistentState::default()
         };
         assert!(!is_redundant(&view, &saved(1), at(1, 1)), "there is no leader");
         let (epoch, holder, ttl, suspect_after) = (Epoch(3), "a".into(), Span::secs(5), Span::ZERO);
-        let (boot, machine, nonce) = (Boot(1), MachineId(0), Nonce(1));
-        let reign = Reign { epoch, holder, boot, machine, nonce, ttl, suspect_after, released: None };
+        let (boot, machine, nonce) = (Incarnation(1), MachineId(0), Nonce(1));
+        let reign = LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released: None };
         view.put(Record::Reign(reign), Revision(2));
         let redundant =
             [at(1, 80), at(3, 500), at(1, 81), at(2, 100)].map(|end| is_redundant(&view, &saved(1), end));

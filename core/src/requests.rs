@@ -7,7 +7,7 @@ use crate::instance::Instance;
 use crate::node::{Node, Out};
 use crate::role::Role;
 use crate::store::{Key, Record, Refusal, Switchover};
-use crate::{Command, CopyId, Effect, Epoch, Event, Lsn, Name, Position, RequestId, Revision, Span, Time};
+use crate::{Command, DataDirId, Effect, Epoch, Event, Lsn, Name, Position, RequestId, Revision, Span, Time};
 use alloc::vec;
 
 /// A request that awaits its answer.
@@ -29,7 +29,7 @@ pub(crate) struct Pending {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct Consent {
     /// The copy by which this node may stand.
-    pub copy: CopyId,
+    pub copy: DataDirId,
     /// How far the holder's WAL went as far as was known then: nobody has accepted that more is lost.
     pub published: Lsn,
     /// Its last sign of life by then: a person who vouches that it is stopped has looked after that.
@@ -71,7 +71,7 @@ impl Node {
         }
         let Some((source, epoch)) = self.living_source(out.now) else { return Reply::NoPrimary };
         let idle = matches!(self.role, Role::Standby | Role::Vacant) && !self.exiting;
-        let replacing = self.lane.as_ref().is_some_and(|lane| lane.op.replaces());
+        let replacing = self.lane.as_ref().is_some_and(|lane| lane.op.replaces_data());
         let data = match &self.instance {
             _ if !idle || replacing || self.pending.is_some() => return Reply::Busy,
             Instance::Unknown | Instance::Primary { .. } => return Reply::Busy,
@@ -81,7 +81,7 @@ impl Node {
             }
             Instance::Stopped { data, .. } | Instance::Standby { data, .. } => data.clone(),
         };
-        let published = self.published();
+        let published = self.published_wal_end();
         if self.is_contained(&data) != Some(true) && !consent {
             return Reply::MayLose { ours: data.position, published: Position { epoch, lsn: published } };
         }
@@ -97,7 +97,7 @@ impl Node {
             (Some(_), _) if self.pending.is_some() => Reply::Busy,
             (Some(_), _) if self.lease.is_some() => Reply::AlreadyPrimary,
             (Some(reign), Some(data)) if self.failover_obstacle().is_none() => {
-                let end = self.published();
+                let end = self.published_wal_end();
                 let published = Position { epoch: reign.epoch, lsn: end };
                 let (ours, epoch) = (data.position, reign.epoch);
                 if consent {
@@ -128,7 +128,7 @@ impl Node {
         // A leader that kills its hung server publishes the final end of the WAL, which is no sign of new writes.
         let released = self.view.reign.as_ref().and_then(|reign| reign.released.as_ref());
         let killed = released.is_some_and(|released| released.end.is_none());
-        let end = (self.view.epoch() == pending.epoch && !killed).then(|| self.published());
+        let end = (self.view.epoch() == pending.epoch && !killed).then(|| self.published_wal_end());
         let lives = |consent: &Consent| self.is_endless() && self.view.revision(&Key::Beat) > consent.beat;
         let consent = pending.consent.as_ref();
         consent.is_some_and(|consent| end > Some(consent.published) || lives(consent))
@@ -187,7 +187,7 @@ impl Node {
             return None;
         }
         if self.has_gone_on(pending) || (pending.consent.is_some() && now >= pending.until) {
-            let lives = self.lease.is_none() && reign.released.is_none() && now < self.lapses(reign);
+            let lives = self.lease.is_none() && reign.released.is_none() && now < self.lease_expiry(reign);
             return Some(if lives { Reply::HolderLives } else { Reply::Unknown });
         }
         // Not that of a failover: another's switchover may have been refused in this reign.

@@ -5,7 +5,9 @@
 //! writer last read.
 
 use crate::quorum::Quorum;
-use crate::{Boot, CopyId, Epoch, Lsn, MachineId, Name, Nonce, OpId, Position, Revision, Span, SystemId};
+use crate::{
+    DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, OpId, Position, Revision, Span, SystemId,
+};
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -13,13 +15,13 @@ use alloc::vec::Vec;
 /// Who may write, for as long as the beats go on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Reign {
+pub struct LeaseRecord {
     /// The number of the reign and of its timeline.
     pub epoch: Epoch,
     /// The member that holds the lease.
     pub holder: Name,
     /// The life of the holder's agent: another agent of the same name can't renew (hazard A28).
-    pub boot: Boot,
+    pub boot: Incarnation,
     /// Where that agent runs. Its name may be used twice, by a cloned machine say: elsewhere its word counts for
     /// nothing.
     #[cfg_attr(feature = "serde", serde(default))]
@@ -54,7 +56,7 @@ pub struct Released {
 /// The holder's sign of life; its revision is what counts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Beat {
+pub struct Heartbeat {
     /// The reign it belongs to.
     pub epoch: Epoch,
     /// How far the holder's WAL went when the beat was sent; until somebody is admitted in its reign, how far that of the
@@ -69,13 +71,13 @@ pub struct Beat {
 /// Who may be elected without the present holder's help.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Rule {
+pub struct QuorumRecord {
     /// The reign that wrote it.
     pub epoch: Epoch,
     /// The member that led when it was written.
     pub leader: Name,
     /// The leader's copy of the data then.
-    pub leader_copy: CopyId,
+    pub leader_copy: DataDirId,
     /// Who may stand when its leader is gone, and how many of them must pledge before one may lead.
     #[cfg_attr(feature = "serde", serde(flatten))]
     pub quorum: Quorum,
@@ -103,7 +105,7 @@ pub struct EpochRecord {
 /// *"I take no more WAL of any epoch up to this one"*, with the position reached.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Pledge {
+pub struct WalSeal {
     /// Who gave it.
     pub member: Name,
     /// The reign it is about.
@@ -113,7 +115,7 @@ pub struct Pledge {
     /// Where the member's WAL ends, read after its sources were closed.
     pub position: Position,
     /// The copy it speaks for.
-    pub copy: CopyId,
+    pub copy: DataDirId,
 }
 
 /// What a member says of itself, so that a holder can list it as electable.
@@ -123,7 +125,7 @@ pub struct Member {
     /// Its name.
     pub name: Name,
     /// Its present, complete copy of the data.
-    pub copy: CopyId,
+    pub copy: DataDirId,
     /// Preference among equals; 0 = never a primary.
     pub priority: u32,
     /// Preference among those that may acknowledge commits; 0 = never does.
@@ -145,7 +147,7 @@ pub struct Initialize {
     /// The member that claimed it.
     pub by: Name,
     /// The life of its agent.
-    pub boot: Boot,
+    pub boot: Incarnation,
     /// The system identifier, once it exists.
     pub system: Option<SystemId>,
     /// Written by another manager than ours: this cluster isn't ours to touch.
@@ -195,11 +197,11 @@ pub struct Leader {
 pub enum Key {
     /// [`Initialize`]
     Initialize,
-    /// [`Reign`]
+    /// [`LeaseRecord`]
     Reign,
-    /// [`Beat`]
+    /// [`Heartbeat`]
     Beat,
-    /// [`Rule`]
+    /// [`QuorumRecord`]
     Rule,
     /// [`Switchover`]
     Switchover,
@@ -207,7 +209,7 @@ pub enum Key {
     Leader,
     /// [`EpochRecord`]
     Epoch(Epoch),
-    /// [`Pledge`]
+    /// [`WalSeal`]
     Pledge(Name),
     /// [`Member`]
     Member(Name),
@@ -219,13 +221,13 @@ pub enum Key {
 #[allow(missing_docs, reason = "each variant is its type")]
 pub enum Record {
     Initialize(Initialize),
-    Reign(Reign),
-    Beat(Beat),
-    Rule(Rule),
+    Reign(LeaseRecord),
+    Beat(Heartbeat),
+    Rule(QuorumRecord),
     Switchover(Switchover),
     Leader(Leader),
     Epoch(EpochRecord),
-    Pledge(Pledge),
+    Pledge(WalSeal),
     Member(Member),
 }
 
@@ -249,14 +251,14 @@ impl Record {
 /// A record as it was read, with the revision of its last write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct At<T> {
+pub struct Versioned<T> {
     /// Never 0.
     pub revision: Revision,
     /// Shared, as views are copied often.
     pub value: Arc<T>,
 }
 
-impl<T> core::ops::Deref for At<T> {
+impl<T> core::ops::Deref for Versioned<T> {
     type Target = T;
     fn deref(&self) -> &T {
         &self.value
@@ -270,23 +272,23 @@ pub struct View {
     /// The store's revision this view is known to be current at.
     pub as_of: Revision,
     /// See [`Initialize`].
-    pub initialize: Option<At<Initialize>>,
-    /// See [`Reign`].
-    pub reign: Option<At<Reign>>,
-    /// See [`Beat`].
-    pub beat: Option<At<Beat>>,
-    /// See [`Rule`].
-    pub rule: Option<At<Rule>>,
+    pub initialize: Option<Versioned<Initialize>>,
+    /// See [`LeaseRecord`].
+    pub reign: Option<Versioned<LeaseRecord>>,
+    /// See [`Heartbeat`].
+    pub beat: Option<Versioned<Heartbeat>>,
+    /// See [`QuorumRecord`].
+    pub rule: Option<Versioned<QuorumRecord>>,
     /// See [`Switchover`].
-    pub switchover: Option<At<Switchover>>,
+    pub switchover: Option<Versioned<Switchover>>,
     /// See [`Leader`].
-    pub leader: Option<At<Leader>>,
+    pub leader: Option<Versioned<Leader>>,
     /// See [`EpochRecord`].
-    pub epochs: BTreeMap<Epoch, At<EpochRecord>>,
-    /// See [`Pledge`].
-    pub pledges: BTreeMap<Name, At<Pledge>>,
+    pub epochs: BTreeMap<Epoch, Versioned<EpochRecord>>,
+    /// See [`WalSeal`].
+    pub pledges: BTreeMap<Name, Versioned<WalSeal>>,
     /// See [`Member`].
-    pub members: BTreeMap<Name, At<Member>>,
+    pub members: BTreeMap<Name, Versioned<Member>>,
 }
 
 impl View {
@@ -303,7 +305,7 @@ impl View {
 
     /// The revision of a record; 0 if it is absent. What a transaction compares with.
     pub fn revision(&self, key: &Key) -> Revision {
-        fn of<T>(at: Option<&At<T>>) -> Revision {
+        fn of<T>(at: Option<&Versioned<T>>) -> Revision {
             at.map_or(Revision(0), |at| at.revision)
         }
         match key {
@@ -324,8 +326,8 @@ impl View {
         if revision < self.revision(&record.key()) {
             return;
         }
-        fn at<T>(revision: Revision, value: T) -> At<T> {
-            At { revision, value: Arc::new(value) }
+        fn at<T>(revision: Revision, value: T) -> Versioned<T> {
+            Versioned { revision, value: Arc::new(value) }
         }
         match record {
             Record::Initialize(v) => self.initialize = Some(at(revision, v)),
@@ -346,13 +348,13 @@ impl View {
     /// Takes over from another view whatever isn't older there, record by record. What it has at the same revision counts:
     /// a store that was restored gives old revisions once more, to other records.
     pub fn merge(&mut self, other: View) {
-        fn newer<T>(known: &mut Option<At<T>>, other: Option<At<T>>) {
+        fn newer<T>(known: &mut Option<Versioned<T>>, other: Option<Versioned<T>>) {
             let revision = known.as_ref().map_or(Revision(0), |at| at.revision);
             if other.as_ref().is_some_and(|at| at.revision >= revision) {
                 *known = other;
             }
         }
-        fn newer_each<K: Ord, T>(known: &mut BTreeMap<K, At<T>>, other: BTreeMap<K, At<T>>) {
+        fn newer_each<K: Ord, T>(known: &mut BTreeMap<K, Versioned<T>>, other: BTreeMap<K, Versioned<T>>) {
             for (key, at) in other {
                 if known.get(&key).is_none_or(|known| at.revision >= known.revision) {
                     known.insert(key, at);
@@ -385,7 +387,7 @@ pub struct Txn {
 /// What came of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-pub enum Answer {
+pub enum TxnResult {
     /// Written, at this revision.
     Committed(Revision),
     /// A compare failed, nothing was written; all records as they were at that moment.
@@ -397,7 +399,7 @@ pub enum Answer {
 /// News from the watch. It may be late or missing; nothing is ever concluded from silence.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-pub enum News {
+pub enum WatchEvent {
     /// Records were written at this revision.
     Changed(Revision, Vec<Record>),
     /// The watch was interrupted (cancelled, compacted, its connection lost): what is known may be old.
@@ -421,7 +423,7 @@ pub enum Response {
     /// What a read found; none if no answer came in time.
     Read(Option<View>),
     /// What came of a transaction.
-    Transact(Answer),
+    Transact(TxnResult),
 }
 
 /// A response that names its request.

@@ -9,7 +9,7 @@
 //! Safety does not depend on the answers: the election that follows applies all its rules.
 
 use crate::node::Node;
-use crate::{Contact, Lsn, Name, Role, Span, Time};
+use crate::{Lsn, Name, ProbeResult, Role, Span, Time};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -66,21 +66,21 @@ impl Node {
         self.view.members.keys().filter(|name| needed && **name != self.config.me).cloned().collect()
     }
 
-    /// Evaluates the answers to a query sent at `asked`. If they show a successor, returns the input that reports it: a [`Contact`]
+    /// Evaluates the answers to a query sent at `asked`. If they show a successor, returns the input that reports it: a [`ProbeResult`]
     /// for the next epoch.
     pub fn find_successor(
         &self,
         asked: Time,
         backlog: u64,
         answers: &BTreeMap<Name, Candidacy>,
-    ) -> Option<Contact> {
+    ) -> Option<ProbeResult> {
         let found = if self.lease.is_some() {
             answers.values().any(|peer| peer.loss_accepted) || self.can_elect(answers)
         } else {
             let faster = |peer: &Candidacy| backlog.saturating_sub(peer.backlog) > BACKLOG_MARGIN;
             answers.iter().any(|(name, peer)| self.is_listed(name) && self.is_able(name) && faster(peer))
         };
-        found.then(|| Contact { epoch: self.view.epoch().next(), asked, answered: true })
+        found.then(|| ProbeResult { epoch: self.view.epoch().next(), asked, answered: true })
     }
 
     /// Whether these members can elect one of themselves without the leader.
@@ -90,7 +90,7 @@ impl Node {
         let end = self.end_of(self.view.epoch(), false);
         voters().filter(|(name, _)| self.is_able(name)).any(|(_, peer)| {
             if rule.quorum.acks > 0 {
-                voters().filter(|(_, voter)| voter.end <= peer.end).count() >= rule.quorum.pledges()
+                voters().filter(|(_, voter)| voter.end <= peer.end).count() >= rule.quorum.seals_needed()
             } else {
                 end.0.saturating_sub(peer.end.0) <= self.config.lag_bytes_max
             }
@@ -104,7 +104,7 @@ impl Node {
     }
 
     /// Records a result of [`find_successor`](Node::find_successor).
-    pub(crate) fn note_successor(&mut self, contact: Contact) {
+    pub(crate) fn note_successor(&mut self, contact: ProbeResult) {
         self.successor_seen = contact.answered.then_some(contact.asked);
     }
 

@@ -6,14 +6,14 @@
 //! it finds out, or its fence falls; but it isn't called the primary any more ([`Node::is_primary`]), unless those have promised not to
 //! replace it by whom that would have to be done ([`failsafe`](crate::failsafe)).
 
-use crate::input::Contact;
+use crate::input::ProbeResult;
 use crate::node::Node;
-use crate::store::{Reign, Rule};
+use crate::store::{LeaseRecord, QuorumRecord};
 use crate::{Epoch, Name, Role, Span, Time};
 
 /// Whom an agent has to ask for a sign of life.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Doubt {
+pub struct ProbeTarget {
     /// The reign it is about.
     pub epoch: Epoch,
     /// Its holder.
@@ -22,34 +22,34 @@ pub struct Doubt {
 
 impl Node {
     /// Whom this node's agent has to ask now, as beats are missing and this member may replace the holder.
-    pub fn doubts(&self, now: Time) -> Option<Doubt> {
+    pub fn probe_target(&self, now: Time) -> Option<ProbeTarget> {
         let reign = self.view.reign.as_ref()?;
         let missing = now >= self.seen + Span(reign.suspect_after.0 / 2);
         let may_replace =
             matches!(self.role, Role::Standby | Role::Candidate(_)) && self.may_end_early(reign);
-        (missing && may_replace).then(|| Doubt { epoch: reign.epoch, holder: reign.holder.clone() })
+        (missing && may_replace).then(|| ProbeTarget { epoch: reign.epoch, holder: reign.holder.clone() })
     }
 
     /// Takes what came of it.
-    pub(crate) fn hear_holder(&mut self, contact: Contact) {
+    pub(crate) fn hear_holder(&mut self, contact: ProbeResult) {
         let overtaken = !contact.answered && contact.asked < self.seen;
         if contact.epoch != self.view.epoch() || overtaken {
             return;
         }
         self.silent = !contact.answered;
         // Once it may have happened, only a beat can tell that it hasn't: who was replaced answers, too.
-        if contact.answered && self.hears_of_holder(contact.asked) {
+        if contact.answered && self.is_leader_current(contact.asked) {
             self.reached = self.reached.max(contact.asked);
         }
     }
 
     /// Whether it is certain, as far as this other member can tell, that the holder hasn't been replaced yet.
-    pub fn hears_of_holder(&self, now: Time) -> bool {
-        let needs_us = |rule: &Rule| {
+    pub fn is_leader_current(&self, now: Time) -> bool {
+        let needs_us = |rule: &QuorumRecord| {
             let members = &rule.quorum.members;
-            members.contains_key(&self.config.me) && rule.quorum.pledges() == members.len()
+            members.contains_key(&self.config.me) && rule.quorum.seals_needed() == members.len()
         };
-        let kept = now < self.bound_until()
+        let kept = now < self.granted_until()
             && !self.may_have_pledged(self.view.epoch())
             && self.view.rule.as_ref().is_some_and(|rule| needs_us(rule));
         kept || self.view.reign.as_ref().is_some_and(|reign| {
@@ -59,19 +59,19 @@ impl Node {
     }
 
     /// Whether the holder of this reign may be replaced early, by those who have pledged.
-    pub(crate) fn is_suspect(&self, reign: &Reign) -> bool {
+    pub(crate) fn is_suspect(&self, reign: &LeaseRecord) -> bool {
         self.silent && self.may_end_early(reign)
     }
 
     /// From when on that is so.
-    pub(crate) fn suspect_from(&self, reign: &Reign) -> Time {
+    pub(crate) fn suspect_from(&self, reign: &LeaseRecord) -> Time {
         let (_, admitted) = self.admission;
         (self.seen + reign.suspect_after).max(admitted + self.config.calm_after)
     }
 
     /// Whether commits of this reign wait for others. While its holder hasn't been admitted nobody waits for it, and nobody streams from
     /// it.
-    fn may_end_early(&self, reign: &Reign) -> bool {
+    fn may_end_early(&self, reign: &LeaseRecord) -> bool {
         let waits =
             self.view.rule.as_ref().is_some_and(|rule| rule.quorum.acks > 0 && rule.epoch == reign.epoch);
         waits && reign.suspect_after > Span::ZERO && reign.released.is_none()
@@ -88,7 +88,7 @@ impl Node {
         let beaten = self.sure_since()? + (patience - Span(drift));
         // By the rule as it is now: a smaller one may need other promises.
         let covered =
-            self.covered_since(lease.authority).map_or(beaten, |since| since + self.config.authority());
+            self.covered_since(lease.authority).map_or(beaten, |since| since + self.config.lease_duration());
         Some(beaten.max(covered).min(lease.authority))
     }
 
@@ -100,7 +100,7 @@ impl Node {
 
     /// When the last beat was sent that the store has confirmed; or when others were asked for promises to live on, if that was later.
     pub(crate) fn sure_since(&self) -> Option<Time> {
-        Some(self.authority()? - self.config.authority())
+        Some(self.lease_deadline()? - self.config.lease_duration())
     }
 
     /// The pause between two beats. Where one that is missing makes others act soon, there is time for another one.

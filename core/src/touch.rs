@@ -3,18 +3,18 @@
 //! show them.
 
 use crate::asking::Watched;
-use crate::instance::Saved;
+use crate::instance::PersistentState;
 use crate::node::Node;
 use crate::pause::Fence;
-use crate::store::{Answer, At, Beat, Key, News, Record, Reign, Txn};
+use crate::store::{Heartbeat, Key, LeaseRecord, Record, Txn, TxnResult, Versioned, WatchEvent};
 use crate::store::{Request, Response, View};
-use crate::{Boot, CopyId, Epoch, Nonce, OpId, Revision, Role, Span, Time};
+use crate::{DataDirId, Epoch, Incarnation, Nonce, OpId, Revision, Role, Span, Time};
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
 
 /// Takes each such value in a fixed order.
-pub trait Touch {
+pub trait StateVisitor {
     /// A time of which it matters how long ago it was, up to `longest`.
     fn past(&mut self, time: &mut Time, longest: Span);
     /// Since when the lease is unchanged, and when the store was asked for what is known. Both matter only by the
@@ -37,9 +37,9 @@ pub trait Touch {
     /// The mark of a reign.
     fn nonce(&mut self, nonce: &mut Nonce);
     /// A life of an agent.
-    fn boot(&mut self, boot: &mut Boot);
+    fn boot(&mut self, boot: &mut Incarnation);
     /// A copy of the data; 0 means none and must stay 0.
-    fn copy(&mut self, copy: &mut CopyId);
+    fn copy(&mut self, copy: &mut DataDirId);
     /// An effect under way.
     fn op(&mut self, op: &mut OpId);
     /// The highest number of an effect under way, after all were touched.
@@ -52,13 +52,13 @@ pub trait Touch {
 
 impl Node {
     /// Walks over this node.
-    pub fn touch(&mut self, t: &mut dyn Touch) {
+    pub fn visit(&mut self, t: &mut dyn StateVisitor) {
         t.boot(&mut self.boot);
         self.draws = 0;
-        touch_saved(&mut self.saved, t);
+        visit_persistent_state(&mut self.saved, t);
         t.copy(&mut self.beyond_rewinding);
         self.given_up.iter_mut().for_each(|(copy, _)| t.copy(copy));
-        touch_shared(&mut self.view, t);
+        visit_shared(&mut self.view, t);
         self.touch_seen(t);
         t.due(&mut self.ask_again);
         t.due(&mut self.order_again);
@@ -98,7 +98,7 @@ impl Node {
         self.next_op = t.last_op();
     }
 
-    fn touch_seen(&mut self, t: &mut dyn Touch) {
+    fn touch_seen(&mut self, t: &mut dyn StateVisitor) {
         let moments = self.moments();
         let mut asked: Vec<&mut Time> = self.read.iter_mut().collect();
         if let Some(asking) = &mut self.asking {
@@ -127,15 +127,15 @@ impl Node {
 
     /// How long after it was sent a request for authority is worth nothing any more.
     fn worth(&self) -> Span {
-        self.config.authority() - self.config.stop_budget
+        self.config.lease_duration() - self.config.stop_budget
     }
 
-    fn touch_requests(&mut self, t: &mut dyn Touch) {
+    fn touch_requests(&mut self, t: &mut dyn StateVisitor) {
         let worth = self.worth();
         if let Some(asking) = &mut self.asking {
             t.op(&mut asking.id);
             t.floor(&mut asking.floor);
-            asking.put.iter_mut().for_each(|record| touch_record(record, t));
+            asking.put.iter_mut().for_each(|record| visit_record(record, t));
         }
         if let Some(lane) = &mut self.lane {
             t.op(&mut lane.id);
@@ -150,7 +150,7 @@ impl Node {
                 t.due(fence);
             }
             let promised = lease.promises.values_mut().chain(&mut lease.covered);
-            promised.for_each(|asked| t.past(asked, self.config.authority()));
+            promised.for_each(|asked| t.past(asked, self.config.lease_duration()));
             if let Some(unsettled) = &mut lease.unsettled {
                 t.past(&mut unsettled.sent, worth);
                 unsettled
@@ -163,7 +163,7 @@ impl Node {
                 t.op(&mut sending.id);
                 t.past(&mut sending.sent, worth);
                 t.floor(&mut sending.floor);
-                sending.put.iter_mut().for_each(|record| touch_record(record, t));
+                sending.put.iter_mut().for_each(|record| visit_record(record, t));
             }
         }
         self.restart.iter_mut().for_each(|restart| t.due(&mut restart.until));
@@ -176,7 +176,7 @@ impl Node {
         }
     }
 
-    fn touch_role(&mut self, t: &mut dyn Touch) {
+    fn touch_role(&mut self, t: &mut dyn StateVisitor) {
         let worth = self.worth();
         let turns = self.config.election_window + self.config.handover_patience.times(4);
         match &mut self.role {
@@ -205,32 +205,32 @@ impl Node {
 }
 
 /// Walks over what is kept beside the data.
-pub fn touch_saved(saved: &mut Saved, t: &mut dyn Touch) {
+pub fn visit_persistent_state(saved: &mut PersistentState, t: &mut dyn StateVisitor) {
     t.copy(&mut saved.copy);
     saved.lineage.iter_mut().for_each(|(_, nonce)| t.nonce(nonce));
 }
 
 /// Walks over what somebody knows, or the store holds. Nothing in it belongs to a host, so once is enough for all who
 /// share it.
-pub fn touch_shared(view: &mut Arc<View>, t: &mut dyn Touch) {
+pub fn visit_shared(view: &mut Arc<View>, t: &mut dyn StateVisitor) {
     if t.met(view) {
         return;
     }
     let before = Arc::clone(view);
     let touched = Arc::make_mut(view);
     t.known(&mut touched.as_of);
-    touch_view(touched, t);
+    visit_view(touched, t);
     t.became(before, view);
 }
 
-fn touch_watched(watched: &mut Watched, t: &mut dyn Touch) {
+fn touch_watched(watched: &mut Watched, t: &mut dyn StateVisitor) {
     t.revision(&Key::Initialize, &mut watched.initialize);
     touch_at(&Key::Reign, watched.reign.as_mut(), t, touch_reign);
     touch_at(&Key::Beat, watched.beat.as_mut(), t, touch_beat);
 }
 
 /// Walks over the records of a view.
-pub fn touch_view(view: &mut View, t: &mut dyn Touch) {
+pub fn visit_view(view: &mut View, t: &mut dyn StateVisitor) {
     touch_at(&Key::Initialize, view.initialize.as_mut(), t, |v, t| t.boot(&mut v.boot));
     touch_at(&Key::Reign, view.reign.as_mut(), t, touch_reign);
     touch_at(&Key::Beat, view.beat.as_mut(), t, touch_beat);
@@ -248,22 +248,22 @@ pub fn touch_view(view: &mut View, t: &mut dyn Touch) {
     }
 }
 
-fn touch_reign(reign: &mut Reign, t: &mut dyn Touch) {
+fn touch_reign(reign: &mut LeaseRecord, t: &mut dyn StateVisitor) {
     t.boot(&mut reign.boot);
     t.nonce(&mut reign.nonce);
 }
 
 /// Its revision says as much as its mark, as long as the store isn't restored.
-fn touch_beat(beat: &mut Beat, _: &mut dyn Touch) {
+fn touch_beat(beat: &mut Heartbeat, _: &mut dyn StateVisitor) {
     beat.mark = Nonce(0);
 }
 
-fn touch_rule(rule: &mut crate::store::Rule, t: &mut dyn Touch) {
+fn touch_rule(rule: &mut crate::store::QuorumRecord, t: &mut dyn StateVisitor) {
     t.copy(&mut rule.leader_copy);
     rule.quorum.members.values_mut().for_each(|copy| t.copy(copy));
 }
 
-fn touch_revision<T>(key: &Key, at: Option<&mut At<T>>, t: &mut dyn Touch) {
+fn touch_revision<T>(key: &Key, at: Option<&mut Versioned<T>>, t: &mut dyn StateVisitor) {
     if let Some(at) = at {
         t.revision(key, &mut at.revision);
     }
@@ -271,9 +271,9 @@ fn touch_revision<T>(key: &Key, at: Option<&mut At<T>>, t: &mut dyn Touch) {
 
 fn touch_at<T: Clone + PartialEq>(
     key: &Key,
-    at: Option<&mut At<T>>,
-    t: &mut dyn Touch,
-    value: impl Fn(&mut T, &mut dyn Touch),
+    at: Option<&mut Versioned<T>>,
+    t: &mut dyn StateVisitor,
+    value: impl Fn(&mut T, &mut dyn StateVisitor),
 ) {
     if let Some(at) = at {
         t.revision(key, &mut at.revision);
@@ -287,7 +287,7 @@ fn touch_at<T: Clone + PartialEq>(
 }
 
 /// Walks over a record as it is written.
-pub fn touch_record(record: &mut Record, t: &mut dyn Touch) {
+pub fn visit_record(record: &mut Record, t: &mut dyn StateVisitor) {
     match record {
         Record::Initialize(v) => t.boot(&mut v.boot),
         Record::Reign(v) => touch_reign(v, t),
@@ -301,29 +301,29 @@ pub fn touch_record(record: &mut Record, t: &mut dyn Touch) {
 }
 
 /// Walks over a request on its way.
-pub fn touch_request(request: &mut Request, t: &mut dyn Touch) {
+pub fn visit_request(request: &mut Request, t: &mut dyn StateVisitor) {
     if let Request::Transact(Txn { compare, put }) = request {
         compare.iter_mut().for_each(|(key, revision)| t.revision(key, revision));
-        put.iter_mut().for_each(|record| touch_record(record, t));
+        put.iter_mut().for_each(|record| visit_record(record, t));
     }
 }
 
 /// Walks over an answer on its way.
-pub fn touch_response(response: &mut Response, t: &mut dyn Touch) {
+pub fn visit_response(response: &mut Response, t: &mut dyn StateVisitor) {
     match response {
-        Response::Read(Some(view)) | Response::Transact(Answer::Refused(view)) => {
+        Response::Read(Some(view)) | Response::Transact(TxnResult::Refused(view)) => {
             t.answered(&mut view.as_of);
-            touch_view(view, t);
+            visit_view(view, t);
         }
-        Response::Transact(Answer::Committed(revision)) => t.committed(revision),
-        Response::Read(None) | Response::Transact(Answer::Unknown) => {}
+        Response::Transact(TxnResult::Committed(revision)) => t.committed(revision),
+        Response::Read(None) | Response::Transact(TxnResult::Unknown) => {}
     }
 }
 
 /// Walks over news on its way.
-pub fn touch_news(news: &mut News, t: &mut dyn Touch) {
-    if let News::Changed(revision, records) = news {
+pub fn visit_watch_event(news: &mut WatchEvent, t: &mut dyn StateVisitor) {
+    if let WatchEvent::Changed(revision, records) = news {
         t.committed(revision);
-        records.iter_mut().for_each(|record| touch_record(record, t));
+        records.iter_mut().for_each(|record| visit_record(record, t));
     }
 }

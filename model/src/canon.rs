@@ -30,9 +30,10 @@ use ahash::RandomState;
 use primacy_core::pause;
 use primacy_core::store::{Key, View};
 use primacy_core::touch::{
-    Touch, touch_news, touch_request, touch_response, touch_saved, touch_shared, touch_view,
+    StateVisitor, visit_persistent_state, visit_request, visit_response, visit_shared, visit_view,
+    visit_watch_event,
 };
-use primacy_core::{Boot, Command, CopyId, Epoch, Nonce, OpId, Revision, Span, Time};
+use primacy_core::{Command, DataDirId, Epoch, Incarnation, Nonce, OpId, Revision, Span, Time};
 use primacy_sim::world::World;
 use primacy_sim::world::event::HostId;
 use primacy_sim::world::host::{Agent, Cargo, Warden};
@@ -71,7 +72,7 @@ fn number(value: &impl Hash) -> u64 {
 }
 
 /// What both walks need to know where they are.
-trait Walker: Touch {
+trait Walker: StateVisitor {
     /// What follows belongs to this host, whose clock shows `now`.
     fn enter(&mut self, host: HostId, now: Time);
     /// A time of the guard.
@@ -79,7 +80,7 @@ trait Walker: Touch {
 }
 
 fn walk(world: &mut World, t: &mut dyn Walker) {
-    touch_shared(&mut world.store.view, t);
+    visit_shared(&mut world.store.view, t);
     for host in 0..world.hosts.len() as HostId {
         t.enter(host, world.local(host));
         walk_host(world, host, t);
@@ -88,21 +89,21 @@ fn walk(world: &mut World, t: &mut dyn Walker) {
         // A plea tells a time of whoever sent it.
         let host =
             if let Cargo::Plea { by, .. } = world.flights[at].cargo { by } else { world.flights[at].host };
-        let counts = world.setup.configs[usize::from(host)].authority();
+        let counts = world.setup.configs[usize::from(host)].lease_duration();
         t.enter(host, world.local(host));
         match &mut world.flights[at].cargo {
             Cargo::Ask(op, request) => {
                 t.op(op);
-                touch_request(request, t);
+                visit_request(request, t);
             }
             Cargo::Answer(op, response) => {
                 t.op(op);
-                touch_response(response, t);
+                visit_response(response, t);
             }
-            Cargo::News(news) => touch_news(news, t),
+            Cargo::News(news) => visit_watch_event(news, t),
             Cargo::Done(op, performed) => {
                 t.op(op);
-                performed.found.saved.iter_mut().for_each(|saved| touch_saved(saved, t));
+                performed.found.saved.iter_mut().for_each(|saved| visit_persistent_state(saved, t));
             }
             Cargo::Arm(_, until) => t.fence(until),
             Cargo::Guard(primacy_core::Guard::Armed { until, .. }) => t.fence(until),
@@ -129,14 +130,14 @@ fn walk_host(world: &mut World, host: HostId, t: &mut dyn Walker) {
         t.op(op);
         t.due(&mut order.start_by);
         t.due(&mut order.until);
-        touch_saved(&mut order.saved, t);
+        visit_persistent_state(&mut order.saved, t);
     }
     if let Warden::Armed { until, .. } = &mut one.guard {
         t.fence(until);
     }
-    touch_saved(&mut one.saved, t);
+    visit_persistent_state(&mut one.saved, t);
     match &mut one.agent {
-        Agent::Up(node) | Agent::Frozen(node) => node.touch(t),
+        Agent::Up(node) | Agent::Frozen(node) => node.visit(t),
         Agent::Down => {}
     }
 }
@@ -148,7 +149,7 @@ fn rest(world: &mut World) {
         one.clock.offset = NOW as i64;
         one.clock.rests = if one.times_a_lease() { one.clock.rests } else { 0 };
         // The next life's mark is one that nobody has.
-        one.boot = Boot(1_000_000 * host);
+        one.boot = Incarnation(1_000_000 * host);
     }
     world.flights.sort_by_cached_key(|flight| {
         // What stays on a host keeps its order.
@@ -208,7 +209,7 @@ impl Revisions {
     }
 }
 
-impl Touch for Revisions {
+impl StateVisitor for Revisions {
     fn past(&mut self, _: &mut Time, _: Span) {}
     fn seen(&mut self, _: &mut Time, _: &mut [&mut Time], _: &[Span]) {}
     fn armed(&mut self, _: &mut Epoch, _: &mut Time) {}
@@ -227,8 +228,8 @@ impl Touch for Revisions {
     fn answered(&mut self, _: &mut Revision) {}
     fn floor(&mut self, _: &mut Revision) {}
     fn nonce(&mut self, _: &mut Nonce) {}
-    fn boot(&mut self, _: &mut Boot) {}
-    fn copy(&mut self, _: &mut CopyId) {}
+    fn boot(&mut self, _: &mut Incarnation) {}
+    fn copy(&mut self, _: &mut DataDirId) {}
     fn op(&mut self, _: &mut OpId) {}
     fn last_op(&self) -> u32 {
         0
@@ -237,7 +238,7 @@ impl Touch for Revisions {
     fn met(&mut self, view: &mut Arc<View>) -> bool {
         if !self.views.iter().any(|other| Arc::ptr_eq(other, view)) {
             self.views.push(Arc::clone(view));
-            touch_view(&mut View::clone(view), self);
+            visit_view(&mut View::clone(view), self);
         }
         true
     }
@@ -306,7 +307,7 @@ fn named(known: &mut Vec<u64>, value: u64) -> u64 {
     at as u64 + 1
 }
 
-impl Touch for Names {
+impl StateVisitor for Names {
     fn past(&mut self, time: &mut Time, longest: Span) {
         *time = self.moved(*time, NOW - longest.0 - self.lateness());
     }
@@ -361,11 +362,11 @@ impl Touch for Names {
         nonce.0 = named(&mut self.nonces, nonce.0);
     }
 
-    fn boot(&mut self, boot: &mut Boot) {
+    fn boot(&mut self, boot: &mut Incarnation) {
         boot.0 = named(&mut self.boots, boot.0);
     }
 
-    fn copy(&mut self, copy: &mut CopyId) {
+    fn copy(&mut self, copy: &mut DataDirId) {
         copy.0 = named(&mut self.copies, copy.0);
     }
 

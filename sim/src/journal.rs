@@ -123,10 +123,10 @@ impl Replayed {
                 .push(format!("line {number}: the core told \"{untold}\" before, and the agent didn't"));
         }
         life.whole = true;
-        let (before, kind) = (life.node.role().word(), word(&input));
+        let (before, kind) = (life.node.role().label(), word(&input));
         let effects = life.node.handle(now, input);
         self.inputs += 1;
-        *self.moves.entry((before, kind, life.node.role().word())).or_default() += 1;
+        *self.moves.entry((before, kind, life.node.role().label())).or_default() += 1;
         let begun = *life.begun.get_or_insert(now);
         for effect in effects {
             let Effect::Tell(event) = effect else { continue };
@@ -197,9 +197,9 @@ pub fn command(files: &[PathBuf], story: bool) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use primacy_core::instance::Saved;
+    use primacy_core::instance::PersistentState;
     use primacy_core::store::View;
-    use primacy_core::{Boot, Config, Span};
+    use primacy_core::{Config, Incarnation, Span};
     use serde_json::json;
     use std::sync::Arc;
 
@@ -207,11 +207,12 @@ mod tests {
     fn text(told: Option<&str>) -> String {
         let mut config = Config::new("a".into(), Span::secs(5));
         config.priority = 0;
-        let mut node = Node::new(Arc::new(config.clone()), Boot(1), Saved::default()).with_peer_queries(true);
-        let start = json!({"at": "today", "core": CORE_VERSION, "start": {"boot": 1, "config": config, "saved": Saved::default()}});
+        let mut node = Node::new(Arc::new(config.clone()), Incarnation(1), PersistentState::default())
+            .with_peer_queries(true);
+        let start = json!({"at": "today", "core": CORE_VERSION, "start": {"boot": 1, "config": config, "saved": PersistentState::default()}});
         let mut lines =
             vec![json!({"t": 1, "event": Event::Stopped}).to_string(), format!("{{\"t\":3,\"in{start}")];
-        let foreign = json!({"performed": [1, {"failure": null, "found": {"instance": {"foreign": "not_postgres"}, "saved": Saved::default()}}]});
+        let foreign = json!({"performed": [1, {"failure": null, "found": {"instance": {"foreign": "not_postgres"}, "saved": PersistentState::default()}}]});
         let read = json!({"answered": [2, {"read": View::default()}]});
         for (t, input) in [(5, json!("wake")), (7, read), (9, foreign)] {
             lines.push(json!({"t": t, "input": input}).to_string());

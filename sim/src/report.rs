@@ -51,8 +51,8 @@ pub fn hosts(world: &World) -> Vec<String> {
         let one = &world.hosts[usize::from(host)];
         let agent = match &one.agent {
             Agent::Down => "agent down".to_owned(),
-            Agent::Up(node) => node.role().word().to_owned(),
-            Agent::Frozen(node) => format!("{} (frozen)", node.role().word()),
+            Agent::Up(node) => node.role().label().to_owned(),
+            Agent::Frozen(node) => format!("{} (frozen)", node.role().label()),
         };
         let local = world.local(host);
         let left = |end: Time| match i128::from(end.0) - i128::from(local.0) {
@@ -60,7 +60,7 @@ pub fn hosts(world: &World) -> Vec<String> {
             ticks if world.setup.instant => format!("{ticks} ticks left"),
             us => format!("{:.3}s left", us as f64 / 1e6),
         };
-        let authority = one.node().and_then(|node| node.authority()).map_or("none".to_owned(), left);
+        let authority = one.node().and_then(|node| node.lease_deadline()).map_or("none".to_owned(), left);
         let guard = match one.guard {
             Warden::Dead => "dead".to_owned(),
             Warden::Idle => "idle".to_owned(),

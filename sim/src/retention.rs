@@ -8,7 +8,7 @@ use crate::world::World;
 use crate::world::host::Host;
 use crate::world::postgres::{Data, Process, Timeline};
 use primacy_core::rejoin::{WalVolume, is_redundant};
-use primacy_core::{CopyId, Lsn};
+use primacy_core::{DataDirId, Lsn};
 use std::collections::BTreeMap;
 
 const INTERVAL_US: u64 = 1_000_000;
@@ -26,7 +26,7 @@ pub struct Retention {
 
 #[derive(Clone, Debug, Default)]
 struct Server {
-    copy: CopyId,
+    copy: DataDirId,
     redo: Lsn,
     /// The position of the slot for each other host.
     slots: BTreeMap<usize, Lsn>,

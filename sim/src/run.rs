@@ -15,7 +15,7 @@ use crate::world::postgres::Process;
 use crate::world::{Move, Setup, Trail, World};
 use ahash::AHashMap;
 use primacy_core::instance::Op;
-use primacy_core::{Config, Input, Name, Node, Role, Span, event::Frozen};
+use primacy_core::{Config, Input, Name, Node, Role, Span, event::NeedsOperator};
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -413,7 +413,7 @@ impl Run {
         let leads = |(host, one): (HostId, &Host)| {
             one.running().is_some_and(|node| node.is_primary(self.world.local(host)))
         };
-        let by_hand = self.world.hosts.iter().any(|one| why(one) == Some(Frozen::PromotedByHand))
+        let by_hand = self.world.hosts.iter().any(|one| why(one) == Some(NeedsOperator::PromotedByHand))
             || self.world.is_beyond_rebuilding();
         let stands_by = |one: &Host| one.node().is_some_and(|node| matches!(node.role(), Role::Candidate(_)));
         let nobody = || succession::is_deposed(&self.world) && succession::heir(&self.world).is_none();
@@ -436,7 +436,7 @@ impl Run {
         }
         for one in &self.world.hosts {
             if let Some(node) = one.node() {
-                *self.counts.roles.entry(node.role().word()).or_default() += 1;
+                *self.counts.roles.entry(node.role().label()).or_default() += 1;
             }
         }
         self.counts.moves.extend(self.moves.drain());

@@ -1,10 +1,10 @@
 //! Everything that is under way at one moment.
 
 use crate::bounded::bounded;
-use crate::{ARM_PATIENCE, Clock, ORDER_GRACE, Outside, Postgres, Store};
-use primacy_core::instance::{Failure, Found, Order, Performed};
-use primacy_core::store::{Answer, News, Request, Response};
-use primacy_core::{Command, Contact, Epoch, Guard, Input, OpId, Promise, RequestId, Time};
+use crate::{ARM_TIMEOUT, Clock, ExternalIo, OPERATION_GRACE, Postgres, Store};
+use primacy_core::instance::{Failure, Observation, Operation, OperationResult};
+use primacy_core::store::{Request, Response, TxnResult, WatchEvent};
+use primacy_core::{Command, Epoch, FailsafeGrant, Guard, Input, OpId, ProbeResult, RequestId, Time};
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -21,13 +21,13 @@ pub(crate) struct Lanes<'a, C, S, P, O> {
     /// The fence to set once the one under way is acknowledged. Only the last one asked for matters.
     next_fence: Option<Fence>,
     asked: Vec<Pending<'a, (OpId, Response)>>,
-    order: Option<Pending<'a, (OpId, Performed)>>,
+    order: Option<Pending<'a, (OpId, OperationResult)>>,
     wake: Option<(Time, Pending<'a, ()>)>,
-    report: Option<Pending<'a, Found>>,
-    news: Pending<'a, News>,
+    report: Option<Pending<'a, Observation>>,
+    news: Pending<'a, WatchEvent>,
     command: Pending<'a, (RequestId, Command)>,
-    contact: Pending<'a, Contact>,
-    promised: Pending<'a, Promise>,
+    contact: Pending<'a, ProbeResult>,
+    promised: Pending<'a, FailsafeGrant>,
 }
 
 struct Fence {
@@ -37,7 +37,7 @@ struct Fence {
     by: Time,
 }
 
-impl<'a, C: Clock, S: Store, P: Postgres, O: Outside> Lanes<'a, C, S, P, O> {
+impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Lanes<'a, C, S, P, O> {
     pub(crate) fn new(clock: &'a C, store: &'a S, postgres: &'a P, outside: &'a O) -> Self {
         Lanes {
             clock,
@@ -69,7 +69,7 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: Outside> Lanes<'a, C, S, P, O> {
     pub(crate) fn ask(&mut self, id: OpId, until: Time, request: Request) {
         let unknown = match &request {
             Request::Read => Response::Read(None),
-            Request::Transact(_) => Response::Transact(Answer::Unknown),
+            Request::Transact(_) => Response::Transact(TxnResult::Unknown),
         };
         let (clock, store) = (self.clock, self.store);
         self.asked.push(Box::pin(async move {
@@ -78,10 +78,10 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: Outside> Lanes<'a, C, S, P, O> {
         }));
     }
 
-    pub(crate) fn order(&mut self, id: OpId, order: Order) {
+    pub(crate) fn order(&mut self, id: OpId, order: Operation) {
         self.report = None;
         let (clock, postgres) = (self.clock, self.postgres);
-        let until = order.until + ORDER_GRACE;
+        let until = order.until + OPERATION_GRACE;
         // The one before ends before this one begins.
         self.order = None;
         self.order = Some(Box::pin(async move {
@@ -91,7 +91,7 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: Outside> Lanes<'a, C, S, P, O> {
     }
 
     pub(crate) fn arm(&mut self, epoch: Epoch, until: Time) {
-        let by = self.clock.now() + ARM_PATIENCE;
+        let by = self.clock.now() + ARM_TIMEOUT;
         self.next_fence = Some(Fence { epoch, until, by });
         self.begin_arming();
     }
@@ -173,7 +173,7 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: Outside> Lanes<'a, C, S, P, O> {
         Poll::Pending
     }
 
-    fn poll_report(&mut self, cx: &mut Context<'_>) -> Poll<Found> {
+    fn poll_report(&mut self, cx: &mut Context<'_>) -> Poll<Observation> {
         if self.order.is_some() {
             return Poll::Pending;
         }
@@ -193,6 +193,6 @@ fn poll_slot<T>(slot: &mut Option<Pending<'_, T>>, cx: &mut Context<'_>) -> Poll
     polled
 }
 
-fn timed_out() -> Performed {
-    Performed { failure: Some(Failure::TimedOut), found: Found::NOTHING }
+fn timed_out() -> OperationResult {
+    OperationResult { failure: Some(Failure::TimedOut), found: Observation::NOTHING }
 }

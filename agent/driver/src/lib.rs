@@ -25,19 +25,21 @@ mod run;
 mod tests;
 
 use primacy_core::effect::Reply;
-use primacy_core::instance::{Found, Order, Performed};
-use primacy_core::store::{News, Request, Response};
-use primacy_core::{Command, Contact, Epoch, Event, Guard, Input, Node, Promise, RequestId, Span, Time};
+use primacy_core::instance::{Observation, Operation, OperationResult};
+use primacy_core::store::{Request, Response, WatchEvent};
+use primacy_core::{
+    Command, Epoch, Event, FailsafeGrant, Guard, Input, Node, ProbeResult, RequestId, Span, Time,
+};
 use std::future::Future;
 
 pub use run::{Exit, run};
 
 /// How long a guard may take to acknowledge a fence before it counts as lost.
-pub const ARM_PATIENCE: Span = Span::millis(500);
+pub const ARM_TIMEOUT: Span = Span::millis(500);
 
 /// How much longer than its `until` an order to PostgreSQL is waited for. Orders watch their time themselves and then
 /// say how the instance is left; this is for one that doesn't.
-pub const ORDER_GRACE: Span = Span::millis(250);
+pub const OPERATION_GRACE: Span = Span::millis(250);
 
 /// A clock that counts suspended time.
 pub trait Clock {
@@ -52,16 +54,16 @@ pub trait Store {
     /// Carries out a request and answers by `until`. If it is dropped, its outcome is unknown.
     fn ask(&self, request: Request, until: Time) -> impl Future<Output = Response>;
     /// The next news of the watch. Dropped futures lose nothing: the next call says it.
-    fn news(&self) -> impl Future<Output = News>;
+    fn news(&self) -> impl Future<Output = WatchEvent>;
 }
 
 /// The local PostgreSQL instance and its guard.
 pub trait Postgres {
     /// Carries out an order. If it is dropped the order is cancelled, and no process that it started for itself (a
     /// base backup, say) is left.
-    fn perform(&self, order: Order) -> impl Future<Output = Performed>;
+    fn perform(&self, order: Operation) -> impl Future<Output = OperationResult>;
     /// The next thing the instance says by itself. It is dropped whenever an order is given, and called anew after.
-    fn report(&self) -> impl Future<Output = Found>;
+    fn report(&self) -> impl Future<Output = Observation>;
     /// Moves the guard's fence to `until`, and says how the guard stands once it has acknowledged. Starts a guard if
     /// there is none.
     fn arm(&self, epoch: Epoch, until: Time) -> impl Future<Output = Guard>;
@@ -75,7 +77,7 @@ pub trait Postgres {
 }
 
 /// Everybody else: operators, logs, the journal.
-pub trait Outside {
+pub trait ExternalIo {
     /// A fact for log, metrics and history.
     fn tell(&self, now: Time, event: &Event);
     /// The answer to an operator's command.
@@ -84,10 +86,10 @@ pub trait Outside {
     fn next_command(&self) -> impl Future<Output = (RequestId, Command)>;
     /// Asks whom [`Node::doubts`] names, as often as it names somebody, and says what came of it. Dropped futures lose nothing that
     /// isn't asked again.
-    fn contact(&self) -> impl Future<Output = Contact>;
+    fn contact(&self) -> impl Future<Output = ProbeResult>;
     /// Asks whom [`Node::pleads`] names, as often as it names somebody, and says who has promised. Dropped futures lose nothing that
     /// isn't asked again.
-    fn promised(&self) -> impl Future<Output = Promise>;
+    fn promised(&self) -> impl Future<Output = FailsafeGrant>;
     /// Called after each input, before its effects are carried out: for the journal, and to publish the state.
     fn handled(&self, now: Time, input: &Input, node: &Node);
 }

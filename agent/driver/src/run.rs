@@ -1,7 +1,7 @@
 //! The loop.
 
 use crate::lanes::Lanes;
-use crate::{Clock, Outside, Postgres, Store};
+use crate::{Clock, ExternalIo, Postgres, Store};
 use primacy_core::{Effect, Node};
 
 /// The end of an agent's life, in order: its PostgreSQL has stopped and it holds no lease.
@@ -17,7 +17,7 @@ where
     C: Clock,
     S: Store,
     P: Postgres,
-    O: Outside,
+    O: ExternalIo,
 {
     let mut lanes = Lanes::new(clock, store, postgres, outside);
     let mut now = clock.now();

@@ -1,12 +1,14 @@
 //! The driver with hand-made parts, polled by hand: nothing happens between two polls that a test doesn't do.
 
-use crate::{ARM_PATIENCE, Clock, Exit, ORDER_GRACE, Outside, Postgres, Store, run};
+use crate::{ARM_TIMEOUT, Clock, Exit, ExternalIo, OPERATION_GRACE, Postgres, Store, run};
 use primacy_core::effect::Reply;
-use primacy_core::instance::{Failure, Found, Instance, Op, Order, Performed, Saved};
-use primacy_core::store::{News, Request, Response, View};
+use primacy_core::instance::{
+    Failure, Instance, Observation, Op, Operation, OperationResult, PersistentState,
+};
+use primacy_core::store::{Request, Response, View, WatchEvent};
 use primacy_core::{
-    Boot, Command, Config, Contact, Epoch, Event, Guard, Input, Node, OpId, Promise, RequestId, Role, Span,
-    Time,
+    Command, Config, Epoch, Event, FailsafeGrant, Guard, Incarnation, Input, Node, OpId, ProbeResult,
+    RequestId, Role, Span, Time,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -21,12 +23,12 @@ struct World {
     answer: RefCell<Option<Response>>,
     asked: Cell<usize>,
     guard: RefCell<VecDeque<Guard>>,
-    instances: RefCell<VecDeque<Found>>,
+    instances: RefCell<VecDeque<Observation>>,
     orders: RefCell<Vec<String>>,
-    performed: RefCell<Option<Performed>>,
+    performed: RefCell<Option<OperationResult>>,
     command: RefCell<Option<(RequestId, Command)>>,
-    contact: RefCell<Option<Contact>>,
-    promised: RefCell<Option<Promise>>,
+    contact: RefCell<Option<ProbeResult>>,
+    promised: RefCell<Option<FailsafeGrant>>,
     inputs: RefCell<Vec<Input>>,
 }
 
@@ -50,7 +52,7 @@ impl Store for World {
         self.asked.set(self.asked.get() + 1);
         when(|| self.answer.borrow_mut().take())
     }
-    fn news(&self) -> impl Future<Output = News> {
+    fn news(&self) -> impl Future<Output = WatchEvent> {
         pending()
     }
 }
@@ -65,12 +67,12 @@ impl Drop for Dropped<'_> {
 }
 
 impl Postgres for World {
-    async fn perform(&self, order: Order) -> Performed {
+    async fn perform(&self, order: Operation) -> OperationResult {
         self.orders.borrow_mut().push(format!("begin {}", order.op));
         let _dropped = Dropped(self, order.op);
         when(|| self.performed.borrow_mut().take()).await
     }
-    fn report(&self) -> impl Future<Output = Found> {
+    fn report(&self) -> impl Future<Output = Observation> {
         when(|| self.instances.borrow_mut().pop_front())
     }
     fn arm(&self, _: Epoch, _: Time) -> impl Future<Output = Guard> {
@@ -81,16 +83,16 @@ impl Postgres for World {
     }
 }
 
-impl Outside for World {
+impl ExternalIo for World {
     fn tell(&self, _: Time, _: &Event) {}
     fn reply(&self, _: RequestId, _: Reply) {}
     fn next_command(&self) -> impl Future<Output = (RequestId, Command)> {
         when(|| self.command.borrow_mut().take())
     }
-    fn contact(&self) -> impl Future<Output = Contact> {
+    fn contact(&self) -> impl Future<Output = ProbeResult> {
         when(|| self.contact.borrow_mut().take())
     }
-    fn promised(&self) -> impl Future<Output = Promise> {
+    fn promised(&self) -> impl Future<Output = FailsafeGrant> {
         when(|| self.promised.borrow_mut().take())
     }
     fn handled(&self, _: Time, input: &Input, _: &Node) {
@@ -110,7 +112,7 @@ impl World {
     /// Whatever the agent waits for at the start is under way: a look and a read.
     fn started<'a>(&'a self) -> Pin<Box<dyn Future<Output = Exit> + 'a>> {
         let config = Arc::new(Config::new("a".into(), Span::secs(5)));
-        let node = Node::new(config, Boot(1), Saved::default());
+        let node = Node::new(config, Incarnation(1), PersistentState::default());
         let mut running = Box::pin(run(node, self, self, self, self));
         step(running.as_mut());
         self.at(Time(1));
@@ -127,12 +129,12 @@ fn step(running: Pin<&mut (impl Future<Output = Exit> + ?Sized)>) -> Option<Exit
     }
 }
 
-fn found(instance: Instance) -> Found {
-    Found { instance, saved: Some(Saved::default()), full: false }
+fn found(instance: Instance) -> Observation {
+    Observation { instance, saved: Some(PersistentState::default()), full: false }
 }
 
-fn absent() -> Performed {
-    Performed { failure: None, found: found(Instance::Absent) }
+fn absent() -> OperationResult {
+    OperationResult { failure: None, found: found(Instance::Absent) }
 }
 
 #[test]
@@ -176,10 +178,10 @@ fn a_new_order_ends_the_one_before() {
 fn an_order_that_outlives_its_time_is_ended() {
     let world = World::default();
     let mut running = world.started();
-    world.at(Time(1) + Span::secs(60) + ORDER_GRACE);
+    world.at(Time(1) + Span::secs(60) + OPERATION_GRACE);
     step(running.as_mut());
     let failure = Some(Failure::TimedOut);
-    let late = Input::Performed(OpId(1), Performed { failure, found: Found::NOTHING });
+    let late = Input::Performed(OpId(1), OperationResult { failure, found: Observation::NOTHING });
     assert!(world.inputs().contains(&late));
 }
 
@@ -215,7 +217,7 @@ fn a_guard_that_does_not_acknowledge_counts_as_lost() {
     let world = World::default();
     let mut lanes = crate::lanes::Lanes::new(&world, &world, &world, &world);
     lanes.arm(Epoch(1), Time(10));
-    world.at(Time(0) + ARM_PATIENCE);
+    world.at(Time(0) + ARM_TIMEOUT);
     let mut next = pin!(lanes.next());
     let polled = next.as_mut().poll(&mut Context::from_waker(Waker::noop()));
     assert_eq!(polled, Poll::Ready(Input::Guard(Guard::Lost)));
@@ -238,8 +240,8 @@ fn the_node_hears_what_others_say_again_and_again() {
     let mut running = world.started();
     let (epoch, asked) = (Epoch(2), Time(1));
     for member in ["b", "c"] {
-        let contact = Contact { epoch, asked, answered: member == "b" };
-        let promise = Promise { member: member.into(), epoch, asked };
+        let contact = ProbeResult { epoch, asked, answered: member == "b" };
+        let promise = FailsafeGrant { member: member.into(), epoch, asked };
         world.contact.replace(Some(contact));
         world.promised.replace(Some(promise.clone()));
         step(running.as_mut());

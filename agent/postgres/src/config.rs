@@ -2,7 +2,7 @@
 
 use crate::acks::{ACKS, IN_ACKS};
 use crate::conf_reader::assignment;
-use crate::reload::Wishes;
+use crate::reload::DesiredConfig;
 use crate::sources::{SOURCES, Sources};
 use crate::{Error, Feature, Postgres, Settings, files, modes};
 use std::collections::BTreeMap;
@@ -67,14 +67,14 @@ impl Postgres {
 
     /// Writes what the user wants. A start and a reload may write at once: whoever is later has read it later,
     /// too.
-    pub(crate) async fn write_wishes(&self, wishes: &Wishes) -> Result<(), Error> {
+    pub(crate) async fn write_wishes(&self, wishes: &DesiredConfig) -> Result<(), Error> {
         self.write_parameters(wishes).await?;
         self.write_ident(&wishes.pg_ident).await?;
         self.write_hba(&wishes.pg_hba).await
     }
 
     /// Writes `postgresql.conf`.
-    pub(crate) async fn write_parameters(&self, wishes: &Wishes) -> Result<(), Error> {
+    pub(crate) async fn write_parameters(&self, wishes: &DesiredConfig) -> Result<(), Error> {
         let sockets = self.sockets(wishes).await;
         let (path, text) = (self.settings.run_dir.join(PATHS), self.settings.paths_conf(wishes, &sockets));
         if !files::says(&path, &text) {
@@ -153,7 +153,7 @@ impl Settings {
         self.custom_conf.clone().unwrap_or_else(|| self.data_dir.join(BASE))
     }
 
-    fn paths_conf(&self, wishes: &Wishes, sockets: &[PathBuf]) -> String {
+    fn paths_conf(&self, wishes: &DesiredConfig, sockets: &[PathBuf]) -> String {
         let sockets: Vec<_> = sockets.iter().map(|folder| folder.to_string_lossy()).collect();
         let hba = quoted(&self.data_dir.join("pg_hba.conf").to_string_lossy());
         let mut text =
@@ -171,7 +171,13 @@ impl Settings {
     }
 
     /// The files beside it are included from `dir`, if it is to lie elsewhere.
-    pub(crate) fn main_conf(&self, wishes: &Wishes, sockets: &[PathBuf], dir: &str, primary: bool) -> String {
+    pub(crate) fn main_conf(
+        &self,
+        wishes: &DesiredConfig,
+        sockets: &[PathBuf],
+        dir: &str,
+        primary: bool,
+    ) -> String {
         let required = self.required_parameters();
         let mut parameters: BTreeMap<&str, &str> =
             required.iter().map(|(name, value)| (*name, value.as_str())).collect();

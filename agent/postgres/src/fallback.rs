@@ -1,7 +1,7 @@
 //! Only a server can judge lines for `pg_hba.conf`, and with a mistake in them it doesn't start. So those that one has taken are kept,
 //! for each role, and a start after one that failed for that has these.
 
-use crate::{Postgres, Wishes, files};
+use crate::{DesiredConfig, Postgres, files};
 use std::path::PathBuf;
 
 impl Postgres {
@@ -39,8 +39,8 @@ impl Postgres {
     }
 
     /// What the next start goes by.
-    pub(crate) fn wishes_to_start_with(&self) -> Wishes {
-        let mut wishes = Wishes::clone(&self.wishes());
+    pub(crate) fn wishes_to_start_with(&self) -> DesiredConfig {
+        let mut wishes = DesiredConfig::clone(&self.wishes());
         let rejected = self.known().rejected.as_ref() == Some(&wishes.pg_hba);
         let path = self.taken_lines(self.known().leads);
         if rejected && let Ok(Some(taken)) = files::read(&path) {

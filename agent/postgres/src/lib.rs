@@ -65,7 +65,7 @@ pub use options::Options;
 pub(crate) use options::Setup;
 pub use process::{Activity, Observation};
 pub use progress::{Progress, STALL};
-pub use reload::Wishes;
+pub use reload::DesiredConfig;
 pub use retention::{Bytes, Keep, Pruned, Space};
 pub use slot_retention::{SlotReport, SlotState};
 pub use slots::slot_name;
@@ -126,7 +126,7 @@ pub struct Settings {
     /// The waiting is over as soon as they wait for nobody: then what the user has set elsewhere counts.
     pub ends_synchronous: bool,
     /// What the user wants at first.
-    pub wishes: Wishes,
+    pub wishes: DesiredConfig,
     /// The user's own settings, in place of those that the data directory came with.
     pub custom_conf: Option<PathBuf>,
     /// Further options for `initdb`.

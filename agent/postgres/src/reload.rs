@@ -28,7 +28,7 @@ SELECT json_object_agg(name, json_build_object('old_value', current_setting(name
 
 /// What the user wants of the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wishes {
+pub struct DesiredConfig {
     /// Its settings.
     pub parameters: BTreeMap<String, String>,
     /// Lines for `pg_hba.conf`.
@@ -36,16 +36,16 @@ pub struct Wishes {
     /// Lines for `pg_ident.conf`. Without any a file that isn't ours stays as it is.
     pub pg_ident: Vec<String>,
     /// What counts in the place of all this while it leads.
-    pub primary: Option<Arc<Wishes>>,
+    pub primary: Option<Arc<DesiredConfig>>,
 }
 
 /// What the user has wanted.
 #[derive(Debug, Default)]
 pub(crate) struct Known {
     /// Last, and for the next start.
-    pub wanted: Arc<Wishes>,
+    pub wanted: Arc<DesiredConfig>,
     /// What a server has taken: it counts again if another one is refused.
-    pub taken: Arc<Wishes>,
+    pub taken: Arc<DesiredConfig>,
     /// Lines for clients with which a server didn't start ([`fallback`](crate::fallback)).
     pub rejected: Option<Vec<String>>,
     /// It leads, or begins to.
@@ -72,7 +72,7 @@ impl Postgres {
     }
 
     /// What counts at present.
-    pub(crate) fn wishes(&self) -> Arc<Wishes> {
+    pub(crate) fn wishes(&self) -> Arc<DesiredConfig> {
         let known = self.known();
         let primary = known.wanted.primary.as_ref().filter(|_| known.leads);
         Arc::clone(primary.unwrap_or(&known.wanted))
@@ -96,9 +96,9 @@ impl Postgres {
             return self.remove_standby_defaults().await;
         }
         let parameters = self.wishes().parameters.clone();
-        let common = Wishes { primary: None, ..wanted.clone() };
-        let primary = Some(Arc::new(Wishes { parameters, ..common.clone() }));
-        for wishes in [wanted, Wishes { primary, ..common.clone() }, common] {
+        let common = DesiredConfig { primary: None, ..wanted.clone() };
+        let primary = Some(Arc::new(DesiredConfig { parameters, ..common.clone() }));
+        for wishes in [wanted, DesiredConfig { primary, ..common.clone() }, common] {
             match self.take(&Arc::new(wishes), by).await {
                 // One that is gone has refused nothing.
                 Err(why @ (Error::Unfit(_) | Error::Program { .. } | Error::Sql { .. }))
@@ -142,12 +142,12 @@ impl Postgres {
     }
 
     /// What was wished last, for both roles.
-    pub fn wanted(&self) -> Wishes {
-        Wishes::clone(&self.known().wanted)
+    pub fn wanted(&self) -> DesiredConfig {
+        DesiredConfig::clone(&self.known().wanted)
     }
 
     /// Whether just these wishes count already.
-    pub fn has_taken(&self, wishes: &Wishes) -> bool {
+    pub fn has_taken(&self, wishes: &DesiredConfig) -> bool {
         let known = self.known();
         !known.deferred && *known.taken == *wishes && *known.wanted == *wishes
     }
@@ -167,7 +167,7 @@ impl Postgres {
             && ident.lines().skip(1).eq(&wishes.pg_ident))
     }
 
-    fn wish(&self, wishes: Arc<Wishes>) {
+    fn wish(&self, wishes: Arc<DesiredConfig>) {
         let mut known = self.known();
         (known.wanted, known.deferred) = (wishes, true);
     }
@@ -177,7 +177,7 @@ impl Postgres {
     ///
     /// # Errors
     /// If PostgreSQL doesn't take them, or can't be asked by the deadline. All is as it was then.
-    pub async fn reconfigure(&self, wishes: Wishes, by: Instant) -> Result<bool, Error> {
+    pub async fn reconfigure(&self, wishes: DesiredConfig, by: Instant) -> Result<bool, Error> {
         const LIBRARY: &str = "archive_library";
         let _alone = self.taking.lock().await;
         if wishes.parameters.contains_key(LIBRARY) && !self.settings.wishes.parameters.contains_key(LIBRARY) {
@@ -201,7 +201,7 @@ impl Postgres {
     ///
     /// Returns false if the server answers no SQL. It gets the parameters all the same, because it may be promoted in that
     /// state; lines for `pg_hba.conf` wait until it can check them.
-    async fn take(&self, wishes: &Arc<Wishes>, by: Instant) -> Result<bool, Error> {
+    async fn take(&self, wishes: &Arc<DesiredConfig>, by: Instant) -> Result<bool, Error> {
         self.check(wishes, by).await?;
         let answer = self.execute("connect", "SELECT 1", by.min(Instant::now() + ANSWER)).await;
         if self.postmaster().is_none() {
@@ -249,7 +249,7 @@ impl Postgres {
     ///
     /// # Errors
     /// What PostgreSQL has against them, or if it can't be asked by the deadline.
-    pub async fn try_parameters(&self, all: &Wishes, by: Instant) -> Result<(), Error> {
+    pub async fn try_parameters(&self, all: &DesiredConfig, by: Instant) -> Result<(), Error> {
         for wishes in [Some(all), all.primary.as_deref()].into_iter().flatten() {
             let lines = wishes.parameters.iter().map(|(name, value)| format!("{name} = {}\n", quoted(value)));
             // On a command line others would see them.
@@ -272,7 +272,7 @@ impl Postgres {
 
     /// With a mistake in its settings a server that runs goes on, and never starts again. So they are read by another one
     /// first, which ends before it touches anything.
-    async fn check(&self, wishes: &Wishes, by: Instant) -> Result<(), Error> {
+    async fn check(&self, wishes: &DesiredConfig, by: Instant) -> Result<(), Error> {
         let (path, data_dir) = (self.settings.run_dir.join(CANDIDATE), &self.settings.data_dir);
         for wishes in [Some(wishes), wishes.primary.as_deref()].into_iter().flatten() {
             let text = self.settings.main_conf(

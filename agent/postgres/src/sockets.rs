@@ -4,7 +4,7 @@
 //! socket it gets in by the name of its user (`peer`); and where that isn't the superuser's, there is no socket but its own.
 
 use crate::process::find_postmaster;
-use crate::{Error, Instant, Postgres, Settings, Wishes, files};
+use crate::{DesiredConfig, Error, Instant, Postgres, Settings, files};
 use rustix::fs::{Access, access};
 use rustix::process::geteuid;
 use std::fs;
@@ -29,7 +29,7 @@ pub fn runs_as(name: &str) -> bool {
 
 impl Postgres {
     /// The folders for sockets, the agent's own last. One that would keep PostgreSQL from starting is left out.
-    pub(crate) async fn sockets(&self, wishes: &Wishes) -> Vec<PathBuf> {
+    pub(crate) async fn sockets(&self, wishes: &DesiredConfig) -> Vec<PathBuf> {
         let settings = &self.settings;
         let named = match wishes.parameters.get(SETTING) {
             Some(named) => named.clone(),

@@ -9,7 +9,7 @@ use serde_json::Value;
 impl Api {
     /// As the watch last saw it.
     pub(super) fn dynamic(&self) -> Answer {
-        let stored = self.directory.look().dynamic.borrow().clone();
+        let stored = self.directory.lock().dynamic.borrow().clone();
         match stored {
             Some(stored) => Answer::json(StatusCode::OK, &Value::Object(stored.section)),
             None => Answer::text(StatusCode::BAD_GATEWAY, Refusal::Missing.to_string()),

@@ -1,7 +1,7 @@
 //! `POST /failover`: a member is to lead although it may lack commits, or the primary is to move to it.
 
 use super::{Answer, switchover};
-use crate::board::Board;
+use crate::board::StatusHandle;
 use crate::store::directory::{Contents, Directory};
 use axum::http::StatusCode;
 use primacy_core::effect::Reply;
@@ -17,14 +17,14 @@ pub(super) struct Wish {
 
 /// With a primary that is there it is a switchover, which loses nothing. Without one, the candidate's own agent has to be
 /// asked: it knows how far its copy goes. What may be lost is said first, and `"consent": true` accepts it.
-pub async fn post(board: &Board, directory: &Directory, me: &Name, body: &[u8]) -> Answer {
+pub async fn post(board: &StatusHandle, directory: &Directory, me: &Name, body: &[u8]) -> Answer {
     let wish = match parse(body) {
         Ok(wish) => wish,
         Err(answer) => return answer,
     };
-    let leader = directory.look().leader.as_ref().map(|(name, _)| name.clone());
+    let leader = directory.lock().leader.as_ref().map(|(name, _)| name.clone());
     if leader.is_some() && !wish.consent {
-        if !directory.look().members.contains_key(&wish.candidate) {
+        if !directory.lock().members.contains_key(&wish.candidate) {
             return Answer::text(StatusCode::PRECONDITION_FAILED, "candidate does not exists");
         }
         let (code, text) = switchover::begin(board, leader.as_deref(), Some(&wish.candidate)).await;
@@ -36,12 +36,12 @@ pub async fn post(board: &Board, directory: &Directory, me: &Name, body: &[u8]) 
     match board.command(Command::Failover { consent: wish.consent }).await {
         Some(reply @ Reply::MayLose { .. }) => {
             let mut answer = answer(&reply, &wish.candidate);
-            answer.body += &unheard(&directory.look());
+            answer.body += &unheard(&directory.lock());
             answer
         }
         Some(reply @ Reply::Refused(_)) => {
             let mut answer = answer(&reply, &wish.candidate);
-            if let Some(why) = board.look().node.as_ref().and_then(Node::failover_obstacle) {
+            if let Some(why) = board.lock().node.as_ref().and_then(Node::failover_obstacle) {
                 answer.body = format!("failover is not possible: {me} cannot be promoted: {why}");
             }
             answer
@@ -79,7 +79,7 @@ pub(super) fn parse(body: &[u8]) -> Result<Wish, Answer> {
 }
 
 fn elsewhere(directory: &Directory, candidate: &str) -> Answer {
-    let contents = directory.look();
+    let contents = directory.lock();
     let text = match contents.last_seen.get(candidate).and_then(|member| member.api_address()) {
         Some(address) => format!("ask {candidate} itself, at {address}/failover"),
         None => "candidate does not exists".to_owned(),

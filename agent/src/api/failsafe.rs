@@ -22,7 +22,7 @@ impl Api {
         if !self.settings.core.failsafe {
             return Answer::text(StatusCode::BAD_GATEWAY, "failsafe_mode is off");
         }
-        let contents = self.directory.look();
+        let contents = self.directory.lock();
         let members =
             contents.members.iter().map(|(name, member)| (name.clone(), Value::from(member.api_url.clone())));
         Answer::json(StatusCode::OK, &Value::Object(members.collect()))
@@ -53,7 +53,7 @@ impl Api {
 mod tests {
     use super::super::tests::api;
     use super::*;
-    use crate::board::Board;
+    use crate::board::StatusHandle;
     use primacy_core::{Command, Epoch, Lsn, Nonce, Span};
 
     #[tokio::test]
@@ -63,7 +63,7 @@ mod tests {
                 r#"{{"scope":"{scope}","member":"{member}","epoch":2,"nonce":18446744073709551615,"ttl":5000000,"end":9}}"#
             )
         };
-        let (board, mut commands) = Board::new();
+        let (board, mut commands) = StatusHandle::new();
         let api = Api { board, ..api("") };
         let patronis =
             r#"{"name":"a","conn_url":"postgres://a:5432/postgres","api_url":"http://a:8008/patroni"}"#;

@@ -1,6 +1,6 @@
 //! Health checks: who gets a 200.
 
-use crate::board::Seen;
+use crate::board::StatusSnapshot;
 use crate::config::Settings;
 use crate::patroni;
 use primacy_core::instance::Instance;
@@ -32,7 +32,7 @@ pub struct Facts {
 
 impl Facts {
     /// The facts at `now`.
-    pub fn at(now: Time, seen: &Seen, settings: &Settings) -> Facts {
+    pub fn at(now: Time, seen: &StatusSnapshot, settings: &Settings) -> Facts {
         let instance = seen.node.as_ref().map(Node::instance);
         Facts {
             primary: seen.node.as_ref().is_some_and(|node| node.is_primary(now))

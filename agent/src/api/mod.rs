@@ -11,7 +11,7 @@ mod restart;
 mod serve;
 pub mod switchover;
 
-use crate::board::{Board, Seen};
+use crate::board::{StatusHandle, StatusSnapshot};
 use crate::clock::{duration, now};
 use crate::config::{Settings, Source};
 use crate::patroni;
@@ -31,7 +31,7 @@ use primacy_etcd::Client;
 use primacy_tls::Clients;
 use serde_json::Value;
 use serve::Proved;
-pub use serve::{Door, start};
+pub use serve::{AcceptGate, start};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -49,8 +49,8 @@ pub const NUMBERED: &str = r#"{"numbered":true}"#;
 /// What the answers are made from.
 #[derive(Clone)]
 pub struct Api {
-    /// See [`Board`].
-    pub board: Board,
+    /// See [`StatusHandle`].
+    pub board: StatusHandle,
     /// See [`Directory`].
     pub directory: Directory,
     /// See [`Restarts`].
@@ -153,8 +153,8 @@ impl Api {
             "cluster" => Answer::json(StatusCode::OK, &self.cluster()),
             "history" => {
                 let view =
-                    self.board.look().node.as_ref().map(|node| node.view().clone()).unwrap_or_default();
-                let history = patroni::history(&view, &self.directory.look());
+                    self.board.lock().node.as_ref().map(|node| node.view().clone()).unwrap_or_default();
+                let history = patroni::history(&view, &self.directory.lock());
                 Answer::json(StatusCode::OK, &Value::Array(history))
             }
             "config" => self.dynamic(),
@@ -190,7 +190,7 @@ impl Api {
         match segment {
             "switchover" => self.switch_over(body).await,
             "reload" => {
-                let request = self.board.ask_for_reload();
+                let request = self.board.request_reload();
                 let number = if body == NUMBERED { format!(" {request}") } else { String::new() };
                 Answer::text(StatusCode::ACCEPTED, format!("reload{number} scheduled"))
             }
@@ -237,38 +237,38 @@ impl Api {
     }
 
     fn facts(&self) -> Facts {
-        Facts::at(now(), &self.board.look(), &self.settings)
+        Facts::at(now(), &self.board.lock(), &self.settings)
     }
 
     /// The check and its document are of the same moment.
     fn health(&self, path: &str, query: &[(String, String)]) -> (StatusCode, Value) {
-        let (now, seen) = (now(), self.board.look().clone());
+        let (now, seen) = (now(), self.board.lock().clone());
         let healthy = Facts::at(now, &seen, &self.settings).healthy(path, query);
         (code(healthy), self.status_of(&seen, now))
     }
 
     fn status(&self) -> Value {
-        let seen = self.board.look().clone();
+        let seen = self.board.lock().clone();
         self.status_of(&seen, now())
     }
 
     fn metrics(&self) -> Answer {
-        let seen = self.board.look().clone();
-        let answered = self.directory.look().answered;
+        let seen = self.board.lock().clone();
+        let answered = self.directory.lock().answered;
         let content_type = "text/plain; version=0.0.4; charset=utf-8";
         let body = patroni::metrics(&seen, &self.settings, answered, now());
         Answer { code: StatusCode::OK, content_type, body }
     }
 
-    fn status_of(&self, seen: &Seen, now: Time) -> Value {
+    fn status_of(&self, seen: &StatusSnapshot, now: Time) -> Value {
         // Nothing is kept locked for longer than a copy takes: the thread that keeps the lease may want it.
-        let answered = self.directory.look().answered;
+        let answered = self.directory.lock().answered;
         patroni::status(seen, &self.settings, answered, now)
     }
 
     fn cluster(&self) -> Value {
-        let (now, node) = (now(), self.board.look().node.clone());
-        let contents = self.directory.look().clone();
+        let (now, node) = (now(), self.board.lock().node.clone());
+        let contents = self.directory.lock().clone();
         let leader = node.as_ref().and_then(|node| patroni::leader(node, &contents, now));
         let end = node.as_ref().and_then(|node| patroni::end(node, now));
         let view = node.as_ref().map(|node| node.view().clone()).unwrap_or_default();
@@ -277,7 +277,7 @@ impl Api {
 
     /// Whether the loop runs.
     fn liveness(&self) -> StatusCode {
-        let (seen, now) = (self.board.look(), now());
+        let (seen, now) = (self.board.lock(), now());
         let leads = seen.node.as_ref().is_some_and(|node: &Node| node.is_primary(now));
         let patience: Span = if leads { self.settings.core.ttl } else { self.settings.core.ttl.times(2) };
         let silent = duration(now.since(seen.handled));
@@ -313,7 +313,7 @@ pub mod tests {
              superuser: {{username: p, password: p}}\n    replication: {{username: r, password: r}}\n"
         );
         let settings = Settings::parse(&file).expect("a good file");
-        let board = Board::new().0;
+        let board = StatusHandle::new().0;
         Api {
             restarts: Restarts::begin(board.clone(), std::path::Path::new("/nowhere")),
             board,

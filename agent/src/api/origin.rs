@@ -74,7 +74,7 @@ impl Api {
         }
         let mut hosts: BTreeSet<String> = allowed.hosts.iter().cloned().collect();
         if allowed.members {
-            hosts.extend(self.directory.look().members.values().filter_map(Member::host));
+            hosts.extend(self.directory.lock().members.values().filter_map(Member::host));
         }
         match timeout(PATIENCE, is_one_of(hosts, address)).await {
             Ok(true) => Ok(()),
@@ -127,7 +127,7 @@ mod tests {
         let asks = async |keys: &str, from: &str| {
             let api = api(keys);
             let member = Member { api_url: "http://127.0.0.7:8008/patroni".into(), ..Member::default() };
-            api.directory.look().members.insert("b".into(), member);
+            api.directory.lock().members.insert("b".into(), member);
             api.let_in(Some(Origin(from.parse().expect("an address")))).await.is_ok()
         };
         assert!(asks("", "9.9.9.9").await, "there is no list");

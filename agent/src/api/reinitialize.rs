@@ -1,10 +1,10 @@
 //! `POST /reinitialize`: this member is to take a new copy of the primary's data. The old one is kept aside.
 
 use super::Answer;
-use crate::board::Board;
+use crate::board::StatusHandle;
 use axum::http::StatusCode;
 use primacy_core::effect::Reply;
-use primacy_core::event::Frozen;
+use primacy_core::event::NeedsOperator;
 use primacy_core::{Command, Node};
 use serde_json::Value;
 
@@ -17,18 +17,18 @@ pub(super) struct Wish {
 
 /// A copy of which the primary has everything is replaced at once. What else there is to lose is said first, and
 /// `"consent": true` accepts it.
-pub async fn post(board: &Board, body: &[u8]) -> Answer {
+pub async fn post(board: &StatusHandle, body: &[u8]) -> Answer {
     let Wish { consent, from_leader } = match parse(body) {
         Ok(wish) => wish,
         Err(answer) => return answer,
     };
-    let before = std::mem::replace(&mut board.look().copy_leader, from_leader);
+    let before = std::mem::replace(&mut board.lock().copy_leader, from_leader);
     let reply = board.command(Command::Reinit { consent }).await;
     if reply != Some(Reply::Reinitializes) {
-        board.look().copy_leader = before;
+        board.lock().copy_leader = before;
     }
     match reply {
-        Some(reply) => answer(&reply, board.look().node.as_ref().and_then(Node::needs_operator)),
+        Some(reply) => answer(&reply, board.lock().node.as_ref().and_then(Node::needs_operator)),
         None => Answer::text(StatusCode::SERVICE_UNAVAILABLE, "the agent is about to exit"),
     }
 }
@@ -51,7 +51,7 @@ pub(super) fn parse(body: &[u8]) -> Result<Wish, Answer> {
     }
 }
 
-fn answer(reply: &Reply, stuck: Option<Frozen>) -> Answer {
+fn answer(reply: &Reply, stuck: Option<NeedsOperator>) -> Answer {
     let refused = |text: String| Answer::text(StatusCode::SERVICE_UNAVAILABLE, text);
     match reply {
         Reply::Reinitializes => Answer::text(StatusCode::OK, "reinitialize started"),
@@ -110,7 +110,7 @@ mod tests {
             "{text}"
         );
         let refusal = primacy_core::store::Refusal::NotEligible;
-        let (code, text) = said(Reply::Refused(refusal), Some(Frozen::ForeignCluster));
+        let (code, text) = said(Reply::Refused(refusal), Some(NeedsOperator::ForeignCluster));
         assert!(code == 503 && text.contains("another manager"), "{text}");
         for reply in [Reply::AlreadyPrimary, Reply::NoPrimary, Reply::Busy] {
             assert_eq!(said(reply, None).0, 503);

@@ -27,7 +27,7 @@ pub(super) async fn post(restarts: &Restarts, body: &[u8]) -> Answer {
     if let Some(at) = at {
         return schedule(restarts, at, conditions).await;
     }
-    if let Some(why) = conditions.unmet(&restarts.board.look()) {
+    if let Some(why) = conditions.unmet(&restarts.board.lock()) {
         let text = format!("restart conditions are not satisfied: {why}");
         return Answer::text(StatusCode::SERVICE_UNAVAILABLE, text);
     }
@@ -47,7 +47,7 @@ pub(super) async fn post(restarts: &Restarts, body: &[u8]) -> Answer {
 
 async fn schedule(restarts: &Restarts, schedule: Timestamp, conditions: Conditions) -> Answer {
     let (paused, start) = {
-        let seen = restarts.board.look();
+        let seen = restarts.board.lock();
         let start = seen.details.postmaster_start_time.as_ref().map(|start| start.text.clone());
         (seen.node.as_ref().is_some_and(Node::is_paused), start)
     };
@@ -114,7 +114,7 @@ pub(super) fn parse(body: &[u8]) -> Result<Wish, Answer> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::board::Board;
+    use crate::board::StatusHandle;
     use primacy_core::effect::Reply;
 
     #[test]
@@ -137,7 +137,7 @@ mod tests {
 
     #[tokio::test]
     async fn each_outcome_has_patronis_code() {
-        let (board, mut commands) = Board::new();
+        let (board, mut commands) = StatusHandle::new();
         let dir = std::env::temp_dir().join(format!("primacy-api-restart-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a folder");
         let restarts = Restarts::begin(board, &dir);

@@ -31,7 +31,7 @@ const LAST_ANSWERS: Duration = Duration::from_millis(100);
 
 /// Whether connections are taken. Those that aren't wait in the kernel, for this agent or the next.
 #[derive(Clone)]
-pub struct Door(watch::Sender<Stage>);
+pub struct AcceptGate(watch::Sender<Stage>);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
@@ -40,7 +40,7 @@ enum Stage {
     Closed,
 }
 
-impl Door {
+impl AcceptGate {
     /// Lets requests in, unless it was closed.
     pub fn open(&self) {
         self.0.send_modify(|stage| *stage = Stage::Open.max(*stage));
@@ -57,7 +57,7 @@ impl Door {
 ///
 /// # Errors
 /// If there is no thread to be had.
-pub fn start(listener: TcpListener, api: Api, tls: Option<Server>) -> io::Result<Door> {
+pub fn start(listener: TcpListener, api: Api, tls: Option<Server>) -> io::Result<AcceptGate> {
     start_bounded(listener, api, tls, CONNECTIONS_MAX)
 }
 
@@ -66,7 +66,7 @@ fn start_bounded(
     api: Api,
     tls: Option<Server>,
     connections_max: usize,
-) -> io::Result<Door> {
+) -> io::Result<AcceptGate> {
     let (door, stage) = watch::channel(Stage::NotYet);
     let serve = move || {
         loop {
@@ -81,7 +81,7 @@ fn start_bounded(
             std::thread::sleep(PAUSE);
         }
     };
-    std::thread::Builder::new().name("rest".to_owned()).spawn(serve).map(|_| Door(door))
+    std::thread::Builder::new().name("rest".to_owned()).spawn(serve).map(|_| AcceptGate(door))
 }
 
 fn serve(
@@ -333,11 +333,11 @@ mod tests {
     fn events_are_a_stream_of_lines_that_ends_with_the_agent() {
         let api = api("");
         let (events, address) = (api.board.events.clone(), rest_of(api, 8));
-        events.fact(&Event::ClaimedBootstrap);
+        events.emit_core(&Event::ClaimedBootstrap);
         let mut stream = BufReader::new(said(address, EVENTS));
         let head = told(&mut stream, "claimed_bootstrap");
         assert!(head.starts_with("HTTP/1.0 200") && head.contains("application/x-ndjson"), "{head}");
-        events.fact(&Event::Stopped);
+        events.emit_core(&Event::Stopped);
         let line = told(&mut stream, "stopped");
         let id = serde_json::from_str::<serde_json::Value>(&line).expect("a line of JSON")["id"].as_u64();
         let one = |query: &str| answered(said(address, &format!("GET /events?{query} HTTP/1.0\r\n\r\n")));
@@ -354,7 +354,7 @@ mod tests {
     fn who_listens_and_does_not_read_makes_room() {
         let api = api("");
         let (events, address) = (api.board.events.clone(), rest_of(api, 2 * LISTENERS_MAX));
-        events.fact(&Event::Stopped);
+        events.emit_core(&Event::Stopped);
         let mut deaf: Vec<_> = (0..LISTENERS_MAX).map(|_| BufReader::new(said(address, EVENTS))).collect();
         deaf.iter_mut().for_each(|stream| drop(told(stream, "stopped")));
         assert!(answered(said(address, EVENTS)).starts_with("HTTP/1.0 503"), "too many");
@@ -362,7 +362,7 @@ mod tests {
         // Nothing is kept for them, so this has an end.
         let sentence = "x".repeat(64 << 10);
         while events.listen(None, false).is_none() {
-            events.tell("noise", &sentence, &());
+            events.emit("noise", &sentence, &());
         }
         assert!(answered(said(address, CHECK)).starts_with("HTTP/1.1 200"));
     }

@@ -1,7 +1,7 @@
 //! `/switchover`: now, or at a time to come.
 
 use super::{Answer, Api};
-use crate::board::Board;
+use crate::board::StatusHandle;
 use crate::planned;
 use crate::store::directory::Directory;
 use axum::http::StatusCode;
@@ -42,7 +42,7 @@ impl Api {
         if let Some(answer) = refuse(&wish, &self.directory) {
             return answer;
         }
-        if self.board.look().node.as_ref().is_some_and(Node::is_paused)
+        if self.board.lock().node.as_ref().is_some_and(Node::is_paused)
             && let Some(text) = wish.is_too_vague_for_a_pause()
         {
             return Answer::text(StatusCode::BAD_REQUEST, text);
@@ -91,7 +91,11 @@ impl Api {
 }
 
 /// Has the leader hand over, and says what came of it in Patroni's words. `leader` is who led, as far as that was said.
-pub async fn begin(board: &Board, leader: Option<&str>, candidate: Option<&str>) -> (StatusCode, String) {
+pub async fn begin(
+    board: &StatusHandle,
+    leader: Option<&str>,
+    candidate: Option<&str>,
+) -> (StatusCode, String) {
     match board.command(Command::Switchover { to: candidate.map(Name::from) }).await {
         Some(reply) => outcome(&reply, leader, candidate),
         None => (StatusCode::SERVICE_UNAVAILABLE, "the agent is about to exit".to_owned()),
@@ -137,7 +141,7 @@ pub(super) fn time(text: &str, what: &str) -> Result<Timestamp, Answer> {
 
 /// What can be said at once, from what other members publish.
 fn refuse(wish: &Wish, directory: &Directory) -> Option<Answer> {
-    let contents = directory.look();
+    let contents = directory.lock();
     let leads = contents.leader.as_ref().map(|(name, _)| name);
     let others = contents.members.keys().filter(|name| **name != wish.leader).count();
     let text = if leads != Some(&wish.leader) {

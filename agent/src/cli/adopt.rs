@@ -3,16 +3,16 @@
 use super::rebuild::{check_stopped, listens, write};
 use super::{AdoptArgs, Code, Failure, Found, client, confirmed, print, settings, store};
 use crate::config::Settings;
-use crate::instance::resting::{self, Resting};
+use crate::instance::resting::{self, OfflineInstance};
 use crate::instance::{archive, saved, try_parameters};
 use crate::preflight;
 use crate::store::directory::Contents;
 use crate::store::dynamic::{self, Change, Section};
 use crate::store::records::Paths;
 use anyhow::Context;
-use primacy_core::instance::{Data, Saved};
+use primacy_core::instance::{Data, PersistentState};
 use primacy_core::store::View;
-use primacy_core::{CopyId, Epoch, Name, Nonce, Position, lineage, rebuild};
+use primacy_core::{DataDirId, Epoch, Name, Nonce, Position, lineage, rebuild};
 use serde_json::Value;
 
 pub(super) async fn run(args: &AdoptArgs) -> Result<(), Failure> {
@@ -76,7 +76,7 @@ fn last_timeline(contents: &Contents, data: &Data) -> Epoch {
 }
 
 /// What somebody has to know before the cluster begins with this copy.
-fn warning(me: &Name, resting: &Resting, view: &View) -> String {
+fn warning(me: &Name, resting: &OfflineInstance, view: &View) -> String {
     let standby = if resting.standby { " It was a standby: the last primary may have more." } else { "" };
     let roles = match view.initialize {
         Some(_) => "",
@@ -90,12 +90,12 @@ fn warning(me: &Name, resting: &Resting, view: &View) -> String {
 }
 
 /// From where on a copy has WAL that the cluster lacks.
-fn surplus(found: &Found, saved: &Saved, data: &Data) -> Option<Position> {
+fn surplus(found: &Found, saved: &PersistentState, data: &Data) -> Option<Position> {
     let view = &found.view;
     // Nobody may have led yet, or nobody knows where the newest reign begins. Then the cluster ends where its last leader did.
     let known = lineage::path(view, view.epoch()).is_some();
     let epoch = if known { view.epoch() } else { view.rule.as_ref()?.epoch };
-    let mut shared = lineage::left(view, epoch, saved, data).unwrap_or_default();
+    let mut shared = lineage::divergence_point(view, epoch, saved, data).unwrap_or_default();
     if !known && shared.epoch == epoch {
         shared.lsn = shared.lsn.min(found.end);
     }
@@ -129,7 +129,7 @@ fn not_done(why: impl Into<String>) -> Failure {
 }
 
 /// Nothing is adopted that is part of a cluster already, or of another one.
-fn check_copy(resting: &Resting, view: &View, settings: &Settings) -> Result<(), Failure> {
+fn check_copy(resting: &OfflineInstance, view: &View, settings: &Settings) -> Result<(), Failure> {
     let (system, known) = (resting.data.system, view.initialize.as_ref().and_then(|claim| claim.system));
     if let Some(known) = known.filter(|known| *known != system) {
         return Err(not_done(format!(
@@ -167,7 +167,7 @@ fn check_files(settings: &Settings) -> Result<(), Failure> {
 }
 
 /// As what the copy is known from now on. The one that the cluster begins with stays what it is.
-fn described(resting: &Resting, view: &View, begun: bool) -> Result<Saved, Failure> {
+fn described(resting: &OfflineInstance, view: &View, begun: bool) -> Result<PersistentState, Failure> {
     let begins = view.rule.as_ref().is_some_and(|rule| rule.leader_copy == resting.saved.copy);
     if saved::describes(&resting.saved) && (!begun || begins) {
         return Ok(resting.saved.clone());
@@ -181,8 +181,8 @@ fn described(resting: &Resting, view: &View, begun: bool) -> Result<Saved, Failu
     // A timeline above the cluster's is no epoch of it, and must not make the store look outdated.
     let seen = if begun { last.min(view.epoch()) } else { last };
     // Whoever was promoted until now was so by somebody's order.
-    let (copy, highest) = (CopyId(draw()?), resting.saved.highest.max(seen));
-    Ok(Saved { copy, lineage, highest, led: last, ..Saved::default() })
+    let (copy, highest) = (DataDirId(draw()?), resting.saved.highest.max(seen));
+    Ok(PersistentState { copy, lineage, highest, led: last, ..PersistentState::default() })
 }
 
 /// The timelines of a copy with marks that every copy of the same history gets. Two promotions to one timeline at the same
@@ -192,7 +192,7 @@ fn marked(data: &Data) -> Vec<(Epoch, Nonce)> {
     data.forks.range(..=data.position.epoch).map(|(epoch, fork)| (*epoch, Nonce(mark(fork).max(1)))).collect()
 }
 
-async fn mark(settings: &Settings, saved: &Saved) -> Result<(), Failure> {
+async fn mark(settings: &Settings, saved: &PersistentState) -> Result<(), Failure> {
     let stored = saved::store(&settings.postgres.data_dir, saved).await;
     stored.context("mark the copy").map_err(|why| not_done(format!("{why:#}")))
 }
@@ -237,7 +237,11 @@ mod tests {
     #[test]
     fn what_only_one_copy_has_is_seen_also_before_anybody_has_led() {
         let (ahead, first) = (data(7, 2, 400, &[(1, 0), (2, 100)]), data(7, 2, 300, &[(1, 0), (2, 100)]));
-        let saved = |data: &Data| Saved { copy: CopyId(1), lineage: marked(data), ..Saved::default() };
+        let saved = |data: &Data| PersistentState {
+            copy: DataDirId(1),
+            lineage: marked(data),
+            ..PersistentState::default()
+        };
         let records =
             rebuild::records(&View::default(), &"a".into(), &saved(&first), &first, Span::secs(5), Nonce(9));
         let mut view = View::default();

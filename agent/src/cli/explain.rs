@@ -41,7 +41,7 @@ fn explained(moment: &Moment, name: &Name, at: Timestamp, prefix: &str) -> Strin
     let mut line =
         |title: &str, what: String| writeln!(text, "{title:7}{what}").expect("writing to a string");
     if let Some((node, now)) = &moment.state {
-        line("is", format!("{}; {}", node.role().word(), postgres(node.instance())));
+        line("is", format!("{}; {}", node.role().label(), postgres(node.instance())));
         line("knows", leader(node, *now));
         line("why", why(node, *now, prefix));
     } else {
@@ -87,11 +87,11 @@ fn leader(node: &Node, now: Time) -> String {
 /// Why it led, stood, or did neither.
 fn why(node: &Node, now: Time, prefix: &str) -> String {
     let holds =
-        node.view().reign.as_ref().filter(|reign| reign.released.is_none() && now < node.lapses(reign));
+        node.view().reign.as_ref().filter(|reign| reign.released.is_none() && now < node.lease_expiry(reign));
     if let Some(why) = node.needs_operator() {
         format!("needs an operator: {why}")
-    } else if node.leads(now) {
-        match node.authority() {
+    } else if node.is_leader(now) {
+        match node.lease_deadline() {
             Some(end) if !node.is_paused() => {
                 format!("its lease gave it authority for {} more", end.since(now))
             }
@@ -105,9 +105,9 @@ fn why(node: &Node, now: Time, prefix: &str) -> String {
         format!(
             "the lease of {} held for {} more: nobody else may lead by then",
             reign.holder,
-            node.lapses(reign).since(now)
+            node.lease_expiry(reign).since(now)
         )
-    } else if let Some((right, from)) = node.standing() {
+    } else if let Some((right, from)) = node.eligibility() {
         format!(
             "could stand {right}, {}",
             if from > now { format!("in {}", from.since(now)) } else { "and did".to_owned() }
@@ -121,19 +121,20 @@ fn why(node: &Node, now: Time, prefix: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use primacy_core::instance::Saved;
+    use primacy_core::instance::PersistentState;
     use primacy_core::store::View;
-    use primacy_core::{Boot, Config, Effect, Input, Span};
+    use primacy_core::{Config, Effect, Incarnation, Input, Span};
     use serde_json::{Value, json};
     use std::sync::Arc;
 
     /// A member that begins at eight o'clock, finds a directory that isn't its own four seconds later, and is as it was at nine.
     fn journal() -> String {
         let config = Config::new("a".into(), Span::secs(5));
-        let mut node = Node::new(Arc::new(config.clone()), Boot(1), Saved::default()).with_peer_queries(true);
-        let start = json!({"boot": 1, "config": config, "saved": Saved::default()});
+        let mut node = Node::new(Arc::new(config.clone()), Incarnation(1), PersistentState::default())
+            .with_peer_queries(true);
+        let start = json!({"boot": 1, "config": config, "saved": PersistentState::default()});
         let mut lines = vec![json!({"at": "2026-12-21T08:00:00.000000+00:00", "start": start})];
-        let foreign = json!({"instance": {"foreign": "not_postgres"}, "saved": Saved::default()});
+        let foreign = json!({"instance": {"foreign": "not_postgres"}, "saved": PersistentState::default()});
         let inputs = [
             (7_000_000, json!("wake")),
             (7_100_000, json!({"answered": [2, {"read": View::default()}]})),

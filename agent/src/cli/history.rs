@@ -1,7 +1,7 @@
 //! `primacy history`: how the primary moved, and what was lost on the way.
 
 use super::{Code, Failure, Found, Output, Shown, cell, find, print, settings, tsv};
-use crate::instance::losses::Lost;
+use crate::instance::losses::LossReport;
 use crate::patroni;
 use comfy_table::{Table, presets};
 use serde_json::{Value, json};
@@ -26,16 +26,16 @@ pub(super) async fn history(shown: &Shown) -> Result<(), Failure> {
 }
 
 /// What members have published, oldest first. What makes no sense is left out: nothing depends on it.
-fn losses(found: &Found) -> Vec<Lost> {
+fn losses(found: &Found) -> Vec<LossReport> {
     let notes = found.contents.notes.iter().filter(|(key, _)| key.starts_with("losses/"));
-    let mut losses: Vec<Lost> =
+    let mut losses: Vec<LossReport> =
         notes.filter_map(|(_, note)| serde_json::from_value(note.clone()).ok()).collect();
     losses.sort_by(|a, b| a.at.cmp(&b.at));
     losses
 }
 
 /// With patronictl's names for a change.
-fn document(changes: &[Value], losses: &[Lost]) -> Value {
+fn document(changes: &[Value], losses: &[LossReport]) -> Value {
     let named = |change: &Value| -> Value {
         CHANGES.iter().enumerate().map(|(at, name)| ((*name).to_owned(), change[at].clone())).collect()
     };
@@ -46,7 +46,7 @@ fn cells(change: &Value) -> Vec<String> {
     (0..CHANGES.len()).map(|at| cell(&change[at])).collect()
 }
 
-fn tables(changes: &[Value], losses: &[Lost]) -> String {
+fn tables(changes: &[Value], losses: &[LossReport]) -> String {
     let table = |header: &[&str]| {
         let mut table = Table::new();
         table.load_style(presets::ASCII_FULL_CONDENSED).set_header(header);
@@ -60,7 +60,7 @@ fn tables(changes: &[Value], losses: &[Lost]) -> String {
         return format!("{moved}\nNo loss is on record");
     }
     let mut lost = table(&LOSSES);
-    for Lost { member, at, loss } in losses {
+    for LossReport { member, at, loss } in losses {
         lost.add_row([member, at, &loss.to_string()]);
     }
     format!("{moved}\nLost:\n{lost}")

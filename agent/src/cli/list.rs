@@ -2,10 +2,10 @@
 
 use super::{Code, Failure, Found, ListArgs, Output, cell, find, print, printed, settings, tsv};
 use crate::config::Address;
-use crate::instance::progress::Shown;
+use crate::instance::progress::ProgressReport;
 use crate::patroni;
 use crate::pause;
-use crate::planned::Planned;
+use crate::planned::ScheduledSwitchover;
 use crate::store::dynamic::Section;
 use comfy_table::{CellAlignment, Table, presets};
 use serde::Deserialize;
@@ -202,7 +202,7 @@ fn paused(dynamic: &Section) -> String {
 }
 
 /// As patronictl has it below the table.
-fn planned(planned: &Planned) -> String {
+fn planned(planned: &ScheduledSwitchover) -> String {
     let at = planned.at.map(|at| format!("\n Switchover scheduled at: {at}"));
     let from = planned.leader.as_ref().map(|name| format!("\n                    from: {name}"));
     let to = planned.candidate.as_ref().map(|name| format!("\n                      to: {name}"));
@@ -211,7 +211,7 @@ fn planned(planned: &Planned) -> String {
 
 /// What another version of the agent has written may not be known here.
 fn in_a_line(progress: &Value) -> String {
-    match Shown::deserialize(progress) {
+    match ProgressReport::deserialize(progress) {
         Ok(progress) => progress.to_string(),
         Err(_) => progress.to_string(),
     }

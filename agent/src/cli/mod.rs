@@ -349,7 +349,7 @@ async fn store(settings: &Settings) -> Result<(Found, Vec<(Vec<u8>, i64)>), Fail
         Some(Ok(Record::Beat(beat))) => beat.end,
         Some(_) | None => Lsn(0),
     };
-    let contents = directory.look().clone();
+    let contents = directory.lock().clone();
     let view = view(&paths, &range.entries, range.header.revision, &Told::default()).unwrap_or_default();
     let keys = range.entries.iter().map(|entry| (entry.key.clone(), entry.mod_revision)).collect();
     Ok((Found { contents, end, view }, keys))

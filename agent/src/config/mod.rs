@@ -20,7 +20,7 @@ use crate::callbacks::Commands;
 use crate::store::dynamic::Section;
 use axum::http::HeaderMap;
 pub use postgres::{ForRole, Login, Postgres};
-use primacy_core::{BadConfig, Config, Name, Span};
+use primacy_core::{Config, ConfigError, Name, Span};
 use primacy_etcd::Endpoint;
 use primacy_guard::watchdog::Wish;
 use primacy_postgres::Keep;
@@ -592,7 +592,7 @@ fn acks(dcs: &raw::Dcs, wrong: &mut Wrong) -> (usize, bool) {
 }
 
 /// The core's settings follow from a few keys; a mistake is told in terms of these.
-fn in_words_of_the_file(bad: &BadConfig) -> String {
+fn in_words_of_the_file(bad: &ConfigError) -> String {
     let key = match bad.field {
         "ttl" | "stop_budget" | "beat_every" => "bootstrap.dcs.ttl",
         "store_patience" | "retry_after" => "bootstrap.dcs.retry_timeout",
@@ -614,7 +614,7 @@ fn watchdog(given: raw::Watchdog, core: &Config, wrong: &mut Wrong) -> Option<Wi
     };
     let device = given.device.filter(|device| !device.is_empty());
     let device = device.map_or_else(|| PathBuf::from("/dev/watchdog"), PathBuf::from);
-    Some(Wish { device, authority: core.authority().0, beyond: core.stop_budget.0, required })
+    Some(Wish { device, authority: core.lease_duration().0, beyond: core.stop_budget.0, required })
 }
 
 fn keep(given: &raw::Aside, wrong: &mut Wrong) -> Keep {

@@ -121,7 +121,7 @@ fn a_role_has_settings_of_its_own_over_those_for_both() {
     let own = "  parameters_primary: {work_mem: 9MB}\n  pg_hba_replica: [x]\n  parameters: {log";
     let file = GOOD.replace("      parameters: {max", all).replace("  parameters: {log", own);
     let postgres = Settings::parse(&file).expect("a good file").postgres;
-    let standby = crate::instance::wishes(&postgres);
+    let standby = crate::instance::desired_config(&postgres);
     let primary = standby.primary.expect("another one");
     assert_eq!((&*primary.parameters["work_mem"], &*primary.parameters["log_file_mode"]), ("9MB", "0600"));
     assert_eq!((&*standby.parameters["work_mem"], &*standby.parameters["log_file_mode"]), ("1_000", "0640"));

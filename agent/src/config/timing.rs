@@ -28,7 +28,7 @@ pub(super) fn apply(core: &mut Config, kill_budget: Option<&str>, wrong: &mut Wr
         )),
         Some(budget)
             if core.validate().is_ok()
-                && (Config { stop_budget: budget.min(core.authority()), ..core.clone() })
+                && (Config { stop_budget: budget.min(core.lease_duration()), ..core.clone() })
                     .validate()
                     .is_err() =>
         {

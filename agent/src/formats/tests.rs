@@ -4,7 +4,7 @@ use super::*;
 use crate::journal::reader::{Moment, moment};
 use crate::store::records::{decode, encode};
 use jiff::{SignedDuration, Timestamp};
-use primacy_core::instance::Saved;
+use primacy_core::instance::PersistentState;
 use primacy_core::store::Key;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -85,35 +85,37 @@ fn the_keys_shared_with_patroni_are_read_whole() {
 fn files_are_found_by_their_names_and_read_whole() {
     let (data, run) = (path("primary/data"), path("primary/data.run"));
     check_files(&data, &run).expect("version 1");
-    let inside: Saved = round_trip(&fixture("primary/data/primacy.json"));
+    let inside: PersistentState = round_trip(&fixture("primary/data/primacy.json"));
     assert_eq!(saved::load(&data, &run).expect("the state"), inside);
     assert_eq!(
         saved::read(&run).expect("the state"),
         Some(round_trip(&fixture("primary/data.run/primacy.json")))
     );
-    let marker: Saved = round_trip(&fixture("rewinding/data.mending"));
+    let marker: PersistentState = round_trip(&fixture("rewinding/data.mending"));
     assert!(marker.mending);
     assert_eq!(
         saved::load(&path("rewinding/data"), &path("rewinding/data.run")).expect("the marker"),
         marker
     );
 
-    let (board, _commands) = crate::board::Board::new();
+    let (board, _commands) = crate::board::StatusHandle::new();
     restart::Restarts::begin(board.clone(), &run);
-    assert_eq!(board.look().scheduled_restart, Some(round_trip(&fixture("primary/data.run/restart.json"))));
+    assert_eq!(board.lock().scheduled_restart, Some(round_trip(&fixture("primary/data.run/restart.json"))));
     let cluster = crate::store::upkeep::earlier(&run).expect("the etcd cluster");
     assert_eq!(format!("{cluster:x}\n"), fixture("primary/data.run/etcd-cluster"));
 
     round_trip::<primacy_postgres::Manifest>(&fixture("primary/data.aside-1798199387.json"));
-    round_trip::<crate::instance::losses::Lost>(&fixture("primary/data.losses/1-0000000005022EC0.json"));
-    round_trip::<crate::instance::losses::Lost>(&etcd_value("primacy/losses/"));
+    round_trip::<crate::instance::losses::LossReport>(&fixture(
+        "primary/data.losses/1-0000000005022EC0.json",
+    ));
+    round_trip::<crate::instance::losses::LossReport>(&etcd_value("primacy/losses/"));
 }
 
 #[test]
 fn messages_between_agents_are_unchanged() {
     let request: crate::failsafe::Request = round_trip(&fixture("failsafe/request.json"));
     assert_eq!(request.accepted(), fixture("failsafe/reply.txt"));
-    round_trip::<crate::anew::Legacy>(&fixture("re-exec.json"));
+    round_trip::<crate::anew::ReexecState>(&fixture("re-exec.json"));
 }
 
 /// The account of the journal's end, with all events.
@@ -131,7 +133,7 @@ fn journals_are_read_whole() {
         assert!(matches!(&moment.notes[..], [note] if note.contains("core version 1")), "{:?}", moment.notes);
     }
     let (node, _) = read_all(&fixture("journal-snapshot.jsonl")).state.expect("the state");
-    assert_eq!(node.role().word(), "primary");
+    assert_eq!(node.role().label(), "primary");
 }
 
 #[test]

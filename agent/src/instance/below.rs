@@ -1,6 +1,6 @@
 //! PostgreSQL's processes, below the guard.
 
-use super::guard::Hold;
+use super::guard::GuardClient;
 use primacy_core::{Epoch, Time};
 use primacy_guard::wire::Start;
 use primacy_postgres::Runner;
@@ -8,9 +8,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// Starts and ends processes for one order.
-pub struct Below<'a> {
+pub struct GuardRunner<'a> {
     /// The guard.
-    pub guard: &'a Hold,
+    pub guard: &'a GuardClient,
     /// The order's epoch.
     pub epoch: Epoch,
     /// The order's end.
@@ -19,7 +19,7 @@ pub struct Below<'a> {
     pub has_password: bool,
 }
 
-impl Runner for Below<'_> {
+impl Runner for GuardRunner<'_> {
     async fn start(&self, argv: Vec<OsString>, log: PathBuf, primary: bool) -> Result<(), String> {
         let argv = argv.into_iter().map(OsString::into_string).collect::<Result<Vec<_>, _>>();
         let argv = argv.map_err(|argument| format!("{argument:?} is not UTF-8"))?;

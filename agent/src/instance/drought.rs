@@ -14,7 +14,7 @@ const SAID: Span = Span::secs(60);
 
 /// A standby that has a source and doesn't stream from it.
 #[derive(Debug, Default)]
-pub struct Drought {
+pub struct ReplicationStall {
     since: Option<Time>,
     /// Since when it streams again.
     streams: Option<Time>,
@@ -22,7 +22,7 @@ pub struct Drought {
     said: Option<Time>,
 }
 
-impl Drought {
+impl ReplicationStall {
     /// The instance was looked at.
     pub fn see(&mut self, instance: &Instance, now: Time) {
         match instance {
@@ -33,7 +33,7 @@ impl Drought {
             Instance::Standby { source: Some(_), .. } if self.since.is_some() => {
                 let streams = *self.streams.get_or_insert(now);
                 if now.since(streams) >= STREAMS {
-                    *self = Drought::default();
+                    *self = ReplicationStall::default();
                 }
             }
             // It says nothing about the stream.
@@ -43,7 +43,7 @@ impl Drought {
             | Instance::Stopped { .. }
             | Instance::Absent
             | Instance::Incomplete
-            | Instance::Foreign(_) => *self = Drought::default(),
+            | Instance::Foreign(_) => *self = ReplicationStall::default(),
         }
     }
 
@@ -92,7 +92,7 @@ mod tests {
     /// The seconds at which a standby that is looked at each second has its source set again, and those at which that
     /// is said.
     fn seconds(streams: impl Fn(u64) -> bool) -> (Vec<u64>, Vec<u64>) {
-        let mut drought = Drought::default();
+        let mut drought = ReplicationStall::default();
         let (mut tried, mut said) = (Vec::new(), Vec::new());
         for second in 0..=70 {
             let now = Time(0) + Span::secs(second);
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_drought_is_on_until_a_stream_has_lasted() {
-        let mut drought = Drought::default();
+        let mut drought = ReplicationStall::default();
         let on = [(0, false), (1, true), (2, true)].map(|(second, streams)| {
             drought.see(&standby(streams), Time(0) + Span::secs(second));
             drought.is_on()
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_standby_without_a_source_has_no_drought() {
-        let mut drought = Drought::default();
+        let mut drought = ReplicationStall::default();
         drought.see(&standby(false), Time(0));
         let Instance::Standby { data, .. } = standby(false) else { unreachable!() };
         drought.see(

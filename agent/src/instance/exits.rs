@@ -2,7 +2,7 @@
 //!
 //! The core backs off after a start that fails. This covers a server that starts and then fails, for example on its first `restore_command`.
 
-use super::{AGAIN, Local};
+use super::{AGAIN, InstanceManager};
 use crate::clock::{BootClock, now};
 use primacy_core::{Node, Span, Time};
 use primacy_driver::Clock;
@@ -41,7 +41,7 @@ impl Exits {
     }
 }
 
-impl Local {
+impl InstanceManager {
     pub(super) fn report_exit(&self) {
         if self.exits.borrow_mut().stopped(now()).is_some() {
             let cause = self.postgres.last_failure().map(|line| format!("; its last error was: {line}"));
@@ -53,8 +53,8 @@ impl Local {
     pub(super) async fn delay_restart(&self) {
         let Some(at) = self.exits.borrow().restart_at.filter(|at| now() < *at) else { return };
         tracing::warn!("PostgreSQL keeps exiting; delaying its next start by up to {}", at.since(now()));
-        let has_leader = |node: &Node| node.hears_of_holder(now()) && node.doubts(now()).is_none();
-        while now() < at && self.board.look().node.as_ref().is_some_and(has_leader) {
+        let has_leader = |node: &Node| node.is_leader_current(now()) && node.probe_target(now()).is_none();
+        while now() < at && self.board.lock().node.as_ref().is_some_and(has_leader) {
             BootClock.sleep_until(now() + AGAIN).await;
         }
     }

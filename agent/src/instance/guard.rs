@@ -29,7 +29,7 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 const EXIT_POLL: Duration = Duration::from_millis(20);
 
 /// The connection to a guard, as long as it lasts.
-pub struct Hold {
+pub struct GuardClient {
     place: Place,
     /// Open from the start: what a dead guard leaves behind is killed also where nothing more can be opened.
     proc: Arc<Proc>,
@@ -53,13 +53,13 @@ struct Connection {
     process: Option<OwnedFd>,
 }
 
-impl Hold {
+impl GuardClient {
     /// No connection yet.
     ///
     /// # Errors
     /// If `/proc` can't be opened.
-    pub fn new(place: Place) -> std::io::Result<Hold> {
-        Ok(Hold {
+    pub fn new(place: Place) -> std::io::Result<GuardClient> {
+        Ok(GuardClient {
             place,
             proc: Arc::new(Proc::open()?),
             connection: RefCell::default(),

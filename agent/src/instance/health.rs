@@ -1,6 +1,6 @@
 //! Collects the signals from which the core's [`Signals::is_working`] decides whether PostgreSQL hangs.
 
-use super::{BUSY, Local};
+use super::{BUSY, InstanceManager};
 use crate::clock::{BootClock, instant, now};
 use primacy_core::instance::Op;
 use primacy_core::signals::Signals;
@@ -36,7 +36,7 @@ struct Recovery {
     activity: Activity,
 }
 
-impl Local {
+impl InstanceManager {
     /// Fails if a server that has answered the probe is nevertheless not working.
     pub(super) async fn check_health(&self, standing: &Probe, by: Instant) -> Result<(), Error> {
         let History { position, mut pinged, .. } = self.health.take();
@@ -128,7 +128,7 @@ impl Local {
     /// Returns when the server has shown no sign of working for `health_age` during this operation.
     pub(super) async fn hangs(&self, op: &Op) {
         let age = self.settings.core.health_age;
-        if age == Span::ZERO || !(op.asks_the_server() || *op == Op::StartInPlace) {
+        if age == Span::ZERO || !(op.needs_running_server() || *op == Op::StartInPlace) {
             return std::future::pending().await;
         }
         // Most operations are done by then.

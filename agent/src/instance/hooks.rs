@@ -1,9 +1,9 @@
 //! Commands of the user's that belong to an order: others are only told ([`callbacks`](crate::callbacks)).
 
-use super::{Local, STEP, failure};
+use super::{InstanceManager, STEP, failure};
 use crate::clock::{instant, now};
 use primacy_core::Span;
-use primacy_core::instance::{Failure, Order};
+use primacy_core::instance::{Failure, Operation};
 use primacy_postgres::{Instant, files};
 use std::fs;
 use std::path::PathBuf;
@@ -19,10 +19,10 @@ const PATIENCE: Duration = Duration::from_secs(24 * 3_600);
 /// A fence that is nearer comes from a lease that ends.
 const HURRY: Span = Span::secs(2);
 
-impl Local {
+impl InstanceManager {
     /// `pre_promote`, which may prevent it: it makes sure that the former primary is off, say. The rest of the time is for the
     /// promotion.
-    pub(super) async fn before_promotion(&self, order: &Order) -> Result<(), Failure> {
+    pub(super) async fn before_promotion(&self, order: &Operation) -> Result<(), Failure> {
         let event = "pre_promote";
         let Some(words) = self.settings.callbacks.get(event) else { return Ok(()) };
         tracing::info!("calls {event}");
@@ -32,7 +32,7 @@ impl Local {
     }
 
     /// `before_stop`, unless all time is needed for the stop. PostgreSQL is stopped whatever comes of it.
-    pub(super) async fn before_stop(&self, order: &Order) {
+    pub(super) async fn before_stop(&self, order: &Operation) {
         let event = "before_stop";
         let Some(words) = self.settings.callbacks.get(event) else { return };
         if self.guard.fence().await.is_some_and(|fence| fence < now() + HURRY) {
@@ -89,7 +89,7 @@ impl Local {
     }
 }
 
-fn half_way(order: &Order) -> Instant {
+fn half_way(order: &Operation) -> Instant {
     let now = now();
     instant(now) + Duration::from_micros(order.until.since(now).min(STEP).0 / 2)
 }

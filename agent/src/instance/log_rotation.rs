@@ -3,7 +3,7 @@
 //! Every backend has the file open for appending, so it cannot be renamed. Its contents are copied and then removed in place.
 
 use crate::clock::now;
-use crate::complaint::Complaint;
+use crate::complaint::LogRateLimiter;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs for as long as the runtime does.
 pub(super) async fn run(log: PathBuf) {
-    let warnings = Complaint::default();
+    let warnings = LogRateLimiter::default();
     loop {
         tokio::time::sleep(INTERVAL).await;
         let path = log.clone();

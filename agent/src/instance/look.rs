@@ -1,10 +1,10 @@
 //! Looks at the instance: what the core gets to know, and what is kept true between two orders.
 
-use super::{AGAIN, BUSY, LOOK, Local, failure};
+use super::{AGAIN, BUSY, InstanceManager, LOOK, failure};
 use crate::board::Details;
 use crate::clock::{instant, now};
-use primacy_core::instance::{Data, Foreign, Found, Instance};
-use primacy_core::quorum::Acks;
+use primacy_core::instance::{Data, Foreign, Instance, Observation};
+use primacy_core::quorum::SyncStandbys;
 use primacy_core::{Epoch, Lsn, Name, Position, Span, SystemId};
 use primacy_postgres::{Error, Found as AtRest, Probe, waits_for_others};
 use std::sync::Arc;
@@ -21,9 +21,9 @@ const DOWN: Span = Span::secs(10);
 /// Storage counts as full once it has been so for this long.
 const FULL_FOR: Span = Span::secs(3);
 
-impl Local {
+impl InstanceManager {
     /// Looks at the instance, and tells the board what only others want to know.
-    pub(super) async fn look(&self) -> Found {
+    pub(super) async fn look(&self) -> Observation {
         let (mut instance, details) = self.examine().await.unwrap_or_else(|error| {
             self.complain(&error.to_string());
             (Instance::Unknown, Details::default())
@@ -44,7 +44,7 @@ impl Local {
             _ if self.say_what_is_missing() => {}
             _ => self.complaint.forget(),
         }
-        if instance.runs() {
+        if instance.is_running() {
             self.unrecovered.set(None);
             let watched = self.settings.core.health_age > Span::ZERO;
             self.storage.look(watched && matches!(instance, Instance::Primary { .. }));
@@ -55,14 +55,16 @@ impl Local {
             // What held for one break needn't hold for the next.
             self.forget_wal();
         }
-        self.runs.set(instance.runs());
-        self.board.look().details = Details { guard_weak: self.guard.weak(), ..details };
-        if self.last.borrow().runs() != instance.runs() || !same_kind(&self.last.borrow(), &instance) {
+        self.runs.set(instance.is_running());
+        self.board.lock().details = Details { guard_weak: self.guard.weak(), ..details };
+        if self.last.borrow().is_running() != instance.is_running()
+            || !same_kind(&self.last.borrow(), &instance)
+        {
             self.changed.set(now());
         }
         self.last.replace(instance.clone());
         self.outdated.set(false);
-        Found { instance, saved: saved.ok(), full: self.is_full() }
+        Observation { instance, saved: saved.ok(), full: self.is_full() }
     }
 
     /// Probes by SQL, and falls back to files and processes.
@@ -96,10 +98,10 @@ impl Local {
     }
 
     /// The synchronous standbys, if the agent has set them.
-    pub(super) fn own_acks(&self, acks: Option<&primacy_postgres::Acks>) -> Acks {
+    pub(super) fn own_acks(&self, acks: Option<&primacy_postgres::Acks>) -> SyncStandbys {
         // Once the mode is over, what the user has set elsewhere may look the same; but that is none that could be relied on.
         let ours = || self.settings.core.acks > 0 || waits_for_others(&self.settings.postgres.data_dir);
-        let acks = acks.filter(|acks| acks.needed > 0 && ours()).map(|acks| Acks {
+        let acks = acks.filter(|acks| acks.needed > 0 && ours()).map(|acks| SyncStandbys {
             members: acks.members.iter().map(|name| Name::from(name.as_str())).collect(),
             needed: acks.needed,
         });
@@ -129,7 +131,7 @@ impl Local {
     /// A standby that replays no more because its limits are lower than the primary's would end when it is promoted: it is
     /// started anew, with higher ones (hazard K01).
     pub(super) async fn keep_up(&self) {
-        if !self.board.look().details.paused || self.is_paused() {
+        if !self.board.lock().details.paused || self.is_paused() {
             return;
         }
         match self.postgres.is_outgrown(instant(now() + LOOK)).await {
@@ -170,7 +172,7 @@ impl Local {
         let doubt = search.doubt();
         match again {
             // PostgreSQL begins no stream then (hazard C33), and it isn't for us to undo: somebody may be saving rows.
-            _ if self.board.look().details.paused => {
+            _ if self.board.lock().details.paused => {
                 tracing::warn!(
                     source,
                     seconds,
@@ -243,7 +245,8 @@ impl Local {
             DOWN
         } else if now().since(self.changed.get()) < BUSY_FOR || self.restore_watch.borrow().is_urgent() {
             let last = self.last.borrow();
-            let waits = matches!(&*last, Instance::Primary { acks, .. } if *acks == Acks::nothing());
+            let waits =
+                matches!(&*last, Instance::Primary { acks, .. } if *acks == SyncStandbys::block_commits());
             // No commit is acknowledged before it was seen that others have all.
             if waits { AGAIN } else { BUSY }
         } else {
@@ -313,7 +316,7 @@ mod tests {
             data: data(1, primacy_postgres::Position { timeline: 1, lsn }, &primacy_postgres::Forks::new()),
             followers: names.iter().map(|name| (Name::from(*name), Lsn(lsn))).collect(),
             checkpointed: true,
-            acks: Acks::default(),
+            acks: SyncStandbys::default(),
         };
         assert!(same_kind(&primary(&["a"], 1), &primary(&["a"], 2)));
         assert!(!same_kind(&primary(&["a"], 1), &primary(&["a", "b"], 1)));

@@ -2,7 +2,7 @@
 //! moved aside or rewound, and told in three places: the log, a file beside the data directory, and the store, from
 //! where `primacy history` shows it. Nothing is decided from it.
 
-use super::Local;
+use super::InstanceManager;
 use crate::board::Notes;
 use crate::clock::calendar_now;
 use primacy_core::Position;
@@ -20,7 +20,7 @@ const PUBLISHED_MAX: usize = 100;
 
 /// A loss as it is kept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lost {
+pub struct LossReport {
     /// Who lost it.
     pub member: String,
     /// When that was found.
@@ -30,16 +30,16 @@ pub struct Lost {
     pub loss: Loss,
 }
 
-impl Lost {
+impl LossReport {
     /// Where it is published, below `primacy/`.
     fn key(&self) -> String {
         format!("losses/{}-{}-{:X}", self.loss.end.timeline, self.member, self.loss.end.lsn)
     }
 
     /// Without the lists, which stay in the file.
-    fn summary(&self) -> Lost {
+    fn summary(&self) -> LossReport {
         let loss = Loss { listed: Vec::new(), relations: None, ..self.loss.clone() };
-        Lost { loss, ..self.clone() }
+        LossReport { loss, ..self.clone() }
     }
 
     /// As it is published: every read of the store's records carries it.
@@ -49,7 +49,7 @@ impl Lost {
     }
 }
 
-impl Local {
+impl InstanceManager {
     /// Describes the copy that is about to be moved aside or rewound, and reports what is lost with it. PostgreSQL is
     /// not running. What can't be found out by then stays open: that is no reason to keep the copy in its place.
     pub(super) async fn describe(&self, why: &str, left: Option<Position>, by: Instant) -> Aside {
@@ -75,7 +75,7 @@ impl Local {
             match self.postgres.loss(fork, end, by).await {
                 Ok(loss) if loss.bytes == 0 => {}
                 Ok(loss) => {
-                    self.report(Lost {
+                    self.report(LossReport {
                         member: aside.member.clone(),
                         at: aside.at.clone(),
                         loss: loss.clone(),
@@ -88,21 +88,21 @@ impl Local {
         aside
     }
 
-    fn report(&self, lost: Lost) {
+    fn report(&self, lost: LossReport) {
         let folder = folder(&self.settings.postgres.data_dir);
         match keep(&folder, &lost) {
             Ok(path) => tracing::warn!(path = %path.display(), "lost {}", lost.loss),
             Err(error) => tracing::warn!(%error, "lost {}; no file about it could be written", lost.loss),
         }
-        self.board.events.tell("lost", &format!("lost {}", lost.loss), &lost.summary());
-        lost.publish(&mut self.board.look().notes);
+        self.board.events.emit("lost", &format!("lost {}", lost.loss), &lost.summary());
+        lost.publish(&mut self.board.lock().notes);
     }
 
     /// What earlier lives of the agent had to publish may not have got there.
     pub(super) fn publish_losses(&self) {
         let folder = folder(&self.settings.postgres.data_dir);
         match kept(&folder) {
-            Ok(losses) => losses.iter().for_each(|lost| lost.publish(&mut self.board.look().notes)),
+            Ok(losses) => losses.iter().for_each(|lost| lost.publish(&mut self.board.lock().notes)),
             Err(error) => tracing::warn!(%error, "what was lost before is not published again"),
         }
     }
@@ -119,7 +119,7 @@ fn folder(data_dir: &Path) -> PathBuf {
 }
 
 /// Writes it durably. One that was reported before the agent was interrupted stays as it is.
-fn keep(folder: &Path, lost: &Lost) -> io::Result<PathBuf> {
+fn keep(folder: &Path, lost: &LossReport) -> io::Result<PathBuf> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     let path = folder.join(format!("{}-{:016X}.json", lost.loss.end.timeline, lost.loss.end.lsn));
     if path.try_exists()? {
@@ -130,7 +130,7 @@ fn keep(folder: &Path, lost: &Lost) -> io::Result<PathBuf> {
 }
 
 /// The newest of what was kept. What makes no sense is left out.
-fn kept(folder: &Path) -> io::Result<Vec<Lost>> {
+fn kept(folder: &Path) -> io::Result<Vec<LossReport>> {
     let entries = match fs::read_dir(folder) {
         Err(none) if none.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -143,7 +143,7 @@ fn kept(folder: &Path) -> io::Result<Vec<Lost>> {
         let lost = lost.and_then(|text| format::decode(&text).map_err(|error| error.to_string()));
         lost.inspect_err(|error| tracing::warn!(path = %path.display(), error, "is no report of a loss")).ok()
     });
-    let mut losses: Vec<Lost> = read.collect();
+    let mut losses: Vec<LossReport> = read.collect();
     losses.sort_by(|a, b| b.at.cmp(&a.at));
     losses.truncate(PUBLISHED_MAX);
     Ok(losses)
@@ -161,10 +161,10 @@ mod tests {
         let end = primacy_postgres::Position { timeline: 3, lsn: 0x500_8a10 };
         let commit = primacy_postgres::Commit { xid: 7, at: "now".into(), lsn: 1 };
         let loss = Loss { end, transactions: 1, listed: vec![commit], ..Loss::default() };
-        let lost = Lost { member: "a".into(), at: "2026".into(), loss };
+        let lost = LossReport { member: "a".into(), at: "2026".into(), loss };
         let path = keep(&folder, &lost).expect("written");
         assert_eq!(path, dir.join("data.losses/3-0000000005008A10.json"));
-        keep(&folder, &Lost { at: "2027".into(), ..lost.clone() }).expect("there already");
+        keep(&folder, &LossReport { at: "2027".into(), ..lost.clone() }).expect("there already");
         fs::write(folder.join("garbage.json"), "{").expect("garbage");
         assert_eq!(kept(&folder).expect("all of them"), std::slice::from_ref(&lost));
 

@@ -1,8 +1,8 @@
 //! Bringing a copy back that was away: rewinds, and what is moved aside.
 
-use super::{LOOK, Local, failure, saved, unsaved};
+use super::{InstanceManager, LOOK, failure, saved, unsaved};
 use crate::clock::{instant, now};
-use primacy_core::instance::{Failure, Instance, Order, Saved};
+use primacy_core::instance::{Failure, Instance, Operation, PersistentState};
 use primacy_core::store::View;
 use primacy_core::{Epoch, Name, Node, Span, lineage, rejoin};
 use primacy_postgres::{Forks, Instant, Position, Upstream};
@@ -13,10 +13,10 @@ const CHECKPOINT: Span = Span::secs(3_600);
 /// A copy that can't be recovered for so long isn't going to be rewound.
 const UNRECOVERED_MAX: Span = Span::secs(300);
 
-impl Local {
+impl InstanceManager {
     /// Brings the copy back to the history of a primary. The marker is durable before the first byte changes that isn't of
     /// its own history, and goes when the copy is whole again, under its new name.
-    pub(super) async fn rewind(&self, from: &Name, order: &Order) -> Result<(), Failure> {
+    pub(super) async fn rewind(&self, from: &Name, order: &Operation) -> Result<(), Failure> {
         let (source, by) = (self.upstream(from)?, instant(order.until));
         let data_dir = &self.settings.postgres.data_dir;
         self.postgres.end_leftovers(by).await.map_err(failure)?;
@@ -25,7 +25,7 @@ impl Local {
         match self.postgres.rewind(&source, order.epoch.0, begin, by).await {
             Ok(()) => {
                 self.unrecovered.set(None);
-                let whole = Saved { mending: false, ..order.saved.clone() };
+                let whole = PersistentState { mending: false, ..order.saved.clone() };
                 let identity = saved::identity(&whole).map_err(|why| unsaved(why.into()))?;
                 self.postgres.set_identity(&identity).await.map_err(failure)?;
                 saved::forget_mending(data_dir).map_err(unsaved)
@@ -83,16 +83,16 @@ impl Local {
         let has_led = |node: &Node| {
             node.view().epochs.get(&Epoch(end.timeline)).is_some_and(|it| it.holder == self.settings.name)
         };
-        let has_led = self.board.look().node.as_ref().is_some_and(has_led);
+        let has_led = self.board.lock().node.as_ref().is_some_and(has_led);
         let is_on_it = self.last.borrow().data().is_some_and(|data| data.position.epoch.0 == end.timeline);
         if has_led && is_on_it { self.postgres.accept_local_wal().map_err(failure) } else { Ok(()) }
     }
 
     /// Moves the data directory aside, with all that is known about it.
-    pub(super) async fn set_aside(&self, order: &Order) -> Result<(), Failure> {
+    pub(super) async fn set_aside(&self, order: &Operation) -> Result<(), Failure> {
         let by = instant(order.until);
         self.postgres.end_leftovers(by).await.map_err(failure)?;
-        let may = || self.board.look().node.as_ref().is_none_or(|node| node.may_set_aside(order, now()));
+        let may = || self.board.lock().node.as_ref().is_none_or(|node| node.may_quarantine(order, now()));
         if !may() {
             // Nothing is told as lost that stays.
             return Err(Failure::TooLate);
@@ -147,13 +147,13 @@ impl Local {
 
     /// The elected history, as far as it is known here: only its timelines are fetched from the archive.
     pub(super) fn history(&self) -> Forks {
-        let seen = self.board.look();
+        let seen = self.board.lock();
         seen.node.as_ref().map(|node| elected(node.view())).unwrap_or_default()
     }
 }
 
 /// Half of the time that is left for an order.
-fn half(order: &Order) -> Instant {
+fn half(order: &Operation) -> Instant {
     instant(now() + Span(order.until.since(now()).0 / 2))
 }
 
@@ -171,8 +171,8 @@ fn elected(view: &View) -> Forks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use primacy_core::store::{EpochRecord, Record, Reign};
-    use primacy_core::{Boot, Lsn, MachineId, Nonce, Revision};
+    use primacy_core::store::{EpochRecord, LeaseRecord, Record};
+    use primacy_core::{Incarnation, Lsn, MachineId, Nonce, Revision};
 
     #[test]
     fn only_what_was_elected_is_history() {
@@ -185,9 +185,9 @@ mod tests {
         }
         assert_eq!(elected(&view), Forks::new());
         let (epoch, holder, ttl) = (Epoch(3), "a".into(), Span::secs(5));
-        let (boot, machine, nonce) = (Boot(1), MachineId(0), Nonce(1));
+        let (boot, machine, nonce) = (Incarnation(1), MachineId(0), Nonce(1));
         let suspect_after = Span::ZERO;
-        let reign = Reign { epoch, holder, boot, machine, nonce, ttl, suspect_after, released: None };
+        let reign = LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released: None };
         view.put(Record::Reign(reign), Revision(2));
         let place = |timeline, lsn| Position { timeline, lsn };
         assert_eq!(elected(&view), Forks::from([(1, place(0, 0)), (3, place(1, 100))]));

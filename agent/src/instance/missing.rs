@@ -1,19 +1,19 @@
 //! Why nothing goes on by itself, and what a person can do about it: a member without data gets none, or nobody leads.
 
-use super::Local;
+use super::InstanceManager;
 use crate::clock::now;
 use primacy_core::instance::Instance;
-use primacy_core::quorum::Acks;
-use primacy_core::store::{Reign, Rule};
-use primacy_core::{CopyId, Name, Node, Span, Time};
+use primacy_core::quorum::SyncStandbys;
+use primacy_core::store::{LeaseRecord, QuorumRecord};
+use primacy_core::{DataDirId, Name, Node, Span, Time};
 
 /// So long an election may take before anybody wonders.
 const ELECTION: Span = Span::secs(10);
 
-impl Local {
+impl InstanceManager {
     /// Says so, if it is so. Whether there was something to say.
     pub(super) fn say_what_is_missing(&self) -> bool {
-        let seen = self.board.look();
+        let seen = self.board.lock();
         let why = seen.node.as_ref().and_then(|node| waits(node, now(), &self.settings.prefix));
         drop(seen);
         if let Some(unsaid) = why.as_ref().and_then(|why| self.complaint.is_due(now(), why)) {
@@ -30,7 +30,7 @@ pub fn waits(node: &Node, now: Time, prefix: &str) -> Option<String> {
         return None;
     }
     match node.instance() {
-        Instance::Primary { followers, acks, .. } if *acks == Acks::nothing() => {
+        Instance::Primary { followers, acks, .. } if *acks == SyncStandbys::block_commits() => {
             let wanted = node.config().acks;
             let members = followers.keys().filter_map(|name| node.view().members.get(name));
             let able = members.filter(|member| member.may_acknowledge()).count();
@@ -48,8 +48,14 @@ pub fn waits(node: &Node, now: Time, prefix: &str) -> Option<String> {
 }
 
 /// Who would have to come for somebody to lead, once there was time for an election.
-fn leaderless(node: &Node, reign: &Reign, rule: Option<&Rule>, now: Time, prefix: &str) -> Option<String> {
-    let over = if reign.released.is_some() { node.unchanged_since() } else { node.lapses(reign) };
+fn leaderless(
+    node: &Node,
+    reign: &LeaseRecord,
+    rule: Option<&QuorumRecord>,
+    now: Time,
+    prefix: &str,
+) -> Option<String> {
+    let over = if reign.released.is_some() { node.unchanged_since() } else { node.lease_expiry(reign) };
     if now < over + ELECTION {
         return None;
     }
@@ -60,17 +66,17 @@ fn leaderless(node: &Node, reign: &Reign, rule: Option<&Rule>, now: Time, prefix
         ));
     };
     let pledges = &node.view().pledges;
-    let takes_part = |name: &Name, copy: CopyId| {
+    let takes_part = |name: &Name, copy: DataDirId| {
         pledges
             .get(name)
             .is_some_and(|pledge| pledge.held && pledge.epoch == reign.epoch && pledge.copy == copy)
     };
     let (there, away): (Vec<_>, Vec<_>) =
         rule.quorum.members.iter().partition(|(name, copy)| takes_part(name, **copy));
-    let names = |members: &[(&Name, &CopyId)]| {
+    let names = |members: &[(&Name, &DataDirId)]| {
         members.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ")
     };
-    let needed = rule.quorum.pledges();
+    let needed = rule.quorum.seals_needed();
     let best = there.iter().max_by_key(|(name, _)| pledges.get(*name).map(|pledge| pledge.position));
     let others = match best {
         Some((best, _)) if there.len() >= needed => {
@@ -91,16 +97,16 @@ fn leaderless(node: &Node, reign: &Reign, rule: Option<&Rule>, now: Time, prefix
 }
 
 /// Who has data to copy.
-fn missing(node: &Node, reign: &Reign, rule: &Rule, now: Time, prefix: &str) -> Option<String> {
+fn missing(node: &Node, reign: &LeaseRecord, rule: &QuorumRecord, now: Time, prefix: &str) -> Option<String> {
     let (view, me) = (node.view(), &node.config().me);
-    if reign.holder != *me && reign.released.is_none() && now < node.lapses(reign) {
+    if reign.holder != *me && reign.released.is_none() && now < node.lease_expiry(reign) {
         return None;
     }
     let others = |names: &mut dyn Iterator<Item = &Name>| {
         names.filter(|name| *name != me).map(Name::as_str).collect::<Vec<_>>().join(", ")
     };
     let elected = others(&mut rule.quorum.members.keys().chain([&rule.leader]));
-    let have_data = view.members.values().filter(|member| member.copy != CopyId(0));
+    let have_data = view.members.values().filter(|member| member.copy != DataDirId(0));
     let unlisted = others(&mut have_data.map(|member| &member.name));
     Some(if !elected.is_empty() {
         format!("there is no data here, and no primary to copy from: waits until one of {elected} leads")
@@ -121,9 +127,9 @@ fn missing(node: &Node, reign: &Reign, rule: &Rule, now: Time, prefix: &str) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use primacy_core::instance::{Data, Found};
+    use primacy_core::instance::{Data, Observation};
     use primacy_core::quorum::Quorum;
-    use primacy_core::store::{Member, News, Pledge, Record, Response, View};
+    use primacy_core::store::{Member, Record, Response, View, WalSeal, WatchEvent};
     use primacy_core::*;
     use std::sync::Arc;
 
@@ -138,29 +144,29 @@ mod tests {
 
     /// `b` as it is told so, and when.
     fn node(instance: Instance, holder: &str, electable: &[&str], acks: usize, data: bool) -> (Node, Time) {
-        let mut node = Node::new(Arc::new(Config::new("b".into(), TTL)), Boot(1), Default::default());
-        let reign = Reign {
+        let mut node = Node::new(Arc::new(Config::new("b".into(), TTL)), Incarnation(1), Default::default());
+        let reign = LeaseRecord {
             epoch: Epoch(1),
             holder: holder.into(),
-            boot: Boot(2),
+            boot: Incarnation(2),
             machine: MachineId(0),
             nonce: Nonce(3),
             ttl: TTL,
             suspect_after: Span::ZERO,
             released: None,
         };
-        let members = electable.iter().map(|name| ((*name).into(), CopyId(4))).collect();
-        let rule = Rule {
+        let members = electable.iter().map(|name| ((*name).into(), DataDirId(4))).collect();
+        let rule = QuorumRecord {
             epoch: Epoch(1),
             leader: holder.into(),
-            leader_copy: CopyId(5),
+            leader_copy: DataDirId(5),
             quorum: Quorum { members, acks },
         };
-        let c = Member { name: "c".into(), copy: CopyId(u64::from(data)), priority: 0, sync_priority: 1 };
+        let c = Member { name: "c".into(), copy: DataDirId(u64::from(data)), priority: 0, sync_priority: 1 };
         let records = vec![Record::Reign(reign), Record::Rule(rule), Record::Member(c)];
-        let news = News::Changed(Revision(9), records);
+        let news = WatchEvent::Changed(Revision(9), records);
         let at = Time(1_000_000_000);
-        drop(node.handle(at, Input::Instance(Found { instance, ..Found::NOTHING })));
+        drop(node.handle(at, Input::Instance(Observation { instance, ..Observation::NOTHING })));
         drop(node.handle(at, Input::News(news)));
         (node, at)
     }
@@ -173,10 +179,10 @@ mod tests {
         let said = |electable: &[&str], acks, pledges: &[(&str, u64)], after| {
             let (mut node, at) = node(standby.clone(), "a", electable, acks, true);
             let pledges = pledges.iter().map(|(name, lsn)| {
-                let (member, epoch, copy) = ((*name).into(), Epoch(1), CopyId(4));
-                Record::Pledge(Pledge { member, epoch, held: true, position: position(*lsn), copy })
+                let (member, epoch, copy) = ((*name).into(), Epoch(1), DataDirId(4));
+                Record::Pledge(WalSeal { member, epoch, held: true, position: position(*lsn), copy })
             });
-            drop(node.handle(at, Input::News(News::Changed(Revision(10), pledges.collect()))));
+            drop(node.handle(at, Input::News(WatchEvent::Changed(Revision(10), pledges.collect()))));
             waits(&node, at + after, "/service/x/")
         };
         let late = TTL + ELECTION;
@@ -197,7 +203,7 @@ mod tests {
         let data = Data { system: SystemId(1), position: Position::default(), forks: Arc::default() };
         let standby = Instance::Standby { data, source: None, streaming: false, ready: true, starved: false };
         let (mut node, at) = node(standby, "a", &["b"], 0, true);
-        drop(node.handle(at, Input::News(News::Interrupted)));
+        drop(node.handle(at, Input::News(WatchEvent::Interrupted)));
         let read = (1..9).map(OpId).find(|id| {
             let view = View { as_of: Revision(11), rule: None, ..node.view().clone() };
             let before = node.view().as_of;

@@ -32,16 +32,18 @@ mod storage;
 mod volume;
 mod without_sql;
 
-use crate::board::Board;
+use crate::board::StatusHandle;
 use crate::clock::{BootClock, instant, now};
-use crate::complaint::Complaint;
+use crate::complaint::LogRateLimiter;
 use crate::config::Settings;
 use crate::store::directory::Directory;
 use anyhow::Context;
-use below::Below;
-use drought::Drought;
-use guard::Hold;
-use primacy_core::instance::{Failure, Found, Instance, Op, Order, Performed, Saved};
+use below::GuardRunner;
+use drought::ReplicationStall;
+use guard::GuardClient;
+use primacy_core::instance::{
+    Failure, Instance, Observation, Op, Operation, OperationResult, PersistentState,
+};
 use primacy_core::{Epoch, Guard, Name, Node, Nonce, Span, Time, quorum};
 use primacy_driver::Clock;
 use primacy_guard::client::Place;
@@ -49,7 +51,7 @@ use primacy_guard::server::Options;
 use primacy_postgres::{Acks, Error, Postgres, Upstream, files};
 use search::Search;
 use setup::adapter;
-pub use setup::{fits, try_parameters, wishes};
+pub use setup::{desired_config, fits, try_parameters};
 use slots::Slots;
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
@@ -72,18 +74,18 @@ const STEP: Span = Span::secs(60);
 const AGAIN: Span = Span::millis(30);
 
 /// See the [module](self).
-pub struct Local {
+pub struct InstanceManager {
     archiver: archive::Archiver,
     settings: Arc<Settings>,
     run_dir: PathBuf,
-    board: Board,
+    board: StatusHandle,
     directory: Directory,
     postgres: Postgres,
-    guard: Hold,
+    guard: GuardClient,
     /// The member and epoch it was last told to follow. After a restart of the agent none, and it is told anew.
     source: RefCell<Option<(Name, Epoch)>>,
-    drought: RefCell<Drought>,
-    complaint: Complaint,
+    drought: RefCell<ReplicationStall>,
+    complaint: LogRateLimiter,
     /// The source has no more the WAL that is needed next.
     starved: Cell<bool>,
     /// What finds that out.
@@ -109,26 +111,26 @@ pub struct Local {
     health: RefCell<health::History>,
     exits: RefCell<exits::Exits>,
     restore_watch: RefCell<restore::Watch>,
-    without_sql: Complaint,
+    without_sql: LogRateLimiter,
 }
 
-impl Local {
+impl InstanceManager {
     /// The instance of these settings. Takes hold of what an agent before this one left running; what runs without a
     /// guard is killed, if it is ours.
     pub async fn begin(
         settings: Arc<Settings>,
         run_dir: PathBuf,
-        board: Board,
+        board: StatusHandle,
         directory: Directory,
-    ) -> anyhow::Result<Local> {
+    ) -> anyhow::Result<InstanceManager> {
         let data_dir = settings.postgres.data_dir.clone();
         let program = primacy_guard::client::program().context("find this program's own file")?;
         let storage = Storage::of(data_dir.clone());
         let watchdog = settings.watchdog.clone();
         let options = Options { run_dir: run_dir.clone(), data_dir, watchdog };
-        let guard = Hold::new(Place { program, options }).context("open /proc")?;
+        let guard = GuardClient::new(Place { program, options }).context("open /proc")?;
         let postgres = adapter(&settings, run_dir.clone())?;
-        let local = Local {
+        let local = InstanceManager {
             archiver: archive::Archiver::start(postgres.clone(), board.clone(), directory.clone()),
             settings,
             run_dir,
@@ -138,7 +140,7 @@ impl Local {
             guard,
             source: RefCell::default(),
             drought: RefCell::default(),
-            complaint: Complaint::default(),
+            complaint: LogRateLimiter::default(),
             starved: Cell::new(false),
             search: RefCell::default(),
             slots: RefCell::default(),
@@ -154,7 +156,7 @@ impl Local {
             health: RefCell::default(),
             exits: RefCell::default(),
             restore_watch: RefCell::default(),
-            without_sql: Complaint::default(),
+            without_sql: LogRateLimiter::default(),
         };
         local.publish_losses();
         local.look_for_half_filled();
@@ -205,11 +207,11 @@ impl Local {
     ///
     /// # Errors
     /// If it can't be read.
-    pub fn saved(&self) -> anyhow::Result<Saved> {
+    pub fn saved(&self) -> anyhow::Result<PersistentState> {
         Ok(saved::load(&self.settings.postgres.data_dir, &self.run_dir)?)
     }
 
-    async fn carry_out(&self, order: &Order) -> Result<(), Failure> {
+    async fn carry_out(&self, order: &Operation) -> Result<(), Failure> {
         if order.op != Op::Kill {
             files::settled().await;
         }
@@ -220,12 +222,12 @@ impl Local {
         if now() >= order.start_by {
             return Err(Failure::TooLate);
         }
-        if order.op.opens() && !self.guard.is_armed(order.epoch).await {
+        if order.op.enables_writes() && !self.guard.is_armed(order.epoch).await {
             return Err(Failure::TooLate);
         }
         let by = instant(order.until);
         let has_password = self.settings.postgres.replication.password.is_some();
-        let below = Below { guard: &self.guard, epoch: order.epoch, until: order.until, has_password };
+        let below = GuardRunner { guard: &self.guard, epoch: order.epoch, until: order.until, has_password };
         let identity = || saved::identity(&order.saved).unwrap_or_default();
         match &order.op {
             Op::Look => Ok(()),
@@ -300,15 +302,20 @@ impl Local {
     }
 
     /// Takes a new copy, of a standby that offers it or else of this primary.
-    async fn copy(&self, from: &Name, order: &Order, identity: &serde_json::Value) -> Result<(), Failure> {
+    async fn copy(
+        &self,
+        from: &Name,
+        order: &Operation,
+        identity: &serde_json::Value,
+    ) -> Result<(), Failure> {
         let by = instant(order.until);
         self.check_volume()?;
         saved::forget_mending(&self.settings.postgres.data_dir).map_err(unsaved)?;
         let source = self.upstream(from)?;
         self.postgres.await_admission(&source, by.min(instant(now() + LOOK))).await;
         asides::warn_if_short(&self.postgres);
-        let spared = self.directory.look().to_copy_from(&self.settings.name, order.epoch);
-        let of_leader = self.board.look().copy_leader;
+        let spared = self.directory.lock().to_copy_from(&self.settings.name, order.epoch);
+        let of_leader = self.board.lock().copy_leader;
         if let Some((standby, address)) = spared.filter(|_| !of_leader) {
             tracing::info!("copies {standby}, as it has the tag clonefrom");
             // The new standby will stream from the leader.
@@ -319,12 +326,12 @@ impl Local {
             }
         }
         self.clone_with_room(&source, identity, by).await.map_err(failure)?;
-        self.board.look().copy_leader = false;
+        self.board.lock().copy_leader = false;
         Ok(())
     }
 
     /// The first statements on a writable server. Only a bootstrap depends on them: without its roles it would have no standbys.
-    async fn open(&self, order: &Order) -> Result<(), Failure> {
+    async fn open(&self, order: &Operation) -> Result<(), Failure> {
         let by = instant(order.until.min(now() + STEP));
         let nonce = order.saved.lineage.last().map_or(Nonce(0), |(_, nonce)| *nonce);
         let reign = Some((order.epoch, nonce));
@@ -332,7 +339,7 @@ impl Local {
             self.await_standbys().await;
             return Ok(());
         }
-        let bootstraps = self.board.look().node.as_ref().is_none_or(|node| node.view().rule.is_none());
+        let bootstraps = self.board.lock().node.as_ref().is_none_or(|node| node.view().rule.is_none());
         if order.op == Op::StartInPlace && bootstraps {
             while let Err(error) = self.postgres.prepare_roles(by).await {
                 if instant(now()) >= by || !self.guard.any_left().await {
@@ -360,7 +367,7 @@ impl Local {
         let end = now() + BUSY;
         let some =
             |node: &Node| node.view().rule.as_ref().is_some_and(|rule| !rule.quorum.members.is_empty());
-        let waited_for = self.board.look().node.as_ref().is_some_and(some);
+        let waited_for = self.board.lock().node.as_ref().is_some_and(some);
         while waited_for && now() < end {
             match self.postgres.probe(instant(end)).await {
                 Ok(standing) if standing.followers.is_empty() => BootClock.sleep_until(now() + AGAIN).await,
@@ -371,13 +378,13 @@ impl Local {
 
     /// Makes durable what describes the copy of the data, before anything happens to it. A copy that is being made
     /// gets its own with it; one that an unheard order has made keeps its own. A kill waits for no disk.
-    async fn save(&self, order: &Order) -> Result<(), Failure> {
+    async fn save(&self, order: &Operation) -> Result<(), Failure> {
         if order.op == Op::Kill {
             return Ok(());
         }
         let failed =
             |what: &str, why: &dyn std::fmt::Display| Failure::Other(format!("{what}: {why}").into());
-        let highest = Saved { highest: order.saved.highest, ..Saved::default() };
+        let highest = PersistentState { highest: order.saved.highest, ..PersistentState::default() };
         let stored = saved::store(&self.run_dir, &highest).await;
         stored.map_err(|why| failed("save the highest epoch", &why))?;
         let data_dir = &self.settings.postgres.data_dir;
@@ -386,7 +393,7 @@ impl Local {
             return Ok(());
         }
         let has_data = data_dir.join("PG_VERSION").try_exists();
-        if order.op.replaces() || !has_data.map_err(|why| failed("look at the data directory", &why))? {
+        if order.op.replaces_data() || !has_data.map_err(|why| failed("look at the data directory", &why))? {
             return Ok(());
         }
         let known = saved::read(data_dir).map_err(|why| failed("read what was saved", &why))?;
@@ -401,7 +408,7 @@ impl Local {
     }
 
     fn upstream(&self, name: &Name) -> Result<Upstream, Failure> {
-        let contents = self.directory.look();
+        let contents = self.directory.lock();
         let member = contents.last_seen.get(name.as_str());
         let (host, port) = member
             .and_then(|member| member.address())
@@ -410,15 +417,15 @@ impl Local {
     }
 }
 
-impl primacy_driver::Postgres for Local {
-    async fn perform(&self, order: Order) -> Performed {
+impl primacy_driver::Postgres for InstanceManager {
+    async fn perform(&self, order: Operation) -> OperationResult {
         let _doing = Doing::begin(&self.board, activity(&order.op));
         self.changed.set(now());
         let stops = matches!(order.op, Op::Stop | Op::Kill);
         if stops {
             self.exits.borrow_mut().expect();
         }
-        if stops || order.op.opens() || matches!(order.op, Op::Require(_)) {
+        if stops || order.op.enables_writes() || matches!(order.op, Op::Require(_)) {
             self.outdated.set(true);
         }
         let failure = tokio::select! {
@@ -427,7 +434,7 @@ impl primacy_driver::Postgres for Local {
             () = BootClock.sleep_until(order.until) => Some(Failure::TimedOut),
             // A look would hang as well.
             () = self.hangs(&order.op) => {
-                return Performed { failure: Some(Failure::TimedOut), found: Found::NOTHING };
+                return OperationResult { failure: Some(Failure::TimedOut), found: Observation::NOTHING };
             }
         };
         let found = self.look().await;
@@ -444,16 +451,16 @@ impl primacy_driver::Postgres for Local {
             }
             (_, failure) => failure,
         };
-        Performed { failure, found }
+        OperationResult { failure, found }
     }
 
-    async fn report(&self) -> Found {
+    async fn report(&self) -> Observation {
         tokio::select! {
             biased;
             () = self.guard.exit() => self.changed.set(now()),
             () = BootClock.sleep_until(now() + self.pause()) => {}
         }
-        let was_paused = self.board.look().details.paused;
+        let was_paused = self.board.lock().details.paused;
         let found = self.look().await;
         if !was_paused {
             self.keep_up().await;
@@ -489,18 +496,18 @@ impl primacy_driver::Postgres for Local {
 }
 
 /// Says on the board what is being done, for as long as it is.
-struct Doing<'a>(&'a Board);
+struct Doing<'a>(&'a StatusHandle);
 
 impl<'a> Doing<'a> {
-    fn begin(board: &'a Board, activity: Option<&'static str>) -> Doing<'a> {
-        board.look().activity = activity;
+    fn begin(board: &'a StatusHandle, activity: Option<&'static str>) -> Doing<'a> {
+        board.lock().activity = activity;
         Doing(board)
     }
 }
 
 impl Drop for Doing<'_> {
     fn drop(&mut self) {
-        self.0.look().activity = None;
+        self.0.lock().activity = None;
     }
 }
 
@@ -524,7 +531,7 @@ fn activity(op: &Op) -> Option<&'static str> {
 }
 
 /// What PostgreSQL is told about it.
-fn asked(acks: &quorum::Acks) -> Acks {
+fn asked(acks: &quorum::SyncStandbys) -> Acks {
     Acks { members: acks.members.iter().map(ToString::to_string).collect(), needed: acks.needed }
 }
 

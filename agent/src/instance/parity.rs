@@ -7,8 +7,8 @@ mod common;
 
 use super::look::data;
 use common::{Node, as_postgres, runtime, soon};
-use primacy_core::instance::{Instance, Op, Order, Saved};
-use primacy_core::quorum::Acks;
+use primacy_core::instance::{Instance, Op, Operation, PersistentState};
+use primacy_core::quorum::SyncStandbys;
 use primacy_core::{Config, Epoch, OpId, Span, Time};
 use primacy_postgres::{Forks, Found, Instant, Runner};
 use primacy_sim::world::enumerate::Bounds;
@@ -109,12 +109,12 @@ impl Fake {
 
     fn order(&mut self, host: HostId, op: Op, epoch: Epoch) {
         let (far, id) = (Time(u64::MAX / 2), OpId(1));
-        let saved = Saved { highest: epoch, ..Saved::default() };
+        let saved = PersistentState { highest: epoch, ..PersistentState::default() };
         let one = self.world.host(host);
-        if op.opens() {
+        if op.enables_writes() {
             one.guard = Warden::Armed { epoch, until: far };
         }
-        one.order = Some((id, Order { op, epoch, start_by: far, until: far, saved, left: None }));
+        one.order = Some((id, Operation { op, epoch, start_by: far, until: far, saved, left: None }));
         self.happens(&Event::Perform(host, id));
     }
 
@@ -139,7 +139,7 @@ impl Fake {
             Step::Promote(host, timeline) => self.order(host, Op::Promote, Epoch(timeline)),
             Step::Write(host) => self.happens(&Event::Commit(host)),
             Step::Require(host, by) => {
-                let acks = Acks { members: [name(by)].into(), needed: 1 };
+                let acks = SyncStandbys { members: [name(by)].into(), needed: 1 };
                 self.order(host, Op::Require(acks), writes(host));
             }
             Step::Unconfirmed(host) => {

@@ -1,6 +1,6 @@
 //! How far an order has come that takes long, for people: what PostgreSQL's programs tell, with a rate and the time left.
 
-use crate::board::Board;
+use crate::board::StatusHandle;
 use primacy_core::Lsn;
 use primacy_postgres::{Bytes, Instant, Postgres, Progress};
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ const RATE_OVER: Duration = Duration::from_secs(5);
 
 /// As it is shown and published. What isn't known is left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Shown {
+pub struct ProgressReport {
     /// What is being done: a verb and an object.
     pub what: String,
     /// For so long.
@@ -42,7 +42,7 @@ pub struct Shown {
 }
 
 /// `copy from another member, 42 %, 35 MB/s, 12 s left`
-impl fmt::Display for Shown {
+impl fmt::Display for ProgressReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.what)?;
         match (self.percent, self.done_bytes) {
@@ -80,7 +80,7 @@ struct Gauge {
 
 impl Gauge {
     /// How it stands at `now`.
-    fn read(&mut self, progress: &Progress, now: Instant) -> Shown {
+    fn read(&mut self, progress: &Progress, now: Instant) -> ProgressReport {
         let Progress { what, began, done_bytes: done, total_bytes: total, position } = *progress;
         if self.of != Some((what, began)) {
             *self = Gauge { of: Some((what, began)), counted: [(began, 0)].into() };
@@ -99,7 +99,7 @@ impl Gauge {
         // What isn't counted may still be under way: the last WAL, and writing all through to the disk.
         let left = total.map(|total| total.saturating_sub(done)).filter(|left| *left > 0);
         let percent = total.and_then(|total| (u128::from(done) * 100).checked_div(u128::from(total)));
-        Shown {
+        ProgressReport {
             what: what.to_owned(),
             seconds: now.duration_since(began).as_secs(),
             done_bytes: counts.then_some(done),
@@ -115,16 +115,16 @@ impl Gauge {
 
 /// Keeps the board right and tells listeners once a second, for as long as the agent runs: also while an order is under
 /// way, which the node waits for.
-pub(super) async fn watch(postgres: Postgres, board: Board) {
+pub(super) async fn watch(postgres: Postgres, board: StatusHandle) {
     let (mut gauge, mut told) = (Gauge::default(), None);
     loop {
         let shown = postgres.progress().map(|progress| gauge.read(&progress, Instant::now()));
         if let Some(shown) = &shown
             && told.replace((gauge.of, shown.seconds)) != Some((gauge.of, shown.seconds))
         {
-            board.events.tell("progress", shown, shown);
+            board.events.emit("progress", shown, shown);
         }
-        board.look().progress = shown;
+        board.lock().progress = shown;
         tokio::time::sleep(LOOK).await;
     }
 }

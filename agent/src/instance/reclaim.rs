@@ -2,7 +2,7 @@
 //!
 //! A directory is deleted as late as possible, and only if the leader has all of its transactions.
 
-use super::{Local, saved};
+use super::{InstanceManager, saved};
 use primacy_core::store::View;
 use primacy_core::{Epoch, Lsn, Position, rejoin};
 use primacy_postgres::{Error, Instant, SetAside, Upstream};
@@ -19,7 +19,7 @@ const PLENTY: u64 = 2 << 30;
 
 const POLL: Duration = Duration::from_millis(250);
 
-impl Local {
+impl InstanceManager {
     /// Clones `source`, making room if necessary.
     pub(super) async fn clone_with_room(
         &self,
@@ -77,7 +77,7 @@ impl Local {
 
     /// Deletes the oldest redundant directory. Returns whether there was one.
     async fn reclaim(&self, by: Instant) -> bool {
-        let Some(view) = self.board.look().node.as_ref().map(|node| node.view().clone()) else {
+        let Some(view) = self.board.lock().node.as_ref().map(|node| node.view().clone()) else {
             return false;
         };
         let (postgres, runtime) = (self.postgres.clone(), Handle::current());

@@ -5,7 +5,7 @@ use super::{adapter, saved};
 use crate::config::Settings;
 use crate::place;
 use anyhow::{Context, bail};
-use primacy_core::instance::{Data, Instance, Saved};
+use primacy_core::instance::{Data, Instance, PersistentState};
 use primacy_guard::proc::{Proc, is_hidden};
 use primacy_postgres::{Found, Instant};
 use std::fs::File;
@@ -17,9 +17,9 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A copy of the data, while no agent can touch it.
-pub struct Resting {
+pub struct OfflineInstance {
     /// What is kept beside it.
-    pub saved: Saved,
+    pub saved: PersistentState,
     /// What is in it.
     pub data: Data,
     /// It was a standby's.
@@ -33,7 +33,7 @@ pub struct Resting {
 ///
 /// # Errors
 /// An agent or a PostgreSQL that runs on it, no data, or data that nobody can make sense of.
-pub async fn look(mut settings: Settings) -> anyhow::Result<Resting> {
+pub async fn look(mut settings: Settings) -> anyhow::Result<OfflineInstance> {
     place::check_user()?;
     settings.postgres.data_dir = place::resolve(&settings.postgres.data_dir)?;
     place::check_owner(&settings.postgres.data_dir)?;
@@ -53,8 +53,8 @@ pub async fn look(mut settings: Settings) -> anyhow::Result<Resting> {
         Found::Present(present) => {
             let data = data(present.system_id, present.position, &present.forks);
             let (clean, signal) = (present.clean, present.signal);
-            saved.notice_unordered_promotion(&Instance::Stopped { data: data.clone(), clean, signal });
-            Ok(Resting { saved, data, standby: signal, postgres, _lock: lock })
+            saved.detect_manual_promotion(&Instance::Stopped { data: data.clone(), clean, signal });
+            Ok(OfflineInstance { saved, data, standby: signal, postgres, _lock: lock })
         }
         Found::Absent => bail!("{shown}: there is no data"),
         Found::Incomplete(why) => bail!("{shown}: {why}"),

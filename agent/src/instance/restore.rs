@@ -1,9 +1,9 @@
 //! Keeps a hanging `restore_command` from blocking replication.
 //!
 //! PostgreSQL tries the archive before it streams. If that takes long, the command is suspended until the standby streams, or until
-//! [`Local::keep_following`] finds that it cannot. The archive may then be the only source, so the command gets more time.
+//! [`InstanceManager::keep_following`] finds that it cannot. The archive may then be the only source, so the command gets more time.
 
-use super::{LOOK, Local};
+use super::{InstanceManager, LOOK};
 use crate::clock::{instant, now};
 use primacy_core::instance::Instance;
 use primacy_core::{Span, Time};
@@ -35,7 +35,7 @@ impl Watch {
     }
 }
 
-impl Local {
+impl InstanceManager {
     /// Called between operations only, since an operation may close the sources.
     pub(super) async fn watch_restore(&self, instance: &Instance) {
         let command = &self.settings.postgres.restore_command;

@@ -2,8 +2,8 @@
 //!
 //! A file of the same form in the run directory keeps the highest epoch seen, also without a data directory.
 
-use primacy_core::CopyId;
-use primacy_core::instance::Saved;
+use primacy_core::DataDirId;
+use primacy_core::instance::PersistentState;
 use primacy_postgres::{files, format};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ pub const FILE: &str = "primacy.json";
 ///
 /// # Errors
 /// If a file is there and can't be read: going on as if nothing had ever been seen would be wrong.
-pub fn load(data_dir: &Path, run_dir: &Path) -> io::Result<Saved> {
+pub fn load(data_dir: &Path, run_dir: &Path) -> io::Result<PersistentState> {
     let outside = read(run_dir)?.unwrap_or_default();
     let mut saved = match read_file(&marker(data_dir))? {
         // Its own description is the last that is written of a copy that was mended, before the marker goes.
@@ -33,25 +33,25 @@ pub fn load(data_dir: &Path, run_dir: &Path) -> io::Result<Saved> {
 ///
 /// # Errors
 /// The old file may still be there then.
-pub async fn store(dir: &Path, saved: &Saved) -> io::Result<()> {
+pub async fn store(dir: &Path, saved: &PersistentState) -> io::Result<()> {
     files::keep(dir.join(FILE), format::encode(saved)?).await.map_err(io::Error::other)
 }
 
 /// Whether this says anything about a copy of the data. One that nobody has described may be somebody else's, and nothing
 /// is written into it.
-pub fn describes(saved: &Saved) -> bool {
-    saved.copy != CopyId(0) || !saved.lineage.is_empty()
+pub fn describes(saved: &PersistentState) -> bool {
+    saved.copy != DataDirId(0) || !saved.lineage.is_empty()
 }
 
 /// The content of [`FILE`], for the PostgreSQL adapter to write.
 ///
 /// # Errors
 /// If it cannot be serialized.
-pub fn identity(saved: &Saved) -> serde_json::Result<serde_json::Value> {
+pub fn identity(saved: &PersistentState) -> serde_json::Result<serde_json::Value> {
     serde_json::to_value(format::versioned(saved))
 }
 
-fn write(path: &Path, saved: &Saved) -> io::Result<()> {
+fn write(path: &Path, saved: &PersistentState) -> io::Result<()> {
     files::replace(path, &format::encode(saved)?).map_err(io::Error::other)
 }
 
@@ -66,7 +66,7 @@ pub fn marker(data_dir: &Path) -> PathBuf {
 ///
 /// # Errors
 /// Nothing is marked then.
-pub fn begin_mending(data_dir: &Path, saved: &Saved) -> io::Result<()> {
+pub fn begin_mending(data_dir: &Path, saved: &PersistentState) -> io::Result<()> {
     write(&marker(data_dir), saved)
 }
 
@@ -87,11 +87,11 @@ pub fn forget_mending(data_dir: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// If it is there and can't be read.
-pub fn read(dir: &Path) -> io::Result<Option<Saved>> {
+pub fn read(dir: &Path) -> io::Result<Option<PersistentState>> {
     read_file(&dir.join(FILE))
 }
 
-fn read_file(path: &Path) -> io::Result<Option<Saved>> {
+fn read_file(path: &Path) -> io::Result<Option<PersistentState>> {
     match std::fs::read(path) {
         Ok(text) => format::decode(&text).map(Some).map_err(|error| {
             let shown = path.display();
@@ -136,9 +136,12 @@ mod tests {
 
     #[test]
     fn nothing_is_said_of_a_copy_that_may_be_somebody_elses() {
-        assert!(!describes(&Saved { highest: Epoch(7), ..Saved::default() }));
-        assert!(describes(&Saved { copy: CopyId(1), ..Saved::default() }));
-        assert!(describes(&Saved { lineage: vec![(Epoch(1), Nonce(0))], ..Saved::default() }), "a promotion");
+        assert!(!describes(&PersistentState { highest: Epoch(7), ..PersistentState::default() }));
+        assert!(describes(&PersistentState { copy: DataDirId(1), ..PersistentState::default() }));
+        assert!(
+            describes(&PersistentState { lineage: vec![(Epoch(1), Nonce(0))], ..PersistentState::default() }),
+            "a promotion"
+        );
     }
 
     #[tokio::test(flavor = "current_thread")]
@@ -146,21 +149,28 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("primacy-saved-{}", std::process::id()));
         let (data, run) = (dir.join("data"), dir.join("run"));
         std::fs::create_dir_all(&run).expect("a folder");
-        assert_eq!(load(&data, &run).expect("nothing yet"), Saved::default());
-        let older = Saved { highest: Epoch(7), ..Saved::default() };
+        assert_eq!(load(&data, &run).expect("nothing yet"), PersistentState::default());
+        let older = PersistentState { highest: Epoch(7), ..PersistentState::default() };
         store(&run, &older).await.expect("stored");
         assert_eq!(load(&data, &run).expect("the highest"), older);
         std::fs::create_dir_all(&data).expect("a folder");
         let lineage = vec![(Epoch(1), Nonce(5))];
         let (highest, led, pledged) = (Epoch(1), Epoch(1), Epoch(1));
-        let copy = Saved { copy: CopyId(1), lineage, highest, led, pledged, ..Saved::default() };
+        let copy = PersistentState {
+            copy: DataDirId(1),
+            lineage,
+            highest,
+            led,
+            pledged,
+            ..PersistentState::default()
+        };
         store(&data, &copy).await.expect("stored");
-        let whole = Saved { highest: Epoch(7), ..copy };
+        let whole = PersistentState { highest: Epoch(7), ..copy };
         assert_eq!(load(&data, &run).expect("both"), whole);
-        let mending = Saved { copy: CopyId(2), mending: true, ..whole.clone() };
+        let mending = PersistentState { copy: DataDirId(2), mending: true, ..whole.clone() };
         begin_mending(&data, &mending).expect("marked");
         assert_eq!(load(&data, &run).expect("the marker"), mending, "whatever lies inside");
-        let mended = Saved { mending: false, ..mending };
+        let mended = PersistentState { mending: false, ..mending };
         store(&data, &mended).await.expect("stored");
         assert_eq!(
             load(&data, &run).expect("its own"),

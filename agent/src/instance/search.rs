@@ -1,7 +1,7 @@
 //! The question whether the WAL that is needed next is gone, beside the looks: an archive may take its time for an
 //! answer, and nobody else waits for it.
 
-use super::{AGAIN, Local};
+use super::{AGAIN, InstanceManager};
 use crate::clock::{BootClock, now};
 use primacy_core::Span;
 use primacy_driver::Clock;
@@ -72,7 +72,7 @@ impl Drop for Search {
     }
 }
 
-impl Local {
+impl InstanceManager {
     /// Whether the WAL that a standby without a stream needs next is gone for good. An answer that doesn't come at once
     /// is taken at a later look.
     pub(super) async fn look_for_wal(&self, source: &Upstream) {

@@ -5,7 +5,7 @@ use crate::clock::{instant, now};
 use crate::config::Settings;
 use crate::place;
 use anyhow::Context;
-use primacy_postgres::{Options, Postgres, User, Wishes, waits_for_others};
+use primacy_postgres::{DesiredConfig, Options, Postgres, User, waits_for_others};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub async fn try_parameters(settings: &Settings) -> anyhow::Result<()> {
 }
 
 /// What may change while PostgreSQL runs.
-pub fn wishes(postgres: &crate::config::Postgres) -> Wishes {
+pub fn desired_config(postgres: &crate::config::Postgres) -> DesiredConfig {
     let all = &postgres;
     let of = |own: &crate::config::ForRole| {
         let mut parameters = all.parameters.clone();
@@ -45,10 +45,10 @@ pub fn wishes(postgres: &crate::config::Postgres) -> Wishes {
         let or =
             |own: &Vec<String>, all: &Vec<String>| if own.is_empty() { all.clone() } else { own.clone() };
         let (pg_hba, pg_ident) = (or(&own.hba, &all.hba), or(&own.ident, &all.ident));
-        Wishes { parameters, pg_hba, pg_ident, primary: None }
+        DesiredConfig { parameters, pg_hba, pg_ident, primary: None }
     };
     let (primary, replica) = (of(&all.primary), of(&all.replica));
-    Wishes { primary: (primary != replica).then(|| Arc::new(primary)), ..replica }
+    DesiredConfig { primary: (primary != replica).then(|| Arc::new(primary)), ..replica }
 }
 
 fn postgres_settings(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<primacy_postgres::Settings> {
@@ -73,7 +73,7 @@ fn postgres_settings(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<pr
         synchronous: settings.core.acks > 0 || waits_for_others(&postgres.data_dir),
         chosen: settings.core.chosen,
         ends_synchronous: settings.core.acks == 0,
-        wishes: wishes(postgres),
+        wishes: desired_config(postgres),
         initdb: settings.bootstrap.initdb.iter().map(|option| format!("--{option}")).collect(),
         basebackup: settings.bootstrap.basebackup.iter().map(|option| format!("--{option}")).collect(),
         stall: primacy_postgres::STALL,

@@ -2,11 +2,11 @@
 //! for commits that do not wait for standbys.
 
 use super::slot_upkeep::{Server, Upkeep, soon};
-use super::{LOOK, Local};
-use crate::board::Board;
+use super::{InstanceManager, LOOK};
+use crate::board::StatusHandle;
 use crate::clock::{instant, now};
 use primacy_core::instance::Instance;
-use primacy_core::store::Rule;
+use primacy_core::store::QuorumRecord;
 use primacy_core::{Node, Span, Time};
 use primacy_postgres::{Postgres, slot_name};
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,21 +47,21 @@ impl Drop for Slots {
     }
 }
 
-impl Local {
+impl InstanceManager {
     /// Whether people want hands off.
     pub(super) fn is_paused(&self) -> bool {
-        self.board.look().node.as_ref().is_some_and(Node::is_paused)
+        self.board.lock().node.as_ref().is_some_and(Node::is_paused)
     }
 
     /// Whether a member was there while this agent ran, or so lately that it may still lead.
     fn has_heard_of(&self, member: &str) -> bool {
-        let seen = self.directory.look().last_seen.contains_key(member);
-        let names = |rule: &Rule| {
+        let seen = self.directory.lock().last_seen.contains_key(member);
+        let names = |rule: &QuorumRecord| {
             rule.quorum.members.keys().chain([&rule.leader]).any(|name| name.as_str() == member)
         };
         seen || self
             .board
-            .look()
+            .lock()
             .node
             .as_ref()
             .and_then(|node| node.view().rule.as_deref())
@@ -87,13 +87,13 @@ impl Local {
     /// Keeps WAL for the members that are known, whether they are there or not, and for the users of permanent slots.
     pub(super) fn keep_slots(&self, writable: bool) {
         let mut known: BTreeSet<String> = {
-            let seen = self.board.look();
+            let seen = self.board.lock();
             let view = seen.node.as_ref().map(|node| node.view());
             view.iter().flat_map(|view| view.members.keys()).map(ToString::to_string).collect()
         };
         // A member has no record until its first clone is complete.
-        known.extend(self.directory.look().last_seen.keys().cloned());
-        let there = self.directory.look().members.keys().cloned().collect();
+        known.extend(self.directory.lock().last_seen.keys().cloned());
+        let there = self.directory.lock().members.keys().cloned().collect();
         let settings = &self.settings.slots;
         let members =
             lasting(&mut self.slots.borrow_mut().present, &known, &there, now(), settings.member_ttl);
@@ -103,7 +103,7 @@ impl Local {
             slots.keeper.take().inspect(JoinHandle::abort);
         }
         if !writable {
-            self.board.look().opted_out.clear();
+            self.board.lock().opted_out.clear();
         }
         let Some(server) = self.server(writable).filter(|_| !members.is_empty() && !slots.hold(&members))
         else {
@@ -153,16 +153,16 @@ fn lasting(
 }
 
 /// Each of them can lose what was acknowledged, and nothing else would say so.
-async fn look_for_opting_out(postgres: &Postgres, board: &Board) {
+async fn look_for_opting_out(postgres: &Postgres, board: &StatusHandle) {
     match postgres.opted_out(instant(now() + LOOK)).await {
         Ok(places) => {
-            if !places.is_empty() && board.look().opted_out != places {
+            if !places.is_empty() && board.lock().opted_out != places {
                 tracing::warn!(
                     ?places,
                     "synchronous_commit lets these commits wait for nobody: a failover can lose them"
                 );
             }
-            board.look().opted_out = places;
+            board.lock().opted_out = places;
         }
         Err(error) => tracing::debug!(%error, "could not ask whose commits wait"),
     }

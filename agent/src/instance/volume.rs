@@ -3,7 +3,7 @@
 //! The run directory lies beside the data directory and vanishes with it. So where the file system was mounted is noted
 //! in the store, once there is a copy. The note can only keep an order from being carried out.
 
-use super::Local;
+use super::InstanceManager;
 use primacy_core::instance::{Failure, Instance};
 use primacy_postgres::format;
 use serde::{Deserialize, Serialize};
@@ -25,14 +25,14 @@ impl Seen {
     }
 }
 
-impl Local {
+impl InstanceManager {
     /// Notes where a copy is, or forgets it.
     pub(super) fn note_volume(&self, instance: &Instance) {
         let key = self.volume_key();
         if *instance == Instance::Absent {
-            self.board.look().notes.remove(&key);
+            self.board.lock().notes.remove(&key);
         }
-        if instance.data().is_none() || self.board.look().notes.contains_key(&key) {
+        if instance.data().is_none() || self.board.lock().notes.contains_key(&key) {
             return;
         }
         let data_dir = self.settings.postgres.data_dir.clone();
@@ -40,7 +40,7 @@ impl Local {
             Ok(mount_point) => {
                 let noted = serde_json::to_value(format::versioned(&Seen { data_dir, mount_point }))
                     .unwrap_or_default();
-                self.board.look().notes.insert(key, noted);
+                self.board.lock().notes.insert(key, noted);
             }
             Err(error) => tracing::debug!(%error, "where the data lies isn't noted"),
         }
@@ -49,7 +49,7 @@ impl Local {
     /// Whether a new copy would lie where the last one did.
     pub(super) fn check_volume(&self) -> Result<(), Failure> {
         let key = self.volume_key();
-        let noted = self.directory.look().notes.get(&key).cloned();
+        let noted = self.directory.lock().notes.get(&key).cloned();
         if let Some(Err(newer)) = noted.as_ref().map(|note| format::check(note.to_string().as_bytes())) {
             return Err(Failure::Other(format!("{}primacy/{key}: {newer}", self.settings.prefix).into()));
         }

@@ -1,11 +1,11 @@
 //! What the core is told about a working server that cannot be probed by SQL.
 
 use super::look::data;
-use super::{LOOK, Local};
+use super::{InstanceManager, LOOK};
 use crate::board::Details;
 use crate::clock::{instant, now};
 use primacy_core::instance::{Foreign, Instance};
-use primacy_core::quorum::Acks;
+use primacy_core::quorum::SyncStandbys;
 use primacy_core::{Lsn, Name, Span};
 use primacy_postgres::{Error, Observation};
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// How long the files of a known primary are read. The core takes a late report for a hang.
 const REFRESH: Span = Span::millis(500);
 
-impl Local {
+impl InstanceManager {
     pub(super) async fn examine_without_sql(&self, error: &Error) -> Result<(Instance, Details), Error> {
         if self.foreign.get() {
             return Ok((Instance::Foreign(Foreign::RunsElsewhere), Details::default()));
@@ -21,7 +21,7 @@ impl Local {
         if !error.is_starting() && self.without_sql.is_due(now(), "").is_some() {
             tracing::warn!(%error, "PostgreSQL is running, but the agent cannot query it; using its files and processes");
         }
-        let mut details = self.board.look().details.clone();
+        let mut details = self.board.lock().details.clone();
         details.rejects_connections = error.is_starting() || !self.postgres.is_ready();
         // The core relies on the position that follows a change of the synchronous standbys, so that one is never reused.
         let reusable = matches!(*self.last.borrow(), Instance::Primary { .. }) && !self.outdated.get();
@@ -59,7 +59,7 @@ impl Local {
     }
 
     /// Only SQL shows the standbys. They are assumed to stay connected, so that commits keep waiting for them, but not to advance.
-    fn assumed_followers(&self, observed: &Observation, acks: &Acks) -> BTreeMap<Name, Lsn> {
+    fn assumed_followers(&self, observed: &Observation, acks: &SyncStandbys) -> BTreeMap<Name, Lsn> {
         let unconfirmed = |name: &Name| (name.clone(), Lsn(0));
         match &*self.last.borrow() {
             _ if !observed.has_senders => BTreeMap::new(),

@@ -2,9 +2,9 @@
 //! of our own.
 
 use super::{VERSION, state, status};
-use crate::board::Seen;
+use crate::board::StatusSnapshot;
 use crate::config::Settings;
-use primacy_core::store::Rule;
+use primacy_core::store::QuorumRecord;
 use primacy_core::{Node, Time};
 use serde_json::Value;
 use std::fmt::{Display, Write};
@@ -54,7 +54,7 @@ const OF_STATUS: &[(&str, &str, &str, &str)] = &[
 const NEVER: &[(&str, &str)] = &[("patroni_standby_leader", "1 on the leader of a standby cluster")];
 
 /// The page. `answered` is when the store last did, in seconds since 1970.
-pub fn metrics(seen: &Seen, settings: &Settings, answered: u64, now: Time) -> String {
+pub fn metrics(seen: &StatusSnapshot, settings: &Settings, answered: u64, now: Time) -> String {
     let status = status(seen, settings, answered, now);
     let mut page = Page::new(settings);
     let gauge = "gauge";
@@ -123,12 +123,12 @@ fn archiving(page: &mut Page, status: &crate::instance::archive::Status) {
 /// Whether this member may be elected, and so has to promise not to stand.
 fn may_stand(node: &Node) -> bool {
     let me = &node.config().me;
-    let listed = |rule: &Rule| rule.quorum.members.contains_key(me) || rule.leader == *me;
+    let listed = |rule: &QuorumRecord| rule.quorum.members.contains_key(me) || rule.leader == *me;
     node.view().rule.as_ref().is_some_and(|rule| listed(rule))
 }
 
 /// What only this agent knows.
-fn own(page: &mut Page, seen: &Seen, status: &Value, now: Time) {
+fn own(page: &mut Page, seen: &StatusSnapshot, status: &Value, now: Time) {
     let node = seen.node.as_ref();
     if let Some(lag) = node.and_then(|node| super::lag(node, now)) {
         page.put("primacy_lag_bytes", "gauge", "Bytes of WAL behind the primary, while one is heard of", lag);
@@ -154,9 +154,14 @@ fn own(page: &mut Page, seen: &Seen, status: &Value, now: Time) {
     );
     let promised =
         "Members that have promised not to stand against this primary, which doesn't reach the store";
-    page.put("primacy_promises", "gauge", promised, node.map_or(0, |node| node.promises(now).count()));
+    page.put(
+        "primacy_promises",
+        "gauge",
+        promised,
+        node.map_or(0, |node| node.failsafe_grantors(now).count()),
+    );
     if let Some(node) = node {
-        page.labelled("primacy_role", "What the agent is at", "role", node.role().word());
+        page.labelled("primacy_role", "What the agent is at", "role", node.role().label());
     }
     page.labelled("primacy_build_info", "The agent's version", "version", env!("CARGO_PKG_VERSION"));
 }
@@ -249,11 +254,11 @@ mod tests {
     fn dashboards_find_what_they_ask_patroni_for() {
         let moment = Moment { text: String::new(), microseconds: 1_766_092_942_000_042 };
         let details = Details { postmaster_start_time: Some(moment), ..Details::default() };
-        let seen = Seen {
+        let seen = StatusSnapshot {
             details,
             activity: Some("starting"),
             pending_restart: Some(serde_json::json!({"a": {}})),
-            ..Seen::default()
+            ..StatusSnapshot::default()
         };
         let page = metrics(&seen, &settings("x"), 17, Time(1));
         let values = values(&page);
@@ -277,7 +282,7 @@ mod tests {
 
     #[test]
     fn labels_are_quoted() {
-        let page = metrics(&Seen::default(), &settings("a\"b\\"), 0, Time(1));
+        let page = metrics(&StatusSnapshot::default(), &settings("a\"b\\"), 0, Time(1));
         let (labels, _) = values(&page)["patroni_primary"];
         assert_eq!(labels, r#"scope="a\"b\\",name="a""#);
     }

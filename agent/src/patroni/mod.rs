@@ -3,17 +3,17 @@
 mod arguments;
 mod metrics;
 
-use crate::board::Seen;
+use crate::board::StatusSnapshot;
 use crate::config::Settings;
 use crate::instance::{archive, missing};
 use crate::pause;
-use crate::planned::Planned;
+use crate::planned::ScheduledSwitchover;
 use crate::store::directory::{Contents, Member};
 pub use arguments::{arguments, ctl_file};
 pub use metrics::metrics;
 use primacy_core::instance::Instance;
 use primacy_core::lineage;
-use primacy_core::store::{Beat, Rule, View};
+use primacy_core::store::{Heartbeat, QuorumRecord, View};
 use primacy_core::{Lsn, Name, Node, Role, Time};
 use serde::Deserialize as _;
 use serde_json::{Map, Value, json};
@@ -43,7 +43,7 @@ pub fn history(view: &View, contents: &Contents) -> Vec<Value> {
 }
 
 /// `state` in all documents.
-pub fn state(seen: &Seen) -> &'static str {
+pub fn state(seen: &StatusSnapshot) -> &'static str {
     if let Some(activity) = seen.activity {
         return if seen.node.as_ref().is_some_and(Node::is_restarting) { "restarting" } else { activity };
     }
@@ -60,14 +60,14 @@ pub fn state(seen: &Seen) -> &'static str {
 }
 
 /// `role` in all documents. Somebody is called the primary only at a moment at which it may be (invariant I12).
-pub fn role(seen: &Seen, now: Time) -> &'static str {
+pub fn role(seen: &StatusSnapshot, now: Time) -> &'static str {
     let Some(node) = &seen.node else { return "uninitialized" };
     if node.is_primary(now) {
         return "primary";
     }
     match (node.instance(), node.role()) {
         (Instance::Primary { .. }, Role::Promoting) => "promoted",
-        (Instance::Primary { .. }, _) if node.leads(now) => "promoted",
+        (Instance::Primary { .. }, _) if node.is_leader(now) => "promoted",
         (Instance::Primary { .. }, _) => "demoted",
         (Instance::Standby { .. } | Instance::Stopped { .. } | Instance::Unknown, _) => "replica",
         (Instance::Absent | Instance::Incomplete | Instance::Foreign(_), _) => "uninitialized",
@@ -75,7 +75,7 @@ pub fn role(seen: &Seen, now: Time) -> &'static str {
 }
 
 /// Where a standby gets its WAL: from its source, or else from the archive if there is one.
-fn replication_state(seen: &Seen, settings: &Settings) -> Option<&'static str> {
+fn replication_state(seen: &StatusSnapshot, settings: &Settings) -> Option<&'static str> {
     match seen.node.as_ref().map(Node::instance) {
         Some(Instance::Standby { streaming: true, .. }) => Some("streaming"),
         Some(Instance::Standby { ready: true, .. }) => {
@@ -86,7 +86,7 @@ fn replication_state(seen: &Seen, settings: &Settings) -> Option<&'static str> {
 }
 
 /// The value of `members/NAME`.
-pub fn member(seen: &Seen, settings: &Settings, now: Time) -> Member {
+pub fn member(seen: &StatusSnapshot, settings: &Settings, now: Time) -> Member {
     let postgres = &settings.postgres;
     let mut more = Map::new();
     more.insert("version".to_owned(), json!(VERSION));
@@ -119,7 +119,8 @@ pub fn member(seen: &Seen, settings: &Settings, now: Time) -> Member {
     if let Some(archive) = &seen.archive {
         more.insert("archive".to_owned(), json!(archive));
     }
-    let data = seen.node.as_ref().and_then(|node| node.instance().data().filter(|_| node.instance().runs()));
+    let data =
+        seen.node.as_ref().and_then(|node| node.instance().data().filter(|_| node.instance().is_running()));
     if let Some(data) = data {
         let end = data.position.lsn.max(seen.details.received.unwrap_or_default());
         more.insert("xlog_location".to_owned(), json!(end));
@@ -158,7 +159,7 @@ fn published_tags(tags: &Map<String, Value>) -> Map<String, Value> {
 }
 
 /// `GET /patroni`, and the body of every health check. `answered` is when the store last did, in seconds since 1970.
-pub fn status(seen: &Seen, settings: &Settings, answered: u64, now: Time) -> Value {
+pub fn status(seen: &StatusSnapshot, settings: &Settings, answered: u64, now: Time) -> Value {
     let role = role(seen, now);
     let mut status = Map::new();
     let mut put = |field: &str, value: Value| drop(status.insert(field.to_owned(), value));
@@ -206,9 +207,12 @@ pub fn status(seen: &Seen, settings: &Settings, answered: u64, now: Time) -> Val
     if seen.node.as_ref().is_some_and(unlocked) {
         put("cluster_unlocked", json!(true));
     }
-    if seen.node.as_ref().is_some_and(Node::lives_on_promises) {
+    if seen.node.as_ref().is_some_and(Node::is_in_failsafe) {
         put("failsafe_mode_is_active", json!(true));
-        put("promised_by", json!(seen.node.iter().flat_map(|node| node.promises(now)).collect::<Vec<_>>()));
+        put(
+            "promised_by",
+            json!(seen.node.iter().flat_map(|node| node.failsafe_grantors(now)).collect::<Vec<_>>()),
+        );
     }
     if let Some(settings) = seen.waits_for_restart() {
         put("pending_restart", json!(true));
@@ -234,7 +238,7 @@ fn unlocked(node: &Node) -> bool {
     node.view().reign.as_ref().is_none_or(|reign| reign.released.is_some())
 }
 
-fn xlog(seen: &Seen, end: Lsn, instance: Option<&Instance>) -> Value {
+fn xlog(seen: &StatusSnapshot, end: Lsn, instance: Option<&Instance>) -> Value {
     match instance {
         Some(Instance::Standby { .. }) => json!({
             "received_location": seen.details.received.unwrap_or(end),
@@ -247,8 +251,8 @@ fn xlog(seen: &Seen, end: Lsn, instance: Option<&Instance>) -> Value {
 }
 
 /// What the holder last said; none if its lease has lapsed since.
-fn heard(node: &Node, now: Time) -> Option<&Beat> {
-    let reign = node.view().reign.as_ref().filter(|reign| now < node.lapses(reign))?;
+fn heard(node: &Node, now: Time) -> Option<&Heartbeat> {
+    let reign = node.view().reign.as_ref().filter(|reign| now < node.lease_expiry(reign))?;
     node.view().beat.as_deref().filter(|beat| beat.epoch == reign.epoch)
 }
 
@@ -264,13 +268,13 @@ pub fn acknowledges(view: &View, name: &str) -> Option<&'static str> {
 
 /// The same of this member, while the leader is heard of: after that nobody can say.
 pub fn acknowledges_now(node: &Node, now: Time) -> Option<&'static str> {
-    heard(node, now).filter(|_| node.hears_of_holder(now))?;
+    heard(node, now).filter(|_| node.is_leader_current(now))?;
     acknowledges(node.view(), node.config().me.as_str())
 }
 
 /// The value of `sync`, as far as a rule says something that others need: who was the leader, who of the others have what was
 /// acknowledged, and how many of them have to agree with one that stands.
-pub fn sync(rule: &Rule) -> Option<Value> {
+pub fn sync(rule: &QuorumRecord) -> Option<Value> {
     let names: Vec<&str> = rule.quorum.members.keys().map(Name::as_str).collect();
     let quorum = names.len().checked_sub(rule.quorum.acks).filter(|_| rule.quorum.acks > 0)?;
     Some(json!({"leader": rule.leader, "quorum": quorum, "sync_standby": names.join(",")}))
@@ -295,7 +299,7 @@ pub fn leader<'a>(node: &'a Node, contents: &'a Contents, now: Time) -> Option<&
         return Some(me);
     }
     let (name, _) = contents.leader.as_ref()?;
-    heard(node, now).filter(|_| name != me && node.hears_of_holder(now)).map(|_| name.as_str())
+    heard(node, now).filter(|_| name != me && node.is_leader_current(now)).map(|_| name.as_str())
 }
 
 /// `GET /cluster`, and what the command line lists. `end` is that of the leader's WAL, if known.
@@ -315,7 +319,7 @@ pub fn cluster(
     if dynamic.as_ref().is_some_and(|stored| pause::described(&stored.section).is_some()) {
         cluster["pause"] = json!(true);
     }
-    if let Some(Planned { leader, candidate, at: Some(at), .. }) = &contents.planned {
+    if let Some(ScheduledSwitchover { leader, candidate, at: Some(at), .. }) = &contents.planned {
         cluster["scheduled_switchover"] = json!({"at": at.to_string()});
         for (field, name) in [("from", leader), ("to", candidate)] {
             if let Some(name) = name {
@@ -365,12 +369,12 @@ fn cluster_member(name: &str, member: &Member, role: &str, end: Option<Lsn>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::instance::progress::Shown;
-    use primacy_core::instance::{Data, Found, Saved};
+    use crate::instance::progress::ProgressReport;
+    use primacy_core::instance::{Data, Observation, PersistentState};
     use primacy_core::quorum::Quorum;
-    use primacy_core::store::{self, News, Record, Reign};
+    use primacy_core::store::{self, LeaseRecord, Record, WatchEvent};
     use primacy_core::{
-        Boot, Config, CopyId, Epoch, Input, MachineId, Nonce, Position, Revision, Span, SystemId,
+        Config, DataDirId, Epoch, Incarnation, Input, MachineId, Nonce, Position, Revision, Span, SystemId,
     };
     use std::sync::Arc;
 
@@ -378,11 +382,12 @@ mod tests {
 
     /// The view of `me` that has just heard a beat of `holder` at `heard`.
     fn node(me: &str, holder: &str, heard: Time) -> Node {
-        let mut node = Node::new(Arc::new(Config::new(me.into(), TTL)), Boot(1), Saved::default());
-        let reign = Reign {
+        let mut node =
+            Node::new(Arc::new(Config::new(me.into(), TTL)), Incarnation(1), PersistentState::default());
+        let reign = LeaseRecord {
             epoch: Epoch(3),
             holder: holder.into(),
-            boot: Boot(7),
+            boot: Incarnation(7),
             machine: MachineId(0),
             nonce: Nonce(9),
             ttl: TTL,
@@ -391,9 +396,9 @@ mod tests {
         };
         let records = vec![
             Record::Reign(reign),
-            Record::Beat(Beat { epoch: Epoch(3), end: Lsn(1_000), mark: Nonce(0) }),
+            Record::Beat(Heartbeat { epoch: Epoch(3), end: Lsn(1_000), mark: Nonce(0) }),
         ];
-        drop(node.handle(heard, Input::News(News::Changed(Revision(5), records))));
+        drop(node.handle(heard, Input::News(WatchEvent::Changed(Revision(5), records))));
         node
     }
 
@@ -443,24 +448,24 @@ mod tests {
         let member = |name: &str, copy| {
             Record::Member(store::Member {
                 name: name.into(),
-                copy: CopyId(copy),
+                copy: DataDirId(copy),
                 priority: 1,
                 sync_priority: 1,
             })
         };
         let rule = |acks| {
-            let members = [("b".into(), CopyId(2)), ("c".into(), CopyId(3))].into();
-            Record::Rule(Rule {
+            let members = [("b".into(), DataDirId(2)), ("c".into(), DataDirId(3))].into();
+            Record::Rule(QuorumRecord {
                 epoch: Epoch(3),
                 leader: "a".into(),
-                leader_copy: CopyId(1),
+                leader_copy: DataDirId(1),
                 quorum: Quorum { members, acks },
             })
         };
         let mut kinds = Vec::new();
         for (at, acks) in [(6, 1), (7, 2), (8, 0)] {
             let records = vec![member("b", 2), member("c", 4), rule(acks)];
-            drop(node.handle(heard, Input::News(News::Changed(Revision(at), records))));
+            drop(node.handle(heard, Input::News(WatchEvent::Changed(Revision(at), records))));
             let kind = |name| acknowledges(node.view(), name);
             let early = heard + Span::secs(1);
             let now = [Time(early.0 - 1), early].map(|now| acknowledges_now(&node, now));
@@ -478,9 +483,10 @@ mod tests {
             let position = Position { epoch: Epoch(1), lsn: Lsn(100) };
             let (data, source) = (Data { system: SystemId(1), position, forks: Arc::default() }, None);
             let instance = Instance::Standby { data, source, streaming: false, ready, starved: false };
-            let mut node = Node::new(Arc::new(Config::new("b".into(), TTL)), Boot(1), Saved::default());
-            drop(node.handle(Time(1), Input::Instance(Found { instance, ..Found::NOTHING })));
-            super::state(&Seen { node: Some(node), ..Seen::default() })
+            let mut node =
+                Node::new(Arc::new(Config::new("b".into(), TTL)), Incarnation(1), PersistentState::default());
+            drop(node.handle(Time(1), Input::Instance(Observation { instance, ..Observation::NOTHING })));
+            super::state(&StatusSnapshot { node: Some(node), ..StatusSnapshot::default() })
         };
         assert_eq!((state(true), state(false)), ("running", "starting"));
     }
@@ -490,10 +496,12 @@ mod tests {
         let file = "scope: x\nname: b\nrestapi: {listen: '127.0.0.1:8008'}\netcd3: {host: '127.0.0.1'}\npostgresql:\n  \
                     listen: 127.0.0.1:5432\n  data_dir: /data\n";
         let settings = Settings::parse(file).expect("a good file");
-        let progress = Shown { what: "copy".to_owned(), percent: Some(42), ..Shown::default() };
+        let progress =
+            ProgressReport { what: "copy".to_owned(), percent: Some(42), ..ProgressReport::default() };
         let expected = json!({"what": "copy", "seconds": 0, "percent": 42});
         for (progress, expected) in [(Some(progress), expected), (None, Value::Null)] {
-            let seen = Seen { activity: Some("creating replica"), progress, ..Seen::default() };
+            let seen =
+                StatusSnapshot { activity: Some("creating replica"), progress, ..StatusSnapshot::default() };
             assert_eq!(status(&seen, &settings, 0, Time(0))["progress"], expected);
             let mut contents = Contents::default();
             let key = serde_json::to_vec(&member(&seen, &settings, Time(0))).expect("a member");

@@ -2,7 +2,7 @@
 
 use super::dynamic::{Section, Stored};
 use crate::board::Notes;
-use crate::planned::Planned;
+use crate::planned::ScheduledSwitchover;
 use primacy_core::{Epoch, Name};
 use primacy_postgres::Upstream;
 use serde::{Deserialize, Serialize};
@@ -32,8 +32,8 @@ pub struct Contents {
     pub dynamic: watch::Sender<Option<Stored>>,
     /// The last one that was there.
     pub last_dynamic: Option<Section>,
-    /// See [`Planned`].
-    pub planned: Option<Planned>,
+    /// See [`ScheduledSwitchover`].
+    pub planned: Option<ScheduledSwitchover>,
     /// Told when that key was written.
     pub planned_anew: Arc<Notify>,
     /// What members say to people, by key below `primacy/`.
@@ -105,7 +105,7 @@ fn host_and_port(url: &str) -> Option<(String, u16)> {
 
 impl Directory {
     /// A look at it. Never held over an await.
-    pub fn look(&self) -> MutexGuard<'_, Contents> {
+    pub fn lock(&self) -> MutexGuard<'_, Contents> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,7 +4,7 @@ use super::directory::Directory;
 use super::dynamic;
 use super::records::Paths;
 use crate::clock::{duration, now, unix_seconds};
-use crate::complaint::Complaint;
+use crate::complaint::LogRateLimiter;
 use primacy_core::{Config, Span};
 use primacy_etcd::Client;
 use std::time::Duration;
@@ -20,17 +20,17 @@ pub fn limit(core: &Config) -> Duration {
 /// While the agent gets no answers, reads the dynamic configuration without that limit. Otherwise an agent whose `ttl` is too short
 /// for the latency could never learn of a longer one. Runs for as long as the runtime does.
 pub async fn recover(client: Client, paths: Paths, directory: Directory, limit: Duration) {
-    let warnings = Complaint::default();
+    let warnings = LogRateLimiter::default();
     loop {
         let since = unix_seconds();
         sleep(INTERVAL.max(limit * 4)).await;
-        if directory.look().answered >= since {
+        if directory.lock().answered >= since {
             continue;
         }
         let Ok(patient) = Client::adaptive(client.config()) else { return };
         let started = Instant::now();
         let Ok(stored) = dynamic::read(&patient, &paths, INTERVAL).await else { continue };
-        let mut contents = directory.look();
+        let mut contents = directory.lock();
         if contents.answered >= since || started.elapsed() < limit {
             continue;
         }

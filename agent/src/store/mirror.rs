@@ -73,7 +73,7 @@ fn namesake(own: &Member, seen: Option<&Member>) -> Option<String> {
 }
 
 /// Keeps the mirrored keys of one member right.
-pub struct Mirror {
+pub struct CompatKeyWriter {
     /// The store.
     pub client: Client,
     /// Where its keys are.
@@ -97,7 +97,7 @@ struct Written {
     at: Instant,
 }
 
-impl Mirror {
+impl CompatKeyWriter {
     /// Runs until the sender of `wanted` is gone.
     pub async fn run(self, mut wanted: watch::Receiver<Published>) {
         let (mut written, mut noted, mut told) = (None, Notes::new(), None);
@@ -137,7 +137,7 @@ impl Mirror {
     /// Two agents under one name take turns writing what is to be seen of them. Nothing is done about it here: a lease is
     /// held by one life of one agent.
     fn notice_namesake(&self, own: &Member, told: &mut Option<String>) {
-        let other = namesake(own, self.directory.look().members.get(self.me.as_str()));
+        let other = namesake(own, self.directory.lock().members.get(self.me.as_str()));
         if let Some(other) = other.filter(|other| told.as_ref() != Some(other)) {
             tracing::error!(
                 name = %self.me,
@@ -157,13 +157,13 @@ impl Mirror {
         let lease = self.renewed_lease(renewed).await?;
         let repair = wanted
             .reign
-            .filter(|_| self.directory.look().leader != Some((self.me.to_string(), Some(lease.get()))));
+            .filter(|_| self.directory.lock().leader != Some((self.me.to_string(), Some(lease.get()))));
         if let Some(reign) = repair {
             self.put_leader(reign, lease).await?;
         }
-        let missing = wanted.reign.is_some() && self.directory.look().dynamic.borrow().is_none();
+        let missing = wanted.reign.is_some() && self.directory.lock().dynamic.borrow().is_none();
         if missing {
-            let last = self.directory.look().last_dynamic.clone();
+            let last = self.directory.lock().last_dynamic.clone();
             let written =
                 dynamic::put(&self.client, &self.paths, last.as_ref().unwrap_or(&self.dynamic), None).await?;
             if written && last.is_some() {
@@ -208,7 +208,7 @@ impl Mirror {
         let put = Op::put_with_lease(self.paths.of(&Key::Leader), self.me.as_str(), lease);
         let done = self.client.txn(vec![ours], vec![put], Vec::new(), Instant::now() + PATIENCE).await?;
         if done.succeeded {
-            self.directory.look().leader = Some((self.me.to_string(), Some(lease.get())));
+            self.directory.lock().leader = Some((self.me.to_string(), Some(lease.get())));
         }
         Ok(())
     }
@@ -227,7 +227,7 @@ impl Mirror {
             if noted.get(name) == Some(value) {
                 continue;
             }
-            let stored = self.directory.look().notes.get(name).cloned();
+            let stored = self.directory.lock().notes.get(name).cloned();
             if let Some(Err(newer)) =
                 stored.as_ref().map(|note| primacy_postgres::format::check(note.to_string().as_bytes()))
             {

@@ -19,7 +19,7 @@ use crate::clock::{calendar_now, instant, unix_seconds};
 use crate::patroni::{self, PROMOTED};
 use directory::Directory;
 use mirror::SharedLease;
-use primacy_core::store::{Answer, Key, News, Record, Request, Response, Txn, View};
+use primacy_core::store::{Key, Record, Request, Response, Txn, TxnResult, View, WatchEvent};
 use primacy_core::{Lsn, Name, Span, Time};
 use primacy_driver::Store;
 use primacy_etcd::{Client, Code, Compare, Error, Instant, Is, KeyValue, Keys, LeaseId, Op};
@@ -64,7 +64,7 @@ pub struct EtcdStore {
     me: Name,
     directory: Directory,
     lease: SharedLease,
-    news: RefCell<mpsc::UnboundedReceiver<News>>,
+    news: RefCell<mpsc::UnboundedReceiver<WatchEvent>>,
     /// An etcd without space, or a member without a leader, may answer one kind only.
     reads: Cell<Heard>,
     writes: Cell<Heard>,
@@ -124,10 +124,10 @@ impl EtcdStore {
         self.view(&range.entries, range.header.revision)
     }
 
-    async fn transact(&self, txn: &Txn, deadline: Instant) -> Answer {
+    async fn transact(&self, txn: &Txn, deadline: Instant) -> TxnResult {
         let bootstraps = txn.compare.iter().any(|(key, revision)| *key == Key::Initialize && revision.0 == 0);
         if bootstraps && self.v2.as_ref().is_some_and(|check| !check.has_passed()) {
-            return Answer::Unknown;
+            return TxnResult::Unknown;
         }
         let lease = self.lease.get();
         let first = self.send(txn, lease, deadline).await;
@@ -144,12 +144,12 @@ impl EtcdStore {
             self.status.set(None);
         }
         match result {
-            Ok(done) if done.succeeded => Answer::Committed(records::revision(done.header.revision)),
+            Ok(done) if done.succeeded => TxnResult::Committed(records::revision(done.header.revision)),
             Ok(done) => {
                 let entries = done.results.first().and_then(|result| result.as_get()).unwrap_or_default();
-                self.view(entries, done.header.revision).map_or(Answer::Unknown, Answer::Refused)
+                self.view(entries, done.header.revision).map_or(TxnResult::Unknown, TxnResult::Refused)
             }
-            Err(_) => Answer::Unknown,
+            Err(_) => TxnResult::Unknown,
         }
     }
 
@@ -231,7 +231,7 @@ impl EtcdStore {
 
     /// The history with the changes of timeline that are written just now; none if there is nothing to add.
     fn longer_history(&self, written: &[Record]) -> Option<Vec<Value>> {
-        let mut history = self.directory.look().history.clone();
+        let mut history = self.directory.lock().history.clone();
         let known = history.len();
         for record in written {
             let Record::Epoch(epoch) = record else { continue };
@@ -240,7 +240,7 @@ impl EtcdStore {
                 history.push(json!([fork.epoch, fork.lsn, PROMOTED, calendar_now(), epoch.holder]));
             }
         }
-        (history.len() > known).then(|| self.directory.look().shortened(history))
+        (history.len() > known).then(|| self.directory.lock().shortened(history))
     }
 
     fn view(&self, entries: &[KeyValue], revision: i64) -> Option<View> {
@@ -256,7 +256,7 @@ impl EtcdStore {
             Some(_) => Heard::Nothing,
         };
         if heard == Heard::Answers {
-            self.directory.look().answered = unix_seconds();
+            self.directory.lock().answered = unix_seconds();
         }
         let changed = last.replace(heard) != heard;
         match (error, heard) {
@@ -291,7 +291,7 @@ impl Store for EtcdStore {
         }
     }
 
-    async fn news(&self) -> News {
+    async fn news(&self) -> WatchEvent {
         poll_fn(|cx| match self.news.borrow_mut().poll_recv(cx) {
             Poll::Ready(Some(news)) => Poll::Ready(news),
             // The watch goes on as long as the runtime does.

@@ -8,10 +8,10 @@ use super::tests::{Etcd, PATIENCE, news, reign};
 use crate::clock::now;
 use primacy_core::quorum::Quorum;
 use primacy_core::store::{
-    Answer, Beat, EpochRecord, Initialize, Key, Leader, Member, News, Pledge, Record, Released, Request,
-    Response, Rule, Switchover, Txn, View,
+    EpochRecord, Heartbeat, Initialize, Key, Leader, Member, QuorumRecord, Record, Released, Request,
+    Response, Switchover, Txn, TxnResult, View, WalSeal, WatchEvent,
 };
-use primacy_core::{Boot, CopyId, Epoch, Lsn, Name, Nonce, Position, Revision, Span, SystemId};
+use primacy_core::{DataDirId, Epoch, Incarnation, Lsn, Name, Nonce, Position, Revision, Span, SystemId};
 use primacy_driver::Store;
 use primacy_etcd::Instant;
 use primacy_sim::world::store::Store as Fake;
@@ -40,14 +40,14 @@ impl Dice {
     /// A record of any kind, with any content.
     fn record(&mut self) -> Record {
         let (epoch, lsn) = (Epoch(u32::try_from(self.below(4)).expect("a few")), Lsn(self.below(1 << 40)));
-        let (copy, position) = (CopyId(self.below(9)), Position { epoch, lsn });
+        let (copy, position) = (DataDirId(self.below(9)), Position { epoch, lsn });
         match self.below(9) {
             0 => reign(None),
             1 => reign(Some(Released { end: self.happens(50).then_some(lsn), to: None })),
-            2 => Record::Beat(Beat { epoch, end: lsn, mark: Nonce(self.below(u64::MAX)) }),
+            2 => Record::Beat(Heartbeat { epoch, end: lsn, mark: Nonce(self.below(u64::MAX)) }),
             3 => {
                 let members = BTreeMap::from([(self.name(), copy)]);
-                Record::Rule(Rule {
+                Record::Rule(QuorumRecord {
                     epoch,
                     leader: self.name(),
                     leader_copy: copy,
@@ -61,7 +61,7 @@ impl Dice {
             }
             5 => {
                 let held = self.happens(50);
-                Record::Pledge(Pledge { member: self.name(), epoch, held, position, copy })
+                Record::Pledge(WalSeal { member: self.name(), epoch, held, position, copy })
             }
             6 => Record::Member(Member { name: self.name(), copy, priority: 1, sync_priority: 1 }),
             7 => {
@@ -70,7 +70,12 @@ impl Dice {
             }
             _ => {
                 let system = self.happens(50).then(|| SystemId(self.below(u64::MAX)));
-                Record::Initialize(Initialize { by: self.name(), boot: Boot(3), system, foreign: false })
+                Record::Initialize(Initialize {
+                    by: self.name(),
+                    boot: Incarnation(3),
+                    system,
+                    foreign: false,
+                })
             }
         }
     }
@@ -112,7 +117,7 @@ fn told(mut records: Vec<Record>) -> Vec<Record> {
 /// The next change. An interruption only asks for a read, which a changed claim to the bootstrap does as well.
 async fn change(store: &EtcdStore) -> (Revision, Vec<Record>) {
     loop {
-        if let News::Changed(at, records) = news(store).await {
+        if let WatchEvent::Changed(at, records) = news(store).await {
             return (at, records);
         }
     }
@@ -125,17 +130,23 @@ async fn the_simulated_store_answers_as_etcd_does() {
     let granted = etcd.client().lease_grant(PATIENCE * 10, None, Instant::now() + PATIENCE).await;
     lease.set(granted.expect("a lease").id);
     let (store, mut fake, mut dice) = (etcd.store_with(lease), Fake::default(), Dice(1));
-    assert_eq!(news(&store).await, News::Interrupted, "the watch stands");
+    assert_eq!(news(&store).await, WatchEvent::Interrupted, "the watch stands");
     let (mut committed, mut refused) = (0, 0);
     for number in 0..REQUESTS {
         let request = Request::Transact(dice.transaction(&fake.view));
         let (expected, written) = fake.answer(&request);
         match (store.ask(request.clone(), now() + Span::secs(2)).await, expected) {
-            (Response::Transact(Answer::Committed(at)), Response::Transact(Answer::Committed(expected))) => {
+            (
+                Response::Transact(TxnResult::Committed(at)),
+                Response::Transact(TxnResult::Committed(expected)),
+            ) => {
                 assert_eq!(at, expected, "{number}: {request:?}");
                 committed += 1;
             }
-            (Response::Transact(Answer::Refused(view)), Response::Transact(Answer::Refused(expected))) => {
+            (
+                Response::Transact(TxnResult::Refused(view)),
+                Response::Transact(TxnResult::Refused(expected)),
+            ) => {
                 assert_eq!(shown(&view), shown(&expected), "{number}: {request:?}");
                 refused += 1;
             }

@@ -3,8 +3,8 @@
 //! Ours lie below `PREFIX/primacy/` and are the core's own types as JSON. Beside them lie the keys that other tools
 //! know, which nothing is concluded from, apart from one: a cluster that was initialised by somebody else isn't ours.
 
-use primacy_core::store::{At, Initialize, Key, Leader, Record, View};
-use primacy_core::{Boot, Epoch, Name, Revision, SystemId};
+use primacy_core::store::{Initialize, Key, Leader, Record, Versioned, View};
+use primacy_core::{Epoch, Incarnation, Name, Revision, SystemId};
 use primacy_etcd::KeyValue;
 use primacy_postgres::format;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ pub struct Paths {
 /// A key of ours whose value makes no sense.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the value of {key} in the store makes no sense: {why}")]
-pub struct Garbage {
+pub struct InvalidRecord {
     /// The whole key.
     pub key: String,
     /// What is wrong with it.
@@ -40,11 +40,11 @@ pub fn decides(key: &Key) -> bool {
 
 /// Garbage as far as it was told of, shared by all who find some: what is wrong with a key is told once.
 #[derive(Clone, Debug, Default)]
-pub struct Told(Arc<Mutex<BTreeMap<String, Garbage>>>);
+pub struct Told(Arc<Mutex<BTreeMap<String, InvalidRecord>>>);
 
 impl Told {
     /// Tells of it, unless that was done. Says whether it was told now.
-    pub fn of(&self, garbage: Garbage) -> bool {
+    pub fn of(&self, garbage: InvalidRecord) -> bool {
         let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if told.get(&garbage.key) == Some(&garbage) {
             return false;
@@ -170,7 +170,7 @@ pub fn encode(record: &Record) -> Vec<u8> {
 }
 
 /// The record behind a key.
-pub fn decode(key: &Key, path: &[u8], value: &[u8]) -> Result<Record, Garbage> {
+pub fn decode(key: &Key, path: &[u8], value: &[u8]) -> Result<Record, InvalidRecord> {
     fn json<T: serde::de::DeserializeOwned>(value: &[u8], record: fn(T) -> Record) -> Result<Record, String> {
         format::decode(value).map(record).map_err(|error| error.to_string())
     }
@@ -195,7 +195,11 @@ pub fn decode(key: &Key, path: &[u8], value: &[u8]) -> Result<Record, Garbage> {
     });
     let path = || String::from_utf8_lossy(path).into_owned();
     // A record that is merely left out could be overwritten, which must not happen to one in a newer format.
-    record.map_err(|why| Garbage { key: path(), why, decides: decides(key) || format::check(value).is_err() })
+    record.map_err(|why| InvalidRecord {
+        key: path(),
+        why,
+        decides: decides(key) || format::check(value).is_err(),
+    })
 }
 
 /// Whether it is of an epoch that no reign can get to: whoever stood for the one after it would have no number.
@@ -214,7 +218,7 @@ fn is_last(record: &Record) -> bool {
 }
 
 /// All records at one revision; without those that make no sense, if they don't [decide](decides).
-pub fn view(paths: &Paths, entries: &[KeyValue], as_of: i64, told: &Told) -> Result<View, Garbage> {
+pub fn view(paths: &Paths, entries: &[KeyValue], as_of: i64, told: &Told) -> Result<View, InvalidRecord> {
     let mut view = View::default();
     let mut initialized = None;
     for entry in entries {
@@ -234,8 +238,10 @@ pub fn view(paths: &Paths, entries: &[KeyValue], as_of: i64, told: &Told) -> Res
         }
     }
     if let (None, Some(entry)) = (&view.initialize, initialized) {
-        view.initialize =
-            Some(At { revision: revision(entry.mod_revision), value: Arc::new(somebody_elses(entry)) });
+        view.initialize = Some(Versioned {
+            revision: revision(entry.mod_revision),
+            value: Arc::new(somebody_elses(entry)),
+        });
     }
     view.as_of = revision(as_of);
     Ok(view)
@@ -244,7 +250,7 @@ pub fn view(paths: &Paths, entries: &[KeyValue], as_of: i64, told: &Told) -> Res
 /// The cluster was initialised by another manager.
 fn somebody_elses(entry: &KeyValue) -> Initialize {
     let system = std::str::from_utf8(&entry.value).ok().and_then(|text| text.parse().ok()).map(SystemId);
-    Initialize { by: Name::from(""), boot: Boot(0), system, foreign: true }
+    Initialize { by: Name::from(""), boot: Incarnation(0), system, foreign: true }
 }
 
 /// etcd counts up from 1, so nothing is lost.

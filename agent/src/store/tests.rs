@@ -2,16 +2,18 @@
 
 use super::directory::{Directory, Member};
 use super::dynamic::Section;
-use super::mirror::{Mirror, Published, SharedLease};
+use super::mirror::{CompatKeyWriter, Published, SharedLease};
 use super::records::{Paths, Told, decode, encode};
 use super::{EtcdStore, TRY, upkeep};
 use crate::clock::now;
 use primacy_core::quorum::Quorum;
 use primacy_core::store::{
-    Answer, Beat, EpochRecord, Initialize, Key, News, Record, Reign, Released, Request, Response, Rule,
-    Switchover, Txn, View,
+    EpochRecord, Heartbeat, Initialize, Key, LeaseRecord, QuorumRecord, Record, Released, Request, Response,
+    Switchover, Txn, TxnResult, View, WatchEvent,
 };
-use primacy_core::{Boot, CopyId, Epoch, Lsn, MachineId, Name, Nonce, Position, Revision, Span, SystemId};
+use primacy_core::{
+    DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, Position, Revision, Span, SystemId,
+};
 use primacy_driver::Store;
 use primacy_etcd::{Client, Config, Instant, Keys};
 use std::collections::BTreeMap;
@@ -105,15 +107,15 @@ pub fn reign(released: Option<Released>) -> Record {
     let ttl = Span::secs(5);
     let nonce = Nonce(u64::MAX);
     let machine = MachineId(9);
-    let (epoch, holder, boot, suspect_after) = (Epoch(2), "a".into(), Boot(7), Span::secs(1));
-    Record::Reign(Reign { epoch, holder, boot, machine, nonce, ttl, suspect_after, released })
+    let (epoch, holder, boot, suspect_after) = (Epoch(2), "a".into(), Incarnation(7), Span::secs(1));
+    Record::Reign(LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released })
 }
 
 fn beat() -> Record {
-    Record::Beat(Beat { epoch: Epoch(2), end: Lsn(117_440_728), mark: Nonce(5) })
+    Record::Beat(Heartbeat { epoch: Epoch(2), end: Lsn(117_440_728), mark: Nonce(5) })
 }
 
-async fn transact(store: &EtcdStore, compare: &[(Key, u64)], put: Vec<Record>) -> Answer {
+async fn transact(store: &EtcdStore, compare: &[(Key, u64)], put: Vec<Record>) -> TxnResult {
     let compare = compare.iter().map(|(key, revision)| (key.clone(), Revision(*revision))).collect();
     let request = Request::Transact(Txn { compare, put });
     match store.ask(request, now() + Span::secs(1)).await {
@@ -129,7 +131,7 @@ async fn read(store: &EtcdStore) -> Option<View> {
     }
 }
 
-pub async fn news(store: &EtcdStore) -> News {
+pub async fn news(store: &EtcdStore) -> WatchEvent {
     tokio::time::timeout(PATIENCE, store.news()).await.expect("news")
 }
 
@@ -141,7 +143,7 @@ fn every_record_survives_the_way_to_the_store_and_back() {
         EpochRecord { epoch: Epoch(2), holder: name("a"), nonce: Nonce(1 << 63), fork, checkpointed: true };
     let initialize = Initialize {
         by: name("a"),
-        boot: Boot(1),
+        boot: Incarnation(1),
         system: Some(SystemId(7_400_000_000_000_000_000)),
         foreign: false,
     };
@@ -153,11 +155,11 @@ fn every_record_survives_the_way_to_the_store_and_back() {
         Record::Epoch(epoch),
         Record::Initialize(initialize),
         Record::Switchover(wish),
-        Record::Rule(Rule {
+        Record::Rule(QuorumRecord {
             epoch: Epoch(2),
             leader: name("a"),
-            leader_copy: CopyId(1),
-            quorum: Quorum { members: BTreeMap::from([(name("b"), CopyId(2))]), acks: 1 },
+            leader_copy: DataDirId(1),
+            quorum: Quorum { members: BTreeMap::from([(name("b"), DataDirId(2))]), acks: 1 },
         }),
     ];
     for record in records {
@@ -182,11 +184,11 @@ async fn a_transaction_is_written_at_one_revision_and_read_back() {
     let etcd = Etcd::start().await;
     let store = etcd.store();
     let answer = transact(&store, &[(Key::Reign, 0), (Key::Beat, 0)], vec![reign(None), beat()]).await;
-    let Answer::Committed(revision) = answer else { panic!("{answer:?}") };
+    let TxnResult::Committed(revision) = answer else { panic!("{answer:?}") };
     let view = read(&store).await.expect("a view");
     assert_eq!(view.revision(&Key::Reign), revision);
     assert_eq!(view.revision(&Key::Beat), revision);
-    assert_eq!(Record::Reign(Reign::clone(&view.reign.expect("a reign").value)), reign(None));
+    assert_eq!(Record::Reign(LeaseRecord::clone(&view.reign.expect("a reign").value)), reign(None));
     assert_eq!(etcd.get("status").await.as_deref(), Some("{\"optime\":117440728}"));
 }
 
@@ -196,7 +198,7 @@ async fn an_unchanged_status_is_not_written_with_each_heartbeat() {
     let store = etcd.store();
     transact(&store, &[], vec![beat()]).await;
     etcd.put("status", "marker").await;
-    assert!(matches!(transact(&store, &[], vec![beat()]).await, Answer::Committed(_)));
+    assert!(matches!(transact(&store, &[], vec![beat()]).await, TxnResult::Committed(_)));
     assert_eq!(etcd.get("status").await.as_deref(), Some("marker"));
     transact(&store, &[], vec![reign(None), beat()]).await;
     assert_eq!(etcd.get("status").await.as_deref(), Some("{\"optime\":117440728}"));
@@ -210,7 +212,7 @@ async fn a_watch_on_an_idle_etcd_neither_breaks_nor_repeats_a_change() {
     let every = Duration::from_millis(500);
     let store =
         EtcdStore::new(client, paths(), "a".into(), Directory::default(), SharedLease::default(), every);
-    assert_eq!(news(&store).await, News::Interrupted);
+    assert_eq!(news(&store).await, WatchEvent::Interrupted);
     assert_eq!(tokio::time::timeout(PATIENCE * 2, store.news()).await.ok(), None);
 }
 
@@ -220,7 +222,7 @@ async fn a_refused_transaction_shows_everything_as_it_was() {
     let store = etcd.store();
     transact(&store, &[(Key::Reign, 0)], vec![reign(None)]).await;
     let answer = transact(&store, &[(Key::Reign, 0)], vec![reign(None), beat()]).await;
-    let Answer::Refused(view) = answer else { panic!("{answer:?}") };
+    let TxnResult::Refused(view) = answer else { panic!("{answer:?}") };
     assert!(view.reign.is_some() && view.beat.is_none());
     assert_eq!(view.as_of, view.revision(&Key::Reign));
 }
@@ -231,7 +233,7 @@ async fn other_tools_see_who_leads_and_who_was_before() {
     let lease = SharedLease::default();
     let store = etcd.store_with(lease.clone());
     let (wanted, receiver) = tokio::sync::watch::channel(Published::default());
-    let mirror = Mirror {
+    let mirror = CompatKeyWriter {
         client: etcd.client(),
         paths: paths(),
         me: "a".into(),
@@ -271,7 +273,7 @@ async fn other_tools_see_who_leads_and_who_was_before() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert!(read(&store).await.is_some(), "a note is no record");
-    assert_eq!(store.directory.look().notes, note("lost"));
+    assert_eq!(store.directory.lock().notes, note("lost"));
     wanted.send_replace(Published { reign: Some(Revision(1)), notes: note("lost"), ..Published::default() });
     while etcd.get("config").await.as_deref() != Some("{\"ttl\":5}") {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -288,11 +290,11 @@ async fn other_tools_see_whom_commits_wait_for() {
     let etcd = Etcd::start().await;
     let store = etcd.store();
     let rule = |acks| {
-        let members = BTreeMap::from([("b".into(), CopyId(2)), ("c".into(), CopyId(3))]);
-        Record::Rule(Rule {
+        let members = BTreeMap::from([("b".into(), DataDirId(2)), ("c".into(), DataDirId(3))]);
+        Record::Rule(QuorumRecord {
             epoch: Epoch(1),
             leader: "a".into(),
-            leader_copy: CopyId(1),
+            leader_copy: DataDirId(1),
             quorum: Quorum { members, acks },
         })
     };
@@ -316,7 +318,7 @@ async fn a_lost_lease_does_not_keep_a_record_from_being_written() {
     lease.set(gone);
     etcd.client().lease_revoke(gone, Instant::now() + PATIENCE).await.expect("an end");
     let answer = transact(&store, &[(Key::Reign, 0)], vec![reign(None)]).await;
-    assert!(matches!(answer, Answer::Committed(_)), "{answer:?}");
+    assert!(matches!(answer, TxnResult::Committed(_)), "{answer:?}");
     assert_eq!(etcd.get("leader").await, None);
     assert_eq!(lease.get(), None);
 }
@@ -329,16 +331,18 @@ async fn a_cluster_that_another_manager_initialised_is_foreign() {
     let initialize = read(&store).await.expect("a view").initialize.expect("an owner");
     assert!(initialize.foreign);
     assert_eq!(initialize.system, Some(SystemId(7_400_000_000_000_000_000)));
-    let ours = Initialize { by: "a".into(), boot: Boot(1), system: None, foreign: false };
+    let ours = Initialize { by: "a".into(), boot: Incarnation(1), system: None, foreign: false };
     let answer = transact(&store, &[(Key::Initialize, 0)], vec![Record::Initialize(ours)]).await;
-    assert!(matches!(answer, Answer::Refused(view) if view.initialize.as_ref().is_some_and(|at| at.foreign)));
+    assert!(
+        matches!(answer, TxnResult::Refused(view) if view.initialize.as_ref().is_some_and(|at| at.foreign))
+    );
 }
 
 #[tokio::test]
 async fn our_own_claim_shows_as_an_empty_initialize_to_others() {
     let etcd = Etcd::start().await;
     let store = etcd.store();
-    let ours = Initialize { by: "a".into(), boot: Boot(1), system: None, foreign: false };
+    let ours = Initialize { by: "a".into(), boot: Incarnation(1), system: None, foreign: false };
     transact(&store, &[(Key::Initialize, 0)], vec![Record::Initialize(ours.clone())]).await;
     assert_eq!(etcd.get("initialize").await.as_deref(), Some(""));
     let revision = read(&store).await.expect("a view").revision(&Key::Initialize).0;
@@ -364,13 +368,13 @@ async fn garbage_that_would_decide_is_no_view() {
 async fn other_garbage_stops_nothing() {
     let etcd = Etcd::start().await;
     let store = etcd.store();
-    assert_eq!(news(&store).await, News::Interrupted);
+    assert_eq!(news(&store).await, WatchEvent::Interrupted);
     for key in ["pledge/b", "members/b", "switchover"] {
         etcd.put(&format!("primacy/{key}"), "{\"of\": \"a newer version\"}").await;
     }
     etcd.put("members/b", "{").await;
     transact(&store, &[(Key::Reign, 0)], vec![reign(None)]).await;
-    assert!(matches!(news(&store).await, News::Changed(..)), "no interruption");
+    assert!(matches!(news(&store).await, WatchEvent::Changed(..)), "no interruption");
     let view = read(&store).await.expect("a view");
     assert!(view.reign.is_some() && view.switchover.is_none());
     assert!(view.pledges.is_empty() && view.members.is_empty());
@@ -389,16 +393,16 @@ fn what_is_wrong_with_a_key_is_told_once() {
 async fn what_is_written_becomes_news_and_what_is_deleted_an_interruption() {
     let etcd = Etcd::start().await;
     let store = etcd.store();
-    assert_eq!(news(&store).await, News::Interrupted, "what was written before it stood is to be read");
+    assert_eq!(news(&store).await, WatchEvent::Interrupted, "what was written before it stood is to be read");
     let answer = transact(&store, &[(Key::Reign, 0)], vec![reign(None), beat()]).await;
-    let Answer::Committed(revision) = answer else { panic!("{answer:?}") };
+    let TxnResult::Committed(revision) = answer else { panic!("{answer:?}") };
     let mut expected = vec![reign(None), beat()];
-    let News::Changed(at, mut records) = news(&store).await else { panic!("no records") };
+    let WatchEvent::Changed(at, mut records) = news(&store).await else { panic!("no records") };
     expected.sort_by_key(Record::key);
     records.sort_by_key(Record::key);
     assert_eq!((at, records), (revision, expected));
     etcd.client().delete("/s/c/primacy/reign", Instant::now() + PATIENCE).await.expect("a deletion");
-    assert_eq!(news(&store).await, News::Interrupted);
+    assert_eq!(news(&store).await, WatchEvent::Interrupted);
 }
 
 #[tokio::test]
@@ -413,10 +417,10 @@ async fn a_member_that_accepts_and_never_answers_costs_one_try() {
     let begun = now();
     let first =
         store.ask(Request::Transact(Txn { compare: vec![], put: vec![beat()] }), begun + Span::millis(400));
-    assert_eq!(first.await, Response::Transact(Answer::Unknown));
+    assert_eq!(first.await, Response::Transact(TxnResult::Unknown));
     assert!(now() < begun + Span::millis(400));
     let answer = transact(&store, &[], vec![beat()]).await;
-    assert!(matches!(answer, Answer::Committed(_)), "{answer:?}");
+    assert!(matches!(answer, TxnResult::Committed(_)), "{answer:?}");
     assert!(now() < begun + Span::millis(600), "{}", now().since(begun));
 }
 
@@ -440,14 +444,17 @@ async fn what_another_etcd_says_is_no_answer() {
     for _ in 0..10 {
         client.rotate("one slow answer");
         let answer = transact(&store, &[(Key::Reign, 0)], vec![beat()]).await;
-        assert!(matches!(answer, Answer::Unknown | Answer::Committed(_)), "the stranger's view: {answer:?}");
+        assert!(
+            matches!(answer, TxnResult::Unknown | TxnResult::Committed(_)),
+            "the stranger's view: {answer:?}"
+        );
         client.rotate("one slow answer");
         let view = read(&store).await.expect("a read goes on to ours by itself");
         assert!(view.reign.is_none());
     }
     assert_eq!(stranger.get("primacy/beat").await, None);
     let answers = [transact(&store, &[], vec![beat()]).await, transact(&store, &[], vec![beat()]).await];
-    assert!(answers.iter().any(|answer| matches!(answer, Answer::Committed(_))), "{answers:?}");
+    assert!(answers.iter().any(|answer| matches!(answer, TxnResult::Committed(_))), "{answers:?}");
     assert_eq!(stranger.get("primacy/beat").await, None);
 }
 
@@ -464,7 +471,7 @@ async fn a_history_too_large_to_be_written_keeps_no_record_from_being_written() 
     let epoch =
         EpochRecord { epoch: Epoch(3), holder: "a".into(), nonce: Nonce(1), fork, checkpointed: false };
     let answer = transact(&store, &[(Key::Reign, 0)], vec![reign(None), Record::Epoch(epoch)]).await;
-    assert!(matches!(answer, Answer::Committed(_)), "{answer:?}");
+    assert!(matches!(answer, TxnResult::Committed(_)), "{answer:?}");
     let history = etcd.get("history").await.expect("a history");
     assert!(history.len() <= super::HISTORY_BYTES_MAX + 2, "{} bytes", history.len());
     assert!(history.starts_with("[[1,5,") && history.contains(",[2,7,"), "the newest are there");
@@ -512,7 +519,7 @@ async fn a_full_etcd_is_told_of_once_with_the_remedy() {
     let error = client.put("/much", "", None, Instant::now() + PATIENCE).await.expect_err("it is full");
     assert!(error.is_out_of_space(), "{error}");
     for _ in 0..5 {
-        assert_eq!(transact(&store, &[], vec![beat()]).await, Answer::Unknown);
+        assert_eq!(transact(&store, &[], vec![beat()]).await, TxnResult::Unknown);
         assert!(read(&store).await.is_some(), "it can still be read");
     }
     assert_eq!(log.count("has reached its quota"), 1);
@@ -559,10 +566,10 @@ async fn the_cluster_in_use_is_kept_for_the_next_life() {
 async fn who_only_listens_has_heard_of_the_store_all_the_same() {
     let etcd = Etcd::start().await;
     let store = etcd.store();
-    assert_eq!(news(&store).await, News::Interrupted);
+    assert_eq!(news(&store).await, WatchEvent::Interrupted);
     etcd.put("x", "").await;
     let heard = async {
-        while store.directory.look().answered == 0 {
+        while store.directory.lock().answered == 0 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

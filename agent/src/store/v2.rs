@@ -6,7 +6,7 @@
 use super::dynamic::Section;
 use crate::cli::http;
 use crate::clock::now;
-use crate::complaint::Complaint;
+use crate::complaint::LogRateLimiter;
 use anyhow::{Context, anyhow, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::FutureExt;
@@ -155,12 +155,12 @@ pub(super) struct BootstrapCheck {
     keyspace: Keyspace,
     prefix: String,
     task: RefCell<Option<JoinHandle<Result<(), String>>>>,
-    errors: Complaint,
+    errors: LogRateLimiter,
 }
 
 impl BootstrapCheck {
     pub(super) fn new(keyspace: Keyspace, prefix: String) -> BootstrapCheck {
-        BootstrapCheck { keyspace, prefix, task: RefCell::default(), errors: Complaint::default() }
+        BootstrapCheck { keyspace, prefix, task: RefCell::default(), errors: LogRateLimiter::default() }
     }
 
     /// Starts a check, or takes its result. The core repeats its claim for as long as it wants to bootstrap.

@@ -8,8 +8,8 @@ use super::dynamic::Stored;
 use super::is_of_directory;
 use super::records::{Meaning, Paths, Told, decode, revision};
 use crate::clock::unix_seconds;
-use crate::planned::Planned;
-use primacy_core::store::{Key, Leader, News, Record};
+use crate::planned::ScheduledSwitchover;
+use primacy_core::store::{Key, Leader, Record, WatchEvent};
 use primacy_etcd::{Client, Event, Events, Instant, KeyValue, Keys, Notice, Watch};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
@@ -32,13 +32,13 @@ pub(super) async fn run(client: Client, sign_of_life: Duration, teller: Teller) 
             continue;
         };
         // What the core has read by then may be older than where this watch begins.
-        if anew && teller.news.send(News::Interrupted).is_err() {
+        if anew && teller.news.send(WatchEvent::Interrupted).is_err() {
             return;
         }
         let mut follow = Follow { watch, teller: &teller, seen: &mut seen };
         let why = follow.until_it_ends(&client, sign_of_life * 2).await;
         tracing::debug!(why, "the watch was interrupted");
-        if teller.news.send(News::Interrupted).is_err() {
+        if teller.news.send(WatchEvent::Interrupted).is_err() {
             return;
         }
     }
@@ -83,7 +83,7 @@ impl Follow<'_> {
                 }
             };
             if !matches!(notice, Notice::Lost(_)) {
-                self.teller.directory.look().answered = unix_seconds();
+                self.teller.directory.lock().answered = unix_seconds();
             }
             match notice {
                 Notice::Events(events) => self.changed(events),
@@ -119,18 +119,18 @@ pub(super) struct Teller {
     pub paths: Paths,
     pub directory: Directory,
     pub told: Told,
-    pub news: UnboundedSender<News>,
+    pub news: UnboundedSender<WatchEvent>,
 }
 
 impl Teller {
     /// All that happened at one revision.
-    fn news_of(&self, at: i64, events: &[Event]) -> Vec<News> {
+    fn news_of(&self, at: i64, events: &[Event]) -> Vec<WatchEvent> {
         let mut records = Vec::new();
         let mut interrupted = false;
         for event in events {
             let meaning = self.paths.meaning(event.key());
             if is_of_directory(&meaning) {
-                see(&mut self.directory.look(), &meaning, event);
+                see(&mut self.directory.lock(), &meaning, event);
             }
             match (&meaning, event) {
                 (Meaning::Record(key), Event::Put { entry, .. }) => {
@@ -157,8 +157,8 @@ impl Teller {
                 ) => {}
             }
         }
-        let changed = (!records.is_empty()).then(|| News::Changed(revision(at), records));
-        changed.into_iter().chain(interrupted.then_some(News::Interrupted)).collect()
+        let changed = (!records.is_empty()).then(|| WatchEvent::Changed(revision(at), records));
+        changed.into_iter().chain(interrupted.then_some(WatchEvent::Interrupted)).collect()
     }
 }
 
@@ -183,7 +183,7 @@ fn see_entry(contents: &mut Contents, meaning: &Meaning, entry: &KeyValue) {
         Meaning::History => contents.see_history(&entry.value),
         Meaning::Dynamic => contents.see_dynamic(Stored::of(entry)),
         Meaning::Planned => {
-            contents.planned = Planned::of(entry);
+            contents.planned = ScheduledSwitchover::of(entry);
             contents.planned_anew.notify_one();
         }
         Meaning::Note(name) => contents.see_note(name, &entry.value),
@@ -197,7 +197,7 @@ fn see_entry(contents: &mut Contents, meaning: &Meaning, entry: &KeyValue) {
 
 /// Takes over everything that was read.
 pub fn see_all(paths: &Paths, directory: &Directory, entries: &[KeyValue]) {
-    let mut contents = directory.look();
+    let mut contents = directory.lock();
     contents.members.clear();
     contents.leader = None;
     contents.history.clear();

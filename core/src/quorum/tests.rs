@@ -16,12 +16,12 @@ fn members(set: usize) -> impl Iterator<Item = usize> {
     (0..NAMES.len()).filter(move |at| set >> at & 1 == 1)
 }
 
-fn acks(set: usize, needed: usize) -> Acks {
-    Acks { members: members(set).map(name).collect(), needed }
+fn acks(set: usize, needed: usize) -> SyncStandbys {
+    SyncStandbys { members: members(set).map(name).collect(), needed }
 }
 
 fn quorum(set: usize, acks: usize) -> Quorum {
-    Quorum { members: members(set).map(|at| (name(at), CopyId(1))).collect(), acks }
+    Quorum { members: members(set).map(|at| (name(at), DataDirId(1))).collect(), acks }
 }
 
 /// All rules over so many names: from those that promise nothing to those that need everybody.
@@ -40,11 +40,11 @@ struct State {
     has: [u8; 3],
     copy: [u8; 3],
     known: [u8; 3],
-    acks: Acks,
+    acks: SyncStandbys,
     /// How many commits there were when that came into force, or when a member was last seen to have another copy.
     since: u8,
     /// The setting is being changed to this: some sessions go by the one, some by the other.
-    changing: Option<Acks>,
+    changing: Option<SyncStandbys>,
     quorum: Quorum,
     /// A write of which the leader doesn't know whether it was or will be applied.
     writing: Option<Quorum>,
@@ -59,7 +59,7 @@ impl State {
             has: [0; 3],
             copy: [1; 3],
             known: [1; 3],
-            acks: Acks::default(),
+            acks: SyncStandbys::default(),
             since: 0,
             changing: None,
             quorum: Quorum::default(),
@@ -68,7 +68,7 @@ impl State {
     }
 
     /// How many commits may be acknowledged under this setting.
-    fn durable(&self, acks: &Acks) -> u8 {
+    fn durable(&self, acks: &SyncStandbys) -> u8 {
         let Some(last) = acks.needed.checked_sub(1) else { return self.written };
         let counted = (0..3).filter(|at| acks.members.contains(&name(*at)));
         let mut has: Vec<u8> = counted.map(|at| self.has[at]).collect();
@@ -76,7 +76,7 @@ impl State {
         has.get(last).copied().unwrap_or(0)
     }
 
-    fn acknowledge(&mut self, acks: &Acks) {
+    fn acknowledge(&mut self, acks: &SyncStandbys) {
         self.acknowledged = self.acknowledged.max(self.durable(acks));
         if acks.needed > 0 && (self.quorum.acks > 0 || self.quorum.members.is_empty()) {
             self.promised = self.acknowledged;
@@ -94,15 +94,16 @@ impl State {
 
     /// Whether members can be elected, were the leader gone now, none of whom has all that was promised.
     fn loses(&self) -> bool {
-        let listed = |at: &usize| self.quorum.members.get(&name(*at)) == Some(&CopyId(self.copy[*at].into()));
+        let listed =
+            |at: &usize| self.quorum.members.get(&name(*at)) == Some(&DataDirId(self.copy[*at].into()));
         let able = (0..3).filter(listed).fold(0, |set, at| set | 1 << at);
-        let elects = |set: &usize| set & able == *set && members(*set).count() == self.quorum.pledges();
+        let elects = |set: &usize| set & able == *set && members(*set).count() == self.quorum.seals_needed();
         (1..8_usize).filter(elects).any(|set| members(set).all(|at| self.has[at] < self.promised))
     }
 
     /// What the leader would do next.
     fn step(&self, set: usize, acks: usize) -> Option<Step> {
-        let members = members(set).map(|at| (name(at), CopyId(self.known[at].into()))).collect();
+        let members = members(set).map(|at| (name(at), DataDirId(self.known[at].into()))).collect();
         let has_all = |wanted: &Name| (0..3).any(|at| name(at) == *wanted && self.has[at] >= self.since);
         next(&self.acks, &self.quorum, &Quorum { members, acks }, &has_all)
     }
@@ -136,7 +137,7 @@ impl State {
             for mine in [&self.acks, acks].into_iter().filter(|mine| !mine.members.is_empty()) {
                 let members = self.acks.members.union(&acks.members).cloned().collect();
                 happens(&|s| {
-                    s.acknowledge(&Acks { members: BTreeSet::clone(&members), needed: mine.needed })
+                    s.acknowledge(&SyncStandbys { members: BTreeSet::clone(&members), needed: mine.needed })
                 });
             }
             happens(&|s| (s.acks, s.since, s.changing) = (acks.clone(), s.written, None));
@@ -190,7 +191,8 @@ fn settings_are_safe_just_if_all_sets_meet() {
         let of = |set: usize, size: usize| {
             (0..8_usize).filter(move |part| part & set == *part && members(*part).count() == size)
         };
-        let meet = of(asked, needed).all(|ack| of(listed, quorum.pledges()).all(|elect| ack & elect != 0));
+        let meet =
+            of(asked, needed).all(|ack| of(listed, quorum.seals_needed()).all(|elect| ack & elect != 0));
         assert_eq!(is_safe(&acks, &quorum), held == 0 || meet, "{acks:?} {quorum:?}");
     }
 }
@@ -212,7 +214,7 @@ fn what_is_wanted_comes_into_force_from_everywhere() {
             steps += 1;
             assert!(steps < 9, "{acks:?} {rule:?} never become {wanted:?}");
         }
-        assert_eq!((acks, &rule), (wanted.asks(), &wanted));
+        assert_eq!((acks, &rule), (wanted.sync_standbys(), &wanted));
         longest = longest.max(steps);
     }
     assert_eq!(longest, 3);
@@ -221,7 +223,7 @@ fn what_is_wanted_comes_into_force_from_everywhere() {
 #[test]
 fn people_read_who_is_waited_for() {
     assert_eq!(
-        (acks(0b11, 1).to_string(), Acks::default().to_string()),
+        (acks(0b11, 1).to_string(), SyncStandbys::default().to_string()),
         ("1 of a b".into(), "nobody".into())
     );
 }

@@ -1,14 +1,14 @@
 //! Stands for the lease of a holder that is gone: closes its WAL sources, publishes its position, and lets the best go first.
 
 use super::Role;
-use super::claiming::Kind;
+use super::claiming::ClaimKind;
 use crate::asking::Watched;
 use crate::election::merit;
-use crate::event::Right;
+use crate::event::Eligibility;
 use crate::instance::{Instance, Op};
 use crate::node::{Node, Out, Timer};
-use crate::store::{At, Key, Pledge, Record};
-use crate::{CopyId, Event, Name, Position, Revision, Span, Time};
+use crate::store::{Key, Record, Versioned, WalSeal};
+use crate::{DataDirId, Event, Name, Position, Revision, Span, Time};
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -54,18 +54,18 @@ impl Node {
             return None;
         }
         // An operator's consent, say, doesn't count before the lapse; a silence does.
-        let Some((right, from)) = self.standing() else { return Some(Role::Standby) };
+        let Some((right, from)) = self.eligibility() else { return Some(Role::Standby) };
         if out.now < from {
             self.tell_why_not(out);
             return Some(Role::Standby);
         }
-        if right == Right::Complete {
+        if right == Eligibility::Complete {
             // By the time its sources were closed it had received WAL of a later reign.
-            return self.claim(out, Kind::Takeover(right));
+            return self.claim(out, ClaimKind::Takeover(right));
         }
         let position = self.compared(self.instance.data()?);
         let (epoch, member) = (self.view.reign.as_ref()?.epoch, self.config.me.clone());
-        let pledge = Pledge { member, epoch, held: true, position, copy: self.saved.copy };
+        let pledge = WalSeal { member, epoch, held: true, position, copy: self.saved.copy };
         if self
             .view
             .pledges
@@ -77,7 +77,7 @@ impl Node {
         }
         if self.is_allowed(epoch) {
             // Whoever consented has seen where this copy ends, and waits for no better one.
-            return self.claim(out, Kind::Takeover(Right::Consented));
+            return self.claim(out, ClaimKind::Takeover(Eligibility::Consented));
         }
         if out.now < self.turn(&candidate) || self.asking.is_some() {
             self.tell_yield(out, &pledge);
@@ -88,7 +88,7 @@ impl Node {
             return if self.config.priority == 0 || out.now < self.rests_until(&candidate) {
                 None
             } else {
-                self.claim(out, Kind::Takeover(Right::Pledged))
+                self.claim(out, ClaimKind::Takeover(Eligibility::Pledged))
             };
         }
         let behind = self.lacks(position);
@@ -96,7 +96,7 @@ impl Node {
             self.tell_too_far(out, behind);
             return None;
         }
-        self.claim(out, Kind::Takeover(Right::Listed))
+        self.claim(out, ClaimKind::Takeover(Eligibility::Listed))
     }
 
     fn tell_why_not(&self, out: &mut Out) {
@@ -107,7 +107,7 @@ impl Node {
         out.tell(if moved_on { Event::LostElection { to: holder } } else { Event::HolderIsBack { holder } });
     }
 
-    fn tell_yield(&mut self, out: &mut Out, ours: &Pledge) {
+    fn tell_yield(&mut self, out: &mut Out, ours: &WalSeal) {
         let better = self.rivals().into_iter().find(|rival| self.merit_of(rival) > self.merit_of(ours));
         let (Some(better), Role::Candidate(candidate)) = (better, &mut self.role) else { return };
         if !candidate.yields {
@@ -127,7 +127,7 @@ impl Node {
     }
 
     fn tell_lack(&mut self, out: &mut Out) {
-        let needed = self.view.rule.as_ref().map_or(0, |rule| rule.quorum.pledges());
+        let needed = self.view.rule.as_ref().map_or(0, |rule| rule.quorum.seals_needed());
         let have = self.pledges().count();
         let Role::Candidate(candidate) = &mut self.role else { return };
         if have < needed && !candidate.yields {
@@ -137,7 +137,7 @@ impl Node {
     }
 
     /// What the members of the rule have pledged for just this election.
-    fn pledges(&self) -> impl Iterator<Item = At<Pledge>> {
+    fn pledges(&self) -> impl Iterator<Item = Versioned<WalSeal>> {
         let listed = self.view.rule.iter().flat_map(|rule| &rule.quorum.members);
         // Whoever has another one by now may acknowledge commits again.
         let same = listed
@@ -146,7 +146,7 @@ impl Node {
     }
 
     /// Where commits wait for others, a pledge from before the present rule says nothing of what was acknowledged under it.
-    fn counts(&self, pledge: &At<Pledge>) -> bool {
+    fn counts(&self, pledge: &Versioned<WalSeal>) -> bool {
         self.view.rule.as_ref().is_none_or(|rule| rule.quorum.acks == 0 || pledge.revision > rule.revision)
     }
 
@@ -165,7 +165,7 @@ impl Node {
         let electors: Vec<_> = behind.map(|pledge| pledge.member.clone()).collect();
         let keys = electors.iter().flat_map(|name| [Key::Pledge(name.clone()), Key::Member(name.clone())]);
         let compared = keys.map(|key| (key.clone(), self.view.revision(&key))).collect();
-        (electors.len() >= rule.quorum.pledges()).then_some(compared)
+        (electors.len() >= rule.quorum.seals_needed()).then_some(compared)
     }
 
     /// When this candidate's turn comes: at once if it has heard from everybody who may stand and is the best; later,
@@ -177,7 +177,7 @@ impl Node {
         let patience = self.config.handover_patience.times(better) + self.backlog_delay(candidate);
         // Who has just failed to lead doesn't stand for a while, if it is there at all.
         let holder = self.view.reign.as_ref().map(|reign| &reign.holder);
-        let silent = |name: &Name, copy: &CopyId| self.heard(name, *copy).is_none() && self.is_able(name);
+        let silent = |name: &Name, copy: &DataDirId| self.heard(name, *copy).is_none() && self.is_able(name);
         if self.electors().is_some() {
             return candidate.since + patience;
         }
@@ -201,18 +201,18 @@ impl Node {
         }
     }
 
-    fn merit_of<'a>(&self, pledge: &'a Pledge) -> (Position, u32, core::cmp::Reverse<&'a Name>) {
+    fn merit_of<'a>(&self, pledge: &'a WalSeal) -> (Position, u32, core::cmp::Reverse<&'a Name>) {
         merit(pledge, self.view.members.get(&pledge.member).map_or(0, |member| member.priority))
     }
 
     /// The others that may be elected, apart from the last leader.
-    fn listed(&self) -> impl Iterator<Item = (&Name, &CopyId)> {
+    fn listed(&self) -> impl Iterator<Item = (&Name, &DataDirId)> {
         let electable = self.view.rule.iter().flat_map(|rule| rule.quorum.members.iter());
         electable.filter(|(name, _)| **name != self.config.me)
     }
 
     /// The others' positions, of just this election and of the copies that may be elected.
-    fn rivals(&self) -> Vec<At<Pledge>> {
+    fn rivals(&self) -> Vec<Versioned<WalSeal>> {
         let leader = self.leader().filter(|(name, _)| **name != self.config.me);
         self.listed().chain(leader).filter_map(|(name, copy)| self.heard(name, *copy)).collect()
     }
@@ -227,12 +227,12 @@ impl Node {
         left.map_or(missing, |left| missing.min(left.0.saturating_sub(position.lsn.0)))
     }
 
-    fn leader(&self) -> Option<(&Name, &CopyId)> {
+    fn leader(&self) -> Option<(&Name, &DataDirId)> {
         self.view.rule.as_ref().map(|rule| (&rule.leader, &rule.leader_copy))
     }
 
     /// What this copy has pledged for just this election.
-    fn heard(&self, name: &Name, copy: CopyId) -> Option<At<Pledge>> {
+    fn heard(&self, name: &Name, copy: DataDirId) -> Option<Versioned<WalSeal>> {
         let (pledge, reign) = (self.view.pledges.get(name)?, self.view.reign.as_ref()?);
         (pledge.held && pledge.epoch == reign.epoch && pledge.copy == copy).then(|| pledge.clone())
     }

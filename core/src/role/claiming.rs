@@ -5,11 +5,11 @@
 
 use super::Role;
 use crate::asking::Watched;
-use crate::event::Right;
+use crate::event::Eligibility;
 use crate::instance::Instance;
 use crate::node::{Node, Out};
 use crate::pause::{FOREVER, NEVER};
-use crate::store::{Beat, EpochRecord, Initialize, Key, Record, Reign};
+use crate::store::{EpochRecord, Heartbeat, Initialize, Key, LeaseRecord, Record};
 use crate::{Epoch, Event, Lsn, Nonce, Position, Revision, Span, Time};
 use alloc::vec;
 use alloc::vec::Vec;
@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Claim {
     /// What is asked for.
-    pub kind: Kind,
+    pub kind: ClaimKind,
     /// The reign to be.
     pub epoch: Epoch,
     /// Its mark.
@@ -35,26 +35,26 @@ pub struct Claim {
 /// What is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub enum Kind {
+pub enum ClaimKind {
     /// The first reign of a cluster.
     First,
     /// A new reign.
-    Takeover(Right),
+    Takeover(Eligibility),
     /// This node's own reign, under the new agent.
     Resume,
 }
 
 impl Node {
     /// Sends a claim and goes over to waiting for its outcome; none if no request can be sent just now.
-    pub(super) fn claim(&mut self, out: &mut Out, kind: Kind) -> Option<Role> {
+    pub(super) fn claim(&mut self, out: &mut Out, kind: ClaimKind) -> Option<Role> {
         if self.stale || self.asking.is_some() || out.now < self.ask_again {
             return None;
         }
         let position = self.instance.data()?.position;
         let electors = match kind {
-            Kind::Takeover(Right::Pledged) => self.electors()?,
+            ClaimKind::Takeover(Eligibility::Pledged) => self.electors()?,
             // Once that is withdrawn, a claim of an earlier agent that is still on its way is refused.
-            Kind::Takeover(Right::Listed | Right::Consented) => {
+            ClaimKind::Takeover(Eligibility::Listed | Eligibility::Consented) => {
                 let own = Key::Pledge(self.config.me.clone());
                 vec![(own.clone(), self.view.revision(&own))]
             }
@@ -62,14 +62,14 @@ impl Node {
         };
         let reign = self.view.reign.as_ref();
         let (epoch, nonce) = match (kind, reign) {
-            (Kind::Resume, Some(reign)) => (reign.epoch, reign.nonce),
-            (Kind::Resume | Kind::First | Kind::Takeover(_), _) => {
-                let written = if kind == Kind::First { Epoch(0) } else { position.epoch };
+            (ClaimKind::Resume, Some(reign)) => (reign.epoch, reign.nonce),
+            (ClaimKind::Resume | ClaimKind::First | ClaimKind::Takeover(_), _) => {
+                let written = if kind == ClaimKind::First { Epoch(0) } else { position.epoch };
                 let highest = self.view.epoch().max(self.saved.highest).max(written);
                 (highest.max(crate::archive::reserved(&self.view)).next(), Nonce(self.draw()))
             }
         };
-        if let Kind::Takeover(right) = kind {
+        if let ClaimKind::Takeover(right) = kind {
             out.tell(Event::Stands { epoch, right, position });
         }
         let claim = Claim { kind, epoch, nonce, sent: out.now, base: self.watched(), electors };
@@ -79,7 +79,7 @@ impl Node {
 
     fn send_claim(&mut self, out: &mut Out, claim: &Claim) {
         let ttl = self.promised_ttl(claim.kind);
-        let reign = Reign {
+        let reign = LeaseRecord {
             epoch: claim.epoch,
             holder: self.config.me.clone(),
             boot: self.boot,
@@ -89,16 +89,18 @@ impl Node {
             suspect_after: self.suspect_after(ttl),
             released: None,
         };
-        let published = self.published();
+        let published = self.published_wal_end();
         let ours = self.instance.data().map_or(Lsn(0), |data| self.compared(data).lsn);
         // Who isn't admitted in the end has moved nothing: whoever stands next may lack no more than this one might.
         let end = match claim.kind {
-            Kind::Resume => published,
-            Kind::First | Kind::Takeover(_) => published.max(ours),
+            ClaimKind::Resume => published,
+            ClaimKind::First | ClaimKind::Takeover(_) => published.max(ours),
         };
-        let mut put =
-            vec![Record::Reign(reign), Record::Beat(Beat { epoch: claim.epoch, end, mark: claim.nonce })];
-        if claim.kind != Kind::Resume {
+        let mut put = vec![
+            Record::Reign(reign),
+            Record::Beat(Heartbeat { epoch: claim.epoch, end, mark: claim.nonce }),
+        ];
+        if claim.kind != ClaimKind::Resume {
             let (holder, nonce) = (self.config.me.clone(), claim.nonce);
             put.push(Record::Epoch(EpochRecord {
                 epoch: claim.epoch,
@@ -108,7 +110,7 @@ impl Node {
                 checkpointed: false,
             }));
         }
-        if claim.kind == Kind::First {
+        if claim.kind == ClaimKind::First {
             put.extend(self.initialized());
         }
         let also: Vec<_> = claim.electors.iter().map(|(key, _)| key.clone()).chain([Key::Rule]).collect();
@@ -117,12 +119,12 @@ impl Node {
 
     /// The T of the reign to be. One that is resumed is never shortened: the guard may be armed for as long as the
     /// agent before was promised. Its holder then counts on less than others wait for (hazard A54).
-    fn promised_ttl(&self, kind: Kind) -> Span {
+    fn promised_ttl(&self, kind: ClaimKind) -> Span {
         match (kind, &self.view.reign) {
             // As in a pause, whatever the store says: it may have been restored meanwhile.
-            (Kind::Resume, _) if self.armed.is_some_and(|(_, until)| until == NEVER) => FOREVER,
-            (Kind::Resume, Some(reign)) => reign.ttl.max(self.config.ttl),
-            (Kind::Resume | Kind::First | Kind::Takeover(_), _) => self.config.ttl,
+            (ClaimKind::Resume, _) if self.armed.is_some_and(|(_, until)| until == NEVER) => FOREVER,
+            (ClaimKind::Resume, Some(reign)) => reign.ttl.max(self.config.ttl),
+            (ClaimKind::Resume | ClaimKind::First | ClaimKind::Takeover(_), _) => self.config.ttl,
         }
     }
 
@@ -170,7 +172,7 @@ impl Node {
     /// Whether nothing came in the way of resuming but the last beat of the agent before: the reign is still as it was.
     fn is_late_beat(&self, claim: &Claim) -> bool {
         let same = self.view.reign == claim.base.reign;
-        claim.kind == Kind::Resume && same && self.frozen.is_none()
+        claim.kind == ClaimKind::Resume && same && self.frozen.is_none()
     }
 
     /// Whether the store shows this claim as applied. A reign that is resumed looks the same before, so it must also
@@ -184,14 +186,14 @@ impl Node {
     /// A claim that turns out to be won only after its fence is worth nothing: this node then stands anew.
     fn won(&mut self, out: &mut Out, claim: &Claim) -> Role {
         self.saved.highest = self.saved.highest.max(claim.epoch);
-        if out.now + self.config.stop_budget >= claim.sent + self.config.authority() {
+        if out.now + self.config.stop_budget >= claim.sent + self.config.lease_duration() {
             out.tell(Event::LostLease { to: None });
             return Role::Standby;
         }
         self.begin_lease(out, claim.epoch, claim.nonce, claim.sent);
         match claim.kind {
-            Kind::Resume => out.tell(Event::Resumed { epoch: claim.epoch }),
-            Kind::First | Kind::Takeover(_) => {
+            ClaimKind::Resume => out.tell(Event::Resumed { epoch: claim.epoch }),
+            ClaimKind::First | ClaimKind::Takeover(_) => {
                 let fence_in = self.fence().unwrap_or_default().since(out.now);
                 out.tell(Event::Took { epoch: claim.epoch, fence_in });
             }

@@ -9,9 +9,9 @@ use crate::{Event, Name};
 /// See the [module](self).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Leaving {
+pub struct Demoting {
     /// Why it stops.
-    pub(crate) why: Why,
+    pub(crate) why: DemotionReason,
     /// A kill didn't come to its end: nobody knows what still runs. No beat keeps the lease from lapsing from then on.
     pub(crate) unsure: bool,
 }
@@ -19,7 +19,7 @@ pub struct Leaving {
 /// Why a holder stops its PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub enum Why {
+pub enum DemotionReason {
     /// No beat was confirmed for too long: an orderly stop while the fence isn't near yet.
     LeaseEnds,
     /// The lease is gone.
@@ -34,11 +34,11 @@ pub enum Why {
 
 impl Node {
     /// Goes over to stopping PostgreSQL, from any role that holds a lease.
-    pub(crate) fn leave(&mut self, out: &mut Out, why: Why) {
-        if why == Why::GivenUp && matches!(self.role, Role::Promoting) {
+    pub(crate) fn leave(&mut self, out: &mut Out, why: DemotionReason) {
+        if why == DemotionReason::GivenUp && matches!(self.role, Role::Promoting) {
             self.rest_after_failure(out.now);
         }
-        self.role = Role::Leaving(Leaving { why, unsure: false });
+        self.role = Role::Leaving(Demoting { why, unsure: false });
         self.stop(out);
     }
 
@@ -47,11 +47,11 @@ impl Node {
         let Role::Leaving(leaving) = &self.role else { return };
         let orderly = match leaving.why {
             // Clients would see commits that wait for others, and that nobody acknowledges any more.
-            Why::LeaseEnds if self.is_synchronous() => false,
-            Why::LeaseEnds | Why::HandOver(_) | Why::Exit => {
+            DemotionReason::LeaseEnds if self.is_synchronous() => false,
+            DemotionReason::LeaseEnds | DemotionReason::HandOver(_) | DemotionReason::Exit => {
                 matches!(self.instance, Instance::Primary { .. }) && !self.hangs(out.now)
             }
-            Why::Lost | Why::GivenUp => false,
+            DemotionReason::Lost | DemotionReason::GivenUp => false,
         };
         self.order_instead(out, if orderly && self.lease.is_some() { Op::Stop } else { Op::Kill });
     }

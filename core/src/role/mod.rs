@@ -11,8 +11,8 @@
 //! | [`Claiming`](Role::Claiming) | asks the store for the lease |
 //! | [`Promoting`](Role::Promoting) | holds the lease, PostgreSQL isn't writable yet |
 //! | [`Primary`](Role::Primary) | holds the lease, PostgreSQL is writable |
-//! | [`Leaving`](Role::Leaving) | makes PostgreSQL stop, then gives the lease back |
-//! | [`Frozen`](Role::Frozen) | needs an operator |
+//! | [`Demoting`](Role::Leaving) | makes PostgreSQL stop, then gives the lease back |
+//! | [`NeedsOperator`](Role::Frozen) | needs an operator |
 //! | [`Stopped`](Role::Stopped) | the agent is about to exit |
 
 pub mod candidate;
@@ -24,17 +24,17 @@ mod standby;
 mod starting;
 mod vacant;
 
-use crate::event::Frozen;
+use crate::event::NeedsOperator;
 use crate::instance::{Instance, Op, UNORDERED};
 use crate::node::{Node, Out, Timer};
 use crate::orders::Blind;
-use crate::store::{EpochRecord, Initialize, Key, Record, Rule};
+use crate::store::{EpochRecord, Initialize, Key, QuorumRecord, Record};
 use crate::{Effect, Event, Name, Time};
 use alloc::vec;
 pub use candidate::Candidate;
 pub use claiming::Claim;
-pub use leaving::Leaving;
-pub use primary::Reigning;
+pub use leaving::Demoting;
+pub use primary::PrimaryState;
 
 /// See the [module](self).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -48,15 +48,15 @@ pub enum Role {
     Candidate(Candidate),
     Claiming(Claim),
     Promoting,
-    Primary(Reigning),
-    Leaving(Leaving),
-    Frozen(Frozen),
+    Primary(PrimaryState),
+    Leaving(Demoting),
+    Frozen(NeedsOperator),
     Stopped,
 }
 
 impl Role {
     /// The role's name in one word, for people and metrics.
-    pub fn word(&self) -> &'static str {
+    pub fn label(&self) -> &'static str {
         match self {
             Role::Starting => "starting",
             Role::Vacant => "vacant",
@@ -137,7 +137,7 @@ impl Node {
     /// Tells others by the store which reign it has forgotten. What any claim compares is written anew with it: one that is
     /// on its way, by somebody who doesn't know of this yet, is refused.
     fn write_down_what_was_forgotten(&mut self, out: &mut Out) {
-        let Some(Frozen::StoreWentBack { seen, .. }) = self.frozen else { return };
+        let Some(NeedsOperator::StoreWentBack { seen, .. }) = self.frozen else { return };
         if self.stale || self.view.epochs.last_key_value().is_some_and(|(known, _)| *known >= seen) {
             return;
         }
@@ -146,7 +146,7 @@ impl Node {
         let record = EpochRecord { epoch: seen, holder, nonce, fork: None, checkpointed: false };
         let mut put = vec![Record::Epoch(record)];
         match (&self.view.rule, &self.view.initialize) {
-            (Some(rule), _) => put.push(Record::Rule(Rule::clone(&rule.value))),
+            (Some(rule), _) => put.push(Record::Rule(QuorumRecord::clone(&rule.value))),
             (None, Some(founded)) => put.push(Record::Initialize(Initialize::clone(&founded.value))),
             (None, None) => {}
         }
@@ -155,7 +155,7 @@ impl Node {
 
     /// Stops a PostgreSQL that this node has no lease for, then exits.
     fn stop_and_exit(&mut self, out: &mut Out) -> Option<Role> {
-        if self.is_free_to_go() {
+        if self.may_detach() {
             return self.go(out);
         }
         match self.instance {

@@ -1,11 +1,11 @@
 //! Holds the lease, and PostgreSQL is writable.
 
 use super::Role;
-use super::leaving::Why;
+use super::leaving::DemotionReason;
 use crate::instance::{Instance, Op};
 use crate::node::{Node, Out, Timer};
 use crate::orders::{Backoff, Blind};
-use crate::store::{EpochRecord, Record, Refusal, Reign, Released, Switchover};
+use crate::store::{EpochRecord, LeaseRecord, Record, Refusal, Released, Switchover};
 use crate::{Event, Lsn, Name, Span, Time};
 use alloc::vec::Vec;
 
@@ -18,7 +18,7 @@ const CATCH_UP: Span = Span::secs(5);
 /// What a primary remembers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Reigning {
+pub struct PrimaryState {
     /// Restarts in place that weren't long ago.
     pub(crate) restarts: u8,
     /// A switchover is under way: to this member. The checkpoint before it is being written.
@@ -58,7 +58,7 @@ impl Node {
             | Instance::Incomplete
             | Instance::Foreign(_) => {
                 out.tell(Event::PrimaryGivenUp);
-                self.leave(out, Why::GivenUp);
+                self.leave(out, DemotionReason::GivenUp);
             }
         }
         None
@@ -73,7 +73,7 @@ impl Node {
     fn hand_over_what_is_down(&mut self, out: &mut Out) {
         if let Some(to) = self.wish().and_then(|wish| wish.to).filter(|_| self.is_down_in_pause()) {
             out.tell(Event::HandsOver { to: Some(to.clone()) });
-            self.leave(out, Why::HandOver(Some(to)));
+            self.leave(out, DemotionReason::HandOver(Some(to)));
         }
     }
 
@@ -91,7 +91,7 @@ impl Node {
     /// The processes died. This node still has the lease, so it may start them again on the same timeline.
     fn restart_in_place(&mut self, out: &mut Out) {
         if self.exiting && !self.starts_before_exit() {
-            return self.leave(out, Why::Exit);
+            return self.leave(out, DemotionReason::Exit);
         }
         let Role::Primary(reigning) = &self.role else { return };
         if self.lane.is_some() {
@@ -100,7 +100,7 @@ impl Node {
         let wanted = self.is_down_to_restart();
         if reigning.restarts >= self.config.restarts_max && !wanted {
             out.tell(Event::PrimaryGivenUp);
-            return self.leave(out, Why::GivenUp);
+            return self.leave(out, DemotionReason::GivenUp);
         }
         self.open(out, Op::StartInPlace);
         if let (Some(_), Role::Primary(reigning)) = (&self.lane, &mut self.role) {
@@ -135,7 +135,7 @@ impl Node {
         } else if self.restart.is_some() {
             self.stop_to_restart(out);
         } else if !self.yields_for_room(out)
-            && matches!(self.role, Role::Primary(Reigning { settled: false, .. }))
+            && matches!(self.role, Role::Primary(PrimaryState { settled: false, .. }))
         {
             self.order(out, Op::Settle);
         }
@@ -143,7 +143,7 @@ impl Node {
 
     /// Whether somebody is there to whom an operator wants it handed over.
     pub(crate) fn is_handing(&self) -> bool {
-        let begun = matches!(&self.role, Role::Primary(Reigning { handing: Some(_), .. }));
+        let begun = matches!(&self.role, Role::Primary(PrimaryState { handing: Some(_), .. }));
         begun || self.wish().is_some_and(|wish| self.target(wish.to.as_ref()).is_ok())
     }
 
@@ -225,7 +225,7 @@ impl Node {
         let first = self.config.ttl.times(6);
         self.offered = Some(Backoff::after(self.offered.take(), first, Span::MAX, out.now));
         out.tell(Event::LacksRoom { to: to.clone() });
-        self.leave(out, Why::HandOver(Some(to)));
+        self.leave(out, DemotionReason::HandOver(Some(to)));
         true
     }
 
@@ -250,7 +250,7 @@ impl Node {
         if self.exiting && handing.is_none() {
             // In a pause PostgreSQL goes on without its agent.
             if !self.is_soon_without_fence() {
-                self.leave(out, Why::Exit);
+                self.leave(out, DemotionReason::Exit);
             }
             return;
         }
@@ -263,7 +263,7 @@ impl Node {
             }
             _ => {
                 out.tell(Event::HandsOver { to: Some(to.clone()) });
-                self.leave(out, Why::HandOver(Some(to)));
+                self.leave(out, DemotionReason::HandOver(Some(to)));
             }
         }
     }
@@ -280,7 +280,7 @@ impl Node {
                     return wanted;
                 }
                 // Whoever it is about to go to stays listed.
-                if !matches!(self.role, Role::Primary(Reigning { handing: Some(_), .. })) {
+                if !matches!(self.role, Role::Primary(PrimaryState { handing: Some(_), .. })) {
                     wanted.extend(self.due_rule(lease.epoch, now).map(Record::Rule));
                 }
                 wanted.extend(self.unverified_epochs(now));
@@ -328,12 +328,12 @@ impl Node {
     }
 
     fn refused_switchover(&self) -> Option<Record> {
-        let Role::Primary(Reigning { refused: Some(refused), .. }) = &self.role else { return None };
+        let Role::Primary(PrimaryState { refused: Some(refused), .. }) = &self.role else { return None };
         (self.wish()?.to == refused.to).then(|| Record::Switchover(refused.clone()))
     }
 
     /// The reign given back, once no process of the instance is left.
-    fn release(&self, why: &Why) -> Option<Record> {
+    fn release(&self, why: &DemotionReason) -> Option<Record> {
         let reign = self.view.reign.as_ref().filter(|reign| reign.released.is_none())?;
         let end = match (&self.instance, &self.lane) {
             (Instance::Stopped { data, clean, .. }, None) => clean.then_some(data.position.lsn),
@@ -342,9 +342,9 @@ impl Node {
             (Instance::Unknown, None) if self.blind == Blind::Killed => None,
             (_, _) => return None,
         };
-        let to = if let Why::HandOver(to) = why { to.clone() } else { None };
+        let to = if let DemotionReason::HandOver(to) = why { to.clone() } else { None };
         let released = Some(Released { end, to });
-        Some(Record::Reign(Reign { released, ..Reign::clone(&reign.value) }))
+        Some(Record::Reign(LeaseRecord { released, ..LeaseRecord::clone(&reign.value) }))
     }
 
     /// Clears what an answered wish left behind.

@@ -1,7 +1,7 @@
 //! Holds the lease and makes PostgreSQL writable on the timeline of its epoch, under an armed guard.
 
-use super::leaving::Why;
-use super::{Reigning, Role};
+use super::leaving::DemotionReason;
+use super::{PrimaryState, Role};
 use crate::instance::{Failure, Instance, Op};
 use crate::node::{Node, Out};
 use crate::pause::Fence;
@@ -21,7 +21,7 @@ impl Node {
             if activated {
                 out.tell(Event::Leads { epoch, fork });
                 self.rest = None;
-                return Some(Role::Primary(Reigning::default()));
+                return Some(Role::Primary(PrimaryState::default()));
             }
             if self.exiting && self.due_rule(epoch, out.now).is_none() {
                 // It waits for standbys, which may never come.
@@ -33,7 +33,7 @@ impl Node {
         }
         if own.is_none() && self.has_no_fence() {
             // In a pause people stop and start it as they like.
-            return Some(Role::Primary(Reigning::default()));
+            return Some(Role::Primary(PrimaryState::default()));
         }
         if self.exiting && own.is_none() {
             self.exit_early(out, first);
@@ -46,11 +46,11 @@ impl Node {
             // A person was faster than the order: nobody could tell this timeline from one begun elsewhere.
             Instance::Primary { data, .. } if own.is_some() => {
                 out.tell(Event::UnorderedPromotion { position: data.position });
-                self.leave(out, Why::GivenUp);
+                self.leave(out, DemotionReason::GivenUp);
             }
             Instance::Primary { data, .. } => {
                 out.tell(Event::WrongTimeline { found: data.position.epoch, wanted: epoch });
-                self.leave(out, Why::GivenUp);
+                self.leave(out, DemotionReason::GivenUp);
             }
             Instance::Standby { .. } if !first => self.open(out, Op::Promote),
             Instance::Stopped { .. } if first && !self.saved.is_promoted_by_hand() => {
@@ -59,9 +59,9 @@ impl Node {
             Instance::Unknown => self.order(out, Op::Look),
             Instance::Standby { .. } | Instance::Stopped { .. } | Instance::Absent | Instance::Incomplete => {
                 out.tell(Event::PrimaryGivenUp);
-                self.leave(out, Why::GivenUp);
+                self.leave(out, DemotionReason::GivenUp);
             }
-            Instance::Foreign(_) => self.leave(out, Why::GivenUp),
+            Instance::Foreign(_) => self.leave(out, DemotionReason::GivenUp),
         }
         None
     }
@@ -71,7 +71,7 @@ impl Node {
             // Nobody else may take the first reign, so it isn't given back; this node's next agent resumes it.
             self.lease = None;
         }
-        self.leave(out, Why::Exit);
+        self.leave(out, DemotionReason::Exit);
     }
 
     /// Nobody comes by itself to acknowledge what this reign begins with. Who has to be rewound first needs a checkpoint.
@@ -114,7 +114,7 @@ impl Node {
         let first = self.lease.as_ref().is_some_and(|lease| self.is_first(lease.epoch));
         if *why != Failure::TooLate && !first {
             out.tell(Event::PrimaryGivenUp);
-            self.leave(out, Why::GivenUp);
+            self.leave(out, DemotionReason::GivenUp);
         }
     }
 }

@@ -1,11 +1,11 @@
 //! A member with data and without the lease: follows the primary, mends its own copy, or finds that it may stand.
 
-use super::claiming::Kind;
+use super::claiming::ClaimKind;
 use super::{Candidate, Role};
-use crate::event::Right;
-use crate::instance::{Data, Instance, Op, Order};
+use crate::event::Eligibility;
+use crate::instance::{Data, Instance, Op, Operation};
 use crate::node::{Node, Out, Timer};
-use crate::store::{Pledge, Record};
+use crate::store::{Record, WalSeal};
 use crate::{Epoch, Event, Name, Position, Time, lineage};
 use alloc::vec;
 
@@ -34,7 +34,7 @@ impl Node {
             Instance::Foreign(_) => {}
             Instance::Stopped { .. } if self.may_begin_again() && !self.stale => {
                 let due = self.begins_again_from().is_some_and(|from| out.now >= from);
-                return if due { self.claim(out, Kind::Resume) } else { None };
+                return if due { self.claim(out, ClaimKind::Resume) } else { None };
             }
             Instance::Stopped { .. } if self.is_spare() => return Some(Role::Vacant),
             Instance::Stopped { data, .. } => self.stopped(out, &data),
@@ -141,8 +141,8 @@ impl Node {
 
     fn may_be_rewound(&self, data: &Data) -> bool {
         let hopeless = self.beyond_rewinding == self.saved.copy;
-        let found = lineage::is_found(&self.view, self.view.epoch(), &self.saved, data);
-        self.config.rewind && !hopeless && found && lineage::tells_apart(&self.view, &self.saved)
+        let found = lineage::rewind_finds_divergence(&self.view, self.view.epoch(), &self.saved, data);
+        self.config.rewind && !hopeless && found && lineage::rewind_distinguishes(&self.view, &self.saved)
     }
 
     /// Gives up a copy that waits for WAL which nobody can give it any more.
@@ -165,14 +165,14 @@ impl Node {
 
     /// The member to take a copy from, and its reign, if its lease hasn't lapsed as far as this node can tell.
     pub(crate) fn living_source(&self, now: Time) -> Option<(Name, Epoch)> {
-        let reign = self.view.reign.as_ref().filter(|reign| !self.stale && now < self.lapses(reign))?;
+        let reign = self.view.reign.as_ref().filter(|reign| !self.stale && now < self.lease_expiry(reign))?;
         Some((self.source()?, reign.epoch))
     }
 
     /// Whether the copy that is there may be moved aside by this order. Asked just before it is, which may be long after it
     /// was ordered: a whole copy stays in its place once the member to take another one from is gone, if the next one has
     /// the WAL that it lacked, or if more of it would be lost than was thought.
-    pub fn may_set_aside(&self, order: &Order, now: Time) -> bool {
+    pub fn may_quarantine(&self, order: &Operation, now: Time) -> bool {
         let Some(data) = self.instance.data() else { return true };
         let still = self.is_given_up(now) || self.is_to_be_mended(now, data);
         self.is_of_another_bootstrap() || (still && self.left_elected() == order.left)
@@ -181,7 +181,8 @@ impl Node {
     /// Where this copy leaves the history of the present reign, if it does.
     pub(crate) fn left_elected(&self) -> Option<Position> {
         let (data, reign) = (self.instance.data()?, self.view.reign.as_ref()?);
-        lineage::left(&self.view, reign.epoch, &self.saved, data).filter(|left| *left < data.position)
+        lineage::divergence_point(&self.view, reign.epoch, &self.saved, data)
+            .filter(|left| *left < data.position)
     }
 
     /// Opens the source of WAL, if it isn't; a pledge about the present reign is withdrawn first.
@@ -193,7 +194,7 @@ impl Node {
             let Some(position) = self.instance.data().map(|data| data.position) else { return };
             let (member, copy) = (self.config.me.clone(), self.saved.copy);
             let epoch = known.map_or(reign.epoch, |pledge| pledge.epoch.max(reign.epoch));
-            let withdrawn = Pledge { member, epoch, held: false, position, copy };
+            let withdrawn = WalSeal { member, epoch, held: false, position, copy };
             self.ask_to_put(out, &[crate::store::Key::Reign], vec![Record::Pledge(withdrawn)]);
             return;
         }
@@ -216,23 +217,27 @@ impl Node {
         if self.stale || self.lane.is_some() {
             return None;
         }
-        let (right, from) = self.standing()?;
+        let (right, from) = self.eligibility()?;
         if out.now < from {
             return None;
         }
         // When its turn came by what the store says.
         let (_, due) = self.right()?;
         match right {
-            Right::HandedOver => self.claim(out, Kind::Takeover(right)),
-            Right::Leader | Right::Complete | Right::Listed | Right::Pledged | Right::Consented
+            Eligibility::HandedOver => self.claim(out, ClaimKind::Takeover(right)),
+            Eligibility::Leader
+            | Eligibility::Complete
+            | Eligibility::Listed
+            | Eligibility::Pledged
+            | Eligibility::Consented
                 if self.read.is_none_or(|read| read < due) =>
             {
                 // A watch may have gone silent: closing the sources of a healthy primary would be for nothing.
                 self.ask(out, crate::store::Request::Read);
                 None
             }
-            Right::Leader | Right::Complete => self.claim(out, Kind::Takeover(right)),
-            Right::Listed | Right::Pledged | Right::Consented => {
+            Eligibility::Leader | Eligibility::Complete => self.claim(out, ClaimKind::Takeover(right)),
+            Eligibility::Listed | Eligibility::Pledged | Eligibility::Consented => {
                 self.tell_lapse(out);
                 Some(Role::Candidate(Candidate::new(self, out.now)))
             }
@@ -250,7 +255,7 @@ impl Node {
     }
 
     pub(super) fn standby_timers(&self, timer: &mut dyn FnMut(Time, Timer)) {
-        let from = self.standing().map(|(_, from)| from).or_else(|| self.begins_again_from());
+        let from = self.eligibility().map(|(_, from)| from).or_else(|| self.begins_again_from());
         if let Some(from) = from {
             timer(from, Timer::Election);
         }

@@ -1,11 +1,11 @@
 //! The first look around after the agent has started.
 
 use super::Role;
-use super::claiming::Kind;
-use crate::event::Frozen;
+use super::claiming::ClaimKind;
+use crate::event::NeedsOperator;
 use crate::instance::{Instance, Op};
 use crate::node::{Node, Out};
-use crate::{CopyId, Epoch, SystemId, Time};
+use crate::{DataDirId, Epoch, SystemId, Time};
 
 impl Node {
     pub(super) fn starting(&mut self, out: &mut Out) -> Option<Role> {
@@ -20,7 +20,7 @@ impl Node {
         }
         let down = matches!(self.instance, Instance::Stopped { .. });
         if self.may_resume() && !(down && self.keeps_off()) {
-            return self.claim(out, Kind::Resume);
+            return self.claim(out, ClaimKind::Resume);
         }
         Some(Role::Standby)
     }
@@ -56,7 +56,7 @@ impl Node {
     /// Whether the data directory was made by this member and has never been part of any reign: nothing can be lost
     /// with it.
     fn is_unused(&self) -> bool {
-        self.saved.copy != CopyId(0) && self.saved.lineage.is_empty()
+        self.saved.copy != DataDirId(0) && self.saved.lineage.is_empty()
     }
 
     /// Whether the data directory was made for a bootstrap that never came to its end, and this member may still bring
@@ -69,24 +69,24 @@ impl Node {
     /// Reasons to freeze that lie in the data directory or in whose cluster this is.
     pub(super) fn find_foreign(&mut self) {
         if let Instance::Foreign(why) = self.instance {
-            self.frozen = Some(Frozen::ForeignData(why));
+            self.frozen = Some(NeedsOperator::ForeignData(why));
         }
         if self.is_unknown() {
-            self.frozen = Some(Frozen::UnknownData);
+            self.frozen = Some(NeedsOperator::UnknownData);
         }
         if self.view.initialize.as_ref().is_some_and(|initialize| initialize.foreign) {
-            self.frozen = Some(Frozen::ForeignCluster);
+            self.frozen = Some(NeedsOperator::ForeignCluster);
         }
         if let Some((ours, clusters)) = self.other_system()
             && !self.is_unused()
         {
-            self.frozen = Some(Frozen::OtherSystem { ours, clusters });
+            self.frozen = Some(NeedsOperator::OtherSystem { ours, clusters });
         }
     }
 
     /// Data that were there before any agent, where there is no cluster that they could be another copy of.
     fn is_unknown(&self) -> bool {
-        let unmarked = self.saved.copy == CopyId(0) && self.saved.lineage.is_empty();
+        let unmarked = self.saved.copy == DataDirId(0) && self.saved.lineage.is_empty();
         let never =
             self.saved.highest == Epoch(0) && self.view.reign.is_none() && self.view.epochs.is_empty();
         unmarked && never && !self.stale && self.instance.data().is_some()

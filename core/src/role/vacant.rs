@@ -2,7 +2,7 @@
 //! directory of the cluster, or copies the primary's.
 
 use super::Role;
-use super::claiming::Kind;
+use super::claiming::ClaimKind;
 use crate::instance::{Instance, Op};
 use crate::node::{Node, Out, Timer};
 use crate::store::{Initialize, Key, Record};
@@ -20,7 +20,7 @@ impl Node {
         if let Some(role) = self.held_back(out) {
             return Some(role);
         }
-        if !self.instance.runs() && (self.keeps_off() || self.yields_endless_reign(out)) {
+        if !self.instance.is_running() && (self.keeps_off() || self.yields_endless_reign(out)) {
             return None;
         }
         match self.instance {
@@ -102,7 +102,7 @@ impl Node {
             Instance::Absent => self.order(out, Op::Initdb),
             Instance::Incomplete => self.order(out, Op::SetAside),
             Instance::Unknown => self.order(out, Op::Look),
-            Instance::Stopped { .. } if !self.stale => return self.claim(out, Kind::First),
+            Instance::Stopped { .. } if !self.stale => return self.claim(out, ClaimKind::First),
             Instance::Stopped { .. } => {}
             Instance::Foreign(_) | Instance::Standby { .. } | Instance::Primary { .. } => {
                 return Some(Role::Standby);

@@ -2,8 +2,8 @@
 
 use crate::host::*;
 use primacy_core::instance::{Instance, Op};
-use primacy_core::store::{Key, News, Record, Reign, Rule, Switchover};
-use primacy_core::{Boot, Effect, Epoch, Event, Input, Nonce, Timer};
+use primacy_core::store::{Key, LeaseRecord, QuorumRecord, Record, Switchover, WatchEvent};
+use primacy_core::{Effect, Epoch, Event, Incarnation, Input, Nonce, Timer};
 
 #[test]
 fn a_beat_compares_reign_and_beat_and_says_how_far_the_wal_goes() {
@@ -164,7 +164,7 @@ fn a_refusal_for_another_records_sake_says_nothing_of_the_beats_before() {
     let refused = a.beat();
     // By somebody who knows of a later reign than the store does, say.
     let rule = a.store.rule.clone().expect("a rule");
-    a.written([Record::Rule(Rule::clone(&rule.value))]);
+    a.written([Record::Rule(QuorumRecord::clone(&rule.value))]);
     a.answer(&refused);
     assert_eq!(a.authority(), before, "the record of the beats hasn't moved: none was applied");
     let third = a.beat();
@@ -206,7 +206,7 @@ fn after_a_failed_request_what_is_to_be_written_waits_but_a_due_beat_does_not() 
     let mut a = Host::primary();
     let before = a.now;
     a.wake_at(before + ms(1_200));
-    a.input(Input::News(News::Interrupted));
+    a.input(Input::News(WatchEvent::Interrupted));
     let read = a.read();
     a.unknown(&read);
     a.news([wish(None)]);
@@ -216,7 +216,7 @@ fn after_a_failed_request_what_is_to_be_written_waits_but_a_due_beat_does_not() 
 
     let mut a = Host::primary();
     a.pass(ms(1));
-    a.input(Input::News(News::Interrupted));
+    a.input(Input::News(WatchEvent::Interrupted));
     let read = a.read();
     a.unknown(&read);
     a.news([wish(None)]);
@@ -287,7 +287,7 @@ fn a_lease_that_belongs_to_another_is_given_up_at_once() {
     a.news([Record::Reign(reign(3, "b"))]);
     assert_eq!(a.told(), [Event::LostLease { to: Some("b".into()) }]);
     assert_eq!(a.op(), Some(&Op::Kill));
-    assert_eq!(a.node.authority(), None);
+    assert_eq!(a.node.lease_deadline(), None);
 }
 
 #[test]
@@ -298,7 +298,7 @@ fn a_beat_refused_because_another_reigns_ends_the_lease() {
     a.written([Record::Reign(reign(3, "b"))]);
     a.answer(&beat);
     assert_eq!(a.told(), [Event::LostLease { to: Some("b".into()) }]);
-    assert_eq!(a.node.authority(), None);
+    assert_eq!(a.node.lease_deadline(), None);
 }
 
 #[test]
@@ -307,7 +307,7 @@ fn a_reign_is_ones_own_by_epoch_nonce_and_boot() {
     let others = [
         changed(&own, |reign| reign.epoch = Epoch(3)),
         changed(&own, |reign| reign.nonce = Nonce(reign.nonce.0 + 1)),
-        changed(&own, |reign| reign.boot = Boot(reign.boot.0 + 1)),
+        changed(&own, |reign| reign.boot = Incarnation(reign.boot.0 + 1)),
     ];
     for other in others {
         let mut a = Host::primary();
@@ -319,7 +319,7 @@ fn a_reign_is_ones_own_by_epoch_nonce_and_boot() {
     assert_eq!(a.role(), "primary");
 }
 
-fn changed(own: &Reign, change: impl Fn(&mut Reign)) -> Reign {
+fn changed(own: &LeaseRecord, change: impl Fn(&mut LeaseRecord)) -> LeaseRecord {
     let mut reign = own.clone();
     change(&mut reign);
     reign
@@ -364,6 +364,6 @@ fn a_beat_overtaken_by_one_that_was_not_answered_is_no_error_of_ours() {
     a.sees(Instance::Unknown);
     a.wake_for(Timer::Beat);
     assert_eq!(a.beat().put()[0], beat(2, 100), "as far as it was seen in the store");
-    a.input(Input::News(News::Changed(revision, vec![beat(2, 300)])));
+    a.input(Input::News(WatchEvent::Changed(revision, vec![beat(2, 300)])));
     assert_eq!(a.role(), "primary");
 }

@@ -4,8 +4,8 @@ use crate::durability::{acks, found, one, ruled, stored, streamed, until};
 use crate::host::*;
 use primacy_core::Config;
 use primacy_core::instance::{Instance, Op};
-use primacy_core::quorum::Acks;
-use primacy_core::store::{Member, Record, Rule};
+use primacy_core::quorum::SyncStandbys;
+use primacy_core::store::{Member, QuorumRecord, Record};
 
 fn chosen() -> Config {
     Config { chosen: true, ..one() }
@@ -14,22 +14,22 @@ fn chosen() -> Config {
 /// Who is chosen in the end by an `a` that finds this rule, while these stream, so many bytes behind.
 fn picks(
     config: Config,
-    before: Rule,
+    before: QuorumRecord,
     behind: &[(&str, u64)],
     members: impl IntoIterator<Item = Member>,
-) -> Rule {
-    let acknowledge = before.quorum.asks();
+) -> QuorumRecord {
+    let acknowledge = before.quorum.sync_standbys();
     picks_after(acknowledge, config, before, behind, members)
 }
 
 /// The same, while it asks for these at first.
 fn picks_after(
-    wanted: Acks,
+    wanted: SyncStandbys,
     config: Config,
-    before: Rule,
+    before: QuorumRecord,
     behind: &[(&str, u64)],
     members: impl IntoIterator<Item = Member>,
-) -> Rule {
+) -> QuorumRecord {
     let there = |end: u64, wanted| {
         let followers: Vec<_> = behind.iter().map(|(name, lag)| (*name, end - lag)).collect();
         streamed(end, &followers, wanted)
@@ -68,7 +68,8 @@ fn who_was_chosen_stays_unless_another_one_is_preferred() {
 #[test]
 fn who_was_chosen_before_a_restart_goes_on() {
     for name in ["b", "c"] {
-        let chosen_again = picks_after(Acks::nothing(), chosen(), ruled(1, &[name]), BOTH, usual());
+        let chosen_again =
+            picks_after(SyncStandbys::block_commits(), chosen(), ruled(1, &[name]), BOTH, usual());
         assert_eq!(chosen_again, ruled(1, &[name]));
     }
 }
@@ -112,7 +113,7 @@ fn who_does_not_want_to_acknowledges_nothing_in_either_mode() {
 fn a_reign_begins_with_whoever_is_there_first() {
     let mut a = Host::last_leader(chosen());
     a.settle();
-    a.sees(streamed(100, &[("c", 100)], Acks::nothing()));
+    a.sees(streamed(100, &[("c", 100)], SyncStandbys::block_commits()));
     a.settle_until("primary");
     assert_eq!(stored(&a), ruled(1, &["c"]));
     until(&mut a, |a| a.op() == Some(&Op::Require(acks(1, &["c"]))));
@@ -121,7 +122,7 @@ fn a_reign_begins_with_whoever_is_there_first() {
 /// Somebody has set what commits wait for, or rather don't.
 #[test]
 fn what_is_unsafe_is_mended_at_once() {
-    let mut a = found(one(), ruled(1, &["b"]), streamed(200, &[("b", 199)], Acks::default()));
+    let mut a = found(one(), ruled(1, &["b"]), streamed(200, &[("b", 199)], SyncStandbys::default()));
     let begun = a.now;
     until(&mut a, |a| stored(a) == ruled(0, &[]));
     assert!(a.now < begun + ms(900));
@@ -132,10 +133,10 @@ fn what_is_unsafe_is_mended_at_once() {
 fn the_rule_is_not_emptied_for_want_of_the_last_bytes() {
     let mut a = Host::last_leader(one());
     a.settle();
-    a.sees(streamed(100, &[("c", 100)], Acks::nothing()));
+    a.sees(streamed(100, &[("c", 100)], SyncStandbys::block_commits()));
     a.settle_until("primary");
     let require = a.order();
-    a.postgres = streamed(110, &[("b", 100), ("c", 109)], Acks::nothing());
+    a.postgres = streamed(110, &[("b", 100), ("c", 109)], SyncStandbys::block_commits());
     a.done(&require);
     let begun = a.now;
     until(&mut a, |a| {

@@ -1,9 +1,9 @@
 //! How a reign is taken.
 
 use crate::host::*;
-use primacy_core::event::Right;
-use primacy_core::store::{Beat, EpochRecord, Key, News, Record, Reign, Request, Txn};
-use primacy_core::{Boot, Epoch, Event, Guard, Input, Lsn, Node, Nonce, Timer};
+use primacy_core::event::Eligibility;
+use primacy_core::store::{EpochRecord, Heartbeat, Key, LeaseRecord, Record, Request, Txn, WatchEvent};
+use primacy_core::{Epoch, Event, Guard, Incarnation, Input, Lsn, Node, Nonce, Timer};
 use std::sync::Arc;
 
 /// `a`, the last leader, claims epoch 2 at once: the store still names it.
@@ -16,17 +16,17 @@ fn claiming() -> Host {
 #[test]
 fn a_claim_is_one_transaction_over_everything_it_rests_on() {
     let mut a = claiming();
-    let stands = Event::Stands { epoch: Epoch(2), right: Right::Leader, position: at(1, 100) };
+    let stands = Event::Stands { epoch: Epoch(2), right: Eligibility::Leader, position: at(1, 100) };
     assert_eq!(a.told().last(), Some(&stands));
     let keys = [Key::Reign, Key::Beat, Key::Epoch(Epoch(2)), Key::Rule];
     let compare = keys.map(|key| (key.clone(), a.store.revision(&key))).to_vec();
     let claim = a.claim();
     let nonce = claim.reign().nonce;
     let (epoch, holder, end) = (Epoch(2), primacy_core::Name::from("a"), Lsn(100));
-    let reign = Reign { boot: Boot(7), nonce, ..reign(2, "a") };
+    let reign = LeaseRecord { boot: Incarnation(7), nonce, ..reign(2, "a") };
     let put = vec![
         Record::Reign(reign),
-        Record::Beat(Beat { epoch, end, mark: nonce }),
+        Record::Beat(Heartbeat { epoch, end, mark: nonce }),
         Record::Epoch(EpochRecord { epoch, holder, nonce, fork: None, checkpointed: false }),
     ];
     assert_eq!(claim.request, Request::Transact(Txn { compare, put }));
@@ -65,7 +65,7 @@ fn no_two_claims_have_the_same_mark() {
 #[test]
 fn marks_are_drawn_from_the_boot_by_splitmix64() {
     let mut a = Host::last_leader(config("a"));
-    a.node = Node::new(Arc::new(config("a")), Boot(0), saved("a", &[1]));
+    a.node = Node::new(Arc::new(config("a")), Incarnation(0), saved("a", &[1]));
     a.asked.clear();
     a.input(Input::Guard(Guard::Idle));
     a.settle_until("claiming");
@@ -87,7 +87,7 @@ fn a_claim_won_counts_from_its_sending() {
     assert_eq!(a.authority(), claim.sent + ms(4_990));
     a.wake_for(Timer::Beat);
     assert_eq!(a.now, claim.sent + ms(1_250), "as does its next beat");
-    assert_eq!(a.node.saved().highest, Epoch(2));
+    assert_eq!(a.node.persistent_state().highest, Epoch(2));
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn a_claim_may_be_won_by_what_the_watch_says() {
     let claim = a.claim();
     let revision = a.apply(&claim).expect("applied");
     a.pass(ms(100));
-    a.input(Input::News(News::Changed(revision, claim.txn().put.clone())));
+    a.input(Input::News(WatchEvent::Changed(revision, claim.txn().put.clone())));
     assert_eq!(a.role(), "promoting");
     assert_eq!(a.authority(), claim.sent + ms(4_990));
 }
@@ -171,7 +171,7 @@ fn a_claim_is_lost_if_the_holder_beats_after_all() {
 
 #[test]
 fn a_reign_with_our_number_is_not_ours_without_our_mark_and_our_boot() {
-    let taken_over = |change: fn(&mut Reign)| {
+    let taken_over = |change: fn(&mut LeaseRecord)| {
         let mut a = claiming();
         let claim = a.claim();
         let mut reign = claim.reign().clone();
@@ -182,7 +182,7 @@ fn a_reign_with_our_number_is_not_ours_without_our_mark_and_our_boot() {
     };
     assert!(taken_over(|_| ()));
     assert!(!taken_over(|reign| reign.nonce.0 += 1));
-    assert!(!taken_over(|reign| reign.boot = Boot(8)));
+    assert!(!taken_over(|reign| reign.boot = Incarnation(8)));
     assert!(!taken_over(|reign| {
         reign.released = Some(primacy_core::store::Released { end: None, to: None });
     }));
@@ -212,12 +212,12 @@ fn a_claim_that_turns_out_to_be_won_at_its_fence_is_worth_nothing() {
     };
     let fence = START + ms(4_490);
     let just_in_time = won_at(fence - us(1));
-    assert_eq!(just_in_time.node.saved().highest, Epoch(2));
+    assert_eq!(just_in_time.node.persistent_state().highest, Epoch(2));
     assert!(just_in_time.node.lease().is_some());
     let mut late = won_at(fence);
     assert!(late.node.lease().is_none());
     assert_eq!(late.told()[0], Event::LostLease { to: None });
-    assert_eq!(late.node.saved().highest, Epoch(2), "its number is used up all the same");
+    assert_eq!(late.node.persistent_state().highest, Epoch(2), "its number is used up all the same");
     assert_eq!(late.role(), "claiming", "it stands anew");
     assert_eq!(late.claim().reign().epoch, Epoch(3));
 }
@@ -225,11 +225,11 @@ fn a_claim_that_turns_out_to_be_won_at_its_fence_is_worth_nothing() {
 #[test]
 fn a_claim_waits_for_the_request_under_way_and_after_a_failed_one() {
     let mut b = Host::standby();
-    b.input(Input::News(News::Interrupted));
+    b.input(Input::News(WatchEvent::Interrupted));
     let read = b.read();
     b.unknown(&read);
     let released = Some(primacy_core::store::Released { end: Some(Lsn(200)), to: None });
-    b.news([Record::Reign(Reign { released, ..reign(2, "a") })]);
+    b.news([Record::Reign(LeaseRecord { released, ..reign(2, "a") })]);
     let look = b.order();
     b.done(&look);
     assert_eq!(b.asked, []);

@@ -1,14 +1,14 @@
 //! Whose WAL is taken, and what is done with a copy that doesn't fit.
 
 use crate::host::*;
-use primacy_core::event::Frozen;
-use primacy_core::instance::{Data, Failure, Foreign, Instance, Op, Order, Saved};
-use primacy_core::store::{Initialize, News, Pledge, Record, Reign, Released, View};
-use primacy_core::{Boot, Config, CopyId, Epoch, Event, Guard, Input, Nonce, SystemId};
+use primacy_core::event::NeedsOperator;
+use primacy_core::instance::{Data, Failure, Foreign, Instance, Op, Operation, PersistentState};
+use primacy_core::store::{Initialize, LeaseRecord, Record, Released, View, WalSeal, WatchEvent};
+use primacy_core::{Config, DataDirId, Epoch, Event, Guard, Incarnation, Input, Nonce, SystemId};
 use std::sync::Arc;
 
 /// `b` with this copy, after its first look at a store and at its PostgreSQL; copies aren't rewound.
-fn looked(saved: Saved, store: View, postgres: Instance) -> Host {
+fn looked(saved: PersistentState, store: View, postgres: Instance) -> Host {
     Host::looked(Config { rewind: false, ..config("b") }, saved, store, postgres)
 }
 
@@ -18,7 +18,7 @@ fn not_contained() -> Event {
 }
 
 fn released() -> Record {
-    Record::Reign(Reign { released: Some(Released { end: None, to: None }), ..reign(2, "a") })
+    Record::Reign(LeaseRecord { released: Some(Released { end: None, to: None }), ..reign(2, "a") })
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn a_reign_is_in_the_lineage_before_its_first_byte_can_arrive() {
     let follow = b.order();
     assert_eq!(follow.order.op, Op::Follow("a".into()));
     assert_eq!(follow.order.saved, saved("b", &[1, 2]));
-    assert_eq!(b.node.saved(), &saved("b", &[1, 2]));
+    assert_eq!(b.node.persistent_state(), &saved("b", &[1, 2]));
     b.failed(&follow, Failure::TimedOut);
     b.pass_pause();
     assert_eq!(b.order().order.saved, saved("b", &[1, 2]), "and only once");
@@ -61,7 +61,7 @@ fn reigns_that_came_and_went_while_a_member_was_away_do_not_part_it_from_the_his
         ready: true,
         starved: false,
     });
-    assert_eq!((b.op(), b.node.saved()), (None, &saved("b", &[1, 2, 3])));
+    assert_eq!((b.op(), b.node.persistent_state()), (None, &saved("b", &[1, 2, 3])));
 }
 
 #[test]
@@ -83,19 +83,19 @@ fn a_copy_that_went_past_the_fork_is_moved_aside_and_made_anew() {
     assert_eq!(aside.order.op, Op::SetAside);
     b.input(Input::Wake);
     assert_eq!(b.told(), [], "said once");
-    assert_eq!(aside.order.saved, Saved { highest: Epoch(1), ..Saved::default() });
+    assert_eq!(aside.order.saved, PersistentState { highest: Epoch(1), ..PersistentState::default() });
     b.done(&aside);
-    assert_eq!(b.node.saved().copy, CopyId(0), "there is no copy now");
+    assert_eq!(b.node.persistent_state().copy, DataDirId(0), "there is no copy now");
     let copy = b.order();
     assert_eq!(copy.order.op, Op::Clone("a".into()));
     let new = copy.order.saved.clone();
     assert_eq!(new.lineage, [(Epoch(1), nonce_of(1)), (Epoch(2), nonce_of(2))]);
     assert_eq!(new.highest, Epoch(2));
-    assert!(new.copy != CopyId(0) && new.copy != copy_of("b"), "a copy of its own");
+    assert!(new.copy != DataDirId(0) && new.copy != copy_of("b"), "a copy of its own");
     b.done(&copy);
     b.settle();
     assert_eq!(
-        (new.pledged, b.node.saved()),
+        (new.pledged, b.node.persistent_state()),
         (Epoch(0), &new),
         "nobody else could count on what b has pledged"
     );
@@ -105,13 +105,17 @@ fn a_copy_that_went_past_the_fork_is_moved_aside_and_made_anew() {
 #[test]
 fn where_commits_wait_for_others_the_store_may_say_what_the_copy_before_had_pledged() {
     let waits = Config { acks: 1, ..config("b") };
-    let mut b = Host::looked(waits, Saved::default(), reign_of_a(2), Instance::Absent);
+    let mut b = Host::looked(waits, PersistentState::default(), reign_of_a(2), Instance::Absent);
     let copy = b.order();
     let new = copy.order.saved.clone();
     assert_eq!((&copy.order.op, new.pledged), (&Op::Clone("a".into()), Epoch(2)));
     b.done(&copy);
     b.settle();
-    assert_eq!(b.node.saved(), &Saved { pledged: Epoch(0), ..new }, "it doesn't any more");
+    assert_eq!(
+        b.node.persistent_state(),
+        &PersistentState { pledged: Epoch(0), ..new },
+        "it doesn't any more"
+    );
 }
 
 #[test]
@@ -182,13 +186,13 @@ fn a_source_that_isnt_the_present_holder_is_changed() {
 fn a_pledge_about_the_present_reign_is_withdrawn_before_wal_is_taken() {
     let asked = |held: bool, epoch: u32| {
         let mut store = reign_of_a(2);
-        write(&mut store, [Record::Pledge(Pledge { held, ..pledge("b", epoch, at(2, 150)) })]);
+        write(&mut store, [Record::Pledge(WalSeal { held, ..pledge("b", epoch, at(2, 150)) })]);
         let mut b = looked(saved("b", &[1, 2]), store, in_recovery(at(2, 150)));
         if b.op().is_some() {
             return false;
         }
         let withdrawal = b.write();
-        let withdrawn = Pledge { held: false, ..pledge("b", epoch, at(2, 150)) };
+        let withdrawn = WalSeal { held: false, ..pledge("b", epoch, at(2, 150)) };
         assert_eq!(withdrawal.txn().put, [Record::Pledge(withdrawn)]);
         b.answer(&withdrawal);
         assert_eq!(b.op(), Some(&Op::Follow("a".into())));
@@ -203,7 +207,7 @@ fn a_pledge_about_the_present_reign_is_withdrawn_before_wal_is_taken() {
 #[test]
 fn a_timeline_that_postgresql_followed_by_itself_is_learnt() {
     let b = looked(saved("b", &[1]), reign_of_a(2), in_recovery(at(2, 150)));
-    assert_eq!(b.node.saved(), &saved("b", &[1, 2]));
+    assert_eq!(b.node.persistent_state(), &saved("b", &[1, 2]));
     assert_eq!(b.op(), Some(&Op::Follow("a".into())));
 }
 
@@ -222,10 +226,14 @@ fn a_timeline_is_not_learnt_from_a_view_that_may_be_old() {
         ready: true,
         starved: false,
     });
-    assert_eq!(b.node.saved(), &saved("b", &[1, 2]));
+    assert_eq!(b.node.persistent_state(), &saved("b", &[1, 2]));
     let read = b.read();
     b.answer(&read);
-    assert_eq!(b.node.saved(), &saved("b", &[1, 2, 3]), "WAL of an epoch it hasn't heard of: it asks first");
+    assert_eq!(
+        b.node.persistent_state(),
+        &saved("b", &[1, 2, 3]),
+        "WAL of an epoch it hasn't heard of: it asks first"
+    );
 }
 
 #[test]
@@ -236,7 +244,7 @@ fn a_stopped_copy_with_wal_of_an_unheard_epoch_waits_for_the_store() {
     b.read();
     assert_eq!(b.op(), None);
     let mut b = Host::standby();
-    b.input(Input::News(News::Interrupted));
+    b.input(Input::News(WatchEvent::Interrupted));
     b.sees(stopped(at(2, 200)));
     assert_eq!(b.op(), Some(&Op::StartStandby), "one whose epoch is known has not to");
 }
@@ -260,16 +268,16 @@ fn what_is_writable_without_the_lease_is_killed() {
 fn a_copy_promoted_by_hand_is_marked_for_good_and_replaced_if_there_is_a_primary() {
     let mut b = Host::standby();
     b.sees(writable(at(3, 210), &[]));
-    assert_eq!(b.node.saved().lineage.last(), Some(&(Epoch(3), Nonce(0))));
-    assert_eq!(b.node.needs_operator(), Some(Frozen::PromotedByHand));
+    assert_eq!(b.node.persistent_state().lineage.last(), Some(&(Epoch(3), Nonce(0))));
+    assert_eq!(b.node.needs_operator(), Some(NeedsOperator::PromotedByHand));
     b.settle();
     assert_eq!(b.node.needs_operator(), None);
-    assert_ne!(b.node.saved().copy, copy_of("b"), "a new copy");
+    assert_ne!(b.node.persistent_state().copy, copy_of("b"), "a new copy");
 }
 
 #[test]
 fn a_copy_promoted_by_hand_is_replaced_though_it_lost_all_it_had_written_since() {
-    let past = Saved {
+    let past = PersistentState {
         lineage: vec![(Epoch(1), nonce_of(1)), (Epoch(2), nonce_of(2)), (Epoch(3), Nonce(0))],
         ..saved("b", &[1])
     };
@@ -277,7 +285,7 @@ fn a_copy_promoted_by_hand_is_replaced_though_it_lost_all_it_had_written_since()
     b.begin();
     b.settle();
     assert_eq!(b.node.needs_operator(), None);
-    assert_ne!(b.node.saved().copy, copy_of("b"), "a new copy");
+    assert_ne!(b.node.persistent_state().copy, copy_of("b"), "a new copy");
 }
 
 #[test]
@@ -286,10 +294,10 @@ fn a_copy_promoted_by_hand_that_nobody_replaces_stays_down() {
     write(&mut store, [released()]);
     let mut b = Host::new(config("b"), saved("b", &[1, 2]), store, by_hand(false));
     b.begin();
-    assert!(!b.postgres.runs());
+    assert!(!b.postgres.is_running());
     assert_eq!(
         b.node.needs_operator(),
-        Some(Frozen::PromotedByHand),
+        Some(NeedsOperator::PromotedByHand),
         "it may be the only one that goes so far"
     );
 }
@@ -308,8 +316,8 @@ fn a_missing_signal_file_betrays_a_promotion_that_nobody_saw() {
 #[test]
 fn a_promotion_by_hand_is_marked_whatever_number_it_got() {
     let marks = |led: u32, lineage: &[u32], instance: Instance| {
-        let mut past = Saved { led: Epoch(led), ..saved("b", lineage) };
-        past.notice_unordered_promotion(&instance);
+        let mut past = PersistentState { led: Epoch(led), ..saved("b", lineage) };
+        past.detect_manual_promotion(&instance);
         past.lineage.iter().map(|(_, nonce)| nonce.0).collect::<Vec<_>>()
     };
     let stopped = |position| Instance::Stopped { data: data(position), clean: false, signal: false };
@@ -331,12 +339,12 @@ fn that_a_copy_is_to_lead_is_durable_before_it_does() {
 
 #[test]
 fn a_copy_that_was_to_lead_is_a_standby_like_others_once_it_has_started_as_one() {
-    let led = Saved { led: Epoch(3), ..saved("b", &[1, 2, 3]) };
+    let led = PersistentState { led: Epoch(3), ..saved("b", &[1, 2, 3]) };
     let mut store = reign_of_a(3);
     let released = Some(Released { end: None, to: None });
     write(
         &mut store,
-        [Record::Rule(rule(3, "a", &["c"])), Record::Reign(Reign { released, ..reign(3, "a") })],
+        [Record::Rule(rule(3, "a", &["c"])), Record::Reign(LeaseRecord { released, ..reign(3, "a") })],
     );
     let mut b = looked(led, store, stopped(at(1, 100)));
     let start = b.order();
@@ -344,20 +352,20 @@ fn a_copy_that_was_to_lead_is_a_standby_like_others_once_it_has_started_as_one()
     b.done(&start);
     b.settle();
     b.sees(Instance::Stopped { data: data(at(2, 110)), clean: false, signal: false });
-    assert_eq!(b.node.needs_operator(), Some(Frozen::PromotedByHand));
+    assert_eq!(b.node.needs_operator(), Some(NeedsOperator::PromotedByHand));
 }
 
 #[test]
 fn a_copy_that_follows_another_was_not_to_lead() {
-    let led = Saved { led: Epoch(1), ..saved("b", &[1]) };
+    let led = PersistentState { led: Epoch(1), ..saved("b", &[1]) };
     let b = looked(led, reign_of_a(2), in_recovery(at(1, 100)));
     assert_eq!(b.op(), Some(&Op::Follow("a".into())));
-    assert_eq!(b.node.saved().led, Epoch(0));
+    assert_eq!(b.node.persistent_state().led, Epoch(0));
 }
 
 #[test]
 fn a_member_without_data_copies_a_verified_holder() {
-    let mut b = looked(Saved::default(), reign_of_a(2), Instance::Absent);
+    let mut b = looked(PersistentState::default(), reign_of_a(2), Instance::Absent);
     assert_eq!(b.role(), "vacant");
     let copy = b.order();
     assert_eq!(copy.order.op, Op::Clone("a".into()));
@@ -370,15 +378,18 @@ fn a_member_without_data_copies_a_verified_holder() {
 
 #[test]
 fn a_copy_is_not_what_it_becomes_before_it_is_done() {
-    let mut b = looked(Saved::default(), reign_of_a(2), Instance::Absent);
+    let mut b = looked(PersistentState::default(), reign_of_a(2), Instance::Absent);
     let copy = b.order();
     b.postgres = Instance::Incomplete;
     b.failed(&copy, Failure::TimedOut);
-    assert_eq!(b.node.saved(), &Saved { highest: Epoch(2), ..Saved::default() });
+    assert_eq!(
+        b.node.persistent_state(),
+        &PersistentState { highest: Epoch(2), ..PersistentState::default() }
+    );
     b.pass_pause();
     assert_eq!(b.op(), Some(&Op::SetAside), "what is there is no copy");
     b.settle();
-    assert_ne!(b.node.saved().copy, copy.order.saved.copy, "each has a mark of its own");
+    assert_ne!(b.node.persistent_state().copy, copy.order.saved.copy, "each has a mark of its own");
     assert_eq!(b.role(), "standby");
 }
 
@@ -387,18 +398,18 @@ fn nobody_is_copied_whose_history_is_not_verified_or_who_has_given_it_back() {
     for record in [Record::Epoch(epoch_record(2, "a", None)), released()] {
         let mut store = reign_of_a(2);
         write(&mut store, [record]);
-        let b = looked(Saved::default(), store, Instance::Absent);
+        let b = looked(PersistentState::default(), store, Instance::Absent);
         assert_eq!((b.op(), b.node.deadline(b.now)), (None, None));
     }
 }
 
 #[test]
 fn nothing_is_copied_while_the_store_may_say_something_else() {
-    let mut b = Host::new(config("b"), Saved::default(), reign_of_a(2), Instance::Absent);
+    let mut b = Host::new(config("b"), PersistentState::default(), reign_of_a(2), Instance::Absent);
     b.input(Input::Guard(Guard::Idle));
     let (look, read) = (b.order(), b.read());
     b.answer(&read);
-    b.input(Input::News(News::Interrupted));
+    b.input(Input::News(WatchEvent::Interrupted));
     b.done(&look);
     assert_eq!((b.role(), b.op()), ("vacant", None));
     b.settle();
@@ -407,7 +418,7 @@ fn nothing_is_copied_while_the_store_may_say_something_else() {
 
 #[test]
 fn an_incomplete_directory_is_moved_aside_in_any_role() {
-    let mut b = looked(Saved::default(), reign_of_a(2), Instance::Incomplete);
+    let mut b = looked(PersistentState::default(), reign_of_a(2), Instance::Incomplete);
     assert_eq!((b.role(), b.op()), ("standby", Some(&Op::SetAside)));
     b.settle();
     assert_eq!(b.role(), "standby");
@@ -425,7 +436,7 @@ fn of_another_cluster(position: primacy_core::Position) -> Instance {
 #[test]
 fn data_of_another_cluster_is_not_touched() {
     let mut b = looked(saved("b", &[1, 2]), reign_of_a(2), of_another_cluster(at(2, 150)));
-    let why = Frozen::OtherSystem { ours: SystemId(78), clusters: SYSTEM };
+    let why = NeedsOperator::OtherSystem { ours: SystemId(78), clusters: SYSTEM };
     assert_eq!(b.told(), [Event::Froze { why }]);
     assert_eq!((b.role(), b.op()), ("frozen", None));
     assert_eq!(b.node.needs_operator(), Some(why));
@@ -433,7 +444,7 @@ fn data_of_another_cluster_is_not_touched() {
 
 #[test]
 fn a_directory_made_for_a_bootstrap_that_another_won_is_moved_aside() {
-    let made = Saved { copy: copy_of("b"), ..Saved::default() };
+    let made = PersistentState { copy: copy_of("b"), ..PersistentState::default() };
     let mut b = looked(made.clone(), reign_of_a(2), of_another_cluster(at(1, 50)));
     assert_eq!(b.op(), Some(&Op::SetAside), "nothing can be lost with it");
     b.settle();
@@ -449,22 +460,22 @@ fn a_directory_made_for_a_bootstrap_that_another_won_is_moved_aside() {
     let Instance::Stopped { data, .. } = of_another_cluster(at(1, 50)) else { unreachable!() };
     let running = Instance::Standby { data, source: None, streaming: false, ready: true, starved: false };
     assert_eq!(looked(made, reign_of_a(2), running).op(), Some(&Op::Stop), "stopped first");
-    let without_copy = looked(Saved::default(), reign_of_a(2), of_another_cluster(at(1, 50)));
+    let without_copy = looked(PersistentState::default(), reign_of_a(2), of_another_cluster(at(1, 50)));
     assert_eq!(without_copy.role(), "frozen", "nobody knows who made it");
 }
 
 #[test]
 fn a_foreign_directory_or_cluster_freezes() {
-    let mut b = looked(Saved::default(), reign_of_a(2), Instance::Foreign(Foreign::OtherVersion));
-    let why = Frozen::ForeignData(Foreign::OtherVersion);
+    let mut b = looked(PersistentState::default(), reign_of_a(2), Instance::Foreign(Foreign::OtherVersion));
+    let why = NeedsOperator::ForeignData(Foreign::OtherVersion);
     assert_eq!(b.told(), [Event::Froze { why }]);
     assert_eq!(b.op(), None);
 
     let mut store = View::default();
-    let claim = Initialize { by: "x".into(), boot: Boot(1), system: None, foreign: true };
+    let claim = Initialize { by: "x".into(), boot: Incarnation(1), system: None, foreign: true };
     write(&mut store, [Record::Initialize(claim)]);
-    let mut b = looked(Saved::default(), store, Instance::Absent);
-    assert_eq!(b.told().last(), Some(&Event::Froze { why: Frozen::ForeignCluster }));
+    let mut b = looked(PersistentState::default(), store, Instance::Absent);
+    assert_eq!(b.told().last(), Some(&Event::Froze { why: NeedsOperator::ForeignCluster }));
     assert_eq!(b.asked, []);
 }
 
@@ -473,7 +484,7 @@ fn a_member_says_of_itself_which_copy_it_has_once_it_is_settled() {
     let mut store = reign_of_a(2);
     let known = write(
         &mut store,
-        [Record::Member(primacy_core::store::Member { copy: CopyId(1), ..member("b", 1) })],
+        [Record::Member(primacy_core::store::Member { copy: DataDirId(1), ..member("b", 1) })],
     );
     let mut b = looked(saved("b", &[1, 2]), store, in_recovery(at(2, 200)));
     let write = b.write();
@@ -493,7 +504,7 @@ fn a_member_says_of_itself_which_copy_it_has_once_it_is_settled() {
 #[test]
 fn a_member_says_nothing_of_itself_while_it_stands_for_election_or_may_be_mistaken() {
     let mut b = Host::standby();
-    b.input(Input::News(News::Interrupted));
+    b.input(Input::News(WatchEvent::Interrupted));
     let read = b.read();
     b.unknown(&read);
     b.news([Record::Member(member("b", 5))]);
@@ -513,7 +524,7 @@ fn a_member_says_nothing_of_itself_while_it_stands_for_election_or_may_be_mistak
 
 #[test]
 fn a_member_that_has_no_copy_says_nothing() {
-    let b = looked(Saved::default(), reign_of_a(2), in_recovery(at(2, 200)));
+    let b = looked(PersistentState::default(), reign_of_a(2), in_recovery(at(2, 200)));
     assert_eq!((b.role(), b.asked), ("standby", vec![]));
     let mut b = looked(saved("b", &[1, 2]), reign_of_a(2), Instance::Unknown);
     b.news([Record::Member(member("b", 5))]);
@@ -541,19 +552,22 @@ fn a_copy_that_is_found_does_not_make_a_node_forget_the_highest_reign() {
     write(&mut store, [released()]);
     let mut b = looked(saved("b", &[1, 2]), store, stopped(at(1, 50)));
     let start = b.order();
-    b.durable = Saved { copy: CopyId(99), ..saved("b", &[1]) };
+    b.durable = PersistentState { copy: DataDirId(99), ..saved("b", &[1]) };
     b.failed(&start, Failure::TimedOut);
-    assert_eq!((b.node.saved().copy, b.node.saved().highest), (CopyId(99), Epoch(2)));
+    assert_eq!(
+        (b.node.persistent_state().copy, b.node.persistent_state().highest),
+        (DataDirId(99), Epoch(2))
+    );
 }
 
 #[test]
 fn what_a_node_knows_of_its_copy_is_not_undone_by_what_is_durable() {
     let mut b = Host::standby();
-    let known = b.node.saved().clone();
+    let known = b.node.persistent_state().clone();
     b.durable = saved("b", &[1]);
     assert_ne!(b.durable, known);
     b.sees(b.postgres.clone());
-    assert_eq!(*b.node.saved(), known);
+    assert_eq!(*b.node.persistent_state(), known);
 }
 
 #[test]
@@ -562,37 +576,37 @@ fn a_whole_copy_may_be_moved_aside_only_while_its_source_lives() {
     let order = b.order().order;
     assert_eq!(order.op, Op::SetAside);
     let lapse = b.now + b.node.config().ttl;
-    assert!(b.node.may_set_aside(&order, lapse - ms(1)));
-    assert!(!b.node.may_set_aside(&order, lapse), "it may be the best copy that is left");
-    let less = Order { left: None, ..order.clone() };
-    assert!(!b.node.may_set_aside(&less, b.now), "more is lost than was thought");
+    assert!(b.node.may_quarantine(&order, lapse - ms(1)));
+    assert!(!b.node.may_quarantine(&order, lapse), "it may be the best copy that is left");
+    let less = Operation { left: None, ..order.clone() };
+    assert!(!b.node.may_quarantine(&less, b.now), "more is lost than was thought");
     b.news([released()]);
-    assert!(!b.node.may_set_aside(&order, b.now), "nobody leads");
+    assert!(!b.node.may_quarantine(&order, b.now), "nobody leads");
 
     let half = looked(saved("b", &[1]), View::default(), Instance::Incomplete);
-    assert!(half.node.may_set_aside(&order, half.now), "it is no copy");
+    assert!(half.node.may_quarantine(&order, half.now), "it is no copy");
 }
 
 #[test]
 fn data_that_no_agent_has_made_are_left_alone_where_there_is_no_cluster() {
-    let mut b = looked(Saved::default(), View::default(), stopped(at(1, 100)));
+    let mut b = looked(PersistentState::default(), View::default(), stopped(at(1, 100)));
     assert_eq!(b.op(), None);
     b.settle();
     assert_eq!((b.role(), &b.postgres), ("frozen", &stopped(at(1, 100))), "nothing was done to them");
-    assert_eq!(b.node.needs_operator(), Some(Frozen::UnknownData));
+    assert_eq!(b.node.needs_operator(), Some(NeedsOperator::UnknownData));
 
-    let b = looked(Saved::default(), reign_of_a(2), stopped(at(1, 100)));
+    let b = looked(PersistentState::default(), reign_of_a(2), stopped(at(1, 100)));
     assert_eq!(b.op(), Some(&Op::SetAside), "of a cluster there is a primary to copy from");
 
-    let ours = Saved { copy: CopyId(7), ..Saved::default() };
+    let ours = PersistentState { copy: DataDirId(7), ..PersistentState::default() };
     let mut b = looked(ours, View::default(), stopped(at(1, 0)));
     b.settle();
     assert_eq!(b.node.needs_operator(), None, "made for a bootstrap");
 
     let mut forgotten = View::default();
     write(&mut forgotten, [Record::Epoch(epoch_record(3, "a", None))]);
-    let mut b = looked(Saved::default(), forgotten, stopped(at(1, 100)));
+    let mut b = looked(PersistentState::default(), forgotten, stopped(at(1, 100)));
     b.settle();
-    let went_back = Frozen::StoreWentBack { seen: Epoch(3), found: Epoch(0) };
+    let went_back = NeedsOperator::StoreWentBack { seen: Epoch(3), found: Epoch(0) };
     assert_eq!(b.node.needs_operator(), Some(went_back), "there was a cluster");
 }

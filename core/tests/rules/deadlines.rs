@@ -1,7 +1,7 @@
 //! When a node wants to be woken.
 
 use crate::host::*;
-use primacy_core::store::News;
+use primacy_core::store::WatchEvent;
 use primacy_core::{Input, Timer};
 
 /// All wake-ups ahead if nothing is answered.
@@ -45,7 +45,7 @@ fn a_standby_wakes_when_the_lease_lapses() {
 #[test]
 fn of_several_reasons_the_first_in_time_counts() {
     let mut a = Host::primary();
-    a.input(Input::News(News::Interrupted));
+    a.input(Input::News(WatchEvent::Interrupted));
     let read = a.read();
     a.unknown(&read);
     assert_eq!(a.node.deadline(a.now), Some((a.now + ms(100), Timer::Again)));

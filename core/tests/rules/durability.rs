@@ -1,30 +1,30 @@
 //! Commits that wait for other members: who has to have them, and who may lead then.
 
 use crate::host::*;
-use primacy_core::event::Right;
-use primacy_core::instance::{Failure, Instance, Op, Saved};
-use primacy_core::quorum::Acks;
-use primacy_core::store::{Key, Member, Pledge, Record, Rule};
-use primacy_core::{Command, Config, CopyId, Effect, Epoch, Event, Timer};
+use primacy_core::event::Eligibility;
+use primacy_core::instance::{Failure, Instance, Op, PersistentState};
+use primacy_core::quorum::SyncStandbys;
+use primacy_core::store::{Key, Member, QuorumRecord, Record, WalSeal};
+use primacy_core::{Command, Config, DataDirId, Effect, Epoch, Event, Timer};
 
 /// One other member has to have each commit.
 pub fn one() -> Config {
     Config { acks: 1, ..config("a") }
 }
 
-pub fn acks(needed: usize, members: &[&str]) -> Acks {
-    Acks { members: members.iter().map(|name| (*name).into()).collect(), needed }
+pub fn acks(needed: usize, members: &[&str]) -> SyncStandbys {
+    SyncStandbys { members: members.iter().map(|name| (*name).into()).collect(), needed }
 }
 
 /// The rule of `a` in epoch 2.
-pub fn ruled(acks: usize, members: &[&str]) -> Rule {
+pub fn ruled(acks: usize, members: &[&str]) -> QuorumRecord {
     let mut rule = rule(2, "a", members);
     rule.quorum.acks = acks;
     rule
 }
 
 /// What `a` finds: these stream, this far, and commits wait for that.
-pub fn streamed(end: u64, followers: &[(&str, u64)], wanted: Acks) -> Instance {
+pub fn streamed(end: u64, followers: &[(&str, u64)], wanted: SyncStandbys) -> Instance {
     let mut instance = writable(at(2, end), followers);
     if let Instance::Primary { acks, .. } = &mut instance {
         *acks = wanted;
@@ -43,31 +43,31 @@ fn promoted(config: Config) -> Host {
 /// `a` leads, and both others have each commit that one of them has acknowledged.
 fn led() -> Host {
     let mut a = promoted(one());
-    a.sees(streamed(100, &[("b", 100), ("c", 100)], Acks::nothing()));
+    a.sees(streamed(100, &[("b", 100), ("c", 100)], SyncStandbys::block_commits()));
     a.settle();
     assert_eq!(a.role(), "primary");
     a
 }
 
 /// A new agent of `a` that finds this rule, and this PostgreSQL.
-pub fn found(config: Config, rule: Rule, there: Instance) -> Host {
+pub fn found(config: Config, rule: QuorumRecord, there: Instance) -> Host {
     let mut store = reign_of_a(2);
     write(&mut store, [Record::Rule(rule)]);
     Host::looked(config, saved("a", &[1, 2]), store, there)
 }
 
-pub fn stored(host: &Host) -> Rule {
-    Rule::clone(&host.store.rule.as_ref().expect("a rule").value)
+pub fn stored(host: &Host) -> QuorumRecord {
+    QuorumRecord::clone(&host.store.rule.as_ref().expect("a rule").value)
 }
 
 #[test]
 fn nobody_is_admitted_before_others_have_what_the_reign_begins_with() {
     let mut a = promoted(one());
     assert_eq!(stored(&a).epoch, Epoch(1));
-    a.sees(streamed(100, &[("b", 99)], Acks::nothing()));
+    a.sees(streamed(100, &[("b", 99)], SyncStandbys::block_commits()));
     a.settle();
     assert_eq!(a.role(), "promoting");
-    a.sees(streamed(100, &[("b", 100)], Acks::nothing()));
+    a.sees(streamed(100, &[("b", 100)], SyncStandbys::block_commits()));
     a.settle_until("primary");
     assert_eq!(stored(&a), ruled(1, &["b"]));
     assert_eq!(a.op(), Some(&Op::Require(acks(1, &["b"]))), "only now");
@@ -82,7 +82,7 @@ fn who_waits_for_others_in_vain_goes_on_alone_unless_it_must_not() {
     a.wake_at(START + secs(1));
     a.settle();
     assert_eq!((a.role(), stored(&a)), ("primary", ruled(0, &[])));
-    assert_eq!(a.postgres, streamed(100, &[], Acks::default()).clone());
+    assert_eq!(a.postgres, streamed(100, &[], SyncStandbys::default()).clone());
 
     let mut strict = promoted(Config { strict: true, ..one() });
     strict.wake_at(START + secs(1));
@@ -94,7 +94,7 @@ fn who_waits_for_others_in_vain_goes_on_alone_unless_it_must_not() {
 #[test]
 fn before_the_admission_nobody_is_rewound_until_those_who_can_follow_have_had_time_to() {
     let says = |a: &Host| a.store.epochs[&Epoch(2)].checkpointed;
-    let checkpointed = |followers| streamed(100, followers, Acks::nothing());
+    let checkpointed = |followers| streamed(100, followers, SyncStandbys::block_commits());
     let mut a = promoted(Config { strict: true, ..one() });
     a.sees(checkpointed(&[]));
     a.wake_at(START + secs(1) - us(1));
@@ -130,17 +130,18 @@ fn whoever_goes_is_left_out_in_postgresql_first_and_in_the_rule_once_the_others_
 #[test]
 fn after_a_restart_nobody_is_let_in_before_others_have_what_the_server_began_with() {
     let restarted = |config: Config, followers: &[(&str, u64)]| {
-        let mut a = found(config, ruled(1, &["b", "c"]), streamed(120, followers, Acks::nothing()));
+        let mut a =
+            found(config, ruled(1, &["b", "c"]), streamed(120, followers, SyncStandbys::block_commits()));
         a.settle_until("primary");
         let proves = a.order();
-        assert_eq!(proves.order.op, Op::Require(Acks::nothing()));
+        assert_eq!(proves.order.op, Op::Require(SyncStandbys::block_commits()));
         a.done(&proves);
         a.settle();
         a
     };
     let mut a = restarted(one(), &[("b", 119), ("c", 100)]);
     assert_eq!((a.role(), a.node.is_primary(a.now)), ("primary", false));
-    a.sees(streamed(130, &[("b", 120), ("c", 100)], Acks::nothing()));
+    a.sees(streamed(130, &[("b", 120), ("c", 100)], SyncStandbys::block_commits()));
     let opens = a.order();
     assert_eq!(opens.order.op, Op::Require(acks(1, &["b", "c"])));
     assert!(!a.node.is_primary(a.now));
@@ -157,10 +158,10 @@ fn after_a_restart_nobody_is_let_in_before_others_have_what_the_server_began_wit
     );
 
     let asynchronous = ruled(0, &["b", "c"]);
-    let mut a = found(one(), asynchronous, streamed(120, &[], Acks::nothing()));
+    let mut a = found(one(), asynchronous, streamed(120, &[], SyncStandbys::block_commits()));
     a.settle();
     assert!(!a.node.is_primary(a.now), "b may lead, and lack it");
-    a.sees(streamed(120, &[("b", 120)], Acks::nothing()));
+    a.sees(streamed(120, &[("b", 120)], SyncStandbys::block_commits()));
     let beat = a.beat();
     assert!(beat.txn().put.contains(&Record::Rule(ruled(1, &["b", "c"]))));
     assert!(!a.node.is_primary(a.now), "c may lead until that is stored, and lack it");
@@ -176,13 +177,14 @@ fn after_a_restart_nobody_is_let_in_before_others_have_what_the_server_began_wit
     }
 
     for rule in [ruled(1, &["b"]), ruled(0, &[])] {
-        let mut a = found(Config { strict: true, ..one() }, rule, streamed(120, &[], Acks::nothing()));
+        let mut a =
+            found(Config { strict: true, ..one() }, rule, streamed(120, &[], SyncStandbys::block_commits()));
         a.settle();
         a.wake_at(START + secs(2));
-        a.sees(streamed(120, &[("c", 119)], Acks::nothing()));
+        a.sees(streamed(120, &[("c", 119)], SyncStandbys::block_commits()));
         a.settle();
         assert!(!a.node.is_primary(a.now), "nobody else has all");
-        a.sees(streamed(120, &[("c", 120)], Acks::nothing()));
+        a.sees(streamed(120, &[("c", 120)], SyncStandbys::block_commits()));
         a.settle();
         assert_eq!((a.node.is_primary(a.now), stored(&a)), (true, ruled(1, &["c"])));
     }
@@ -191,7 +193,7 @@ fn after_a_restart_nobody_is_let_in_before_others_have_what_the_server_began_wit
 #[test]
 fn clients_are_let_in_once_commits_need_nobody_any_more() {
     let off = Config { acks: 0, ..one() };
-    let mut a = found(off, ruled(0, &["b", "c"]), streamed(120, &[], Acks::nothing()));
+    let mut a = found(off, ruled(0, &["b", "c"]), streamed(120, &[], SyncStandbys::block_commits()));
     a.settle();
     assert!(a.node.is_primary(a.now));
 }
@@ -200,16 +202,16 @@ fn clients_are_let_in_once_commits_need_nobody_any_more() {
 fn commits_wait_where_strictness_is_switched_on_and_nobody_is_there() {
     for acks in [1, 2] {
         let strict = Config { strict: true, acks, ..one() };
-        let mut a = found(strict, ruled(0, &[]), streamed(100, &[], Acks::default()));
+        let mut a = found(strict, ruled(0, &[]), streamed(100, &[], SyncStandbys::default()));
         a.settle();
-        assert_eq!((a.role(), &a.postgres), ("primary", &streamed(100, &[], Acks::nothing())));
+        assert_eq!((a.role(), &a.postgres), ("primary", &streamed(100, &[], SyncStandbys::block_commits())));
     }
 }
 
 #[test]
 fn who_was_away_when_strictness_was_switched_on_may_not_lead() {
     let strict = Config { strict: true, ..one() };
-    let mut a = found(strict, ruled(0, &["b"]), streamed(100, &[], Acks::default()));
+    let mut a = found(strict, ruled(0, &["b"]), streamed(100, &[], SyncStandbys::default()));
     a.settle();
     assert_eq!(stored(&a), ruled(0, &["b"]), "it may be about to come");
     a.wake_at(START + secs(1));
@@ -220,7 +222,7 @@ fn who_was_away_when_strictness_was_switched_on_may_not_lead() {
     assert_eq!(stored(&a), ruled(1, &["b"]));
 
     let two = Config { strict: true, acks: 2, ..one() };
-    for waits in [acks(2, &["c"]), Acks::nothing()] {
+    for waits in [acks(2, &["c"]), SyncStandbys::block_commits()] {
         let mut a = found(two.clone(), ruled(0, &["b", "c"]), streamed(100, &[("c", 100)], waits.clone()));
         a.settle();
         a.wake_at(START + secs(1));
@@ -248,7 +250,7 @@ fn a_strict_primary_goes_on_waiting_for_who_has_gone() {
 fn a_member_with_another_copy_may_have_been_the_only_one_with_a_commit() {
     let mut a = led();
     a.pass(secs(1));
-    let copy = CopyId(9);
+    let copy = DataDirId(9);
     a.news([Record::Member(Member { copy, ..member("b", 1) })]);
     assert_eq!(a.op(), Some(&Op::Require(acks(1, &["b", "c"]))), "to know from where on others have all");
     assert_eq!(stored(&a), ruled(1, &["b", "c"]));
@@ -257,10 +259,10 @@ fn a_member_with_another_copy_may_have_been_the_only_one_with_a_commit() {
 #[test]
 fn a_rule_counts_on_the_copies_that_members_have_when_it_is_written() {
     let mut a = promoted(one());
-    a.sees(streamed(100, &[("b", 100)], Acks::nothing()));
+    a.sees(streamed(100, &[("b", 100)], SyncStandbys::block_commits()));
     let beat = a.beat();
     assert!(beat.txn().put.contains(&Record::Rule(ruled(1, &["b"]))));
-    a.written([Record::Member(Member { copy: CopyId(9), ..member("b", 1) })]);
+    a.written([Record::Member(Member { copy: DataDirId(9), ..member("b", 1) })]);
     a.answer(&beat);
     assert_eq!(stored(&a).epoch, Epoch(1), "refused");
 }
@@ -278,7 +280,7 @@ fn candidate(name: &str, change: impl Fn(Config) -> Config) -> Host {
     candidate_under(ruled(1, &["b", "c"]), name, change)
 }
 
-fn candidate_under(rule: Rule, name: &str, change: impl Fn(Config) -> Config) -> Host {
+fn candidate_under(rule: QuorumRecord, name: &str, change: impl Fn(Config) -> Config) -> Host {
     let mut store = reign_of_a(2);
     write(&mut store, [Record::Rule(rule)]);
     let config = change(Config { acks: 1, ..config(name) });
@@ -319,10 +321,10 @@ fn nobody_stands_before_enough_members_have_pledged() {
     }
     assert!(matches!(
         b.told()[..],
-        [Event::LacksPledges { have: 1, needed: 2 }, Event::Stands { right: Right::Pledged, .. }]
+        [Event::LacksPledges { have: 1, needed: 2 }, Event::Stands { right: Eligibility::Pledged, .. }]
     ));
     // It was withdrawn before the claim arrived.
-    b.written([Record::Pledge(Pledge { held: false, ..pledge("c", 2, at(2, 190)) })]);
+    b.written([Record::Pledge(WalSeal { held: false, ..pledge("c", 2, at(2, 190)) })]);
     b.answer(&claim);
     assert_eq!((b.role(), b.store.epoch()), ("candidate", Epoch(2)));
 }
@@ -341,7 +343,7 @@ fn who_has_enough_pledges_says_nothing_of_a_lack() {
     b.news([Record::Pledge(pledge("c", 2, at(2, 190)))]);
     let mut b = pledge_of(b);
     b.claim();
-    assert!(matches!(b.told()[..], [Event::Stands { right: Right::Pledged, .. }]));
+    assert!(matches!(b.told()[..], [Event::Stands { right: Eligibility::Pledged, .. }]));
 }
 
 #[test]
@@ -364,7 +366,7 @@ fn where_commits_wait_for_nobody_a_candidate_waits_for_positions_only() {
 #[test]
 fn a_rule_that_promises_nothing_is_written_whatever_copies_its_members_have() {
     let mut a = Host::primary();
-    a.news([Record::Member(Member { copy: CopyId(9), ..member("b", 1) })]);
+    a.news([Record::Member(Member { copy: DataDirId(9), ..member("b", 1) })]);
     a.sees(writable(at(2, 200), &[("b", 200)]));
     let beat = a.beat();
     assert!(beat.txn().put.iter().any(|record| matches!(record, Record::Rule(_))));
@@ -403,7 +405,7 @@ fn who_must_not_lead_pledges_all_the_same() {
 fn a_pledge_from_before_the_rule_does_not_count_under_it() {
     let mut b = pledged("b", |config| config);
     b.written([Record::Pledge(pledge("c", 2, at(2, 190)))]);
-    let rule = Rule::clone(&b.store.rule.as_ref().unwrap().value);
+    let rule = QuorumRecord::clone(&b.store.rule.as_ref().unwrap().value);
     b.news([Record::Rule(rule)]);
     assert!(matches!(b.write().txn().put[..], [Record::Pledge(_)]), "its own, once more");
 }
@@ -412,7 +414,7 @@ fn a_pledge_from_before_the_rule_does_not_count_under_it() {
 #[test]
 fn the_word_of_a_copy_says_nothing_of_the_next_one() {
     let mut b = pledged("b", |config| config);
-    b.news([Record::Member(Member { copy: CopyId(9), ..member("c", 1) })]);
+    b.news([Record::Member(Member { copy: DataDirId(9), ..member("c", 1) })]);
     b.news([Record::Pledge(pledge("c", 2, at(2, 190)))]);
     b.wake_at(START + secs(9));
     assert_eq!((b.role(), b.asked.len()), ("candidate", 0));
@@ -478,7 +480,8 @@ fn a_mode_that_was_switched_on_or_off_comes_into_force_under_a_primary() {
 
 #[test]
 fn the_asynchronous_rule_is_withdrawn_before_the_first_synchronous_commit() {
-    let mut a = found(one(), ruled(0, &["b", "c"]), streamed(100, &[("b", 100), ("c", 50)], Acks::default()));
+    let mut a =
+        found(one(), ruled(0, &["b", "c"]), streamed(100, &[("b", 100), ("c", 50)], SyncStandbys::default()));
     a.settle_until("primary");
     let proof = a.order();
     a.done(&proof);
@@ -494,12 +497,13 @@ fn the_asynchronous_rule_is_withdrawn_before_the_first_synchronous_commit() {
 #[test]
 fn a_standby_that_lacks_synchronous_commits_is_not_listed_in_asynchronous_mode() {
     // In the second case the agent has restarted half-way through the change.
-    for (rule, in_force) in [(ruled(1, &["b", "c"]), acks(1, &["b", "c"])), (ruled(0, &[]), Acks::default())]
+    for (rule, in_force) in
+        [(ruled(1, &["b", "c"]), acks(1, &["b", "c"])), (ruled(0, &[]), SyncStandbys::default())]
     {
         let mut a = found(config("a"), rule, streamed(150, &[("b", 150), ("c", 120)], in_force));
         a.settle();
         assert_eq!(stored(&a), ruled(0, &["b"]));
-        a.sees(streamed(190, &[("b", 190), ("c", 150)], Acks::default()));
+        a.sees(streamed(190, &[("b", 190), ("c", 150)], SyncStandbys::default()));
         a.settle();
         assert_eq!(stored(&a), ruled(0, &["b", "c"]));
     }
@@ -551,12 +555,15 @@ fn who_leads_without_the_mode_after_one_with_it_lists_nobody_who_may_lack_commit
     let strict = Config { strict: true, ..config("a") };
     let mut a = Host::new(strict, saved("a", &[1]), store, stopped(at(1, 100)));
     a.begin();
-    a.sees(streamed(100, &[("b", 50)], Acks::default()));
+    a.sees(streamed(100, &[("b", 50)], SyncStandbys::default()));
     a.settle();
     assert_eq!((a.role(), stored(&a).quorum.acks), ("promoting", 1));
     a.wake_at(START + secs(1));
     a.settle_until("primary");
-    assert_eq!((stored(&a), &a.postgres), (ruled(0, &[]), &streamed(100, &[("b", 50)], Acks::default())));
+    assert_eq!(
+        (stored(&a), &a.postgres),
+        (ruled(0, &[]), &streamed(100, &[("b", 50)], SyncStandbys::default()))
+    );
 }
 
 #[test]
@@ -564,14 +571,15 @@ fn a_server_that_was_started_otherwise_acknowledges_nothing_before_somebody_is_a
     for open in [acks(0, &[]), acks(1, &["b"])] {
         let mut a = promoted(one());
         a.sees(streamed(100, &[("b", 100)], open));
-        assert_eq!(a.op(), Some(&Op::Require(Acks::nothing())));
+        assert_eq!(a.op(), Some(&Op::Require(SyncStandbys::block_commits())));
     }
 }
 
 #[test]
 fn a_new_agent_that_finds_nobody_admitted_begins_with_a_proof() {
-    let mut a = found(one(), rule(1, "a", &["b", "c"]), streamed(200, &[("b", 200)], Acks::nothing()));
-    until(&mut a, |a| a.op() == Some(&Op::Require(Acks::nothing())));
+    let mut a =
+        found(one(), rule(1, "a", &["b", "c"]), streamed(200, &[("b", 200)], SyncStandbys::block_commits()));
+    until(&mut a, |a| a.op() == Some(&Op::Require(SyncStandbys::block_commits())));
     assert_eq!((a.role(), stored(&a).epoch), ("promoting", Epoch(1)));
     assert!(a.now < START + secs(1));
 }
@@ -599,7 +607,7 @@ fn a_switchover_to_who_has_come_back_just_now_waits_until_it_is_listed() {
     a.wake_at(START + secs(1));
     a.settle_until("primary");
     a.pass(secs(1));
-    a.sees(streamed(120, &[("b", 120)], Acks::default()));
+    a.sees(streamed(120, &[("b", 120)], SyncStandbys::default()));
     a.switchover(Some("b"));
     let Some(Op::Require(wanted)) = a.op().cloned() else { panic!("{:?}", a.op()) };
     let require = a.order();
@@ -638,7 +646,7 @@ fn a_setting_that_can_not_be_proved_keeps_nobody_from_stopping() {
 #[test]
 fn nor_from_opening_the_archive() {
     let mut a = promoted(one());
-    a.sees(streamed(100, &[("b", 100)], Acks::nothing()));
+    a.sees(streamed(100, &[("b", 100)], SyncStandbys::block_commits()));
     a.settle_until("primary");
     for _ in 0..3 {
         let require = a.order();
@@ -669,7 +677,7 @@ fn after_an_order_that_failed_what_was_in_force_is_made_sure_of_first() {
 #[test]
 fn where_two_are_wanted_one_does_only_if_no_other_comes() {
     let mut a = promoted(Config { acks: 2, ..one() });
-    a.sees(streamed(100, &[("b", 100)], Acks::nothing()));
+    a.sees(streamed(100, &[("b", 100)], SyncStandbys::block_commits()));
     a.settle();
     assert_eq!(a.role(), "promoting");
     a.wake_at(START + secs(1));
@@ -680,20 +688,20 @@ fn where_two_are_wanted_one_does_only_if_no_other_comes() {
 #[test]
 fn who_followed_a_leader_that_was_never_admitted_has_all_and_needs_no_pledge() {
     let mut store = reign_of_a(2);
-    write(&mut store, [Record::Rule(Rule { epoch: Epoch(1), ..ruled(1, &["c"]) })]);
+    write(&mut store, [Record::Rule(QuorumRecord { epoch: Epoch(1), ..ruled(1, &["c"]) })]);
     let mut b = Host::new(Config { acks: 1, ..config("b") }, saved("b", &[1, 2]), store, stopped(at(2, 200)));
     b.begin();
     b.wake_at(START + secs(5));
     let read = b.read();
     b.answer(&read);
     assert_eq!(b.claim().reign().epoch, Epoch(3));
-    assert!(b.told().iter().any(|event| matches!(event, Event::Stands { right: Right::Complete, .. })));
+    assert!(b.told().iter().any(|event| matches!(event, Event::Stands { right: Eligibility::Complete, .. })));
 }
 
 #[test]
 fn what_a_candidate_received_before_its_sources_were_closed_may_be_all_there_is() {
     let mut store = reign_of_a(2);
-    write(&mut store, [Record::Rule(Rule { epoch: Epoch(1), ..ruled(1, &["b", "c"]) })]);
+    write(&mut store, [Record::Rule(QuorumRecord { epoch: Epoch(1), ..ruled(1, &["b", "c"]) })]);
     let mut b = Host::new(Config { acks: 1, ..config("b") }, saved("b", &[1, 2]), store, stopped(at(1, 100)));
     b.begin();
     b.wake_at(START + secs(5));
@@ -708,13 +716,13 @@ fn what_a_candidate_received_before_its_sources_were_closed_may_be_all_there_is(
 
 #[test]
 fn a_pledge_that_may_still_arrive_is_withdrawn_before_wal_is_taken() {
-    let saved = Saved { pledged: Epoch(2), ..saved("b", &[1, 2]) };
+    let saved = PersistentState { pledged: Epoch(2), ..saved("b", &[1, 2]) };
     let mut b = Host::looked(config("b"), saved, reign_of_a(2), in_recovery(at(2, 150)));
     assert_eq!(b.op(), None);
     let withdrawal = b.write();
     assert!(matches!(
         &withdrawal.txn().put[..],
-        [Record::Pledge(Pledge { held: false, epoch: Epoch(2), .. })]
+        [Record::Pledge(WalSeal { held: false, epoch: Epoch(2), .. })]
     ));
     let reign = (Key::Reign, b.store.revision(&Key::Reign));
     assert!(withdrawal.txn().compare.contains(&reign), "after a takeover it would come too late");
@@ -732,7 +740,7 @@ fn a_pledge_that_may_still_arrive_is_withdrawn_before_wal_is_taken() {
 #[test]
 fn a_copy_is_made_known_before_it_streams() {
     let mut store = reign_of_a(2);
-    write(&mut store, [Record::Member(Member { copy: CopyId(9), ..member("b", 1) })]);
+    write(&mut store, [Record::Member(Member { copy: DataDirId(9), ..member("b", 1) })]);
     let mut b = Host::looked(config("b"), saved("b", &[1, 2]), store, in_recovery(at(2, 150)));
     assert_eq!(b.op(), None);
     let member = b.write();

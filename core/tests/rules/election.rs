@@ -1,10 +1,12 @@
 //! Who may stand for election, from when, and who goes first.
 
 use crate::host::*;
-use primacy_core::event::Right;
-use primacy_core::instance::{Failure, Instance, Op, Saved};
-use primacy_core::store::{Answer, Beat, Key, News, Pledge, Record, Reign, Released, Request, Response, Txn};
-use primacy_core::{CopyId, Effect, Epoch, Event, Guard, Input, Lsn, Nonce, Position, Span, Time, Timer};
+use primacy_core::event::Eligibility;
+use primacy_core::instance::{Failure, Instance, Op, PersistentState};
+use primacy_core::store::{
+    Heartbeat, Key, LeaseRecord, Record, Released, Request, Response, Txn, TxnResult, WalSeal, WatchEvent,
+};
+use primacy_core::{DataDirId, Effect, Epoch, Event, Guard, Input, Lsn, Nonce, Position, Span, Time, Timer};
 use std::sync::Arc;
 
 /// The default T.
@@ -17,7 +19,7 @@ fn election_at(host: &Host) -> Option<Time> {
 /// The reign of `a` in epoch 2, given back.
 fn release(end: Option<u64>, to: Option<&str>) -> Record {
     let released = Some(Released { end: end.map(Lsn), to: to.map(Into::into) });
-    Record::Reign(Reign { released, ..reign(2, "a") })
+    Record::Reign(LeaseRecord { released, ..reign(2, "a") })
 }
 
 /// `b` at the moment when the lease of `a` has lapsed, and its own read has shown that.
@@ -69,7 +71,7 @@ fn another_reign_or_beat_at_the_same_revision_is_another_one() {
         let mut b = Host::standby();
         b.pass(secs(4));
         changes(&mut b);
-        b.input(Input::News(News::Interrupted));
+        b.input(Input::News(WatchEvent::Interrupted));
         let read = b.read();
         b.answer(&read);
         assert_eq!(election_at(&b), Some(START + secs(4) + T));
@@ -87,7 +89,7 @@ fn a_candidate_does_not_take_a_reign_for_the_one_that_has_lapsed() {
     let mut b = pledged();
     b.pass(secs(30));
     restored(&mut b);
-    b.input(Input::News(News::Interrupted));
+    b.input(Input::News(WatchEvent::Interrupted));
     assert_eq!(b.role(), "candidate");
     assert!(
         !b.asked.iter().any(|asked| asked.request != Request::Read),
@@ -120,7 +122,7 @@ fn nor_does_one_that_claims() {
 #[test]
 fn t_is_that_of_the_reign() {
     let mut b = Host::standby();
-    b.news([Record::Reign(Reign { ttl: secs(30), ..reign(2, "a") })]);
+    b.news([Record::Reign(LeaseRecord { ttl: secs(30), ..reign(2, "a") })]);
     assert_eq!(election_at(&b), Some(START + secs(30)));
 }
 
@@ -142,7 +144,7 @@ fn each_change_of_beat_or_reign_starts_the_wait_anew_from_its_sight_on() {
 fn a_lapse_is_believed_only_after_a_read_that_was_sent_after_it() {
     let mut b = Host::standby();
     b.wake_at(START + T - us(1));
-    b.input(Input::News(News::Interrupted));
+    b.input(Input::News(WatchEvent::Interrupted));
     let early = b.read();
     b.pass(us(1));
     b.answer(&early);
@@ -195,7 +197,7 @@ fn nobody_stands_without_a_right() {
     nobody(&|b| drop(b.news([Record::Rule(rule(2, "a", &["c"]))])));
     nobody(&|b| {
         let mut rule = rule(2, "a", &["b", "c"]);
-        rule.quorum.members.insert("b".into(), CopyId(1));
+        rule.quorum.members.insert("b".into(), DataDirId(1));
         b.news([Record::Rule(rule)]);
     });
     nobody(&|b| drop(b.news([Record::Epoch(epoch_record(2, "a", None))])));
@@ -214,7 +216,7 @@ fn a_listed_copy_stands_only_if_it_is_part_of_the_elected_history() {
     let past = saved("b", &[1, 2]);
     assert_eq!(given_back(past.clone()), "candidate");
     assert_eq!(
-        given_back(Saved { lineage: vec![(Epoch(1), Nonce(10)), (Epoch(2), Nonce(21))], ..past }),
+        given_back(PersistentState { lineage: vec![(Epoch(1), Nonce(10)), (Epoch(2), Nonce(21))], ..past }),
         "standby"
     );
 }
@@ -239,7 +241,7 @@ fn a_copy_promoted_by_hand_never_stands_not_even_that_of_the_leader() {
 #[test]
 fn nobody_stands_in_a_store_that_names_a_lower_epoch_than_was_seen() {
     let mut past = saved("b", &[1, 2]);
-    let known = |past: &Saved| {
+    let known = |past: &PersistentState| {
         let mut b = Host::new(config("b"), past.clone(), reign_of_a(2), in_recovery(at(2, 200)));
         b.begin();
         election_at(&b)
@@ -292,7 +294,10 @@ fn silent_candidates_are_waited_for() {
     b.wake_at(b.now + ms(400) - us(1));
     assert_eq!(b.role(), "candidate");
     b.wake_at(b.now + us(1));
-    assert_eq!(b.told(), [Event::Stands { epoch: Epoch(3), right: Right::Listed, position: at(2, 200) }]);
+    assert_eq!(
+        b.told(),
+        [Event::Stands { epoch: Epoch(3), right: Eligibility::Listed, position: at(2, 200) }]
+    );
     b.claim();
 }
 
@@ -308,7 +313,10 @@ fn the_best_claims_as_soon_as_it_has_heard_all_others() {
     let mut b = pledged();
     b.news([Record::Pledge(pledge("c", 2, at(2, 199)))]);
     assert_eq!(b.role(), "claiming");
-    assert_eq!(b.told(), [Event::Stands { epoch: Epoch(3), right: Right::Listed, position: at(2, 200) }]);
+    assert_eq!(
+        b.told(),
+        [Event::Stands { epoch: Epoch(3), right: Eligibility::Listed, position: at(2, 200) }]
+    );
 }
 
 #[test]
@@ -342,7 +350,7 @@ fn with_two_better_ones_and_a_silent_one_the_waits_add_up() {
 }
 
 /// Whether `b` at 2/200 and priority 1 lets this one go first.
-fn yields_to(rival: Pledge, priority: u32) -> bool {
+fn yields_to(rival: WalSeal, priority: u32) -> bool {
     let mut b = pledged();
     let mut member = member(rival.member.as_str(), priority);
     member.copy = rival.copy;
@@ -364,10 +372,10 @@ fn the_best_is_who_has_the_highest_timeline_then_the_longest_wal_then_priority_t
 fn only_pledges_of_just_this_election_and_of_the_listed_copy_count() {
     let best = pledge("c", 2, at(2, 999));
     assert!(yields_to(best.clone(), 1));
-    assert!(!yields_to(Pledge { epoch: Epoch(1), ..best.clone() }, 1), "of an earlier election");
-    assert!(!yields_to(Pledge { held: false, ..best.clone() }, 1), "withdrawn");
-    assert!(!yields_to(Pledge { copy: CopyId(1), ..best.clone() }, 1), "of another copy");
-    assert!(!yields_to(Pledge { member: "x".into(), ..best }, 1), "not listed");
+    assert!(!yields_to(WalSeal { epoch: Epoch(1), ..best.clone() }, 1), "of an earlier election");
+    assert!(!yields_to(WalSeal { held: false, ..best.clone() }, 1), "withdrawn");
+    assert!(!yields_to(WalSeal { copy: DataDirId(1), ..best.clone() }, 1), "of another copy");
+    assert!(!yields_to(WalSeal { member: "x".into(), ..best }, 1), "not listed");
 }
 
 #[test]
@@ -392,7 +400,7 @@ fn nobody_stands_with_wal_of_a_reign_that_nobody_knows() {
     let released = Some(Released { end: Some(Lsn(200)), to: None });
     let stands = |position, lineage: &[u32]| {
         let mut store = reign_of_a(2);
-        write(&mut store, [Record::Reign(Reign { released: released.clone(), ..reign(2, "a") })]);
+        write(&mut store, [Record::Reign(LeaseRecord { released: released.clone(), ..reign(2, "a") })]);
         let mut b = Host::looked(config("b"), saved("b", lineage), store, in_recovery(position));
         b.settle();
         b.told().iter().any(|event| matches!(event, Event::Stands { .. }))
@@ -435,7 +443,7 @@ fn what_the_leader_itself_has_lost_nobody_waits_for() {
     b.input(Input::Wake);
     assert_eq!(b.role(), "candidate", "c has some of it");
     let mut b = behind(900_000_000);
-    let of_another = Pledge { copy: CopyId(1), ..pledge("a", 2, at(2, 199)) };
+    let of_another = WalSeal { copy: DataDirId(1), ..pledge("a", 2, at(2, 199)) };
     b.news([Record::Pledge(of_another), Record::Pledge(pledge("c", 2, at(2, 199)))]);
     assert_eq!(b.role(), "candidate", "its new copy says nothing of the old one");
     let mut b = pledged();
@@ -452,7 +460,7 @@ fn what_a_holder_has_that_was_never_admitted_is_not_lost_for_its_release() {
         [
             Record::Rule(rule(2, "a", &["b", "c"])),
             Record::Epoch(epoch_record(3, "c", None)),
-            Record::Reign(Reign { released, ..reign(3, "c") }),
+            Record::Reign(LeaseRecord { released, ..reign(3, "c") }),
             beat(3, 900_000_000),
         ],
     );
@@ -510,7 +518,7 @@ fn closed_beyond(fork: Position) -> Host {
     let mut b = Host::standby();
     b.pass(secs(1));
     let released = Some(Released { end: None, to: None });
-    let reign = Record::Reign(Reign { released, ..reign(3, "c") });
+    let reign = Record::Reign(LeaseRecord { released, ..reign(3, "c") });
     b.news([
         reign,
         Record::Epoch(epoch_record(3, "c", Some(fork_of(3)))),
@@ -533,7 +541,7 @@ fn closed_beyond(fork: Position) -> Host {
 #[test]
 fn a_reign_that_came_with_the_last_wal_belongs_to_the_lineage() {
     let b = closed_beyond(fork_of(3));
-    let lineage: Vec<_> = b.node.saved().lineage.iter().map(|(epoch, _)| epoch.0).collect();
+    let lineage: Vec<_> = b.node.persistent_state().lineage.iter().map(|(epoch, _)| epoch.0).collect();
     assert_eq!(lineage, [1, 2, 3, 4]);
 }
 
@@ -550,7 +558,7 @@ fn a_candidate_gives_up_when_the_holder_is_back_and_follows_again() {
     b.news([beat(2, 200)]);
     assert_eq!(b.told(), [Event::HolderIsBack { holder: "a".into() }]);
     let withdrawal = b.write();
-    let withdrawn = Pledge { held: false, ..pledge("b", 2, at(2, 200)) };
+    let withdrawn = WalSeal { held: false, ..pledge("b", 2, at(2, 200)) };
     assert_eq!(withdrawal.txn().put, [Record::Pledge(withdrawn)]);
     assert_eq!(b.op(), None, "first it takes its word back");
     b.answer(&withdrawal);
@@ -584,10 +592,10 @@ fn a_claim_comes_after_the_answer_to_the_pledge() {
     let write = b.write();
     let revision = b.apply(&write).expect("applied");
     let ours = Record::Pledge(pledge("b", 2, at(2, 200)));
-    b.input(Input::News(News::Changed(revision, vec![ours])));
+    b.input(Input::News(WatchEvent::Changed(revision, vec![ours])));
     b.news([Record::Pledge(pledge("c", 2, at(2, 1)))]);
     assert_eq!(b.role(), "candidate", "one request at a time");
-    b.input(Input::Answered(write.id, Response::Transact(Answer::Committed(revision))));
+    b.input(Input::Answered(write.id, Response::Transact(TxnResult::Committed(revision))));
     assert_eq!(b.role(), "claiming");
 }
 
@@ -603,7 +611,7 @@ fn after_a_release_the_position_is_read_before_anything_is_concluded_from_it() {
     assert_eq!(b.role(), "claiming");
     assert!(b.told().contains(&Event::Stands {
         epoch: Epoch(3),
-        right: Right::HandedOver,
+        right: Eligibility::HandedOver,
         position: at(2, 250)
     }));
     assert_eq!(b.op(), None, "no second look");
@@ -673,7 +681,7 @@ fn the_one_it_was_handed_to_claims_in_its_turn() {
 }
 
 /// `a` at 2/200, running in recovery; it wrote the rule in force.
-fn old_leader(reign: Reign) -> Host {
+fn old_leader(reign: LeaseRecord) -> Host {
     let mut store = reign_of_a(2);
     write(&mut store, [Record::Reign(reign)]);
     let mut a = Host::looked(config("a"), saved("a", &[1, 2]), store, in_recovery(at(2, 200)));
@@ -691,7 +699,7 @@ fn the_leader_that_the_store_still_names_stands_at_once() {
 #[test]
 fn the_leader_comes_after_those_it_has_handed_over_to() {
     let released = Some(Released { end: Some(Lsn(999)), to: Some("b".into()) });
-    let mut a = old_leader(Reign { released, ..reign(2, "a") });
+    let mut a = old_leader(LeaseRecord { released, ..reign(2, "a") });
     assert_eq!(election_at(&a), Some(START + secs(2)));
     a.wake_at(START + secs(2));
     let read = a.read();
@@ -699,7 +707,7 @@ fn the_leader_comes_after_those_it_has_handed_over_to() {
     assert_eq!(a.role(), "claiming");
     assert!(a.told().contains(&Event::Stands {
         epoch: Epoch(3),
-        right: Right::Leader,
+        right: Eligibility::Leader,
         position: at(2, 200)
     }));
 }
@@ -719,7 +727,7 @@ fn the_leader_stands_again_when_its_successor_was_never_admitted() {
 #[test]
 fn the_leader_goes_first_when_its_successor_gave_up_before_it_was_admitted() {
     let released = Some(Released { end: None, to: None });
-    let given_back = Reign { released, ..reign(3, "b") };
+    let given_back = LeaseRecord { released, ..reign(3, "b") };
     assert_eq!(old_leader(given_back.clone()).role(), "claiming");
     let mut store = reign_of_a(2);
     write(&mut store, [Record::Reign(given_back)]);
@@ -793,7 +801,7 @@ fn promoted_for_nothing(lineage: &[u32]) -> Host {
     let mut store = reign_of_a(2);
     let released = Some(Released { end: None, to: None });
     write(&mut store, [Record::Rule(rule(2, "a", &["b"])), Record::Epoch(epoch_record(3, "b", None))]);
-    write(&mut store, [Record::Reign(Reign { released, ..reign(3, "b") }), beat(3, 200)]);
+    write(&mut store, [Record::Reign(LeaseRecord { released, ..reign(3, "b") }), beat(3, 200)]);
     Host::new(config("b"), saved("b", lineage), store, in_recovery(at(3, 250)))
 }
 
@@ -842,7 +850,7 @@ fn whoever_is_elected_writes_down_what_its_postgresql_had_followed_unseen() {
     let mut b = gone_on_unseen();
     b.acknowledge();
     let promote = b.order();
-    b.input(Input::News(News::Interrupted));
+    b.input(Input::News(WatchEvent::Interrupted));
     let read = b.read();
     b.done(&promote);
     let admission = b.beat();
@@ -864,7 +872,7 @@ fn nobody_stands_with_a_later_timeline_that_is_no_reign_of_its_past() {
 fn the_leader_stands_only_with_the_copy_it_led_with() {
     let mut store = reign_of_a(2);
     let mut past = rule(2, "a", &["b"]);
-    past.leader_copy = CopyId(1);
+    past.leader_copy = DataDirId(1);
     write(&mut store, [Record::Rule(past)]);
     let mut a = Host::new(config("a"), saved("a", &[1, 2]), store, in_recovery(at(2, 200)));
     a.begin();
@@ -875,7 +883,7 @@ fn the_leader_stands_only_with_the_copy_it_led_with() {
 fn a_beat_of_the_holder_is_taken_from_the_store_not_from_its_epoch() {
     let mut b = Host::standby();
     b.pass(secs(4));
-    b.news([Record::Beat(Beat { epoch: Epoch(1), end: Lsn(1), mark: Nonce(0) })]);
+    b.news([Record::Beat(Heartbeat { epoch: Epoch(1), end: Lsn(1), mark: Nonce(0) })]);
     assert_eq!(election_at(&b), Some(START + secs(4) + T), "any change of the record counts");
 }
 
@@ -885,7 +893,7 @@ fn whose_wal_came_from_elsewhere_takes_no_handover() {
     let mut store = reign_of_a(1);
     let released = Some(Released { end: Some(Lsn(200)), to: Some("b".into()) });
     write(&mut store, [Record::Epoch(epoch_record(2, "c", None)), Record::Rule(rule(2, "c", &["a", "b"]))]);
-    write(&mut store, [Record::Reign(Reign { released, ..reign(2, "c") })]);
+    write(&mut store, [Record::Reign(LeaseRecord { released, ..reign(2, "c") })]);
     let then = |lineage: &[u32]| {
         let mut b = Host::looked(config("b"), saved("b", lineage), store.clone(), in_recovery(at(2, 200)));
         let look = b.order();

@@ -2,9 +2,9 @@
 
 use crate::host::*;
 use primacy_core::effect::Reply;
-use primacy_core::event::Right;
-use primacy_core::instance::{Op, Saved};
-use primacy_core::store::{Record, Refusal, Reign, Released, Switchover, View};
+use primacy_core::event::Eligibility;
+use primacy_core::instance::{Op, PersistentState};
+use primacy_core::store::{LeaseRecord, Record, Refusal, Released, Switchover, View};
 use primacy_core::{Command, Config, Epoch, Event, Nonce, Obstacle, Timer};
 
 /// The store of `a`, whose last published end lies far beyond what `b` has, and which lists nobody.
@@ -45,7 +45,7 @@ fn a_member_that_nobody_lists_stands_by_consent_once_the_lease_has_lapsed() {
     assert!(b.now >= before + secs(5), "not before the lapse");
     b.settle();
     let stood = b.told().into_iter().find(|event| matches!(event, Event::Stands { .. }));
-    assert_eq!(stood, Some(Event::Stands { epoch: Epoch(3), right: Right::Consented, position: ours }));
+    assert_eq!(stood, Some(Event::Stands { epoch: Epoch(3), right: Eligibility::Consented, position: ours }));
     assert_eq!(b.role(), "primary");
     let replies: Vec<_> = b.replies().into_iter().map(|(_, reply)| reply).collect();
     assert_eq!(replies, [Reply::SwitchedTo("b".into())]);
@@ -98,7 +98,7 @@ fn a_consent_is_for_the_loss_that_was_known() {
 #[test]
 fn a_consent_stands_for_two_leases_where_these_are_long() {
     let mut store = nobody_listed();
-    write(&mut store, [Record::Reign(Reign { ttl: secs(15), ..reign(2, "a") })]);
+    write(&mut store, [Record::Reign(LeaseRecord { ttl: secs(15), ..reign(2, "a") })]);
     let mut b = Host::looked(config("b"), saved("b", &[1, 2]), store, in_recovery(at(2, 200)));
     b.settle();
     allow(&mut b, true);
@@ -146,14 +146,14 @@ fn a_consent_is_for_one_reign_and_one_copy() {
 
 #[test]
 fn who_can_not_lead_is_refused() {
-    let refused = |config: Config, copy: Saved| {
+    let refused = |config: Config, copy: PersistentState| {
         let mut b = Host::looked(config, copy, nobody_listed(), in_recovery(at(2, 200)));
         allow(&mut b, true) == [Reply::Refused(Refusal::NotEligible)]
     };
     let copy = saved("b", &[1, 2]);
     assert!(!refused(config("b"), copy.clone()));
     assert!(refused(Config { priority: 0, ..config("b") }, copy.clone()));
-    let foreign = Saved { lineage: vec![(Epoch(1), nonce_of(1)), (Epoch(2), Nonce(21))], ..copy };
+    let foreign = PersistentState { lineage: vec![(Epoch(1), nonce_of(1)), (Epoch(2), Nonce(21))], ..copy };
     assert!(refused(config("b"), foreign), "nobody could tell where it left");
     let mut beyond = Host::looked(config("b"), saved("b", &[1, 2]), nobody_listed(), in_recovery(at(3, 250)));
     beyond.ordered = None;
@@ -182,7 +182,7 @@ fn an_accepted_loss_outlasts_the_release_by_a_hung_leader_and_a_slow_election() 
     allow(&mut b, true);
     assert!(b.node.candidacy(0).is_some_and(|own| own.loss_accepted));
     let released = Some(Released { end: None, to: None });
-    b.news([Record::Reign(Reign { released, ..reign(2, "a") }), beat(2, 950)]);
+    b.news([Record::Reign(LeaseRecord { released, ..reign(2, "a") }), beat(2, 950)]);
     b.settle_until("candidate");
     assert_eq!(b.op(), Some(&Op::CloseSources));
     b.wake_at(b.now + secs(90));

@@ -3,12 +3,12 @@
 use crate::durability::{acks, found, one, ruled, streamed};
 use crate::host::*;
 use primacy_core::effect::Reply;
-use primacy_core::instance::{Instance, Op, Saved};
-use primacy_core::quorum::Acks;
-use primacy_core::store::{Member, Record, Reign, Released, Switchover};
+use primacy_core::instance::{Instance, Op, PersistentState};
+use primacy_core::quorum::SyncStandbys;
+use primacy_core::store::{LeaseRecord, Member, Record, Released, Switchover};
 use primacy_core::{
-    Boot, Command, Config, CopyId, Epoch, Event, Input, Lsn, Name, Node, Nonce, Plea, Promise, RequestId,
-    Span, Time, Timer,
+    Command, Config, DataDirId, Epoch, Event, FailsafeGrant, FailsafeRequest, Incarnation, Input, Lsn, Name,
+    Node, Nonce, RequestId, Span, Time, Timer,
 };
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ fn holder(acks: usize) -> Host {
 
 /// A promise of this member has come, that was asked for at this time.
 fn promises(a: &mut Host, member: &str, asked: Time) {
-    a.input(Input::Promised(Promise { member: member.into(), epoch: Epoch(2), asked }));
+    a.input(Input::Promised(FailsafeGrant { member: member.into(), epoch: Epoch(2), asked }));
 }
 
 #[test]
@@ -92,40 +92,49 @@ fn a_promise_means_nothing_if_the_mode_is_off_or_it_is_about_another_reign() {
     let mut a = holder(0);
     let before = a.authority();
     for member in ["b", "c"] {
-        a.input(Input::Promised(Promise { member: member.into(), epoch: Epoch(1), asked: a.now + secs(1) }));
+        a.input(Input::Promised(FailsafeGrant {
+            member: member.into(),
+            epoch: Epoch(1),
+            asked: a.now + secs(1),
+        }));
     }
     assert_eq!(a.authority(), before);
     let mut a = Host::primary();
     let before = a.authority();
     promises(&mut a, "b", before);
     promises(&mut a, "c", before);
-    assert_eq!((a.authority(), a.node.pleads(a.now + secs(3))), (before, None));
+    assert_eq!((a.authority(), a.node.failsafe_request(a.now + secs(3))), (before, None));
 }
 
 #[test]
 fn others_are_asked_once_a_beat_is_missing() {
     let mut a = holder(0);
     let (sent, pause) = (a.now, us(1_562_500));
-    assert_eq!(a.node.pleads(sent + pause - us(1)), None);
+    assert_eq!(a.node.failsafe_request(sent + pause - us(1)), None);
     let members = ["b", "c"].map(Name::from).to_vec();
-    let plea =
-        Plea { epoch: Epoch(2), nonce: a.node.lease().unwrap().nonce, ttl: secs(5), end: Lsn(200), members };
-    assert_eq!(a.node.pleads(sent + pause), Some(plea));
+    let plea = FailsafeRequest {
+        epoch: Epoch(2),
+        nonce: a.node.lease().unwrap().nonce,
+        ttl: secs(5),
+        end: Lsn(200),
+        members,
+    };
+    assert_eq!(a.node.failsafe_request(sent + pause), Some(plea));
     promises(&mut a, "b", sent + pause);
     promises(&mut a, "c", sent + pause);
-    assert!(a.node.lives_on_promises());
+    assert!(a.node.is_in_failsafe());
     let last = a.authority();
-    let count = |a: &Host, now: Time| a.node.promises(now).count();
+    let count = |a: &Host, now: Time| a.node.failsafe_grantors(now).count();
     assert_eq!((count(&a, last - us(1)), count(&a, last)), (2, 0));
-    assert_eq!(a.node.pleads(sent + pause + pause - us(1)), None);
-    assert!(a.node.pleads(sent + pause + pause).is_some(), "until a beat is confirmed again");
+    assert_eq!(a.node.failsafe_request(sent + pause + pause - us(1)), None);
+    assert!(a.node.failsafe_request(sent + pause + pause).is_some(), "until a beat is confirmed again");
     a.wake_at(sent + pause);
     let beat = a.beat();
     a.answer(&beat);
     a.wake_for(Timer::Beat);
     let beat = a.beat();
     a.answer(&beat);
-    assert!(!a.node.lives_on_promises());
+    assert!(!a.node.is_in_failsafe());
     assert_eq!(count(&a, a.now), 0);
 }
 
@@ -178,7 +187,7 @@ fn who_has_promised_does_not_stand_before_its_time_is_over() {
     b.wake_for(Timer::Election);
     assert_eq!(b.now, promised + secs(5));
     b.settle();
-    assert_eq!(b.node.role().word(), "candidate");
+    assert_eq!(b.node.role().label(), "candidate");
     assert!(!asks(&mut b, 2), "it stands");
 }
 
@@ -189,7 +198,7 @@ fn nobody_promises_anything_to_a_reign_that_is_over_or_is_another_one() {
     b.command(Command::Promise { epoch: Epoch(2), nonce: Nonce(1), ttl: secs(5), end: Lsn(0) });
     assert_eq!(b.replies(), [(RequestId(1), Reply::Promises(false))]);
     let released = Some(Released { end: None, to: None });
-    b.news([Record::Reign(Reign { released, ..reign(2, "a") })]);
+    b.news([Record::Reign(LeaseRecord { released, ..reign(2, "a") })]);
     assert!(!asks(&mut b, 2), "it was given back");
     assert!(!asks(&mut Host::primary(), 3), "it has a lease itself");
 }
@@ -199,7 +208,7 @@ fn a_promise_is_void_once_the_lease_is_given_back() {
     let mut b = Host::standby();
     assert!(asks(&mut b, 2));
     let released = Some(Released { end: Some(Lsn(200)), to: Some("b".into()) });
-    b.news([Record::Reign(Reign { released, ..reign(2, "a") })]);
+    b.news([Record::Reign(LeaseRecord { released, ..reign(2, "a") })]);
     b.settle();
     assert_eq!(b.store.reign.as_ref().unwrap().epoch, Epoch(3));
 }
@@ -225,7 +234,7 @@ fn who_has_pledged_promises_nothing_until_that_is_withdrawn() {
 fn who_has_not_read_the_store_may_promise() {
     let mut b = Host::new(config("b"), saved("b", &[1, 2]), reign_of_a(2), in_recovery(at(2, 200)));
     assert!(!asks(&mut b, 1) && asks(&mut b, 2));
-    let mut new = Host::new(config("b"), Saved::default(), reign_of_a(2), Instance::Absent);
+    let mut new = Host::new(config("b"), PersistentState::default(), reign_of_a(2), Instance::Absent);
     assert!(!asks(&mut new, 2), "nor what the copy before had pledged");
 }
 
@@ -233,7 +242,7 @@ fn who_has_not_read_the_store_may_promise() {
 #[test]
 fn who_has_lost_its_copy_promises_nothing_where_others_could_lead_by_its_pledge() {
     for (acks, given) in [(0, true), (1, false)] {
-        let lost = Saved { highest: Epoch(2), ..Saved::default() };
+        let lost = PersistentState { highest: Epoch(2), ..PersistentState::default() };
         let mut b = Host::looked(Config { acks, ..config("b") }, lost, reign_of_a(2), Instance::Absent);
         assert_eq!(asks(&mut b, 2), given, "{acks}");
     }
@@ -253,7 +262,10 @@ fn nobody_promises_more_than_a_lease() {
 #[test]
 fn a_pledge_that_the_store_knows_of_counts_too() {
     let mut b = Host::standby();
-    b.news([Record::Pledge(primacy_core::store::Pledge { copy: CopyId(9), ..pledge("b", 2, at(2, 200)) })]);
+    b.news([Record::Pledge(primacy_core::store::WalSeal {
+        copy: DataDirId(9),
+        ..pledge("b", 2, at(2, 200))
+    })]);
     assert!(!asks(&mut b, 2));
     b.settle();
     assert!(asks(&mut b, 2), "it has withdrawn it");
@@ -267,7 +279,7 @@ fn who_stops_lives_on_no_promise() {
     a.wake_for(Timer::Beat);
     let lost = a.beat();
     a.unknown(&lost);
-    assert!(a.node.lives_on_promises());
+    assert!(a.node.is_in_failsafe());
     let stop = a.shut_down();
     let fence = a.fence();
     a.done(&stop);
@@ -325,12 +337,15 @@ fn who_begins_waits_as_if_an_earlier_agent_had_promised_just_before() {
     let mut store = reign_of_a(2);
     let mut rule = rule(2, "a", &["b", "c"]);
     rule.quorum.acks = 1;
-    write(&mut store, [Record::Rule(rule), Record::Reign(Reign { suspect_after: secs(1), ..reign(2, "a") })]);
+    write(
+        &mut store,
+        [Record::Rule(rule), Record::Reign(LeaseRecord { suspect_after: secs(1), ..reign(2, "a") })],
+    );
     let config = Config { acks: 1, calm_after: Span::ZERO, ..config("b") };
     let mut b = Host::new(config, saved("b", &[1, 2]), store, stopped(at(2, 200)));
     b.begin();
     let began = b.now;
-    b.input(Input::Contact(primacy_core::Contact { epoch: Epoch(2), asked: b.now, answered: false }));
+    b.input(Input::Contact(primacy_core::ProbeResult { epoch: Epoch(2), asked: b.now, answered: false }));
     b.wake_for(Timer::Election);
     assert_eq!(b.now, began + secs(5));
 }
@@ -344,7 +359,7 @@ fn a_claim_rests_on_the_own_pledge() {
     b.wake_for(Timer::Election);
     let claim = b.claim();
     let mut next = Host::new(config("b"), b.durable.clone(), b.store.clone(), b.postgres.clone());
-    next.node = Node::new(Arc::new(config("b")), Boot(8), b.durable.clone());
+    next.node = Node::new(Arc::new(config("b")), Incarnation(8), b.durable.clone());
     next.begin();
     assert!(asks(&mut next, 2));
     b.store = next.store;
@@ -405,16 +420,16 @@ fn who_has_promised_is_measured_against_what_the_holder_had_by_then() {
 /// PostgreSQL starts such that nothing is acknowledged.
 #[test]
 fn commits_go_on_after_a_restart_in_place_though_the_store_does_not_answer() {
-    let there = |acks: Acks| streamed(200, &[("b", 200), ("c", 200)], acks);
+    let there = |acks: SyncStandbys| streamed(200, &[("b", 200), ("c", 200)], acks);
     let mut a = found(safe(one()), ruled(1, &["b", "c"]), there(acks(1, &["b", "c"])));
     a.settle();
     assert_eq!((a.role(), a.op()), ("primary", None));
     a.wake_for(Timer::Beat);
     let lost = a.beat();
     a.unknown(&lost);
-    a.sees(there(Acks::nothing()));
+    a.sees(there(SyncStandbys::block_commits()));
     let (proves, goes_on) = (a.order(), Op::Require(acks(1, &["b", "c"])));
-    assert_eq!(proves.order.op, Op::Require(Acks::nothing()));
+    assert_eq!(proves.order.op, Op::Require(SyncStandbys::block_commits()));
     a.done(&proves);
     assert_eq!(a.op(), Some(&goes_on));
 }

@@ -1,13 +1,13 @@
 //! Who makes the first data directory, and the first reign.
 
 use crate::host::*;
-use primacy_core::event::Frozen;
-use primacy_core::instance::{Failure, Instance, Op, Saved};
+use primacy_core::event::NeedsOperator;
+use primacy_core::instance::{Failure, Instance, Op, PersistentState};
 use primacy_core::store::{EpochRecord, Initialize, Key, Record, Response, Txn, View};
-use primacy_core::{Boot, Command, CopyId, Epoch, Event, Guard, Input, Lsn, Span, SystemId, Timer};
+use primacy_core::{Command, DataDirId, Epoch, Event, Guard, Incarnation, Input, Lsn, Span, SystemId, Timer};
 
 fn claim_by(name: &str, boot: u64) -> Record {
-    Record::Initialize(Initialize { by: name.into(), boot: Boot(boot), system: None, foreign: false })
+    Record::Initialize(Initialize { by: name.into(), boot: Incarnation(boot), system: None, foreign: false })
 }
 
 /// A store with nothing but a claim to the bootstrap.
@@ -22,7 +22,7 @@ const PATIENCE: Span = secs(30);
 
 #[test]
 fn a_cluster_begins_with_a_claim_an_initdb_and_epoch_one() {
-    let mut a = Host::looked(config("a"), Saved::default(), View::default(), Instance::Absent);
+    let mut a = Host::looked(config("a"), PersistentState::default(), View::default(), Instance::Absent);
     let bid = a.write();
     let compare = vec![(Key::Initialize, a.store.as_of), (Key::Reign, a.store.as_of)];
     assert_eq!(bid.txn(), &Txn { compare, put: vec![claim_by("a", 7)] });
@@ -32,7 +32,7 @@ fn a_cluster_begins_with_a_claim_an_initdb_and_epoch_one() {
     assert_eq!(initdb.order.op, Op::Initdb);
     assert_eq!(initdb.order.until, a.now + secs(24 * 3_600));
     let made = initdb.order.saved.clone();
-    assert_ne!(made.copy, CopyId(0));
+    assert_ne!(made.copy, DataDirId(0));
     assert_eq!((made.lineage.len(), made.highest), (0, Epoch(0)));
     a.done(&initdb);
     let read = a.read();
@@ -40,7 +40,8 @@ fn a_cluster_begins_with_a_claim_an_initdb_and_epoch_one() {
     let claim = a.claim();
     assert_eq!(claim.reign().epoch, Epoch(1));
     let (holder, nonce) = ("a".into(), claim.reign().nonce);
-    let initialized = Initialize { by: "a".into(), boot: Boot(7), system: Some(SYSTEM), foreign: false };
+    let initialized =
+        Initialize { by: "a".into(), boot: Incarnation(7), system: Some(SYSTEM), foreign: false };
     let put = [
         beat(1, 0),
         Record::Epoch(EpochRecord { epoch: Epoch(1), holder, nonce, fork: None, checkpointed: false }),
@@ -62,20 +63,20 @@ fn a_cluster_begins_with_a_claim_an_initdb_and_epoch_one() {
 
 #[test]
 fn a_lost_claim_is_followed_by_a_copy_of_the_winner() {
-    let mut b = Host::looked(config("b"), Saved::default(), View::default(), Instance::Absent);
+    let mut b = Host::looked(config("b"), PersistentState::default(), View::default(), Instance::Absent);
     let bid = b.write();
     b.written([claim_by("a", 1)]);
     b.answer(&bid);
     assert_eq!((b.role(), b.op(), b.asked.len()), ("vacant", None, 0));
     b.store = reign_of_a(2);
-    b.input(Input::News(primacy_core::store::News::Interrupted));
+    b.input(Input::News(primacy_core::store::WatchEvent::Interrupted));
     b.settle();
     assert_eq!(b.role(), "standby");
 }
 
 #[test]
 fn anothers_claim_is_respected_for_six_t_from_its_sight_on() {
-    let mut b = Host::looked(config("b"), Saved::default(), claimed_by("a", 1), Instance::Absent);
+    let mut b = Host::looked(config("b"), PersistentState::default(), claimed_by("a", 1), Instance::Absent);
     assert_eq!(b.asked, []);
     assert_eq!(b.node.deadline(b.now), Some((START + PATIENCE, Timer::Election)));
     b.wake_at(START + PATIENCE - us(1));
@@ -86,7 +87,7 @@ fn anothers_claim_is_respected_for_six_t_from_its_sight_on() {
 
 #[test]
 fn each_new_claim_is_waited_for_anew() {
-    let mut b = Host::looked(config("b"), Saved::default(), claimed_by("a", 1), Instance::Absent);
+    let mut b = Host::looked(config("b"), PersistentState::default(), claimed_by("a", 1), Instance::Absent);
     b.pass(secs(10));
     b.news([claim_by("c", 1)]);
     assert_eq!(b.node.deadline(b.now), Some((START + secs(10) + PATIENCE, Timer::Election)));
@@ -94,7 +95,7 @@ fn each_new_claim_is_waited_for_anew() {
 
 #[test]
 fn a_claim_of_an_earlier_life_is_renewed_at_once() {
-    let mut a = Host::looked(config("a"), Saved::default(), claimed_by("a", 1), Instance::Absent);
+    let mut a = Host::looked(config("a"), PersistentState::default(), claimed_by("a", 1), Instance::Absent);
     assert_eq!(a.write().txn().put, [claim_by("a", 7)]);
 }
 
@@ -102,12 +103,15 @@ fn a_claim_of_an_earlier_life_is_renewed_at_once() {
 fn a_member_of_priority_zero_does_not_begin_a_cluster() {
     let mut settings = config("a");
     settings.priority = 0;
-    assert_eq!(Host::looked(settings, Saved::default(), View::default(), Instance::Absent).asked, []);
+    assert_eq!(
+        Host::looked(settings, PersistentState::default(), View::default(), Instance::Absent).asked,
+        []
+    );
 }
 
 #[test]
 fn who_has_ever_seen_a_reign_does_not_begin_another_cluster() {
-    let past = Saved { highest: Epoch(1), ..Saved::default() };
+    let past = PersistentState { highest: Epoch(1), ..PersistentState::default() };
     let a = Host::looked(config("a"), past, View::default(), Instance::Absent);
     assert_eq!(a.role(), "frozen", "the store has forgotten it");
     let asked: Vec<_> = a.asked.iter().flat_map(|asked| &asked.txn().put).collect();
@@ -116,7 +120,7 @@ fn who_has_ever_seen_a_reign_does_not_begin_another_cluster() {
 
 #[test]
 fn nor_while_it_can_not_be_said_yet_that_the_store_went_back() {
-    let past = Saved { highest: Epoch(1), ..Saved::default() };
+    let past = PersistentState { highest: Epoch(1), ..PersistentState::default() };
     let mut a = Host::new(config("a"), past, View::default(), Instance::Absent);
     a.input(Input::Guard(Guard::Idle));
     let (look, read) = (a.order(), a.read());
@@ -131,8 +135,8 @@ fn spare() -> Instance {
     Instance::Stopped { data: data(at(1, 50)), clean: true, signal: false }
 }
 
-fn made() -> Saved {
-    Saved { copy: copy_of("a"), ..Saved::default() }
+fn made() -> PersistentState {
+    PersistentState { copy: copy_of("a"), ..PersistentState::default() }
 }
 
 #[test]
@@ -149,18 +153,18 @@ fn a_bootstrap_interrupted_after_initdb_goes_on_with_what_was_made() {
 
 #[test]
 fn what_is_spare_is_not_started() {
-    let spare_in = |past: Saved, store: View| {
+    let spare_in = |past: PersistentState, store: View| {
         let mut a = Host::looked(config("a"), past, store, spare());
         a.role() == "vacant" && a.ordered.take().is_none()
     };
     assert!(spare_in(made(), View::default()));
-    assert!(!spare_in(Saved::default(), View::default()), "nobody knows who made it");
+    assert!(!spare_in(PersistentState::default(), View::default()), "nobody knows who made it");
     assert!(!spare_in(saved("a", &[1]), claimed_by("a", 1)), "it has been part of a reign");
     let mut won = View::default();
     let system = Some(SYSTEM);
     write(
         &mut won,
-        [Record::Initialize(Initialize { by: "b".into(), boot: Boot(1), system, foreign: false })],
+        [Record::Initialize(Initialize { by: "b".into(), boot: Incarnation(1), system, foreign: false })],
     );
     assert!(!spare_in(made(), won), "a bootstrap came to its end");
     let mut reigned = View::default();
@@ -171,7 +175,7 @@ fn what_is_spare_is_not_started() {
 #[test]
 fn a_bootstrap_ends_when_another_claims_or_reigns() {
     let bootstrapping = || {
-        let mut a = Host::looked(config("a"), Saved::default(), View::default(), Instance::Absent);
+        let mut a = Host::looked(config("a"), PersistentState::default(), View::default(), Instance::Absent);
         let bid = a.write();
         a.answer(&bid);
         assert_eq!(a.role(), "bootstrap");
@@ -191,7 +195,7 @@ fn a_bootstrap_ends_when_another_claims_or_reigns() {
 #[test]
 fn a_bootstrap_makes_good_what_goes_wrong_with_its_directory() {
     let bootstrapping = || {
-        let mut a = Host::looked(config("a"), Saved::default(), View::default(), Instance::Absent);
+        let mut a = Host::looked(config("a"), PersistentState::default(), View::default(), Instance::Absent);
         let bid = a.write();
         a.answer(&bid);
         let initdb = a.order();
@@ -218,10 +222,10 @@ fn a_bootstrap_makes_good_what_goes_wrong_with_its_directory() {
 
 #[test]
 fn the_first_reign_is_not_claimed_from_a_view_that_may_be_old() {
-    let mut a = Host::looked(config("a"), Saved::default(), View::default(), Instance::Absent);
+    let mut a = Host::looked(config("a"), PersistentState::default(), View::default(), Instance::Absent);
     let bid = a.write();
     a.answer(&bid);
-    a.input(Input::News(primacy_core::store::News::Interrupted));
+    a.input(Input::News(primacy_core::store::WatchEvent::Interrupted));
     let (initdb, read) = (a.order(), a.read());
     a.unknown(&read);
     a.pass(ms(100));
@@ -284,7 +288,7 @@ fn a_first_reign_does_not_begin_with_what_a_person_has_promoted_meanwhile() {
     let b = Host::looked(config("a"), saved("a", &[1]), store, by_hand);
     for host in [a, b] {
         assert_eq!((host.role(), host.op()), ("standby", None));
-        assert_eq!(host.node.needs_operator(), Some(Frozen::PromotedByHand));
+        assert_eq!(host.node.needs_operator(), Some(NeedsOperator::PromotedByHand));
     }
 }
 
@@ -301,27 +305,28 @@ fn an_agent_that_is_to_stop_does_not_wait_for_a_first_start_and_keeps_the_reign(
 
 #[test]
 fn a_vacant_member_looks_and_tidies_up_first() {
-    let mut a = Host::looked(config("a"), Saved::default(), claimed_by("b", 1), Instance::Absent);
+    let mut a = Host::looked(config("a"), PersistentState::default(), claimed_by("b", 1), Instance::Absent);
     a.sees(Instance::Unknown);
     assert_eq!(a.op(), Some(&Op::Look));
-    let mut a = Host::looked(config("a"), Saved::default(), claimed_by("b", 1), Instance::Absent);
+    let mut a = Host::looked(config("a"), PersistentState::default(), claimed_by("b", 1), Instance::Absent);
     a.sees(Instance::Incomplete);
     assert_eq!(a.op(), Some(&Op::SetAside));
-    let mut a = Host::looked(config("a"), Saved::default(), claimed_by("b", 1), Instance::Absent);
+    let mut a = Host::looked(config("a"), PersistentState::default(), claimed_by("b", 1), Instance::Absent);
     a.sees(in_recovery(at(1, 50)));
     assert_eq!(a.role(), "standby");
 }
 
 #[test]
 fn a_directory_whose_making_was_not_heard_of_is_known_by_what_lies_beside_it() {
-    let mut a = Host::looked(config("a"), Saved::default(), View::default(), Instance::Absent);
+    let mut a = Host::looked(config("a"), PersistentState::default(), View::default(), Instance::Absent);
     let bid = a.write();
     a.answer(&bid);
     let initdb = a.order();
     a.unheard(&initdb);
-    assert_eq!(*a.node.saved(), initdb.order.saved);
+    assert_eq!(*a.node.persistent_state(), initdb.order.saved);
     // Another member's cluster: an unused directory is moved aside for it; a used one would freeze its node.
-    let claim = Initialize { by: "b".into(), boot: Boot(1), system: Some(SystemId(78)), foreign: false };
+    let claim =
+        Initialize { by: "b".into(), boot: Incarnation(1), system: Some(SystemId(78)), foreign: false };
     a.news([Record::Initialize(claim), Record::Reign(reign(1, "b"))]);
     assert_eq!(a.node.needs_operator(), None);
     a.pass_pause();

@@ -128,5 +128,5 @@ fn a_lost_guards_standby_is_killed_as_well() {
     b.input(Input::Guard(Guard::Lost));
     assert_eq!(b.op(), Some(&Op::Kill));
     b.settle();
-    assert!(b.node.instance().runs(), "{:?}", b.node.instance());
+    assert!(b.node.instance().is_running(), "{:?}", b.node.instance());
 }

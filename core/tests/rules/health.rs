@@ -2,8 +2,8 @@
 
 use crate::durability::{acks, found, one, ruled, streamed};
 use crate::host::*;
-use primacy_core::instance::{Failure, Foreign, Found, Instance, Op, Performed};
-use primacy_core::quorum::Acks;
+use primacy_core::instance::{Failure, Foreign, Instance, Observation, Op, OperationResult};
+use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{Record, Released, Request};
 use primacy_core::{Command, Config, Epoch, Event, Guard, Input, Span, Time, Timer};
 
@@ -108,7 +108,7 @@ fn an_agent_that_was_away_looks_once_more() {
 #[test]
 fn an_instance_that_can_not_be_looked_at_is_none() {
     let mut a = primary(&["b"]);
-    a.input(Input::Instance(Found::NOTHING));
+    a.input(Input::Instance(Observation::NOTHING));
     let look = a.order();
     assert_eq!(look.order.op, Op::Look);
     a.postgres = Instance::Unknown;
@@ -122,7 +122,7 @@ fn a_look_that_was_ordered_and_finds_it_writable_is_a_proof_as_well() {
     let mut a = primary(&["b"]);
     let later = a.now + ms(2_100);
     beat_until(&mut a, later);
-    a.input(Input::Instance(Found::NOTHING));
+    a.input(Input::Instance(Observation::NOTHING));
     let look = a.order();
     a.postgres = writable(at(2, 210), &[("b", 210)]);
     a.done(&look);
@@ -190,7 +190,7 @@ fn without_peer_queries_a_listed_member_counts_as_live() {
 fn crash_recovery_is_given_up_only_after_the_start_timeout_and_for_a_live_successor() {
     for (needed, live) in [(0, true), (1, true), (1, false)] {
         let config = Config { health_age: AGE, acks: needed, ..one() };
-        let waits = if needed > 0 { acks(1, &["b"]) } else { Acks::default() };
+        let waits = if needed > 0 { acks(1, &["b"]) } else { SyncStandbys::default() };
         let mut a = found(config, ruled(needed, &["b"]), streamed(200, &[("b", 200)], waits));
         a.settle();
         a.peers.retain(|_, _| live);
@@ -324,7 +324,7 @@ fn who_promotes_and_hears_nothing_of_it_gives_up_as_well() {
     let promote = a.order();
     assert_eq!(promote.order.op, Op::Promote);
     a.postgres = Instance::Unknown;
-    a.input(Input::Performed(promote.id, Performed { failure: None, found: Found::NOTHING }));
+    a.input(Input::Performed(promote.id, OperationResult { failure: None, found: Observation::NOTHING }));
     let until = a.now + AGE + secs(2);
     live_until(&mut a, until, Span::ZERO);
     assert_eq!(a.node.lease(), None);

@@ -2,11 +2,13 @@
 
 use primacy_core::Timer;
 use primacy_core::effect::Reply;
-use primacy_core::instance::{Data, Failure, Found, Instance, Op, Order, Performed, Saved};
-use primacy_core::quorum::{Acks, Quorum};
+use primacy_core::instance::{
+    Data, Failure, Instance, Observation, Op, Operation, OperationResult, PersistentState,
+};
+use primacy_core::quorum::{Quorum, SyncStandbys};
 use primacy_core::store::{
-    Answer, Beat, EpochRecord, Initialize, Member, News, Pledge, Record, Reign, Request, Response, Rule, Txn,
-    View,
+    EpochRecord, Heartbeat, Initialize, LeaseRecord, Member, QuorumRecord, Record, Request, Response, Txn,
+    TxnResult, View, WalSeal, WatchEvent,
 };
 use primacy_core::*;
 use std::collections::BTreeMap;
@@ -36,8 +38,8 @@ pub fn at(epoch: u32, lsn: u64) -> Position {
 }
 
 /// The mark that each member's copy has at first.
-pub fn copy_of(member: &str) -> CopyId {
-    CopyId(u64::from(member.as_bytes()[0]))
+pub fn copy_of(member: &str) -> DataDirId {
+    DataDirId(u64::from(member.as_bytes()[0]))
 }
 
 /// The mark of each reign that has been before a test begins.
@@ -46,11 +48,11 @@ pub fn nonce_of(epoch: u32) -> Nonce {
 }
 
 /// What a member keeps beside a copy with the WAL of these reigns. `a` has led the last of them.
-pub fn saved(member: &str, lineage: &[u32]) -> Saved {
+pub fn saved(member: &str, lineage: &[u32]) -> PersistentState {
     let lineage: Vec<_> = lineage.iter().map(|epoch| (Epoch(*epoch), nonce_of(*epoch))).collect();
     let highest = lineage.last().map_or(Epoch(0), |(epoch, _)| *epoch);
     let led = if member == "a" { highest } else { Epoch(0) };
-    Saved { copy: copy_of(member), lineage, highest, led, ..Saved::default() }
+    PersistentState { copy: copy_of(member), lineage, highest, led, ..PersistentState::default() }
 }
 
 /// A copy of the data at this position. Each timeline left the one before at a hundred times that one's number.
@@ -77,7 +79,7 @@ pub fn in_recovery(position: Position) -> Instance {
 /// A writable PostgreSQL, with those that stream from it and how far they are.
 pub fn writable(position: Position, followers: &[(&str, u64)]) -> Instance {
     let followers = followers.iter().map(|(name, lsn)| ((*name).into(), Lsn(*lsn))).collect();
-    Instance::Primary { data: data(position), followers, checkpointed: true, acks: Acks::default() }
+    Instance::Primary { data: data(position), followers, checkpointed: true, acks: SyncStandbys::default() }
 }
 
 /// Live standbys with the ends of their WAL.
@@ -86,12 +88,12 @@ pub fn peers(ends: &[(&str, u64)]) -> BTreeMap<Name, successor::Candidacy> {
 }
 
 /// A reign with a T of 5 s.
-pub fn reign(epoch: u32, holder: &str) -> Reign {
+pub fn reign(epoch: u32, holder: &str) -> LeaseRecord {
     let nonce = nonce_of(epoch);
-    Reign {
+    LeaseRecord {
         epoch: Epoch(epoch),
         holder: holder.into(),
-        boot: Boot(1),
+        boot: Incarnation(1),
         machine: MachineId(0),
         nonce,
         ttl: secs(5),
@@ -102,13 +104,13 @@ pub fn reign(epoch: u32, holder: &str) -> Reign {
 
 /// A sign of life of the holder of `epoch`, whose WAL ends at `end`.
 pub fn beat(epoch: u32, end: u64) -> Record {
-    Record::Beat(Beat { epoch: Epoch(epoch), end: Lsn(end), mark: Nonce(0) })
+    Record::Beat(Heartbeat { epoch: Epoch(epoch), end: Lsn(end), mark: Nonce(0) })
 }
 
 /// The rule that `leader` wrote in `epoch`.
-pub fn rule(epoch: u32, leader: &str, electable: &[&str]) -> Rule {
+pub fn rule(epoch: u32, leader: &str, electable: &[&str]) -> QuorumRecord {
     let members = electable.iter().map(|name| ((*name).into(), copy_of(name))).collect();
-    Rule {
+    QuorumRecord {
         epoch: Epoch(epoch),
         leader: leader.into(),
         leader_copy: copy_of(leader),
@@ -122,8 +124,8 @@ pub fn member(name: &str, priority: u32) -> Member {
 }
 
 /// A member's word that it takes no more WAL of `epoch`.
-pub fn pledge(name: &str, epoch: u32, position: Position) -> Pledge {
-    Pledge { member: name.into(), epoch: Epoch(epoch), held: true, position, copy: copy_of(name) }
+pub fn pledge(name: &str, epoch: u32, position: Position) -> WalSeal {
+    WalSeal { member: name.into(), epoch: Epoch(epoch), held: true, position, copy: copy_of(name) }
 }
 
 /// The place of `epoch` in the history.
@@ -141,7 +143,7 @@ pub fn epoch_record(epoch: u32, holder: &str, fork: Option<Position>) -> EpochRe
 pub fn reign_of_a(epoch: u32) -> View {
     let mut view = View::default();
     let (by, system) = ("a".into(), Some(SYSTEM));
-    write(&mut view, [Record::Initialize(Initialize { by, boot: Boot(1), system, foreign: false })]);
+    write(&mut view, [Record::Initialize(Initialize { by, boot: Incarnation(1), system, foreign: false })]);
     write(&mut view, ["a", "b", "c"].map(|name| Record::Member(member(name, 1))));
     for epoch in 1..=epoch {
         write(&mut view, [Record::Epoch(epoch_record(epoch, "a", Some(fork_of(epoch))))]);
@@ -188,7 +190,7 @@ impl Asked {
     }
 
     /// The reign that is asked for, or written again.
-    pub fn reign(&self) -> &Reign {
+    pub fn reign(&self) -> &LeaseRecord {
         let reign = self.txn().put.iter().find_map(|record| match record {
             Record::Reign(reign) => Some(reign),
             _ => None,
@@ -201,7 +203,7 @@ impl Asked {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ordered {
     pub id: OpId,
-    pub order: Order,
+    pub order: Operation,
 }
 
 /// A node and what it can see.
@@ -215,7 +217,7 @@ pub struct Host {
     /// There is no room for more.
     pub full: bool,
     /// What is durable beside the data.
-    pub durable: Saved,
+    pub durable: PersistentState,
     /// Requests that await their answers, in the order they were sent.
     pub asked: Vec<Asked>,
     /// The order that awaits its answer.
@@ -233,12 +235,12 @@ pub struct Host {
 
 impl Host {
     /// A host whose agent has not begun yet.
-    pub fn new(config: Config, saved: Saved, store: View, postgres: Instance) -> Host {
+    pub fn new(config: Config, saved: PersistentState, store: View, postgres: Instance) -> Host {
         Host {
             full: false,
             peers: peers(&[("b", 200), ("c", 200)]),
             backlog: 0,
-            node: Node::new(Arc::new(config), Boot(7), saved.clone()).with_peer_queries(true),
+            node: Node::new(Arc::new(config), Incarnation(7), saved.clone()).with_peer_queries(true),
             now: START,
             store,
             postgres,
@@ -254,7 +256,7 @@ impl Host {
 
     /// A host without data, of a cluster that doesn't exist yet.
     pub fn empty(name: &str) -> Host {
-        Host::new(config(name), Saved::default(), View::default(), Instance::Absent)
+        Host::new(config(name), PersistentState::default(), View::default(), Instance::Absent)
     }
 
     /// `a`, the last leader of epoch 1, which the store still names. PostgreSQL is stopped, and its agent begins.
@@ -314,7 +316,7 @@ impl Host {
     }
 
     /// A host after its agent's first look at the store and at PostgreSQL; what follows from that is open.
-    pub fn looked(config: Config, saved: Saved, store: View, postgres: Instance) -> Host {
+    pub fn looked(config: Config, saved: PersistentState, store: View, postgres: Instance) -> Host {
         let mut host = Host::new(config, saved, store, postgres);
         host.input(Input::Guard(Guard::Idle));
         host.see();
@@ -426,8 +428,8 @@ impl Host {
         let response = match &asked.request {
             Request::Read => Response::Read(Some(self.store.clone())),
             Request::Transact(_) => Response::Transact(match self.apply(asked) {
-                Some(revision) => Answer::Committed(revision),
-                None => Answer::Refused(self.store.clone()),
+                Some(revision) => TxnResult::Committed(revision),
+                None => TxnResult::Refused(self.store.clone()),
             }),
         };
         self.input(Input::Answered(asked.id, response))
@@ -437,7 +439,7 @@ impl Host {
     pub fn unknown(&mut self, asked: &Asked) -> Vec<Effect> {
         let response = match asked.request {
             Request::Read => Response::Read(None),
-            Request::Transact(_) => Response::Transact(Answer::Unknown),
+            Request::Transact(_) => Response::Transact(TxnResult::Unknown),
         };
         self.input(Input::Answered(asked.id, response))
     }
@@ -451,13 +453,13 @@ impl Host {
     pub fn news(&mut self, records: impl IntoIterator<Item = Record>) -> Vec<Effect> {
         let records: Vec<_> = records.into_iter().collect();
         let revision = self.written(records.clone());
-        self.input(Input::News(News::Changed(revision, records)))
+        self.input(Input::News(WatchEvent::Changed(revision, records)))
     }
 
     /// PostgreSQL is found to be like this.
     pub fn sees(&mut self, instance: Instance) -> Vec<Effect> {
         self.postgres = instance.clone();
-        let found = Found { instance, saved: Some(self.durable.clone()), full: self.full };
+        let found = Observation { instance, saved: Some(self.durable.clone()), full: self.full };
         self.input(Input::Instance(found))
     }
 
@@ -493,11 +495,11 @@ impl Host {
 
     fn carry_out(&mut self, Ordered { order, .. }: &Ordered) {
         self.postgres = after(&self.postgres, order, &self.store);
-        if order.op.opens() && self.node.config().acks > 0 {
-            self.postgres = requiring(self.postgres.clone(), Acks::nothing());
+        if order.op.enables_writes() && self.node.config().acks > 0 {
+            self.postgres = requiring(self.postgres.clone(), SyncStandbys::block_commits());
         }
         // Of a copy that was made anew, or mended to its end.
-        self.durable = Saved { mending: false, ..order.saved.clone() };
+        self.durable = PersistentState { mending: false, ..order.saved.clone() };
     }
 
     /// An order fails, and nothing was done.
@@ -506,9 +508,12 @@ impl Host {
     }
 
     fn performed(&mut self, ordered: &Ordered, failure: Option<Failure>) -> Vec<Effect> {
-        let found =
-            Found { instance: self.postgres.clone(), saved: Some(self.durable.clone()), full: self.full };
-        self.input(Input::Performed(ordered.id, Performed { failure, found }))
+        let found = Observation {
+            instance: self.postgres.clone(),
+            saved: Some(self.durable.clone()),
+            full: self.full,
+        };
+        self.input(Input::Performed(ordered.id, OperationResult { failure, found }))
     }
 
     /// The guard acknowledges the fences it was told.
@@ -563,12 +568,12 @@ impl Host {
     }
 
     pub fn role(&self) -> &'static str {
-        self.node.role().word()
+        self.node.role().label()
     }
 
     /// The end of the authority, which a holder has.
     pub fn authority(&self) -> Time {
-        self.node.authority().expect("a lease")
+        self.node.lease_deadline().expect("a lease")
     }
 
     /// The fence: the end of the authority, less half a second for the killing.
@@ -583,7 +588,7 @@ pub fn config(name: &str) -> Config {
 }
 
 /// How PostgreSQL is after an order was carried out.
-fn after(before: &Instance, order: &Order, store: &View) -> Instance {
+fn after(before: &Instance, order: &Operation, store: &View) -> Instance {
     let data = before.data().cloned();
     let known = || data.clone().expect("data");
     match &order.op {
@@ -606,7 +611,7 @@ fn after(before: &Instance, order: &Order, store: &View) -> Instance {
         }
         Op::Promote => primary(promoted(known(), order.epoch)),
         Op::Settle | Op::Checkpoint => settled(before.clone()),
-        Op::Stop | Op::Kill if before.runs() => {
+        Op::Stop | Op::Kill if before.is_running() => {
             let (clean, signal) = (order.op == Op::Stop, matches!(before, Instance::Standby { .. }));
             Instance::Stopped { data: known(), clean, signal }
         }
@@ -616,10 +621,10 @@ fn after(before: &Instance, order: &Order, store: &View) -> Instance {
 
 /// A writable PostgreSQL that nobody streams from yet, just opened.
 fn primary(data: Data) -> Instance {
-    Instance::Primary { data, followers: BTreeMap::new(), checkpointed: false, acks: Acks::default() }
+    Instance::Primary { data, followers: BTreeMap::new(), checkpointed: false, acks: SyncStandbys::default() }
 }
 
-fn requiring(mut instance: Instance, wanted: Acks) -> Instance {
+fn requiring(mut instance: Instance, wanted: SyncStandbys) -> Instance {
     if let Instance::Primary { acks, .. } = &mut instance {
         *acks = wanted;
     }

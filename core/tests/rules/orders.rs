@@ -1,7 +1,7 @@
 //! What PostgreSQL is ordered, by when, and what is durable before.
 
 use crate::host::*;
-use primacy_core::instance::{Failure, Found, Instance, Op, Saved};
+use primacy_core::instance::{Failure, Instance, Observation, Op, PersistentState};
 use primacy_core::store::Record;
 use primacy_core::{Config, Effect, Epoch, Event, Input, Timer};
 
@@ -10,7 +10,7 @@ fn an_order_says_by_when_it_has_to_begin_and_to_end_and_what_to_keep_beside_the_
     let mut b = Host::standby();
     let effects = b.sees(stopped(at(2, 200)));
     let start = b.order();
-    let order = primacy_core::instance::Order {
+    let order = primacy_core::instance::Operation {
         op: Op::StartStandby,
         epoch: Epoch(2),
         start_by: b.now + secs(24 * 3_600),
@@ -41,7 +41,7 @@ fn an_order_belongs_to_the_reign_that_is_held_or_else_to_the_highest_that_was_se
     let mut a = Host::primary();
     a.sees(Instance::Unknown);
     assert_eq!(a.order().order.epoch, Epoch(2));
-    let past = Saved { highest: Epoch(2), ..saved("b", &[1]) };
+    let past = PersistentState { highest: Epoch(2), ..saved("b", &[1]) };
     let mut b = Host::new(config("b"), past, reign_of_a(2), stopped(at(1, 100)));
     b.input(Input::Wake);
     assert_eq!(b.order().order.epoch, Epoch(2));
@@ -66,7 +66,7 @@ fn one_order_at_a_time_and_its_answer_counts_once() {
 fn no_two_effects_have_the_same_number() {
     let mut b = Host::standby();
     b.sees(stopped(at(2, 200)));
-    b.input(Input::News(primacy_core::store::News::Interrupted));
+    b.input(Input::News(primacy_core::store::WatchEvent::Interrupted));
     let (start, read) = (b.order(), b.read());
     assert_ne!(start.id, read.id);
 }
@@ -76,9 +76,12 @@ fn a_look_from_before_an_orders_answer_is_not_believed() {
     let mut b = Host::standby();
     b.sees(stopped(at(2, 200)));
     let start = b.order();
-    assert_eq!(b.input(Input::Instance(Found { instance: Instance::Absent, ..Found::NOTHING })), []);
+    assert_eq!(
+        b.input(Input::Instance(Observation { instance: Instance::Absent, ..Observation::NOTHING })),
+        []
+    );
     b.done(&start);
-    assert!(b.node.instance().runs());
+    assert!(b.node.instance().is_running());
 }
 
 #[test]
@@ -191,7 +194,7 @@ fn another_order_that_succeeds_in_between_mends_nothing() {
 
 #[test]
 fn nobody_waits_longer_to_end_or_to_promote_what_failed_before() {
-    let waits = |op: Op| op.may_wait();
+    let waits = |op: Op| op.is_deferrable();
     let (a, ends) =
         (|| "a".into(), [Op::Look, Op::CloseSources, Op::Promote, Op::StartInPlace, Op::Stop, Op::Kill]);
     assert!(!ends.into_iter().any(waits) && !waits(Op::Checkpoint));
@@ -244,10 +247,13 @@ fn what_survives_a_crash_is_the_highest_reign_also_without_a_copy() {
     let read = b.read();
     b.answer(&read);
     let aside = b.order();
-    assert_eq!(aside.order.saved, Saved { highest: Epoch(2), ..Saved::default() });
-    assert_eq!(b.node.saved(), &saved("b", &[1, 2]), "not before it is done");
+    assert_eq!(aside.order.saved, PersistentState { highest: Epoch(2), ..PersistentState::default() });
+    assert_eq!(b.node.persistent_state(), &saved("b", &[1, 2]), "not before it is done");
     b.done(&aside);
-    assert_eq!(b.node.saved(), &Saved { highest: Epoch(2), ..Saved::default() });
+    assert_eq!(
+        b.node.persistent_state(),
+        &PersistentState { highest: Epoch(2), ..PersistentState::default() }
+    );
 }
 
 #[test]
@@ -267,7 +273,7 @@ fn only_what_is_done_by_statements_fails_with_a_server_that_does_not_answer() {
     let from: primacy_core::Name = "a".into();
     let by_statements =
         [Op::Follow(from.clone()), Op::CloseSources, Op::Promote, Op::Settle, Op::Checkpoint, Op::Stop];
-    assert!(by_statements.iter().all(Op::asks_the_server));
+    assert!(by_statements.iter().all(Op::needs_running_server));
     let others = [Op::Look, Op::Initdb, Op::Clone(from), Op::SetAside, Op::StartStandby, Op::Kill];
-    assert!(!others.iter().any(Op::asks_the_server));
+    assert!(!others.iter().any(Op::needs_running_server));
 }

@@ -2,15 +2,15 @@
 
 use crate::host::*;
 use primacy_core::effect::Reply;
-use primacy_core::event::{Frozen, Right};
+use primacy_core::event::{Eligibility, NeedsOperator};
 use primacy_core::instance::{Instance, Op};
 use primacy_core::pause::{FOREVER, NEVER};
-use primacy_core::store::{Record, Reign, Released, View};
+use primacy_core::store::{LeaseRecord, Record, Released, View};
 use primacy_core::{Command, Effect, Epoch, Event, Guard, Input, Span, Time, Timer};
 
 /// The reign of `a` in epoch 2 as it is in a pause.
-fn endless() -> Reign {
-    Reign { ttl: FOREVER, ..reign(2, "a") }
+fn endless() -> LeaseRecord {
+    LeaseRecord { ttl: FOREVER, ..reign(2, "a") }
 }
 
 fn arms(effects: &[Effect]) -> Vec<Time> {
@@ -54,7 +54,7 @@ fn the_fence_goes_only_once_the_reign_never_lapses() {
     assert_eq!(a.authority(), NEVER);
     a.acknowledge();
     a.pass(secs(100_000));
-    assert!(a.node.leads(a.now) && a.node.is_primary(a.now), "without the store");
+    assert!(a.node.is_leader(a.now) && a.node.is_primary(a.now), "without the store");
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn nobody_stands_in_a_pause_unless_the_lease_was_given_back() {
     b.input(Input::Wake);
     assert_eq!((b.role(), b.node.deadline(b.now)), ("standby", None));
     let released = Some(Released { end: Some(primacy_core::Lsn(200)), to: Some("b".into()) });
-    b.news([Record::Reign(Reign { released, ..endless() })]);
+    b.news([Record::Reign(LeaseRecord { released, ..endless() })]);
     b.settle();
     assert_eq!(b.role(), "primary", "somebody has to lead after a switchover");
 }
@@ -211,7 +211,7 @@ fn who_was_left_without_a_fence_is_replaced_only_by_a_persons_word() {
     b.wake_for(Timer::Election);
     let heard = b.now;
     assert_eq!(b.told(), [Event::Deserted { holder: "a".into() }]);
-    assert_eq!(b.node.needs_operator(), Some(Frozen::Deserted));
+    assert_eq!(b.node.needs_operator(), Some(NeedsOperator::Deserted));
     b.pass(secs(1_000));
     b.input(Input::Wake);
     assert_eq!((b.role(), b.told()), ("standby", vec![]), "said once");
@@ -226,7 +226,7 @@ fn who_was_left_without_a_fence_is_replaced_only_by_a_persons_word() {
         Event::Stands { right, .. } => Some(right),
         _ => None,
     });
-    assert_eq!(rights.collect::<Vec<_>>(), [Right::Consented]);
+    assert_eq!(rights.collect::<Vec<_>>(), [Eligibility::Consented]);
     assert_eq!(b.role(), "primary");
     assert!(b.replies().iter().any(|(_, reply)| *reply == Reply::SwitchedTo("b".into())));
 }
@@ -355,7 +355,7 @@ fn a_primary_that_the_store_has_forgotten_is_left_alone_in_a_pause_only() {
     for pauses in [true, false] {
         let mut a = if pauses { paused() } else { Host::primary() };
         a.store = View { as_of: a.store.as_of, ..View::default() };
-        a.input(Input::News(primacy_core::store::News::Interrupted));
+        a.input(Input::News(primacy_core::store::WatchEvent::Interrupted));
         let read = a.read();
         a.answer(&read);
         a.input(Input::Wake);
@@ -437,14 +437,16 @@ fn a_store_restored_in_a_pause_says_again_that_the_reign_never_lapses() {
 #[test]
 fn a_holder_whose_store_was_restored_under_it_asks_for_a_fence_at_once() {
     let mut a = paused();
-    let effects =
-        a.news([Record::Reign(Reign { boot: a.node.view().reign.as_ref().unwrap().boot, ..reign_now(&a) })]);
+    let effects = a.news([Record::Reign(LeaseRecord {
+        boot: a.node.view().reign.as_ref().unwrap().boot,
+        ..reign_now(&a)
+    })]);
     assert_eq!(arms(&effects), [a.now + ms(4_490)]);
 }
 
 /// The reign of this holder, as it was before the pause.
-fn reign_now(a: &Host) -> Reign {
-    Reign { ttl: secs(5), ..Reign::clone(&a.node.view().reign.as_ref().unwrap().value) }
+fn reign_now(a: &Host) -> LeaseRecord {
+    LeaseRecord { ttl: secs(5), ..LeaseRecord::clone(&a.node.view().reign.as_ref().unwrap().value) }
 }
 
 #[test]
@@ -493,7 +495,7 @@ fn a_holder_that_this_node_has_brought_down_in_a_pause_leads_again_by_itself() {
     let mut a = paused();
     a.input(Input::Guard(Guard::Lost));
     let kill = a.order();
-    a.news([Record::Reign(Reign { boot: primacy_core::Boot(8), ..endless() })]);
+    a.news([Record::Reign(LeaseRecord { boot: primacy_core::Incarnation(8), ..endless() })]);
     a.done(&kill);
     a.settle();
     a.pass(secs(6));
@@ -540,7 +542,7 @@ fn who_was_named_in_a_pause_and_has_no_data_any_more_lets_others_lead() {
 }
 
 /// The reign that `a` has written by then, which was named in a pause that is over, and whose host was started again.
-fn returned(priority: u32, postgres: Instance, after: Span) -> Option<Reign> {
+fn returned(priority: u32, postgres: Instance, after: Span) -> Option<LeaseRecord> {
     let config = primacy_core::Config { priority, ..config("a") };
     let mut store = endless_store();
     write(&mut store, [Record::Member(member("a", priority))]);
@@ -567,7 +569,7 @@ fn who_was_named_in_a_pause_and_cannot_lead_any_more_lets_others_once_it_has_tri
         None,
         "an agent before this one may still give signs of life"
     );
-    assert_eq!(returned(0, standby(), secs(6)), Some(Reign { released, ..endless() }));
+    assert_eq!(returned(0, standby(), secs(6)), Some(LeaseRecord { released, ..endless() }));
     assert_eq!(returned(0, starts(standby()), secs(6)), None);
     assert_eq!(
         returned(1, standby(), secs(6)).map(|reign| (reign.epoch, reign.released)),
@@ -596,7 +598,7 @@ fn who_was_named_in_a_pause_and_does_not_start_any_more_lets_others_lead() {
 #[test]
 fn a_last_leader_never_waits_out_somebody_who_was_left_without_a_fence() {
     let mut store = reign_of_a(2);
-    let endless = Reign { ttl: FOREVER, ..reign(3, "b") };
+    let endless = LeaseRecord { ttl: FOREVER, ..reign(3, "b") };
     write(&mut store, [Record::Epoch(epoch_record(3, "b", Some(at(2, 200)))), Record::Reign(endless)]);
     let mut a = Host::new(config("a"), saved("a", &[1, 2]), store, in_recovery(at(2, 200)));
     a.input(Input::Guard(Guard::Idle));
@@ -605,13 +607,17 @@ fn a_last_leader_never_waits_out_somebody_who_was_left_without_a_fence() {
     a.pass(secs(100));
     a.input(Input::Wake);
     a.settle();
-    assert_eq!((a.role(), a.node.needs_operator()), ("standby", Some(Frozen::Deserted)));
+    assert_eq!((a.role(), a.node.needs_operator()), ("standby", Some(NeedsOperator::Deserted)));
 }
 
 #[test]
 fn a_place_that_has_never_heard_of_an_endless_reign_gives_nothing_back() {
-    let mut a =
-        Host::new(config("a"), primacy_core::instance::Saved::default(), endless_store(), Instance::Absent);
+    let mut a = Host::new(
+        config("a"),
+        primacy_core::instance::PersistentState::default(),
+        endless_store(),
+        Instance::Absent,
+    );
     a.input(Input::Guard(Guard::Idle));
     a.see();
     a.pass(secs(60));
@@ -673,7 +679,7 @@ fn what_a_person_starts_after_a_reboot_leads_only_if_its_reign_never_lapses() {
 }
 
 /// Whether `a` lets be what it finds writable after its host was started again, by itself or with PostgreSQL.
-fn lets_be(paused: bool, guard: Guard, reign: Reign) -> bool {
+fn lets_be(paused: bool, guard: Guard, reign: LeaseRecord) -> bool {
     let config = primacy_core::Config { machine: primacy_core::MachineId(9), ..config("a") };
     let mut store = reign_of_a(2);
     write(&mut store, [Record::Reign(reign)]);
@@ -692,14 +698,14 @@ fn what_has_no_fence_is_let_be_only_in_the_reign_it_was_left_in() {
     for paused in [true, false] {
         assert!(lets_be(paused, unfenced, endless()));
         assert!(
-            !lets_be(paused, unfenced, Reign { nonce: nonce_of(7), ..endless() }),
+            !lets_be(paused, unfenced, LeaseRecord { nonce: nonce_of(7), ..endless() }),
             "another one of its name"
         );
         assert!(
-            !lets_be(paused, unfenced, Reign { ttl: secs(5), ..endless() }),
+            !lets_be(paused, unfenced, LeaseRecord { ttl: secs(5), ..endless() }),
             "somebody may wait for its lapse"
         );
-        assert!(!lets_be(paused, unfenced, Reign { released: released.clone(), ..endless() }));
+        assert!(!lets_be(paused, unfenced, LeaseRecord { released: released.clone(), ..endless() }));
     }
 }
 
@@ -708,8 +714,11 @@ fn what_a_person_has_started_is_let_be_only_in_a_pause_and_with_its_holder() {
     let released = Some(Released { end: None, to: None });
     assert!(lets_be(true, Guard::Idle, endless()));
     assert!(!lets_be(false, Guard::Idle, endless()));
-    assert!(!lets_be(true, Guard::Idle, Reign { released, ..endless() }));
-    assert!(!lets_be(true, Guard::Idle, Reign { holder: "b".into(), ..endless() }), "a copy of its primary");
+    assert!(!lets_be(true, Guard::Idle, LeaseRecord { released, ..endless() }));
+    assert!(
+        !lets_be(true, Guard::Idle, LeaseRecord { holder: "b".into(), ..endless() }),
+        "a copy of its primary"
+    );
 }
 
 #[test]

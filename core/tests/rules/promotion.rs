@@ -2,7 +2,7 @@
 
 use crate::host::*;
 use primacy_core::instance::{Failure, Instance, Op};
-use primacy_core::store::{Key, Record, Reign, Released};
+use primacy_core::store::{Key, LeaseRecord, Record, Released};
 use primacy_core::{Command, Config, Epoch, Event, Guard, Input, Timer};
 
 /// `a`, elected for epoch 2, with an order to promote that awaits its answer.
@@ -15,7 +15,7 @@ fn promoting() -> Host {
 
 /// The reign as `a` has given it back.
 fn released(a: &Host) -> Released {
-    let reign: &Reign = a.store.reign.as_ref().expect("a reign");
+    let reign: &LeaseRecord = a.store.reign.as_ref().expect("a reign");
     reign.released.clone().expect("given back")
 }
 

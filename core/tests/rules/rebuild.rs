@@ -1,14 +1,14 @@
 //! A store that is made anew from one member's copy.
 
 use crate::host::*;
-use primacy_core::event::{Frozen, Right};
-use primacy_core::instance::{Op, Saved};
+use primacy_core::event::{Eligibility, NeedsOperator};
+use primacy_core::instance::{Op, PersistentState};
 use primacy_core::rebuild::{MARGIN, adopted, records};
 use primacy_core::store::{Record, View};
 use primacy_core::{Epoch, Event, Nonce};
 
 /// A store that was empty, made anew from a copy of `a` at this place.
-fn rebuilt(saved: &Saved, position: primacy_core::Position) -> Option<View> {
+fn rebuilt(saved: &PersistentState, position: primacy_core::Position) -> Option<View> {
     let mut view = View::default();
     let records = records(&view, &"a".into(), saved, &data(position), secs(5), Nonce(9_999))?;
     write(&mut view, records);
@@ -25,7 +25,7 @@ fn the_member_that_counts_leads_beyond_every_reign_that_can_have_been() {
     a.settle();
     let stood = a.told().into_iter().find(|event| matches!(event, Event::Stands { .. }));
     let epoch = Epoch(2 + MARGIN + 1);
-    assert_eq!(stood, Some(Event::Stands { epoch, right: Right::Leader, position: at(2, 250) }));
+    assert_eq!(stood, Some(Event::Stands { epoch, right: Eligibility::Leader, position: at(2, 250) }));
     assert_eq!(a.role(), "primary");
 }
 
@@ -39,8 +39,12 @@ fn others_wait_for_it_and_are_judged_by_its_history() {
     b.news([Record::Reign(reign(next, "a")), Record::Epoch(epoch_record(next, "a", Some(fork)))]);
     assert_eq!(b.op(), Some(&Op::Follow("a".into())));
 
-    let mut empty =
-        Host::looked(config("c"), Saved::default(), store, primacy_core::instance::Instance::Absent);
+    let mut empty = Host::looked(
+        config("c"),
+        PersistentState::default(),
+        store,
+        primacy_core::instance::Instance::Absent,
+    );
     empty.settle();
     assert_eq!(empty.op(), None, "nobody founds another cluster");
 }
@@ -48,14 +52,18 @@ fn others_wait_for_it_and_are_judged_by_its_history() {
 #[test]
 fn a_member_that_has_seen_more_than_the_margin_says_so() {
     let store = rebuilt(&saved("a", &[1]), at(1, 50)).unwrap();
-    let copy = Saved { highest: Epoch(1 + MARGIN), ..saved("b", &[1]) };
+    let copy = PersistentState { highest: Epoch(1 + MARGIN), ..saved("b", &[1]) };
     let mut b = Host::looked(config("b"), copy.clone(), store.clone(), stopped(at(1, 40)));
     b.settle();
     assert_eq!(b.node.needs_operator(), None);
-    let mut b =
-        Host::looked(config("b"), Saved { highest: Epoch(2 + MARGIN), ..copy }, store, stopped(at(1, 40)));
+    let mut b = Host::looked(
+        config("b"),
+        PersistentState { highest: Epoch(2 + MARGIN), ..copy },
+        store,
+        stopped(at(1, 40)),
+    );
     b.settle();
-    let why = Frozen::StoreWentBack { seen: Epoch(2 + MARGIN), found: Epoch(1 + MARGIN) };
+    let why = NeedsOperator::StoreWentBack { seen: Epoch(2 + MARGIN), found: Epoch(1 + MARGIN) };
     assert_eq!(b.node.needs_operator(), Some(why));
 }
 
@@ -63,10 +71,11 @@ fn a_member_that_has_seen_more_than_the_margin_says_so() {
 fn a_copy_whose_reigns_nobody_knows_can_not_count() {
     assert!(rebuilt(&saved("a", &[1, 2]), at(2, 250)).is_some());
     assert!(rebuilt(&saved("a", &[1]), at(2, 250)).is_none(), "a timeline without a reign");
-    let by_hand = Saved { lineage: vec![(Epoch(1), nonce_of(1)), (Epoch(2), Nonce(0))], ..saved("a", &[1]) };
+    let by_hand =
+        PersistentState { lineage: vec![(Epoch(1), nonce_of(1)), (Epoch(2), Nonce(0))], ..saved("a", &[1]) };
     assert!(rebuilt(&by_hand, at(2, 250)).is_none(), "a person promoted it");
     assert!(rebuilt(&by_hand, at(1, 50)).is_none(), "or did before");
-    assert!(rebuilt(&Saved { highest: Epoch(u32::MAX), ..saved("a", &[1]) }, at(1, 50)).is_none());
+    assert!(rebuilt(&PersistentState { highest: Epoch(u32::MAX), ..saved("a", &[1]) }, at(1, 50)).is_none());
 }
 
 #[test]

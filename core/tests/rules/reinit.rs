@@ -54,9 +54,9 @@ fn a_copy_that_was_given_up_stays_if_another_primary_has_what_it_lacked() {
     b.done(&stop);
     let aside = b.order().order;
     assert_eq!(aside.op, Op::SetAside);
-    assert!(b.node.may_set_aside(&aside, b.now));
+    assert!(b.node.may_quarantine(&aside, b.now));
     b.news([Record::Reign(reign(3, "c")), Record::Epoch(epoch_record(3, "c", Some(at(2, 160))))]);
-    assert!(!b.node.may_set_aside(&aside, b.now));
+    assert!(!b.node.may_quarantine(&aside, b.now));
 }
 
 /// It goes further than the history that was elected: `a` began epoch 3 at 200.

@@ -1,12 +1,12 @@
 //! What a new agent goes on with.
 
 use crate::host::*;
-use primacy_core::instance::{Instance, Op, Saved};
-use primacy_core::store::{Key, News, Record, Reign, Released, View};
-use primacy_core::{Boot, Config, Epoch, Event, Guard, Input, MachineId, Nonce, Span, Timer};
+use primacy_core::instance::{Instance, Op, PersistentState};
+use primacy_core::store::{Key, LeaseRecord, Record, Released, View, WatchEvent};
+use primacy_core::{Config, Epoch, Event, Guard, Incarnation, Input, MachineId, Nonce, Span, Timer};
 
 /// `a` with a new agent, which finds this; the agent before held epoch 2, and its guard is armed for it.
-fn found(saved: Saved, store: View, postgres: Instance) -> Host {
+fn found(saved: PersistentState, store: View, postgres: Instance) -> Host {
     let mut a = Host::new(config("a"), saved, store, postgres);
     let until = a.now + secs(4);
     a.input(Input::Guard(Guard::Armed { epoch: Epoch(2), until }));
@@ -28,8 +28,8 @@ fn a_holder_goes_on_in_its_own_reign_which_it_writes_again_under_its_new_boot() 
     let compare: Vec<_> = keys.map(|key| (key.clone(), revision(key))).to_vec();
     let claim = a.claim();
     assert_eq!(claim.txn().compare, compare);
-    let boot = Boot(7);
-    let put = [Record::Reign(Reign { boot, ..reign(2, "a") }), beat(2, 200)];
+    let boot = Incarnation(7);
+    let put = [Record::Reign(LeaseRecord { boot, ..reign(2, "a") }), beat(2, 200)];
     assert_eq!(claim.put(), put, "the end that was published stays, until it is confirmed anew");
     a.pass(ms(100));
     a.answer(&claim);
@@ -67,7 +67,7 @@ fn a_resumed_lease_shows_as_won_only_if_the_boot_is_ours() {
 }
 
 /// Whether a new agent goes on with what it finds.
-fn resumes(saved: Saved, store: View, postgres: Instance) -> bool {
+fn resumes(saved: PersistentState, store: View, postgres: Instance) -> bool {
     let a = found(saved, store, postgres);
     assert!(claims(&a) || a.op() == Some(&Op::Kill));
     claims(&a)
@@ -87,7 +87,7 @@ fn a_reign_is_resumed_only_if_the_store_and_what_runs_are_of_just_that_reign() {
         store
     };
     let released = Some(Released { end: None, to: None });
-    let given_back = with(Record::Reign(Reign { released, ..reign(2, "a") }));
+    let given_back = with(Record::Reign(LeaseRecord { released, ..reign(2, "a") }));
     assert!(!resumes(past.clone(), given_back, postgres.clone()), "given back");
     assert!(!resumes(past.clone(), with(Record::Reign(reign(3, "b"))), postgres.clone()), "another reigns");
     assert!(
@@ -96,7 +96,7 @@ fn a_reign_is_resumed_only_if_the_store_and_what_runs_are_of_just_that_reign() {
     );
     assert!(!resumes(past.clone(), store.clone(), writable(at(1, 100), &[])), "an older timeline");
     assert!(!resumes(saved("a", &[1]), store.clone(), postgres.clone()), "a copy that isn't of this reign");
-    let other = Saved { lineage: vec![(Epoch(2), Nonce(21))], ..past };
+    let other = PersistentState { lineage: vec![(Epoch(2), Nonce(21))], ..past };
     assert!(!resumes(other, store, postgres), "of another one with its number");
 }
 
@@ -116,9 +116,9 @@ fn without_its_guard_what_runs_is_not_resumed() {
 }
 
 /// The reign as a new agent with a T of 5 s writes it again, where the old one's was this.
-fn resumed(old: Span) -> Reign {
+fn resumed(old: Span) -> LeaseRecord {
     let mut store = reign_of_a(2);
-    write(&mut store, [Record::Reign(Reign { ttl: old, ..reign(2, "a") })]);
+    write(&mut store, [Record::Reign(LeaseRecord { ttl: old, ..reign(2, "a") })]);
     let mut a = found(saved("a", &[1, 2]), store, writable(at(2, 234), &[]));
     a.claim().reign().clone()
 }
@@ -132,7 +132,7 @@ fn a_reign_that_is_resumed_is_never_shortened() {
 #[test]
 fn a_guard_armed_by_a_longer_t_may_be_armed_beyond_the_fence() {
     let mut store = reign_of_a(2);
-    write(&mut store, [Record::Reign(Reign { ttl: secs(30), ..reign(2, "a") })]);
+    write(&mut store, [Record::Reign(LeaseRecord { ttl: secs(30), ..reign(2, "a") })]);
     let mut a = Host::new(config("a"), saved("a", &[1, 2]), store, writable(at(2, 234), &[]));
     let until = a.now + ms(29_440);
     a.input(Input::Guard(Guard::Armed { epoch: Epoch(2), until }));
@@ -205,7 +205,7 @@ fn the_first_reign_is_begun_again_by_the_same_agent_as_well() {
     let nonce = a.store.reign.as_ref().map(|reign| reign.nonce);
     a.wake_at(a.fence());
     let kill = a.order();
-    a.input(Input::News(News::Interrupted));
+    a.input(Input::News(WatchEvent::Interrupted));
     let read = a.read();
     a.done(&kill);
     assert_eq!((a.role(), a.op()), ("standby", None), "not from a view that may be old");
@@ -221,7 +221,7 @@ fn a_reign_is_begun_again_only_with_what_the_store_says_now() {
     a.input(Input::Guard(Guard::Idle));
     let (look, read) = (a.order(), a.read());
     a.answer(&read);
-    a.input(Input::News(News::Interrupted));
+    a.input(Input::News(WatchEvent::Interrupted));
     let again = a.read();
     a.unknown(&again);
     a.done(&look);

@@ -2,9 +2,9 @@
 
 use crate::host::*;
 use primacy_core::effect::Reply;
-use primacy_core::instance::{Failure, Instance, Op, Saved};
+use primacy_core::instance::{Failure, Instance, Op, PersistentState};
 use primacy_core::store::{EpochRecord, Record, View};
-use primacy_core::{Command, Config, CopyId, Epoch, Event, Input, Nonce, Position, RequestId};
+use primacy_core::{Command, Config, DataDirId, Epoch, Event, Input, Nonce, Position, RequestId};
 
 /// `b` with a copy that followed epoch 1 up to here; `a` was elected for epoch 2 at 1/100.
 fn past_the_fork(position: Position) -> Host {
@@ -29,15 +29,15 @@ fn a_copy_that_went_past_the_fork_is_rewound_and_follows_under_a_mark_of_its_own
     assert_eq!(rewind.order.left, Some(at(1, 100)), "what is lost can be reported");
     let new = rewind.order.saved.clone();
     assert!(new.mending, "whoever finds it half done knows so");
-    assert!(new.copy != CopyId(0) && new.copy != copy_of("b"), "it isn't the copy that was elected");
+    assert!(new.copy != DataDirId(0) && new.copy != copy_of("b"), "it isn't the copy that was elected");
     assert_eq!(new.lineage, [(Epoch(1), nonce_of(1)), (Epoch(2), nonce_of(2))]);
-    let known = Saved { highest: Epoch(2), ..saved("b", &[1]) };
-    assert_eq!(b.node.saved(), &known, "until it is begun the copy is what it was");
+    let known = PersistentState { highest: Epoch(2), ..saved("b", &[1]) };
+    assert_eq!(b.node.persistent_state(), &known, "until it is begun the copy is what it was");
     b.done(&rewind);
     assert_eq!(b.told(), [Event::Rewound { epoch: Epoch(2) }]);
     assert_eq!(b.op(), Some(&Op::StartStandby));
     b.settle();
-    assert_eq!(b.node.saved(), &Saved { mending: false, ..new.clone() });
+    assert_eq!(b.node.persistent_state(), &PersistentState { mending: false, ..new.clone() });
     assert_eq!(b.store.members[&"b".into()].copy, new.copy, "and says so");
     assert!(matches!(b.postgres, Instance::Standby { streaming: true, .. }));
 }
@@ -65,7 +65,7 @@ fn nobody_is_rewound_to_a_primary_that_has_not_written_a_checkpoint() {
 fn timelines_that_pg_rewind_would_mistake_are_copied_anew() {
     let op = |lineage: &[(u32, u64)], position: Position, store: View| {
         let lineage = lineage.iter().map(|(epoch, nonce)| (Epoch(*epoch), Nonce(*nonce))).collect();
-        let copy = Saved { lineage, ..saved("b", &[1]) };
+        let copy = PersistentState { lineage, ..saved("b", &[1]) };
         Host::looked(config("b"), copy, store, stopped(position)).order().order.op
     };
     let rewind = Op::Rewind("a".into());
@@ -129,14 +129,14 @@ fn a_half_rewound_copy_is_moved_aside_whoever_finds_it() {
     let mut later = Host::looked(config("b"), rewind.order.saved, reign_of_a(2), stopped(at(2, 150)));
     let aside = later.order();
     assert_eq!(aside.order.op, Op::SetAside, "by the next one");
-    assert_eq!(aside.order.saved, Saved { highest: Epoch(2), ..Saved::default() });
+    assert_eq!(aside.order.saved, PersistentState { highest: Epoch(2), ..PersistentState::default() });
     later.done(&aside);
     assert_eq!(later.op(), Some(&Op::Clone("a".into())));
 }
 
 #[test]
 fn a_marker_that_outlived_what_it_marked_is_in_nobodys_way() {
-    let marked = Saved { mending: true, copy: CopyId(9), ..saved("b", &[1, 2]) };
+    let marked = PersistentState { mending: true, copy: DataDirId(9), ..saved("b", &[1, 2]) };
     let b = Host::looked(config("b"), marked, reign_of_a(2), Instance::Absent);
     assert_eq!(b.op(), Some(&Op::Clone("a".into())));
 }

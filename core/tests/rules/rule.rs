@@ -1,11 +1,11 @@
 //! Who may be elected next.
 
 use crate::host::*;
-use primacy_core::store::{Member, Record, Rule};
-use primacy_core::{CopyId, Epoch, Timer};
+use primacy_core::store::{Member, QuorumRecord, Record};
+use primacy_core::{DataDirId, Epoch, Timer};
 
 /// The rule of the primary `a`, which these members stream from.
-fn rule_of(a: &mut Host, followers: &[(&str, u64)]) -> Rule {
+fn rule_of(a: &mut Host, followers: &[(&str, u64)]) -> QuorumRecord {
     a.sees(writable(at(2, 200), followers));
     a.settle();
     a.store.rule.as_ref().expect("a rule").value.as_ref().clone()
@@ -44,7 +44,7 @@ fn a_leader_of_the_same_epoch_is_not_added_to_its_own_list() {
 #[test]
 fn a_member_with_a_new_copy_is_listed_only_once_that_streams() {
     let mut a = Host::primary();
-    let copy = CopyId(1);
+    let copy = DataDirId(1);
     a.news([Record::Member(Member { copy, ..member("b", 1) })]);
     assert_eq!(rule_of(&mut a, &[]), rule(2, "a", &["c"]));
     let mut with_b = rule(2, "a", &["c"]);

@@ -2,7 +2,9 @@
 
 use crate::host::*;
 use primacy_core::instance::{Failure, Foreign, Instance, Op};
-use primacy_core::store::{Answer, Key, News, Record, Refusal, Released, Response, Switchover, View};
+use primacy_core::store::{
+    Key, Record, Refusal, Released, Response, Switchover, TxnResult, View, WatchEvent,
+};
 use primacy_core::{Command, Effect, Epoch, Event, Input, Lsn, Timer};
 
 #[test]
@@ -100,7 +102,7 @@ fn released() -> (Host, Asked, Input) {
     a.done(&stop);
     let release = a.beat();
     let revision = a.apply(&release).expect("applied");
-    let news = News::Changed(revision, vec![Record::Reign(release.reign().clone())]);
+    let news = WatchEvent::Changed(revision, vec![Record::Reign(release.reign().clone())]);
     (a, release, Input::News(news))
 }
 
@@ -148,7 +150,7 @@ fn a_lease_that_may_have_been_given_back_before_the_store_went_back_is_not_kept(
     a.wake_for(Timer::Beat);
     let again = a.beat();
     assert!(a.apply(&again).is_none(), "who has written it down has written the rule, too");
-    a.input(Input::Answered(again.id, Response::Transact(Answer::Refused(restored))));
+    a.input(Input::Answered(again.id, Response::Transact(TxnResult::Refused(restored))));
     assert_eq!(a.told(), [Event::LostLease { to: None }]);
     assert_eq!(a.asked, [], "a beat would refute who knows of a later reign");
 }
@@ -180,7 +182,7 @@ fn a_lease_that_was_never_given_back_is_though_others_speak_of_a_later_one() {
     let restored = back_before_a_release(&a);
     a.done(&stop);
     let release = a.beat();
-    a.input(Input::Answered(release.id, Response::Transact(Answer::Refused(restored))));
+    a.input(Input::Answered(release.id, Response::Transact(TxnResult::Refused(restored))));
     assert!(a.beat().reign().released.is_some(), "nobody can have taken it");
 }
 
@@ -244,7 +246,7 @@ fn a_member_that_exits_starts_nothing() {
     b.command(Command::Shutdown);
     b.settle();
     assert!(b.exited, "it has looked first");
-    assert!(!b.postgres.runs());
+    assert!(!b.postgres.is_running());
 }
 
 #[test]
@@ -301,10 +303,10 @@ fn a_member_without_data_just_exits() {
 fn a_frozen_member_keeps_its_standby_until_it_is_to_exit() {
     let mut b = Host::standby();
     b.store = Default::default();
-    b.input(primacy_core::Input::News(primacy_core::store::News::Interrupted));
+    b.input(primacy_core::Input::News(primacy_core::store::WatchEvent::Interrupted));
     b.settle();
     assert_eq!(b.role(), "frozen");
-    assert!(b.postgres.runs());
+    assert!(b.postgres.is_running());
     assert_eq!(b.op(), None);
     b.command(Command::Shutdown);
     let stop = b.order();
@@ -317,7 +319,7 @@ fn a_frozen_member_keeps_its_standby_until_it_is_to_exit() {
 fn a_frozen_member_kills_what_is_writable() {
     let mut b = Host::standby();
     b.store = Default::default();
-    b.input(primacy_core::Input::News(primacy_core::store::News::Interrupted));
+    b.input(primacy_core::Input::News(primacy_core::store::WatchEvent::Interrupted));
     b.settle();
     b.sees(writable(at(2, 200), &[]));
     assert_eq!(b.op(), Some(&Op::Kill));

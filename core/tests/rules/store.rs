@@ -1,13 +1,13 @@
 //! What a node knows of the store, and when it believes that the store went back.
 
 use crate::host::*;
-use primacy_core::event::Frozen;
-use primacy_core::instance::{Instance, Op, Saved};
+use primacy_core::event::NeedsOperator;
+use primacy_core::instance::{Instance, Op, PersistentState};
 use primacy_core::store::{
-    Answer, At, Beat, Initialize, Key, Leader, News, Record, Reign, Released, Request, Response, Switchover,
-    View,
+    Heartbeat, Initialize, Key, Leader, LeaseRecord, Record, Released, Request, Response, Switchover,
+    TxnResult, Versioned, View, WatchEvent,
 };
-use primacy_core::{Boot, Effect, Epoch, Event, Input, Lsn, OpId, Revision, Timer};
+use primacy_core::{Effect, Epoch, Event, Incarnation, Input, Lsn, OpId, Revision, Timer};
 
 /// A view that is current at this revision, with a reign of `a`.
 fn view(as_of: u64, epoch: u32) -> View {
@@ -21,21 +21,21 @@ fn told_view(host: &mut Host, asked: &Asked, view: View) -> Vec<Effect> {
 }
 
 fn interrupted(host: &mut Host) -> Asked {
-    host.input(Input::News(News::Interrupted));
+    host.input(Input::News(WatchEvent::Interrupted));
     host.read()
 }
 
 #[test]
 fn an_interrupted_watch_is_followed_by_a_read_of_everything() {
     let mut b = Host::standby();
-    let effects = b.input(Input::News(News::Interrupted));
+    let effects = b.input(Input::News(WatchEvent::Interrupted));
     let read = b.read();
     let until = b.now + ms(400);
     assert_eq!(effects, [Effect::Store { id: read.id, until, request: Request::Read }]);
-    assert!(b.node.asks_the_store());
+    assert!(b.node.awaits_store());
     b.answer(&read);
     assert_eq!(b.asked, []);
-    assert!(!b.node.asks_the_store());
+    assert!(!b.node.awaits_store());
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn an_unanswered_read_is_sent_again_after_a_pause() {
     let read = interrupted(&mut b);
     b.pass(ms(400));
     assert_eq!(b.unknown(&read), []);
-    assert!(b.node.asks_the_store(), "as soon as it may");
+    assert!(b.node.awaits_store(), "as soon as it may");
     assert_eq!(b.node.deadline(b.now), Some((b.now + ms(100), Timer::Again)));
     b.wake_at(b.now + ms(100) - us(1));
     assert_eq!(b.asked, []);
@@ -72,11 +72,11 @@ fn late_news_of_an_older_state_change_nothing() {
     let mut b = Host::standby();
     let known = b.store.revision(&Key::Beat);
     b.pass(secs(1));
-    b.input(Input::News(News::Changed(Revision(known.0 - 1), vec![beat(2, 999)])));
+    b.input(Input::News(WatchEvent::Changed(Revision(known.0 - 1), vec![beat(2, 999)])));
     assert_eq!(b.node.view().beat, b.store.beat);
     assert_eq!(b.node.deadline(b.now), Some((START + secs(5), Timer::Election)), "nor is it a sign of life");
     let next = Revision(known.0 + 1);
-    b.input(Input::News(News::Changed(next, vec![beat(2, 999)])));
+    b.input(Input::News(WatchEvent::Changed(next, vec![beat(2, 999)])));
     assert_eq!(b.node.view().revision(&Key::Beat), next);
 }
 
@@ -99,7 +99,7 @@ fn what_a_restored_store_has_at_a_known_revision_is_taken_over() {
     let mut b = Host::standby();
     let known = b.store.revision(&Key::Reign);
     b.pass(secs(1));
-    b.input(Input::News(News::Changed(known, vec![Record::Reign(reign(2, "c"))])));
+    b.input(Input::News(WatchEvent::Changed(known, vec![Record::Reign(reign(2, "c"))])));
     assert_eq!(
         b.node.view().reign.as_ref().map(|reign| reign.holder.clone()),
         Some("c".into()),
@@ -135,7 +135,7 @@ fn a_read_as_new_as_what_is_known_replaces_it() {
 }
 
 /// Why `b`, which knows epoch 2, freezes on reading this.
-fn frozen_by(read: View) -> Option<Frozen> {
+fn frozen_by(read: View) -> Option<NeedsOperator> {
     let mut b = Host::standby();
     let asked = interrupted(&mut b);
     told_view(&mut b, &asked, read);
@@ -147,14 +147,14 @@ fn frozen_by(read: View) -> Option<Frozen> {
 fn a_timeline_begun_by_hand_is_no_reign_that_the_store_has_forgotten() {
     let mut b = Host::looked(config("b"), saved("b", &[1, 2]), reign_of_a(3), writable(at(4, 350), &[]));
     b.settle();
-    assert_eq!(b.node.saved().highest, Epoch(3), "as the store says");
-    assert!(!matches!(b.node.needs_operator(), Some(Frozen::StoreWentBack { .. })));
+    assert_eq!(b.node.persistent_state().highest, Epoch(3), "as the store says");
+    assert!(!matches!(b.node.needs_operator(), Some(NeedsOperator::StoreWentBack { .. })));
     assert!(!b.store.epochs.contains_key(&Epoch(4)), "or nobody else could stand");
 }
 
 #[test]
 fn a_store_that_has_forgotten_a_reign_freezes_who_has_seen_it() {
-    let went_back = |found: u32| Some(Frozen::StoreWentBack { seen: Epoch(2), found: Epoch(found) });
+    let went_back = |found: u32| Some(NeedsOperator::StoreWentBack { seen: Epoch(2), found: Epoch(found) });
     let known = reign_of_a(2).as_of.0;
     assert_eq!(frozen_by(View::default()), went_back(0));
     assert_eq!(frozen_by(view(known - 1, 2)), went_back(2), "an answer from before the question");
@@ -209,7 +209,7 @@ fn is_left_alone(store: &View, key: &Key) -> bool {
 fn a_claim_on_its_way_is_refused_once_it_is_known_that_the_store_went_back() {
     let mut store = View { as_of: Revision(1_000), ..View::default() };
     assert!(is_left_alone(&store, &Key::Initialize), "there is nothing to write anew");
-    let founded = Initialize { by: "c".into(), boot: Boot(9), system: None, foreign: false };
+    let founded = Initialize { by: "c".into(), boot: Incarnation(9), system: None, foreign: false };
     write(&mut store, [Record::Initialize(founded)]);
     assert!(!is_left_alone(&store, &Key::Initialize), "the first reign would be claimed with it");
     write(&mut store, [Record::Reign(reign(1, "a")), Record::Rule(rule(1, "a", &["b", "c"]))]);
@@ -226,7 +226,7 @@ fn forgetful() -> View {
 
 #[test]
 fn who_was_away_does_not_stand_once_it_is_known_that_the_store_went_back() {
-    let why = Some(Frozen::StoreWentBack { seen: Epoch(4), found: Epoch(2) });
+    let why = Some(NeedsOperator::StoreWentBack { seen: Epoch(4), found: Epoch(2) });
     let mut b = Host::looked(config("b"), saved("b", &[1, 2]), forgetful(), in_recovery(at(2, 200)));
     assert_eq!(b.node.needs_operator(), why);
     b.settle();
@@ -235,14 +235,14 @@ fn who_was_away_does_not_stand_once_it_is_known_that_the_store_went_back() {
     let mut store = forgetful();
     store.reign = None;
     store.initialize = None;
-    let empty = Host::looked(config("c"), Saved::default(), store, Instance::Absent);
+    let empty = Host::looked(config("c"), PersistentState::default(), store, Instance::Absent);
     assert_eq!((empty.role(), &empty.asked[..]), ("vacant", &[][..]), "nor begins another cluster");
 }
 
 #[test]
 fn a_holder_that_goes_on_knows_better_than_who_writes_something_down() {
     let mut store = forgetful();
-    write(&mut store, [Record::Beat(Beat { epoch: Epoch(2), end: Lsn(210), mark: nonce_of(2) })]);
+    write(&mut store, [Record::Beat(Heartbeat { epoch: Epoch(2), end: Lsn(210), mark: nonce_of(2) })]);
     let b = Host::looked(config("b"), saved("b", &[1, 2]), store, in_recovery(at(2, 200)));
     assert_eq!(b.node.needs_operator(), None);
     assert!(b.node.deadline(b.now).is_some(), "an election is waited for, as ever");
@@ -282,7 +282,7 @@ fn an_agent_remembers_the_highest_reign_beside_its_data() {
     past.highest = Epoch(3);
     let mut b = Host::new(config("b"), past, reign_of_a(2), in_recovery(at(2, 200)));
     b.begin();
-    let why = Frozen::StoreWentBack { seen: Epoch(3), found: Epoch(2) };
+    let why = NeedsOperator::StoreWentBack { seen: Epoch(3), found: Epoch(2) };
     assert_eq!(b.node.needs_operator(), Some(why));
     assert_eq!(b.told(), [Event::Froze { why }]);
 }
@@ -292,7 +292,7 @@ fn a_refusal_is_read_like_any_answer() {
     let mut b = Host::standby();
     b.switchover(None);
     let write = b.write();
-    b.input(Input::Answered(write.id, Response::Transact(Answer::Refused(view(1, 1)))));
+    b.input(Input::Answered(write.id, Response::Transact(TxnResult::Refused(view(1, 1)))));
     assert_eq!(b.role(), "frozen");
 }
 
@@ -346,7 +346,7 @@ fn a_beat_refused_by_a_store_that_went_back_ends_the_lease() {
     let beat = a.beat();
     let mut restored = a.store.clone();
     restored.as_of = Revision(restored.as_of.0 - 1);
-    a.input(Input::Answered(beat.id, Response::Transact(Answer::Refused(restored))));
+    a.input(Input::Answered(beat.id, Response::Transact(TxnResult::Refused(restored))));
     assert_eq!(a.told(), [Event::LostLease { to: None }]);
     assert_eq!(a.node.lease(), None);
 }
@@ -374,7 +374,7 @@ fn wal_of_an_unheard_epoch_has_the_store_asked() {
 
 /// One record of each kind.
 fn each_kind() -> Vec<Record> {
-    let initialize = Initialize { by: "a".into(), boot: Boot(1), system: None, foreign: false };
+    let initialize = Initialize { by: "a".into(), boot: Incarnation(1), system: None, foreign: false };
     vec![
         Record::Initialize(initialize),
         Record::Reign(reign(2, "a")),
@@ -418,9 +418,9 @@ fn views_are_merged_record_by_record_and_the_newer_one_wins() {
     assert_eq!(merged(old.clone(), View::default()), old);
 
     let mut other = all_at(5);
-    let changed = At { revision: Revision(5), value: std::sync::Arc::new(member("b", 9)) };
+    let changed = Versioned { revision: Revision(5), value: std::sync::Arc::new(member("b", 9)) };
     other.members.insert("b".into(), changed);
-    let same = At { revision: Revision(5), value: std::sync::Arc::new(reign(9, "x")) };
+    let same = Versioned { revision: Revision(5), value: std::sync::Arc::new(reign(9, "x")) };
     other.reign = Some(same);
     assert_eq!(merged(old, other.clone()), other, "of equal ones, what was asked for");
 }
@@ -430,7 +430,10 @@ fn a_release_has_the_position_read_again_but_another_change_has_not() {
     let mut b = Host::standby();
     b.news([beat(2, 201)]);
     assert_eq!(b.op(), None);
-    b.news([Record::Reign(Reign { released: Some(Released { end: None, to: None }), ..reign(2, "a") })]);
+    b.news([Record::Reign(LeaseRecord {
+        released: Some(Released { end: None, to: None }),
+        ..reign(2, "a")
+    })]);
     assert_eq!(b.op(), Some(&Op::Look));
 }
 
@@ -438,7 +441,7 @@ fn a_release_has_the_position_read_again_but_another_change_has_not() {
 fn a_read_that_was_sent_before_an_interruption_is_followed_by_another() {
     let mut b = Host::standby();
     let first = interrupted(&mut b);
-    assert_eq!(b.input(Input::News(News::Interrupted)), [], "one at a time");
+    assert_eq!(b.input(Input::News(WatchEvent::Interrupted)), [], "one at a time");
     b.answer(&first);
     let second = b.read();
     b.answer(&second);

@@ -3,9 +3,9 @@
 use crate::durability::{acks, found, one, ruled, streamed};
 use crate::health::{AGE, beat_until, primary, without_proof};
 use crate::host::*;
-use primacy_core::store::{Member, News, Record};
+use primacy_core::store::{Member, Record, WatchEvent};
 use primacy_core::successor::{ANSWER_LIFETIME, BACKLOG_MARGIN, Candidacy};
-use primacy_core::{Command, Config, CopyId, Input, Lsn, Span, Timer};
+use primacy_core::{Command, Config, DataDirId, Input, Lsn, Span, Timer};
 
 /// Lets the health timeout expire while no other member answers.
 fn hung(mut a: Host) -> Host {
@@ -60,7 +60,7 @@ fn a_successor_is_within_the_lag_bound_unless_loss_is_accepted() {
 
 #[test]
 fn an_excluded_or_recloned_standby_is_no_successor() {
-    for record in [member("b", 0), Member { copy: CopyId(5), ..member("b", 1) }] {
+    for record in [member("b", 0), Member { copy: DataDirId(5), ..member("b", 1) }] {
         let mut a = hung(primary(&["b"]));
         a.news([Record::Member(record)]);
         assert_eq!(role_after(&mut a, &[("b", 200)]), "primary");
@@ -83,7 +83,7 @@ fn only_a_running_standby_with_access_to_the_store_is_a_candidate() {
     assert_eq!(Host::standby().node.candidacy(0), Some(Candidacy::new(Lsn(200))));
     let changes: [fn(&mut Host) -> Vec<_>; 3] = [
         |b| b.sees(stopped(at(2, 200))),
-        |b| b.input(Input::News(News::Interrupted)),
+        |b| b.input(Input::News(WatchEvent::Interrupted)),
         |b| b.command(Command::Shutdown),
     ];
     for change in changes {

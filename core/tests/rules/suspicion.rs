@@ -1,11 +1,13 @@
 //! Where commits wait for others, a holder that has gone silent is replaced before its lease lapses.
 
 use crate::host::*;
-use primacy_core::event::Right;
+use primacy_core::event::Eligibility;
 use primacy_core::instance::{Instance, Op};
-use primacy_core::quorum::Acks;
-use primacy_core::store::{Key, Record, Reign};
-use primacy_core::{Command, Config, Contact, Doubt, Epoch, Event, Input, Name, Promise, Span, Timer};
+use primacy_core::quorum::SyncStandbys;
+use primacy_core::store::{Key, LeaseRecord, Record};
+use primacy_core::{
+    Command, Config, Epoch, Event, FailsafeGrant, Input, Name, ProbeResult, ProbeTarget, Span, Timer,
+};
 use std::collections::BTreeSet;
 
 /// So long its beats may be missing.
@@ -16,7 +18,7 @@ fn follower_under(acks: usize, suspect_after: Span) -> Host {
     let mut store = reign_of_a(2);
     let mut rule = rule(2, "a", &["b", "c"]);
     rule.quorum.acks = acks;
-    write(&mut store, [Record::Rule(rule), Record::Reign(Reign { suspect_after, ..reign(2, "a") })]);
+    write(&mut store, [Record::Rule(rule), Record::Reign(LeaseRecord { suspect_after, ..reign(2, "a") })]);
     let mut b = Host::new(Config { acks, ..config("b") }, saved("b", &[1, 2]), store, stopped(at(2, 200)));
     b.begin();
     assert_eq!(b.role(), "standby");
@@ -34,7 +36,7 @@ fn follower() -> Host {
 /// Its agent has asked for a sign of life in the present reign.
 fn asks(host: &mut Host, answered: bool) {
     let (epoch, asked) = (host.store.epoch(), host.now);
-    host.input(Input::Contact(Contact { epoch, asked, answered }));
+    host.input(Input::Contact(ProbeResult { epoch, asked, answered }));
 }
 
 /// It stands, and its pledge is in the store.
@@ -66,7 +68,7 @@ fn a_silent_holder_is_replaced_by_those_who_have_pledged_once_its_beats_are_miss
     for key in [Key::Reign, Key::Beat, Key::Rule].into_iter().chain(of_the_electors.into_iter().flatten()) {
         assert!(claim.txn().compare.contains(&(key.clone(), b.store.revision(&key))), "{key:?}");
     }
-    assert!(b.told().iter().any(|told| matches!(told, Event::Stands { right: Right::Pledged, .. })));
+    assert!(b.told().iter().any(|told| matches!(told, Event::Stands { right: Eligibility::Pledged, .. })));
 }
 
 #[test]
@@ -90,7 +92,7 @@ fn who_did_not_answer_before_the_last_beat_lives() {
     let (epoch, asked) = (b.store.epoch(), b.now);
     b.pass(ms(10));
     b.news([beat(2, 210)]);
-    b.input(Input::Contact(Contact { epoch, asked, answered: false }));
+    b.input(Input::Contact(ProbeResult { epoch, asked, answered: false }));
     b.wake_at(b.now + PATIENCE);
     assert_eq!((b.role(), b.asked.len()), ("standby", 0));
 }
@@ -112,7 +114,7 @@ fn silence_counts_for_nothing_where_no_commit_waits_nor_where_it_is_not_wanted()
 #[test]
 fn a_holder_that_was_never_admitted_has_its_lease_for_itself() {
     let mut b = follower();
-    let reign = Reign { suspect_after: PATIENCE, ..reign(3, "c") };
+    let reign = LeaseRecord { suspect_after: PATIENCE, ..reign(3, "c") };
     b.news([Record::Epoch(epoch_record(3, "c", None)), Record::Reign(reign), beat(3, 200)]);
     waits(b);
 }
@@ -135,7 +137,7 @@ fn a_primary_that_was_admitted_just_now_is_given_more_time() {
     let mut b = follower();
     let mut newer = rule(3, "c", &["a", "b"]);
     newer.quorum.acks = 1;
-    let reign = Reign { suspect_after: PATIENCE, ..reign(3, "c") };
+    let reign = LeaseRecord { suspect_after: PATIENCE, ..reign(3, "c") };
     b.news([
         Record::Epoch(epoch_record(3, "c", Some(fork_of(3)))),
         Record::Reign(reign),
@@ -160,7 +162,7 @@ fn who_answers_again_is_not_replaced_nor_who_was_silent_in_another_reign() {
     asks(&mut b, true);
     assert_eq!(b.role(), "standby");
     let mut b = follower();
-    b.input(Input::Contact(Contact { epoch: Epoch(1), asked: b.now, answered: false }));
+    b.input(Input::Contact(ProbeResult { epoch: Epoch(1), asked: b.now, answered: false }));
     b.wake_at(b.now + PATIENCE.times(2));
     assert_eq!((b.role(), b.asked.len()), ("standby", 0));
 }
@@ -194,18 +196,18 @@ fn who_follows_withdraws_what_the_store_says_of_it() {
 #[test]
 fn whoever_may_replace_the_holder_asks_it_once_a_beat_is_missing() {
     let b = follower();
-    let doubt = Doubt { epoch: Epoch(2), holder: "a".into() };
-    assert_eq!(b.node.doubts(b.now + ms(500) - us(1)), None);
-    assert_eq!(b.node.doubts(b.now + ms(500)), Some(doubt));
+    let doubt = ProbeTarget { epoch: Epoch(2), holder: "a".into() };
+    assert_eq!(b.node.probe_target(b.now + ms(500) - us(1)), None);
+    assert_eq!(b.node.probe_target(b.now + ms(500)), Some(doubt));
     for unwatched in [follower_under(0, PATIENCE), follower_under(1, Span::ZERO)] {
-        assert_eq!(unwatched.node.doubts(unwatched.now + secs(3)), None);
+        assert_eq!(unwatched.node.probe_target(unwatched.now + secs(3)), None);
     }
 }
 
 #[test]
 fn who_follows_knows_for_how_long_the_holder_can_not_have_been_replaced() {
     let hears_for = |b: &Host| {
-        let hears = |span: &u64| b.node.hears_of_holder(b.now + ms(*span));
+        let hears = |span: &u64| b.node.is_leader_current(b.now + ms(*span));
         ms((0..9_000).find(|span| !hears(span)).expect("it ends"))
     };
     let mut b = follower();
@@ -225,7 +227,7 @@ fn watched(acks: usize) -> Host {
     let members = if acks > 0 { ["b", "c", "d"].map(Name::from).into() } else { BTreeSet::new() };
     let mut there = writable(at(2, 200), &[("b", 200), ("c", 200), ("e", 200)]);
     if let Instance::Primary { acks: wanted, .. } = &mut there {
-        *wanted = Acks { members, needed: acks };
+        *wanted = SyncStandbys { members, needed: acks };
     }
     a.sees(there);
     let mut rule = rule(a.store.epoch().0, "a", &["b", "c"]);
@@ -254,13 +256,13 @@ fn a_holder_that_may_be_replaced_early_is_not_called_the_primary_for_longer() {
 fn unless_enough_of_those_have_promised_not_to_replace_it_who_would_have_to() {
     let mut a = watched(1);
     let sent = a.now;
-    assert_eq!(a.node.pleads(sent + ms(625) - us(1)), None);
-    let plea = a.node.pleads(sent + ms(625)).expect("a beat is missing");
+    assert_eq!(a.node.failsafe_request(sent + ms(625) - us(1)), None);
+    let plea = a.node.failsafe_request(sent + ms(625)).expect("a beat is missing");
     assert_eq!(plea.members, ["b", "c"].map(Name::from));
-    assert_eq!(a.node.doubts(sent + ms(625)), None, "it has the lease itself");
+    assert_eq!(a.node.probe_target(sent + ms(625)), None, "it has the lease itself");
     a.now = sent + ms(900);
     let (member, epoch, asked) = ("c".into(), Epoch(2), sent + ms(800));
-    a.input(Input::Promised(Promise { member, epoch, asked }));
+    a.input(Input::Promised(FailsafeGrant { member, epoch, asked }));
     let until = sent + ms(4_990);
     assert!(a.node.is_primary(until - us(1)) && !a.node.is_primary(until), "where failsafe_mode is off");
 }
@@ -282,11 +284,11 @@ fn who_is_bound_knows_that_the_holder_is_not_replaced_if_that_takes_its_pledge()
         let mut store = reign_of_a(2);
         let mut rule = rule(2, "a", &["b", "c"]);
         rule.quorum.acks = acks;
-        let reign = Reign { suspect_after: PATIENCE, ..reign(2, "a") };
+        let reign = LeaseRecord { suspect_after: PATIENCE, ..reign(2, "a") };
         let pledge = pledged.then(|| Record::Pledge(pledge("b", 2, at(2, 200))));
         write(&mut store, [Record::Rule(rule), Record::Reign(reign)].into_iter().chain(pledge));
         let config = Config { acks, ..config("b") };
         let b = Host::looked(config, saved("b", &[1, 2]), store, stopped(at(2, 200)));
-        assert_eq!(b.node.hears_of_holder(b.now + secs(3)), certain, "{acks} {pledged}");
+        assert_eq!(b.node.is_leader_current(b.now + secs(3)), certain, "{acks} {pledged}");
     }
 }

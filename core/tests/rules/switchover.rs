@@ -3,8 +3,8 @@
 use crate::host::*;
 use primacy_core::effect::Reply;
 use primacy_core::instance::{Failure, Instance, Op};
-use primacy_core::store::{Key, Member, News, Record, Refusal, Reign, Released, Switchover, Txn};
-use primacy_core::{CopyId, Epoch, Event, Input, RequestId, Timer};
+use primacy_core::store::{Key, LeaseRecord, Member, Record, Refusal, Released, Switchover, Txn, WatchEvent};
+use primacy_core::{DataDirId, Epoch, Event, Input, RequestId, Timer};
 
 fn wish(to: Option<&str>) -> Switchover {
     Switchover { epoch: Epoch(2), to: to.map(Into::into), refused: None }
@@ -27,7 +27,7 @@ fn any_member_writes_the_wish_down_bound_to_the_present_reign() {
 #[test]
 fn a_wish_is_not_written_from_a_view_that_may_be_old() {
     let mut b = Host::standby();
-    b.input(Input::News(News::Interrupted));
+    b.input(Input::News(WatchEvent::Interrupted));
     b.switchover(None);
     let read = b.read();
     assert_eq!(b.asked, []);
@@ -132,7 +132,7 @@ fn without_a_primary_there_is_nothing_to_move() {
     let released = Some(Released { end: None, to: None });
     assert!(!no_primary(vec![beat(2, 1)]));
     assert!(no_primary(vec![Record::Reign(reign(3, "c"))]), "not admitted yet");
-    assert!(no_primary(vec![Record::Reign(Reign { released, ..reign(2, "a") })]), "given back");
+    assert!(no_primary(vec![Record::Reign(LeaseRecord { released, ..reign(2, "a") })]), "given back");
     let mut a = Host::empty("a");
     a.switchover(None);
     assert_eq!(a.replies(), answered(Reply::NoPrimary), "no reign has been yet");
@@ -246,7 +246,7 @@ fn who_has_just_come_back_with_a_new_copy_is_listed_before_it_is_judged() {
     a.wake_for(Timer::Beat);
     let beat = a.beat();
     a.news([
-        Record::Member(Member { copy: CopyId(1), ..member("b", 1) }),
+        Record::Member(Member { copy: DataDirId(1), ..member("b", 1) }),
         Record::Switchover(wish(Some("b"))),
     ]);
     assert_eq!((a.told(), a.op()), (vec![], None));
@@ -390,7 +390,7 @@ fn nothing_is_handed_to_who_may_be_about_to_leave_the_list() {
     let mut a = Host::primary_of(&[("b", 200), ("c", 200)]);
     a.wake_for(Timer::Beat);
     let before = a.beat();
-    a.news([Record::Member(Member { copy: CopyId(1), ..member("c", 1) })]);
+    a.news([Record::Member(Member { copy: DataDirId(1), ..member("c", 1) })]);
     a.answer(&before);
     a.news([Record::Switchover(wish(Some("b")))]);
     assert_eq!(a.op(), None, "the rule is on its way");
@@ -406,7 +406,7 @@ fn nothing_is_handed_to_who_may_be_about_to_leave_the_list() {
 #[test]
 fn nothing_is_handed_to_who_has_another_copy_since_the_checkpoint_began() {
     let (mut a, checkpoint) = handing();
-    a.news([Record::Member(Member { copy: CopyId(1), ..member("b", 1) })]);
+    a.news([Record::Member(Member { copy: DataDirId(1), ..member("b", 1) })]);
     a.done(&checkpoint);
     assert_eq!(a.told(), [Event::SwitchoverRefused { why: Refusal::NotEligible }]);
 }

@@ -2,23 +2,24 @@
 //! same state.
 
 use crate::host::*;
-use primacy_core::instance::{Failure, Op, Saved};
+use primacy_core::instance::{Failure, Op, PersistentState};
 use primacy_core::store::{
-    Answer, Key, News, Record, Reign, Released, Request, Response, Switchover, Txn, View,
+    Key, LeaseRecord, Record, Released, Request, Response, Switchover, Txn, TxnResult, View, WatchEvent,
 };
 use primacy_core::touch::{
-    Touch, touch_news, touch_record, touch_request, touch_response, touch_saved, touch_view,
+    StateVisitor, visit_persistent_state, visit_record, visit_request, visit_response, visit_view,
+    visit_watch_event,
 };
 use primacy_core::{
-    Boot, Command, Config, CopyId, Epoch, Guard, Input, Lsn, Node, Nonce, OpId, Position, Promise, Revision,
-    Span, Time, Timer,
+    Command, Config, DataDirId, Epoch, FailsafeGrant, Guard, Incarnation, Input, Lsn, Node, Nonce, OpId,
+    Position, Revision, Span, Time, Timer,
 };
 use std::sync::Arc;
 
 /// Moves every mark and every revision by one.
 struct Shift;
 
-impl Touch for Shift {
+impl StateVisitor for Shift {
     fn past(&mut self, _: &mut Time, _: Span) {}
     fn seen(&mut self, _: &mut Time, _: &mut [&mut Time], _: &[Span]) {}
     fn armed(&mut self, _: &mut Epoch, _: &mut Time) {}
@@ -41,10 +42,10 @@ impl Touch for Shift {
     fn nonce(&mut self, nonce: &mut Nonce) {
         nonce.0 += 1;
     }
-    fn boot(&mut self, boot: &mut Boot) {
+    fn boot(&mut self, boot: &mut Incarnation) {
         boot.0 += 1;
     }
-    fn copy(&mut self, copy: &mut CopyId) {
+    fn copy(&mut self, copy: &mut DataDirId) {
         copy.0 += 1;
     }
     fn op(&mut self, op: &mut OpId) {
@@ -66,7 +67,7 @@ struct Forget {
     moments: Vec<Span>,
 }
 
-impl Touch for Forget {
+impl StateVisitor for Forget {
     fn past(&mut self, time: &mut Time, longest: Span) {
         *time = Time(0);
         self.spans.push(longest);
@@ -100,11 +101,11 @@ impl Touch for Forget {
     fn nonce(&mut self, nonce: &mut Nonce) {
         *nonce = Nonce(0);
     }
-    fn boot(&mut self, boot: &mut Boot) {
-        *boot = Boot(0);
+    fn boot(&mut self, boot: &mut Incarnation) {
+        *boot = Incarnation(0);
     }
-    fn copy(&mut self, copy: &mut CopyId) {
-        *copy = CopyId(copy.0.min(1));
+    fn copy(&mut self, copy: &mut DataDirId) {
+        *copy = DataDirId(copy.0.min(1));
     }
     fn op(&mut self, op: &mut OpId) {
         *op = OpId(0);
@@ -120,18 +121,18 @@ impl Touch for Forget {
 
 fn forgotten(node: &Node) -> (Node, Forget) {
     let (mut node, mut forget) = (node.clone(), Forget::default());
-    node.touch(&mut forget);
+    node.visit(&mut forget);
     (node, forget)
 }
 
 /// The same host an hour later, in another cluster that went the same way: all marks and revisions are others.
-fn elsewhere(name: &str, saved: &Saved, store: &View, position: Position) -> Host {
+fn elsewhere(name: &str, saved: &PersistentState, store: &View, position: Position) -> Host {
     let (mut saved, mut store) = (saved.clone(), store.clone());
-    touch_saved(&mut saved, &mut Shift);
-    touch_view(&mut store, &mut Shift);
+    visit_persistent_state(&mut saved, &mut Shift);
+    visit_view(&mut store, &mut Shift);
     store.as_of.0 += 1;
     let mut host = Host::new(config(name), saved.clone(), store, stopped(position));
-    host.node = Node::new(std::sync::Arc::new(config(name)), Boot(8), saved).with_peer_queries(true);
+    host.node = Node::new(std::sync::Arc::new(config(name)), Incarnation(8), saved).with_peer_queries(true);
     host.now = START + secs(3_600);
     host
 }
@@ -159,7 +160,7 @@ fn a_standby_with_a_read_and_then_a_wish_under_way() {
     same_story("b", &[1, 2], 2, |b| {
         b.settle();
         b.pass(secs(1));
-        b.input(Input::News(News::Interrupted));
+        b.input(Input::News(WatchEvent::Interrupted));
     });
     same_story("b", &[1, 2], 2, |b| {
         b.settle();
@@ -252,17 +253,24 @@ fn the_moments_after_a_change_of_the_lease_at_which_it_may_be_somebodys_turn() {
     assert_eq!(moments(&Host::empty("a")), [secs(30)], "to bid for the bootstrap");
     let mut b = Host::standby();
     assert_eq!(moments(&b), [secs(0), secs(5)], "at once, or when it lapses");
-    b.news([Record::Reign(Reign { suspect_after: secs(1), ..reign(2, "a") })]);
+    b.news([Record::Reign(LeaseRecord { suspect_after: secs(1), ..reign(2, "a") })]);
     assert_eq!(moments(&b), [secs(0), secs(1), secs(5)], "or when it counts as silent");
     assert_eq!(forgotten(&b.node).1.spans, [secs(10)], "unless it was admitted just now");
-    b.news([Record::Reign(Reign { released: Some(Released { end: None, to: None }), ..reign(2, "a") })]);
+    b.news([Record::Reign(LeaseRecord {
+        released: Some(Released { end: None, to: None }),
+        ..reign(2, "a")
+    })]);
     assert_eq!(moments(&b), [secs(0), secs(1), secs(2), secs(3)]);
 }
 
 /// One record of each kind that bears a mark, then those that don't.
 fn records() -> (Vec<Record>, Vec<Record>) {
-    let initialize =
-        primacy_core::store::Initialize { by: "a".into(), boot: Boot(1), system: None, foreign: false };
+    let initialize = primacy_core::store::Initialize {
+        by: "a".into(),
+        boot: Incarnation(1),
+        system: None,
+        foreign: false,
+    };
     let marked = vec![
         Record::Initialize(initialize),
         Record::Reign(reign(2, "a")),
@@ -278,7 +286,7 @@ fn records() -> (Vec<Record>, Vec<Record>) {
 
 fn shifted(record: &Record) -> Record {
     let mut record = record.clone();
-    touch_record(&mut record, &mut Shift);
+    visit_record(&mut record, &mut Shift);
     record
 }
 
@@ -288,8 +296,8 @@ fn records_are_walked_over_for_their_marks() {
     assert!(marked.iter().all(|record| shifted(record) != *record));
     assert!(unmarked.iter().all(|record| shifted(record) == *record));
     let Record::Rule(rule) = shifted(&marked[2]) else { panic!("a rule") };
-    assert_eq!(rule.leader_copy, CopyId(copy_of("a").0 + 1));
-    assert_eq!(rule.quorum.members[&"b".into()], CopyId(copy_of("b").0 + 1));
+    assert_eq!(rule.leader_copy, DataDirId(copy_of("a").0 + 1));
+    assert_eq!(rule.quorum.members[&"b".into()], DataDirId(copy_of("b").0 + 1));
 }
 
 #[test]
@@ -301,7 +309,7 @@ fn views_are_walked_over_record_by_record_for_marks_and_revisions() {
         view.put(record.clone(), Revision(5));
         expected.put(shifted(record), Revision(6));
     }
-    touch_view(&mut view, &mut Shift);
+    visit_view(&mut view, &mut Shift);
     view.as_of = expected.as_of;
     assert_eq!(view, expected);
 }
@@ -313,12 +321,12 @@ fn messages_are_walked_over_like_what_they_carry() {
         Request::Transact(Txn { compare: vec![(Key::Reign, Revision(revision))], put: vec![record] })
     };
     let mut request = txn(5, record.clone());
-    touch_request(&mut request, &mut Shift);
+    visit_request(&mut request, &mut Shift);
     assert_eq!(request, txn(6, shifted(&record)));
 
-    let mut news = News::Changed(Revision(5), vec![record.clone()]);
-    touch_news(&mut news, &mut Shift);
-    assert_eq!(news, News::Changed(Revision(6), vec![shifted(&record)]));
+    let mut news = WatchEvent::Changed(Revision(5), vec![record.clone()]);
+    visit_watch_event(&mut news, &mut Shift);
+    assert_eq!(news, WatchEvent::Changed(Revision(6), vec![shifted(&record)]));
 
     let view = |revision, record| {
         let mut view = View::default();
@@ -328,15 +336,15 @@ fn messages_are_walked_over_like_what_they_carry() {
     let (before, after) = (view(5, record.clone()), view(6, shifted(&record)));
     let messages = [
         (Response::Read(Some(before.clone())), Response::Read(Some(after.clone()))),
-        (Response::Transact(Answer::Refused(before)), Response::Transact(Answer::Refused(after))),
+        (Response::Transact(TxnResult::Refused(before)), Response::Transact(TxnResult::Refused(after))),
         (
-            Response::Transact(Answer::Committed(Revision(5))),
-            Response::Transact(Answer::Committed(Revision(6))),
+            Response::Transact(TxnResult::Committed(Revision(5))),
+            Response::Transact(TxnResult::Committed(Revision(6))),
         ),
-        (Response::Transact(Answer::Unknown), Response::Transact(Answer::Unknown)),
+        (Response::Transact(TxnResult::Unknown), Response::Transact(TxnResult::Unknown)),
     ];
     for (mut message, expected) in messages {
-        touch_response(&mut message, &mut Shift);
+        visit_response(&mut message, &mut Shift);
         assert_eq!(message, expected);
     }
 }
@@ -344,11 +352,16 @@ fn messages_are_walked_over_like_what_they_carry() {
 #[test]
 fn what_is_kept_beside_the_data_is_walked_over_for_its_marks() {
     let mut past = saved("b", &[1, 2]);
-    touch_saved(&mut past, &mut Shift);
+    visit_persistent_state(&mut past, &mut Shift);
     let lineage = vec![(Epoch(1), Nonce(11)), (Epoch(2), Nonce(21))];
     assert_eq!(
         past,
-        Saved { copy: CopyId(copy_of("b").0 + 1), lineage, highest: Epoch(2), ..Saved::default() }
+        PersistentState {
+            copy: DataDirId(copy_of("b").0 + 1),
+            lineage,
+            highest: Epoch(2),
+            ..PersistentState::default()
+        }
     );
 }
 
@@ -356,14 +369,14 @@ fn what_is_kept_beside_the_data_is_walked_over_for_its_marks() {
 fn how_long_promises_matter() {
     let mut a = Host::primary_with(Config { failsafe: true, ..config("a") });
     for member in ["b", "c"] {
-        let promise = Promise { member: member.into(), epoch: Epoch(2), asked: a.now + secs(1) };
+        let promise = FailsafeGrant { member: member.into(), epoch: Epoch(2), asked: a.now + secs(1) };
         a.input(Input::Promised(promise));
     }
     assert_eq!(forgotten(&a.node).1.spans, [ms(4_990); 3], "of each member, and what they come to");
     let mut b = Host::standby();
     b.command(Command::Promise { epoch: Epoch(2), nonce: nonce_of(2), ttl: secs(5), end: Lsn(0) });
-    assert!(b.node.bound_until() > b.now);
-    assert_eq!(forgotten(&b.node).0.bound_until(), Time(0));
+    assert!(b.node.granted_until() > b.now);
+    assert_eq!(forgotten(&b.node).0.granted_until(), Time(0));
     let forgetful = Config { forget_after: secs(60), ..config("a") };
     assert_eq!(
         forgotten(&Host::primary_with(forgetful).node).1.spans,

@@ -134,7 +134,7 @@ fn in_a_pause_an_agent_that_ends_meanwhile_leaves_its_primary() {
     assert_eq!(a.replies()[0].1, Reply::Unknown);
     a.done(&checkpoint);
     a.settle();
-    assert!(a.exited && a.postgres.runs());
+    assert!(a.exited && a.postgres.is_running());
 }
 
 #[test]
@@ -232,10 +232,10 @@ fn what_is_down_in_a_pause_is_started_and_stays_down_if_that_fails() {
         host.failed(&failing, Failure::TimedOut);
         host.pass_pause();
         assert_eq!(answer(&mut host), Reply::NotStarted(Failure::TimedOut));
-        assert!(!host.postgres.runs(), "nobody tries it again by itself");
+        assert!(!host.postgres.is_running(), "nobody tries it again by itself");
         host.command(Command::Restart);
         assert_eq!(answer(&mut host), Reply::Restarted);
-        assert!(host.postgres.runs());
+        assert!(host.postgres.is_running());
     }
 }
 
@@ -340,7 +340,7 @@ fn in_a_pause_an_agent_that_has_ended_postgresql_starts_it_before_it_goes() {
         }
         host.command(Command::Shutdown);
         assert_eq!(answer(&mut host), Reply::Restarted);
-        assert!(host.exited && host.postgres.runs());
+        assert!(host.exited && host.postgres.is_running());
     }
 }
 
@@ -402,7 +402,7 @@ fn in_a_pause_what_was_under_way_before_comes_to_its_end() {
     assert_eq!(b.replies()[0].1, Reply::Unknown);
     b.news([Record::Epoch(epoch_record(3, "c", Some(at(2, 150)))), beat(3, 300)]);
     b.settle();
-    assert!(b.postgres.runs(), "a person wanted that reign, and this member follows it");
+    assert!(b.postgres.is_running(), "a person wanted that reign, and this member follows it");
 }
 
 #[test]
@@ -426,7 +426,7 @@ fn in_a_pause_an_agent_that_is_starting_what_was_down_does_that_before_it_goes()
         }
         host.command(Command::Shutdown);
         assert_eq!(answer(&mut host), Reply::Restarted);
-        assert!(host.exited && host.postgres.runs());
+        assert!(host.exited && host.postgres.is_running());
     }
 }
 
@@ -438,7 +438,7 @@ fn in_a_pause_a_primary_whose_guard_was_lost_is_started_before_its_agent_goes() 
     a.command(Command::Shutdown);
     a.done(&kill);
     a.settle();
-    assert!(a.exited && a.postgres.runs());
+    assert!(a.exited && a.postgres.is_running());
     assert_eq!(a.store.reign.as_ref().expect("a reign").released, None);
 }
 
@@ -486,7 +486,7 @@ fn in_a_pause_a_copy_that_has_left_the_history_is_not_rewound_for_a_restart() {
     b.command(Command::Restart);
     assert_eq!(b.replies()[0].1, Reply::Refused(Refusal::NotEligible));
     b.settle();
-    assert!(!b.postgres.runs(), "a person may want what only it has");
+    assert!(!b.postgres.is_running(), "a person may want what only it has");
 }
 
 #[test]
@@ -498,7 +498,7 @@ fn in_a_pause_what_a_person_has_had_started_goes_on_without_its_agent() {
     a.command(Command::Restart);
     a.settle();
     a.command(Command::Shutdown);
-    assert!(a.exited && a.postgres.runs(), "it was about to lead again");
+    assert!(a.exited && a.postgres.is_running(), "it was about to lead again");
 }
 
 #[test]
@@ -508,7 +508,7 @@ fn in_a_pause_a_guard_that_is_lost_starts_nothing_that_a_person_has_stopped() {
     a.input(Input::Guard(Guard::Lost));
     does(&mut a, &Op::Kill);
     a.settle();
-    assert!(!a.postgres.runs());
+    assert!(!a.postgres.is_running());
     a.command(Command::Shutdown);
     assert!(a.exited, "no guard has to let go of what is down");
 }
@@ -575,7 +575,7 @@ fn in_a_pause_a_lease_that_ends_starts_nothing_that_a_person_has_stopped() {
     a.sees(stopped(at(2, 200)));
     a.wake_at(a.fence());
     a.settle();
-    assert!(!a.postgres.runs());
+    assert!(!a.postgres.is_running());
 }
 
 #[test]
@@ -587,7 +587,7 @@ fn in_a_pause_what_the_fence_has_ended_is_started_again() {
     a.wake_at(a.fence());
     does(&mut a, &Op::Kill);
     a.settle();
-    assert!(a.postgres.runs());
+    assert!(a.postgres.is_running());
 }
 
 #[test]
@@ -604,7 +604,7 @@ fn a_pause_that_begins_before_the_lease_is_given_back_keeps_nothing_down() {
     a.wake_at(a.fence() - ms(500));
     does(&mut a, &Op::Stop);
     assert_eq!((a.role(), a.op()), ("leaving", None));
-    assert!(paused(a).postgres.runs());
+    assert!(paused(a).postgres.is_running());
 }
 
 #[test]
@@ -641,5 +641,5 @@ fn in_a_pause_the_agent_of_a_standby_whose_guard_was_lost_ends_without_a_start()
     b.command(Command::Shutdown);
     b.done(&kill);
     b.settle();
-    assert!(b.exited && !b.postgres.runs());
+    assert!(b.exited && !b.postgres.is_running());
 }

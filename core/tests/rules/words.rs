@@ -1,7 +1,7 @@
 //! The sentences people read.
 
 use crate::host::*;
-use primacy_core::event::{Frozen, Right};
+use primacy_core::event::{Eligibility, NeedsOperator};
 use primacy_core::instance::{Failure, Foreign, Op};
 use primacy_core::store::Refusal;
 use primacy_core::{Config, Epoch, Event, Lsn, Name, Position, Span, SystemId, Time};
@@ -75,7 +75,7 @@ fn a_node_is_told_from_others_by_its_name() {
 fn who_stands_says_by_what_right() {
     let stands = |right| Event::Stands { epoch: Epoch(3), right, position: at(2, 255) };
     assert_eq!(
-        lines([Right::Leader, Right::Listed, Right::HandedOver].map(stands)),
+        lines([Eligibility::Leader, Eligibility::Listed, Eligibility::HandedOver].map(stands)),
         [
             "stands for epoch 3 as the last leader, at t2 0/FF",
             "stands for epoch 3 as a listed member, at t2 0/FF",
@@ -87,15 +87,15 @@ fn who_stands_says_by_what_right() {
 #[test]
 fn a_node_that_can_not_go_on_says_what_a_person_has_to_look_at() {
     let reasons = [
-        Frozen::StoreWentBack { seen: Epoch(3), found: Epoch(1) },
-        Frozen::OtherSystem { ours: SystemId(1), clusters: SystemId(2) },
-        Frozen::ForeignData(Foreign::NotPostgres),
-        Frozen::ForeignData(Foreign::Damaged),
-        Frozen::ForeignData(Foreign::OtherVersion),
-        Frozen::ForeignData(Foreign::RunsElsewhere),
-        Frozen::UnknownData,
-        Frozen::ForeignCluster,
-        Frozen::PromotedByHand,
+        NeedsOperator::StoreWentBack { seen: Epoch(3), found: Epoch(1) },
+        NeedsOperator::OtherSystem { ours: SystemId(1), clusters: SystemId(2) },
+        NeedsOperator::ForeignData(Foreign::NotPostgres),
+        NeedsOperator::ForeignData(Foreign::Damaged),
+        NeedsOperator::ForeignData(Foreign::OtherVersion),
+        NeedsOperator::ForeignData(Foreign::RunsElsewhere),
+        NeedsOperator::UnknownData,
+        NeedsOperator::ForeignCluster,
+        NeedsOperator::PromotedByHand,
     ];
     assert_eq!(
         lines(reasons),
@@ -124,8 +124,8 @@ fn a_node_that_can_not_go_on_says_what_a_person_has_to_look_at() {
         wanted.to_string(),
         "an operator wants it so: moves its data at t2 0/10 aside and copies anew from a"
     );
-    let froze = Event::Froze { why: Frozen::ForeignCluster };
-    assert_eq!(froze.to_string(), format!("needs an operator: {}", Frozen::ForeignCluster));
+    let froze = Event::Froze { why: NeedsOperator::ForeignCluster };
+    assert_eq!(froze.to_string(), format!("needs an operator: {}", NeedsOperator::ForeignCluster));
 }
 
 #[test]

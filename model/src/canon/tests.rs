@@ -2,8 +2,8 @@ use super::{Walker, canonicalise, walk};
 use crate::worlds::{Named, WORLDS};
 use primacy_core::pause;
 use primacy_core::store::{Key, View};
-use primacy_core::touch::Touch;
-use primacy_core::{Boot, CopyId, Epoch, Nonce, OpId, Revision, Span, Time};
+use primacy_core::touch::StateVisitor;
+use primacy_core::{DataDirId, Epoch, Incarnation, Nonce, OpId, Revision, Span, Time};
 use primacy_sim::world::event::{Event, HostId};
 use primacy_sim::world::{Trail, World};
 use std::collections::HashSet;
@@ -50,7 +50,7 @@ impl Disguise {
     }
 }
 
-impl Touch for Disguise {
+impl StateVisitor for Disguise {
     fn past(&mut self, time: &mut Time, _: Span) {
         self.put_off(time);
     }
@@ -82,10 +82,10 @@ impl Touch for Disguise {
     fn nonce(&mut self, nonce: &mut Nonce) {
         nonce.0 = gap(nonce.0);
     }
-    fn boot(&mut self, boot: &mut Boot) {
+    fn boot(&mut self, boot: &mut Incarnation) {
         boot.0 = gap(boot.0);
     }
-    fn copy(&mut self, copy: &mut CopyId) {
+    fn copy(&mut self, copy: &mut DataDirId) {
         copy.0 = gap(copy.0);
     }
     fn op(&mut self, op: &mut OpId) {
@@ -204,7 +204,7 @@ fn the_rest_of_a_lease_matters() {
 
 #[test]
 fn who_holds_and_which_reign_it_is_matters() {
-    let change = |world: &mut World, change: fn(&mut primacy_core::store::Reign)| {
+    let change = |world: &mut World, change: fn(&mut primacy_core::store::LeaseRecord)| {
         let reign = Arc::make_mut(&mut world.store.view).reign.as_mut().expect("a reign");
         change(Arc::make_mut(&mut reign.value));
     };

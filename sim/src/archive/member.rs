@@ -5,7 +5,7 @@ use crate::world::host::Host;
 use crate::world::postgres::{Data, Process};
 use primacy_core::archive::{History, Ledger, Segments, is_responsible, retain_from};
 use primacy_core::store::View;
-use primacy_core::{CopyId, Name, Node, Role};
+use primacy_core::{DataDirId, Name, Node, Role};
 use std::collections::BTreeSet;
 
 /// Free disk space in segments; more than a run writes.
@@ -21,7 +21,7 @@ pub struct Member {
     held: BTreeSet<File>,
     /// Segments that were recycled before they reached the archive.
     recycled: BTreeSet<File>,
-    copy: CopyId,
+    copy: DataDirId,
     /// The segment that is being written.
     current: u64,
 }

@@ -5,10 +5,11 @@ use super::stage::Stage;
 use crate::invariants::Violation;
 use crate::run::message;
 use crate::world::event::HostId;
-use primacy_core::instance::{Found, Performed};
-use primacy_core::store::{News, Response};
+use primacy_core::instance::{Observation, OperationResult};
+use primacy_core::store::{Response, WatchEvent};
 use primacy_core::{
-    Boot, Command, Contact, Effect, Epoch, Guard, Input, Node, OpId, Promise, RequestId, Time,
+    Command, Effect, Epoch, FailsafeGrant, Guard, Incarnation, Input, Node, OpId, ProbeResult, RequestId,
+    Time,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -31,7 +32,7 @@ pub(super) struct Life {
     pub stage: Rc<Stage>,
     pub host: HostId,
     /// Tells this life from others on the same host.
-    pub boot: Boot,
+    pub boot: Incarnation,
     pub inbox: RefCell<Inbox>,
     pub promises: RefCell<Promises>,
     pace: Cell<Pace>,
@@ -43,23 +44,23 @@ pub(super) struct Life {
 pub(super) struct Inbox {
     /// The requests that somebody waits for. An answer to any other is lost, as its connection is gone.
     pub answers: BTreeMap<OpId, Option<Response>>,
-    pub done: Option<(OpId, Performed)>,
+    pub done: Option<(OpId, OperationResult)>,
     /// The fence that the guard is to acknowledge.
     pub arming: Option<(Epoch, Time)>,
     pub acknowledged: Option<Guard>,
     pub guard: VecDeque<Guard>,
     /// Somebody wants to know how the instance is.
     pub looking: bool,
-    pub found: Option<Found>,
-    pub news: VecDeque<News>,
+    pub found: Option<Observation>,
+    pub news: VecDeque<WatchEvent>,
     pub commands: VecDeque<(RequestId, Command)>,
-    pub contacts: VecDeque<Contact>,
-    pub promised: VecDeque<Promise>,
+    pub contacts: VecDeque<ProbeResult>,
+    pub promised: VecDeque<FailsafeGrant>,
 }
 
 impl Life {
     /// Starts an agent as a task of its own.
-    pub fn begin(stage: Rc<Stage>, host: HostId, boot: Boot, node: Node) -> Rc<Life> {
+    pub fn begin(stage: Rc<Stage>, host: HostId, boot: Incarnation, node: Node) -> Rc<Life> {
         let life = Rc::new(Life {
             stage,
             host,

@@ -3,7 +3,7 @@
 
 use super::life::Life;
 use crate::invariants::Violation;
-use primacy_core::instance::Order;
+use primacy_core::instance::Operation;
 use primacy_core::{Epoch, Guard, Input, Node, OpId, Span, Time};
 use std::collections::BTreeMap;
 
@@ -53,7 +53,7 @@ impl Promises {
 
 impl Life {
     /// An order ends before the next one begins.
-    pub(super) fn demand_a_free_lane(&self, next: &Order) {
+    pub(super) fn demand_a_free_lane(&self, next: &Operation) {
         let host = usize::from(self.host);
         let under_way =
             self.stage.look(|run| run.world.hosts[host].order.as_ref().map(|(_, order)| order.op.clone()));

@@ -3,12 +3,12 @@
 use super::life::{Inbox, Life};
 use crate::run::Run;
 use primacy_core::effect::Reply;
-use primacy_core::instance::{Found, Order, Performed};
-use primacy_core::store::{News, Request, Response};
+use primacy_core::instance::{Observation, Operation, OperationResult};
+use primacy_core::store::{Request, Response, WatchEvent};
 use primacy_core::{
-    Command, Contact, Effect, Epoch, Event, Guard, Input, Node, OpId, Promise, RequestId, Time,
+    Command, Effect, Epoch, Event, FailsafeGrant, Guard, Input, Node, OpId, ProbeResult, RequestId, Time,
 };
-use primacy_driver::{ARM_PATIENCE, Clock, ORDER_GRACE, Outside, Postgres, Store};
+use primacy_driver::{ARM_TIMEOUT, Clock, ExternalIo, OPERATION_GRACE, Postgres, Store};
 use std::future::Future;
 
 /// Does something when it is dropped, however a wait ends.
@@ -47,26 +47,26 @@ impl Store for Life {
         response
     }
 
-    fn news(&self) -> impl Future<Output = News> {
+    fn news(&self) -> impl Future<Output = WatchEvent> {
         self.when(|inbox| inbox.news.pop_front())
     }
 }
 
 impl Postgres for Life {
-    async fn perform(&self, order: Order) -> Performed {
+    async fn perform(&self, order: Operation) -> OperationResult {
         self.demand_a_free_lane(&order);
         let id = self.stage.next_op();
         self.promises.borrow_mut().order();
-        self.promises.borrow_mut().wait(id, order.until + ORDER_GRACE);
+        self.promises.borrow_mut().wait(id, order.until + OPERATION_GRACE);
         let _cancel = AtEnd(|| self.cancel(id));
         self.stage.carry_out(self.host, Effect::Postgres(id, order));
         let (_, performed) = self.when(|inbox| inbox.done.take_if(|(done, _)| *done == id)).await;
         self.may_hang().await;
-        Performed { found: self.stage.look(|run| run.world.found(self.host)), ..performed }
+        OperationResult { found: self.stage.look(|run| run.world.found(self.host)), ..performed }
     }
 
     /// Looks take a moment, and what they say may be old by then; only the newest counts.
-    async fn report(&self) -> Found {
+    async fn report(&self) -> Observation {
         let orders = self.promises.borrow().orders();
         self.inbox.borrow_mut().looking = true;
         let _looked = AtEnd(|| {
@@ -82,7 +82,7 @@ impl Postgres for Life {
 
     async fn arm(&self, epoch: Epoch, until: Time) -> Guard {
         let id = self.stage.next_op();
-        self.promises.borrow_mut().wait(id, self.stage.local(self.host) + ARM_PATIENCE);
+        self.promises.borrow_mut().wait(id, self.stage.local(self.host) + ARM_TIMEOUT);
         self.inbox.borrow_mut().arming = Some((epoch, until));
         let _end = AtEnd(|| {
             let Inbox { arming, acknowledged, .. } = &mut *self.inbox.borrow_mut();
@@ -99,7 +99,7 @@ impl Postgres for Life {
     }
 }
 
-impl Outside for Life {
+impl ExternalIo for Life {
     fn tell(&self, _: Time, event: &Event) {
         self.stage.carry_out(self.host, Effect::Tell(event.clone()));
     }
@@ -112,11 +112,11 @@ impl Outside for Life {
         self.when(|inbox| inbox.commands.pop_front())
     }
 
-    fn contact(&self) -> impl Future<Output = Contact> {
+    fn contact(&self) -> impl Future<Output = ProbeResult> {
         self.when(|inbox| inbox.contacts.pop_front())
     }
 
-    fn promised(&self) -> impl Future<Output = Promise> {
+    fn promised(&self) -> impl Future<Output = FailsafeGrant> {
         self.when(|inbox| inbox.promised.pop_front())
     }
 

@@ -104,8 +104,10 @@ pub(crate) mod by_hand {
     use crate::world::postgres::{Data, Process, Timeline};
     use crate::world::{Setup, World, enumerate::Bounds};
     use primacy_core::quorum::Quorum;
-    use primacy_core::store::{Beat, EpochRecord, Record, Reign, Rule};
-    use primacy_core::{Boot, Config, CopyId, Epoch, Lsn, MachineId, Name, Nonce, Position, Revision, Span};
+    use primacy_core::store::{EpochRecord, Heartbeat, LeaseRecord, QuorumRecord, Record};
+    use primacy_core::{
+        Config, DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, Position, Revision, Span,
+    };
     use std::sync::Arc;
 
     /// Three hosts, nothing running.
@@ -139,7 +141,8 @@ pub(crate) mod by_hand {
         world.record.promotions.insert(epoch, Timeline { epoch, by: 0, start });
         let nonce = Nonce(u64::from(number));
         let record = EpochRecord { epoch, holder: holder.clone(), nonce, fork, checkpointed: true };
-        let rule = Rule { epoch, leader: holder, leader_copy: CopyId(1), quorum: Quorum::default() };
+        let rule =
+            QuorumRecord { epoch, leader: holder, leader_copy: DataDirId(1), quorum: Quorum::default() };
         let view = Arc::make_mut(&mut world.store.view);
         let next = Revision(view.as_of.0 + 1);
         view.put(Record::Epoch(record), next);
@@ -149,11 +152,11 @@ pub(crate) mod by_hand {
     /// Lets the store name a reign.
     pub fn reign(world: &mut World, epoch: u32, holder: &str) {
         let epoch = Epoch(epoch);
-        let reign = Reign {
+        let reign = LeaseRecord {
             machine: MachineId(0),
             epoch,
             holder: holder.into(),
-            boot: Boot(1),
+            boot: Incarnation(1),
             nonce: Nonce(1),
             ttl: Span::secs(5),
             suspect_after: Span::ZERO,
@@ -162,6 +165,6 @@ pub(crate) mod by_hand {
         let view = Arc::make_mut(&mut world.store.view);
         let next = Revision(view.as_of.0 + 1);
         view.put(Record::Reign(reign), next);
-        view.put(Record::Beat(Beat { epoch, end: Lsn(0), mark: Nonce(0) }), next);
+        view.put(Record::Beat(Heartbeat { epoch, end: Lsn(0), mark: Nonce(0) }), next);
     }
 }

@@ -28,12 +28,19 @@ pub fn check(world: &World) -> Option<String> {
 mod tests {
     use super::super::by_hand::{epoch, led};
     use super::{Wrong, check};
-    use primacy_core::instance::{Op, Order, Saved};
+    use primacy_core::instance::{Op, Operation, PersistentState};
     use primacy_core::{Epoch, Lsn, Position, Time};
 
-    fn order(left: Option<Position>) -> Order {
+    fn order(left: Option<Position>) -> Operation {
         let (epoch, time) = (Epoch(1), Time(9));
-        Order { op: Op::SetAside, epoch, start_by: time, until: time, saved: Saved::default(), left }
+        Operation {
+            op: Op::SetAside,
+            epoch,
+            start_by: time,
+            until: time,
+            saved: PersistentState::default(),
+            left,
+        }
     }
 
     #[test]

@@ -17,14 +17,14 @@ pub fn healthy(world: &World) -> Result<HostId, String> {
     });
     let Some((primary, _)) = primaries.next() else {
         let roles: Vec<_> =
-            world.hosts.iter().map(|one| one.node().map_or("no agent", |n| n.role().word())).collect();
+            world.hosts.iter().map(|one| one.node().map_or("no agent", |n| n.role().label())).collect();
         return Err(format!("nobody is a writable primary; roles: {}", roles.join(", ")));
     };
     if primaries.next().is_some() {
         return Err("there is more than one primary".into());
     }
     for (host, one) in all() {
-        if one.node().is_some_and(|node| node.saved().copy != one.saved.copy) {
+        if one.node().is_some_and(|node| node.persistent_state().copy != one.saved.copy) {
             let me = world.setup.name(host);
             return Err(format!("{me} takes its copy of the data for another one"));
         }
@@ -32,7 +32,7 @@ pub fn healthy(world: &World) -> Result<HostId, String> {
     for (host, one) in all().filter(|(host, _)| *host != primary) {
         let me = world.setup.name(host);
         if !one.running().is_some_and(|node| matches!(node.role(), Role::Standby)) {
-            let role = one.node().map_or("no agent", |node| node.role().word());
+            let role = one.node().map_or("no agent", |node| node.role().label());
             return Err(format!("{me} is {role}, not a standby"));
         }
         if world.streams(host) != Some(primary) {

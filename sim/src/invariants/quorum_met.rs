@@ -54,9 +54,9 @@ mod tests {
     use super::{Process, Wrong, check};
     use crate::world::World;
     use crate::world::postgres::Data;
-    use primacy_core::quorum::Acks;
-    use primacy_core::store::{Pledge, Record};
-    use primacy_core::{CopyId, Epoch, Position, Revision};
+    use primacy_core::quorum::SyncStandbys;
+    use primacy_core::store::{Record, WalSeal};
+    use primacy_core::{DataDirId, Epoch, Position, Revision};
     use std::sync::Arc;
 
     #[test]
@@ -74,7 +74,7 @@ mod tests {
             world.host(1).postgres.data = Some(Data::new(1));
             world.host(1).postgres.process = Process::Recovery(Some((0, Epoch(followed))));
             let (member, position) = ("b".into(), Position::default());
-            let pledge = Pledge { member, epoch: Epoch(1), held, position, copy: CopyId(copy) };
+            let pledge = WalSeal { member, epoch: Epoch(1), held, position, copy: DataDirId(copy) };
             Arc::make_mut(&mut world.store.view).put(Record::Pledge(pledge), Revision(9));
             check(&world).is_some()
         };
@@ -90,9 +90,9 @@ mod tests {
             let view = Arc::make_mut(&mut world.store.view);
             let mut rule = (*view.rule.as_ref().unwrap().value).clone();
             rule.quorum.acks = 1;
-            rule.quorum.members.insert("b".into(), CopyId(1));
+            rule.quorum.members.insert("b".into(), DataDirId(1));
             view.put(Record::Rule(rule), Revision(9));
-            world.host(0).postgres.acks = Acks { members: [name.into()].into(), needed: 1 };
+            world.host(0).postgres.acks = SyncStandbys { members: [name.into()].into(), needed: 1 };
             check(&world).is_some()
         };
         assert!(!waits_for("b"));

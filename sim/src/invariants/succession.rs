@@ -29,7 +29,7 @@ pub fn heir(world: &World) -> Option<HostId> {
     let mut heirs = others.filter(|(host, one)| !exchanged && may_lead(world, world.setup.name(*host), one));
     // Where commits wait for others, so many must take part that one of them has each.
     let rule = world.store.view.rule.as_ref()?;
-    heirs.nth(if rule.quorum.acks > 0 { rule.quorum.pledges() - 1 } else { 0 }).map(|(host, _)| host)
+    heirs.nth(if rule.quorum.acks > 0 { rule.quorum.seals_needed() - 1 } else { 0 }).map(|(host, _)| host)
 }
 
 /// Whether whoever led last has not the copy any more that it led with, or has lost more of what was published than may be lost
@@ -54,7 +54,7 @@ fn may_lead(world: &World, me: &Name, one: &Host) -> bool {
         return false;
     }
     // A holder that went on without the store has told those who promised how far it was by then.
-    let told = one.node().map_or(Lsn(0), |node| node.published());
+    let told = one.node().map_or(Lsn(0), |node| node.published_wal_end());
     let published = view.beat.as_ref().map_or(told, |beat| beat.end.max(told));
     let bound = if rule.quorum.acks > 0 {
         u64::MAX
@@ -89,7 +89,7 @@ mod tests {
     use super::super::by_hand::led;
     use super::{heir, is_deposed, last_leader};
     use primacy_core::quorum::Quorum;
-    use primacy_core::store::{Beat, Record, Rule};
+    use primacy_core::store::{Heartbeat, QuorumRecord, Record};
     use primacy_core::{Epoch, Lsn, Nonce, Revision};
     use std::sync::Arc;
 
@@ -98,7 +98,8 @@ mod tests {
         let mut world = led();
         assert!(!is_deposed(&world), "there is no rule");
         let (epoch, leader) = (Epoch(1), world.setup.name(0).clone());
-        let rule = Rule { epoch, leader, leader_copy: world.hosts[0].saved.copy, quorum: Quorum::default() };
+        let rule =
+            QuorumRecord { epoch, leader, leader_copy: world.hosts[0].saved.copy, quorum: Quorum::default() };
         Arc::make_mut(&mut world.store.view).put(Record::Rule(rule), Revision(90));
         assert!(!is_deposed(&world));
         let mut other = world.clone();
@@ -106,7 +107,7 @@ mod tests {
         assert!(is_deposed(&other));
         let end = world.hosts[0].postgres.data.as_ref().unwrap().end.0 + world.setup.configs[0].lag_bytes_max;
         for (revision, end, deposed) in [(91, end, false), (92, end + 1, true)] {
-            let beat = Record::Beat(Beat { epoch, end: Lsn(end), mark: Nonce(0) });
+            let beat = Record::Beat(Heartbeat { epoch, end: Lsn(end), mark: Nonce(0) });
             Arc::make_mut(&mut world.store.view).put(beat, Revision(revision));
             assert_eq!(is_deposed(&world), deposed);
         }

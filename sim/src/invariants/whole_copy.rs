@@ -27,7 +27,7 @@ mod tests {
     use super::super::by_hand::led;
     use super::{Wrong, check};
     use primacy_core::Epoch;
-    use primacy_core::event::Right;
+    use primacy_core::event::Eligibility;
 
     #[test]
     fn a_torn_copy_may_lie_there_but_not_run() {
@@ -53,10 +53,10 @@ mod tests {
     #[test]
     fn a_candidate_that_still_replays_is_seen() {
         let mut world = led();
-        world.watch_candidate(0, Epoch(2), Right::Leader);
+        world.watch_candidate(0, Epoch(2), Eligibility::Leader);
         assert_eq!(check(&world), None);
         world.host(0).postgres.replays = true;
-        world.watch_candidate(0, Epoch(2), Right::Leader);
+        world.watch_candidate(0, Epoch(2), Eligibility::Leader);
         assert!(check(&world).is_some());
     }
 }

@@ -195,10 +195,10 @@ impl Lane {
 fn role(role: &Role) -> (&'static str, String) {
     match role {
         Role::Frozen(_) => ("trouble", "needs an operator".to_owned()),
-        Role::Primary(_) => ("leads", role.word().to_owned()),
-        Role::Starting | Role::Vacant | Role::Standby | Role::Stopped => ("rests", role.word().to_owned()),
+        Role::Primary(_) => ("leads", role.label().to_owned()),
+        Role::Starting | Role::Vacant | Role::Standby | Role::Stopped => ("rests", role.label().to_owned()),
         Role::Bootstrap | Role::Candidate(_) | Role::Claiming(_) | Role::Promoting | Role::Leaving(_) => {
-            ("turns", role.word().to_owned())
+            ("turns", role.label().to_owned())
         }
     }
 }

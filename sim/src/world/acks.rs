@@ -3,24 +3,28 @@
 use super::event::HostId;
 use super::postgres::Process;
 use super::{Trail, World, Wrong};
-use primacy_core::quorum::Acks;
-use primacy_core::store::{Record, Rule};
+use primacy_core::quorum::SyncStandbys;
+use primacy_core::store::{QuorumRecord, Record};
 use primacy_core::{Epoch, Lsn};
 use std::collections::BTreeMap;
 
 impl World {
     /// What commits wait for in an instance that has just started: where they wait for others, nothing is acknowledged yet.
-    pub(crate) fn acks_at_first(&self, host: HostId) -> Acks {
-        if self.hosts[usize::from(host)].closed { Acks::nothing() } else { Acks::default() }
+    pub(crate) fn acks_at_first(&self, host: HostId) -> SyncStandbys {
+        if self.hosts[usize::from(host)].closed {
+            SyncStandbys::block_commits()
+        } else {
+            SyncStandbys::default()
+        }
     }
 
-    pub(crate) fn require(&mut self, host: HostId, acks: &Acks, trail: &mut Trail) -> bool {
+    pub(crate) fn require(&mut self, host: HostId, acks: &SyncStandbys, trail: &mut Trail) -> bool {
         let one = self.host(host);
         if one.postgres.process != Process::Primary {
             return false;
         }
         let before = std::mem::replace(&mut one.postgres.acks, acks.clone());
-        if before == Acks::nothing() && acks.needed > 0 && *acks != before {
+        if before == SyncStandbys::block_commits() && acks.needed > 0 && *acks != before {
             self.show(host);
         }
         self.acknowledge_mixed(host, &before, acks);
@@ -44,11 +48,14 @@ impl World {
 
     /// Each process that sends WAL takes a new setting by itself, and goes by its own one, but counts all standbys that
     /// count for another one. So for a moment the fewer have to be there, of all that are named.
-    fn acknowledge_mixed(&mut self, host: HostId, before: &Acks, after: &Acks) {
-        let nothing = Acks::nothing();
+    fn acknowledge_mixed(&mut self, host: HostId, before: &SyncStandbys, after: &SyncStandbys) {
+        let nothing = SyncStandbys::block_commits();
         if *before != nothing && *after != nothing && before.needed > 0 {
             let members = before.members.union(&after.members).cloned().collect();
-            self.acknowledge_by(host, &Acks { members, needed: before.needed.min(after.needed.max(1)) });
+            self.acknowledge_by(
+                host,
+                &SyncStandbys { members, needed: before.needed.min(after.needed.max(1)) },
+            );
         }
     }
 
@@ -58,7 +65,7 @@ impl World {
         self.acknowledge_by(host, &acks);
     }
 
-    fn acknowledge_by(&mut self, host: HostId, acks: &Acks) {
+    fn acknowledge_by(&mut self, host: HostId, acks: &SyncStandbys) {
         let one = &self.hosts[usize::from(host)];
         if !one.awake() || !one.postgres.can_acknowledge() || one.postgres.hangs() {
             return;
@@ -90,7 +97,7 @@ impl World {
         };
         // Whose wait was cancelled is told that standbys may lack it: it is promised to nobody, and is lost like a commit
         // that waited for none.
-        let told = if one.postgres.hasty && *acks != Acks::nothing() { data.end } else { end };
+        let told = if one.postgres.hasty && *acks != SyncStandbys::block_commits() { data.end } else { end };
         raise(&mut self.record.acknowledged, told);
         if acks.needed > 0 {
             raise(&mut self.record.promised, end);
@@ -128,7 +135,7 @@ impl World {
         self.record.promised.retain(|key, _| !broken.contains(key));
     }
 
-    fn broken(&self, rule: &Rule, host: HostId) -> Vec<(Epoch, HostId)> {
+    fn broken(&self, rule: &QuorumRecord, host: HostId) -> Vec<(Epoch, HostId)> {
         let Some(data) = &self.hosts[usize::from(host)].postgres.data else { return Vec::new() };
         let before = self.record.promised.iter().filter(|((epoch, _), _)| *epoch < rule.epoch);
         before.filter(|((epoch, by), end)| !data.holds(*epoch, *by, **end)).map(|(key, _)| *key).collect()

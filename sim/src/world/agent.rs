@@ -5,11 +5,12 @@ use super::host::{Agent, Cargo, Flight, Warden};
 use super::settle::NOBODY;
 use super::{Trail, World, Wrong};
 use primacy_core::effect::Reply;
-use primacy_core::instance::{Op, Order};
+use primacy_core::instance::{Op, Operation};
 use primacy_core::pause::NEVER;
-use primacy_core::store::{Answer, News, Record, Request, Response};
+use primacy_core::store::{Record, Request, Response, TxnResult, WatchEvent};
 use primacy_core::{
-    Command, Effect, Epoch, Input, MachineId, Node, OpId, Plea, Promise, RequestId, Revision, Time,
+    Command, Effect, Epoch, FailsafeGrant, FailsafeRequest, Input, MachineId, Node, OpId, RequestId,
+    Revision, Time,
 };
 use std::sync::Arc;
 
@@ -20,13 +21,13 @@ const SETTINGS: RequestId = RequestId(2);
 pub fn word(input: &Input) -> &'static str {
     match input {
         Input::Wake => "wake",
-        Input::News(News::Changed(..)) => "news",
-        Input::News(News::Interrupted) => "watch interrupted",
+        Input::News(WatchEvent::Changed(..)) => "news",
+        Input::News(WatchEvent::Interrupted) => "watch interrupted",
         Input::Answered(_, Response::Read(Some(_))) => "read",
         Input::Answered(_, Response::Read(None)) => "read unanswered",
-        Input::Answered(_, Response::Transact(Answer::Committed(_))) => "committed",
-        Input::Answered(_, Response::Transact(Answer::Refused(_))) => "refused",
-        Input::Answered(_, Response::Transact(Answer::Unknown)) => "outcome unknown",
+        Input::Answered(_, Response::Transact(TxnResult::Committed(_))) => "committed",
+        Input::Answered(_, Response::Transact(TxnResult::Refused(_))) => "refused",
+        Input::Answered(_, Response::Transact(TxnResult::Unknown)) => "outcome unknown",
         Input::Performed(_, performed) if performed.failure.is_none() => "order done",
         Input::Performed(..) => "order failed",
         Input::Instance(_) => "instance seen",
@@ -82,9 +83,9 @@ impl World {
             return true;
         }
         let Agent::Up(node) = &mut self.host(host).agent else { return false };
-        let (before, kind) = (node.role().word(), word(&input));
+        let (before, kind) = (node.role().label(), word(&input));
         let effects = node.handle(now, input);
-        trail.moves.push((before, kind, node.role().word()));
+        trail.moves.push((before, kind, node.role().label()));
         self.carry_out(host, effects, trail);
         trail.possible.push(Event::Wake(host));
         true
@@ -99,7 +100,7 @@ impl World {
     /// An agent outside has given its node an input, and this is how the node is now.
     pub fn handled(&mut self, host: HostId, input: &Input, node: &Node, trail: &mut Trail) {
         let (Agent::Up(copy) | Agent::Frozen(copy)) = &mut self.host(host).agent else { return };
-        trail.moves.push((copy.role().word(), word(input), node.role().word()));
+        trail.moves.push((copy.role().label(), word(input), node.role().label()));
         **copy = node.clone();
     }
 
@@ -153,7 +154,7 @@ impl World {
     }
 
     /// An order ends the one before it. The agent may be fated to die in the middle of a rewind.
-    fn give_order(&mut self, host: HostId, id: OpId, order: Order, trail: &mut Trail) {
+    fn give_order(&mut self, host: HostId, id: OpId, order: Operation, trail: &mut Trail) {
         let rewinds = match &order.op {
             Op::Rewind(from) => self.setup.host(from).is_some_and(|from| self.gives(host, from, order.epoch)),
             _ => false,
@@ -256,7 +257,7 @@ impl World {
                 return self.hand(host, Input::Answered(op, response), trail);
             }
             Cargo::News(news) => {
-                if matches!(&news, News::Changed(_, records) if records.iter().any(keeps_a_lease)) {
+                if matches!(&news, WatchEvent::Changed(_, records) if records.iter().any(keeps_a_lease)) {
                     self.hear_of_the_lease(host);
                 }
                 return self.hand(host, Input::News(news), trail);
@@ -269,7 +270,7 @@ impl World {
                 // Those of operators have small numbers.
                 let request = RequestId(1_000 + u64::from(id));
                 let member = self.setup.name(host).clone();
-                self.host(host).asked.push((request, by, Promise { member, epoch, asked }));
+                self.host(host).asked.push((request, by, FailsafeGrant { member, epoch, asked }));
                 return self.hand(host, Input::Operator(request, command), trail);
             }
             Cargo::Promise(promise) => return self.hand(host, Input::Promised(promise), trail),
@@ -285,8 +286,8 @@ impl World {
     /// An agent asks others for the promises that its node needs. Nobody waits any more for what it asked before.
     pub(crate) fn plead(&mut self, host: HostId, trail: &mut Trail) -> bool {
         let asked = self.local(host);
-        let plea = self.hosts[usize::from(host)].running().and_then(|node| node.pleads(asked));
-        let Some(Plea { epoch, nonce, ttl, end, members }) = plea else { return false };
+        let plea = self.hosts[usize::from(host)].running().and_then(|node| node.failsafe_request(asked));
+        let Some(FailsafeRequest { epoch, nonce, ttl, end, members }) = plea else { return false };
         self.flights.retain(|flight| match flight.cargo {
             Cargo::Plea { by, .. } => by != host,
             Cargo::Promise(_) => flight.host != host,
@@ -395,7 +396,7 @@ impl World {
         for host in 0..self.hosts.len() as HostId {
             let runs = !matches!(self.hosts[usize::from(host)].agent, Agent::Down);
             if runs && self.passes(Site::Store, Site::Host(host)) {
-                let news = News::Changed(revision, records.to_vec());
+                let news = WatchEvent::Changed(revision, records.to_vec());
                 self.send(host, Cargo::News(news), trail);
             }
         }
@@ -417,7 +418,7 @@ impl World {
             flight.host == host && matches!(&flight.cargo, Cargo::Ask(id, Request::Read) if *id == op)
         });
         // A node tells its requests apart by their numbers; the kind of the empty answer doesn't matter to it.
-        let response = if reads { Response::Read(None) } else { Response::Transact(Answer::Unknown) };
+        let response = if reads { Response::Read(None) } else { Response::Transact(TxnResult::Unknown) };
         self.hand(host, Input::Answered(op, response), trail)
     }
 

@@ -4,7 +4,7 @@ use super::World;
 use super::event::{Event, Fault, HostId};
 use super::host::{Agent, Cargo, Host, Warden};
 use super::postgres::Process;
-use primacy_core::store::News;
+use primacy_core::store::WatchEvent;
 use primacy_core::{Command, Epoch, Input, Node, OpId, Span, Time};
 
 /// What may happen in a model, and how often. What is switched off stays constant and costs no states.
@@ -289,13 +289,15 @@ impl World {
         // Before that it makes no difference: the next beat refutes it.
         let due = |node: &Node| {
             let after = node.view().reign.as_ref().map_or(Span::ZERO, |reign| reign.suspect_after);
-            node.lease().is_none() && node.doubts(now).is_some() && now >= node.unchanged_since() + after
+            node.lease().is_none()
+                && node.probe_target(now).is_some()
+                && now >= node.unchanged_since() + after
         };
         if self.setup.bounds.doubts && one.running().is_some_and(due) {
             events.push(Event::Contact(host, false));
             events.extend(self.setup.bounds.wavers.then_some(Event::Contact(host, true)));
         }
-        let pleads = |node: &Node| node.config().failsafe && node.pleads(now).is_some();
+        let pleads = |node: &Node| node.config().failsafe && node.failsafe_request(now).is_some();
         if one.running().is_some_and(pleads) {
             events.push(Event::Plead(host));
         }
@@ -376,7 +378,7 @@ impl World {
         if bounds.watch_breaks && self.may_go_wrong() {
             let broken = |host: HostId| {
                 let mut news = self.flights.iter().filter(|flight| flight.host == host);
-                news.any(|flight| matches!(flight.cargo, Cargo::News(News::Interrupted)))
+                news.any(|flight| matches!(flight.cargo, Cargo::News(WatchEvent::Interrupted)))
             };
             let hosts = (0u8..).zip(&self.hosts).filter(|(host, one)| one.node().is_some() && !broken(*host));
             events.extend(hosts.map(|(host, _)| Event::Fault(Fault::WatchBreaks(host))));

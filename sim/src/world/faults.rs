@@ -5,7 +5,7 @@ use super::host::{Agent, Cargo, Flight, Warden};
 use super::postgres::{BY_HAND, Process, Timeline};
 use super::{Trail, World};
 use primacy_core::Epoch;
-use primacy_core::store::News;
+use primacy_core::store::WatchEvent;
 
 impl World {
     /// Lets it happen. False if it can't, or changes nothing.
@@ -308,7 +308,7 @@ impl World {
             return false;
         }
         self.flights.retain(|flight| flight.host != host || !matches!(flight.cargo, Cargo::News(_)));
-        self.send(host, Cargo::News(News::Interrupted), trail);
+        self.send(host, Cargo::News(WatchEvent::Interrupted), trail);
         self.tell_pause(host, trail);
         true
     }
@@ -316,7 +316,7 @@ impl World {
     /// In models it takes any time until an agent notices that its watch has broken by itself.
     fn fall_silent(&mut self, host: HostId) -> bool {
         let silent = |flight: &&mut Flight| {
-            flight.host == host && matches!(flight.cargo, Cargo::News(News::Interrupted))
+            flight.host == host && matches!(flight.cargo, Cargo::News(WatchEvent::Interrupted))
         };
         let broken = self.flights.iter_mut().filter(silent);
         broken.for_each(|flight| flight.stalled = self.setup.bounds.prompt);

@@ -2,9 +2,11 @@
 
 use super::event::FlightId;
 use super::postgres::Postgres;
-use primacy_core::instance::{Order, Performed, Saved};
-use primacy_core::store::{News, Request, Response};
-use primacy_core::{Boot, Command, CopyId, Epoch, Guard, Node, OpId, Promise, RequestId, Role, Time};
+use primacy_core::instance::{Operation, OperationResult, PersistentState};
+use primacy_core::store::{Request, Response, WatchEvent};
+use primacy_core::{
+    Command, DataDirId, Epoch, FailsafeGrant, Guard, Incarnation, Node, OpId, RequestId, Role, Time,
+};
 
 /// A host as a value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -26,7 +28,7 @@ pub struct Host {
     /// The operator who asked something of it last accepts a loss.
     pub consents: bool,
     /// The copy that an operator wants replaced.
-    pub given_up: Option<CopyId>,
+    pub given_up: Option<DataDirId>,
     /// When the store last told it of a reign or a beat, in true time: these may have been of long ago.
     pub heard_of_lease: u64,
     /// So many looks in a row found its agent with a reign that the store has forgotten, and no word of it there.
@@ -46,21 +48,21 @@ pub struct Host {
     /// How often it has started.
     pub starts: u32,
     /// The random mark of the agent's next life.
-    pub boot: Boot,
+    pub boot: Incarnation,
     /// The guard's process.
     pub guard: Warden,
     /// The instance.
     pub postgres: Postgres,
     /// What is durable beside the data.
-    pub saved: Saved,
+    pub saved: PersistentState,
     /// The order under way.
-    pub order: Option<(OpId, Order)>,
+    pub order: Option<(OpId, Operation)>,
     /// It is a rewind that could begin: its source was the primary that is meant.
     pub rewinds: bool,
     /// Requests to the store that were not answered yet, and until when the agent waits for each.
     pub waiting: Vec<(OpId, Time)>,
     /// Promises that others have asked for, and who.
-    pub asked: Vec<(RequestId, u8, Promise)>,
+    pub asked: Vec<(RequestId, u8, FailsafeGrant)>,
 }
 
 /// A clock that counts suspended time, at a rate of its own.
@@ -152,9 +154,9 @@ pub enum Cargo {
     /// Its answer.
     Answer(OpId, Response),
     /// News from the watch.
-    News(News),
+    News(WatchEvent),
     /// The outcome of an order.
-    Done(OpId, Performed),
+    Done(OpId, OperationResult),
     /// A fence for the guard.
     Arm(Epoch, Time),
     /// News from the guard.
@@ -171,7 +173,7 @@ pub enum Cargo {
         command: Command,
     },
     /// It was given.
-    Promise(Promise),
+    Promise(FailsafeGrant),
 }
 
 impl Host {

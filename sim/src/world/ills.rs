@@ -111,7 +111,7 @@ impl World {
         // Without the store it can't be handed to anybody.
         let leads = one
             .running()
-            .is_some_and(|node| matches!(node.role(), Role::Primary(_)) && !node.lives_on_promises());
+            .is_some_and(|node| matches!(node.role(), Role::Primary(_)) && !node.is_in_failsafe());
         let leads = leads && !one.paused && self.has_sql(host);
         let clings = one.postgres.full
             && leads

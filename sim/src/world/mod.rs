@@ -25,11 +25,13 @@ mod watch;
 use event::{Event, FlightId, HostId, Site};
 use host::{Agent, Cargo, Clock, Flight, Host, Warden};
 use postgres::{Postgres, Process, Timeline};
-use primacy_core::event::Right;
-use primacy_core::instance::Saved;
-use primacy_core::role::claiming::Kind;
-use primacy_core::store::{Reign, View};
-use primacy_core::{Boot, Command, Config, Contact, Doubt, Epoch, Input, Lsn, Name, Node, Role, Time};
+use primacy_core::event::Eligibility;
+use primacy_core::instance::PersistentState;
+use primacy_core::role::claiming::ClaimKind;
+use primacy_core::store::{LeaseRecord, View};
+use primacy_core::{
+    Command, Config, Epoch, Incarnation, Input, Lsn, Name, Node, ProbeResult, ProbeTarget, Role, Time,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::Store;
@@ -226,10 +228,10 @@ impl World {
             doubts: Epoch(0),
             elected: Epoch(0),
             starts: 0,
-            boot: Boot(1_000 * (host as u64 + 1)),
+            boot: Incarnation(1_000 * (host as u64 + 1)),
             guard: Warden::Idle,
             postgres: Postgres::default(),
-            saved: Saved::default(),
+            saved: PersistentState::default(),
             order: None,
             rewinds: false,
             waiting: Vec::new(),
@@ -282,20 +284,20 @@ impl World {
 
     /// An operator who has somebody stand vouches that the holder before is stopped. One that lives on promises, and that this member
     /// can't hear of, proves him wrong.
-    pub(crate) fn watch_vouched(&mut self, before: Option<&Reign>, by: HostId) {
+    pub(crate) fn watch_vouched(&mut self, before: Option<&LeaseRecord>, by: HostId) {
         let Some(before) = before else { return };
-        let consented = |role: &Role| matches!(role, Role::Claiming(claim) if claim.kind == Kind::Takeover(Right::Consented));
+        let consented = |role: &Role| matches!(role, Role::Claiming(claim) if claim.kind == ClaimKind::Takeover(Eligibility::Consented));
         let vouched = self.hosts[usize::from(by)].node().is_some_and(|node| consented(node.role()));
         let holder =
             self.setup.host(&before.holder).and_then(|holder| self.hosts[usize::from(holder)].node());
-        if vouched && holder.is_some_and(Node::lives_on_promises) {
+        if vouched && holder.is_some_and(Node::is_in_failsafe) {
             self.record.overruled =
                 Some((before.holder.clone(), before.epoch, self.now + before.ttl.0 * 6 / 5));
         }
     }
 
     /// Who stood for this reign has counted on the silence of the holder before.
-    pub(crate) fn watch_early(&mut self, before: Option<&Reign>, beaten: u64) {
+    pub(crate) fn watch_early(&mut self, before: Option<&LeaseRecord>, beaten: u64) {
         let (Some(before), Some(now)) = (before, self.store.view.reign.as_ref()) else { return };
         let Some(by) = self.setup.host(&now.holder) else { return };
         let lapsed = !self.setup.instant && self.now >= beaten + before.ttl.0;
@@ -311,14 +313,14 @@ impl World {
     /// An agent has asked for a sign of life.
     fn contact(&mut self, host: HostId, answered: bool, trail: &mut Trail) -> bool {
         let asked = self.local(host);
-        let doubt = self.hosts[usize::from(host)].running().and_then(|node| node.doubts(asked));
-        let Some(Doubt { epoch, .. }) = doubt else { return self.query_peers(host, trail) };
-        self.hand(host, Input::Contact(Contact { epoch, asked, answered }), trail)
+        let doubt = self.hosts[usize::from(host)].running().and_then(|node| node.probe_target(asked));
+        let Some(ProbeTarget { epoch, .. }) = doubt else { return self.query_peers(host, trail) };
+        self.hand(host, Input::Contact(ProbeResult { epoch, asked, answered }), trail)
     }
 
     /// Whether this agent would get an answer now from the holder that its node doubts; none if it doesn't.
     pub fn is_in_touch(&self, host: HostId) -> Option<bool> {
-        let doubt = self.hosts[usize::from(host)].running()?.doubts(self.local(host))?;
+        let doubt = self.hosts[usize::from(host)].running()?.probe_target(self.local(host))?;
         Some(self.setup.host(&doubt.holder).is_some_and(|holder| self.answers(holder, host)))
     }
 
@@ -331,7 +333,7 @@ impl World {
     }
 
     /// The last reign that was given, even if the store has forgotten it.
-    pub fn reign(&self) -> Option<&Reign> {
+    pub fn reign(&self) -> Option<&LeaseRecord> {
         self.history().reign.as_ref().map(|reign| &*reign.value)
     }
 

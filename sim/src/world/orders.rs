@@ -4,7 +4,9 @@ use super::event::{Event, HostId, Site};
 use super::host::{Cargo, Warden};
 use super::postgres::{Data, Process, Timeline};
 use super::{Trail, World};
-use primacy_core::instance::{self, Failure, Foreign, Found, Instance, Op, Order, Performed, Saved};
+use primacy_core::instance::{
+    self, Failure, Foreign, Instance, Observation, Op, Operation, OperationResult, PersistentState,
+};
 use primacy_core::{Epoch, Input, Lsn, OpId, Position};
 use std::collections::BTreeMap;
 
@@ -48,7 +50,7 @@ impl World {
 
     /// Takes the order under way, if it is this one. Whoever waited for a promotion could not notice before that the instance
     /// hangs.
-    fn end_of_order(&mut self, host: HostId, op: OpId) -> Option<Order> {
+    fn end_of_order(&mut self, host: HostId, op: OpId) -> Option<Operation> {
         let (_, order) = self.host(host).order.take_if(|(id, _)| *id == op)?;
         if order.op == Op::Promote && self.host(host).postgres.hangs() {
             self.count_from_now(host);
@@ -58,17 +60,22 @@ impl World {
 
     fn conclude(&mut self, host: HostId, op: OpId, failure: Option<Failure>, trail: &mut Trail) {
         self.host(host).rewinds = false;
-        let performed = Performed { failure, found: self.found(host) };
+        let performed = OperationResult { failure, found: self.found(host) };
         self.send(host, Cargo::Done(op, performed), trail);
     }
 
     /// The adapter's work. It checks at the edge what an order rests on: the time, and the guard.
-    pub(crate) fn carry(&mut self, host: HostId, order: &Order, trail: &mut Trail) -> Result<(), Failure> {
+    pub(crate) fn carry(
+        &mut self,
+        host: HostId,
+        order: &Operation,
+        trail: &mut Trail,
+    ) -> Result<(), Failure> {
         let now = self.local(host);
         if now >= order.start_by {
             return Err(Failure::TooLate);
         }
-        if order.op.opens() {
+        if order.op.enables_writes() {
             let armed = matches!(self.hosts[usize::from(host)].guard,
                 Warden::Armed { epoch, until } if epoch == order.epoch && now < until);
             if !armed {
@@ -79,7 +86,7 @@ impl World {
         if !matches!(order.op, Op::Look | Op::Kill) && one.hangs() {
             return Err(Failure::TimedOut);
         }
-        if !order.op.replaces() && !one.stuck {
+        if !order.op.replaces_data() && !one.stuck {
             let saved = self.save(host, &order.saved);
             if !matches!(order.op, Op::Look | Op::Stop | Op::Kill) {
                 saved?;
@@ -121,7 +128,7 @@ impl World {
     }
 
     /// What describes a copy isn't written to another one.
-    fn save(&mut self, host: HostId, saved: &Saved) -> Result<(), Failure> {
+    fn save(&mut self, host: HostId, saved: &PersistentState) -> Result<(), Failure> {
         let one = self.host(host);
         if one.postgres.full {
             return Err(Failure::Other("there is no room".into()));
@@ -134,7 +141,7 @@ impl World {
         Ok(())
     }
 
-    fn initdb(&mut self, host: HostId, order: &Order) -> Result<(), Failure> {
+    fn initdb(&mut self, host: HostId, order: &Operation) -> Result<(), Failure> {
         self.watch_copy(host, order);
         let one = self.host(host);
         if one.postgres.data.is_some() || one.postgres.full {
@@ -145,7 +152,7 @@ impl World {
         Ok(())
     }
 
-    fn copy(&mut self, host: HostId, from: HostId, order: &Order) -> Result<(), Failure> {
+    fn copy(&mut self, host: HostId, from: HostId, order: &Operation) -> Result<(), Failure> {
         let source = &self.hosts[usize::from(from)].postgres;
         let own = &self.hosts[usize::from(host)].postgres;
         let taken = own.data.is_some() || own.full;
@@ -166,7 +173,7 @@ impl World {
     }
 
     /// The marker comes first, and goes when all is done.
-    fn rewind(&mut self, host: HostId, from: HostId, order: &Order) -> Result<(), Failure> {
+    fn rewind(&mut self, host: HostId, from: HostId, order: &Operation) -> Result<(), Failure> {
         let source = &self.hosts[usize::from(from)].postgres;
         let own = &self.hosts[usize::from(host)].postgres;
         let down = own.process == Process::Down && !own.orphans;
@@ -184,7 +191,7 @@ impl World {
         self.watch_copy(host, order);
         let one = self.host(host);
         one.postgres.data = Some(data.rewound(&theirs));
-        one.saved = Saved { mending: false, ..order.saved.clone() };
+        one.saved = PersistentState { mending: false, ..order.saved.clone() };
         Ok(())
     }
 
@@ -198,7 +205,7 @@ impl World {
     }
 
     /// An order that ends half-way. Only a rewind leaves traces: others are begun beside, or done again without harm.
-    pub(crate) fn interrupt(&mut self, host: HostId, order: &Order) {
+    pub(crate) fn interrupt(&mut self, host: HostId, order: &Operation) {
         if !matches!(order.op, Op::Rewind(_)) || !std::mem::take(&mut self.host(host).rewinds) {
             return;
         }
@@ -214,9 +221,9 @@ impl World {
         }
     }
 
-    fn set_aside(&mut self, host: HostId, order: &Order) -> Result<(), Failure> {
+    fn set_aside(&mut self, host: HostId, order: &Operation) -> Result<(), Failure> {
         let now = self.local(host);
-        if !self.hosts[usize::from(host)].node().is_none_or(|node| node.may_set_aside(order, now)) {
+        if !self.hosts[usize::from(host)].node().is_none_or(|node| node.may_quarantine(order, now)) {
             return Err(Failure::TooLate);
         }
         self.watch_abandoned(host);
@@ -386,12 +393,12 @@ impl World {
     }
 
     /// The agent's look at its instance, by itself or after an order.
-    pub fn found(&self, host: HostId) -> Found {
+    pub fn found(&self, host: HostId) -> Observation {
         let one = &self.hosts[usize::from(host)];
         if one.postgres.hangs() {
-            return Found::NOTHING;
+            return Observation::NOTHING;
         }
-        Found { instance: self.probed(host), saved: Some(one.saved.clone()), full: one.postgres.full }
+        Observation { instance: self.probed(host), saved: Some(one.saved.clone()), full: one.postgres.full }
     }
 
     pub(crate) fn instance(&self, host: HostId) -> Instance {
@@ -454,6 +461,6 @@ impl World {
         if !one.listens() || one.order.is_some() {
             return false;
         }
-        self.hand(host, Input::Instance(Found::NOTHING), trail)
+        self.hand(host, Input::Instance(Observation::NOTHING), trail)
     }
 }

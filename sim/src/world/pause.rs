@@ -41,7 +41,7 @@ impl World {
     pub(crate) fn make_sure(&mut self, host: HostId, trail: &mut Trail) {
         let reign = self.store.view.reign.as_ref().filter(|reign| reign.released.is_none());
         let Some(holder) = reign.and_then(|reign| self.setup.host(&reign.holder)) else { return };
-        let promised = self.hosts[usize::from(holder)].node().is_some_and(Node::lives_on_promises);
+        let promised = self.hosts[usize::from(holder)].node().is_some_and(Node::is_in_failsafe);
         if holder != host && (promised || self.has_endless_reign()) {
             self.fault(Fault::HostDies(holder), trail);
         }

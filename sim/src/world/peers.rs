@@ -49,12 +49,12 @@ impl World {
             let lag = end.0.saturating_sub(peer.instance().data().map_or(0, |data| data.position.lsn.0));
             fit(peer) && (rule.quorum.acks > 0 || lag <= node.config().lag_bytes_max)
         });
-        voters.count() >= rule.quorum.pledges()
+        voters.count() >= rule.quorum.seals_needed()
     }
 
     /// The necessary condition for giving up a primary (I18).
     pub(crate) fn has_possible_successor(&self, leader: HostId) -> bool {
-        let published = self.hosts[usize::from(leader)].node().map_or(Lsn(0), Node::published);
+        let published = self.hosts[usize::from(leader)].node().map_or(Lsn(0), Node::published_wal_end);
         let forced = (0..)
             .zip(&self.hosts)
             .any(|(peer, one)| one.consents && self.live_standby(peer, leader).is_some());
@@ -65,15 +65,15 @@ impl World {
     fn has_certain_successor(&self, leader: HostId) -> bool {
         let one = &self.hosts[usize::from(leader)];
         let (Some(node), Some(data)) = (one.node(), &one.postgres.data) else { return false };
-        self.has_electorate(leader, data.end.max(node.published()), |peer| {
+        self.has_electorate(leader, data.end.max(node.published_wal_end()), |peer| {
             let (view, name) = (node.view(), &peer.config().me);
             let listed = view.rule.as_ref().and_then(|rule| rule.quorum.members.get(name));
             let able = view
                 .members
                 .get(name)
                 .is_some_and(|member| member.priority > 0 && listed == Some(&member.copy));
-            let idle = *peer.role() == Role::Standby && !peer.asks_the_store() && !peer.is_exiting();
-            able && idle && peer.standing().is_some()
+            let idle = *peer.role() == Role::Standby && !peer.awaits_store() && !peer.is_exiting();
+            able && idle && peer.eligibility().is_some()
         })
     }
 }

@@ -2,7 +2,7 @@
 //! is on and how far the log goes.
 
 use super::event::HostId;
-use primacy_core::quorum::Acks;
+use primacy_core::quorum::SyncStandbys;
 use primacy_core::{Epoch, Lsn, Position, SystemId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub struct Postgres {
     /// Sessions that outlived their postmaster may still commit.
     pub orphans: bool,
     /// What commits wait for.
-    pub acks: Acks,
+    pub acks: SyncStandbys,
     /// How far its WAL went when it became writable. Clients see all of that as soon as they are let in.
     pub began: Lsn,
     /// Copies moved aside so far.

@@ -4,7 +4,7 @@ use super::event::{Event, Fault, HostId};
 use super::host::{Cargo, Warden};
 use super::postgres::Timeline;
 use super::{Trail, World};
-use primacy_core::event::Frozen;
+use primacy_core::event::NeedsOperator;
 use primacy_core::store::{Record, View};
 use primacy_core::{Epoch, Node, Nonce, Revision, instance, rebuild};
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl World {
 
     /// Whether a node says that the store went back.
     pub fn store_is_doubted(&self) -> bool {
-        let why = |node: &Node| matches!(node.needs_operator(), Some(Frozen::StoreWentBack { .. }));
+        let why = |node: &Node| matches!(node.needs_operator(), Some(NeedsOperator::StoreWentBack { .. }));
         self.hosts.iter().any(|one| one.running().is_some_and(why))
     }
 
@@ -110,7 +110,7 @@ impl World {
         let shown = instance::Data { system: data.system, position: data.position(), forks: data.forks() };
         let (config, mark) = (&self.setup.configs[usize::from(host)], Nonce(u64::MAX - self.now));
         let mut saved = one.saved.clone();
-        saved.notice_unordered_promotion(&self.instance(host));
+        saved.detect_manual_promotion(&self.instance(host));
         Some((
             shown.position,
             rebuild::records(&self.store.view, &config.me, &saved, &shown, config.ttl, mark)?,

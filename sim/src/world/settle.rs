@@ -15,7 +15,7 @@ use super::host::{Agent, Cargo};
 use super::{Trail, World};
 use primacy_core::OpId;
 use primacy_core::instance::{Instance, Op};
-use primacy_core::store::{News, Request};
+use primacy_core::store::{Request, WatchEvent};
 
 /// More local steps than this after one event mean that a host goes round in circles.
 const STEPS_MAX: usize = 1_000;
@@ -75,8 +75,8 @@ impl World {
             // A question that takes its time is as good as an answer that does.
             Cargo::Promise(_) => bounds.prompt && one.listens(),
             Cargo::Ask(..) | Cargo::Plea { .. } => false,
-            Cargo::Arm(..) | Cargo::News(News::Changed(..)) => true,
-            Cargo::News(News::Interrupted) => {
+            Cargo::Arm(..) | Cargo::News(WatchEvent::Changed(..)) => true,
+            Cargo::News(WatchEvent::Interrupted) => {
                 one.listens() && !flight.stalled && (bounds.prompt || !bounds.watch_breaks)
             }
             Cargo::Done(..) | Cargo::Guard(_) | Cargo::Pause(_) => {
@@ -88,14 +88,13 @@ impl World {
     fn settle_flight(&mut self, at: usize, trail: &mut Trail) {
         let (id, host) = (self.flights[at].id, self.flights[at].host);
         let one = &self.hosts[usize::from(host)];
-        let missed = self
-            .flights
-            .iter()
-            .any(|flight| flight.host == host && matches!(flight.cargo, Cargo::News(News::Interrupted)));
+        let missed = self.flights.iter().any(|flight| {
+            flight.host == host && matches!(flight.cargo, Cargo::News(WatchEvent::Interrupted))
+        });
         match &self.flights[at].cargo {
-            Cargo::News(News::Changed(..)) if missed => drop(self.flights.remove(at)),
-            Cargo::News(News::Changed(..)) if !one.listens() && one.node().is_some() => {
-                self.flights[at].cargo = Cargo::News(News::Interrupted);
+            Cargo::News(WatchEvent::Changed(..)) if missed => drop(self.flights.remove(at)),
+            Cargo::News(WatchEvent::Changed(..)) if !one.listens() && one.node().is_some() => {
+                self.flights[at].cargo = Cargo::News(WatchEvent::Interrupted);
             }
             Cargo::Done(..) | Cargo::Guard(_) | Cargo::News(_) | Cargo::Pause(_) if !one.listens() => {
                 self.flights.remove(at);

@@ -1,7 +1,7 @@
 //! A fake etcd: records with revisions, transactions over them. What the network does to requests is not its affair.
 
 use primacy_core::Revision;
-use primacy_core::store::{Answer, Leader, Record, Request, Response, Txn, View};
+use primacy_core::store::{Leader, Record, Request, Response, Txn, TxnResult, View};
 use std::sync::Arc;
 
 /// The store as a value.
@@ -27,10 +27,10 @@ impl Store {
             Request::Read => (Response::Read(Some(View::clone(&self.view))), None),
             Request::Transact(txn) => {
                 if txn.compare.iter().any(|(key, revision)| self.view.revision(key) != *revision) {
-                    return (Response::Transact(Answer::Refused(View::clone(&self.view))), None);
+                    return (Response::Transact(TxnResult::Refused(View::clone(&self.view))), None);
                 }
                 let written = self.commit(txn);
-                (Response::Transact(Answer::Committed(written.0)), Some(written))
+                (Response::Transact(TxnResult::Committed(written.0)), Some(written))
             }
         }
     }

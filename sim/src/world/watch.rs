@@ -6,11 +6,11 @@ use super::event::{HostId, Site};
 use super::host::Host;
 use super::postgres::{Data, Timeline};
 use super::{World, Wrong};
-use primacy_core::event::{Frozen, Right};
-use primacy_core::instance::{Op, Order};
+use primacy_core::event::{Eligibility, NeedsOperator};
+use primacy_core::instance::{Op, Operation};
 use primacy_core::pause::FOREVER;
-use primacy_core::store::{Record, Request, Rule};
-use primacy_core::{CopyId, Epoch, Event, Lsn, Name, Node, Role, lineage};
+use primacy_core::store::{QuorumRecord, Record, Request};
+use primacy_core::{DataDirId, Epoch, Event, Lsn, Name, Node, Role, lineage};
 
 /// How long news may be on their way, and an agent late.
 const NOTICE: u64 = 1_000_000;
@@ -19,7 +19,7 @@ impl World {
     /// A copy is about to be replaced. Whatever of the elected history it holds, another copy must hold, too; what it
     /// holds beyond that must be said to be lost; and there must be something beyond it. A copy that went through, or was
     /// ordered to, a reign whose number was given twice, which only a store that went back can bring about, is beyond that.
-    pub(crate) fn watch_discard(&mut self, host: HostId, order: &Order) {
+    pub(crate) fn watch_discard(&mut self, host: HostId, order: &Operation) {
         let one = &self.hosts[usize::from(host)];
         let Some(data) = &one.postgres.data else { return };
         let timelines = data.timelines.iter().map(|at| at.epoch);
@@ -72,7 +72,7 @@ impl World {
 
     /// Whether this order may rest on a reign that isn't admitted yet. One that writes over a copy only if those who could
     /// follow as they are have had time to.
-    fn may_be_unadmitted(&self, order: &Order) -> bool {
+    fn may_be_unadmitted(&self, order: &Operation) -> bool {
         let Op::Rewind(from) = &order.op else { return true };
         let patience =
             self.setup.host(from).map(|from| &self.setup.configs[usize::from(from)].handover_patience);
@@ -101,9 +101,9 @@ impl World {
     /// nothing, whoever has followed it may lack some, whether it is admitted yet or not.
     fn elected_end(&self, epoch: Epoch, by: HostId) -> Lsn {
         // A rule without members lets nobody else lead.
-        let promises = |rule: &Rule| rule.quorum.acks > 0 || rule.quorum.members.is_empty();
+        let promises = |rule: &QuorumRecord| rule.quorum.acks > 0 || rule.quorum.members.is_empty();
         // Who makes the store anew from one copy gives up what the others have beyond it.
-        let is_anew = |rule: &Rule| {
+        let is_anew = |rule: &QuorumRecord| {
             let led = self.record.promotions.get(&rule.epoch);
             led.is_some_and(|timeline| self.setup.host(&rule.leader) != Some(timeline.by))
         };
@@ -141,7 +141,7 @@ impl World {
     }
 
     /// A new copy must not pass for another one, nor for the one that was there before.
-    pub(crate) fn watch_copy(&mut self, host: HostId, order: &Order) {
+    pub(crate) fn watch_copy(&mut self, host: HostId, order: &Operation) {
         let (mark, view) = (order.saved.copy, &self.store.view);
         let me = self.setup.name(host);
         let known = view.members.get(me).is_some_and(|member| member.copy == mark);
@@ -157,7 +157,7 @@ impl World {
     pub(crate) fn watch_told(&mut self, host: HostId, event: &Event) {
         match event {
             Event::Stands { epoch, right, .. } => {
-                let (one, pledged) = (self.host(host), *right == Right::Pledged);
+                let (one, pledged) = (self.host(host), *right == Eligibility::Pledged);
                 one.elected = if pledged { *epoch } else { Epoch(0) };
                 one.doubts = if pledged { one.doubts } else { Epoch(0) };
                 self.watch_candidate(host, *epoch, *right);
@@ -208,8 +208,8 @@ impl World {
     pub(crate) fn watch_reign(&mut self) {
         let silent = |one: &Host| {
             // Who only knows that its revisions went back has no reign to name.
-            let frozen = |node: &Node| matches!(node.role(), Role::Frozen(Frozen::StoreWentBack { seen, found }) if seen > found);
-            one.running().is_some_and(|node| frozen(node) && !node.asks_the_store())
+            let frozen = |node: &Node| matches!(node.role(), Role::Frozen(NeedsOperator::StoreWentBack { seen, found }) if seen > found);
+            one.running().is_some_and(|node| frozen(node) && !node.awaits_store())
         };
         self.record.kept_quiet = self.record.forgotten.is_some() && self.hosts.iter().any(silent);
         let before = self.record.forgotten.as_ref().and_then(|before| before.reign.as_ref());
@@ -231,7 +231,7 @@ impl World {
             return false;
         }
         let ours = view.pledges.get(self.setup.name(host)).map(|pledge| pledge.position);
-        let backs = |(name, copy): &(&Name, &CopyId)| {
+        let backs = |(name, copy): &(&Name, &DataDirId)| {
             let same = view.members.get(*name).is_none_or(|member| member.copy == **copy);
             same && view.pledges.get(*name).is_some_and(|pledge| {
                 let present = pledge.held && pledge.epoch == reign.epoch && pledge.revision > rule.revision;
@@ -245,10 +245,12 @@ impl World {
     /// Counts the looks while which an agent could have written down what the store has forgotten. One that still asks
     /// something of the store may not get through to it.
     pub(crate) fn count_quiet(&mut self, host: HostId) {
-        let idle = self.hosts[usize::from(host)].running().filter(|node| !node.asks_the_store());
+        let idle = self.hosts[usize::from(host)].running().filter(|node| !node.awaits_store());
         let known = idle.and_then(|node| match node.role() {
             // What it only knows from the store is gone with that.
-            Role::Frozen(Frozen::StoreWentBack { seen, found }) if seen > found => Some(node.saved().highest),
+            Role::Frozen(NeedsOperator::StoreWentBack { seen, found }) if seen > found => {
+                Some(node.persistent_state().highest)
+            }
             _ => None,
         });
         let (here, store) = (Site::Host(host), Site::Store);
@@ -283,12 +285,12 @@ impl World {
     }
 
     /// Somebody stands for election.
-    pub(crate) fn watch_candidate(&mut self, host: HostId, epoch: Epoch, right: Right) {
-        self.record.handed = (right == Right::HandedOver).then_some((epoch, host));
+    pub(crate) fn watch_candidate(&mut self, host: HostId, epoch: Epoch, right: Eligibility) {
+        self.record.handed = (right == Eligibility::HandedOver).then_some((epoch, host));
         if self.hosts[usize::from(host)].postgres.replays {
             self.record.wrong = Some((host, Wrong::Unready));
         }
-        if matches!(right, Right::Listed | Right::Leader) && self.lacks_too_much(host) {
+        if matches!(right, Eligibility::Listed | Eligibility::Leader) && self.lacks_too_much(host) {
             self.record.wrong = Some((host, Wrong::TooShort));
         }
     }
@@ -339,8 +341,8 @@ impl World {
 mod tests {
     use crate::invariants::by_hand::{epoch, led, reign};
     use primacy_core::quorum::Quorum;
-    use primacy_core::store::{Pledge, Record, Reign, Request, Rule, Txn};
-    use primacy_core::{Boot, CopyId, Epoch, Event, Lsn, Position, Revision, Span};
+    use primacy_core::store::{LeaseRecord, QuorumRecord, Record, Request, Txn, WalSeal};
+    use primacy_core::{DataDirId, Epoch, Event, Incarnation, Lsn, Position, Revision, Span};
     use std::sync::Arc;
 
     /// The answer to a claim from before the store went back may come when it has.
@@ -352,7 +354,7 @@ mod tests {
         world.watch_told(1, &took);
         assert!(world.record.unwarned.is_empty() && !world.record.retaken);
         reign(&mut world, 2, "b");
-        world.host(1).boot = Boot(world.reign().unwrap().boot.0 + 1);
+        world.host(1).boot = Incarnation(world.reign().unwrap().boot.0 + 1);
         world.watch_told(1, &took);
         assert!(!world.record.retaken, "another life of the same agent");
         world.host(1).boot = world.reign().unwrap().boot;
@@ -379,16 +381,17 @@ mod tests {
     fn a_reign_is_taken_by_enough_pledges_of_now() {
         let mut world = led();
         epoch(&mut world, 1, None);
-        let mut rule = Rule::clone(&world.store.view.rule.as_ref().unwrap().value);
-        rule.quorum = Quorum { members: [("b".into(), CopyId(2)), ("c".into(), CopyId(3))].into(), acks: 1 };
+        let mut rule = QuorumRecord::clone(&world.store.view.rule.as_ref().unwrap().value);
+        rule.quorum =
+            Quorum { members: [("b".into(), DataDirId(2)), ("c".into(), DataDirId(3))].into(), acks: 1 };
         Arc::make_mut(&mut world.store.view).put(Record::Rule(rule), Revision(9));
-        let reign = Reign { epoch: Epoch(2), ..world.reign().unwrap().clone() };
+        let reign = LeaseRecord { epoch: Epoch(2), ..world.reign().unwrap().clone() };
         let request = Request::Transact(Txn { compare: vec![], put: vec![Record::Reign(reign)] });
         world.host(1).elected = Epoch(2);
         let mut lacks = |name: &str, copy, lsn, revision| {
             let position = Position { epoch: Epoch(1), lsn: Lsn(lsn) };
-            let (member, copy) = (name.into(), CopyId(copy));
-            let pledge = Pledge { member, epoch: Epoch(1), held: true, position, copy };
+            let (member, copy) = (name.into(), DataDirId(copy));
+            let pledge = WalSeal { member, epoch: Epoch(1), held: true, position, copy };
             Arc::make_mut(&mut world.store.view).put(Record::Pledge(pledge), Revision(revision));
             world.lacks_pledges(1, &request)
         };

@@ -1,7 +1,7 @@
 //! Roles and `pg_hba.conf`.
 
 use crate::common::{Node, as_postgres, begun, primary, runtime, soon};
-use primacy_postgres::{Feature, Options, Postgres, Wishes};
+use primacy_postgres::{DesiredConfig, Feature, Options, Postgres};
 use std::fs;
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ const LOCAL: &str =
     "SELECT user_name[1] FROM pg_hba_file_rules WHERE type = 'local' AND user_name <> '{postgres}'";
 const ADDRESSES: &str = "SELECT DISTINCT address FROM pg_hba_file_rules WHERE auth_method <> 'reject' AND type = 'host' ORDER BY 1";
 
-fn lines(node: &Node, lines: &[&str]) -> Wishes {
-    Wishes { pg_hba: lines.iter().map(ToString::to_string).collect(), ..node.postgres.wanted() }
+fn lines(node: &Node, lines: &[&str]) -> DesiredConfig {
+    DesiredConfig { pg_hba: lines.iter().map(ToString::to_string).collect(), ..node.postgres.wanted() }
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn an_edited_file_is_kept_until_lines_are_configured() {
             }
             let bob = lines(&a, &["local all bob peer"]);
             let none = lines(&a, &[]);
-            let for_primary = Wishes { primary: Some(bob.clone().into()), ..none.clone() };
+            let for_primary = DesiredConfig { primary: Some(bob.clone().into()), ..none.clone() };
             for (wishes, roles) in [(for_primary, "bob"), (none.clone(), "ann"), (bob, "bob"), (none, "")] {
                 while !a.postgres.reconfigure(wishes.clone(), soon()).await.unwrap() {}
                 assert_eq!(a.ask(LOCAL), roles);

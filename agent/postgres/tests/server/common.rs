@@ -1,7 +1,9 @@
 //! Instances for the tests over a real PostgreSQL. PostgreSQL doesn't run as root, so each test starts itself once
 //! more as the user `postgres` where it was started as root.
 
-use primacy_postgres::{Forks, Found, Instant, Position, Postgres, Runner, Settings, Upstream, User, Wishes};
+use primacy_postgres::{
+    DesiredConfig, Forks, Found, Instant, Position, Postgres, Runner, Settings, Upstream, User,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -154,12 +156,12 @@ impl Node {
             synchronous: false,
             chosen: false,
             ends_synchronous: false,
-            wishes: Wishes {
+            wishes: DesiredConfig {
                 parameters: parameters
                     .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
                     .collect(),
                 pg_hba: vec![],
-                ..Wishes::default()
+                ..DesiredConfig::default()
             },
             permanent_slots: BTreeSet::new(),
             restore_command: None,

@@ -1,7 +1,7 @@
 //! Other settings for a server that runs.
 
 use crate::common::{Node, SECRET, as_postgres, begun, primary, runtime, soon, standby};
-use primacy_postgres::{Error, Instant, Wishes};
+use primacy_postgres::{DesiredConfig, Error, Instant};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -10,7 +10,10 @@ impl Node {
         let parameters = parameters.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let pg_hba = pg_hba.iter().map(ToString::to_string).collect();
         self.postgres
-            .reconfigure(Wishes { parameters: parameters.collect(), pg_hba, ..Wishes::default() }, soon())
+            .reconfigure(
+                DesiredConfig { parameters: parameters.collect(), pg_hba, ..DesiredConfig::default() },
+                soon(),
+            )
             .await
     }
 }
@@ -88,9 +91,9 @@ fn what_the_agent_began_with_is_put_over_nothing() {
             let a = primary("d").await;
             let read = |name: &str| std::fs::read_to_string(a.root.join("data").join(name)).unwrap();
             let before = ["postgresql.conf", "pg_hba.conf"].map(read);
-            let wrong = |name: &str| Wishes {
+            let wrong = |name: &str| DesiredConfig {
                 parameters: [(name.to_owned(), "1".to_owned())].into(),
-                ..Wishes::default()
+                ..DesiredConfig::default()
             };
             // Its file has got a mistake since the server started.
             let again = a.with_settings(|settings| settings.wishes = wrong("work_men"));
@@ -130,7 +133,7 @@ fn names_of_the_system_are_mapped_as_the_user_says() {
             let a = primary("d").await;
             let wants = async |lines: &[&str]| {
                 let pg_ident = lines.iter().map(ToString::to_string).collect();
-                let wishes = Wishes { pg_ident, ..a.postgres.settings().wishes.clone() };
+                let wishes = DesiredConfig { pg_ident, ..a.postgres.settings().wishes.clone() };
                 a.postgres.reconfigure(wishes, soon()).await.map_err(|error| error.to_string())
             };
             let (path, own) = (a.root.join("data/pg_ident.conf"), b"# \xe9\nnonsense\n");
@@ -140,10 +143,11 @@ fn names_of_the_system_are_mapped_as_the_user_says() {
             std::fs::write(&path, "mine a b\n").unwrap();
             let mut for_primary = a.postgres.settings().wishes.clone();
             let pg_ident = vec!["map x y".to_owned()];
-            for_primary.primary = Some(Arc::new(Wishes { pg_ident, ..for_primary.clone() }));
+            for_primary.primary = Some(Arc::new(DesiredConfig { pg_ident, ..for_primary.clone() }));
             a.postgres.reconfigure(for_primary, soon()).await.unwrap();
             assert!(std::fs::read_to_string(&path).unwrap().contains("map x y"));
-            let wrong = Wishes { pg_hba: vec!["local al".into()], ..a.postgres.settings().wishes.clone() };
+            let wrong =
+                DesiredConfig { pg_hba: vec!["local al".into()], ..a.postgres.settings().wishes.clone() };
             a.postgres.reconfigure(wrong, soon()).await.unwrap_err();
             assert!(std::fs::read_to_string(&path).unwrap().contains("map x y"), "as it was");
             assert_eq!(wants(&[]).await, Ok(true));
@@ -179,14 +183,16 @@ fn who_leads_gets_the_settings_for_a_primary() {
                 primary.parameters.insert("work_mem".into(), "9MB".into());
                 primary.pg_hba = vec!["local all bob reject".into()];
                 node.postgres
-                    .reconfigure(Wishes { primary: Some(Arc::new(primary)), ..standby }, soon())
+                    .reconfigure(DesiredConfig { primary: Some(Arc::new(primary)), ..standby }, soon())
                     .await
                     .unwrap();
             }
             let (good, now) = (b.postgres.settings().wishes.clone(), b.ask("SHOW work_mem"));
-            let wrong = Wishes { pg_hba: vec!["local al".into()], ..good.clone() };
-            let refused =
-                b.postgres.reconfigure(Wishes { primary: Some(Arc::new(wrong)), ..good }, soon()).await;
+            let wrong = DesiredConfig { pg_hba: vec!["local al".into()], ..good.clone() };
+            let refused = b
+                .postgres
+                .reconfigure(DesiredConfig { primary: Some(Arc::new(wrong)), ..good }, soon())
+                .await;
             let why = refused.unwrap_err().to_string();
             assert!(why.contains("pg_hba: line 1") && b.ask("SHOW work_mem") == now, "{why}");
             let asked = |node: &Node| {
@@ -236,7 +242,7 @@ fn a_mistake_in_what_only_a_primary_has_keeps_nobody_from_leading_or_from_starti
             let b = standby("h", &primary("i").await).await;
             let next = b.with_settings(|settings| {
                 let pg_hba = vec!["local al".to_owned()];
-                let wrong = Wishes { pg_hba, ..settings.wishes.clone() };
+                let wrong = DesiredConfig { pg_hba, ..settings.wishes.clone() };
                 settings.wishes.primary = Some(Arc::new(wrong));
             });
             b.closed(soon()).await;
@@ -257,7 +263,7 @@ fn what_has_changed_while_no_agent_ran_is_noticed() {
         runtime().block_on(async {
             let a = primary("a").await;
             assert!(!a.with_settings(|_| ()).goes_by_others().await);
-            let changes: [fn(&mut Wishes); 3] = [
+            let changes: [fn(&mut DesiredConfig); 3] = [
                 |wishes| drop(wishes.parameters.insert("work_mem".into(), "7MB".into())),
                 |wishes| wishes.pg_hba.push("local all bob reject".into()),
                 |wishes| wishes.pg_ident.push("staff bob postgres".into()),

@@ -190,7 +190,7 @@ impl Archiver {
             self.state().foreign = foreign;
             if foreign > Some(reserved(&survey.view)) {
                 self.board
-                    .look()
+                    .lock()
                     .notes
                     .insert(format!("pledge/{RESERVATION}"), serde_json::json!(reservation(used)));
             }

@@ -15,7 +15,7 @@ pub use histories::highest_used;
 pub use state::record_adoption;
 pub use status::Status;
 
-use crate::board::Board;
+use crate::board::StatusHandle;
 use crate::store::directory::Directory;
 use primacy_core::{Epoch, Name};
 use primacy_postgres::{Error, Instant, Postgres};
@@ -42,14 +42,14 @@ fn lookup_deadline() -> Instant {
 pub struct Archiver {
     me: Name,
     postgres: Postgres,
-    board: Board,
+    board: StatusHandle,
     directory: Directory,
     state: Arc<Mutex<State>>,
 }
 
 impl Archiver {
     /// Starts the tasks. They end with the runtime.
-    pub fn start(postgres: Postgres, board: Board, directory: Directory) -> Archiver {
+    pub fn start(postgres: Postgres, board: StatusHandle, directory: Directory) -> Archiver {
         let me = postgres.settings().name.as_str().into();
         let state = Arc::new(Mutex::new(State::load(&postgres)));
         let archiver = Archiver { me, postgres, board, directory, state };
@@ -65,7 +65,7 @@ impl Archiver {
 
     /// Lets PostgreSQL archive the timeline of this activated leader: now, or once `latest` resolves to it.
     pub async fn open(&self, by: Instant) -> Result<(), Error> {
-        let timeline = self.board.look().node.as_ref().map(|node| node.view().epoch()).unwrap_or_default();
+        let timeline = self.board.lock().node.as_ref().map(|node| node.view().epoch()).unwrap_or_default();
         let may_open = self.state().may_open(timeline);
         self.state().hold = (!may_open).then(|| (timeline, Instant::now()));
         if may_open { self.postgres.open_archive(by).await } else { Ok(()) }
@@ -79,7 +79,7 @@ impl Archiver {
     /// The latest survey, unless the data directory or the role has changed since.
     fn current(&self) -> Option<Arc<Survey>> {
         let survey = self.state().survey.clone()?;
-        let seen = self.board.look();
+        let seen = self.board.lock();
         let node = seen.node.as_ref().filter(|_| seen.activity.is_none())?;
         survey.describes(node).then_some(survey)
     }
@@ -96,6 +96,6 @@ impl Archiver {
 
     /// Whether this member is the activated leader of `timeline`.
     fn leads(&self, timeline: Epoch) -> bool {
-        self.board.look().node.as_ref().is_some_and(|node| survey::leads(node, timeline))
+        self.board.lock().node.as_ref().is_some_and(|node| survey::leads(node, timeline))
     }
 }

@@ -3,7 +3,7 @@
 use super::survey::{Survey, number};
 use super::{Archiver, query_deadline};
 use crate::clock::now;
-use crate::complaint::Complaint;
+use crate::complaint::LogRateLimiter;
 use primacy_core::archive::retain_from;
 use primacy_core::instance::Instance;
 use primacy_postgres::archive::{Kind, Marker, WalFile};
@@ -19,7 +19,7 @@ const COPIES_MAX: u64 = 8;
 impl Archiver {
     pub(super) async fn retain_wal(self) {
         let (mut advanced, mut checked) = (None, Instant::now());
-        let (errors, shortage) = (Complaint::default(), Complaint::default());
+        let (errors, shortage) = (LogRateLimiter::default(), LogRateLimiter::default());
         loop {
             let survey = self.next_survey().await;
             let unspooled = || survey.pending.iter().filter(|file| !file.spooled);
@@ -51,7 +51,7 @@ impl Archiver {
         let accepts = |instance: &Instance| {
             matches!(instance, Instance::Primary { .. } | Instance::Standby { ready: true, .. })
         };
-        self.board.look().node.as_ref().is_some_and(|node| accepts(node.instance()))
+        self.board.lock().node.as_ref().is_some_and(|node| accepts(node.instance()))
     }
 
     fn retained(&self, survey: &Survey) -> Option<u64> {

@@ -1,10 +1,10 @@
 //! The state that the archive tasks share, and the part of it that survives a restart.
 
 use super::survey::Survey;
-use crate::instance::resting::Resting;
+use crate::instance::resting::OfflineInstance;
 use primacy_core::archive::Ledger;
-use primacy_core::instance::Saved;
-use primacy_core::{CopyId, Epoch};
+use primacy_core::instance::PersistentState;
+use primacy_core::{DataDirId, Epoch};
 use primacy_postgres::archive::{ArchiverStats, Lookup};
 use primacy_postgres::{Error, Instant, Postgres, files, format};
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct Persistent {
     pub ledger: Ledger,
     /// The last timeline written here, and by which data directory. Only its `.done` files prove archiving.
-    pub led: Option<(Epoch, CopyId)>,
+    pub led: Option<(Epoch, DataDirId)>,
     /// The last segment of the newest gap, and when it was found, in seconds since 1970.
     pub gap: Option<(u64, u64)>,
 }
@@ -53,7 +53,7 @@ pub(super) struct State {
     /// The timeline whose archiving waits for history files, and the time of the last progress.
     pub hold: Option<(Epoch, Instant)>,
     /// The first segment that the slot retains, and in which data directory.
-    pub retained: Option<(u64, CopyId)>,
+    pub retained: Option<(u64, DataDirId)>,
     pub stats: Option<ArchiverStats>,
     /// By file name.
     pub failures: BTreeMap<String, Failure>,
@@ -109,7 +109,7 @@ impl State {
 ///
 /// # Errors
 /// If the state cannot be written.
-pub async fn record_adoption(resting: &Resting, saved: &Saved) -> anyhow::Result<()> {
+pub async fn record_adoption(resting: &OfflineInstance, saved: &PersistentState) -> anyhow::Result<()> {
     let Some(&(timeline, nonce)) = saved.lineage.last().filter(|_| !resting.standby) else { return Ok(()) };
     let consecutive = (1..).map(Epoch).take_while(|number| resting.data.forks.contains_key(number));
     let mut ledger = Ledger::default();

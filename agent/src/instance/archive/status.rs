@@ -64,7 +64,7 @@ impl Archiver {
         let status = survey.map(|survey| status(&survey, &mut self.state(), current));
         let error = status.as_ref().and_then(|status| status.error.clone());
         let before =
-            std::mem::replace(&mut self.board.look().archive, status).and_then(|status| status.error);
+            std::mem::replace(&mut self.board.lock().archive, status).and_then(|status| status.error);
         match error {
             _ if error == before => {}
             Some(error) => tracing::warn!("WAL archiving needs attention: {error}"),

@@ -4,11 +4,11 @@ use super::state::Persistent;
 use super::status::Status;
 use super::{Archiver, TICK, query_deadline};
 use crate::clock::now;
-use crate::complaint::Complaint;
+use crate::complaint::LogRateLimiter;
 use crate::instance::below::environment;
 use primacy_core::archive::{History, Ledger};
 use primacy_core::store::View;
-use primacy_core::{CopyId, Epoch, Name, Node, Role, lineage};
+use primacy_core::{DataDirId, Epoch, Name, Node, Role, lineage};
 use primacy_postgres::Instant;
 use primacy_postgres::archive::{Archive, Inventory, Kind, Marker, WalFile};
 use serde::Deserialize as _;
@@ -29,7 +29,7 @@ pub(super) struct Survey {
     pub history: History,
     /// When this history was first seen.
     pub since: Instant,
-    pub copy: CopyId,
+    pub copy: DataDirId,
     pub leads: bool,
     /// The first segment that is incomplete here, or not part of the elected history.
     pub current: u64,
@@ -43,7 +43,10 @@ impl Survey {
     pub fn describes(&self, node: &Node) -> bool {
         let timeline = self.history.timeline();
         let elected = node.view().rule.as_ref().is_some_and(|rule| rule.epoch == timeline);
-        elected && is_usable(node) && node.saved().copy == self.copy && leads(node, timeline) == self.leads
+        elected
+            && is_usable(node)
+            && node.persistent_state().copy == self.copy
+            && leads(node, timeline) == self.leads
     }
 
     /// Whether PostgreSQL's archiver is going to archive this file.
@@ -107,13 +110,13 @@ pub(super) fn leads(node: &Node, timeline: Epoch) -> bool {
 }
 
 fn is_usable(node: &Node) -> bool {
-    node.instance().data().is_some() && !node.saved().mending && node.needs_operator().is_none()
+    node.instance().data().is_some() && !node.persistent_state().mending && node.needs_operator().is_none()
 }
 
 impl Archiver {
     pub(super) async fn survey_files(self) {
         let (mut config, mut stored, complaint) =
-            (None, self.state().persistent.clone(), Complaint::default());
+            (None, self.state().persistent.clone(), LogRateLimiter::default());
         loop {
             tokio::time::sleep(TICK).await;
             let mut result = self.survey(&mut config).await;
@@ -153,7 +156,7 @@ impl Archiver {
 
     async fn survey(&self, config: &mut Option<(Archive, Instant)>) -> anyhow::Result<()> {
         let node = {
-            let seen = self.board.look();
+            let seen = self.board.lock();
             seen.node.clone().filter(|node| seen.activity.is_none() && is_usable(node))
         };
         let Some((history, node)) = node.and_then(|node| Some((History::elected(node.view())?, node))) else {
@@ -162,18 +165,21 @@ impl Archiver {
         let archive = self.configuration(config).await?;
         if !archive.is_enabled() {
             self.state().survey = None;
-            return if node.instance().runs() {
+            return if node.instance().is_running() {
                 Ok(archive.release(query_deadline()).await?)
             } else {
                 Ok(())
             };
         }
         // Recovery before a rewind appends records that no leader wrote.
-        if !node.instance().runs() && self.postgres.end_before_recovery()?.is_some() {
+        if !node.instance().is_running() && self.postgres.end_before_recovery()?.is_some() {
             return Ok(());
         }
         let (view, size, timeline) = (node.view().clone(), archive.segment_size(), history.timeline());
-        let end = node.instance().data().and_then(|data| lineage::left(&view, timeline, node.saved(), data));
+        let end = node
+            .instance()
+            .data()
+            .and_then(|data| lineage::divergence_point(&view, timeline, node.persistent_state(), data));
         let Some(current) = end.map(|end| end.lsn.0 / size) else { return Ok(()) };
         // WAL that recovery before a rewind has appended is not part of the history.
         let current = self.postgres.end_before_recovery()?.map_or(current, |end| current.min(end.lsn / size));
@@ -186,7 +192,7 @@ impl Archiver {
         };
         let inventory =
             archive.inventory(move |number| number < current && !archived.contains(number)).await?;
-        let (copy, leads, since) = (node.saved().copy, leads(&node, timeline), Instant::now());
+        let (copy, leads, since) = (node.persistent_state().copy, leads(&node, timeline), Instant::now());
         let survey = Survey {
             archive,
             view,
@@ -201,7 +207,7 @@ impl Archiver {
         };
         // A rewind that began meanwhile may have brought the status files of another server.
         let unchanged = {
-            let seen = self.board.look();
+            let seen = self.board.lock();
             seen.activity.is_none() && seen.node.as_ref().is_some_and(|node| survey.describes(node))
         };
         if unchanged {
@@ -242,7 +248,7 @@ impl Archiver {
 
     /// The status of the other members. Of a member that has left, only the ledger counts.
     fn others(&self) -> Vec<(Name, Status)> {
-        let contents = self.directory.look();
+        let contents = self.directory.lock();
         let others = contents.last_seen.iter().filter(|(name, _)| *name != self.me.as_str());
         let statuses = others.filter_map(|(name, member)| {
             let status = Status::deserialize(member.more.get("archive")?).ok()?;
