@@ -21,36 +21,18 @@
 //! | commands that people have called | [`callbacks`] |
 //! | what is logged and journalled, and told to who listens | [`telemetry`], [`journal`], [`drain`], [`events`] |
 
-mod agent;
-mod anew;
 mod api;
-mod board;
-mod callbacks;
 mod cli;
-mod clock;
-mod complaint;
 mod config;
-mod drain;
-mod events;
-mod failsafe;
-mod formats;
+mod control;
+mod daemon;
 #[cfg(test)]
 mod fuzz;
+mod host;
 mod instance;
-mod journal;
-mod machine;
-mod member_addresses;
-mod outside;
 mod patroni;
-mod pause;
-mod peers;
-mod place;
-mod planned;
-mod preflight;
-mod reload;
-mod restart;
-mod service;
-mod silence;
+mod peer;
+mod status;
 mod store;
 mod telemetry;
 
@@ -71,7 +53,7 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     };
     let code = match cli.command {
-        Command::Agent { config } => runtime.block_on(agent::main(config.as_deref())),
+        Command::Agent { config } => runtime.block_on(daemon::main(config.as_deref())),
         other => runtime.block_on(cli::run(other)),
     };
     // Whatever a library still does on a thread of its own isn't waited for.

@@ -44,6 +44,7 @@ mod node;
 mod obstacle;
 mod orders;
 pub mod pause;
+pub mod policy;
 pub mod quorum;
 pub mod rebuild;
 pub mod rejoin;

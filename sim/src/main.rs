@@ -99,7 +99,7 @@ enum Sub {
     Exhaust(exhaust::Choice),
     /// Print the state machine as the seeds have seen it.
     States {
-        /// Write it to docs/state-machine.md instead.
+        /// Write it to docs/internals/state-machine.md instead.
         #[arg(long)]
         write: bool,
     },

@@ -55,7 +55,7 @@ pub struct Choice {
     /// Begin with one chosen by the commit, and begin no other after this many seconds.
     #[arg(long, value_name = "SECONDS", conflicts_with = "names")]
     within: Option<u64>,
-    /// Write what was caught to docs/planted-mistakes.md; what it says of those that weren't tried stays.
+    /// Write what was caught to sim/mistakes/README.md; what it says of those that weren't tried stays.
     #[arg(long)]
     write: bool,
 }
@@ -355,10 +355,10 @@ fn with_fewer_members(manifest: &str) -> Result<String> {
 }
 
 fn document_path() -> PathBuf {
-    repository().join("docs/planted-mistakes.md")
+    repository().join("sim/mistakes/README.md")
 }
 
-/// `docs/planted-mistakes.md` with what was just caught, by which net; what it says of others stays as it was.
+/// `sim/mistakes/README.md` with what was just caught, by which net; what it says of others stays as it was.
 fn document(before: &str, mistakes: &[Mistake], caught: &[(&str, String, Catch)]) -> String {
     let mut text = head(mistakes);
     for net in ["sim", "model", "rules"] {
@@ -496,7 +496,7 @@ mod tests {
 
     #[test]
     fn the_document_tells_of_every_mistake() {
-        let written = fs::read_to_string(document_path()).expect("read docs/planted-mistakes.md");
+        let written = fs::read_to_string(document_path()).expect("read sim/mistakes/README.md");
         let fresh = document(&written, &all().expect("every header is complete"), &[]);
         assert!(written == fresh, "run: cargo sim mistakes --write");
     }

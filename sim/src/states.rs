@@ -18,7 +18,7 @@ pub fn seen() -> BTreeSet<Move> {
     counts.moves.into_keys().collect()
 }
 
-/// `docs/state-machine.md`, made anew.
+/// `docs/internals/state-machine.md`, made anew.
 pub fn document() -> String {
     let mut text = String::from(
         "# The state machine\n\nWritten by `cargo sim states --write` from what 600 seeded runs have really done, so it \
@@ -47,14 +47,14 @@ pub fn document() -> String {
 
 /// Where it belongs.
 pub fn path() -> std::path::PathBuf {
-    std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/state-machine.md")
+    std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/internals/state-machine.md")
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
     fn the_document_is_what_the_seeds_do() {
-        let written = std::fs::read_to_string(super::path()).expect("read docs/state-machine.md");
+        let written = std::fs::read_to_string(super::path()).expect("read docs/internals/state-machine.md");
         assert!(written == super::document(), "run: cargo sim states --write");
     }
 }

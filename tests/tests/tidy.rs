@@ -46,28 +46,28 @@ mod tidy {
 
     #[test]
     fn invariants_of_the_handbook_are_in_the_code() {
-        let handbook = read(&root().join("docs/invariants.md"));
-        assert!(!handbook.is_empty(), "docs/invariants.md is missing");
+        let handbook = read(&root().join("docs/internals/invariants.md"));
+        assert!(!handbook.is_empty(), "docs/internals/invariants.md is missing");
         let (checked, open) = by_heading(&handbook, "Not yet");
         let itself = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tidy.rs");
         let code: String =
             files("rs").iter().filter(|path| **path != itself).map(|path| read(path)).collect();
         let (checked, open, coded) = (headed(&checked), headed(&open), invariants(&code));
         let missing: Vec<&String> = checked.difference(&coded).collect();
-        assert!(missing.is_empty(), "checked by docs/invariants.md, but in no code: {missing:?}");
+        assert!(missing.is_empty(), "checked by docs/internals/invariants.md, but in no code: {missing:?}");
         let modest: Vec<&String> = open.intersection(&coded).collect();
-        assert!(modest.is_empty(), "in code, but \"not yet\" in docs/invariants.md: {modest:?}");
+        assert!(modest.is_empty(), "in code, but \"not yet\" in docs/internals/invariants.md: {modest:?}");
         let all: BTreeSet<String> = (1..=16).map(|number| format!("I{number}")).collect();
         let silent: Vec<&String> =
             all.iter().filter(|id| !checked.contains(*id) && !open.contains(*id)).collect();
-        assert!(silent.is_empty(), "docs/invariants.md says nothing about {silent:?}");
+        assert!(silent.is_empty(), "docs/internals/invariants.md says nothing about {silent:?}");
     }
 
     #[test]
     fn whatever_is_said_to_notice_a_hazard_is_there() {
-        let page = read(&root().join("docs/hazards.md"));
+        let page = read(&root().join("docs/internals/hazards.md"));
         let witnesses = witnesses(&page);
-        assert!(witnesses.len() > 100, "docs/hazards.md names but {} witnesses", witnesses.len());
+        assert!(witnesses.len() > 100, "docs/internals/hazards.md names but {} witnesses", witnesses.len());
         let code: String = files("rs").iter().map(|path| read(path)).collect();
         let exists = |name: &String| {
             code.contains(&format!("fn {name}()"))
@@ -79,7 +79,7 @@ mod tidy {
 || primacy_tests::cases::select(std::slice::from_ref(name)).is_ok()
         };
         let missing: Vec<&String> = witnesses.iter().filter(|name| !exists(name)).collect();
-        assert!(missing.is_empty(), "docs/hazards.md names what isn't there: {missing:#?}");
+        assert!(missing.is_empty(), "docs/internals/hazards.md names what isn't there: {missing:#?}");
     }
 
     #[test]

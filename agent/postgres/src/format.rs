@@ -1,4 +1,4 @@
-//! The version number of JSON objects that are stored or sent to another agent. See `docs/formats.md`.
+//! The version number of JSON objects that are stored or sent to another agent. See `docs/reference/formats.md`.
 //!
 //! The number is added and checked here, so the serialized types do not carry it.
 

@@ -97,7 +97,7 @@ impl Postgres {
         files::sync_parent(&dir.join(SIGNAL))?;
         Err(Error::Unfit(format!(
             "recovery for an abandoned rewind wrote local WAL after {received}, so this data directory cannot be a \
-             standby; it will be re-cloned once there is a leader. If it is the last one, see docs/rejoin.md"
+             standby; it will be re-cloned once there is a leader. If it is the last one, see docs/operations/rejoin.md"
         )))
     }
 }

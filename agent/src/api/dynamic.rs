@@ -1,7 +1,7 @@
 //! `/config`: the dynamic configuration of the cluster.
 
 use super::{Answer, Api};
-use crate::pause;
+use crate::control::pause;
 use crate::store::dynamic::{Change, Refusal, Section, change};
 use axum::http::{Method, StatusCode};
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! `GET /events`: a line of JSON for each event, those that are kept first, then each as it comes.
 
 use super::Answer;
-use crate::events::{Events, Listener, TooSlow};
+use crate::status::events::{Events, Listener, TooSlow};
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};

@@ -1,7 +1,7 @@
 //! `POST /failover`: a member is to lead although it may lack commits, or the primary is to move to it.
 
 use super::{Answer, switchover};
-use crate::board::StatusHandle;
+use crate::status::StatusHandle;
 use crate::store::directory::{Contents, Directory};
 use axum::http::StatusCode;
 use primacy_core::effect::Reply;

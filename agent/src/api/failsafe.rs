@@ -1,7 +1,7 @@
 //! `/failsafe`: who could be asked for a promise, and the promise that a holder without a store asks of this member.
 
 use super::{Answer, Api};
-use crate::failsafe::Request;
+use crate::peer::failsafe::Request;
 use axum::http::StatusCode;
 use primacy_core::effect::Reply;
 use primacy_postgres::format;
@@ -53,7 +53,7 @@ impl Api {
 mod tests {
     use super::super::tests::api;
     use super::*;
-    use crate::board::StatusHandle;
+    use crate::status::StatusHandle;
     use primacy_core::{Command, Epoch, Lsn, Nonce, Span};
 
     #[tokio::test]

@@ -1,8 +1,8 @@
 //! Health checks: who gets a 200.
 
-use crate::board::StatusSnapshot;
 use crate::config::Settings;
 use crate::patroni;
+use crate::status::StatusSnapshot;
 use primacy_core::instance::Instance;
 use primacy_core::{Node, Time};
 use serde_json::Value;

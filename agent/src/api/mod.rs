@@ -11,11 +11,11 @@ mod restart;
 mod serve;
 pub mod switchover;
 
-use crate::board::{StatusHandle, StatusSnapshot};
-use crate::clock::{duration, now};
 use crate::config::{Settings, Source};
+use crate::control::restart::Restarts;
+use crate::host::clock::{duration, now};
 use crate::patroni;
-use crate::restart::Restarts;
+use crate::status::{StatusHandle, StatusSnapshot};
 use crate::store::directory::Directory;
 use crate::store::records::Paths;
 use axum::body::{Body, Bytes, to_bytes};

@@ -1,7 +1,7 @@
 //! `POST /reinitialize`: this member is to take a new copy of the primary's data. The old one is kept aside.
 
 use super::Answer;
-use crate::board::StatusHandle;
+use crate::status::StatusHandle;
 use axum::http::StatusCode;
 use primacy_core::effect::Reply;
 use primacy_core::event::NeedsOperator;

@@ -3,7 +3,7 @@
 use super::Answer;
 use super::switchover::time;
 use crate::config::length_of_time;
-use crate::restart::{self, Conditions, Forgotten, Restarts, Scheduled};
+use crate::control::restart::{self, Conditions, Forgotten, Restarts, Scheduled};
 use axum::http::StatusCode;
 use jiff::Timestamp;
 use primacy_core::Node;
@@ -114,7 +114,7 @@ pub(super) fn parse(body: &[u8]) -> Result<Wish, Answer> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::board::StatusHandle;
+    use crate::status::StatusHandle;
     use primacy_core::effect::Reply;
 
     #[test]

@@ -178,9 +178,9 @@ async fn talk(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router) {
 mod tests {
     use super::*;
     use crate::api::tests::api;
-    use crate::cli::http;
     use crate::config::Rest;
-    use crate::events::LISTENERS_MAX;
+    use crate::peer::http;
+    use crate::status::events::LISTENERS_MAX;
     use primacy_core::Event;
     use primacy_tls::{Check, Files, trial};
     use std::io::{BufRead, BufReader, Read, Write};

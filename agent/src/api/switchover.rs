@@ -1,8 +1,8 @@
 //! `/switchover`: now, or at a time to come.
 
 use super::{Answer, Api};
-use crate::board::StatusHandle;
-use crate::planned;
+use crate::control::switchover;
+use crate::status::StatusHandle;
 use crate::store::directory::Directory;
 use axum::http::StatusCode;
 use jiff::Timestamp;
@@ -59,7 +59,7 @@ impl Api {
             Ok(client) => client,
             Err(answer) => return answer,
         };
-        match planned::plan(&client, &self.paths, &wish.leader, candidate, at).await {
+        match switchover::plan(&client, &self.paths, &wish.leader, candidate, at).await {
             Ok(()) => Answer::text(StatusCode::ACCEPTED, "Switchover scheduled"),
             Err(error) if error.may_be_applied() => {
                 let text = format!("Switchover status unknown: it may be scheduled. The store: {error}");
@@ -75,8 +75,8 @@ impl Api {
             Ok(client) => client,
             Err(answer) => return answer,
         };
-        let removed = match planned::read(&client, &self.paths).await {
-            Ok(Some(planned)) => planned::remove(&client, &self.paths, &planned).await,
+        let removed = match switchover::read(&client, &self.paths).await {
+            Ok(Some(planned)) => switchover::remove(&client, &self.paths, &planned).await,
             Ok(None) => return Answer::text(StatusCode::NOT_FOUND, "no switchover is scheduled"),
             Err(error) => Err(error),
         };
@@ -226,7 +226,7 @@ mod tests {
         };
         let nothing = (404, "no switchover is scheduled".to_owned());
         assert_eq!(forget().await, nothing);
-        let planned = planned::plan(&etcd.client(), &api.paths, "a", None, Timestamp::MAX).await;
+        let planned = switchover::plan(&etcd.client(), &api.paths, "a", None, Timestamp::MAX).await;
         planned.expect("written");
         assert_eq!(forget().await, (200, "scheduled switchover deleted".to_owned()));
         assert_eq!(forget().await, nothing);

@@ -3,9 +3,9 @@
 use super::rebuild::{check_stopped, listens, write};
 use super::{AdoptArgs, Code, Failure, Found, client, confirmed, print, settings, store};
 use crate::config::Settings;
+use crate::instance::preflight;
 use crate::instance::resting::{self, OfflineInstance};
 use crate::instance::{archive, saved, try_parameters};
-use crate::preflight;
 use crate::store::directory::Contents;
 use crate::store::dynamic::{self, Change, Section};
 use crate::store::records::Paths;
@@ -103,7 +103,7 @@ fn surplus(found: &Found, saved: &PersistentState, data: &Data) -> Option<Positi
 }
 
 fn draw() -> Result<u64, Failure> {
-    crate::agent::draw().map_err(|why| not_done(format!("{why:#}")))
+    crate::host::random::draw().map_err(|why| not_done(format!("{why:#}")))
 }
 
 /// Looks for Patroni's agents and for PostgreSQL where the members were last; one that can't be reached passes for stopped.

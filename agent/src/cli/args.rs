@@ -1,7 +1,7 @@
 //! What may be said on the command line.
 
 use super::dsn;
-use crate::planned;
+use crate::control::switchover;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use jiff::Timestamp;
 use std::ffi::OsString;
@@ -239,7 +239,7 @@ pub struct ExplainArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// When: 2026-12-24T03:00:12+01:00, or without an offset by the clock of this host; now without it
-    #[arg(long, value_name = "TIME", value_parser = planned::time)]
+    #[arg(long, value_name = "TIME", value_parser = switchover::time)]
     pub at: Option<Timestamp>,
     /// Show what it told so many seconds before and after
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
@@ -258,7 +258,7 @@ pub struct SwitchoverArgs {
     #[arg(long)]
     pub candidate: Option<String>,
     /// Not now, but then: 2026-12-24T03:00+01:00, or without an offset by the clock of this host
-    #[arg(long, value_name = "TIME", value_parser = planned::time)]
+    #[arg(long, value_name = "TIME", value_parser = switchover::time)]
     pub scheduled: Option<Timestamp>,
     /// Don't ask
     #[arg(long)]
@@ -298,7 +298,7 @@ pub struct PauseArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// It ends by itself then: 2026-12-24T03:00+01:00, or without an offset by the clock of this host
-    #[arg(long, value_name = "TIME", value_parser = planned::time_to_come)]
+    #[arg(long, value_name = "TIME", value_parser = switchover::time_to_come)]
     pub until: Option<Timestamp>,
     /// Why, for everybody who lists the members
     #[arg(long, value_name = "TEXT")]
@@ -361,7 +361,7 @@ pub struct RestartArgs {
     #[arg(long, value_name = "VERSION")]
     pub pg_version: Option<String>,
     /// Not now, but then: 2026-12-24T03:00+01:00, or without an offset by the clock of this host
-    #[arg(long, value_name = "TIME", value_parser = planned::time)]
+    #[arg(long, value_name = "TIME", value_parser = switchover::time)]
     pub scheduled: Option<Timestamp>,
     /// How many seconds to wait for each; it goes on after that
     #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]

@@ -1,7 +1,8 @@
 //! `primacy events`: what happened at a member lately, and what happens.
 
-use super::{Code, EventsArgs, Failure, find, http, printed, settings};
+use super::{Code, EventsArgs, Failure, find, printed, settings};
 use crate::config::{Rest, Settings};
+use crate::peer::http;
 use http_body_util::BodyExt;
 use serde_json::Value;
 use std::io::Write;

@@ -2,9 +2,9 @@
 //! the core decides once more.
 
 use super::{Code, ExplainArgs, Failure, print, settings};
+use crate::host::directories;
 use crate::instance::missing;
-use crate::journal::reader::{Moment, moment};
-use crate::place;
+use crate::telemetry::journal::reader::{Moment, moment};
 use jiff::{SignedDuration, Timestamp};
 use primacy_core::instance::Instance;
 use primacy_core::{Name, Node, Time};
@@ -16,8 +16,8 @@ pub(super) fn run(args: &ExplainArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let not_done = |why: String| Failure(Code::NotDone, why);
     let data_dir =
-        place::resolve(&settings.postgres.data_dir).map_err(|error| not_done(error.to_string()))?;
-    let run_dir = place::run_dir_of(&data_dir);
+        directories::resolve(&settings.postgres.data_dir).map_err(|error| not_done(error.to_string()))?;
+    let run_dir = directories::run_dir_of(&data_dir);
     let read = |name: &str| match fs::read(run_dir.join(name)) {
         Ok(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
         Err(none) if none.kind() == ErrorKind::NotFound => Ok(String::new()),

@@ -1,6 +1,7 @@
 //! `primacy failover`: for when nobody can be elected by itself.
 
-use super::{Code, FailoverArgs, Failure, confirmed, find, http, print, settings};
+use super::{Code, FailoverArgs, Failure, confirmed, find, print, settings};
+use crate::peer::http;
 use crate::store::directory::{Contents, Member};
 use serde_json::json;
 

@@ -2,10 +2,10 @@
 
 use super::{Code, Failure, Found, ListArgs, Output, cell, find, print, printed, settings, tsv};
 use crate::config::Address;
+use crate::control::pause;
+use crate::control::switchover::ScheduledSwitchover;
 use crate::instance::progress::ProgressReport;
 use crate::patroni;
-use crate::pause;
-use crate::planned::ScheduledSwitchover;
 use crate::store::dynamic::Section;
 use comfy_table::{CellAlignment, Table, presets};
 use serde::Deserialize;

@@ -18,7 +18,6 @@ mod explain;
 mod failover;
 mod generate;
 mod history;
-pub mod http;
 mod list;
 mod pause;
 mod query;
@@ -30,10 +29,13 @@ mod restart;
 mod switchover;
 
 use crate::config::{Settings, Source, TTL_SECONDS};
+use crate::host::directories;
+use crate::instance::preflight;
+use crate::patroni;
+use crate::peer::http;
 use crate::store::directory::{Contents, Directory, Member};
 use crate::store::records::{Meaning, Paths, Told, decode, view};
 use crate::store::{TRY, see_all, upkeep};
-use crate::{patroni, place, preflight};
 pub use args::*;
 use clap::CommandFactory as _;
 use primacy_core::store::{Key, Record, View};
@@ -234,7 +236,7 @@ async fn validate(path: Option<&Path>) -> Result<(), Failure> {
     let refused = |error: anyhow::Error| Failure(Code::NotDone, format!("{error:#}"));
     preflight::check_keys(&settings, !preflight::has_data(&settings)).map_err(refused)?;
     let programs = preflight::check_data_version(&settings).await.map_err(refused)?;
-    place::check_existing(&settings.postgres.data_dir, settings.postgres.port).map_err(refused)?;
+    directories::check_existing(&settings.postgres.data_dir, settings.postgres.port).map_err(refused)?;
     settings
         .rest
         .server()
@@ -312,7 +314,7 @@ struct Found {
 fn client(settings: &Settings) -> Result<Client, Failure> {
     let data_dir = &settings.postgres.data_dir;
     let data_dir = data_dir.canonicalize().unwrap_or_else(|_| data_dir.clone());
-    let cluster = upkeep::earlier(&place::run_dir_of(&data_dir));
+    let cluster = upkeep::earlier(&directories::run_dir_of(&data_dir));
     let config = Config { try_timeout: TRY, cluster, ..settings.etcd.clone() };
     Client::adaptive(config).map_err(|error| Failure(Code::NotDone, error.to_string()))
 }
@@ -341,7 +343,8 @@ async fn store(settings: &Settings) -> Result<(Found, Vec<(Vec<u8>, i64)>), Fail
         .read(Keys::prefix(paths.prefix.clone()), deadline)
         .await
         .map_err(|error| Failure(Code::Unreachable, error.to_string()))?;
-    crate::formats::check_records(&paths, &range.entries).map_err(|why| Failure(Code::NotDone, why))?;
+    crate::daemon::formats::check_records(&paths, &range.entries)
+        .map_err(|why| Failure(Code::NotDone, why))?;
     let directory = Directory::default();
     see_all(&paths, &directory, &range.entries);
     let beat = range.entries.iter().find(|entry| paths.meaning(&entry.key) == Meaning::Record(Key::Beat));
@@ -353,6 +356,16 @@ async fn store(settings: &Settings) -> Result<(Found, Vec<(Vec<u8>, i64)>), Fail
     let view = view(&paths, &range.entries, range.header.revision, &Told::default()).unwrap_or_default();
     let keys = range.entries.iter().map(|entry| (entry.key.clone(), entry.mod_revision)).collect();
     Ok((Found { contents, end, view }, keys))
+}
+
+impl http::Error {
+    /// For the user, who asked a member there for something.
+    fn at(self, address: &str) -> Failure {
+        match self {
+            Self::NotSent(why) => Failure(Code::Unreachable, format!("{address}: {why}")),
+            Self::Unknown(why) => Failure(Code::Unknown, format!("{address}: {why}")),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use super::{Cluster, Code, Failure, PauseArgs, client, find, print, settings};
 use crate::config::Settings;
-use crate::pause::{begin, end};
+use crate::control::pause::{begin, end};
 use crate::store::dynamic::{Change, Section, change};
 use crate::store::records::Paths;
 use primacy_core::pause::FOREVER;

@@ -39,7 +39,7 @@ pub(super) async fn run(args: &RebuildArgs) -> Result<(), Failure> {
     if !args.accept_loss && !confirmed(&format!("{what}.\nMake the store anew from this copy?")) {
         return Err(Failure(Code::NotDone, format!("{what} (--accept-loss); nothing was done")));
     }
-    let mark = Nonce(crate::agent::draw().map_err(refused)?);
+    let mark = Nonce(crate::host::random::draw().map_err(refused)?);
     let ttl = settings.core.ttl;
     let records =
         rebuild::records(&found.view, &settings.name, &resting.saved, &resting.data, ttl, mark).ok_or_else(|| {

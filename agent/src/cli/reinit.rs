@@ -1,8 +1,9 @@
 //! `primacy reinit`: a member takes a new copy of the primary's data.
 
 use super::dsn::Role;
-use super::{Code, Failure, ReinitArgs, confirmed, events, find, http, members, print};
+use super::{Code, Failure, ReinitArgs, confirmed, events, find, members, print};
 use crate::config::Rest;
+use crate::peer::http;
 use serde_json::json;
 use std::ops::ControlFlow;
 

@@ -1,8 +1,9 @@
 //! `primacy reload`: members read their configuration again.
 
 use super::dsn::Role;
-use super::{Code, Failure, ReloadArgs, events, find, http, members, print};
+use super::{Code, Failure, ReloadArgs, events, find, members, print};
 use crate::config::Rest;
+use crate::peer::http;
 use std::ops::ControlFlow;
 use std::time::Duration;
 use tokio::time::timeout;

@@ -1,8 +1,9 @@
 //! `primacy restart`: members restart their PostgreSQL, one after the other.
 
 use super::dsn::Role;
-use super::{Code, Failure, RestartArgs, confirmed, find, http, members, print};
+use super::{Code, Failure, RestartArgs, confirmed, find, members, print};
 use crate::config::{Rest, Settings};
+use crate::peer::http;
 use crate::store::directory::Member;
 use serde_json::{Value, json};
 use std::time::Duration;

@@ -1,8 +1,9 @@
 //! `primacy switchover`.
 
-use super::{Code, Failure, SwitchoverArgs, client, confirmed, find, http, print, settings};
+use super::{Code, Failure, SwitchoverArgs, client, confirmed, find, print, settings};
 use crate::config::{Rest, Settings};
-use crate::planned;
+use crate::control::switchover;
+use crate::peer::http;
 use crate::store::directory::Contents;
 use crate::store::records::Paths;
 use serde_json::json;
@@ -36,7 +37,7 @@ pub(super) async fn flush(settings: &Settings) -> Result<(), Failure> {
         return print("no switchover is planned");
     };
     let paths = Paths { prefix: settings.prefix.clone() };
-    match planned::remove(&client(settings)?, &paths, &planned).await {
+    match switchover::remove(&client(settings)?, &paths, &planned).await {
         Ok(true) => print(&format!("forgotten: {planned}")),
         Ok(false) => {
             Err(Failure(Code::NotDone, "it is another one by now, or has begun: look again".to_owned()))

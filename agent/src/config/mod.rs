@@ -4,6 +4,7 @@ mod environment;
 mod etcd;
 mod known;
 mod literals;
+pub mod live;
 mod postgres;
 mod raw;
 mod rest;
@@ -16,7 +17,7 @@ mod timing;
 pub mod unsupported;
 
 use crate::api::origin::Allowed;
-use crate::callbacks::Commands;
+use crate::daemon::callbacks::Commands;
 use crate::store::dynamic::Section;
 use axum::http::HeaderMap;
 pub use postgres::{ForRole, Login, Postgres};
@@ -561,7 +562,7 @@ fn core_config(name: &str, dcs: &raw::Dcs, tags: &raw::Tags, wrong: &mut Wrong) 
     config.failsafe = dcs.failsafe_mode.unwrap_or(true);
     config.forget_after = config.ttl.times(12);
     config.paused = dcs.pause.unwrap_or(false);
-    if let Some(Err(why)) = dcs.pause_until.as_deref().map(crate::planned::time) {
+    if let Some(Err(why)) = dcs.pause_until.as_deref().map(crate::control::switchover::time) {
         wrong.push(format!("bootstrap.dcs.pause_until: {why}"));
     }
     if dcs.retry_timeout.is_some_and(|seconds| seconds < 1) {

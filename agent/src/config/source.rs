@@ -2,8 +2,9 @@
 
 use super::raw::Parameters;
 use super::{Settings, document, read, unsupported};
+use crate::host::directories;
+use crate::instance;
 use crate::store::dynamic::{Section, patch};
-use crate::{instance, place};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -113,7 +114,7 @@ impl Source {
         if let Ok((before, _)) = self.read(Some(&before)) {
             after.refuse_slips(|slip| before.slips.contains(slip)).map_err(in_own_terms)?;
         }
-        if same || place::programs(&after.postgres).is_err() {
+        if same || directories::programs(&after.postgres).is_err() {
             return Ok(());
         }
         // What this member's file goes over, others get.

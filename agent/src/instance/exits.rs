@@ -3,7 +3,7 @@
 //! The core backs off after a start that fails. This covers a server that starts and then fails, for example on its first `restore_command`.
 
 use super::{AGAIN, InstanceManager};
-use crate::clock::{BootClock, now};
+use crate::host::clock::{BootClock, now};
 use primacy_core::{Node, Span, Time};
 use primacy_driver::Clock;
 

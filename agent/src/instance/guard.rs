@@ -1,6 +1,6 @@
 //! The agent's hold on its guard.
 
-use crate::clock::instant;
+use crate::host::clock::instant;
 use primacy_core::{Epoch, Guard, Time};
 use primacy_guard::client::{Client, Error, Event, Place};
 use primacy_guard::kill::Instance as Processes;
@@ -172,7 +172,7 @@ impl GuardClient {
 
     /// Whether the guard is armed for just this epoch, and its fence lies ahead.
     pub async fn is_armed(&self, epoch: Epoch) -> bool {
-        self.armed().await.is_some_and(|(armed, until)| armed == epoch && crate::clock::now() < until)
+        self.armed().await.is_some_and(|(armed, until)| armed == epoch && crate::host::clock::now() < until)
     }
 
     /// When it kills PostgreSQL, unless it is armed anew before.

@@ -1,7 +1,7 @@
 //! Collects the signals from which the core's [`Signals::is_working`] decides whether PostgreSQL hangs.
 
 use super::{BUSY, InstanceManager};
-use crate::clock::{BootClock, instant, now};
+use crate::host::clock::{BootClock, instant, now};
 use primacy_core::instance::Op;
 use primacy_core::signals::Signals;
 use primacy_core::{Span, Time};

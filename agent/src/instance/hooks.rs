@@ -1,7 +1,7 @@
-//! Commands of the user's that belong to an order: others are only told ([`callbacks`](crate::callbacks)).
+//! Commands of the user's that belong to an order: others are only told ([`callbacks`](crate::daemon::callbacks)).
 
 use super::{InstanceManager, STEP, failure};
-use crate::clock::{instant, now};
+use crate::host::clock::{instant, now};
 use primacy_core::Span;
 use primacy_core::instance::{Failure, Operation};
 use primacy_postgres::{Instant, files};

@@ -2,8 +2,8 @@
 //!
 //! Every backend has the file open for appending, so it cannot be renamed. Its contents are copied and then removed in place.
 
-use crate::clock::now;
-use crate::complaint::LogRateLimiter;
+use crate::host::clock::now;
+use crate::telemetry::rate_limit::LogRateLimiter;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, File};
 use std::io::{self, Read};

@@ -1,8 +1,8 @@
 //! Looks at the instance: what the core gets to know, and what is kept true between two orders.
 
 use super::{AGAIN, BUSY, InstanceManager, LOOK, failure};
-use crate::board::Details;
-use crate::clock::{instant, now};
+use crate::host::clock::{instant, now};
+use crate::status::Details;
 use primacy_core::instance::{Data, Foreign, Instance, Observation};
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::{Epoch, Lsn, Name, Position, Span, SystemId};

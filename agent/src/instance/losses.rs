@@ -3,8 +3,8 @@
 //! where `primacy history` shows it. Nothing is decided from it.
 
 use super::InstanceManager;
-use crate::board::Notes;
-use crate::clock::calendar_now;
+use crate::host::clock::calendar_now;
+use crate::status::Notes;
 use primacy_core::Position;
 use primacy_core::instance::Instance;
 use primacy_postgres::format;

@@ -1,7 +1,7 @@
 //! Bringing a copy back that was away: rewinds, and what is moved aside.
 
 use super::{InstanceManager, LOOK, failure, saved, unsaved};
-use crate::clock::{instant, now};
+use crate::host::clock::{instant, now};
 use primacy_core::instance::{Failure, Instance, Operation, PersistentState};
 use primacy_core::store::View;
 use primacy_core::{Epoch, Name, Node, Span, lineage, rejoin};

@@ -1,7 +1,7 @@
 //! Why nothing goes on by itself, and what a person can do about it: a member without data gets none, or nobody leads.
 
 use super::InstanceManager;
-use crate::clock::now;
+use crate::host::clock::now;
 use primacy_core::instance::Instance;
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{LeaseRecord, QuorumRecord};

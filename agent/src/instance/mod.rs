@@ -15,10 +15,12 @@ mod hooks;
 mod log_rotation;
 mod look;
 pub mod losses;
+pub mod member_addresses;
 mod mend;
 pub mod missing;
 #[cfg(test)]
 mod parity;
+pub mod preflight;
 pub mod progress;
 mod reclaim;
 pub mod resting;
@@ -32,11 +34,11 @@ mod storage;
 mod volume;
 mod without_sql;
 
-use crate::board::StatusHandle;
-use crate::clock::{BootClock, instant, now};
-use crate::complaint::LogRateLimiter;
 use crate::config::Settings;
+use crate::host::clock::{BootClock, instant, now};
+use crate::status::StatusHandle;
 use crate::store::directory::Directory;
+use crate::telemetry::rate_limit::LogRateLimiter;
 use anyhow::Context;
 use below::GuardRunner;
 use drought::ReplicationStall;
@@ -293,7 +295,7 @@ impl InstanceManager {
         identity: &serde_json::Value,
         by: primacy_postgres::Instant,
     ) -> Result<(), Failure> {
-        let allowed = crate::preflight::check_initdb(&self.settings, &self.directory);
+        let allowed = crate::instance::preflight::check_initdb(&self.settings, &self.directory);
         allowed.map_err(|why| Failure::Other(why.to_string().into()))?;
         self.check_volume()?;
         saved::forget_mending(&self.settings.postgres.data_dir).map_err(unsaved)?;

@@ -1,6 +1,6 @@
 //! How far an order has come that takes long, for people: what PostgreSQL's programs tell, with a rate and the time left.
 
-use crate::board::StatusHandle;
+use crate::status::StatusHandle;
 use primacy_core::Lsn;
 use primacy_postgres::{Bytes, Instant, Postgres, Progress};
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 use super::look::data;
 use super::{adapter, saved};
 use crate::config::Settings;
-use crate::place;
+use crate::host::directories;
 use anyhow::{Context, bail};
 use primacy_core::instance::{Data, Instance, PersistentState};
 use primacy_guard::proc::{Proc, is_hidden};
@@ -34,11 +34,11 @@ pub struct OfflineInstance {
 /// # Errors
 /// An agent or a PostgreSQL that runs on it, no data, or data that nobody can make sense of.
 pub async fn look(mut settings: Settings) -> anyhow::Result<OfflineInstance> {
-    place::check_user()?;
-    settings.postgres.data_dir = place::resolve(&settings.postgres.data_dir)?;
-    place::check_owner(&settings.postgres.data_dir)?;
-    let run_dir = place::run_dir(&settings.postgres.data_dir)?;
-    let lock = place::lock(&run_dir)?;
+    directories::check_user()?;
+    settings.postgres.data_dir = directories::resolve(&settings.postgres.data_dir)?;
+    directories::check_owner(&settings.postgres.data_dir)?;
+    let run_dir = directories::run_dir(&settings.postgres.data_dir)?;
+    let lock = directories::lock(&run_dir)?;
     let mut saved = saved::load(&settings.postgres.data_dir, &run_dir)?;
     let dir = settings.postgres.data_dir.clone();
     let shown = dir.display();

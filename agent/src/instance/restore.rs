@@ -4,7 +4,7 @@
 //! [`InstanceManager::keep_following`] finds that it cannot. The archive may then be the only source, so the command gets more time.
 
 use super::{InstanceManager, LOOK};
-use crate::clock::{instant, now};
+use crate::host::clock::{instant, now};
 use primacy_core::instance::Instance;
 use primacy_core::{Span, Time};
 

@@ -2,7 +2,7 @@
 //! answer, and nobody else waits for it.
 
 use super::{AGAIN, InstanceManager};
-use crate::clock::{BootClock, now};
+use crate::host::clock::{BootClock, now};
 use primacy_core::Span;
 use primacy_driver::Clock;
 use primacy_postgres::{Error, Instant, Upstream};

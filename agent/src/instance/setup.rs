@@ -1,9 +1,9 @@
 //! Configures the PostgreSQL adapter from the agent's settings.
 
 use super::LOOK;
-use crate::clock::{instant, now};
 use crate::config::Settings;
-use crate::place;
+use crate::host::clock::{instant, now};
+use crate::host::directories;
 use anyhow::Context;
 use primacy_postgres::{DesiredConfig, Options, Postgres, User, waits_for_others};
 use std::path::{Path, PathBuf};
@@ -61,7 +61,7 @@ fn postgres_settings(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<pr
     Ok(primacy_postgres::Settings {
         name: settings.name.to_string(),
         scope: settings.scope.clone(),
-        bin_dir: place::programs(postgres)?,
+        bin_dir: directories::programs(postgres)?,
         data_dir: postgres.data_dir.clone(),
         run_dir,
         listen_addresses: postgres.listen_addresses.clone(),

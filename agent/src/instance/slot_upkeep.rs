@@ -1,7 +1,7 @@
 //! One round of upkeep for the slots that the agent manages, on a primary or a standby.
 
 use super::LOOK;
-use crate::clock::{instant, now};
+use crate::host::clock::{instant, now};
 use primacy_core::rejoin::WalVolume;
 use primacy_core::{Lsn, Span, Time};
 use primacy_postgres::{Bytes, Error, Instant, Postgres, SlotState, Upstream};

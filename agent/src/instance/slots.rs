@@ -3,8 +3,8 @@
 
 use super::slot_upkeep::{Server, Upkeep, soon};
 use super::{InstanceManager, LOOK};
-use crate::board::StatusHandle;
-use crate::clock::{instant, now};
+use crate::host::clock::{instant, now};
+use crate::status::StatusHandle;
 use primacy_core::instance::Instance;
 use primacy_core::store::QuorumRecord;
 use primacy_core::{Node, Span, Time};

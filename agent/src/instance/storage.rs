@@ -14,7 +14,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::clock::now;
+use crate::host::clock::now;
 
 /// What is written: the WAL may lie on a volume of its own.
 const FILES: [&str; 2] = ["pg_wal/primacy.alive", "primacy.alive"];

@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn a_version_1_note_is_read_whole() {
-        use crate::formats::tests::{etcd_value, round_trip};
+        use crate::daemon::formats::tests::{etcd_value, round_trip};
         assert_eq!(round_trip::<Seen>(&etcd_value("primacy/volumes/")).mount_point, Path::new("/"));
     }
 

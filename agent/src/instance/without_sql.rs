@@ -2,8 +2,8 @@
 
 use super::look::data;
 use super::{InstanceManager, LOOK};
-use crate::board::Details;
-use crate::clock::{instant, now};
+use crate::host::clock::{instant, now};
+use crate::status::Details;
 use primacy_core::instance::{Foreign, Instance};
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::{Lsn, Name, Span};

@@ -2,8 +2,8 @@
 //! of our own.
 
 use super::{VERSION, state, status};
-use crate::board::StatusSnapshot;
 use crate::config::Settings;
+use crate::status::StatusSnapshot;
 use primacy_core::store::QuorumRecord;
 use primacy_core::{Node, Time};
 use serde_json::Value;
@@ -227,7 +227,7 @@ fn escaped(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::board::Details;
+    use crate::status::Details;
     use primacy_postgres::Moment;
     use std::collections::BTreeMap;
 

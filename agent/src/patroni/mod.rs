@@ -3,11 +3,11 @@
 mod arguments;
 mod metrics;
 
-use crate::board::StatusSnapshot;
 use crate::config::Settings;
+use crate::control::pause;
+use crate::control::switchover::ScheduledSwitchover;
 use crate::instance::{archive, missing};
-use crate::pause;
-use crate::planned::ScheduledSwitchover;
+use crate::status::StatusSnapshot;
 use crate::store::directory::{Contents, Member};
 pub use arguments::{arguments, ctl_file};
 pub use metrics::metrics;
@@ -94,7 +94,7 @@ pub fn member(seen: &StatusSnapshot, settings: &Settings, now: Time) -> Member {
         more.insert("proxy_url".to_owned(), json!(format!("postgres://{proxy}/{}", postgres.database)));
     }
     if !seen.source_addresses.is_empty() {
-        more.insert(crate::member_addresses::FIELD.to_owned(), json!(seen.source_addresses));
+        more.insert(crate::instance::member_addresses::FIELD.to_owned(), json!(seen.source_addresses));
     }
     let tags = published_tags(&settings.tags);
     if !tags.is_empty() {
@@ -230,7 +230,10 @@ pub fn status(seen: &StatusSnapshot, settings: &Settings, answered: u64, now: Ti
         put("tags", Value::Object(tags));
     }
     put("patroni", json!({"version": VERSION, "scope": settings.scope, "name": settings.name}));
-    put("primacy", json!({"version": env!("CARGO_PKG_VERSION"), "candidacy": crate::peers::candidacy(seen)}));
+    put(
+        "primacy",
+        json!({"version": env!("CARGO_PKG_VERSION"), "candidacy": crate::peer::successor::candidacy(seen)}),
+    );
     Value::Object(status)
 }
 

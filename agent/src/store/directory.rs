@@ -1,8 +1,8 @@
 //! What the keys that other tools know say just now: where members are, who leads, how it came to be.
 
 use super::dynamic::{Section, Stored};
-use crate::board::Notes;
-use crate::planned::ScheduledSwitchover;
+use crate::control::switchover::ScheduledSwitchover;
+use crate::status::Notes;
 use primacy_core::{Epoch, Name};
 use primacy_postgres::Upstream;
 use serde::{Deserialize, Serialize};

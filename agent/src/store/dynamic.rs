@@ -2,7 +2,7 @@
 //! read and write it, too, so nothing of it is taken for right before it was judged.
 
 use super::records::Paths;
-use crate::pause;
+use crate::control::pause;
 use primacy_etcd::{Client, Compare, Error, Instant, Is, KeyValue, Keys, Op};
 use serde_json::{Map, Value};
 use std::path::Path;

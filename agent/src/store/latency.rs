@@ -3,8 +3,8 @@
 use super::directory::Directory;
 use super::dynamic;
 use super::records::Paths;
-use crate::clock::{duration, now, unix_seconds};
-use crate::complaint::LogRateLimiter;
+use crate::host::clock::{duration, now, unix_seconds};
+use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::{Config, Span};
 use primacy_etcd::Client;
 use std::time::Duration;

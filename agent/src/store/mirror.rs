@@ -4,7 +4,7 @@
 use super::directory::{Directory, Member};
 use super::dynamic::{self, Section};
 use super::records::Paths;
-use crate::board::Notes;
+use crate::status::Notes;
 use primacy_core::store::Key;
 use primacy_core::{Name, Revision};
 use primacy_etcd::{Client, Compare, Error, Instant, Is, LeaseId, Op, Renewal};

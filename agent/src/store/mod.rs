@@ -15,7 +15,7 @@ mod watch;
 
 pub use watch::see_all;
 
-use crate::clock::{calendar_now, instant, unix_seconds};
+use crate::host::clock::{calendar_now, instant, unix_seconds};
 use crate::patroni::{self, PROMOTED};
 use directory::Directory;
 use mirror::SharedLease;

@@ -5,7 +5,7 @@
 use super::EtcdStore;
 use super::mirror::SharedLease;
 use super::tests::{Etcd, PATIENCE, news, reign};
-use crate::clock::now;
+use crate::host::clock::now;
 use primacy_core::quorum::Quorum;
 use primacy_core::store::{
     EpochRecord, Heartbeat, Initialize, Key, Leader, Member, QuorumRecord, Record, Released, Request,

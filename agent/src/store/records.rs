@@ -79,7 +79,7 @@ pub enum Meaning {
     History,
     /// Patroni's `config`: the [dynamic configuration](super::dynamic).
     Dynamic,
-    /// Patroni's `failover`: a [planned switchover](crate::planned).
+    /// Patroni's `failover`: a [planned switchover](crate::control::switchover).
     Planned,
     /// What a member says to people, by its key below `primacy/`.
     Note(String),

@@ -5,7 +5,7 @@ use super::dynamic::Section;
 use super::mirror::{CompatKeyWriter, Published, SharedLease};
 use super::records::{Paths, Told, decode, encode};
 use super::{EtcdStore, TRY, upkeep};
-use crate::clock::now;
+use crate::host::clock::now;
 use primacy_core::quorum::Quorum;
 use primacy_core::store::{
     EpochRecord, Heartbeat, Initialize, Key, LeaseRecord, QuorumRecord, Record, Released, Request, Response,

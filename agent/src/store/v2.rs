@@ -4,9 +4,9 @@
 //! cluster, and it would bootstrap a second one under the same name.
 
 use super::dynamic::Section;
-use crate::cli::http;
-use crate::clock::now;
-use crate::complaint::LogRateLimiter;
+use crate::host::clock::now;
+use crate::peer::http;
+use crate::telemetry::rate_limit::LogRateLimiter;
 use anyhow::{Context, anyhow, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::FutureExt;

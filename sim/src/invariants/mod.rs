@@ -49,7 +49,7 @@ use std::fmt;
 /// A safety invariant.
 #[derive(Clone, Copy)]
 pub struct Invariant {
-    /// Its number, as in `docs/invariants.md`.
+    /// Its number, as in `docs/internals/invariants.md`.
     pub id: &'static str,
     /// What it protects.
     pub name: &'static str,

@@ -265,7 +265,7 @@ impl World {
 
     /// Whether this is a reign that the store had forgotten when another one was taken of it. Its holder finds out once it
     /// hears of the store, or when its authority is over: that somebody restored the store beside it is beyond any rule
-    /// (docs/verification.md).
+    /// (docs/development/testing.md).
     pub fn is_overruled(&self, me: &Name, epoch: Epoch) -> bool {
         let overruled = self.record.overruled.as_ref();
         overruled.is_some_and(|(holder, lost, until)| holder == me && *lost == epoch && self.now < *until)

@@ -15,7 +15,7 @@ pub use histories::highest_used;
 pub use state::record_adoption;
 pub use status::Status;
 
-use crate::board::StatusHandle;
+use crate::status::StatusHandle;
 use crate::store::directory::Directory;
 use primacy_core::{Epoch, Name};
 use primacy_postgres::{Error, Instant, Postgres};

@@ -2,8 +2,8 @@
 
 use super::survey::{Survey, number};
 use super::{Archiver, query_deadline};
-use crate::clock::now;
-use crate::complaint::LogRateLimiter;
+use crate::host::clock::now;
+use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::archive::retain_from;
 use primacy_core::instance::Instance;
 use primacy_postgres::archive::{Kind, Marker, WalFile};

@@ -3,9 +3,9 @@
 use super::state::Persistent;
 use super::status::Status;
 use super::{Archiver, TICK, query_deadline};
-use crate::clock::now;
-use crate::complaint::LogRateLimiter;
+use crate::host::clock::now;
 use crate::instance::below::environment;
+use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::archive::{History, Ledger};
 use primacy_core::store::View;
 use primacy_core::{DataDirId, Epoch, Name, Node, Role, lineage};

@@ -1,0 +1,5 @@
+//! Operator actions and their schedules.
+
+pub mod pause;
+pub mod restart;
+pub mod switchover;

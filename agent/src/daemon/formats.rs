@@ -1,0 +1,43 @@
+//! Refuses state that a newer release has written, before anything can overwrite it.
+
+#[cfg(test)]
+pub mod tests;
+
+use crate::control::restart;
+use crate::instance::saved;
+use crate::store::records::{Meaning, Paths};
+use anyhow::Context as _;
+use primacy_etcd::KeyValue;
+use primacy_postgres::format;
+use std::path::Path;
+
+/// Checks the files that an agent rewrites. The version of `primacy.json` covers the other files of its directory.
+///
+/// # Errors
+/// Names the first file with a newer format version.
+pub fn check_files(data_dir: &Path, run_dir: &Path) -> anyhow::Result<()> {
+    let paths = [
+        data_dir.join(saved::FILE),
+        saved::marker(data_dir),
+        run_dir.join(saved::FILE),
+        run_dir.join(restart::FILE),
+    ];
+    for path in paths {
+        // The code that uses an unreadable file reports it.
+        let content = std::fs::read(&path).unwrap_or_default();
+        format::check(&content).with_context(|| path.display().to_string())?;
+    }
+    Ok(())
+}
+
+/// Checks a cluster's records in etcd.
+///
+/// # Errors
+/// Names the first key with a newer format version.
+pub fn check_records(paths: &Paths, entries: &[KeyValue]) -> Result<(), String> {
+    let mut records = entries.iter().filter(|entry| matches!(paths.meaning(&entry.key), Meaning::Record(_)));
+    records.try_for_each(|entry| {
+        format::check(&entry.value)
+            .map_err(|newer| format!("{}: {newer}", String::from_utf8_lossy(&entry.key)))
+    })
+}

@@ -1,0 +1,159 @@
+//! Reads the fixtures in `agent/fixtures/v1`, which the first release wrote.
+
+use super::*;
+use crate::store::records::{decode, encode};
+use crate::telemetry::journal::reader::{Moment, moment};
+use jiff::{SignedDuration, Timestamp};
+use primacy_core::instance::PersistentState;
+use primacy_core::store::Key;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::collections::HashSet;
+use std::fs;
+use std::path::PathBuf;
+
+const PREFIX: &str = "/service/case/";
+
+fn path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/v1").join(name)
+}
+
+fn fixture(name: &str) -> String {
+    fs::read_to_string(path(name)).expect(name)
+}
+
+fn json(text: &str) -> Value {
+    serde_json::from_str(text).expect(text)
+}
+
+fn with_version(text: &str, version: impl Into<Value>) -> String {
+    let mut object = json(text);
+    object["version"] = version.into();
+    object.to_string()
+}
+
+/// The last value of a key that starts with `name`.
+pub fn etcd_value(name: &str) -> String {
+    let (all, key) = (fixture("etcd.tsv"), format!("{PREFIX}{name}"));
+    let line = all.lines().rfind(|line| line.starts_with(&key)).expect(name);
+    line.split_once('\t').expect("a value").1.to_owned()
+}
+
+/// Asserts that no field is lost or renamed, and that other versions are refused.
+pub fn round_trip<T: Serialize + DeserializeOwned>(text: &str) -> T {
+    let value: T = format::decode(text.as_bytes()).expect(text);
+    assert_eq!(serde_json::json!(format::versioned(&value)), json(&with_version(text, 1)));
+    let error = format::decode::<T>(with_version(text, 2).as_bytes()).err().expect("a refusal");
+    assert!(error.to_string().contains("format version 2 is newer"), "{error}");
+    assert!(format::decode::<T>(with_version(text, "two").as_bytes()).is_err());
+    value
+}
+
+#[test]
+fn every_kind_of_record_is_read_whole_and_a_newer_one_stops_decisions() {
+    let (paths, mut kinds) = (Paths { prefix: PREFIX.into() }, HashSet::new());
+    for (path, value) in fixture("etcd.tsv").lines().filter_map(|line| line.split_once('\t')) {
+        let meaning = paths.meaning(path.as_bytes());
+        assert!(meaning != Meaning::Other || !path.contains("/primacy/"), "{path}");
+        let Meaning::Record(key) = meaning else { continue };
+        assert_eq!(paths.of(&key), path);
+        kinds.insert(std::mem::discriminant(&key));
+        let written = encode(&decode(&key, path.as_bytes(), value.as_bytes()).expect(path));
+        if key == Key::Leader {
+            assert_eq!(written, value.as_bytes());
+            continue;
+        }
+        assert_eq!(String::from_utf8_lossy(&written), with_version(value, 1));
+        let refusal = decode(&key, path.as_bytes(), with_version(value, 2).as_bytes()).expect_err(path);
+        assert!(refusal.decides && refusal.why.contains("format version 2"), "{refusal}");
+    }
+    assert_eq!(kinds.len(), 9);
+}
+
+#[test]
+fn the_keys_shared_with_patroni_are_read_whole() {
+    let mut contents = crate::store::directory::Contents::default();
+    contents.see_member("n1", etcd_value("members/n1").as_bytes());
+    assert_eq!(serde_json::json!(contents.members["n1"]), json(&etcd_value("members/n1")));
+    assert_eq!(contents.members["n1"].address(), Some(("127.0.0.1".into(), 5432)));
+    contents.see_history(etcd_value("history").as_bytes());
+    assert_eq!(Value::Array(contents.history), json(&etcd_value("history")));
+}
+
+#[test]
+fn files_are_found_by_their_names_and_read_whole() {
+    let (data, run) = (path("primary/data"), path("primary/data.run"));
+    check_files(&data, &run).expect("version 1");
+    let inside: PersistentState = round_trip(&fixture("primary/data/primacy.json"));
+    assert_eq!(saved::load(&data, &run).expect("the state"), inside);
+    assert_eq!(
+        saved::read(&run).expect("the state"),
+        Some(round_trip(&fixture("primary/data.run/primacy.json")))
+    );
+    let marker: PersistentState = round_trip(&fixture("rewinding/data.mending"));
+    assert!(marker.mending);
+    assert_eq!(
+        saved::load(&path("rewinding/data"), &path("rewinding/data.run")).expect("the marker"),
+        marker
+    );
+
+    let (board, _commands) = crate::status::StatusHandle::new();
+    restart::Restarts::begin(board.clone(), &run);
+    assert_eq!(board.lock().scheduled_restart, Some(round_trip(&fixture("primary/data.run/restart.json"))));
+    let cluster = crate::store::upkeep::earlier(&run).expect("the etcd cluster");
+    assert_eq!(format!("{cluster:x}\n"), fixture("primary/data.run/etcd-cluster"));
+
+    round_trip::<primacy_postgres::Manifest>(&fixture("primary/data.aside-1798199387.json"));
+    round_trip::<crate::instance::losses::LossReport>(&fixture(
+        "primary/data.losses/1-0000000005022EC0.json",
+    ));
+    round_trip::<crate::instance::losses::LossReport>(&etcd_value("primacy/losses/"));
+}
+
+#[test]
+fn messages_between_agents_are_unchanged() {
+    let request: crate::peer::failsafe::Request = round_trip(&fixture("failsafe/request.json"));
+    assert_eq!(request.accepted(), fixture("failsafe/reply.txt"));
+    round_trip::<crate::daemon::reexec::ReexecState>(&fixture("re-exec.json"));
+}
+
+/// The account of the journal's end, with all events.
+fn read_all(journal: &str) -> Moment {
+    let first: Timestamp =
+        json(journal.lines().next().expect("a line"))["at"].as_str().expect("at").parse().expect("a time");
+    moment(&[("j", journal)], first + SignedDuration::from_hours(1), SignedDuration::from_hours(2))
+}
+
+#[test]
+fn journals_are_read_whole() {
+    for journal in ["journal.jsonl", "journal-snapshot.jsonl"].map(fixture) {
+        let moment = read_all(&journal);
+        assert_eq!(moment.events.len(), journal.matches(",\"event\":").count());
+        assert!(matches!(&moment.notes[..], [note] if note.contains("core version 1")), "{:?}", moment.notes);
+    }
+    let (node, _) = read_all(&fixture("journal-snapshot.jsonl")).state.expect("the state");
+    assert_eq!(node.role().label(), "primary");
+}
+
+#[test]
+fn events_survive_unreadable_lines_which_are_reported() {
+    let snapshot = fixture("journal-snapshot.jsonl").replace("\"role\":", "\"renamed\":");
+    let t = json(snapshot.lines().last().expect("a line"))["t"].take();
+    let moment = read_all(&format!(
+        "{snapshot}{{\"t\":\n{{\"t\":{t},\"event\":\"stopped\"}}\n{{\"t\":{t},\"event\":\"novel\"}}"
+    ));
+    assert!(moment.covered && moment.state.is_none());
+    let events: Vec<&str> = moment.events.iter().map(|(_, event)| event.as_str()).collect();
+    assert_eq!(events, [&primacy_core::Event::Stopped.to_string(), "\"novel\""]);
+    assert!(moment.notes[1].starts_with("unreadable lines: 3; the first is j:1: "), "{:?}", moment.notes);
+}
+
+#[test]
+fn no_state_is_shown_for_a_newer_or_irreproducible_journal() {
+    let journal = fixture("journal-snapshot.jsonl");
+    let t = json(journal.lines().last().expect("a line"))["t"].take();
+    assert!(read_all(&format!("{journal}{{\"t\":{t},\"event\":\"stopped\"}}")).state.is_none());
+    let newer = read_all(&journal.replacen("\"t\":", "\"version\":2,\"t\":", 1));
+    assert!(newer.state.is_none() && newer.notes[1].contains("format version 2"), "{:?}", newer.notes);
+}

@@ -1,0 +1,7 @@
+//! Facilities of the local host.
+
+pub mod clock;
+pub mod directories;
+pub mod machine;
+pub mod random;
+pub mod systemd;
