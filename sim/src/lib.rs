@@ -16,6 +16,7 @@ pub mod junit;
 pub mod mistakes;
 pub mod picture;
 pub mod plan;
+mod policies;
 pub mod regressions;
 pub mod report;
 mod retention;

@@ -88,6 +88,7 @@ pub struct Run {
     plan: Plan,
     archive: Archive,
     retention: crate::retention::Retention,
+    policies: crate::policies::Policies,
     counts: Counts,
     violation: Option<Violation>,
     fingerprint: u64,
@@ -199,6 +200,7 @@ impl Run {
             plan: plan.clone(),
             archive: Archive::new(seed, usize::from(HOSTS)),
             retention: crate::retention::Retention::new(seed, usize::from(HOSTS)),
+            policies: crate::policies::Policies::new(seed),
             counts: Counts::default(),
             violation: None,
             fingerprint: 0xcbf2_9ce4_8422_2325,
@@ -560,6 +562,9 @@ impl Run {
         }
         if let Err(what) = self.retention.advance(&self.world) {
             self.blame(Violation { id: "I20", what: format!("retention: {what}") });
+        }
+        if let Err(violation) = self.policies.advance(&self.world) {
+            self.blame(violation);
         }
         if let Err(what) = self.archive.advance(&self.world) {
             self.blame_archive(&what);

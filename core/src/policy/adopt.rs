@@ -1,0 +1,1 @@
+//! Importing an existing data directory into a cluster.

@@ -1,0 +1,1 @@
+//! Choosing the member that a new standby is cloned from.

@@ -1,0 +1,1 @@
+//! Timing of requests to other members.

@@ -1,0 +1,1 @@
+//! When a scheduled switchover, restart or end of a pause is due.

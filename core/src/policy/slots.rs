@@ -1,0 +1,1 @@
+//! Which members keep a replication slot.

@@ -1,0 +1,1 @@
+//! When the agent intervenes in a PostgreSQL instance or a running operation.

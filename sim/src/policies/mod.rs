@@ -1,0 +1,62 @@
+//! Runs the core's pure policies in seeded simulations, each with its own faults and invariant.
+//!
+//! The checks only observe the world, so they add no states to the model checker.
+
+mod adopt;
+mod clone_source;
+mod retry;
+mod schedule;
+mod slots;
+mod supervision;
+
+use crate::invariants::Violation;
+use crate::schedule::Dice;
+use crate::world::World;
+
+/// Virtual time between two rounds of checks, in microseconds.
+const INTERVAL_US: u64 = 2_000_000;
+
+/// The state of all policy checks in one run.
+#[derive(Clone, Debug)]
+pub(crate) struct Policies {
+    adopt: adopt::Check,
+    clone_source: clone_source::Check,
+    retry: retry::Check,
+    schedule: schedule::Check,
+    slots: slots::Check,
+    supervision: supervision::Check,
+    dice: Dice,
+    next_round: u64,
+}
+
+impl Policies {
+    /// Creates the checks. Their faults are drawn from `seed`, independently of the world's faults.
+    pub(crate) fn new(seed: u64) -> Policies {
+        Policies {
+            adopt: adopt::Check::default(),
+            clone_source: clone_source::Check::default(),
+            retry: retry::Check::default(),
+            schedule: schedule::Check::default(),
+            slots: slots::Check::default(),
+            supervision: supervision::Check::default(),
+            dice: Dice::new(seed.rotate_left(16)),
+            next_round: 0,
+        }
+    }
+
+    /// Runs a round of checks if one is due.
+    pub(crate) fn advance(&mut self, world: &World) -> Result<(), Violation> {
+        if world.now < self.next_round {
+            return Ok(());
+        }
+        self.next_round = world.now + INTERVAL_US;
+        let violated = |id, name| move |what| Violation { id, what: format!("{name}: {what}") };
+        let dice = &mut self.dice;
+        self.adopt.advance(world, dice).map_err(violated("I21", "adoption"))?;
+        self.clone_source.advance(world, dice).map_err(violated("I22", "clone source"))?;
+        self.slots.advance(world, dice).map_err(violated("I23", "replication slots"))?;
+        self.supervision.advance(world, dice).map_err(violated("I24", "supervision"))?;
+        self.schedule.advance(world, dice).map_err(violated("I25", "schedule"))?;
+        self.retry.advance(world, dice).map_err(violated("I26", "peer requests"))
+    }
+}
