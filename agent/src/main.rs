@@ -29,6 +29,7 @@ mod daemon;
 #[cfg(test)]
 mod fuzz;
 mod host;
+mod http;
 mod instance;
 mod patroni;
 mod peer;

@@ -108,7 +108,7 @@ pub fn metrics(seen: &StatusSnapshot, settings: &Settings, answered: u64, now: T
     page.text
 }
 
-fn archiving(page: &mut Page, status: &crate::instance::archive::Status) {
+fn archiving(page: &mut Page, status: &crate::status::archive::ArchiveStatus) {
     for (name, kind, meaning, value) in [
         ("pending_files", "gauge", "Local WAL files not known to be archived", status.pending_files),
         ("pending_bytes", "gauge", "Size of the pending WAL segments", status.pending_bytes),

@@ -6,8 +6,9 @@ mod metrics;
 use crate::config::Settings;
 use crate::control::pause;
 use crate::control::switchover::ScheduledSwitchover;
-use crate::instance::{archive, missing};
-use crate::status::StatusSnapshot;
+use crate::status::archive::ArchiveStatus;
+use crate::status::wait_reason::wait_reason;
+use crate::status::{SOURCE_ADDRESSES_FIELD, StatusSnapshot};
 use crate::store::directory::{Contents, Member};
 pub use arguments::{arguments, ctl_file};
 pub use metrics::metrics;
@@ -94,7 +95,7 @@ pub fn member(seen: &StatusSnapshot, settings: &Settings, now: Time) -> Member {
         more.insert("proxy_url".to_owned(), json!(format!("postgres://{proxy}/{}", postgres.database)));
     }
     if !seen.source_addresses.is_empty() {
-        more.insert(crate::instance::member_addresses::FIELD.to_owned(), json!(seen.source_addresses));
+        more.insert(SOURCE_ADDRESSES_FIELD.to_owned(), json!(seen.source_addresses));
     }
     let tags = published_tags(&settings.tags);
     if !tags.is_empty() {
@@ -192,7 +193,7 @@ pub fn status(seen: &StatusSnapshot, settings: &Settings, answered: u64, now: Ti
     if let Some(kind) = seen.node.as_ref().and_then(|node| acknowledges_now(node, now)) {
         put(kind, json!(true));
     }
-    if let Some(why) = seen.node.as_ref().and_then(|node| missing::waits(node, now, &settings.prefix)) {
+    if let Some(why) = seen.node.as_ref().and_then(|node| wait_reason(node, now, &settings.prefix)) {
         put("waits", json!(why));
     }
     if !seen.opted_out.is_empty() {
@@ -354,7 +355,7 @@ fn cluster_member(name: &str, member: &Member, role: &str, end: Option<Lsn>) -> 
             put(field, value.clone());
         }
     }
-    if let Some(Ok(archive)) = member.more.get("archive").map(archive::Status::deserialize) {
+    if let Some(Ok(archive)) = member.more.get("archive").map(ArchiveStatus::deserialize) {
         put("archive", archive.summary());
     }
     if role != "leader" {
@@ -372,7 +373,7 @@ fn cluster_member(name: &str, member: &Member, role: &str, end: Option<Lsn>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::instance::progress::ProgressReport;
+    use crate::status::progress::ProgressReport;
     use primacy_core::instance::{Data, Observation, PersistentState};
     use primacy_core::quorum::Quorum;
     use primacy_core::store::{self, LeaseRecord, Record, WatchEvent};

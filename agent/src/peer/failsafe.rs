@@ -2,7 +2,7 @@
 
 use crate::config::Rest;
 use crate::host::clock::now;
-use crate::peer::http::{Error, over, send};
+use crate::http::{Connection, Error};
 use crate::peer::leader_probe::DnsCache;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use futures_util::FutureExt as _;
@@ -200,9 +200,10 @@ impl Ways {
             Err(error) => return Err(error.to_string()),
         };
         let stream = TcpStream::connect(place).await.map_err(|error| format!("{address}: {error}"))?;
-        let sender = over(tls, address, stream).await.map_err(failed)?;
+        let connection = Connection::over(tls, address, stream).await.map_err(failed)?;
         let body = serde_json::to_string(&format::versioned(request)).unwrap_or_default();
-        let answer = send(sender, &self.rest, address, "/failsafe", &body).await.map_err(failed)?;
+        let answer = connection.fetch(hyper::Method::POST, "/failsafe", self.rest.asks_as.as_deref(), &body);
+        let answer = answer.await.map_err(failed)?;
         match answer {
             (200, said) if said == request.accepted() => Ok(()),
             (code, said) => Err(format!("{address} answers {code}: {said}")),

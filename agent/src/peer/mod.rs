@@ -1,6 +1,6 @@
 //! Requests to other members.
 
 pub mod failsafe;
-pub mod http;
+pub use crate::http; // TEMP-ALIAS
 pub mod leader_probe;
 pub mod successor;

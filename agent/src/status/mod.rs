@@ -1,10 +1,14 @@
 //! What the REST interface and the mirror see of the node, and how commands reach it.
 
+pub mod archive;
 pub mod events;
+pub mod progress;
+pub mod wait_reason;
 
 use crate::control::restart::Scheduled;
-use crate::instance::progress::ProgressReport;
+use crate::status::archive::ArchiveStatus;
 use crate::status::events::Events;
+use crate::status::progress::ProgressReport;
 use primacy_core::effect::Reply;
 use primacy_core::{Command, Lsn, Node, Time};
 use primacy_postgres::Moment;
@@ -12,6 +16,9 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{mpsc, oneshot, watch};
+
+/// The field of the member key that lists [`StatusSnapshot::source_addresses`].
+pub const SOURCE_ADDRESSES_FIELD: &str = "source_addresses";
 
 /// Shared by all parts of the agent.
 #[derive(Clone)]
@@ -50,7 +57,7 @@ pub struct StatusSnapshot {
     /// A restart at a time to come.
     pub scheduled_restart: Option<Scheduled>,
     /// The state of WAL archiving, if it is enabled.
-    pub archive: Option<crate::instance::archive::Status>,
+    pub archive: Option<ArchiveStatus>,
     /// See [`Notes`].
     pub notes: Notes,
     /// The next copy is to be one of the primary, whoever else offers it.

@@ -1,0 +1,1 @@
+pub use crate::instance::missing::waits as wait_reason;
