@@ -7,12 +7,14 @@ compile_error!(
 );
 
 mod archive;
+pub mod bugs;
 pub mod driver;
 pub mod engine;
 pub mod exhaust;
 pub mod invariants;
 pub mod journal;
 pub mod junit;
+#[doc(hidden)]
 pub mod mistakes;
 pub mod picture;
 pub mod plan;

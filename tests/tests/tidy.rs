@@ -74,7 +74,7 @@ mod tidy {
                 // A world of the model.
                 || code.contains(&format!("name: \"{name}\","))
                 || root().join(name).is_file()
-                || root().join("sim/mistakes").join(name).with_extension("patch").is_file()
+                || primacy_sim::bugs::all().unwrap().iter().any(|bug| bug.is_named(name))
                 || primacy_tests::faults::find(name).is_some()
 || primacy_tests::cases::select(std::slice::from_ref(name)).is_ok()
         };
