@@ -28,16 +28,19 @@ pub fn rotation() -> usize {
 
 /// All files below `directory` in sorted order, relative to it, without build output and hidden entries.
 pub(super) fn files(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let wanted = |entry: &walkdir::DirEntry| {
-        let name = entry.file_name().to_string_lossy();
-        entry.depth() == 0 || !(name == "target" || name.starts_with('.'))
-    };
     let mut files = Vec::new();
-    for entry in walkdir::WalkDir::new(directory).sort_by_file_name().into_iter().filter_entry(wanted) {
+    for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
-        if entry.file_type().is_file() {
-            files.extend(entry.path().strip_prefix(directory).map(Path::to_path_buf));
+        let (name, kind) = (PathBuf::from(entry.file_name()), entry.file_type()?);
+        if name.as_os_str() == "target" || name.to_string_lossy().starts_with('.') {
+            continue;
+        }
+        if kind.is_dir() {
+            files.extend(self::files(&entry.path())?.into_iter().map(|file| name.join(file)));
+        } else if kind.is_file() {
+            files.push(name);
         }
     }
+    files.sort();
     Ok(files)
 }
