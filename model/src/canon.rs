@@ -36,7 +36,7 @@ use primacy_core::touch::{
 use primacy_core::{Command, DataDirId, Epoch, Incarnation, Nonce, OpId, Revision, Span, Time};
 use primacy_sim::world::World;
 use primacy_sim::world::event::HostId;
-use primacy_sim::world::host::{Agent, Cargo, Warden};
+use primacy_sim::world::host::{Agent, Message, SimGuard};
 use std::collections::BTreeMap;
 use std::hash::Hash;
 use std::sync::Arc;
@@ -88,34 +88,34 @@ fn walk(world: &mut World, t: &mut dyn Walker) {
     for at in 0..world.flights.len() {
         // A plea tells a time of whoever sent it.
         let host =
-            if let Cargo::Plea { by, .. } = world.flights[at].cargo { by } else { world.flights[at].host };
+            if let Message::Plea { by, .. } = world.flights[at].cargo { by } else { world.flights[at].host };
         let counts = world.setup.configs[usize::from(host)].lease_duration();
         t.enter(host, world.local(host));
         match &mut world.flights[at].cargo {
-            Cargo::Ask(op, request) => {
+            Message::Ask(op, request) => {
                 t.op(op);
                 visit_request(request, t);
             }
-            Cargo::Answer(op, response) => {
+            Message::Answer(op, response) => {
                 t.op(op);
                 visit_response(response, t);
             }
-            Cargo::News(news) => visit_watch_event(news, t),
-            Cargo::Done(op, performed) => {
+            Message::News(news) => visit_watch_event(news, t),
+            Message::Done(op, performed) => {
                 t.op(op);
                 performed.found.saved.iter_mut().for_each(|saved| visit_persistent_state(saved, t));
             }
-            Cargo::Arm(_, until) => t.fence(until),
-            Cargo::Guard(primacy_core::Guard::Armed { until, .. }) => t.fence(until),
-            Cargo::Guard(primacy_core::Guard::Idle | primacy_core::Guard::Lost) => {}
-            Cargo::Plea { asked, command, .. } => {
+            Message::Arm(_, until) => t.fence(until),
+            Message::Guard(primacy_core::Guard::Armed { until, .. }) => t.fence(until),
+            Message::Guard(primacy_core::Guard::Idle | primacy_core::Guard::Lost) => {}
+            Message::Plea { asked, command, .. } => {
                 t.past(asked, counts);
                 if let Command::Promise { nonce, .. } = command {
                     t.nonce(nonce);
                 }
             }
-            Cargo::Promise(promise) => t.past(&mut promise.asked, counts),
-            Cargo::Pause(_) => {}
+            Message::Promise(promise) => t.past(&mut promise.asked, counts),
+            Message::Pause(_) => {}
         }
     }
 }
@@ -132,7 +132,7 @@ fn walk_host(world: &mut World, host: HostId, t: &mut dyn Walker) {
         t.due(&mut order.until);
         visit_persistent_state(&mut order.saved, t);
     }
-    if let Warden::Armed { until, .. } = &mut one.guard {
+    if let SimGuard::Armed { until, .. } = &mut one.guard {
         t.fence(until);
     }
     visit_persistent_state(&mut one.saved, t);
@@ -147,13 +147,13 @@ fn rest(world: &mut World) {
     world.now = 0;
     for (host, one) in (1u64..).zip(&mut world.hosts) {
         one.clock.offset = NOW as i64;
-        one.clock.rests = if one.times_a_lease() { one.clock.rests } else { 0 };
+        one.clock.rests = if one.clock_affects_lease() { one.clock.rests } else { 0 };
         // The next life's mark is one that nobody has.
         one.boot = Incarnation(1_000_000 * host);
     }
     world.flights.sort_by_cached_key(|flight| {
         // What stays on a host keeps its order.
-        let local = matches!(flight.cargo, Cargo::Done(..) | Cargo::Guard(_) | Cargo::Arm(..));
+        let local = matches!(flight.cargo, Message::Done(..) | Message::Guard(_) | Message::Arm(..));
         (flight.host, !local, if local { 0 } else { number(&flight.cargo) })
     });
     for (id, flight) in (0..).zip(&mut world.flights) {

@@ -6,7 +6,7 @@ use crate::worlds::Named;
 use primacy_core::Node;
 use primacy_sim::invariants::{first_violation, progress};
 use primacy_sim::world::event::{Event, Fault};
-use primacy_sim::world::{Trail, World};
+use primacy_sim::world::{StepOutput, World};
 
 /// Steps after which it is taken for granted that a cluster won't become healthy any more. Those that do take far fewer.
 const STEPS_MAX: usize = 3_000;
@@ -37,7 +37,7 @@ pub fn goes_on(named: &Named, state: &World) -> Result<End, String> {
 /// The same, as it is told: what happens once all is mended, and what the nodes say of it.
 pub fn told(named: &Named, state: &World) -> Vec<String> {
     let mut lines = vec!["all is mended, and nothing more goes wrong".to_owned()];
-    let mut see = |event: &Event, trail: &Trail| {
+    let mut see = |event: &Event, trail: &StepOutput| {
         lines.push(event.to_string());
         lines.extend(trail.told.iter().map(|(host, told)| format!("  {}: {told}", named.name_of(*host))));
     };
@@ -47,7 +47,7 @@ pub fn told(named: &Named, state: &World) -> Vec<String> {
     lines
 }
 
-fn from(mut world: World, see: &mut dyn FnMut(&Event, &Trail)) -> Result<End, String> {
+fn from(mut world: World, see: &mut dyn FnMut(&Event, &StepOutput)) -> Result<End, String> {
     mend(&mut world);
     let mut healthy = None;
     for steps in 0..STEPS_MAX {
@@ -81,12 +81,12 @@ fn mend(world: &mut World) {
     let wakes = (0..world.hosts.len() as u8).map(Event::Wake);
     for event in faults.into_iter().map(Event::Fault).chain(wakes) {
         // What isn't broken needs no mending.
-        world.apply(&event, &mut Trail::default());
+        world.apply(&event, &mut StepOutput::default());
     }
 }
 
 /// Lets the first thing happen that can and changes anything; time passes only if there is none.
-fn step(world: &mut World, see: &mut dyn FnMut(&Event, &Trail)) {
+fn step(world: &mut World, see: &mut dyn FnMut(&Event, &StepOutput)) {
     let before = world.clone();
     let goes_on = |event: &Event| {
         matches!(
@@ -101,12 +101,12 @@ fn step(world: &mut World, see: &mut dyn FnMut(&Event, &Trail)) {
         )
     };
     for event in before.events().iter().filter(|event| goes_on(event)) {
-        let mut trail = Trail::default();
+        let mut trail = StepOutput::default();
         if world.apply(event, &mut trail) && *world != before {
             return see(event, &trail);
         }
     }
-    let (passes, mut trail) = (Event::Advance(1), Trail::default());
+    let (passes, mut trail) = (Event::Advance(1), StepOutput::default());
     world.apply(&passes, &mut trail);
     see(&passes, &trail);
 }

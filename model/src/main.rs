@@ -56,7 +56,7 @@ enum Sub {
         write: bool,
     },
     /// Plant mistakes in copies of the core, and see that the model checker catches them.
-    Mistakes(mistakes::Choice),
+    #[command(alias = "mistakes")] Bugs(mistakes::Choice),
     /// Walk through a world in a browser, with stateright's Explorer.
     Explore {
         /// The world.
@@ -97,7 +97,7 @@ fn main() -> Result<ExitCode> {
                 if failed > 0 { bail!("{failed} worlds failed") } else { Ok(ExitCode::SUCCESS) }
             }
         }
-        Sub::Mistakes(choice) => mistakes::command(&[NET], &choice).map(|()| ExitCode::SUCCESS),
+        Sub::Bugs(choice) => mistakes::command(&[NET], &choice).map(|()| ExitCode::SUCCESS),
         Sub::Explore { world, port } => explore::serve(world, port).map(|()| ExitCode::SUCCESS),
     }
 }

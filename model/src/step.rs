@@ -2,7 +2,7 @@
 
 use crate::canon::canonicalise;
 use primacy_sim::world::event::Event;
-use primacy_sim::world::{Trail, World};
+use primacy_sim::world::{StepOutput, World};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// A step that was taken.
@@ -14,13 +14,13 @@ pub struct Step<'a> {
     /// The world after it.
     pub after: &'a World,
     /// What else has come of it.
-    pub trail: &'a Trail,
+    pub trail: &'a StepOutput,
 }
 
 /// What came of an event.
 pub enum Next {
     /// A world.
-    World(Box<World>, Trail),
+    World(Box<World>, StepOutput),
     /// It could not happen.
     Nothing,
     /// A node has found itself in a state that must not be, and says so.
@@ -30,9 +30,9 @@ pub enum Next {
 /// Lets an event happen.
 pub fn next(before: &World, event: &Event) -> Next {
     let step = || {
-        let (mut after, mut trail) = (Box::new(before.clone()), Trail::default());
+        let (mut after, mut trail) = (Box::new(before.clone()), StepOutput::default());
         let happened = after.apply(event, &mut trail);
-        after.spend(event);
+        after.count_event(event);
         canonicalise(&mut after);
         happened.then_some((after, trail))
     };

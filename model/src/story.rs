@@ -4,10 +4,10 @@
 use crate::step::{Next, next};
 use crate::worlds::Named;
 use primacy_core::Command;
-use primacy_sim::plan::{Trouble, What};
+use primacy_sim::plan::{PlannedFault, FaultKind};
 use primacy_sim::world::World;
-use primacy_sim::world::event::{Event, Fault, FlightId, HostId, Site};
-use primacy_sim::world::host::Cargo;
+use primacy_sim::world::event::{Event, Fault, MessageId, HostId, Site};
+use primacy_sim::world::host::Message;
 use std::fmt::Write as _;
 
 /// T in the simulator, in milliseconds, unless a story says otherwise.
@@ -18,7 +18,7 @@ const BEGIN_MS: u64 = 8_000;
 
 /// A trouble that has begun, and the event that ends it.
 struct Open {
-    trouble: Trouble,
+    trouble: PlannedFault,
     until: Option<End>,
 }
 
@@ -51,7 +51,7 @@ pub fn of(named: &Named, title: &str, events: &[Event]) -> String {
             one.until = None;
         }
         if let Some((what, until)) = trouble(&world, event) {
-            open.push(Open { trouble: Trouble { at_ms: now, for_ms: 0, what }, until });
+            open.push(Open { trouble: PlannedFault { at_ms: now, for_ms: 0, what }, until });
         }
         let Next::World(after, _) = next(&world, event) else { break };
         world = *after;
@@ -62,7 +62,7 @@ pub fn of(named: &Named, title: &str, events: &[Event]) -> String {
         writeln!(text, "commits wait for {acks}").expect("writing to a string");
     }
     writeln!(text, "lasts {}s", end.div_ceil(1_000)).expect("writing to a string");
-    for Open { trouble: Trouble { at_ms, for_ms, what }, until } in open {
+    for Open { trouble: PlannedFault { at_ms, for_ms, what }, until } in open {
         let lasts = if until.is_some() { end - at_ms } else { for_ms };
         let seconds = |ms: u64| format!("{}.{:03}s", ms / 1_000, ms % 1_000);
         let lasts = if lasts == 0 { String::new() } else { format!(" for {}", seconds(lasts)) };
@@ -72,43 +72,43 @@ pub fn of(named: &Named, title: &str, events: &[Event]) -> String {
 }
 
 /// What goes wrong with this event, and what ends it.
-fn trouble(world: &World, event: &Event) -> Option<(What, Option<End>)> {
+fn trouble(world: &World, event: &Event) -> Option<(FaultKind, Option<End>)> {
     let lasts = |what, end| Some((what, Some(End::Fault(end))));
     let strikes = |what| Some((what, None));
     match event {
-        Event::Fault(Fault::AgentDies(host)) => lasts(What::AgentDies(*host), Fault::AgentStarts(*host)),
-        Event::Fault(Fault::AgentFreezes(host)) => lasts(What::AgentFreezes(*host), Fault::AgentThaws(*host)),
-        Event::Fault(Fault::HostDies(host)) => lasts(What::HostDies(*host), Fault::HostStarts(*host)),
-        Event::Fault(Fault::Paused) => lasts(What::Paused, Fault::Resumed),
-        Event::Fault(Fault::StoreDown) => lasts(What::StoreDown, Fault::StoreUp),
-        Event::Fault(Fault::GuardDies(host)) => strikes(What::GuardDies(*host)),
-        Event::Fault(Fault::PostgresDies(host)) => strikes(What::PostgresDies(*host)),
-        Event::Fault(Fault::PromotedByHand(host)) => strikes(What::PromotedByHand(*host)),
-        Event::Fault(Fault::WatchBreaks(host)) => strikes(What::WatchBreaks(*host)),
-        Event::Fault(Fault::LeaderKeyGone) => strikes(What::LeaderKeyGone),
-        Event::Operate(host, Command::Switchover { .. }) => strikes(What::Switchover(*host, None)),
-        Event::Operate(host, Command::Restart) => strikes(What::Restart(*host)),
-        Event::Operate(host, Command::Shutdown) => lasts(What::AgentStops(*host), Fault::AgentStarts(*host)),
+        Event::Fault(Fault::AgentDies(host)) => lasts(FaultKind::AgentDies(*host), Fault::AgentStarts(*host)),
+        Event::Fault(Fault::AgentFreezes(host)) => lasts(FaultKind::AgentFreezes(*host), Fault::AgentThaws(*host)),
+        Event::Fault(Fault::HostDies(host)) => lasts(FaultKind::HostDies(*host), Fault::HostStarts(*host)),
+        Event::Fault(Fault::Paused) => lasts(FaultKind::Paused, Fault::Resumed),
+        Event::Fault(Fault::StoreDown) => lasts(FaultKind::StoreDown, Fault::StoreUp),
+        Event::Fault(Fault::GuardDies(host)) => strikes(FaultKind::GuardDies(*host)),
+        Event::Fault(Fault::PostgresDies(host)) => strikes(FaultKind::PostgresDies(*host)),
+        Event::Fault(Fault::PromotedByHand(host)) => strikes(FaultKind::PromotedByHand(*host)),
+        Event::Fault(Fault::WatchBreaks(host)) => strikes(FaultKind::WatchBreaks(*host)),
+        Event::Fault(Fault::LeaderKeyGone) => strikes(FaultKind::LeaderKeyGone),
+        Event::Operate(host, Command::Switchover { .. }) => strikes(FaultKind::Switchover(*host, None)),
+        Event::Operate(host, Command::Restart) => strikes(FaultKind::Restart(*host)),
+        Event::Operate(host, Command::Shutdown) => lasts(FaultKind::AgentStops(*host), Fault::AgentStarts(*host)),
         Event::Stall(id) | Event::Lose(id) => {
             let (from, to) = way(world, *id)?;
-            Some((What::LinkCut(from, to), Some(End::Arrives(from, to))))
+            Some((FaultKind::LinkCut(from, to), Some(End::Arrives(from, to))))
         }
         _ => None,
     }
 }
 
 /// Between whom a message is on its way.
-fn way(world: &World, id: FlightId) -> Option<(Site, Site)> {
+fn way(world: &World, id: MessageId) -> Option<(Site, Site)> {
     let flight = world.flights.iter().find(|flight| flight.id == id)?;
     let host: HostId = flight.host;
     match flight.cargo {
-        Cargo::Ask(..) => Some((Site::Host(host), Site::Store)),
-        Cargo::Answer(..) | Cargo::News(_) | Cargo::Pause(_) => Some((Site::Store, Site::Host(host))),
-        Cargo::Plea { by, .. } => Some((Site::Host(by), Site::Host(host))),
-        Cargo::Promise(ref promise) => {
+        Message::Ask(..) => Some((Site::Host(host), Site::Store)),
+        Message::Answer(..) | Message::News(_) | Message::Pause(_) => Some((Site::Store, Site::Host(host))),
+        Message::Plea { by, .. } => Some((Site::Host(by), Site::Host(host))),
+        Message::Promise(ref promise) => {
             world.setup.host(&promise.member).map(|by| (Site::Host(by), Site::Host(host)))
         }
-        Cargo::Done(..) | Cargo::Arm(..) | Cargo::Guard(_) => None,
+        Message::Done(..) | Message::Arm(..) | Message::Guard(_) => None,
     }
 }
 
@@ -127,7 +127,7 @@ mod tests {
         let troubles: Vec<_> = story.steps.iter().map(|step| (step.what.as_str(), step.for_ms)).collect();
         let tick = 5_000 / named.begin().setup.configs[0].ttl.0;
         assert_eq!(troubles, [("agent freezes a", 2 * tick), ("agent dies b", 5_000)], "{text}");
-        assert!(story.steps.iter().all(|step| step.what.parse::<What>().is_ok()));
+        assert!(story.steps.iter().all(|step| step.what.parse::<FaultKind>().is_ok()));
     }
 
     #[test]

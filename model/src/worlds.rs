@@ -6,10 +6,10 @@ use primacy_core::effect::Reply;
 use primacy_core::instance::Instance;
 use primacy_core::{Config, Epoch, Event as Told, MachineId, Name, Span};
 use primacy_sim::invariants::progress;
-use primacy_sim::world::enumerate::{ANY, Bounds, Spent};
+use primacy_sim::world::enumerate::{ANY, Bounds, EventCounts};
 use primacy_sim::world::event::{Event, Fault, Site};
 use primacy_sim::world::postgres::Process;
-use primacy_sim::world::{Setup, Trail, World};
+use primacy_sim::world::{Setup, StepOutput, World};
 use std::sync::Arc;
 
 /// A world to explore.
@@ -708,7 +708,7 @@ impl Named {
         let mut world = self.unbound(&World::new(self.setup(Bounds::default())));
         (self.before)(&mut world);
         world.setup = self.setup((self.bounds)());
-        world.spent = Spent::default();
+        world.spent = EventCounts::default();
         canonicalise(&mut world);
         world
     }
@@ -724,7 +724,7 @@ impl Named {
 
 /// Lets everything take its course without any trouble until there is a healthy cluster and nothing is left to do.
 fn lead(world: &mut World) {
-    let mut trail = Trail::default();
+    let mut trail = StepOutput::default();
     for host in 0..world.hosts.len() as u8 {
         world.apply(&Event::Fault(Fault::AgentStarts(host)), &mut trail);
         run_until(world, |world| world.hosts.iter().any(|one| one.postgres.process == Process::Primary));
@@ -738,7 +738,7 @@ fn lead(world: &mut World) {
 /// Nothing passes any more between the primary and the store.
 fn cut_off(world: &mut World) {
     lead(world);
-    let mut trail = Trail::default();
+    let mut trail = StepOutput::default();
     for (from, to) in [(Site::Host(0), Site::Store), (Site::Store, Site::Host(0))] {
         world.apply(&Event::Fault(Fault::Cut(from, to)), &mut trail);
     }
@@ -748,7 +748,7 @@ fn cut_off(world: &mut World) {
 /// and has just become writable.
 fn parted(world: &mut World) {
     lead(world);
-    let mut trail = Trail::default();
+    let mut trail = StepOutput::default();
     let link = (Site::Host(0), Site::Host(1));
     let events = [
         Event::Fault(Fault::Cut(link.0, link.1)),
@@ -765,7 +765,7 @@ fn parted(world: &mut World) {
 /// A cluster of one host, whose machine has been cloned, with all that is on its disks; the clone's agent doesn't run
 /// yet.
 fn cloned(world: &mut World) {
-    let mut trail = Trail::default();
+    let mut trail = StepOutput::default();
     world.apply(&Event::Fault(Fault::AgentStarts(0)), &mut trail);
     run_until(world, |world| {
         let leads = world.hosts[0].node().is_some_and(|node| node.is_primary(world.local(0)));
@@ -777,7 +777,7 @@ fn cloned(world: &mut World) {
 }
 
 fn run_until(world: &mut World, done: impl Fn(&World) -> bool) {
-    let mut trail = Trail::default();
+    let mut trail = StepOutput::default();
     for _ in 0..1_000 {
         if done(world) {
             return;

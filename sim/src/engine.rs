@@ -1,6 +1,6 @@
 //! Who runs the agents' nodes.
 
-use crate::picture::film::Film;
+use crate::picture::recording::Recording;
 use crate::plan::Plan;
 use crate::run::{Outcome, Run};
 use crate::{driver, run};
@@ -23,9 +23,9 @@ impl Engine {
     }
 
     /// Runs a plan once more, to be drawn.
-    pub fn film(self, seed: u64, plan: &Plan) -> Film {
+    pub fn record(self, seed: u64, plan: &Plan) -> Recording {
         let mut run = Run::new(seed, plan, self == Engine::Driver, false);
-        run.film = Some(Film::default());
+        run.film = Some(Recording::default());
         self.finish(seed, run).film.unwrap_or_default()
     }
 
@@ -37,7 +37,7 @@ impl Engine {
     }
 
     /// The command that runs a seed with such a plan and tells it.
-    pub fn replay(self, seed: u64, plan: &Plan) -> String {
+    pub fn replay_command(self, seed: u64, plan: &Plan) -> String {
         let command = if self == Engine::World { "run" } else { "driver" };
         let length = match plan.length_ms {
             300_000 => String::new(),

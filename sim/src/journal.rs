@@ -5,15 +5,15 @@
 //! role is one that the simulation doesn't know.
 
 use crate::states;
-use crate::world::Move;
-use crate::world::agent::word;
+use crate::world::Transition;
+use crate::world::agent::input_label;
 use anyhow::{Context, Result, bail};
 use primacy_core::effect::Effect;
 use primacy_core::journal::{CORE_VERSION, Header, Line};
 use primacy_core::{Event, Input, Node, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
-
+deprecated_aliases!(journal);
 /// A node that lives once more.
 struct Life {
     node: Node,
@@ -26,13 +26,13 @@ struct Life {
 
 /// What came of a journal.
 #[derive(Debug, Default)]
-pub struct Replayed {
+pub struct ReplayReport {
     /// Lives of agents.
     pub lives: u64,
     /// Inputs that were taken.
     pub inputs: u64,
     /// What the nodes did, and how often.
-    pub moves: BTreeMap<Move, u64>,
+    pub moves: BTreeMap<Transition, u64>,
     /// Where they didn't do what is in the journal, with the number of the line.
     pub wrong: Vec<String>,
     /// All that was told, if that is wanted.
@@ -43,7 +43,7 @@ pub struct Replayed {
     pub lost: u64,
 }
 
-impl Replayed {
+impl ReplayReport {
     /// Replays the lines of one agent's journal.
     ///
     /// # Errors
@@ -66,8 +66,8 @@ impl Replayed {
     }
 
     /// What the nodes did and no seed has ever done, a line for each; the last line says how much of all that is.
-    pub fn unseen(&self) -> Vec<String> {
-        let seen = states::seen();
+    pub fn uncovered_transitions(&self) -> Vec<String> {
+        let seen = states::observed_transitions();
         let inputs: BTreeSet<_> = seen.iter().map(|(role, input, _)| (*role, *input)).collect();
         let unseen = self.moves.iter().filter(|(step, _)| !seen.contains(*step));
         let mut lines: Vec<_> = unseen
@@ -123,7 +123,7 @@ impl Replayed {
                 .push(format!("line {number}: the core told \"{untold}\" before, and the agent didn't"));
         }
         life.whole = true;
-        let (before, kind) = (life.node.role().label(), word(&input));
+        let (before, kind) = (life.node.role().label(), input_label(&input));
         let effects = life.node.handle(now, input);
         self.inputs += 1;
         *self.moves.entry((before, kind, life.node.role().label())).or_default() += 1;
@@ -150,7 +150,7 @@ fn version_note(header: &Header) -> Option<String> {
 ///
 /// # Errors
 /// A file that can't be read, or a line that makes no sense.
-pub fn replay(files: &[PathBuf], story: bool) -> Result<Replayed> {
+pub fn replay(files: &[PathBuf], story: bool) -> Result<ReplayReport> {
     let mut journals: BTreeMap<PathBuf, String> = BTreeMap::new();
     for file in files {
         let text = std::fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
@@ -159,7 +159,7 @@ pub fn replay(files: &[PathBuf], story: bool) -> Result<Replayed> {
         let whole = text.rfind('\n').map_or("", |end| &text[..=end]);
         journals.entry(agent).or_default().push_str(whole);
     }
-    let mut all = Replayed { story: story.then(String::new), ..Replayed::default() };
+    let mut all = ReplayReport { story: story.then(String::new), ..ReplayReport::default() };
     for (agent, text) in &journals {
         let before = all.wrong.len();
         all.journal(text).with_context(|| agent.display().to_string())?;
@@ -185,7 +185,7 @@ pub fn command(files: &[PathBuf], story: bool) -> Result<()> {
         "{} lives, {} inputs; {} lines passed over, lines lost {} times",
         all.lives, all.inputs, all.passed_over, all.lost
     );
-    all.unseen().iter().for_each(|unseen| println!("{unseen}"));
+    all.uncovered_transitions().iter().for_each(|unseen| println!("{unseen}"));
     if all.wrong.is_empty() {
         println!("the core tells the same again");
         return Ok(());
@@ -231,8 +231,8 @@ mod tests {
         text
     }
 
-    fn replayed(text: &str) -> Replayed {
-        let mut replayed = Replayed { story: Some(String::new()), ..Replayed::default() };
+    fn replayed(text: &str) -> ReplayReport {
+        let mut replayed = ReplayReport { story: Some(String::new()), ..ReplayReport::default() };
         replayed.journal(text).unwrap();
         replayed
     }
@@ -288,7 +288,7 @@ mod tests {
     #[test]
     fn a_line_of_something_else_is_named() {
         let error =
-            Replayed::default().journal("{\"t\":1,\"input\":\"wake\"}\nno\n").unwrap_err().to_string();
+            ReplayReport::default().journal("{\"t\":1,\"input\":\"wake\"}\nno\n").unwrap_err().to_string();
         assert_eq!(error, "line 2 is of no journal");
     }
 }

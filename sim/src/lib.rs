@@ -6,6 +6,10 @@ compile_error!(
      workspace, hides that file"
 );
 
+// Declared first: the other modules invoke its macro.
+#[macro_use]
+mod compat;
+
 mod archive;
 pub mod bugs;
 pub mod driver;
@@ -22,6 +26,7 @@ mod policies;
 pub mod regressions;
 pub mod report;
 mod retention;
+pub mod rng;
 pub mod run;
 pub mod scenario;
 pub mod schedule;

@@ -5,7 +5,7 @@ use clap::{Parser, Subcommand};
 use primacy_sim::engine::Engine;
 use primacy_sim::invariants::Violation;
 use primacy_sim::junit::{self, Case};
-use primacy_sim::regressions::{self, Kept};
+use primacy_sim::regressions::{self, SavedPlan};
 use primacy_sim::{exhaust, journal, mistakes, picture, plan, report, run, scenario, shrink, states};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -43,7 +43,7 @@ enum Sub {
         picture: Option<PathBuf>,
     },
     /// Run a plan that was kept because it failed, and print everything that happens.
-    Kept {
+    #[command(alias = "kept")] Replay {
         /// Its file, of `sim/regressions` for example.
         file: PathBuf,
         /// Draw it into this HTML file.
@@ -89,14 +89,14 @@ enum Sub {
     /// Play the stories of tests/scenarios, and compare what is told with what their files say.
     Scenario {
         /// Their names; all without. One alone is told, too.
-        #[arg(value_parser = scenario::known)]
+        #[arg(value_parser = scenario::parse_name)]
         names: Vec<String>,
         /// Write what is told into the files instead.
         #[arg(long)]
         write: bool,
     },
     /// Play a story again and again, with one more trouble from the whole alphabet at each of its steps.
-    Exhaust(exhaust::Choice),
+    Exhaust(exhaust::Options),
     /// Print the state machine as the seeds have seen it.
     States {
         /// Write it to docs/internals/state-machine.md instead.
@@ -113,7 +113,7 @@ enum Sub {
         story: bool,
     },
     /// Plant mistakes in copies of the core, and see that the simulator catches them.
-    Mistakes(mistakes::Choice),
+    #[command(alias = "mistakes")] Bugs(mistakes::Choice),
     /// Measure how much faster than real time the world runs, on one core.
     Bench {
         /// Seeds to run.
@@ -141,7 +141,7 @@ fn main() -> Result<()> {
         Sub::Run { seed, story, seconds, picture } => {
             one(Engine::World, seed, story, seconds * 1_000, picture.as_deref())
         }
-        Sub::Kept { file, picture } => kept(&file, picture.as_deref()),
+        Sub::Replay { file, picture } => kept(&file, picture.as_deref()),
         Sub::Sweep { seeds, seconds, first: true, .. } => hunt(seeds, seconds * 1_000),
         Sub::Sweep { seeds, seconds, first: false, junit } => {
             sweep(Engine::World, seeds, seconds * 1_000, junit.as_deref())
@@ -160,7 +160,7 @@ fn main() -> Result<()> {
         }
         Sub::States { write: true } => Ok(std::fs::write(states::path(), states::document())?),
         Sub::Journal { files, story } => journal::command(&files, story),
-        Sub::Mistakes(choice) => mistakes::command(&[NET, mistakes::RULES], &choice),
+        Sub::Bugs(choice) => mistakes::command(&[NET, mistakes::RULES], &choice),
         Sub::Bench { seeds } => {
             bench(seeds);
             Ok(())
@@ -178,7 +178,7 @@ fn one(engine: Engine, seed: u64, story: bool, length_ms: u64, picture: Option<&
         bail!("seed {seed} fails");
     }
     if let Some(path) = picture {
-        draw(path, engine, seed, &plan, &engine.replay(seed, &plan))?;
+        draw(path, engine, seed, &plan, &engine.replay_command(seed, &plan))?;
     }
     print!("{}", report::counts(&outcome.counts));
     println!("fingerprint {:016x}", outcome.fingerprint);
@@ -193,7 +193,7 @@ fn draw(path: &Path, engine: Engine, seed: u64, plan: &plan::Plan, replay: &str)
 }
 
 fn kept(file: &Path, picture: Option<&Path>) -> Result<()> {
-    let kept = Kept::read(file)?;
+    let kept = SavedPlan::read(file)?;
     println!("seed    {}\nplan    {}\nfailed  {}", kept.seed, kept.plan.knobs, kept.why);
     let outcome = kept.engine.run(kept.seed, &kept.plan, true);
     print!("{}", outcome.story);
@@ -336,11 +336,11 @@ fn tell_failure(engine: Engine, seed: u64, length_ms: u64, picture: Option<&Path
     print!("{told}");
     if let Some(violation) = again.violation {
         told = format!("{violation}\n{told}");
-        let kept = Kept { why: violation.to_string(), engine, seed, plan: small };
+        let kept = SavedPlan { why: violation.to_string(), engine, seed, plan: small };
         let file = kept.write(&regressions::directory())?;
         println!("kept    {}", file.display());
         let beside = picture::directory().join(file.with_extension("html").file_name().unwrap_or_default());
-        draw(picture.unwrap_or(&beside), engine, seed, &kept.plan, &engine.replay(seed, &kept.plan))?;
+        draw(picture.unwrap_or(&beside), engine, seed, &kept.plan, &engine.replay_command(seed, &kept.plan))?;
     }
     Ok(told)
 }

@@ -10,7 +10,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
-
+deprecated_aliases!(plan);
 /// How this run differs from others in character.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Knobs {
@@ -80,20 +80,20 @@ impl Knobs {
 
 /// Something that goes wrong for a while.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trouble {
+pub struct PlannedFault {
     /// When it begins, in milliseconds.
     pub at_ms: u64,
     /// How long it lasts.
     pub for_ms: u64,
     /// What it is.
-    pub what: What,
+    pub what: FaultKind,
 }
 
 /// What goes wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "the sentences below say what each one means")]
-pub enum What {
+pub enum FaultKind {
     AgentDies(HostId),
     AgentDiesAfterOrder(HostId),
     AgentDiesRewinding(HostId),
@@ -158,7 +158,7 @@ pub struct Plan {
     /// See [`Knobs`].
     pub knobs: Knobs,
     /// In no particular order.
-    pub troubles: Vec<Trouble>,
+    pub troubles: Vec<PlannedFault>,
     /// How long the troubles may go on, in milliseconds.
     pub length_ms: u64,
     /// When all else is mended, the host of whoever led last is gone until another one leads.
@@ -193,18 +193,18 @@ fn plan(length_ms: u64) -> impl Strategy<Value = Plan> {
     let acks = prop_oneof![3 => Just((0, false)), 2 => Just((1, false)), 1 => Just((1, true)), 1 => Just((2, false))];
     let early = prop_oneof![3 => Just(true), 1 => Just(false)];
     // Drawn last, so that seeds stay what they were.
-    let mode = (5_000..length_ms, 0..HOSTS).prop_map(|(at_ms, host)| Trouble {
+    let mode = (5_000..length_ms, 0..HOSTS).prop_map(|(at_ms, host)| PlannedFault {
         at_ms,
         for_ms: 0,
-        what: What::ModeChanged(host),
+        what: FaultKind::ModeChanged(host),
     });
     let modes = prop_oneof![3 => Just(Vec::new()), 1 => prop::collection::vec(mode, 1..4)];
     let chosen = prop_oneof![2 => Just(false), 1 => Just(true)];
     let failsafe = prop_oneof![2 => Just(true), 1 => Just(false)];
-    let waits = (5_000..length_ms, 3_000..60_000u64, 0..HOSTS).prop_map(|(at_ms, for_ms, host)| Trouble {
+    let waits = (5_000..length_ms, 3_000..60_000u64, 0..HOSTS).prop_map(|(at_ms, for_ms, host)| PlannedFault {
         at_ms,
         for_ms,
-        what: What::WaitsCancelled(host),
+        what: FaultKind::WaitsCancelled(host),
     });
     let waits = prop_oneof![2 => Just(Vec::new()), 1 => prop::collection::vec(waits, 1..6)];
     let drill = prop::option::weighted(0.1, 5_000..length_ms);
@@ -229,54 +229,54 @@ fn plan(length_ms: u64) -> impl Strategy<Value = Plan> {
             troubles.extend(pauses.into_iter().filter(|trouble| trouble.at_ms < length_ms));
             troubles.extend(restarts);
             troubles.extend(sql_faults);
-            troubles.extend(drill.map(|at_ms| Trouble { at_ms, for_ms: 0, what: What::RestoreDrill }));
+            troubles.extend(drill.map(|at_ms| PlannedFault { at_ms, for_ms: 0, what: FaultKind::RestoreDrill }));
             Plan { knobs, troubles, length_ms, bereaved: true }
         },
     )
 }
 
 /// In one of five runs SQL is unavailable at times. The fault applies to every host that has the role at that moment.
-fn sql_faults(length_ms: u64) -> impl Strategy<Value = Vec<Trouble>> {
+fn sql_faults(length_ms: u64) -> impl Strategy<Value = Vec<PlannedFault>> {
     let fault = (5_000..length_ms, 2_000..60_000u64, any::<bool>()).prop_map(|(at_ms, for_ms, primary)| {
-        let what = if primary { What::PrimarySlow } else { What::StandbyWithoutSql };
-        (0..HOSTS).map(|host| Trouble { at_ms, for_ms, what: what(host) }).collect::<Vec<_>>()
+        let what = if primary { FaultKind::PrimarySlow } else { FaultKind::StandbyWithoutSql };
+        (0..HOSTS).map(|host| PlannedFault { at_ms, for_ms, what: what(host) }).collect::<Vec<_>>()
     });
     prop_oneof![4 => Just(Vec::new()), 1 => prop::collection::vec(fault, 1..5).prop_map(|all| all.concat())]
 }
 
 /// In one of four runs people want PostgreSQL restarted.
-fn restarts(length_ms: u64) -> impl Strategy<Value = Vec<Trouble>> {
-    let restart = (5_000..length_ms, 0..HOSTS).prop_map(|(at_ms, host)| Trouble {
+fn restarts(length_ms: u64) -> impl Strategy<Value = Vec<PlannedFault>> {
+    let restart = (5_000..length_ms, 0..HOSTS).prop_map(|(at_ms, host)| PlannedFault {
         at_ms,
         for_ms: 0,
-        what: What::Restart(host),
+        what: FaultKind::Restart(host),
     });
     prop_oneof![3 => Just(Vec::new()), 1 => prop::collection::vec(restart, 1..8)]
 }
 
 /// In one of four runs people want pauses, and work on hosts meanwhile.
-fn pauses(length_ms: u64) -> impl Strategy<Value = Vec<Trouble>> {
+fn pauses(length_ms: u64) -> impl Strategy<Value = Vec<PlannedFault>> {
     let work = (
         100..30_000u64,
         100..20_000u64,
         prop_oneof![
-            2 => (0..HOSTS).prop_map(What::WorkedOn),
-            2 => (0..HOSTS).prop_map(What::AgentStops),
-            1 => Just(What::StoreDown),
+            2 => (0..HOSTS).prop_map(FaultKind::WorkedOn),
+            2 => (0..HOSTS).prop_map(FaultKind::AgentStops),
+            1 => Just(FaultKind::StoreDown),
         ],
     );
     let pause = (5_000..length_ms, 500..60_000u64, prop::collection::vec(work, 0..4));
     let pause = pause.prop_map(|(at_ms, for_ms, work)| {
         let work =
-            work.into_iter().map(move |(after, for_ms, what)| Trouble { at_ms: at_ms + after, for_ms, what });
-        [Trouble { at_ms, for_ms, what: What::Paused }].into_iter().chain(work).collect::<Vec<_>>()
+            work.into_iter().map(move |(after, for_ms, what)| PlannedFault { at_ms: at_ms + after, for_ms, what });
+        [PlannedFault { at_ms, for_ms, what: FaultKind::Paused }].into_iter().chain(work).collect::<Vec<_>>()
     });
     let pauses = prop::collection::vec(pause, 1..4).prop_map(|pauses| pauses.concat());
     prop_oneof![3 => Just(Vec::new()), 1 => pauses]
 }
 
 /// Leaves so many kinds of troubles, which then come again and again.
-fn repeat(troubles: &mut [Trouble], kinds: usize) {
+fn repeat(troubles: &mut [PlannedFault], kinds: usize) {
     for at in kinds..troubles.len() {
         troubles[at].what = troubles[at % kinds].what;
     }
@@ -318,294 +318,294 @@ fn knobs() -> impl Strategy<Value = Knobs> {
     )
 }
 
-fn trouble(length_ms: u64) -> impl Strategy<Value = Trouble> {
+fn trouble(length_ms: u64) -> impl Strategy<Value = PlannedFault> {
     let lasts = prop_oneof![2 => 50..3_000u64, 3 => 3_000..20_000u64, 1 => 20_000..60_000u64];
-    (5_000..length_ms, lasts, what()).prop_map(|(at_ms, for_ms, what)| Trouble { at_ms, for_ms, what })
+    (5_000..length_ms, lasts, what()).prop_map(|(at_ms, for_ms, what)| PlannedFault { at_ms, for_ms, what })
 }
 
-fn what() -> impl Strategy<Value = What> {
+fn what() -> impl Strategy<Value = FaultKind> {
     let host = || 0..HOSTS;
     let site = || prop_oneof![3 => host().prop_map(Site::Host), 1 => Just(Site::Store)];
     prop_oneof![
-        4 => host().prop_map(What::AgentDies),
-        2 => host().prop_map(What::AgentDiesAfterOrder),
-        2 => host().prop_map(What::AgentDiesRewinding),
-        3 => host().prop_map(What::AgentFreezes),
-        2 => host().prop_map(What::AgentFreezesAsking),
-        4 => host().prop_map(What::PostgresDies),
-        3 => host().prop_map(What::PostgresHangs),
-        2 => host().prop_map(What::StorageHangs),
-        3 => host().prop_map(What::TtlChanged),
-        3 => host().prop_map(What::ReplayPaused),
-        4 => host().prop_map(What::WalStalls),
-        2 => host().prop_map(What::StorageSlow),
-        3 => host().prop_map(What::StorageFull),
-        3 => host().prop_map(What::PostgresRefuses),
-        3 => host().prop_map(What::PostgresKeepsDying),
-        3 => host().prop_map(What::GuardDies),
-        2 => host().prop_map(What::AgentAndGuardDie),
-        4 => host().prop_map(What::HostDies),
-        1 => host().prop_map(What::HostDiesDamaged),
-        2 => host().prop_map(What::HostDiesForgetting),
-        2 => host().prop_map(What::HostSuspends),
-        4 => host().prop_map(What::HostCutOff),
-        3 => host().prop_map(What::StoreCutOff),
-        4 => (site(), site()).prop_map(|(from, to)| What::LinkCut(from, to)),
-        3 => Just(What::StoreDown),
-        2 => host().prop_map(What::WatchBreaks),
-        3 => Just(What::LeaderKeyGone),
-        1 => Just(What::StoreWiped),
-        1 => Just(What::StoreRestored),
-        3 => Just(What::WalRecycled),
-        5 => (host(), prop::option::of(host())).prop_map(|(at, to)| What::Switchover(at, to)),
-        1 => (host(), any::<bool>()).prop_map(|(at, consent)| What::Failover(at, consent)),
-        1 => (host(), any::<bool>()).prop_map(|(at, consent)| What::Reinit(at, consent)),
-        4 => host().prop_map(What::OperatorImpatient),
-        2 => host().prop_map(What::AgentStops),
-        1 => host().prop_map(What::PromotedByHand),
+        4 => host().prop_map(FaultKind::AgentDies),
+        2 => host().prop_map(FaultKind::AgentDiesAfterOrder),
+        2 => host().prop_map(FaultKind::AgentDiesRewinding),
+        3 => host().prop_map(FaultKind::AgentFreezes),
+        2 => host().prop_map(FaultKind::AgentFreezesAsking),
+        4 => host().prop_map(FaultKind::PostgresDies),
+        3 => host().prop_map(FaultKind::PostgresHangs),
+        2 => host().prop_map(FaultKind::StorageHangs),
+        3 => host().prop_map(FaultKind::TtlChanged),
+        3 => host().prop_map(FaultKind::ReplayPaused),
+        4 => host().prop_map(FaultKind::WalStalls),
+        2 => host().prop_map(FaultKind::StorageSlow),
+        3 => host().prop_map(FaultKind::StorageFull),
+        3 => host().prop_map(FaultKind::PostgresRefuses),
+        3 => host().prop_map(FaultKind::PostgresKeepsDying),
+        3 => host().prop_map(FaultKind::GuardDies),
+        2 => host().prop_map(FaultKind::AgentAndGuardDie),
+        4 => host().prop_map(FaultKind::HostDies),
+        1 => host().prop_map(FaultKind::HostDiesDamaged),
+        2 => host().prop_map(FaultKind::HostDiesForgetting),
+        2 => host().prop_map(FaultKind::HostSuspends),
+        4 => host().prop_map(FaultKind::HostCutOff),
+        3 => host().prop_map(FaultKind::StoreCutOff),
+        4 => (site(), site()).prop_map(|(from, to)| FaultKind::LinkCut(from, to)),
+        3 => Just(FaultKind::StoreDown),
+        2 => host().prop_map(FaultKind::WatchBreaks),
+        3 => Just(FaultKind::LeaderKeyGone),
+        1 => Just(FaultKind::StoreWiped),
+        1 => Just(FaultKind::StoreRestored),
+        3 => Just(FaultKind::WalRecycled),
+        5 => (host(), prop::option::of(host())).prop_map(|(at, to)| FaultKind::Switchover(at, to)),
+        1 => (host(), any::<bool>()).prop_map(|(at, consent)| FaultKind::Failover(at, consent)),
+        1 => (host(), any::<bool>()).prop_map(|(at, consent)| FaultKind::Reinit(at, consent)),
+        4 => host().prop_map(FaultKind::OperatorImpatient),
+        2 => host().prop_map(FaultKind::AgentStops),
+        1 => host().prop_map(FaultKind::PromotedByHand),
     ]
 }
 
-impl What {
+impl FaultKind {
     /// The faults it begins with.
-    pub fn begins(self) -> Vec<Fault> {
+    pub fn start_faults(self) -> Vec<Fault> {
         match self {
-            What::AgentDies(h) => vec![Fault::AgentDies(h)],
-            What::AgentDiesAfterOrder(h) => vec![Fault::AgentDiesAfterOrder(h), Fault::AgentDies(h)],
-            What::AgentDiesRewinding(h) => vec![Fault::AgentDiesRewinding(h)],
-            What::AgentFreezes(h) => vec![Fault::AgentFreezes(h)],
-            What::AgentFreezesAsking(h) => vec![Fault::AgentFreezesAsking(h)],
-            What::PostgresDies(h) => vec![Fault::PostgresDies(h)],
-            What::PostgresHangs(h) => vec![Fault::PostgresHangs(h)],
-            What::StorageHangs(h) => vec![Fault::StorageHangs(h)],
-            What::TtlChanged(h) => vec![Fault::TtlChanged(h), Fault::AgentDies(h), Fault::AgentStarts(h)],
-            What::ModeChanged(h) => vec![Fault::ModeChanged(h), Fault::AgentDies(h), Fault::AgentStarts(h)],
-            What::ReplayPaused(h) => vec![Fault::ReplayPaused(h)],
-            What::WalStalls(h) => vec![Fault::WalStalls(h)],
-            What::WaitsCancelled(h) => vec![Fault::WaitsCancelled(h)],
-            What::PrimarySlow(h) => vec![Fault::PrimarySlows(h)],
-            What::StandbyWithoutSql(h) => vec![Fault::StandbyLosesSql(h)],
-            What::StorageSlow(h) => vec![Fault::StorageSlow(h)],
-            What::StorageFull(h) => vec![Fault::StorageFull(h)],
-            What::PostgresRefuses(h) => vec![Fault::PostgresRefuses(h)],
-            What::PostgresKeepsDying(h) => vec![Fault::PostgresKeepsDying(h)],
-            What::GuardDies(h) => vec![Fault::GuardDies(h)],
-            What::AgentAndGuardDie(h) => vec![Fault::AgentDies(h), Fault::GuardDies(h)],
-            What::HostDies(h) => vec![Fault::HostDies(h)],
-            What::HostDiesDamaged(h) => vec![Fault::HostDies(h), Fault::ControlLost(h), Fault::HostStarts(h)],
-            What::HostDiesForgetting(h) => vec![Fault::HostDies(h), Fault::WritesLost(h)],
-            What::HostSuspends(h) => vec![Fault::HostSuspends(h)],
-            What::HostCutOff(h) => links(h).into_iter().map(|(from, to)| Fault::Cut(from, to)).collect(),
-            What::StoreCutOff(h) => {
+            FaultKind::AgentDies(h) => vec![Fault::AgentDies(h)],
+            FaultKind::AgentDiesAfterOrder(h) => vec![Fault::AgentDiesAfterOrder(h), Fault::AgentDies(h)],
+            FaultKind::AgentDiesRewinding(h) => vec![Fault::AgentDiesRewinding(h)],
+            FaultKind::AgentFreezes(h) => vec![Fault::AgentFreezes(h)],
+            FaultKind::AgentFreezesAsking(h) => vec![Fault::AgentFreezesAsking(h)],
+            FaultKind::PostgresDies(h) => vec![Fault::PostgresDies(h)],
+            FaultKind::PostgresHangs(h) => vec![Fault::PostgresHangs(h)],
+            FaultKind::StorageHangs(h) => vec![Fault::StorageHangs(h)],
+            FaultKind::TtlChanged(h) => vec![Fault::TtlChanged(h), Fault::AgentDies(h), Fault::AgentStarts(h)],
+            FaultKind::ModeChanged(h) => vec![Fault::ModeChanged(h), Fault::AgentDies(h), Fault::AgentStarts(h)],
+            FaultKind::ReplayPaused(h) => vec![Fault::ReplayPaused(h)],
+            FaultKind::WalStalls(h) => vec![Fault::WalStalls(h)],
+            FaultKind::WaitsCancelled(h) => vec![Fault::WaitsCancelled(h)],
+            FaultKind::PrimarySlow(h) => vec![Fault::PrimarySlows(h)],
+            FaultKind::StandbyWithoutSql(h) => vec![Fault::StandbyLosesSql(h)],
+            FaultKind::StorageSlow(h) => vec![Fault::StorageSlow(h)],
+            FaultKind::StorageFull(h) => vec![Fault::StorageFull(h)],
+            FaultKind::PostgresRefuses(h) => vec![Fault::PostgresRefuses(h)],
+            FaultKind::PostgresKeepsDying(h) => vec![Fault::PostgresKeepsDying(h)],
+            FaultKind::GuardDies(h) => vec![Fault::GuardDies(h)],
+            FaultKind::AgentAndGuardDie(h) => vec![Fault::AgentDies(h), Fault::GuardDies(h)],
+            FaultKind::HostDies(h) => vec![Fault::HostDies(h)],
+            FaultKind::HostDiesDamaged(h) => vec![Fault::HostDies(h), Fault::ControlLost(h), Fault::HostStarts(h)],
+            FaultKind::HostDiesForgetting(h) => vec![Fault::HostDies(h), Fault::WritesLost(h)],
+            FaultKind::HostSuspends(h) => vec![Fault::HostSuspends(h)],
+            FaultKind::HostCutOff(h) => links(h).into_iter().map(|(from, to)| Fault::Cut(from, to)).collect(),
+            FaultKind::StoreCutOff(h) => {
                 vec![Fault::Cut(Site::Host(h), Site::Store), Fault::Cut(Site::Store, Site::Host(h))]
             }
-            What::LinkCut(from, to) => vec![Fault::Cut(from, to)],
-            What::StoreDown => vec![Fault::StoreDown],
-            What::WatchBreaks(h) => vec![Fault::WatchBreaks(h)],
-            What::RestoreDrill => vec![Fault::RestoreDrill],
-            What::LeaderKeyGone => vec![Fault::LeaderKeyGone],
-            What::StoreWiped => vec![Fault::StoreWiped],
-            What::StoreRestored => vec![Fault::StoreBackedUp],
-            What::WalRecycled => vec![Fault::WalRecycled],
-            What::OperatorImpatient(h) => vec![Fault::OperatorImpatient(h)],
-            What::Switchover(..)
-            | What::Failover(..)
-            | What::Reinit(..)
-            | What::Restart(_)
-            | What::AgentStops(_) => vec![],
-            What::PromotedByHand(h) => vec![Fault::PromotedByHand(h)],
-            What::Paused => vec![Fault::Paused],
-            What::WorkedOn(h) => vec![Fault::StoppedByHand(h)],
+            FaultKind::LinkCut(from, to) => vec![Fault::Cut(from, to)],
+            FaultKind::StoreDown => vec![Fault::StoreDown],
+            FaultKind::WatchBreaks(h) => vec![Fault::WatchBreaks(h)],
+            FaultKind::RestoreDrill => vec![Fault::RestoreDrill],
+            FaultKind::LeaderKeyGone => vec![Fault::LeaderKeyGone],
+            FaultKind::StoreWiped => vec![Fault::StoreWiped],
+            FaultKind::StoreRestored => vec![Fault::StoreBackedUp],
+            FaultKind::WalRecycled => vec![Fault::WalRecycled],
+            FaultKind::OperatorImpatient(h) => vec![Fault::OperatorImpatient(h)],
+            FaultKind::Switchover(..)
+            | FaultKind::Failover(..)
+            | FaultKind::Reinit(..)
+            | FaultKind::Restart(_)
+            | FaultKind::AgentStops(_) => vec![],
+            FaultKind::PromotedByHand(h) => vec![Fault::PromotedByHand(h)],
+            FaultKind::Paused => vec![Fault::Paused],
+            FaultKind::WorkedOn(h) => vec![Fault::StoppedByHand(h)],
         }
     }
 
     /// What an operator asks of a host's agent, if that is what it is.
-    pub fn asks(self) -> Option<(HostId, Command)> {
+    pub fn command(self) -> Option<(HostId, Command)> {
         match self {
-            What::Switchover(at, to) => {
+            FaultKind::Switchover(at, to) => {
                 let to = to.map(|to| Name::from(name(to).to_string().as_str()));
                 Some((at, Command::Switchover { to }))
             }
-            What::Failover(host, consent) => Some((host, Command::Failover { consent })),
-            What::Reinit(host, consent) => Some((host, Command::Reinit { consent })),
-            What::Restart(host) => Some((host, Command::Restart)),
-            What::AgentStops(host) => Some((host, Command::Shutdown)),
+            FaultKind::Failover(host, consent) => Some((host, Command::Failover { consent })),
+            FaultKind::Reinit(host, consent) => Some((host, Command::Reinit { consent })),
+            FaultKind::Restart(host) => Some((host, Command::Restart)),
+            FaultKind::AgentStops(host) => Some((host, Command::Shutdown)),
             _ => None,
         }
     }
 
     /// The faults that mend it.
-    pub fn ends(self) -> Vec<Fault> {
+    pub fn end_faults(self) -> Vec<Fault> {
         match self {
-            What::AgentDies(h)
-            | What::AgentDiesAfterOrder(h)
-            | What::AgentAndGuardDie(h)
-            | What::AgentStops(h) => {
+            FaultKind::AgentDies(h)
+            | FaultKind::AgentDiesAfterOrder(h)
+            | FaultKind::AgentAndGuardDie(h)
+            | FaultKind::AgentStops(h) => {
                 vec![Fault::AgentStarts(h)]
             }
-            What::AgentFreezes(h) | What::AgentFreezesAsking(h) => vec![Fault::AgentThaws(h)],
-            What::PostgresHangs(h) => vec![Fault::PostgresGoesOn(h)],
-            What::StorageHangs(h) => vec![Fault::StorageGoesOn(h)],
-            What::ReplayPaused(h) => vec![Fault::ReplayResumed(h)],
-            What::WalStalls(h) => vec![Fault::WalFlows(h)],
-            What::WaitsCancelled(h) => vec![Fault::WaitsKept(h)],
-            What::PrimarySlow(h) | What::StandbyWithoutSql(h) => vec![Fault::SqlReturns(h)],
-            What::StorageSlow(h) => vec![Fault::StorageQuick(h)],
-            What::StorageFull(h) => vec![Fault::StorageFreed(h)],
-            What::PostgresRefuses(h) | What::PostgresKeepsDying(h) => vec![Fault::PostgresMended(h)],
-            What::HostDies(h) | What::HostDiesForgetting(h) => vec![Fault::HostStarts(h)],
-            What::HostDiesDamaged(h) => vec![Fault::ControlPutBack(h)],
-            What::HostSuspends(h) => vec![Fault::HostWakes(h)],
-            What::HostCutOff(h) => links(h).into_iter().map(|(from, to)| Fault::Heal(from, to)).collect(),
-            What::StoreCutOff(h) => {
+            FaultKind::AgentFreezes(h) | FaultKind::AgentFreezesAsking(h) => vec![Fault::AgentThaws(h)],
+            FaultKind::PostgresHangs(h) => vec![Fault::PostgresGoesOn(h)],
+            FaultKind::StorageHangs(h) => vec![Fault::StorageGoesOn(h)],
+            FaultKind::ReplayPaused(h) => vec![Fault::ReplayResumed(h)],
+            FaultKind::WalStalls(h) => vec![Fault::WalFlows(h)],
+            FaultKind::WaitsCancelled(h) => vec![Fault::WaitsKept(h)],
+            FaultKind::PrimarySlow(h) | FaultKind::StandbyWithoutSql(h) => vec![Fault::SqlReturns(h)],
+            FaultKind::StorageSlow(h) => vec![Fault::StorageQuick(h)],
+            FaultKind::StorageFull(h) => vec![Fault::StorageFreed(h)],
+            FaultKind::PostgresRefuses(h) | FaultKind::PostgresKeepsDying(h) => vec![Fault::PostgresMended(h)],
+            FaultKind::HostDies(h) | FaultKind::HostDiesForgetting(h) => vec![Fault::HostStarts(h)],
+            FaultKind::HostDiesDamaged(h) => vec![Fault::ControlPutBack(h)],
+            FaultKind::HostSuspends(h) => vec![Fault::HostWakes(h)],
+            FaultKind::HostCutOff(h) => links(h).into_iter().map(|(from, to)| Fault::Heal(from, to)).collect(),
+            FaultKind::StoreCutOff(h) => {
                 vec![Fault::Heal(Site::Host(h), Site::Store), Fault::Heal(Site::Store, Site::Host(h))]
             }
-            What::LinkCut(from, to) => vec![Fault::Heal(from, to)],
-            What::StoreDown => vec![Fault::StoreUp],
-            What::Paused => vec![Fault::Resumed],
-            What::WorkedOn(h) => vec![Fault::StartedByHand(h)],
-            What::StoreRestored => vec![Fault::StoreRestored],
-            What::AgentDiesRewinding(_)
-            | What::PostgresDies(_)
-            | What::GuardDies(_)
-            | What::WatchBreaks(_)
-            | What::TtlChanged(_)
-            | What::ModeChanged(_)
-            | What::LeaderKeyGone
-            | What::RestoreDrill
-            | What::StoreWiped
-            | What::WalRecycled
-            | What::Switchover(..)
-            | What::Failover(..)
-            | What::Reinit(..)
-            | What::Restart(_)
-            | What::OperatorImpatient(_)
-            | What::PromotedByHand(_) => vec![],
+            FaultKind::LinkCut(from, to) => vec![Fault::Heal(from, to)],
+            FaultKind::StoreDown => vec![Fault::StoreUp],
+            FaultKind::Paused => vec![Fault::Resumed],
+            FaultKind::WorkedOn(h) => vec![Fault::StartedByHand(h)],
+            FaultKind::StoreRestored => vec![Fault::StoreRestored],
+            FaultKind::AgentDiesRewinding(_)
+            | FaultKind::PostgresDies(_)
+            | FaultKind::GuardDies(_)
+            | FaultKind::WatchBreaks(_)
+            | FaultKind::TtlChanged(_)
+            | FaultKind::ModeChanged(_)
+            | FaultKind::LeaderKeyGone
+            | FaultKind::RestoreDrill
+            | FaultKind::StoreWiped
+            | FaultKind::WalRecycled
+            | FaultKind::Switchover(..)
+            | FaultKind::Failover(..)
+            | FaultKind::Reinit(..)
+            | FaultKind::Restart(_)
+            | FaultKind::OperatorImpatient(_)
+            | FaultKind::PromotedByHand(_) => vec![],
         }
     }
 
     /// Its kind in one word, for counting.
-    pub fn word(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
-            What::AgentDies(_) => "agent dies",
-            What::AgentDiesAfterOrder(_) => "agent dies after an order",
-            What::AgentDiesRewinding(_) => "agent dies in a rewind",
-            What::AgentFreezes(_) => "agent freezes",
-            What::AgentFreezesAsking(_) => "agent freezes while it asks",
-            What::PostgresDies(_) => "postgres dies",
-            What::PostgresHangs(_) => "postgres hangs",
-            What::StorageHangs(_) => "storage hangs",
-            What::TtlChanged(_) => "ttl changed",
-            What::ModeChanged(_) => "synchronous mode changed",
-            What::ReplayPaused(_) => "replay paused",
-            What::WalStalls(_) => "replication stalls",
-            What::WaitsCancelled(_) => "waits cancelled",
-            What::PrimarySlow(_) => "primary slow",
-            What::StandbyWithoutSql(_) => "standby without SQL",
-            What::StorageSlow(_) => "storage slow",
-            What::StorageFull(_) => "storage full",
-            What::PostgresRefuses(_) => "postgres won't start",
-            What::PostgresKeepsDying(_) => "postgres keeps dying",
-            What::GuardDies(_) => "guard dies",
-            What::AgentAndGuardDie(_) => "agent and guard die",
-            What::HostDies(_) => "host dies",
-            What::HostDiesDamaged(_) => "host dies and loses pg_control",
-            What::HostDiesForgetting(_) => "host dies and loses writes",
-            What::HostSuspends(_) => "host suspends",
-            What::HostCutOff(_) => "host cut off",
-            What::StoreCutOff(_) => "cut off from the store",
-            What::LinkCut(..) => "link cut",
-            What::StoreDown => "store down",
-            What::WatchBreaks(_) => "watch breaks",
-            What::RestoreDrill => "restore drill",
-            What::LeaderKeyGone => "leader key gone",
-            What::StoreWiped => "store wiped",
-            What::StoreRestored => "store restored",
-            What::WalRecycled => "WAL recycled",
-            What::Switchover(..) => "switchover",
-            What::Failover(_, false) => "failover asked",
-            What::Failover(_, true) => "failover by consent",
-            What::Reinit(_, false) => "new copy asked",
-            What::OperatorImpatient(_) => "new copy asked if a rewind fails",
-            What::Reinit(_, true) => "new copy by consent",
-            What::Restart(_) => "restart asked",
-            What::AgentStops(_) => "agent stops in order",
-            What::PromotedByHand(_) => "promoted by hand",
-            What::Paused => "paused",
-            What::WorkedOn(_) => "postgres worked on in a pause",
+            FaultKind::AgentDies(_) => "agent dies",
+            FaultKind::AgentDiesAfterOrder(_) => "agent dies after an order",
+            FaultKind::AgentDiesRewinding(_) => "agent dies in a rewind",
+            FaultKind::AgentFreezes(_) => "agent freezes",
+            FaultKind::AgentFreezesAsking(_) => "agent freezes while it asks",
+            FaultKind::PostgresDies(_) => "postgres dies",
+            FaultKind::PostgresHangs(_) => "postgres hangs",
+            FaultKind::StorageHangs(_) => "storage hangs",
+            FaultKind::TtlChanged(_) => "ttl changed",
+            FaultKind::ModeChanged(_) => "synchronous mode changed",
+            FaultKind::ReplayPaused(_) => "replay paused",
+            FaultKind::WalStalls(_) => "replication stalls",
+            FaultKind::WaitsCancelled(_) => "waits cancelled",
+            FaultKind::PrimarySlow(_) => "primary slow",
+            FaultKind::StandbyWithoutSql(_) => "standby without SQL",
+            FaultKind::StorageSlow(_) => "storage slow",
+            FaultKind::StorageFull(_) => "storage full",
+            FaultKind::PostgresRefuses(_) => "postgres won't start",
+            FaultKind::PostgresKeepsDying(_) => "postgres keeps dying",
+            FaultKind::GuardDies(_) => "guard dies",
+            FaultKind::AgentAndGuardDie(_) => "agent and guard die",
+            FaultKind::HostDies(_) => "host dies",
+            FaultKind::HostDiesDamaged(_) => "host dies and loses pg_control",
+            FaultKind::HostDiesForgetting(_) => "host dies and loses writes",
+            FaultKind::HostSuspends(_) => "host suspends",
+            FaultKind::HostCutOff(_) => "host cut off",
+            FaultKind::StoreCutOff(_) => "cut off from the store",
+            FaultKind::LinkCut(..) => "link cut",
+            FaultKind::StoreDown => "store down",
+            FaultKind::WatchBreaks(_) => "watch breaks",
+            FaultKind::RestoreDrill => "restore drill",
+            FaultKind::LeaderKeyGone => "leader key gone",
+            FaultKind::StoreWiped => "store wiped",
+            FaultKind::StoreRestored => "store restored",
+            FaultKind::WalRecycled => "WAL recycled",
+            FaultKind::Switchover(..) => "switchover",
+            FaultKind::Failover(_, false) => "failover asked",
+            FaultKind::Failover(_, true) => "failover by consent",
+            FaultKind::Reinit(_, false) => "new copy asked",
+            FaultKind::OperatorImpatient(_) => "new copy asked if a rewind fails",
+            FaultKind::Reinit(_, true) => "new copy by consent",
+            FaultKind::Restart(_) => "restart asked",
+            FaultKind::AgentStops(_) => "agent stops in order",
+            FaultKind::PromotedByHand(_) => "promoted by hand",
+            FaultKind::Paused => "paused",
+            FaultKind::WorkedOn(_) => "postgres worked on in a pause",
         }
     }
 }
 
 /// Everything that can go wrong, for every host and every link.
-pub fn alphabet() -> Vec<What> {
+pub fn all_faults() -> Vec<FaultKind> {
     let sites: Vec<Site> = (0..HOSTS).map(Site::Host).chain([Site::Store]).collect();
-    let links = sites.iter().flat_map(|from| sites.iter().map(|to| What::LinkCut(*from, *to)));
-    let links = links.filter(|link| !matches!(link, What::LinkCut(from, to) if from == to));
+    let links = sites.iter().flat_map(|from| sites.iter().map(|to| FaultKind::LinkCut(*from, *to)));
+    let links = links.filter(|link| !matches!(link, FaultKind::LinkCut(from, to) if from == to));
     let of_a_host = |host: HostId| {
         let to = [None].into_iter().chain((0..HOSTS).map(Some));
-        let switchovers = to.map(move |to| What::Switchover(host, to));
+        let switchovers = to.map(move |to| FaultKind::Switchover(host, to));
         let kinds = [
-            What::AgentDies,
-            What::AgentDiesAfterOrder,
-            What::AgentDiesRewinding,
-            What::AgentFreezes,
-            What::AgentFreezesAsking,
-            What::PostgresDies,
-            What::PostgresHangs,
-            What::StorageHangs,
-            What::TtlChanged,
-            What::ModeChanged,
-            What::ReplayPaused,
-            What::WalStalls,
-            What::WaitsCancelled,
-            What::StorageSlow,
-            What::StorageFull,
-            What::PostgresRefuses,
-            What::PostgresKeepsDying,
-            What::GuardDies,
-            What::AgentAndGuardDie,
-            What::HostDies,
-            What::HostDiesDamaged,
-            What::HostDiesForgetting,
-            What::HostSuspends,
-            What::HostCutOff,
-            What::StoreCutOff,
-            What::WatchBreaks,
-            |host| What::Failover(host, false),
-            |host| What::Failover(host, true),
-            What::OperatorImpatient,
-            |host| What::Reinit(host, false),
-            |host| What::Reinit(host, true),
-            What::Restart,
-            What::AgentStops,
-            What::PromotedByHand,
-            What::WorkedOn,
-            What::PrimarySlow,
-            What::StandbyWithoutSql,
+            FaultKind::AgentDies,
+            FaultKind::AgentDiesAfterOrder,
+            FaultKind::AgentDiesRewinding,
+            FaultKind::AgentFreezes,
+            FaultKind::AgentFreezesAsking,
+            FaultKind::PostgresDies,
+            FaultKind::PostgresHangs,
+            FaultKind::StorageHangs,
+            FaultKind::TtlChanged,
+            FaultKind::ModeChanged,
+            FaultKind::ReplayPaused,
+            FaultKind::WalStalls,
+            FaultKind::WaitsCancelled,
+            FaultKind::StorageSlow,
+            FaultKind::StorageFull,
+            FaultKind::PostgresRefuses,
+            FaultKind::PostgresKeepsDying,
+            FaultKind::GuardDies,
+            FaultKind::AgentAndGuardDie,
+            FaultKind::HostDies,
+            FaultKind::HostDiesDamaged,
+            FaultKind::HostDiesForgetting,
+            FaultKind::HostSuspends,
+            FaultKind::HostCutOff,
+            FaultKind::StoreCutOff,
+            FaultKind::WatchBreaks,
+            |host| FaultKind::Failover(host, false),
+            |host| FaultKind::Failover(host, true),
+            FaultKind::OperatorImpatient,
+            |host| FaultKind::Reinit(host, false),
+            |host| FaultKind::Reinit(host, true),
+            FaultKind::Restart,
+            FaultKind::AgentStops,
+            FaultKind::PromotedByHand,
+            FaultKind::WorkedOn,
+            FaultKind::PrimarySlow,
+            FaultKind::StandbyWithoutSql,
         ];
         kinds.into_iter().map(move |kind| kind(host)).chain(switchovers)
     };
     let of_all = [
-        What::StoreDown,
-        What::LeaderKeyGone,
-        What::RestoreDrill,
-        What::StoreWiped,
-        What::StoreRestored,
-        What::WalRecycled,
-        What::Paused,
+        FaultKind::StoreDown,
+        FaultKind::LeaderKeyGone,
+        FaultKind::RestoreDrill,
+        FaultKind::StoreWiped,
+        FaultKind::StoreRestored,
+        FaultKind::WalRecycled,
+        FaultKind::Paused,
     ];
     (0..HOSTS).flat_map(of_a_host).chain(links).chain(of_all).collect()
 }
 
-impl std::str::FromStr for What {
+impl std::str::FromStr for FaultKind {
     type Err = String;
 
     /// Reads what [`Display`](fmt::Display) writes.
-    fn from_str(text: &str) -> Result<What, String> {
-        let known = alphabet();
+    fn from_str(text: &str) -> Result<FaultKind, String> {
+        let known = all_faults();
         known.iter().copied().find(|what| what.to_string() == text).ok_or_else(|| {
-            let words: BTreeSet<_> = known.iter().map(|what| what.word()).collect();
+            let words: BTreeSet<_> = known.iter().map(|what| what.label()).collect();
             let words: Vec<_> = words.into_iter().collect();
             format!("{text:?} is no trouble; there are: {}", words.join(", "))
         })
@@ -618,64 +618,64 @@ pub fn links(host: HostId) -> Vec<(Site, Site)> {
     others.flat_map(|site| [(Site::Host(host), site), (site, Site::Host(host))]).collect()
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for PlannedFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:8.3}s {}", self.at_ms as f64 / 1e3, self.what)?;
-        if self.what.ends().is_empty() { Ok(()) } else { write!(f, " for {:.3}s", self.for_ms as f64 / 1e3) }
+        if self.what.end_faults().is_empty() { Ok(()) } else { write!(f, " for {:.3}s", self.for_ms as f64 / 1e3) }
     }
 }
 
-impl fmt::Display for What {
+impl fmt::Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())?;
+        f.write_str(self.label())?;
         match *self {
-            What::LinkCut(from, to) => write!(f, " {from} -> {to}"),
-            What::Switchover(at, to) => {
+            FaultKind::LinkCut(from, to) => write!(f, " {from} -> {to}"),
+            FaultKind::Switchover(at, to) => {
                 write!(f, " asked of {}", name(at))?;
                 to.map_or(Ok(()), |to| write!(f, ", to {}", name(to)))
             }
-            What::StoreDown
-            | What::LeaderKeyGone
-            | What::RestoreDrill
-            | What::StoreWiped
-            | What::StoreRestored
-            | What::WalRecycled
-            | What::Paused => Ok(()),
-            What::AgentDies(h)
-            | What::AgentDiesAfterOrder(h)
-            | What::AgentDiesRewinding(h)
-            | What::AgentFreezes(h)
-            | What::AgentFreezesAsking(h)
-            | What::PostgresDies(h)
-            | What::PostgresHangs(h)
-            | What::StorageHangs(h)
-            | What::TtlChanged(h)
-            | What::ModeChanged(h)
-            | What::ReplayPaused(h)
-            | What::WalStalls(h)
-            | What::WaitsCancelled(h)
-            | What::PrimarySlow(h)
-            | What::StandbyWithoutSql(h)
-            | What::StorageSlow(h)
-            | What::StorageFull(h)
-            | What::PostgresRefuses(h)
-            | What::PostgresKeepsDying(h)
-            | What::GuardDies(h)
-            | What::AgentAndGuardDie(h)
-            | What::HostDies(h)
-            | What::HostDiesDamaged(h)
-            | What::HostDiesForgetting(h)
-            | What::HostSuspends(h)
-            | What::HostCutOff(h)
-            | What::StoreCutOff(h)
-            | What::WatchBreaks(h)
-            | What::AgentStops(h)
-            | What::Failover(h, _)
-            | What::Reinit(h, _)
-            | What::Restart(h)
-            | What::OperatorImpatient(h)
-            | What::WorkedOn(h)
-            | What::PromotedByHand(h) => write!(f, " {}", name(h)),
+            FaultKind::StoreDown
+            | FaultKind::LeaderKeyGone
+            | FaultKind::RestoreDrill
+            | FaultKind::StoreWiped
+            | FaultKind::StoreRestored
+            | FaultKind::WalRecycled
+            | FaultKind::Paused => Ok(()),
+            FaultKind::AgentDies(h)
+            | FaultKind::AgentDiesAfterOrder(h)
+            | FaultKind::AgentDiesRewinding(h)
+            | FaultKind::AgentFreezes(h)
+            | FaultKind::AgentFreezesAsking(h)
+            | FaultKind::PostgresDies(h)
+            | FaultKind::PostgresHangs(h)
+            | FaultKind::StorageHangs(h)
+            | FaultKind::TtlChanged(h)
+            | FaultKind::ModeChanged(h)
+            | FaultKind::ReplayPaused(h)
+            | FaultKind::WalStalls(h)
+            | FaultKind::WaitsCancelled(h)
+            | FaultKind::PrimarySlow(h)
+            | FaultKind::StandbyWithoutSql(h)
+            | FaultKind::StorageSlow(h)
+            | FaultKind::StorageFull(h)
+            | FaultKind::PostgresRefuses(h)
+            | FaultKind::PostgresKeepsDying(h)
+            | FaultKind::GuardDies(h)
+            | FaultKind::AgentAndGuardDie(h)
+            | FaultKind::HostDies(h)
+            | FaultKind::HostDiesDamaged(h)
+            | FaultKind::HostDiesForgetting(h)
+            | FaultKind::HostSuspends(h)
+            | FaultKind::HostCutOff(h)
+            | FaultKind::StoreCutOff(h)
+            | FaultKind::WatchBreaks(h)
+            | FaultKind::AgentStops(h)
+            | FaultKind::Failover(h, _)
+            | FaultKind::Reinit(h, _)
+            | FaultKind::Restart(h)
+            | FaultKind::OperatorImpatient(h)
+            | FaultKind::WorkedOn(h)
+            | FaultKind::PromotedByHand(h) => write!(f, " {}", name(h)),
         }
     }
 }
@@ -707,14 +707,14 @@ impl fmt::Display for Knobs {
 
 #[cfg(test)]
 mod tests {
-    use super::{What, alphabet, from_seed};
+    use super::{FaultKind, all_faults, from_seed};
 
     #[test]
     fn what_a_seed_draws_is_in_the_alphabet() {
-        let all = alphabet();
+        let all = all_faults();
         for seed in 0..200 {
             for trouble in from_seed(seed, 300_000).troubles {
-                let itself = matches!(trouble.what, What::LinkCut(from, to) if from == to);
+                let itself = matches!(trouble.what, FaultKind::LinkCut(from, to) if from == to);
                 assert!(itself || all.contains(&trouble.what), "{trouble}");
             }
         }
@@ -722,10 +722,10 @@ mod tests {
 
     #[test]
     fn what_is_written_is_read() {
-        for what in alphabet() {
+        for what in all_faults() {
             assert_eq!(what.to_string().parse(), Ok(what));
         }
-        let unknown = "host explodes a".parse::<What>().unwrap_err();
+        let unknown = "host explodes a".parse::<FaultKind>().unwrap_err();
         assert!(unknown.contains("host dies"), "{unknown}");
     }
 }

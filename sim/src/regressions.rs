@@ -8,10 +8,10 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::{Path, PathBuf};
-
+deprecated_aliases!(regressions);
 /// A plan that once failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct SavedPlan {
     /// What was wrong.
     pub why: String,
     /// Who ran the nodes.
@@ -22,7 +22,7 @@ pub struct Kept {
     pub plan: Plan,
 }
 
-impl Kept {
+impl SavedPlan {
     /// What is wrong with it now.
     pub fn run(&self) -> Option<Violation> {
         self.engine.run(self.seed, &self.plan, false).violation
@@ -32,7 +32,7 @@ impl Kept {
     ///
     /// # Errors
     /// A file that can't be read as one.
-    pub fn read(file: &Path) -> Result<Kept> {
+    pub fn read(file: &Path) -> Result<SavedPlan> {
         let text = fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
         serde_json::from_str(&text).with_context(|| format!("{} is not a plan that was kept", file.display()))
     }
@@ -59,18 +59,18 @@ pub fn directory() -> PathBuf {
 ///
 /// # Errors
 /// A file that can't be read as one.
-pub fn all(directory: &Path) -> Result<Vec<(String, Kept)>> {
+pub fn all(directory: &Path) -> Result<Vec<(String, SavedPlan)>> {
     let inside = fs::read_dir(directory).with_context(|| format!("read {}", directory.display()))?;
     let mut files: Vec<_> = inside.filter_map(|entry| Some(entry.ok()?.path())).collect();
     files.retain(|file| file.extension().is_some_and(|ending| ending == "json"));
     files.sort();
-    files.iter().map(|file| Ok((file.display().to_string(), Kept::read(file)?))).collect()
+    files.iter().map(|file| Ok((file.display().to_string(), SavedPlan::read(file)?))).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{Knobs, Trouble};
+    use crate::plan::{Knobs, PlannedFault};
 
     #[test]
     fn what_once_failed_does_not_any_more() {
@@ -80,16 +80,16 @@ mod tests {
     }
 
     /// With a clock that is far worse than its node was told, a lease is no protection.
-    fn hopeless() -> Kept {
+    fn hopeless() -> SavedPlan {
         let mut knobs = Knobs::quiet(5_000);
         knobs.clock_ppm = vec![-600_000, -600_000, 0];
-        let cut = |host| Trouble {
+        let cut = |host| PlannedFault {
             at_ms: 9_000,
             for_ms: 20_000,
             what: format!("host cut off {host}").parse().unwrap(),
         };
         let plan = Plan { knobs, troubles: vec![cut("a")], length_ms: 30_000, bereaved: false };
-        Kept { why: "a clock at half speed".into(), engine: Engine::World, seed: 0, plan }
+        SavedPlan { why: "a clock at half speed".into(), engine: Engine::World, seed: 0, plan }
     }
 
     #[test]

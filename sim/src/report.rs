@@ -4,7 +4,7 @@ use crate::engine::Engine;
 use crate::plan::{Plan, name};
 use crate::run::{Counts, Outcome};
 use crate::world::World;
-use crate::world::host::{Agent, Warden};
+use crate::world::host::{Agent, SimGuard};
 use primacy_core::Time;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -41,7 +41,7 @@ pub fn failure(engine: Engine, seed: u64, plan: &Plan, shrunk: Option<&Plan>, ou
     for row in hosts(&outcome.world) {
         line(format!("last    {row}"));
     }
-    line(format!("replay  {}", engine.replay(seed, plan)));
+    line(format!("replay  {}", engine.replay_command(seed, plan)));
     text
 }
 
@@ -62,9 +62,9 @@ pub fn hosts(world: &World) -> Vec<String> {
         };
         let authority = one.node().and_then(|node| node.lease_deadline()).map_or("none".to_owned(), left);
         let guard = match one.guard {
-            Warden::Dead => "dead".to_owned(),
-            Warden::Idle => "idle".to_owned(),
-            Warden::Armed { epoch, until } => {
+            SimGuard::Dead => "dead".to_owned(),
+            SimGuard::Idle => "idle".to_owned(),
+            SimGuard::Armed { epoch, until } => {
                 format!("armed t{epoch} {}", left(until))
             }
         };

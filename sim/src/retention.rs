@@ -3,7 +3,7 @@
 //! This observes the world and adds no states to the model checker. Its faults are restartpoints at arbitrary times,
 //! and volumes that other files fill.
 
-use crate::schedule::Dice;
+use crate::rng::Rng;
 use crate::world::World;
 use crate::world::host::Host;
 use crate::world::postgres::{Data, Process, Timeline};
@@ -20,7 +20,7 @@ const SEGMENT: u64 = 4;
 #[derive(Clone, Debug)]
 pub struct Retention {
     servers: Vec<Server>,
-    dice: Dice,
+    dice: Rng,
     next_round: u64,
 }
 
@@ -37,7 +37,7 @@ impl Retention {
     pub fn new(seed: u64, hosts: usize) -> Retention {
         Retention {
             servers: vec![Server::default(); hosts],
-            dice: Dice::new(seed.rotate_left(32)),
+            dice: Rng::new(seed.rotate_left(32)),
             next_round: 0,
         }
     }

@@ -5,14 +5,14 @@
 
 use crate::archive::Archive;
 use crate::invariants::{Violation, first_violation, needless_failover, progress, quiescence, succession};
-use crate::picture::film::{self, Film};
-use crate::plan::{HOSTS, Plan, Trouble, What, name};
+use crate::picture::recording::{self, Recording};
+use crate::plan::{HOSTS, Plan, PlannedFault, FaultKind, name};
 use crate::schedule::Schedule;
 use crate::world::enumerate::Bounds;
 use crate::world::event::{Event, Fault, HostId, Site};
 use crate::world::host::Host;
 use crate::world::postgres::Process;
-use crate::world::{Move, Setup, Trail, World};
+use crate::world::{Transition, Setup, StepOutput, World};
 use ahash::AHashMap;
 use primacy_core::instance::Op;
 use primacy_core::{Config, Input, Name, Node, Role, Span, event::NeedsOperator};
@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Arc;
-
+deprecated_aliases!(run);
 /// How long the mended cluster has until it must be healthy again.
 const HEAL_US: u64 = 60_000_000;
 /// How long the others have without the host of whoever led last. Whose promotion has failed several times rests for half a
@@ -55,7 +55,7 @@ pub struct Counts {
     /// Roles at the end of a run.
     pub roles: BTreeMap<&'static str, u64>,
     /// Every kind of input taken in every role, with the role it led to.
-    pub moves: BTreeMap<Move, u64>,
+    pub moves: BTreeMap<Transition, u64>,
 }
 
 /// How a run ended.
@@ -71,7 +71,7 @@ pub struct Outcome {
     /// The story, if it was asked for.
     pub story: String,
     /// What is drawn of it, if it was filmed.
-    pub film: Option<Film>,
+    pub film: Option<Recording>,
 }
 
 /// A run under way. A copy of it goes on just as the original does.
@@ -84,7 +84,7 @@ pub struct Run {
     /// What has arrived for agents outside and wasn't handed to them yet.
     pub inputs: Vec<(HostId, Input)>,
     /// What is to be drawn of it; none unless somebody wants a picture.
-    pub film: Option<Film>,
+    pub film: Option<Recording>,
     plan: Plan,
     archive: Archive,
     retention: crate::retention::Retention,
@@ -101,11 +101,11 @@ pub struct Run {
     quiet: bool,
     failover_history: needless_failover::History,
     /// What the last step has brought about, emptied: most steps bring about as much.
-    trail: Trail,
+    trail: StepOutput,
     /// How many questions in a row the holder hasn't answered to each agent.
     silences: [u8; HOSTS as usize],
     /// As in the counts, and quicker to count in.
-    moves: AHashMap<Move, u64>,
+    moves: AHashMap<Transition, u64>,
 }
 
 /// A run is in one of these after the other.
@@ -163,7 +163,7 @@ pub fn finish(mut run: Run) -> Outcome {
     let mut spared = None;
     let whole = panic::catch_unwind(AssertUnwindSafe(|| {
         while run.due().is_some() {
-            if run.plan.bereaved && run.goes_wrong() && run.schedule.next_at().is_none_or(|at| at > run.until)
+            if run.plan.bereaved && run.in_fault_phase() && run.schedule.next_at().is_none_or(|at| at > run.until)
             {
                 spared.insert(run.clone()).plan.bereaved = false;
             }
@@ -171,7 +171,7 @@ pub fn finish(mut run: Run) -> Outcome {
         }
     }));
     if let Err(panic) = whole {
-        run.blame(Violation { id: "assertion", what: message(panic.as_ref()) });
+        run.record_violation(Violation { id: "assertion", what: message(panic.as_ref()) });
     }
     let spared = spared.filter(|_| run.violation.is_none()).map(finish);
     spared.filter(|outcome| outcome.violation.is_some()).unwrap_or_else(|| run.end())
@@ -210,7 +210,7 @@ impl Run {
             glance_at: 0,
             quiet: false,
             failover_history: needless_failover::History::default(),
-            trail: Trail::default(),
+            trail: StepOutput::default(),
             silences: [0; HOSTS as usize],
             moves: AHashMap::default(),
         };
@@ -220,27 +220,27 @@ impl Run {
 
     fn plan_troubles(&mut self) {
         for host in 0..HOSTS {
-            let at = self.schedule.dice().between(0, 1_000_000);
+            let at = self.schedule.rng().between(0, 1_000_000);
             self.schedule.at(at, Event::Fault(Fault::AgentStarts(host)));
         }
         self.plan_regulars();
-        for Trouble { at_ms, for_ms, what } in self.plan.troubles.clone() {
-            self.plan_trouble(at_ms * 1_000, for_ms * 1_000, what);
+        for PlannedFault { at_ms, for_ms, what } in self.plan.troubles.clone() {
+            self.schedule_fault(at_ms * 1_000, for_ms * 1_000, what);
         }
     }
 
     /// Lets something go wrong at a moment that is still to come, and for how long; in microseconds.
-    pub fn plan_trouble(&mut self, begin: u64, lasts: u64, what: What) {
-        for fault in what.begins() {
+    pub fn schedule_fault(&mut self, begin: u64, lasts: u64, what: FaultKind) {
+        for fault in what.start_faults() {
             self.schedule.at(begin, Event::Fault(fault));
         }
-        for fault in what.ends() {
+        for fault in what.end_faults() {
             self.schedule.at(begin + lasts, Event::Fault(fault));
         }
-        if let Some((host, command)) = what.asks() {
+        if let Some((host, command)) = what.command() {
             self.schedule.at(begin, Event::Operate(host, command));
         }
-        *self.counts.troubles.entry(what.word()).or_default() += 1;
+        *self.counts.troubles.entry(what.label()).or_default() += 1;
     }
 
     /// What happens all the time: agents look at their instances, a client commits.
@@ -254,7 +254,7 @@ impl Run {
 
     /// When the next step is due; none if the run is over.
     pub fn due(&self) -> Option<u64> {
-        let shows_more = |film: &Film| film.goes_on(self.world.now);
+        let shows_more = |film: &Recording| film.continues_at(self.world.now);
         if self.phase == Phase::Over
             || (self.violation.is_some() && !self.film.as_ref().is_some_and(shows_more))
         {
@@ -264,7 +264,7 @@ impl Run {
     }
 
     /// Whether it is still in the phase in which things go wrong.
-    pub fn goes_wrong(&self) -> bool {
+    pub fn in_fault_phase(&self) -> bool {
         self.phase == Phase::Troubles
     }
 
@@ -279,18 +279,18 @@ impl Run {
     pub fn next(&mut self) {
         if self.phase == Phase::Healing && self.world.now >= self.glance_at {
             self.glance_at = self.world.now + GLANCE_US;
-            if self.world.store_is_doubted() {
+            if self.world.store_rollback_detected() {
                 self.step(&Event::Fault(Fault::StoreRebuilt));
             }
             // News that set out before all was mended may still be on their way.
-            let arrived = self.schedule.last_news() <= self.world.now;
+            let arrived = self.schedule.last_watch_delivery() <= self.world.now;
             if arrived && progress::healthy(&self.world).is_ok() {
                 return self.enter(Phase::Settling, SETTLE_US);
             }
         }
         if self.phase == Phase::Bereaved && self.world.now >= self.glance_at {
             self.glance_at = self.world.now + GLANCE_US;
-            if succession::leads(&self.world) || self.world.store_is_doubted() {
+            if succession::has_primary(&self.world) || self.world.store_rollback_detected() {
                 self.demand_restore();
                 return self.heal();
             }
@@ -311,7 +311,7 @@ impl Run {
         match self.phase {
             Phase::Troubles => match succession::last_leader(&self.world).filter(|_| self.plan.bereaved) {
                 // Whoever was left without a fence is replaced only by a person's word.
-                Some(gone) if !self.world.has_endless_reign() => {
+                Some(gone) if !self.world.has_non_expiring_lease() => {
                     self.step(&Event::Fault(Fault::HostDies(gone)));
                     self.mend(Some(gone));
                     self.enter(Phase::Bereaved, SUCCEED_US);
@@ -363,11 +363,11 @@ impl Run {
 
     fn demand_successor(&mut self) {
         // A request to begin a pause may have arrived when its sender was gone.
-        let pauses = self.world.has_endless_reign();
-        if let Some(heir) = succession::heir(&self.world).filter(|_| !pauses) {
+        let pauses = self.world.has_non_expiring_lease();
+        if let Some(heir) = succession::eligible_successor(&self.world).filter(|_| !pauses) {
             let heir = self.world.setup.name(heir);
             let what = format!("progress: the last leader is gone, {heir} may lead, and nobody does");
-            self.blame(Violation { id: "I10", what });
+            self.record_violation(Violation { id: "I10", what });
         }
     }
 
@@ -376,7 +376,7 @@ impl Run {
             && !self.needs_operator()
         {
             let what = format!("progress: {what} 60 s after all was mended");
-            self.blame(Violation { id: "I10", what });
+            self.record_violation(Violation { id: "I10", what });
         }
     }
 
@@ -395,11 +395,11 @@ impl Run {
     }
 
     fn blame_archive(&mut self, what: &str) {
-        self.blame(Violation { id: "I19", what: format!("backup restores: {what}") });
+        self.record_violation(Violation { id: "I19", what: format!("backup restores: {what}") });
     }
 
     /// Remembers what went wrong first.
-    pub fn blame(&mut self, violation: Violation) {
+    pub fn record_violation(&mut self, violation: Violation) {
         let first = self.violation.get_or_insert(violation);
         if let Some(film) = &mut self.film {
             film.violation.get_or_insert_with(|| (self.world.now, first.clone()));
@@ -418,7 +418,7 @@ impl Run {
         let by_hand = self.world.hosts.iter().any(|one| why(one) == Some(NeedsOperator::PromotedByHand))
             || self.world.is_beyond_rebuilding();
         let stands_by = |one: &Host| one.node().is_some_and(|node| matches!(node.role(), Role::Candidate(_)));
-        let nobody = || succession::is_deposed(&self.world) && succession::heir(&self.world).is_none();
+        let nobody = || succession::is_deposed(&self.world) && succession::eligible_successor(&self.world).is_none();
         let short = self.world.record.forgetful && (self.world.hosts.iter().any(stands_by) || nobody());
         let flagged = (by_hand || short) && !(0..).zip(&self.world.hosts).any(leads);
         if flagged {
@@ -476,7 +476,7 @@ impl Run {
         self.schedule.at(self.world.now + PROBE_US, Event::Contact(host, false));
         self.step(&Event::Plead(host));
         let silences = &mut self.silences[usize::from(host)];
-        let Some(answered) = self.world.is_in_touch(host) else {
+        let Some(answered) = self.world.can_reach_leader(host) else {
             *silences = 0;
             self.failover_history.record_successor(&self.world, host);
             return self.step(&Event::Contact(host, true));
@@ -519,13 +519,13 @@ impl Run {
         | Event::LookFails(_)
         | Event::Unheard(..) = event
         {
-            self.tell(film::mark(event), format_args!("  ! {event}"));
+            self.tell(recording::marker_site(event), format_args!("  ! {event}"));
         }
         self.follow(trail);
     }
 
     /// An agent outside does something at this moment.
-    pub fn act(&mut self, now: u64, what: impl FnOnce(&mut World, &mut Trail)) {
+    pub fn apply_external(&mut self, now: u64, what: impl FnOnce(&mut World, &mut StepOutput)) {
         self.world.now = self.world.now.max(now);
         let mut trail = std::mem::take(&mut self.trail);
         what(&mut self.world, &mut trail);
@@ -535,7 +535,7 @@ impl Run {
     }
 
     /// What a step has brought about: counted, told, judged, and what has become possible is drawn.
-    fn follow(&mut self, mut trail: Trail) {
+    fn follow(&mut self, mut trail: StepOutput) {
         self.note(&trail);
         self.failover_history.record_health(&self.world);
         for step in &trail.moves {
@@ -555,16 +555,16 @@ impl Run {
         self.trail = trail;
         let violation = first_violation(&self.world);
         if let Some(film) = &mut self.film {
-            film.see(&self.world, &self.schedule, violation.is_some());
+            film.sample(&self.world, &self.schedule, violation.is_some());
         }
         if let Some(violation) = violation {
-            self.blame(violation);
+            self.record_violation(violation);
         }
         if let Err(what) = self.retention.advance(&self.world) {
-            self.blame(Violation { id: "I20", what: format!("retention: {what}") });
+            self.record_violation(Violation { id: "I20", what: format!("retention: {what}") });
         }
         if let Err(violation) = self.policies.advance(&self.world) {
-            self.blame(violation);
+            self.record_violation(violation);
         }
         if let Err(what) = self.archive.advance(&self.world) {
             self.blame_archive(&what);
@@ -572,18 +572,18 @@ impl Run {
     }
 
     /// Remembers what was told: for the counts, for the fingerprint, for the story.
-    fn note(&mut self, trail: &Trail) {
+    fn note(&mut self, trail: &StepOutput) {
         for (host, told) in &trail.told {
-            let word = word(told);
+            let word = event_label(told);
             *self.counts.told.entry(word).or_default() += 1;
             self.mix(u64::from(*host) + word.len() as u64 * 8);
             let probes_fail = self.plan.knobs.failing_permille > 0;
             if let Some(what) = self.failover_history.check(&self.world, *host, told, probes_fail) {
-                self.blame(Violation { id: "I18", what: format!("no needless failover: {what}") });
+                self.record_violation(Violation { id: "I18", what: format!("no needless failover: {what}") });
             }
             if self.quiet && !quiescence::is_quiet(told) {
                 let what = format!("quiescence: {} {told}, though nothing has happened", name(*host));
-                self.blame(Violation { id: "I11", what });
+                self.record_violation(Violation { id: "I11", what });
             }
             self.tell(Some(Site::Host(*host)), format_args!("{} {told}", name(*host)));
         }
@@ -597,7 +597,7 @@ impl Run {
 
     fn tell(&mut self, place: Option<Site>, what: std::fmt::Arguments<'_>) {
         if let Some(film) = &mut self.film {
-            film.tell(self.world.now, place, &what.to_string());
+            film.add_line(self.world.now, place, &what.to_string());
         }
         let now = self.world.now as f64 / 1e6;
         if let Some(story) = &mut self.story {
@@ -651,7 +651,7 @@ fn kind(event: &Event) -> u64 {
 }
 
 /// The kind of a told fact in one word.
-pub fn word(event: &primacy_core::Event) -> &'static str {
+pub fn event_label(event: &primacy_core::Event) -> &'static str {
     use primacy_core::Event as E;
     match event {
         E::ClaimedBootstrap => "claimed bootstrap",

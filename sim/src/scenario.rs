@@ -1,20 +1,20 @@
 //! Plays the stories of `tests/scenarios` in the pure world.
 
 use crate::invariants::progress;
-use crate::plan::{HOSTS, Knobs, Plan, What, name};
+use crate::plan::{HOSTS, Knobs, Plan, FaultKind, name};
 use crate::run::{Outcome, Run, finish};
 use crate::world::World;
 use crate::world::event::HostId;
 use anyhow::{Context, Result, anyhow, bail};
-use primacy_scenarios::{Expect, Scenario, Step, Way};
+use primacy_scenarios::{Expect, Scenario, Step, RejoinMethod};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-
+deprecated_aliases!(scenario);
 /// The seed of all of them: it decides how long a message takes, and which member is the first primary.
 pub const SEED: u64 = 0;
 
 /// A story that was played.
-pub struct Played {
+pub struct ScenarioResult {
     /// How it ended.
     pub outcome: Outcome,
     /// What was told from the first trouble on.
@@ -32,7 +32,7 @@ pub fn directory() -> PathBuf {
 ///
 /// # Errors
 /// A story that can't be read, or a name that none has.
-pub fn named(names: &[String]) -> Result<Vec<Scenario>> {
+pub fn load(names: &[String]) -> Result<Vec<Scenario>> {
     let all = primacy_scenarios::all(&directory()).map_err(|e| anyhow!(e))?;
     let known: Vec<_> = all.iter().map(|scenario| scenario.name.clone()).collect();
     if let Some(unknown) = names.iter().find(|name| !known.contains(name)) {
@@ -45,32 +45,32 @@ pub fn named(names: &[String]) -> Result<Vec<Scenario>> {
 ///
 /// # Errors
 /// Says which there are.
-pub fn known(text: &str) -> Result<String, String> {
-    named(&[text.to_owned()]).map(|_| text.to_owned()).map_err(|error| error.to_string())
+pub fn parse_name(text: &str) -> Result<String, String> {
+    load(&[text.to_owned()]).map(|_| text.to_owned()).map_err(|error| error.to_string())
 }
 
 /// Plays one story.
 ///
 /// # Errors
 /// A step that can't be read, or that names a role which nobody has at its moment.
-pub fn play(scenario: &Scenario) -> Result<Played> {
-    let mut run = opening(scenario, true);
+pub fn play(scenario: &Scenario) -> Result<ScenarioResult> {
+    let mut run = new_run(scenario, true);
     if let Some(first) = scenario.steps.first() {
         run.advance_to(first.at_ms * 1_000);
     }
     let primary = primary(&run.world);
     for step in &scenario.steps {
-        take(&mut run, step)?;
+        apply_step(&mut run, step)?;
     }
     let from = scenario.steps.first().map_or(0, |step| step.at_ms * 1_000);
     let outcome = finish(run);
     let wrong = judge(scenario, primary, &outcome);
     let told = told(&outcome.story, from);
-    Ok(Played { outcome, told, wrong })
+    Ok(ScenarioResult { outcome, told, wrong })
 }
 
 /// A run of the story that is about to begin, without any of its troubles.
-pub fn opening(scenario: &Scenario, with_story: bool) -> Run {
+pub fn new_run(scenario: &Scenario, with_story: bool) -> Run {
     let knobs = Knobs { acks: scenario.acks, failsafe: scenario.failsafe, ..Knobs::quiet(scenario.ttl_ms) };
     let plan = Plan { knobs, troubles: Vec::new(), length_ms: scenario.lasts_ms, bereaved: false };
     Run::new(SEED, &plan, false, with_story)
@@ -80,13 +80,13 @@ pub fn opening(scenario: &Scenario, with_story: bool) -> Run {
 ///
 /// # Errors
 /// A step that can't be read, or that names a role which nobody has.
-pub fn take(run: &mut Run, step: &Step) -> Result<()> {
+pub fn apply_step(run: &mut Run, step: &Step) -> Result<()> {
     let at = step.at_ms * 1_000;
     run.advance_to(at);
     let place = || format!("at {}s, {}", step.at_ms as f64 / 1e3, step.what);
     let text = step.resolved(|role| in_role(&run.world, role)).map_err(|e| anyhow!(e)).with_context(place)?;
-    let what: What = text.parse().map_err(|e: String| anyhow!(e)).with_context(place)?;
-    run.plan_trouble(at, step.for_ms * 1_000, what);
+    let what: FaultKind = text.parse().map_err(|e: String| anyhow!(e)).with_context(place)?;
+    run.schedule_fault(at, step.for_ms * 1_000, what);
     Ok(())
 }
 
@@ -114,9 +114,9 @@ fn judge(scenario: &Scenario, first: Option<HostId>, outcome: &Outcome) -> Vec<S
     let last = progress::healthy(&outcome.world).ok();
     let counted = |word| outcome.counts.told.get(word).copied().unwrap_or(0) > 0;
     let way = match (counted("moved aside"), counted("rewind begun")) {
-        (true, _) => Way::Clone,
-        (false, true) => Way::Rewind,
-        (false, false) => Way::Stream,
+        (true, _) => RejoinMethod::Clone,
+        (false, true) => RejoinMethod::Rewind,
+        (false, false) => RejoinMethod::Stream,
     };
     for expected in &scenario.expects {
         let holds = match expected {
@@ -154,14 +154,14 @@ fn told(story: &str, from: u64) -> String {
 /// # Errors
 /// Stories that can't be read, or that don't go as they should.
 pub fn command(names: &[String], write: bool) -> Result<()> {
-    let scenarios = named(names)?;
+    let scenarios = load(names)?;
     let mut failed = Vec::new();
     for scenario in &scenarios {
         let played = play(scenario).with_context(|| scenario.name.clone())?;
         if write {
             let file = directory().join(format!("{}.txt", scenario.name));
             let text = std::fs::read_to_string(&file)?;
-            std::fs::write(&file, Scenario::with_told(&text, &played.told))?;
+            std::fs::write(&file, Scenario::with_trace(&text, &played.told))?;
         }
         let complaints = complaints(scenario, &played, write);
         let verdict = if complaints.is_empty() { "passed" } else { "FAILED" };
@@ -177,7 +177,7 @@ pub fn command(names: &[String], write: bool) -> Result<()> {
     if failed.is_empty() { Ok(()) } else { bail!("{} fail: {}", failed.len(), failed.join(", ")) }
 }
 
-fn complaints(scenario: &Scenario, played: &Played, written: bool) -> Vec<String> {
+fn complaints(scenario: &Scenario, played: &ScenarioResult, written: bool) -> Vec<String> {
     let mut complaints = played.wrong.clone();
     if !written && played.told != scenario.told {
         let (told, expected) = (played.told.lines(), scenario.told.lines());
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn all_stories_go_as_they_say() {
-        let all = named(&[]).unwrap();
+        let all = load(&[]).unwrap();
         assert!(all.len() >= 9, "only {} stories", all.len());
         for scenario in &all {
             let complaints = complaints(scenario, &play(scenario).unwrap(), false);

@@ -1,45 +1,45 @@
 //! When things happen: draws a moment for everything that becomes possible.
-
+use crate::rng::Rng;
 use crate::plan::Knobs;
 use crate::world::World;
 use crate::world::event::{Event, Fault, HostId};
-use crate::world::host::{Agent, Cargo, Warden};
+use crate::world::host::{Agent, Message, SimGuard};
 use crate::world::postgres::Postgres;
 use primacy_core::OpId;
 use primacy_core::instance::Op;
 use primacy_core::store::{Record, Request};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+deprecated_aliases!(schedule);
 
-/// A small generator of our own: the same numbers on every platform and in every process (splitmix64).
-#[derive(Clone, Debug)]
-pub struct Dice(u64);
 
-impl Dice {
-    /// A generator for this seed.
-    pub fn new(seed: u64) -> Dice {
-        Dice(seed ^ 0x5851_f42d_4c95_7f2d)
-    }
 
-    /// The next number.
-    pub fn roll(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
 
-    /// A number from `low` to `high`, both included.
-    pub fn between(&mut self, low: u64, high: u64) -> u64 {
-        low + self.roll() % (high.saturating_sub(low) + 1)
-    }
 
-    /// True so many times in a thousand.
-    pub fn permille(&mut self, of: u32) -> bool {
-        of > 0 && self.roll() % 1_000 < u64::from(of)
-    }
-}
+
+
+
+
+
+
+
+
+
+
+
+
+
+
+
+
+
+
+
+
+
+
+
+
 
 /// Nobody is called.
 const NEVER: (u64, u64) = (u64::MAX, u64::MAX);
@@ -47,7 +47,7 @@ const NEVER: (u64, u64) = (u64::MAX, u64::MAX);
 /// The future: events with their moments, in true microseconds.
 #[derive(Clone)]
 pub struct Schedule {
-    dice: Dice,
+    dice: Rng,
     knobs: Knobs,
     queue: BinaryHeap<Reverse<(u64, u64, QueuedEvent)>>,
     order: u64,
@@ -88,7 +88,7 @@ impl Schedule {
     /// An empty future.
     pub fn new(seed: u64, knobs: Knobs, hosts: usize) -> Schedule {
         Schedule {
-            dice: Dice::new(seed),
+            dice: Rng::new(seed),
             knobs,
             queue: BinaryHeap::new(),
             order: 0,
@@ -101,7 +101,7 @@ impl Schedule {
     }
 
     /// When the last news so far arrives anywhere.
-    pub fn last_news(&self) -> u64 {
+    pub fn last_watch_delivery(&self) -> u64 {
         self.news.iter().copied().max().unwrap_or(0)
     }
 
@@ -146,7 +146,7 @@ impl Schedule {
             Event::Perform(host, op) => self.draw_order(world, host, op),
             Event::GuardFires(host) => {
                 let one = &world.hosts[usize::from(host)];
-                if let Warden::Armed { until, .. } = one.guard {
+                if let SimGuard::Armed { until, .. } = one.guard {
                     let budget = world.setup.configs[usize::from(host)].stop_budget.0;
                     let late = self.dice.between(0, budget * 9 / 10);
                     self.at((one.clock.when(until) + late).max(now), Event::GuardFires(host));
@@ -213,7 +213,7 @@ impl Schedule {
     }
 
     /// The latest an agent ever is with something it wanted to do.
-    pub fn latest(&self) -> u64 {
+    pub fn max_lateness(&self) -> u64 {
         100 + self.knobs.late_ms * 1_000
     }
 
@@ -232,10 +232,10 @@ impl Schedule {
         let Some(flight) = world.flights.iter().rev().find(|flight| flight.id == id) else { return };
         let (host, now) = (usize::from(flight.host), world.now);
         match flight.cargo {
-            Cargo::Ask(..) | Cargo::Answer(..) => {
+            Message::Ask(..) | Message::Answer(..) => {
                 self.fall_silent(host, now, &flight.cargo);
-                let way = usize::from(matches!(flight.cargo, Cargo::Answer(..)));
-                let silent = self.silent(flight.host, now)[way];
+                let way = usize::from(matches!(flight.cargo, Message::Answer(..)));
+                let silent = self.store_blackout(flight.host, now)[way];
                 if !self.calm && (silent || self.dice.permille(self.knobs.loss_permille)) {
                     // Half of the lost ones come after all, when nobody waits for them any more.
                     let lost = self.dice.permille(500);
@@ -245,25 +245,25 @@ impl Schedule {
                 let at = now + self.delay();
                 self.at(at, Event::Deliver(id));
             }
-            Cargo::News(_) | Cargo::Pause(_) => {
+            Message::News(_) | Message::Pause(_) => {
                 // They travel in a stream, which makes up for what was lost.
                 let heard = if self.calm { 0 } else { self.silent[host][1].1 };
                 let at = (now + self.delay()).max(self.news[host]).max(heard);
                 self.news[host] = at;
                 self.at(at, Event::Deliver(id));
             }
-            Cargo::Plea { .. } | Cargo::Promise(_) => {
+            Message::Plea { .. } | Message::Promise(_) => {
                 let lost = !self.calm && self.dice.permille(self.knobs.loss_permille);
                 let late = if lost { self.dice.between(1_000, 8_000_000) } else { self.delay() };
                 self.at(now + late, Event::Deliver(id));
             }
-            Cargo::Arm(..) | Cargo::Guard(_) => {
-                let last = &mut self.guards[host][usize::from(matches!(flight.cargo, Cargo::Guard(_)))];
+            Message::Arm(..) | Message::Guard(_) => {
+                let last = &mut self.guards[host][usize::from(matches!(flight.cargo, Message::Guard(_)))];
                 *last = (now + self.dice.between(50, 1_000)).max(*last);
                 let at = *last;
                 self.at(at, Event::Deliver(id));
             }
-            Cargo::Done(..) => {
+            Message::Done(..) => {
                 let at = now + self.dice.between(50, 1_000);
                 self.at(at, Event::Deliver(id));
             }
@@ -271,14 +271,14 @@ impl Schedule {
     }
 
     /// Whether nothing passes from this host to the store at this moment, and back.
-    pub fn silent(&self, host: HostId, now: u64) -> [bool; 2] {
+    pub fn store_blackout(&self, host: HostId, now: u64) -> [bool; 2] {
         self.silent[usize::from(host)].map(|(from, until)| !self.calm && (from..until).contains(&now))
     }
 
     /// A silence may begin with any message, so that what a node has just sent or heard may be the last for a while;
     /// the message itself may still pass. It begins more easily where that is worth most: with a message that asks for
     /// a lease, or just after another silence.
-    fn fall_silent(&mut self, host: usize, now: u64, cargo: &Cargo) {
+    fn fall_silent(&mut self, host: usize, now: u64, cargo: &Message) {
         let ttl = self.knobs.ttl_ms * 1_000;
         let over = self.silent[host].iter().map(|(_, until)| *until).max().unwrap_or(0);
         let eager = now < over + ttl / 10 || asks_for_a_lease(cargo);
@@ -330,13 +330,13 @@ impl Schedule {
     }
 
     /// The generator, for what else has to be drawn.
-    pub fn dice(&mut self) -> &mut Dice {
+    pub fn rng(&mut self) -> &mut Rng {
         &mut self.dice
     }
 }
 
-fn asks_for_a_lease(cargo: &Cargo) -> bool {
-    let Cargo::Ask(_, Request::Transact(txn)) = cargo else { return false };
+fn asks_for_a_lease(cargo: &Message) -> bool {
+    let Message::Ask(_, Request::Transact(txn)) = cargo else { return false };
     txn.put.iter().any(|record| matches!(record, Record::Reign(_)))
 }
 
@@ -366,7 +366,7 @@ fn duration(op: &Op) -> (u64, u64) {
 mod tests {
     use super::*;
     use crate::plan;
-    use crate::world::Trail;
+    use crate::world::StepOutput;
     use crate::world::enumerate::Bounds;
     use crate::world::{Setup, World};
     use primacy_core::{Config, Span};
@@ -382,7 +382,7 @@ mod tests {
         let mut world = World::new(Arc::new(setup));
         for id in 0..2 {
             world.now += 1_000;
-            world.send(0, Cargo::Ask(OpId(1 + id), Request::Read), &mut Trail::default());
+            world.send(0, Message::Ask(OpId(1 + id), Request::Read), &mut StepOutput::default());
             schedule.draw(&world, Event::Deliver(id));
         }
         let mut events = std::iter::from_fn(|| schedule.pop());

@@ -1,16 +1,16 @@
 //! The state machine as it was really seen: which role led to which, and which kinds of input were taken in each.
 
 use crate::run::{self, Counts};
-use crate::world::Move;
+use crate::world::Transition;
 use crate::{plan, report};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-
+deprecated_aliases!(states);
 /// How many seeds are looked at; the same ones each time.
 const SEEDS: u64 = 600;
 
 /// What these seeds have really done.
-pub fn seen() -> BTreeSet<Move> {
+pub fn observed_transitions() -> BTreeSet<Transition> {
     let mut counts = Counts::default();
     for seed in 0..SEEDS {
         report::add(&mut counts, &run::run(seed, &plan::from_seed(seed, 300_000), false).counts);
@@ -27,7 +27,7 @@ pub fn document() -> String {
     );
     let mut edges: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     let mut taken: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-    for (before, input, after) in &seen() {
+    for (before, input, after) in &observed_transitions() {
         if before != after {
             edges.entry((*before, *after)).or_default().insert(*input);
         }

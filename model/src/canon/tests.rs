@@ -5,7 +5,7 @@ use primacy_core::store::{Key, View};
 use primacy_core::touch::StateVisitor;
 use primacy_core::{DataDirId, Epoch, Incarnation, Nonce, OpId, Revision, Span, Time};
 use primacy_sim::world::event::{Event, HostId};
-use primacy_sim::world::{Trail, World};
+use primacy_sim::world::{StepOutput, World};
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -118,8 +118,8 @@ fn canonical(world: &World) -> World {
 /// What a step leads to, as it is.
 fn after(world: &World, event: &Event) -> Option<World> {
     let mut after = world.clone();
-    let happened = after.apply(event, &mut Trail::default());
-    after.spend(event);
+    let happened = after.apply(event, &mut StepOutput::default());
+    after.count_event(event);
     happened.then_some(after)
 }
 

@@ -5,7 +5,7 @@
 mod member;
 mod repository;
 
-use crate::schedule::Dice;
+use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::{HostId, Site};
 use member::Member;
@@ -21,7 +21,7 @@ const INTERVAL_US: u64 = 1_000_000;
 pub struct Archive {
     repository: Repository,
     members: Vec<Member>,
-    dice: Dice,
+    dice: Rng,
     /// How many of 1,000 intervals pass without a completed command.
     slowness: u32,
     /// `archive_command` fails on all hosts until this time.
@@ -32,7 +32,7 @@ pub struct Archive {
 impl Archive {
     /// An empty archive whose faults are drawn from `seed`.
     pub fn new(seed: u64, hosts: usize) -> Archive {
-        let mut dice = Dice::new(!seed);
+        let mut dice = Rng::new(!seed);
         let slowness = if dice.permille(500) { 700 } else { 0 };
         let members = vec![Member::default(); hosts];
         Archive { repository: Repository::default(), members, dice, slowness, fails_until: 0, next_round: 0 }

@@ -87,7 +87,7 @@ impl Life {
                     Ok(Poll::Ready(exit)) => Poll::Ready(Some(exit)),
                     Err(panic) => {
                         let what = message(panic.as_ref());
-                        self.stage.look(|run| run.blame(Violation { id: "assertion", what }));
+                        self.stage.look(|run| run.record_violation(Violation { id: "assertion", what }));
                         Poll::Ready(None)
                     }
                 },
@@ -96,7 +96,7 @@ impl Life {
             }
         });
         if exit.await.is_some() {
-            self.stage.carry_out(self.host, Effect::Exit);
+            self.stage.execute_effects(self.host, Effect::Exit);
         }
     }
 

@@ -104,12 +104,12 @@ impl Life {
 
     /// Whether it is so late that being a little late with timers can't be the reason.
     fn is_past(&self, time: Time) -> bool {
-        let late = self.stage.look(|run| run.schedule.latest());
+        let late = self.stage.look(|run| run.schedule.max_lateness());
         self.stage.local(self.host) > time + Span(late + late / 10) + COARSENESS
     }
 
     fn broken(&self, what: String) {
         let what = format!("promise of the driver on {}: {what}", crate::plan::name(self.host));
-        self.stage.look(|run| run.blame(Violation { id: "driver", what }));
+        self.stage.look(|run| run.record_violation(Violation { id: "driver", what }));
     }
 }

@@ -5,7 +5,7 @@ use crate::plan::HOSTS;
 use crate::run::{Outcome, Run};
 use crate::world::event::HostId;
 use crate::world::host::Agent;
-use crate::world::{Trail, World};
+use crate::world::{StepOutput, World};
 use madsim::time::{Sleep, TimeHandle};
 use primacy_core::{Effect, Node, OpId, Time};
 use std::cell::{Cell, RefCell};
@@ -100,9 +100,9 @@ impl Stage {
     }
 
     /// An agent does something to the world.
-    pub fn act(&self, what: impl FnOnce(&mut World, &mut Trail)) {
+    pub fn act(&self, what: impl FnOnce(&mut World, &mut StepOutput)) {
         let mut run = self.run.borrow_mut();
-        run.act(self.now(), what);
+        run.apply_external(self.now(), what);
         for (life, one) in self.lives.borrow().iter().zip(&run.world.hosts) {
             if let Some(life) = life
                 && !one.listens()
@@ -118,8 +118,8 @@ impl Stage {
     }
 
     /// An agent asks for something.
-    pub fn carry_out(&self, host: HostId, effect: Effect) {
-        self.act(|world, trail| world.carry_out(host, vec![effect], trail));
+    pub fn execute_effects(&self, host: HostId, effect: Effect) {
+        self.act(|world, trail| world.execute_effects(host, vec![effect], trail));
     }
 
     /// A number for a request or an order.
@@ -148,7 +148,7 @@ impl Stage {
 
     /// Ends after a time drawn between the two.
     pub fn sleep_between(&self, low_us: u64, high_us: u64) -> impl Future<Output = ()> + use<> {
-        let takes = self.run.borrow_mut().schedule.dice().between(low_us, high_us);
+        let takes = self.run.borrow_mut().schedule.rng().between(low_us, high_us);
         self.alarm(self.now() + takes)
     }
 

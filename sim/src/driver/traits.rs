@@ -41,7 +41,7 @@ impl Store for Life {
             self.inbox.borrow_mut().answers.remove(&id);
             self.promises.borrow_mut().end(id);
         });
-        self.stage.carry_out(self.host, Effect::Store { id, until, request });
+        self.stage.execute_effects(self.host, Effect::Store { id, until, request });
         let response = self.when(|inbox| inbox.answers.get_mut(&id)?.take()).await;
         self.demand_in_time(until);
         response
@@ -59,10 +59,10 @@ impl Postgres for Life {
         self.promises.borrow_mut().order();
         self.promises.borrow_mut().wait(id, order.until + OPERATION_GRACE);
         let _cancel = AtEnd(|| self.cancel(id));
-        self.stage.carry_out(self.host, Effect::Postgres(id, order));
+        self.stage.execute_effects(self.host, Effect::Postgres(id, order));
         let (_, performed) = self.when(|inbox| inbox.done.take_if(|(done, _)| *done == id)).await;
         self.may_hang().await;
-        OperationResult { found: self.stage.look(|run| run.world.found(self.host)), ..performed }
+        OperationResult { found: self.stage.look(|run| run.world.observe(self.host)), ..performed }
     }
 
     /// Looks take a moment, and what they say may be old by then; only the newest counts.
@@ -90,7 +90,7 @@ impl Postgres for Life {
             self.promises.borrow_mut().end(id);
         });
         self.may_hang().await;
-        self.stage.carry_out(self.host, Effect::Arm { epoch, until });
+        self.stage.execute_effects(self.host, Effect::Arm { epoch, until });
         self.when(|inbox| inbox.acknowledged.take()).await
     }
 
@@ -101,11 +101,11 @@ impl Postgres for Life {
 
 impl ExternalIo for Life {
     fn tell(&self, _: Time, event: &Event) {
-        self.stage.carry_out(self.host, Effect::Tell(event.clone()));
+        self.stage.execute_effects(self.host, Effect::Tell(event.clone()));
     }
 
     fn reply(&self, request: RequestId, reply: Reply) {
-        self.stage.carry_out(self.host, Effect::Reply(request, reply));
+        self.stage.execute_effects(self.host, Effect::Reply(request, reply));
     }
 
     fn next_command(&self) -> impl Future<Output = (RequestId, Command)> {

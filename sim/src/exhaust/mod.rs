@@ -3,11 +3,11 @@
 
 mod progress;
 
-use crate::plan::{self, What};
+use crate::plan::{self, FaultKind};
 use crate::report;
 use crate::run::{self, Outcome, Run};
 use crate::scenario;
-use crate::schedule::Dice;
+use crate::rng::Rng;
 use anyhow::{Context, Result, anyhow, bail};
 use primacy_scenarios::{Scenario, Step};
 use progress::{Done, Progress};
@@ -15,12 +15,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Instant;
-
+deprecated_aliases!(exhaust);
 /// What is asked for on the command line.
 #[derive(clap::Args)]
-pub struct Choice {
+pub struct Options {
     /// The stories' names; all without.
-    #[arg(value_parser = crate::scenario::known)]
+    #[arg(value_parser = crate::scenario::parse_name)]
     scenarios: Vec<String>,
     /// So many pairs of troubles, drawn at random, besides the single ones.
     #[arg(long, default_value_t = 0)]
@@ -51,7 +51,7 @@ const SHOWN: usize = 5;
 struct Added {
     /// Before which of the story's steps it begins.
     step: u64,
-    what: What,
+    what: FaultKind,
     for_ms: u64,
 }
 
@@ -64,12 +64,12 @@ struct Play<'a> {
 
 impl Play<'_> {
     fn of(scenario: &Scenario, with_story: bool) -> Play<'_> {
-        Play { run: scenario::opening(scenario, with_story), ahead: &scenario.steps }
+        Play { run: scenario::new_run(scenario, with_story), ahead: &scenario.steps }
     }
 
     /// When the next step is due, while the story goes on.
     fn due(&self) -> Option<u64> {
-        let own = self.run.due().filter(|_| self.run.goes_wrong())?;
+        let own = self.run.due().filter(|_| self.run.in_fault_phase())?;
         Some(self.ahead.first().map_or(own, |step| own.min(step.at_ms * 1_000)))
     }
 
@@ -79,7 +79,7 @@ impl Play<'_> {
             Some((step, rest)) if due.is_none_or(|due| due >= step.at_ms * 1_000) => {
                 self.ahead = rest;
                 // With other troubles nobody may be in a role at its moment: then it doesn't happen.
-                drop(scenario::take(&mut self.run, step));
+                drop(scenario::apply_step(&mut self.run, step));
             }
             _ => self.run.next(),
         }
@@ -87,7 +87,7 @@ impl Play<'_> {
 
     fn add(&mut self, added: &Added) {
         let now = self.run.world.now;
-        self.run.plan_trouble(now, added.for_ms * 1_000, added.what);
+        self.run.schedule_fault(now, added.for_ms * 1_000, added.what);
     }
 
     /// Goes on to the end, with more troubles on the way.
@@ -118,7 +118,7 @@ struct Work<'a> {
     /// The step after the last one.
     end: u64,
     /// All troubles that can be added.
-    letters: Vec<(What, u64)>,
+    letters: Vec<(FaultKind, u64)>,
     /// Single ones are added before every so many steps, the first time after so many.
     every: (u64, u64),
     /// Pairs, by the step of the first of them.
@@ -128,7 +128,7 @@ struct Work<'a> {
 }
 
 impl Work<'_> {
-    fn new<'a>(scenario: &'a Scenario, choice: &Choice) -> Work<'a> {
+    fn new<'a>(scenario: &'a Scenario, choice: &Options) -> Work<'a> {
         let mut play = Play::of(scenario, false);
         let first_trouble = scenario.steps.first().map_or(0, |step| step.at_ms * 1_000);
         let (mut first, mut end) = (0, 0);
@@ -140,9 +140,9 @@ impl Work<'_> {
         }
         let plain = play.finish(end, &[]).fingerprint;
         let mut letters = Vec::new();
-        for what in plan::alphabet() {
+        for what in plan::all_faults() {
             let lengths = LENGTHS.map(|(times, of)| scenario.ttl_ms * times / of);
-            let lengths = if what.ends().is_empty() { &[0][..] } else { &lengths[..] };
+            let lengths = if what.end_faults().is_empty() { &[0][..] } else { &lengths[..] };
             letters.extend(lengths.iter().map(|for_ms| (what, *for_ms)));
         }
         let every = (choice.every, choice.seed % choice.every);
@@ -152,7 +152,7 @@ impl Work<'_> {
     }
 
     fn draw_pairs(&mut self, pairs: u64, seed: u64) {
-        let mut dice = Dice::new(seed);
+        let mut dice = Rng::new(seed);
         for _ in 0..pairs {
             let mut steps = [0, 0].map(|_| dice.between(self.first, self.end - 1));
             steps.sort_unstable();
@@ -213,8 +213,8 @@ const LEAD_US: u64 = 500_000;
 ///
 /// # Errors
 /// A story that doesn't exist, or a trouble that breaks an invariant.
-pub fn command(choice: &Choice) -> Result<()> {
-    let scenarios = scenario::named(&choice.scenarios)?;
+pub fn command(choice: &Options) -> Result<()> {
+    let scenarios = scenario::load(&choice.scenarios)?;
     if !choice.only.is_empty() {
         let [scenario] = &scenarios[..] else { bail!("--only belongs to one scenario: name it") };
         return replay(scenario, &choice.only);
@@ -223,7 +223,7 @@ pub fn command(choice: &Choice) -> Result<()> {
     failed.into_iter().next().map_or(Ok(()), Err)
 }
 
-fn exhaust(scenario: &Scenario, choice: &Choice) -> Result<()> {
+fn exhaust(scenario: &Scenario, choice: &Options) -> Result<()> {
     let begun = Instant::now();
     let work = Work::new(scenario, choice);
     let of = if choice.every == 1 { String::new() } else { format!(" of {}", choice.every) };

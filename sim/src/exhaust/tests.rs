@@ -5,8 +5,8 @@ fn story() -> Scenario {
     primacy_scenarios::parse("x", text).unwrap()
 }
 
-fn asked(pairs: u64, every: u64, seed: u64) -> Choice {
-    Choice { scenarios: Vec::new(), pairs, every, seed, anew: false, only: Vec::new() }
+fn asked(pairs: u64, every: u64, seed: u64) -> Options {
+    Options { scenarios: Vec::new(), pairs, every, seed, anew: false, only: Vec::new() }
 }
 
 #[test]

@@ -4,48 +4,48 @@
 //! | id | name | says |
 //! |---|---|---|
 //! | I1 | [`single_writer`] | at most one instance can acknowledge commits |
-//! | I2 | [`lease_guard`] | an instance that can acknowledge has the store's reign behind it |
-//! | I3 | [`epoch_fence`] | an epoch has one owner, for ever |
-//! | I4 | [`kept_promise`] | what other members had to acknowledge is on every later primary |
-//! | I5 | [`quorum_met`] | who acknowledges commits meets who elects |
+//! | I2 | [`writer_lease`] | an instance that can acknowledge has the store's reign behind it |
+//! | I3 | [`epoch_owner`] | an epoch has one owner, for ever |
+//! | I4 | [`sync_durability`] | what other members had to acknowledge is on every later primary |
+//! | I5 | [`quorum_intersection`] | who acknowledges commits meets who elects |
 //! | I6 | [`loss_bound`] | what is lost is said, and a reign that is handed over in order loses nothing |
 //! | I7 | [`timeline_unique`] | no timeline number is written twice |
-//! | I8 | [`no_destroy`] | no commit of the elected history is discarded without another copy of it |
-//! | I9 | [`ancestor_join`] | WAL is taken only from a source that contains what one has |
+//! | I8 | [`data_preservation`] | no commit of the elected history is discarded without another copy of it |
+//! | I9 | [`wal_ancestry`] | WAL is taken only from a source that contains what one has |
 //! | I10 | [`progress`] | when all is well again, there is one writable primary, and everybody follows it |
 //! | I10 | [`hung_primary`] | whoever does nothing any more doesn't keep the lease |
 //! | I10 | [`succession`] | if whoever led last is gone for good, another member leads |
 //! | I11 | [`quiescence`] | then nothing changes any more |
-//! | I12 | [`truthful_endpoint`] | at most one node calls itself the primary, and only while it is |
-//! | I14 | [`whole_copy`] | nothing half-made is ever started, and no copy passes for another |
-//! | I16 | [`accusation`] | nobody waits for a person for a promotion that was in order |
+//! | I12 | [`health_endpoint`] | at most one node calls itself the primary, and only while it is |
+//! | I14 | [`data_dir_integrity`] | nothing half-made is ever started, and no copy passes for another |
+//! | I16 | [`manual_promotion`] | nobody waits for a person for a promotion that was in order |
 //! | I17 | [`unfenced`] | what nothing ends has a reign that never lapses |
 //! | I18 | `needless_failover` | a primary is given up only if it is not working and has a live successor |
 //! | I19 | `archive` | a default restore of the first backup reaches every archived commit of the elected history |
 //! | I20 | `retention` | only WAL and data that can be spared are discarded |
 
-pub mod accusation;
-pub mod ancestor_join;
-pub mod epoch_fence;
+pub mod manual_promotion;
+pub mod wal_ancestry;
+pub mod epoch_owner;
 pub mod hung_primary;
-pub mod kept_promise;
-pub mod lease_guard;
+pub mod sync_durability;
+pub mod writer_lease;
 pub mod loss_bound;
 pub(crate) mod needless_failover;
-pub mod no_destroy;
+pub mod data_preservation;
 pub mod progress;
 pub mod quiescence;
-pub mod quorum_met;
+pub mod quorum_intersection;
 pub mod single_writer;
 pub mod succession;
 pub mod timeline_unique;
-pub mod truthful_endpoint;
+pub mod health_endpoint;
 pub mod unfenced;
-pub mod whole_copy;
+pub mod data_dir_integrity;
 
 use crate::world::World;
 use std::fmt;
-
+deprecated_aliases!(invariants);
 /// A safety invariant.
 #[derive(Clone, Copy)]
 pub struct Invariant {
@@ -60,18 +60,18 @@ pub struct Invariant {
 /// All that can be judged on a single state.
 pub const SAFETY: [Invariant; 14] = [
     Invariant { id: "I1", name: "single writer", check: single_writer::check },
-    Invariant { id: "I2", name: "lease guard", check: lease_guard::check },
-    Invariant { id: "I3", name: "epoch fence", check: epoch_fence::check },
-    Invariant { id: "I4", name: "kept promise", check: kept_promise::check },
-    Invariant { id: "I5", name: "quorum met", check: quorum_met::check },
+    Invariant { id: "I2", name: "lease guard", check: writer_lease::check },
+    Invariant { id: "I3", name: "epoch fence", check: epoch_owner::check },
+    Invariant { id: "I4", name: "kept promise", check: sync_durability::check },
+    Invariant { id: "I5", name: "quorum met", check: quorum_intersection::check },
     Invariant { id: "I6", name: "loss bound", check: loss_bound::check },
     Invariant { id: "I7", name: "timeline unique", check: timeline_unique::check },
-    Invariant { id: "I8", name: "no destroy", check: no_destroy::check },
-    Invariant { id: "I9", name: "ancestor join", check: ancestor_join::check },
+    Invariant { id: "I8", name: "no destroy", check: data_preservation::check },
+    Invariant { id: "I9", name: "ancestor join", check: wal_ancestry::check },
     Invariant { id: "I10", name: "hung primary", check: hung_primary::check },
-    Invariant { id: "I12", name: "truthful endpoint", check: truthful_endpoint::check },
-    Invariant { id: "I14", name: "whole copy", check: whole_copy::check },
-    Invariant { id: "I16", name: "accusation", check: accusation::check },
+    Invariant { id: "I12", name: "truthful endpoint", check: health_endpoint::check },
+    Invariant { id: "I14", name: "whole copy", check: data_dir_integrity::check },
+    Invariant { id: "I16", name: "accusation", check: manual_promotion::check },
     Invariant { id: "I17", name: "unfenced", check: unfenced::check },
 ];
 
@@ -121,7 +121,7 @@ pub(crate) mod by_hand {
     pub fn led() -> World {
         let mut world = empty();
         writable(&mut world, 0, 1);
-        reign(&mut world, 1, "a");
+        lease_record(&mut world, 1, "a");
         world
     }
 
@@ -150,7 +150,7 @@ pub(crate) mod by_hand {
     }
 
     /// Lets the store name a reign.
-    pub fn reign(world: &mut World, epoch: u32, holder: &str) {
+    pub fn lease_record(world: &mut World, epoch: u32, holder: &str) {
         let epoch = Epoch(epoch);
         let reign = LeaseRecord {
             machine: MachineId(0),

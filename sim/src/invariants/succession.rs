@@ -5,14 +5,14 @@ use crate::world::event::HostId;
 use crate::world::host::Host;
 use crate::world::postgres::Data;
 use primacy_core::{Lsn, Name, lineage};
-
+deprecated_aliases!(succession);
 /// Whoever led last, by the rule in force.
 pub fn last_leader(world: &World) -> Option<HostId> {
     world.setup.host(&world.store.view.rule.as_ref()?.leader)
 }
 
 /// A writable primary, whoever else is there.
-pub fn leads(world: &World) -> bool {
+pub fn has_primary(world: &World) -> bool {
     (0u8..).zip(&world.hosts).any(|(host, one)| {
         let node = one.running();
         node.is_some_and(|node| node.is_primary(world.local(host))) && one.postgres.can_acknowledge()
@@ -22,7 +22,7 @@ pub fn leads(world: &World) -> bool {
 /// Another member than the last leader that may lead: the rule lists the copy it has, that copy belongs to the elected
 /// history, and lacks no more of what was published than may be lost. None where somebody exchanged the store or promoted
 /// by hand: that may take a person.
-pub fn heir(world: &World) -> Option<HostId> {
+pub fn eligible_successor(world: &World) -> Option<HostId> {
     let last = last_leader(world)?;
     let exchanged = world.record.forgotten.is_some() || !world.record.unwarned.is_empty();
     let others = (0u8..).zip(&world.hosts).filter(|(host, _)| *host != last);
@@ -87,7 +87,7 @@ fn elected_end(world: &World, data: &Data) -> Option<Lsn> {
 #[cfg(test)]
 mod tests {
     use super::super::by_hand::led;
-    use super::{heir, is_deposed, last_leader};
+    use super::{eligible_successor, is_deposed, last_leader};
     use primacy_core::quorum::Quorum;
     use primacy_core::store::{Heartbeat, QuorumRecord, Record};
     use primacy_core::{Epoch, Lsn, Nonce, Revision};
@@ -115,6 +115,6 @@ mod tests {
 
     #[test]
     fn nobody_is_an_heir_whom_no_rule_lists() {
-        assert_eq!((last_leader(&led()), heir(&led())), (None, None));
+        assert_eq!((last_leader(&led()), eligible_successor(&led())), (None, None));
     }
 }

@@ -1,7 +1,7 @@
 //! A stretch of a run as SVG: time from left to right, a lane for each host and one for the store.
 
 use super::escape;
-use super::film::{Film, Lane, Span, Track};
+use super::recording::{Recording, Lane, Span, Track};
 use crate::plan::name;
 use crate::world::event::Site;
 use std::fmt::Write as _;
@@ -20,7 +20,7 @@ const LETTER: f64 = 6.1;
 
 /// A figure that is being drawn.
 struct Figure<'a> {
-    film: &'a Film,
+    film: &'a Recording,
     from: u64,
     to: u64,
     svg: String,
@@ -30,7 +30,7 @@ struct Figure<'a> {
 
 /// Draws what happened between these moments. Lines of the story within it can be linked to as `#at-N` if it is the
 /// main figure.
-pub fn detail(film: &Film, from: u64, to: u64, main: bool) -> String {
+pub fn detail(film: &Recording, from: u64, to: u64, main: bool) -> String {
     let mut figure = Figure { film, from, to, svg: String::new(), words: String::new() };
     let store = TOP + film.hosts.len() as f64 * (LANE + GAP);
     let bottom = store + STORE;
@@ -51,7 +51,7 @@ pub fn detail(film: &Film, from: u64, to: u64, main: bool) -> String {
 }
 
 /// Draws only who was writable, and which part of it is drawn large.
-pub fn overview(film: &Film, large: (u64, u64)) -> String {
+pub fn overview(film: &Recording, large: (u64, u64)) -> String {
     let mut figure = Figure { film, from: 0, to: film.end, svg: String::new(), words: String::new() };
     let bottom = 8.0 + 12.0 * film.hosts.len() as f64;
     figure.axis(bottom);
@@ -60,7 +60,7 @@ pub fn overview(film: &Film, large: (u64, u64)) -> String {
         figure.caption(&name(host).to_string(), y + 8.0);
         figure.bars(&lane.troubles, y, 9.0);
         figure.bars(&lane.postgres, y + 2.0, 5.0);
-        figure.bars(&lane.overdue(film.end), y + 2.0, 5.0);
+        figure.bars(&lane.writable_without_lease(film.end), y + 2.0, 5.0);
     }
     let (x, end) = (figure.x(large.0), figure.x(large.1));
     figure.add(format_args!(
@@ -113,7 +113,7 @@ impl Figure<'_> {
 
     fn host(&mut self, host: u8, lane: &Lane, y: f64) {
         self.lane(&name(host).to_string(), y, LANE);
-        let overdue = lane.overdue(self.film.end);
+        let overdue = lane.writable_without_lease(self.film.end);
         self.bars(&lane.troubles, y, LANE);
         self.words(Site::Host(host), &[&lane.troubles, &overdue], y);
         for (caption, at) in [("role", 43.0), ("PostgreSQL", 64.0), ("authority", 84.0), ("guard", 95.0)] {

@@ -1,16 +1,16 @@
 //! A run as a picture: one HTML file that needs nothing else.
 
 mod figure;
-pub mod film;
+pub mod recording;
 
 use crate::engine::Engine;
 use crate::plan::Plan;
 use anyhow::{Context, Result};
-use film::{Film, Told};
+use recording::{Recording, TraceLine};
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
-
+deprecated_aliases!(picture);
 /// At most so much is drawn before something goes wrong.
 const BEFORE_US: u64 = 20_000_000;
 /// So much is drawn before the trouble that it began with.
@@ -28,14 +28,14 @@ pub fn directory() -> PathBuf {
 /// # Errors
 /// A file that can't be written.
 pub fn write(path: &Path, engine: Engine, seed: u64, plan: &Plan, replay: &str) -> Result<()> {
-    let text = page(&engine.film(seed, plan), seed, plan, replay);
+    let text = page(&engine.record(seed, plan), seed, plan, replay);
     let place = || format!("write {}", path.display());
     path.parent().map_or(Ok(()), fs::create_dir_all).with_context(place)?;
     fs::write(path, text).with_context(place)
 }
 
 /// The whole page.
-fn page(film: &Film, seed: u64, plan: &Plan, replay: &str) -> String {
+fn page(film: &Recording, seed: u64, plan: &Plan, replay: &str) -> String {
     let mut body = head(film, seed, plan, replay);
     let rows = (0..film.end).step_by(ROW_US as usize);
     let rows: String = rows.map(|from| figure::detail(film, from, from + ROW_US, false)).collect();
@@ -61,7 +61,7 @@ fn page(film: &Film, seed: u64, plan: &Plan, replay: &str) -> String {
 }
 
 /// What was broken, in which plan, and how to see it again.
-fn head(film: &Film, seed: u64, plan: &Plan, replay: &str) -> String {
+fn head(film: &Recording, seed: u64, plan: &Plan, replay: &str) -> String {
     let (what, when) = match &film.violation {
         Some((at, violation)) => (escape(&violation.to_string()), format!(", at {:.3} s", *at as f64 / 1e6)),
         None => ("nothing is wrong".to_owned(), String::new()),
@@ -78,7 +78,7 @@ fn head(film: &Film, seed: u64, plan: &Plan, replay: &str) -> String {
 }
 
 /// From a little before the trouble it began with to the end, if something went wrong.
-fn seconds_that_matter(film: &Film, plan: &Plan) -> Option<(u64, u64)> {
+fn seconds_that_matter(film: &Recording, plan: &Plan) -> Option<(u64, u64)> {
     let (at, _) = film.violation.as_ref()?;
     let earliest = at.saturating_sub(BEFORE_US);
     let begun = plan.troubles.iter().map(|trouble| trouble.at_ms * 1_000);
@@ -88,9 +88,9 @@ fn seconds_that_matter(film: &Film, plan: &Plan) -> Option<(u64, u64)> {
 }
 
 /// Lines of the story, the first with this number; linked to the figure if they are in it.
-fn story(told: &[Told], first: usize, linked: bool) -> String {
+fn story(told: &[TraceLine], first: usize, linked: bool) -> String {
     let mut text = String::from("<table>\n");
-    for (nth, Told { at, place, trouble, what }) in (first..).zip(told) {
+    for (nth, TraceLine { at, place, trouble, what }) in (first..).zip(told) {
         let (kind, what) = (if *trouble { "trouble" } else { "fact" }, escape(what));
         let who = place.filter(|_| !trouble).map_or(String::new(), |host| host.to_string());
         let time = format!("{:.3}", *at as f64 / 1e6);

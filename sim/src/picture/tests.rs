@@ -1,5 +1,5 @@
 use super::*;
-use crate::plan::{Knobs, Trouble, What};
+use crate::plan::{Knobs, PlannedFault, FaultKind};
 
 /// Clocks at half speed, which nobody was told of: the lease of a primary that is cut off outlives its time.
 fn two_writers() -> Plan {
@@ -8,7 +8,7 @@ fn two_writers() -> Plan {
     let what = "host cut off a".parse().unwrap();
     Plan {
         knobs,
-        troubles: vec![Trouble { at_ms: 9_000, for_ms: 20_000, what }],
+        troubles: vec![PlannedFault { at_ms: 9_000, for_ms: 20_000, what }],
         length_ms: 30_000,
         bereaved: false,
     }
@@ -31,7 +31,7 @@ fn bars(svg: &str, kind: &str) -> Vec<(f64, f64, String)> {
 #[test]
 fn two_writers_are_seen_side_by_side() {
     let plan = two_writers();
-    let film = Engine::World.film(0, &plan);
+    let film = Engine::World.record(0, &plan);
     let (at, violation) = film.violation.clone().expect("two writers");
     let (from, to) = seconds_that_matter(&film, &plan).unwrap();
     assert!(from < 9_000_000 && at < to, "{from} {at} {to}");
@@ -60,14 +60,14 @@ fn two_writers_are_seen_side_by_side() {
 #[test]
 fn whoever_writes_has_authority_unless_something_is_broken() {
     // A store that goes back takes the authority from a primary that runs.
-    let goes_back = |trouble: &Trouble| matches!(trouble.what, What::StoreWiped | What::StoreRestored);
+    let goes_back = |trouble: &PlannedFault| matches!(trouble.what, FaultKind::StoreWiped | FaultKind::StoreRestored);
     for seed in 0..40 {
         let mut plan = crate::plan::from_seed(seed, 300_000);
         plan.troubles.retain(|trouble| !goes_back(trouble));
-        let film = Engine::World.film(seed, &plan);
+        let film = Engine::World.record(seed, &plan);
         assert_eq!(film.violation, None, "seed {seed}");
         for lane in &film.hosts {
-            assert_eq!(lane.overdue(film.end).0, [], "seed {seed}");
+            assert_eq!(lane.writable_without_lease(film.end).0, [], "seed {seed}");
         }
     }
 }
@@ -76,15 +76,15 @@ fn whoever_writes_has_authority_unless_something_is_broken() {
 fn the_same_seed_gives_the_same_bytes() {
     for engine in [Engine::World, Engine::Driver] {
         let plan = crate::plan::from_seed(3, 60_000);
-        let draw = || page(&engine.film(3, &plan), 3, &plan, "");
+        let draw = || page(&engine.record(3, &plan), 3, &plan, "");
         assert!(draw() == draw(), "{engine:?}");
     }
 }
 
 #[test]
 fn what_is_told_can_hold_any_character() {
-    let mut film = Engine::World.film(0, &Plan { length_ms: 1_000, ..two_writers() });
-    film.tell(0, None, "  ! a <b> & \"c\"");
+    let mut film = Engine::World.record(0, &Plan { length_ms: 1_000, ..two_writers() });
+    film.add_line(0, None, "  ! a <b> & \"c\"");
     let page = page(&film, 0, &two_writers(), "a && b");
     assert!(
         page.contains("<td>a &lt;b&gt; &amp; &quot;c&quot;") && page.contains("a &amp;&amp; b"),

@@ -10,7 +10,7 @@ mod slots;
 mod supervision;
 
 use crate::invariants::Violation;
-use crate::schedule::Dice;
+use crate::rng::Rng;
 use crate::world::World;
 
 /// Virtual time between two rounds of checks, in microseconds.
@@ -25,7 +25,7 @@ pub(crate) struct Policies {
     schedule: schedule::Check,
     slots: slots::Check,
     supervision: supervision::Check,
-    dice: Dice,
+    dice: Rng,
     next_round: u64,
 }
 
@@ -39,7 +39,7 @@ impl Policies {
             schedule: schedule::Check::default(),
             slots: slots::Check::default(),
             supervision: supervision::Check::default(),
-            dice: Dice::new(seed.rotate_left(16)),
+            dice: Rng::new(seed.rotate_left(16)),
             next_round: 0,
         }
     }

@@ -2,7 +2,7 @@
 
 use super::event::HostId;
 use super::postgres::Process;
-use super::{Trail, World, Wrong};
+use super::{StepOutput, World, DataViolation};
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{QuorumRecord, Record};
 use primacy_core::{Epoch, Lsn};
@@ -18,7 +18,7 @@ impl World {
         }
     }
 
-    pub(crate) fn require(&mut self, host: HostId, acks: &SyncStandbys, trail: &mut Trail) -> bool {
+    pub(crate) fn require(&mut self, host: HostId, acks: &SyncStandbys, trail: &mut StepOutput) -> bool {
         let one = self.host(host);
         if one.postgres.process != Process::Primary {
             return false;
@@ -109,13 +109,13 @@ impl World {
 
     /// Who was replaced before its lease had lapsed can have nothing acknowledged any more that its successor lacks.
     fn watch_late(&mut self, host: HostId, (epoch, by): (Epoch, HostId), end: Lsn) {
-        if self.record.outvoted != Some((host, epoch)) || self.record.forgiven() {
+        if self.record.outvoted != Some((host, epoch)) || self.record.loss_is_excused() {
             return;
         }
         let successor = self.store.view.reign.as_ref().and_then(|reign| self.setup.host(&reign.holder));
         let data = successor.and_then(|successor| self.hosts[usize::from(successor)].postgres.data.as_ref());
         if data.is_some_and(|data| !data.holds(epoch, by, end)) {
-            self.record.wrong = Some((host, Wrong::Forgotten));
+            self.record.wrong = Some((host, DataViolation::Forgotten));
         }
     }
 
@@ -129,8 +129,8 @@ impl World {
             return;
         };
         let broken = self.broken(rule, host);
-        if !broken.is_empty() && !self.record.forgiven() {
-            self.record.wrong = Some((host, Wrong::Forgotten));
+        if !broken.is_empty() && !self.record.loss_is_excused() {
+            self.record.wrong = Some((host, DataViolation::Forgotten));
         }
         self.record.promised.retain(|key, _| !broken.contains(key));
     }

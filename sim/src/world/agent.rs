@@ -1,9 +1,9 @@
 //! Between a node and its surroundings: inputs in, effects out, and what travels.
 
-use super::event::{Event, Fault, FlightId, HostId, Site};
-use super::host::{Agent, Cargo, Flight, Warden};
+use super::event::{Event, Fault, MessageId, HostId, Site};
+use super::host::{Agent, Message, Envelope, SimGuard};
 use super::settle::NOBODY;
-use super::{Trail, World, Wrong};
+use super::{StepOutput, World, DataViolation};
 use primacy_core::effect::Reply;
 use primacy_core::instance::{Op, Operation};
 use primacy_core::pause::NEVER;
@@ -13,12 +13,12 @@ use primacy_core::{
     Revision, Time,
 };
 use std::sync::Arc;
-
+deprecated_aliases!(agent);
 /// Names what the settings want, which has no answer.
 const SETTINGS: RequestId = RequestId(2);
 
 /// The kind of an input in a word or two.
-pub fn word(input: &Input) -> &'static str {
+pub fn input_label(input: &Input) -> &'static str {
     match input {
         Input::Wake => "wake",
         Input::News(WatchEvent::Changed(..)) => "news",
@@ -43,7 +43,7 @@ pub fn word(input: &Input) -> &'static str {
 }
 
 /// The kind of an effect in a few words.
-pub fn kind(effect: &Effect) -> &'static str {
+pub fn effect_label(effect: &Effect) -> &'static str {
     match effect {
         Effect::Store { request: Request::Read, .. } => "read",
         Effect::Store { request: Request::Transact(_), .. } => "write",
@@ -73,7 +73,7 @@ pub fn kind(effect: &Effect) -> &'static str {
 
 impl World {
     /// Gives an agent an input, and carries out what it asks for. False if it can't take any.
-    pub(crate) fn hand(&mut self, host: HostId, input: Input, trail: &mut Trail) -> bool {
+    pub(crate) fn hand(&mut self, host: HostId, input: Input, trail: &mut StepOutput) -> bool {
         let now = self.local(host);
         if !self.hears(host) {
             return false;
@@ -83,10 +83,10 @@ impl World {
             return true;
         }
         let Agent::Up(node) = &mut self.host(host).agent else { return false };
-        let (before, kind) = (node.role().label(), word(&input));
+        let (before, kind) = (node.role().label(), input_label(&input));
         let effects = node.handle(now, input);
         trail.moves.push((before, kind, node.role().label()));
-        self.carry_out(host, effects, trail);
+        self.execute_effects(host, effects, trail);
         trail.possible.push(Event::Wake(host));
         true
     }
@@ -98,14 +98,14 @@ impl World {
     }
 
     /// An agent outside has given its node an input, and this is how the node is now.
-    pub fn handled(&mut self, host: HostId, input: &Input, node: &Node, trail: &mut Trail) {
+    pub fn handled(&mut self, host: HostId, input: &Input, node: &Node, trail: &mut StepOutput) {
         let (Agent::Up(copy) | Agent::Frozen(copy)) = &mut self.host(host).agent else { return };
-        trail.moves.push((copy.role().label(), word(input), node.role().label()));
+        trail.moves.push((copy.role().label(), input_label(input), node.role().label()));
         **copy = node.clone();
     }
 
     /// Carries out what a node asks for.
-    pub fn carry_out(&mut self, host: HostId, effects: Vec<Effect>, trail: &mut Trail) {
+    pub fn execute_effects(&mut self, host: HostId, effects: Vec<Effect>, trail: &mut StepOutput) {
         let asks = effects.iter().any(|effect| matches!(effect, Effect::Store { .. }));
         trail.effects.extend(effects.iter().map(kind));
         for effect in effects {
@@ -116,7 +116,7 @@ impl World {
                         self.host(host).waiting.push((id, until));
                         trail.possible.push(Event::Expire(host, id));
                     }
-                    self.send(host, Cargo::Ask(id, request), trail);
+                    self.send(host, Message::Ask(id, request), trail);
                 }
                 Effect::Postgres(id, order) => {
                     self.give_order(host, id, order, trail);
@@ -124,7 +124,7 @@ impl World {
                         return;
                     }
                 }
-                Effect::Arm { epoch, until } => self.send(host, Cargo::Arm(epoch, until), trail),
+                Effect::Arm { epoch, until } => self.send(host, Message::Arm(epoch, until), trail),
                 Effect::Reply(request, Reply::Promises(given)) => self.promise(host, request, given, trail),
                 Effect::Reply(_, reply) => trail.replies.push((host, reply)),
                 Effect::Tell(event) => {
@@ -146,7 +146,7 @@ impl World {
     }
 
     /// An impatient operator acts upon what is told.
-    fn provoke(&mut self, host: HostId, event: &primacy_core::Event, trail: &mut Trail) {
+    fn provoke(&mut self, host: HostId, event: &primacy_core::Event, trail: &mut StepOutput) {
         let failed = matches!(event, primacy_core::Event::Failed { op: Op::Rewind(_), .. });
         if failed && std::mem::take(&mut self.host(host).impatient) {
             trail.possible.push(Event::Operate(host, Command::Reinit { consent: false }));
@@ -154,7 +154,7 @@ impl World {
     }
 
     /// An order ends the one before it. The agent may be fated to die in the middle of a rewind.
-    fn give_order(&mut self, host: HostId, id: OpId, order: Operation, trail: &mut Trail) {
+    fn give_order(&mut self, host: HostId, id: OpId, order: Operation, trail: &mut StepOutput) {
         let rewinds = match &order.op {
             Op::Rewind(from) => self.setup.host(from).is_some_and(|from| self.gives(host, from, order.epoch)),
             _ => false,
@@ -182,17 +182,17 @@ impl World {
         if let Some((_, order)) = one.order.take() {
             self.interrupt(host, &order);
         }
-        self.flights.retain(|flight| flight.host != host || matches!(flight.cargo, Cargo::Ask(..)));
+        self.flights.retain(|flight| flight.host != host || matches!(flight.cargo, Message::Ask(..)));
         // Requests that are out may still be applied; but their connection is gone, and nobody hears of it.
         for flight in self.flights.iter_mut().filter(|flight| flight.host == host) {
-            if let Cargo::Ask(op, _) = &mut flight.cargo {
+            if let Message::Ask(op, _) = &mut flight.cargo {
                 *op = NOBODY;
             }
         }
     }
 
     /// Starts an agent: it attaches to the guard and begins.
-    pub(crate) fn start_agent(&mut self, host: HostId, trail: &mut Trail) {
+    pub(crate) fn start_agent(&mut self, host: HostId, trail: &mut StepOutput) {
         let mut config = Arc::clone(&self.setup.configs[usize::from(host)]);
         let starts = self.hosts[usize::from(host)].starts;
         if starts > 0 {
@@ -211,28 +211,28 @@ impl World {
         }
         self.count_from_now(host);
         let one = self.host(host);
-        one.closed = config.acks > 0 || one.postgres.waits();
+        one.closed = config.acks > 0 || one.postgres.was_sync_primary();
         one.boot.0 += 1;
         one.agent =
             Agent::Up(Box::new(Node::new(config, one.boot, one.saved.clone()).with_peer_queries(true)));
-        let guard = one.guard.heard();
+        let guard = one.guard.status();
         self.hand(host, Input::Guard(guard), trail);
         self.tell_pause(host, trail);
     }
 
-    pub(crate) fn deliver(&mut self, id: FlightId, trail: &mut Trail) -> bool {
+    pub(crate) fn deliver(&mut self, id: MessageId, trail: &mut StepOutput) -> bool {
         let Some(at) = self.flights.iter().position(|flight| flight.id == id) else { return false };
         let host = self.flights[at].host;
         let listens = self.hears(host);
         let (link, ready) = match self.flights[at].cargo {
-            Cargo::Ask(..) => (Some((Site::Host(host), Site::Store)), self.store.up),
-            Cargo::Answer(..) | Cargo::News(_) | Cargo::Pause(_) => {
+            Message::Ask(..) => (Some((Site::Host(host), Site::Store)), self.store.up),
+            Message::Answer(..) | Message::News(_) | Message::Pause(_) => {
                 (Some((Site::Store, Site::Host(host))), listens)
             }
-            Cargo::Plea { by, .. } => (Some((Site::Host(by), Site::Host(host))), listens),
+            Message::Plea { by, .. } => (Some((Site::Host(by), Site::Host(host))), listens),
             // Its way was looked at when it set out.
-            Cargo::Promise(_) | Cargo::Done(..) | Cargo::Guard(_) => (None, listens),
-            Cargo::Arm(..) => (None, true),
+            Message::Promise(_) | Message::Done(..) | Message::Guard(_) => (None, listens),
+            Message::Arm(..) => (None, true),
         };
         if link.is_some_and(|link| self.cuts.contains(&link)) {
             self.flights.remove(at);
@@ -243,29 +243,29 @@ impl World {
         }
         let flight = self.flights.remove(at);
         match flight.cargo {
-            Cargo::Ask(op, request) => {
+            Message::Ask(op, request) => {
                 self.answer(host, op, &request, trail);
-                let answer = |other: &&mut Flight| {
-                    other.host == host && matches!(other.cargo, Cargo::Answer(id, _) if id == op)
+                let answer = |other: &&mut Envelope| {
+                    other.host == host && matches!(other.cargo, Message::Answer(id, _) if id == op)
                 };
                 let answer = self.flights.iter_mut().find(answer);
                 answer.into_iter().for_each(|answer| answer.stalled = flight.stalled);
             }
-            Cargo::Answer(op, response) => {
+            Message::Answer(op, response) => {
                 self.hear_of_the_lease(host);
                 self.host(host).waiting.retain(|(id, _)| *id != op);
                 return self.hand(host, Input::Answered(op, response), trail);
             }
-            Cargo::News(news) => {
+            Message::News(news) => {
                 if matches!(&news, WatchEvent::Changed(_, records) if records.iter().any(keeps_a_lease)) {
                     self.hear_of_the_lease(host);
                 }
                 return self.hand(host, Input::News(news), trail);
             }
-            Cargo::Done(op, performed) => return self.hand(host, Input::Performed(op, performed), trail),
-            Cargo::Guard(guard) => return self.hand(host, Input::Guard(guard), trail),
-            Cargo::Arm(epoch, until) => self.arm(host, epoch, until, trail),
-            Cargo::Plea { by, asked, command } => {
+            Message::Done(op, performed) => return self.hand(host, Input::Performed(op, performed), trail),
+            Message::Guard(guard) => return self.hand(host, Input::Guard(guard), trail),
+            Message::Arm(epoch, until) => self.arm(host, epoch, until, trail),
+            Message::Plea { by, asked, command } => {
                 let Command::Promise { epoch, .. } = command else { return false };
                 // Those of operators have small numbers.
                 let request = RequestId(1_000 + u64::from(id));
@@ -273,8 +273,8 @@ impl World {
                 self.host(host).asked.push((request, by, FailsafeGrant { member, epoch, asked }));
                 return self.hand(host, Input::Operator(request, command), trail);
             }
-            Cargo::Promise(promise) => return self.hand(host, Input::Promised(promise), trail),
-            Cargo::Pause(paused) => {
+            Message::Promise(promise) => return self.hand(host, Input::Promised(promise), trail),
+            Message::Pause(paused) => {
                 self.host(host).paused = paused;
                 self.count_from_now(host);
                 return self.hand(host, Input::Operator(SETTINGS, Command::Pause(paused)), trail);
@@ -284,25 +284,25 @@ impl World {
     }
 
     /// An agent asks others for the promises that its node needs. Nobody waits any more for what it asked before.
-    pub(crate) fn plead(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    pub(crate) fn plead(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let asked = self.local(host);
         let plea = self.hosts[usize::from(host)].running().and_then(|node| node.failsafe_request(asked));
         let Some(FailsafeRequest { epoch, nonce, ttl, end, members }) = plea else { return false };
         self.flights.retain(|flight| match flight.cargo {
-            Cargo::Plea { by, .. } => by != host,
-            Cargo::Promise(_) => flight.host != host,
+            Message::Plea { by, .. } => by != host,
+            Message::Promise(_) => flight.host != host,
             _ => true,
         });
         let members: Vec<_> = members.iter().filter_map(|name| self.setup.host(name)).collect();
         for member in members {
             let command = Command::Promise { epoch, nonce, ttl, end };
-            self.send(member, Cargo::Plea { by: host, asked, command }, trail);
+            self.send(member, Message::Plea { by: host, asked, command }, trail);
         }
         true
     }
 
     /// A member answers whoever asked for a promise.
-    fn promise(&mut self, host: HostId, request: RequestId, given: bool, trail: &mut Trail) {
+    fn promise(&mut self, host: HostId, request: RequestId, given: bool, trail: &mut StepOutput) {
         let asked = &mut self.host(host).asked;
         let Some(at) = asked.iter().position(|(id, ..)| *id == request) else { return };
         let (_, by, promise) = asked.remove(at);
@@ -310,7 +310,7 @@ impl World {
             self.hear_of_the_lease(host);
         }
         if given && self.passes(Site::Host(host), Site::Host(by)) {
-            self.send(by, Cargo::Promise(promise), trail);
+            self.send(by, Message::Promise(promise), trail);
         }
     }
 
@@ -322,17 +322,17 @@ impl World {
     }
 
     /// Lost by the network. What stays on the host is never lost.
-    pub(crate) fn lose(&mut self, id: FlightId) -> bool {
+    pub(crate) fn lose(&mut self, id: MessageId) -> bool {
         let before = self.flights.len();
         self.flights.retain(|flight| {
-            flight.id != id || matches!(flight.cargo, Cargo::Done(..) | Cargo::Arm(..) | Cargo::Guard(_))
+            flight.id != id || matches!(flight.cargo, Message::Done(..) | Message::Arm(..) | Message::Guard(_))
         });
         self.flights.len() < before
     }
 
     /// A request that would be answered at once isn't.
-    pub(crate) fn stall(&mut self, id: FlightId) -> bool {
-        let fresh = |flight: &&mut Flight| flight.id == id && matches!(flight.cargo, Cargo::Ask(..));
+    pub(crate) fn stall(&mut self, id: MessageId) -> bool {
+        let fresh = |flight: &&mut Envelope| flight.id == id && matches!(flight.cargo, Message::Ask(..));
         let ask = self.flights.iter_mut().find(fresh);
         ask.is_some_and(|ask| !std::mem::replace(&mut ask.stalled, true))
     }
@@ -344,7 +344,7 @@ impl World {
         // No clock is so fast that it has lapsed by then.
         let lasts = || reign.released.is_none() && self.now < self.record.beaten + reign.ttl.0 / 10 * 9;
         txn.put.iter().find_map(|record| match record {
-            Record::Reign(next) if next.holder != reign.holder && lasts() && !self.has_endless_reign() => {
+            Record::Reign(next) if next.holder != reign.holder && lasts() && !self.has_non_expiring_lease() => {
                 Some("fast takeover")
             }
             Record::Pledge(pledge)
@@ -360,14 +360,14 @@ impl World {
     }
 
     /// The store takes a request, and its answer sets out.
-    fn answer(&mut self, host: HostId, op: OpId, request: &Request, trail: &mut Trail) {
+    fn answer(&mut self, host: HostId, op: OpId, request: &Request, trail: &mut StepOutput) {
         let (before, beaten) = (self.store.view.reign.clone(), self.record.beaten);
         let unelected = self.lacks_pledges(host, request);
         let kind = self.kind_of_write(request);
         let (response, written) = self.store.answer(request);
         trail.written.extend(kind.filter(|_| written.is_some()));
-        if unelected && written.is_some() && !self.record.forgiven() {
-            self.record.wrong = Some((host, Wrong::Unelected));
+        if unelected && written.is_some() && !self.record.loss_is_excused() {
+            self.record.wrong = Some((host, DataViolation::Unelected));
         }
         if !self.setup.instant
             && written.as_ref().is_some_and(|(_, records)| records.iter().any(keeps_a_lease))
@@ -384,7 +384,7 @@ impl World {
             self.watch_admission(records);
         }
         if op != NOBODY && self.passes(Site::Store, Site::Host(host)) {
-            self.send(host, Cargo::Answer(op, response), trail);
+            self.send(host, Message::Answer(op, response), trail);
         }
         if let Some((revision, records)) = written {
             self.spread(revision, &records, trail);
@@ -392,18 +392,18 @@ impl World {
     }
 
     /// News of a write sets out to every watch.
-    pub(crate) fn spread(&mut self, revision: Revision, records: &[Record], trail: &mut Trail) {
+    pub(crate) fn spread(&mut self, revision: Revision, records: &[Record], trail: &mut StepOutput) {
         for host in 0..self.hosts.len() as HostId {
             let runs = !matches!(self.hosts[usize::from(host)].agent, Agent::Down);
             if runs && self.passes(Site::Store, Site::Host(host)) {
                 let news = WatchEvent::Changed(revision, records.to_vec());
-                self.send(host, Cargo::News(news), trail);
+                self.send(host, Message::News(news), trail);
             }
         }
     }
 
     /// The agent gives up waiting; the request may still arrive.
-    pub(crate) fn expire(&mut self, host: HostId, op: OpId, trail: &mut Trail) -> bool {
+    pub(crate) fn expire(&mut self, host: HostId, op: OpId, trail: &mut StepOutput) -> bool {
         let one = self.host(host);
         let Some(at) = one.waiting.iter().position(|(id, _)| *id == op) else { return false };
         if !one.listens() {
@@ -415,7 +415,7 @@ impl World {
         }
         self.host(host).waiting.remove(at);
         let reads = self.flights.iter().any(|flight| {
-            flight.host == host && matches!(&flight.cargo, Cargo::Ask(id, Request::Read) if *id == op)
+            flight.host == host && matches!(&flight.cargo, Message::Ask(id, Request::Read) if *id == op)
         });
         // A node tells its requests apart by their numbers; the kind of the empty answer doesn't matter to it.
         let response = if reads { Response::Read(None) } else { Response::Transact(TxnResult::Unknown) };
@@ -423,38 +423,38 @@ impl World {
     }
 
     /// The guard takes a fence: it only moves forward, and only for the reign it is armed for. A dead one is started.
-    pub(crate) fn arm(&mut self, host: HostId, epoch: Epoch, until: Time, trail: &mut Trail) {
+    pub(crate) fn arm(&mut self, host: HostId, epoch: Epoch, until: Time, trail: &mut StepOutput) {
         let one = self.host(host);
         if !one.awake() {
             return;
         }
         let armed = match one.guard {
-            Warden::Armed { epoch: known, until: fence } if known == epoch && fence < NEVER => {
+            SimGuard::Armed { epoch: known, until: fence } if known == epoch && fence < NEVER => {
                 fence.max(until)
             }
-            Warden::Armed { epoch: known, .. } if known > epoch => return,
-            Warden::Dead | Warden::Idle | Warden::Armed { .. } => until,
+            SimGuard::Armed { epoch: known, .. } if known > epoch => return,
+            SimGuard::Dead | SimGuard::Idle | SimGuard::Armed { .. } => until,
         };
-        one.guard = Warden::Armed { epoch, until: armed };
+        one.guard = SimGuard::Armed { epoch, until: armed };
         trail.possible.push(Event::GuardFires(host));
         self.tell_guard(host, trail);
     }
 
     /// The agent hears how the guard stands.
-    pub(crate) fn tell_guard(&mut self, host: HostId, trail: &mut Trail) {
-        let guard = self.hosts[usize::from(host)].guard.heard();
-        self.send(host, Cargo::Guard(guard), trail);
+    pub(crate) fn tell_guard(&mut self, host: HostId, trail: &mut StepOutput) {
+        let guard = self.hosts[usize::from(host)].guard.status();
+        self.send(host, Message::Guard(guard), trail);
     }
 
     /// The guard's deadline has come: it kills every process of the instance.
-    pub(crate) fn guard_fires(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    pub(crate) fn guard_fires(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let now = self.local(host);
         let one = self.host(host);
-        let due = matches!(one.guard, Warden::Armed { until, .. } if now >= until);
+        let due = matches!(one.guard, SimGuard::Armed { until, .. } if now >= until);
         if !due || !one.awake() {
             return false;
         }
-        one.guard = Warden::Idle;
+        one.guard = SimGuard::Idle;
         one.postgres.kill();
         self.tell_guard(host, trail);
         self.look(host, trail);

@@ -2,11 +2,11 @@
 
 use super::World;
 use super::event::{Event, Fault, HostId};
-use super::host::{Agent, Cargo, Host, Warden};
+use super::host::{Agent, Message, Host, SimGuard};
 use super::postgres::Process;
 use primacy_core::store::WatchEvent;
 use primacy_core::{Command, Epoch, Input, Node, OpId, Span, Time};
-
+deprecated_aliases!(enumerate);
 /// What may happen in a model, and how often. What is switched off stays constant and costs no states.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
@@ -73,7 +73,7 @@ pub struct Bounds {
 
 /// How often each bounded thing has happened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Spent {
+pub struct EventCounts {
     /// See [`Bounds`].
     pub troubles: u8,
     /// See [`Bounds`].
@@ -168,7 +168,7 @@ impl World {
     /// Nothing is ever listed as lost: until its sender gives up, what is lost looks just like what is late.
     pub fn events(&self) -> Vec<Event> {
         let mut events = Vec::new();
-        if self.is_beyond() {
+        if self.exceeds_epoch_bound() {
             return events;
         }
         if self.setup.bounds.prompt && self.prompt_events(&mut events) {
@@ -186,7 +186,7 @@ impl World {
 
     /// Before anything else can happen, requests just sent are answered, unless they stall or their sender does.
     fn prompt_events(&self, events: &mut Vec<Event>) -> bool {
-        let asks = self.flights.iter().filter(|one| !one.stalled && matches!(one.cargo, Cargo::Ask(..)));
+        let asks = self.flights.iter().filter(|one| !one.stalled && matches!(one.cargo, Message::Ask(..)));
         let mut any = false;
         for ask in asks {
             any = true;
@@ -200,7 +200,7 @@ impl World {
     }
 
     /// Whether this state lies beyond the highest epoch of the model.
-    pub fn is_beyond(&self) -> bool {
+    pub fn exceeds_epoch_bound(&self) -> bool {
         self.epoch().0 > self.setup.bounds.epoch_max
             || self.record.promotions.keys().next_back().is_some_and(|e| e.0 > self.setup.bounds.epoch_max)
     }
@@ -215,7 +215,7 @@ impl World {
         let bounds = &self.setup.bounds;
         if bounds.drift_every > 0 && bounds.slips.is_none_or(|bound| self.spent.slips < bound) {
             let slow =
-                (0u8..).zip(&self.hosts).filter(|(_, one)| one.clock.rests == 0 && one.times_a_lease());
+                (0u8..).zip(&self.hosts).filter(|(_, one)| one.clock.rests == 0 && one.clock_affects_lease());
             events.extend(slow.map(|(host, _)| Event::AdvanceBut(host)));
         }
     }
@@ -227,7 +227,7 @@ impl World {
         }
         let now = self.local(host);
         let budget = self.setup.configs[usize::from(host)].stop_budget;
-        let kill = matches!(one.guard, Warden::Armed { until, .. } if now >= until + budget);
+        let kill = matches!(one.guard, SimGuard::Armed { until, .. } if now >= until + budget);
         kill || one.postgres.orphans
             || one.running().is_some_and(|node| self.agent_holds_time(one, node, now))
     }
@@ -243,15 +243,15 @@ impl World {
     fn flight_events(&self, events: &mut Vec<Event>) {
         for flight in &self.flights {
             let ready = match flight.cargo {
-                Cargo::Ask(..) => self.store.up,
-                Cargo::Arm(..) => true,
-                Cargo::Answer(..)
-                | Cargo::News(_)
-                | Cargo::Done(..)
-                | Cargo::Guard(_)
-                | Cargo::Plea { .. }
-                | Cargo::Pause(_)
-                | Cargo::Promise(_) => self.hosts[usize::from(flight.host)].listens(),
+                Message::Ask(..) => self.store.up,
+                Message::Arm(..) => true,
+                Message::Answer(..)
+                | Message::News(_)
+                | Message::Done(..)
+                | Message::Guard(_)
+                | Message::Plea { .. }
+                | Message::Pause(_)
+                | Message::Promise(_) => self.hosts[usize::from(flight.host)].listens(),
             };
             if ready {
                 events.push(Event::Deliver(flight.id));
@@ -262,7 +262,7 @@ impl World {
     fn host_events(&self, host: HostId, events: &mut Vec<Event>) {
         let one = &self.hosts[usize::from(host)];
         let now = self.local(host);
-        if matches!(one.guard, Warden::Armed { until, .. } if now >= until) && one.awake() {
+        if matches!(one.guard, SimGuard::Armed { until, .. } if now >= until) && one.awake() {
             events.push(Event::GuardFires(host));
         }
         if let Some(node) = one.running() {
@@ -310,15 +310,15 @@ impl World {
     /// Where nothing is lost, only what can't arrive is given up.
     fn may_expire(&self, host: HostId, op: OpId) -> bool {
         let arrives = self.flights.iter().any(|flight| match &flight.cargo {
-            Cargo::Ask(id, _) => flight.host == host && *id == op && self.store.up,
-            Cargo::Answer(id, _) => flight.host == host && *id == op,
-            Cargo::News(_)
-            | Cargo::Done(..)
-            | Cargo::Arm(..)
-            | Cargo::Guard(_)
-            | Cargo::Plea { .. }
-            | Cargo::Pause(_)
-            | Cargo::Promise(_) => false,
+            Message::Ask(id, _) => flight.host == host && *id == op && self.store.up,
+            Message::Answer(id, _) => flight.host == host && *id == op,
+            Message::News(_)
+            | Message::Done(..)
+            | Message::Arm(..)
+            | Message::Guard(_)
+            | Message::Plea { .. }
+            | Message::Pause(_)
+            | Message::Promise(_) => false,
         });
         self.setup.bounds.loss || !arrives
     }
@@ -343,7 +343,7 @@ impl World {
             if self.may(spent.postgres_dies, bounds.postgres_dies) {
                 fault(Fault::PostgresDies(host));
             }
-            if self.may(spent.guard_dies, bounds.guard_dies) && one.guard != Warden::Dead {
+            if self.may(spent.guard_dies, bounds.guard_dies) && one.guard != SimGuard::Dead {
                 fault(Fault::GuardDies(host));
             }
             if self.may(spent.promoted_by_hand, bounds.promoted_by_hand) {
@@ -378,7 +378,7 @@ impl World {
         if bounds.watch_breaks && self.may_go_wrong() {
             let broken = |host: HostId| {
                 let mut news = self.flights.iter().filter(|flight| flight.host == host);
-                news.any(|flight| matches!(flight.cargo, Cargo::News(WatchEvent::Interrupted)))
+                news.any(|flight| matches!(flight.cargo, Message::News(WatchEvent::Interrupted)))
             };
             let hosts = (0u8..).zip(&self.hosts).filter(|(host, one)| one.node().is_some() && !broken(*host));
             events.extend(hosts.map(|(host, _)| Event::Fault(Fault::WatchBreaks(host))));
@@ -400,7 +400,7 @@ impl World {
     }
 
     /// Counts a bounded event that has happened.
-    pub fn spend(&mut self, event: &Event) {
+    pub fn count_event(&mut self, event: &Event) {
         let bounds = self.setup.bounds.clone();
         let count = |spent: &mut u8, bound: u8| {
             if bound != ANY {

@@ -3,12 +3,12 @@
 use primacy_core::{Command, OpId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
-
+deprecated_aliases!(event);
 /// The number of a host, from 0. Its node is named `a`, `b`, `c`, …
 pub type HostId = u8;
 
 /// The number of something on its way.
-pub type FlightId = u32;
+pub type MessageId = u32;
 
 /// An end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -32,11 +32,11 @@ pub enum Event {
     /// The agent wakes at its deadline, or later.
     Wake(HostId),
     /// What is on its way arrives.
-    Deliver(FlightId),
+    Deliver(MessageId),
     /// What is on its way is lost.
-    Lose(FlightId),
+    Lose(MessageId),
     /// This request, and its answer, may take any time from now on, or get lost (models where others don't).
-    Stall(FlightId),
+    Stall(MessageId),
     /// A request to the store gets no answer in time.
     Expire(HostId, OpId),
     /// This order, if it is still under way, is carried out.

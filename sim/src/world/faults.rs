@@ -1,15 +1,15 @@
 //! What goes wrong, and how it is mended.
 
 use super::event::{Event, Fault, HostId, Site};
-use super::host::{Agent, Cargo, Flight, Warden};
+use super::host::{Agent, Message, Envelope, SimGuard};
 use super::postgres::{BY_HAND, Process, Timeline};
-use super::{Trail, World};
+use super::{StepOutput, World};
 use primacy_core::Epoch;
 use primacy_core::store::WatchEvent;
 
 impl World {
     /// Lets it happen. False if it can't, or changes nothing.
-    pub(crate) fn fault(&mut self, fault: Fault, trail: &mut Trail) -> bool {
+    pub(crate) fn fault(&mut self, fault: Fault, trail: &mut StepOutput) -> bool {
         match fault {
             Fault::AgentDies(host) => self.agent_dies(host),
             Fault::AgentDiesAfterOrder(host) => self.agent_dies_after_order(host, trail),
@@ -99,7 +99,7 @@ impl World {
         began
     }
 
-    fn control_lost(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    fn control_lost(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let one = self.host(host);
         let stopped = one.postgres.process == Process::Down && one.order.is_none();
         let Some(data) = one.postgres.data.as_mut().filter(|data| stopped && !data.torn) else {
@@ -110,7 +110,7 @@ impl World {
         true
     }
 
-    fn control_put_back(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    fn control_put_back(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let data = self.host(host).postgres.data.as_mut();
         if !data.is_some_and(|data| std::mem::take(&mut data.damaged)) {
             return false;
@@ -130,7 +130,7 @@ impl World {
         any
     }
 
-    fn agent_dies_after_order(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    fn agent_dies_after_order(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let one = self.host(host);
         let Some((_, order)) = one.order.take() else { return false };
         if !one.awake() {
@@ -141,7 +141,7 @@ impl World {
         self.agent_dies(host)
     }
 
-    fn agent_starts(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    fn agent_starts(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let one = &self.hosts[usize::from(host)];
         if !matches!(one.agent, Agent::Down) || !one.awake() {
             return false;
@@ -165,7 +165,7 @@ impl World {
         }
     }
 
-    fn agent_thaws(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    fn agent_thaws(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let one = self.host(host);
         one.freezes_asking = false;
         match std::mem::replace(&mut one.agent, Agent::Down) {
@@ -182,7 +182,7 @@ impl World {
     }
 
     /// Everything on this host goes on where it was, and an agent that could not listen finds what has come meanwhile.
-    fn revive(&mut self, host: HostId, trail: &mut Trail) {
+    fn revive(&mut self, host: HostId, trail: &mut StepOutput) {
         self.count_from_now(host);
         let flights = self.flights.iter().filter(|flight| flight.host == host);
         trail.possible.extend(flights.map(|flight| Event::Deliver(flight.id)));
@@ -193,13 +193,13 @@ impl World {
         trail.possible.extend([Event::Look(host), Event::Replicate(host)]);
         trail.possible.extend(one.order.as_ref().map(|(op, _)| Event::Perform(host, *op)));
         self.offer(host, trail);
-        if matches!(one.guard, Warden::Armed { .. }) {
+        if matches!(one.guard, SimGuard::Armed { .. }) {
             trail.possible.push(Event::GuardFires(host));
         }
     }
 
     /// The guard sees the postmaster's end at once, kills what is left and tells the agent.
-    pub(crate) fn postgres_dies(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    pub(crate) fn postgres_dies(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let one = self.host(host);
         if one.postgres.process == Process::Down || one.postgres.stuck || !one.awake() {
             return false;
@@ -212,12 +212,12 @@ impl World {
 
     /// The kernel kills the postmaster with its parent, the guard; a session in the middle of something goes on for a
     /// moment. The agent, if it runs, sees the guard's end at once.
-    fn guard_dies(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    fn guard_dies(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let one = self.host(host);
-        if one.guard == Warden::Dead || !one.awake() {
+        if one.guard == SimGuard::Dead || !one.awake() {
             return false;
         }
-        one.guard = Warden::Dead;
+        one.guard = SimGuard::Dead;
         if one.postgres.process != Process::Down {
             // Those that were killed already only wait for the storage to answer.
             let sessions = one.postgres.process == Process::Primary && !one.postgres.doomed;
@@ -231,7 +231,7 @@ impl World {
     }
 
     /// An order that was under way on an instance that died under it fails.
-    fn abandon_order(&mut self, host: HostId, trail: &mut Trail) {
+    fn abandon_order(&mut self, host: HostId, trail: &mut StepOutput) {
         let order = self.hosts[usize::from(host)].order.as_ref();
         trail.possible.extend(order.map(|(op, _)| Event::Perform(host, *op)));
     }
@@ -243,14 +243,14 @@ impl World {
         }
         one.suspended = false;
         one.agent = Agent::Down;
-        one.guard = Warden::Idle;
+        one.guard = SimGuard::Idle;
         one.postgres.die();
         one.postgres.stuck = false;
         self.forget(host);
         true
     }
 
-    fn host_starts(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    fn host_starts(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         if std::mem::replace(&mut self.host(host).up, true) {
             return false;
         }
@@ -266,7 +266,7 @@ impl World {
 
     /// The guard wakes with a deadline that has passed and acts first. (On a real host sessions may run for some
     /// milliseconds before it: a stated limit.)
-    fn host_wakes(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    fn host_wakes(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         if !std::mem::take(&mut self.host(host).suspended) {
             return false;
         }
@@ -277,7 +277,7 @@ impl World {
         true
     }
 
-    fn heal(&mut self, from: Site, to: Site, trail: &mut Trail) -> bool {
+    fn heal(&mut self, from: Site, to: Site, trail: &mut StepOutput) -> bool {
         if from == to || !self.cuts.remove(&(from, to)) {
             return false;
         }
@@ -291,11 +291,11 @@ impl World {
         true
     }
 
-    fn store_up(&mut self, trail: &mut Trail) -> bool {
+    fn store_up(&mut self, trail: &mut StepOutput) -> bool {
         if std::mem::replace(&mut self.store.up, true) {
             return false;
         }
-        let asks = self.flights.iter().filter(|flight| matches!(flight.cargo, Cargo::Ask(..)));
+        let asks = self.flights.iter().filter(|flight| matches!(flight.cargo, Message::Ask(..)));
         trail.possible.extend(asks.map(|flight| Event::Deliver(flight.id)));
         for host in 0..self.hosts.len() as HostId {
             self.watch_breaks(host, trail);
@@ -303,27 +303,27 @@ impl World {
         true
     }
 
-    pub(crate) fn watch_breaks(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    pub(crate) fn watch_breaks(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         if matches!(self.hosts[usize::from(host)].agent, Agent::Down) {
             return false;
         }
-        self.flights.retain(|flight| flight.host != host || !matches!(flight.cargo, Cargo::News(_)));
-        self.send(host, Cargo::News(WatchEvent::Interrupted), trail);
+        self.flights.retain(|flight| flight.host != host || !matches!(flight.cargo, Message::News(_)));
+        self.send(host, Message::News(WatchEvent::Interrupted), trail);
         self.tell_pause(host, trail);
         true
     }
 
     /// In models it takes any time until an agent notices that its watch has broken by itself.
     fn fall_silent(&mut self, host: HostId) -> bool {
-        let silent = |flight: &&mut Flight| {
-            flight.host == host && matches!(flight.cargo, Cargo::News(WatchEvent::Interrupted))
+        let silent = |flight: &&mut Envelope| {
+            flight.host == host && matches!(flight.cargo, Message::News(WatchEvent::Interrupted))
         };
         let broken = self.flights.iter_mut().filter(silent);
         broken.for_each(|flight| flight.stalled = self.setup.bounds.prompt);
         true
     }
 
-    fn restore_drill(&mut self, trail: &mut Trail) -> bool {
+    fn restore_drill(&mut self, trail: &mut StepOutput) -> bool {
         if !self.store.up || self.store.view.rule.is_none() || self.record.forgotten.is_some() {
             return false;
         }
@@ -334,18 +334,18 @@ impl World {
         true
     }
 
-    fn leader_key_gone(&mut self, trail: &mut Trail) -> bool {
+    fn leader_key_gone(&mut self, trail: &mut StepOutput) -> bool {
         let Some((revision, records)) = self.store.drop_leader() else { return false };
         self.spread(revision, &records, trail);
         true
     }
 
     /// Somebody runs `pg_ctl promote`. The guard watches for it; while it isn't armed it kills at once.
-    fn promoted_by_hand(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    fn promoted_by_hand(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let one = &self.hosts[usize::from(host)];
         let recovering = matches!(one.postgres.process, Process::Recovery(_)) && one.awake();
         let recovering = recovering && !one.postgres.hangs();
-        if !recovering || one.guard != Warden::Idle {
+        if !recovering || one.guard != SimGuard::Idle {
             return false;
         }
         let one = self.host(host);

@@ -1,13 +1,13 @@
 //! One host: its clock, its agent, its guard, its PostgreSQL. Each fails by itself.
 
-use super::event::FlightId;
+use super::event::MessageId;
 use super::postgres::Postgres;
 use primacy_core::instance::{Operation, OperationResult, PersistentState};
 use primacy_core::store::{Request, Response, WatchEvent};
 use primacy_core::{
     Command, DataDirId, Epoch, FailsafeGrant, Guard, Incarnation, Node, OpId, RequestId, Role, Time,
 };
-
+deprecated_aliases!(host);
 /// A host as a value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Host {
@@ -50,7 +50,7 @@ pub struct Host {
     /// The random mark of the agent's next life.
     pub boot: Incarnation,
     /// The guard's process.
-    pub guard: Warden,
+    pub guard: SimGuard,
     /// The instance.
     pub postgres: Postgres,
     /// What is durable beside the data.
@@ -108,7 +108,7 @@ pub enum Agent {
 
 /// The guard's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Warden {
+pub enum SimGuard {
     /// Not running.
     Dead,
     /// Lets PostgreSQL run in recovery only.
@@ -122,33 +122,33 @@ pub enum Warden {
     },
 }
 
-impl Warden {
+impl SimGuard {
     /// As the agent hears of it.
-    pub fn heard(self) -> Guard {
+    pub fn status(self) -> Guard {
         match self {
-            Warden::Dead => Guard::Lost,
-            Warden::Idle => Guard::Idle,
-            Warden::Armed { epoch, until } => Guard::Armed { epoch, until },
+            SimGuard::Dead => Guard::Lost,
+            SimGuard::Idle => Guard::Idle,
+            SimGuard::Armed { epoch, until } => Guard::Armed { epoch, until },
         }
     }
 }
 
 /// Something on its way.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Flight {
+pub struct Envelope {
     /// Its number.
-    pub id: FlightId,
+    pub id: MessageId,
     /// The host it comes from or goes to.
     pub host: u8,
     /// What it is.
-    pub cargo: Cargo,
+    pub cargo: Message,
     /// A request, or its answer, that takes its time or gets lost, where the others don't (models only).
     pub stalled: bool,
 }
 
 /// What can be on its way.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Cargo {
+pub enum Message {
     /// A request to the store.
     Ask(OpId, Request),
     /// Its answer.
@@ -194,9 +194,9 @@ impl Host {
     }
 
     /// Whether its clock times a lease of its own: one that its agent holds or asks for, or that its guard watches.
-    pub fn times_a_lease(&self) -> bool {
+    pub fn clock_affects_lease(&self) -> bool {
         let held = |node: &Node| node.lease().is_some() || matches!(node.role(), Role::Claiming(_));
-        self.up && (matches!(self.guard, Warden::Armed { .. }) || self.node().is_some_and(held))
+        self.up && (matches!(self.guard, SimGuard::Armed { .. }) || self.node().is_some_and(held))
     }
 
     /// Whether anything can happen on this host.

@@ -11,8 +11,8 @@ pub mod enumerate;
 pub mod event;
 pub mod faults;
 pub mod host;
-mod ills;
-pub mod orders;
+mod postgres_faults;
+mod operations;
 mod pause;
 mod peers;
 pub mod postgres;
@@ -22,8 +22,8 @@ mod sql;
 pub mod store;
 mod watch;
 
-use event::{Event, FlightId, HostId, Site};
-use host::{Agent, Cargo, Clock, Flight, Host, Warden};
+use event::{Event, MessageId, HostId, Site};
+use host::{Agent, Message, Clock, Envelope, Host, SimGuard};
 use postgres::{Postgres, Process, Timeline};
 use primacy_core::event::Eligibility;
 use primacy_core::instance::PersistentState;
@@ -35,7 +35,7 @@ use primacy_core::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::Store;
-
+deprecated_aliases!(world);
 /// What stays the same in a world, and what can happen in it at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
@@ -78,9 +78,9 @@ pub struct World {
     /// The hosts.
     pub hosts: Vec<Host>,
     /// Everything on its way, oldest first.
-    pub flights: Vec<Flight>,
+    pub flights: Vec<Envelope>,
     /// The number of the next thing on its way.
-    pub next_flight: FlightId,
+    pub next_flight: MessageId,
     /// Directed links that pass nothing.
     pub cuts: BTreeSet<(Site, Site)>,
     /// What the cluster's settings say: people want a pause.
@@ -88,14 +88,14 @@ pub struct World {
     /// The store as somebody has saved it.
     pub backup: Option<Arc<View>>,
     /// What the invariants need to remember.
-    pub record: Record,
+    pub record: GhostState,
     /// How many faults of each bounded kind have happened (models).
-    pub spent: enumerate::Spent,
+    pub spent: enumerate::EventCounts,
 }
 
 /// What no node knows, but an invariant has to remember.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Record {
+pub struct GhostState {
     /// Every promotion that ever was: number → who, and from where.
     pub promotions: BTreeMap<Epoch, Timeline>,
     /// When each of them was, in true time; empty where time only ticks.
@@ -130,19 +130,19 @@ pub struct Record {
     /// Storage has lost writes that it had confirmed.
     pub forgetful: bool,
     /// What must not have happened to a copy of the data.
-    pub wrong: Option<(HostId, Wrong)>,
+    pub wrong: Option<(HostId, DataViolation)>,
 }
 
-impl Record {
+impl GhostState {
     /// Whether commits may be gone that others had: storage has lost them, the store went back, or a person accepts it.
-    pub fn forgiven(&self) -> bool {
+    pub fn loss_is_excused(&self) -> bool {
         self.forgetful || self.consented || self.forgotten.is_some() || !self.unwarned.is_empty()
     }
 }
 
 /// What must not happen to a copy of the data, or by means of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Wrong {
+pub enum DataViolation {
     /// Commits of the elected history were discarded of which there was no other copy.
     Destroyed,
     /// A whole copy was discarded though nobody led from whom another one could be taken.
@@ -169,13 +169,13 @@ pub enum Wrong {
 
 /// What one step has brought about, besides the change of the world.
 #[derive(Clone, Debug, Default)]
-pub struct Trail {
+pub struct StepOutput {
     /// Events that have become possible; the simulator draws when they happen.
     pub possible: Vec<Event>,
     /// What the nodes have told.
     pub told: Vec<(HostId, primacy_core::Event)>,
     /// What kind of input a node took in which role, and in which role it was after that.
-    pub moves: Vec<Move>,
+    pub moves: Vec<Transition>,
     /// What kinds of things the nodes have asked for.
     pub effects: Vec<&'static str>,
     /// What the store has taken that is worth counting, and that no node tells of.
@@ -188,10 +188,10 @@ pub struct Trail {
     pub exits: Vec<HostId>,
 }
 
-impl Trail {
+impl StepOutput {
     /// Forgets everything, and keeps the room for it.
     pub fn clear(&mut self) {
-        let Trail { possible, told, moves, effects, written, inputs, replies, exits } = self;
+        let StepOutput { possible, told, moves, effects, written, inputs, replies, exits } = self;
         possible.clear();
         told.clear();
         moves.clear();
@@ -204,7 +204,7 @@ impl Trail {
 }
 
 /// A node's role before an input, the kind of the input, and the role after it, in one word each.
-pub type Move = (&'static str, &'static str, &'static str);
+pub type Transition = (&'static str, &'static str, &'static str);
 
 impl World {
     /// An empty cluster: hosts with power, no agent running yet, no data.
@@ -229,7 +229,7 @@ impl World {
             elected: Epoch(0),
             starts: 0,
             boot: Incarnation(1_000 * (host as u64 + 1)),
-            guard: Warden::Idle,
+            guard: SimGuard::Idle,
             postgres: Postgres::default(),
             saved: PersistentState::default(),
             order: None,
@@ -246,8 +246,8 @@ impl World {
             cuts: BTreeSet::new(),
             paused: false,
             backup: None,
-            record: Record::default(),
-            spent: enumerate::Spent::default(),
+            record: GhostState::default(),
+            spent: enumerate::EventCounts::default(),
             setup,
         }
     }
@@ -266,18 +266,18 @@ impl World {
     /// Whether this is a reign that the store had forgotten when another one was taken of it. Its holder finds out once it
     /// hears of the store, or when its authority is over: that somebody restored the store beside it is beyond any rule
     /// (docs/development/testing.md).
-    pub fn is_overruled(&self, me: &Name, epoch: Epoch) -> bool {
+    pub fn is_unknowingly_replaced(&self, me: &Name, epoch: Epoch) -> bool {
         let overruled = self.record.overruled.as_ref();
         overruled.is_some_and(|(holder, lost, until)| holder == me && *lost == epoch && self.now < *until)
     }
 
     /// Whether this holder was replaced before its lease had lapsed, and may not know until its fence falls. Its commits must wait
     /// for others then, who have pledged.
-    pub fn is_outvoted(&self, me: &Name, epoch: Epoch) -> bool {
+    pub fn is_replaced_early(&self, me: &Name, epoch: Epoch) -> bool {
         let Some((host, _)) = self.record.outvoted.filter(|(_, lost)| *lost == epoch) else { return false };
         let one = &self.hosts[usize::from(host)];
         let budget = self.setup.configs[usize::from(host)].stop_budget;
-        let fenced = matches!(one.guard, Warden::Armed { until, .. } if self.local(host) <= until + budget);
+        let fenced = matches!(one.guard, SimGuard::Armed { until, .. } if self.local(host) <= until + budget);
         // Sessions that outlive their guard end by themselves.
         self.setup.name(host) == me && (fenced || one.postgres.orphans) && one.postgres.acks.needed > 0
     }
@@ -311,7 +311,7 @@ impl World {
     }
 
     /// An agent has asked for a sign of life.
-    fn contact(&mut self, host: HostId, answered: bool, trail: &mut Trail) -> bool {
+    fn contact(&mut self, host: HostId, answered: bool, trail: &mut StepOutput) -> bool {
         let asked = self.local(host);
         let doubt = self.hosts[usize::from(host)].running().and_then(|node| node.probe_target(asked));
         let Some(ProbeTarget { epoch, .. }) = doubt else { return self.query_peers(host, trail) };
@@ -319,7 +319,7 @@ impl World {
     }
 
     /// Whether this agent would get an answer now from the holder that its node doubts; none if it doesn't.
-    pub fn is_in_touch(&self, host: HostId) -> Option<bool> {
+    pub fn can_reach_leader(&self, host: HostId) -> Option<bool> {
         let doubt = self.hosts[usize::from(host)].running()?.probe_target(self.local(host))?;
         Some(self.setup.host(&doubt.holder).is_some_and(|holder| self.answers(holder, host)))
     }
@@ -333,7 +333,7 @@ impl World {
     }
 
     /// The last reign that was given, even if the store has forgotten it.
-    pub fn reign(&self) -> Option<&LeaseRecord> {
+    pub fn lease_record(&self) -> Option<&LeaseRecord> {
         self.history().reign.as_ref().map(|reign| &*reign.value)
     }
 
@@ -343,7 +343,7 @@ impl World {
     }
 
     /// Does what the event says. Says whether it could happen at all; if not, nothing has changed.
-    pub fn apply(&mut self, event: &Event, trail: &mut Trail) -> bool {
+    pub fn apply(&mut self, event: &Event, trail: &mut StepOutput) -> bool {
         let happened = self.happen(event, trail);
         if happened && self.setup.instant {
             self.settle(trail);
@@ -351,7 +351,7 @@ impl World {
         happened
     }
 
-    fn happen(&mut self, event: &Event, trail: &mut Trail) -> bool {
+    fn happen(&mut self, event: &Event, trail: &mut StepOutput) -> bool {
         match event {
             Event::Advance(by) => self.advance(*by),
             Event::AdvanceBut(host) => self.advance_but(*host),
@@ -418,7 +418,7 @@ impl World {
         true
     }
 
-    fn replayed(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    fn replayed(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let one = self.host(host);
         let replays = one.awake() && !one.postgres.hangs() && std::mem::take(&mut one.postgres.replays);
         if replays {
@@ -428,7 +428,7 @@ impl World {
     }
 
     /// A client's commit: one record more.
-    fn commit(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    fn commit(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let one = &mut self.hosts[usize::from(host)];
         if !one.awake() || !one.postgres.can_acknowledge() || one.postgres.hangs() {
             return false;
@@ -444,7 +444,7 @@ impl World {
     }
 
     /// Lets those that stream from this host receive what is new.
-    pub(crate) fn offer(&self, source: HostId, trail: &mut Trail) {
+    pub(crate) fn offer(&self, source: HostId, trail: &mut StepOutput) {
         for (host, one) in (0..).zip(&self.hosts) {
             if matches!(one.postgres.process, Process::Recovery(Some((from, _))) if from == source) {
                 trail.possible.push(Event::Replicate(host));
@@ -467,7 +467,7 @@ impl World {
         (linked && sends && own.can_stream_from(theirs)).then_some(source)
     }
 
-    fn replicate(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    fn replicate(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let Some(source) = self.streams(host).filter(|_| !self.hosts[usize::from(host)].postgres.stalls)
         else {
             return false;
@@ -489,10 +489,10 @@ impl World {
     }
 
     /// Puts something on its way.
-    pub(crate) fn send(&mut self, host: HostId, cargo: Cargo, trail: &mut Trail) {
+    pub(crate) fn send(&mut self, host: HostId, cargo: Message, trail: &mut StepOutput) {
         let id = self.next_flight;
         self.next_flight += 1;
-        self.flights.push(Flight { id, host, cargo, stalled: false });
+        self.flights.push(Envelope { id, host, cargo, stalled: false });
         trail.possible.push(Event::Deliver(id));
     }
 }

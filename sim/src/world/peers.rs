@@ -2,13 +2,13 @@
 
 use super::event::{HostId, Site};
 use super::postgres::Process;
-use super::{Trail, World};
+use super::{StepOutput, World};
 use primacy_core::successor::BACKLOG_MARGIN;
 use primacy_core::{Input, Lsn, Node, Role};
 
 impl World {
     /// Runs the query that this host's node needs, if any.
-    pub(crate) fn query_peers(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    pub(crate) fn query_peers(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let one = &self.hosts[usize::from(host)];
         let Some(node) = one.running() else { return false };
         let (asked, backlog) = (self.local(host), self.backlog(host));

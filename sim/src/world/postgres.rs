@@ -197,7 +197,7 @@ impl Postgres {
     }
 
     /// Whether it was a primary last whose commits wait for others, as its file says: they may still count on that.
-    pub fn waits(&self) -> bool {
+    pub fn was_sync_primary(&self) -> bool {
         self.acks.needed > 0 && self.data.as_ref().is_some_and(|data| !data.signal)
     }
 

@@ -1,9 +1,9 @@
 //! A store that forgets, and the person who makes it anew.
 
 use super::event::{Event, Fault, HostId};
-use super::host::{Cargo, Warden};
+use super::host::{Message, SimGuard};
 use super::postgres::Timeline;
-use super::{Trail, World};
+use super::{StepOutput, World};
 use primacy_core::event::NeedsOperator;
 use primacy_core::store::{Record, View};
 use primacy_core::{Epoch, Node, Nonce, Revision, instance, rebuild};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 impl World {
     /// All keys are deleted. A host that has never been part of the cluster would found another one: that can't be
     /// helped, and isn't looked at here.
-    pub(crate) fn store_wiped(&mut self, trail: &mut Trail) -> bool {
+    pub(crate) fn store_wiped(&mut self, trail: &mut StepOutput) -> bool {
         if !self.all_belong() {
             return false;
         }
@@ -28,9 +28,9 @@ impl World {
     }
 
     /// The store is what it was at the time of its last backup. No request to the one before reaches it.
-    pub(crate) fn store_restored(&mut self, trail: &mut Trail) -> bool {
+    pub(crate) fn store_restored(&mut self, trail: &mut StepOutput) -> bool {
         let Some(backup) = self.backup.take().filter(|_| self.all_belong()) else { return false };
-        self.flights.retain(|flight| !matches!(flight.cargo, Cargo::Ask(..)));
+        self.flights.retain(|flight| !matches!(flight.cargo, Message::Ask(..)));
         self.exchange_store(View::clone(&backup), trail);
         true
     }
@@ -39,7 +39,7 @@ impl World {
         self.hosts.iter().all(|one| one.saved.highest > Epoch(0))
     }
 
-    fn exchange_store(&mut self, view: View, trail: &mut Trail) {
+    fn exchange_store(&mut self, view: View, trail: &mut StepOutput) {
         self.record.forgotten = Some(Arc::new(self.history().clone()));
         self.record.retaken = false;
         self.store.view = Arc::new(view);
@@ -50,15 +50,15 @@ impl World {
     }
 
     /// Whether a node says that the store went back.
-    pub fn store_is_doubted(&self) -> bool {
+    pub fn store_rollback_detected(&self) -> bool {
         let why = |node: &Node| matches!(node.needs_operator(), Some(NeedsOperator::StoreWentBack { .. }));
         self.hosts.iter().any(|one| one.running().is_some_and(why))
     }
 
     /// Somebody has read what the nodes say: stops all agents, wherever they are, writes the store anew from the copy
     /// that goes furthest, and starts them again.
-    pub(crate) fn store_rebuilt(&mut self, trail: &mut Trail) -> bool {
-        if !self.store_is_doubted() || !self.store.up {
+    pub(crate) fn store_rebuilt(&mut self, trail: &mut StepOutput) -> bool {
+        if !self.store_rollback_detected() || !self.store.up {
             return false;
         }
         if self.best_rebuilt().is_none() {
@@ -70,7 +70,7 @@ impl World {
             }
             self.agent_dies(host);
             let one = self.host(host);
-            one.guard = Warden::Idle;
+            one.guard = SimGuard::Idle;
             one.postgres.die();
             one.postgres.orphans = false;
         }
@@ -98,7 +98,7 @@ impl World {
             data.is_some_and(|data| data.timelines.iter().any(Timeline::is_by_hand))
         };
         let hosts = 0..self.hosts.len() as HostId;
-        self.store_is_doubted()
+        self.store_rollback_detected()
             && self.hosts.iter().any(by_hand)
             && !hosts.into_iter().any(|host| self.rebuilt_from(host).is_some())
     }

@@ -10,9 +10,9 @@
 //! is down, or its sender is frozen or gone. From then on anything may come of it: it is carried out, and answered, at
 //! any time, or given up and carried out later still, or never.
 
-use super::event::{FlightId, HostId};
-use super::host::{Agent, Cargo};
-use super::{Trail, World};
+use super::event::{MessageId, HostId};
+use super::host::{Agent, Message};
+use super::{StepOutput, World};
 use primacy_core::OpId;
 use primacy_core::instance::{Instance, Op};
 use primacy_core::store::{Request, WatchEvent};
@@ -25,7 +25,7 @@ pub(crate) const NOBODY: OpId = OpId(0);
 
 impl World {
     /// Lets everything happen that takes no time.
-    pub(crate) fn settle(&mut self, trail: &mut Trail) {
+    pub(crate) fn settle(&mut self, trail: &mut StepOutput) {
         let settled = (0..STEPS_MAX).any(|_| !self.settle_one(trail));
         assert!(settled, "a host goes round in circles");
         self.drop_unawaited();
@@ -37,23 +37,23 @@ impl World {
         for at in 0..self.flights.len() {
             let flight = &self.flights[at];
             let waits = match flight.cargo {
-                Cargo::Ask(op, _) => {
+                Message::Ask(op, _) => {
                     op == NOBODY || !self.store.up || !self.hosts[usize::from(flight.host)].listens()
                 }
-                Cargo::Answer(..) => true,
-                Cargo::News(_)
-                | Cargo::Done(..)
-                | Cargo::Arm(..)
-                | Cargo::Guard(_)
-                | Cargo::Plea { .. }
-                | Cargo::Promise(_)
-                | Cargo::Pause(_) => false,
+                Message::Answer(..) => true,
+                Message::News(_)
+                | Message::Done(..)
+                | Message::Arm(..)
+                | Message::Guard(_)
+                | Message::Plea { .. }
+                | Message::Promise(_)
+                | Message::Pause(_) => false,
             };
             self.flights[at].stalled |= waits && self.setup.bounds.prompt;
         }
     }
 
-    fn settle_one(&mut self, trail: &mut Trail) -> bool {
+    fn settle_one(&mut self, trail: &mut StepOutput) -> bool {
         if let Some(at) = (0..self.flights.len()).find(|at| self.is_due(*at)) {
             self.settle_flight(at, trail);
             return true;
@@ -71,40 +71,40 @@ impl World {
         let (flight, bounds) = (&self.flights[at], &self.setup.bounds);
         let one = &self.hosts[usize::from(flight.host)];
         match &flight.cargo {
-            Cargo::Answer(..) => bounds.prompt && !flight.stalled && one.listens(),
+            Message::Answer(..) => bounds.prompt && !flight.stalled && one.listens(),
             // A question that takes its time is as good as an answer that does.
-            Cargo::Promise(_) => bounds.prompt && one.listens(),
-            Cargo::Ask(..) | Cargo::Plea { .. } => false,
-            Cargo::Arm(..) | Cargo::News(WatchEvent::Changed(..)) => true,
-            Cargo::News(WatchEvent::Interrupted) => {
+            Message::Promise(_) => bounds.prompt && one.listens(),
+            Message::Ask(..) | Message::Plea { .. } => false,
+            Message::Arm(..) | Message::News(WatchEvent::Changed(..)) => true,
+            Message::News(WatchEvent::Interrupted) => {
                 one.listens() && !flight.stalled && (bounds.prompt || !bounds.watch_breaks)
             }
-            Cargo::Done(..) | Cargo::Guard(_) | Cargo::Pause(_) => {
+            Message::Done(..) | Message::Guard(_) | Message::Pause(_) => {
                 one.listens() || matches!(one.agent, Agent::Down)
             }
         }
     }
 
-    fn settle_flight(&mut self, at: usize, trail: &mut Trail) {
+    fn settle_flight(&mut self, at: usize, trail: &mut StepOutput) {
         let (id, host) = (self.flights[at].id, self.flights[at].host);
         let one = &self.hosts[usize::from(host)];
         let missed = self.flights.iter().any(|flight| {
-            flight.host == host && matches!(flight.cargo, Cargo::News(WatchEvent::Interrupted))
+            flight.host == host && matches!(flight.cargo, Message::News(WatchEvent::Interrupted))
         });
         match &self.flights[at].cargo {
-            Cargo::News(WatchEvent::Changed(..)) if missed => drop(self.flights.remove(at)),
-            Cargo::News(WatchEvent::Changed(..)) if !one.listens() && one.node().is_some() => {
-                self.flights[at].cargo = Cargo::News(WatchEvent::Interrupted);
+            Message::News(WatchEvent::Changed(..)) if missed => drop(self.flights.remove(at)),
+            Message::News(WatchEvent::Changed(..)) if !one.listens() && one.node().is_some() => {
+                self.flights[at].cargo = Message::News(WatchEvent::Interrupted);
             }
-            Cargo::Done(..) | Cargo::Guard(_) | Cargo::News(_) | Cargo::Pause(_) if !one.listens() => {
+            Message::Done(..) | Message::Guard(_) | Message::News(_) | Message::Pause(_) if !one.listens() => {
                 self.flights.remove(at);
             }
-            Cargo::Arm(..) if !one.awake() => drop(self.flights.remove(at)),
+            Message::Arm(..) if !one.awake() => drop(self.flights.remove(at)),
             _ => drop(self.deliver(id, trail)),
         }
     }
 
-    fn settle_order(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    fn settle_order(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let bounds = &self.setup.bounds;
         let slow = |op: &Op| bounds.slow_orders || bounds.slow_stops && matches!(op, Op::Stop | Op::Kill);
         let order = self.hosts[usize::from(host)].order.as_ref().filter(|(_, order)| !slow(&order.op));
@@ -112,7 +112,7 @@ impl World {
     }
 
     /// The agent looks when there is something new to see.
-    fn settle_look(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    fn settle_look(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let one = &self.hosts[usize::from(host)];
         let Some(node) = one.running() else { return false };
         let (known, shown) = (node.instance(), self.instance(host));
@@ -132,12 +132,12 @@ impl World {
             world.hosts[usize::from(host)].waiting.iter().any(|(id, _)| *id == op)
         };
         let mut zombies = Vec::new();
-        let mut gone: Vec<FlightId> = Vec::new();
+        let mut gone: Vec<MessageId> = Vec::new();
         for flight in &self.flights {
             match &flight.cargo {
-                Cargo::Answer(op, _) if !awaited(self, flight.host, *op) => gone.push(flight.id),
-                Cargo::Ask(op, Request::Read) if !awaited(self, flight.host, *op) => gone.push(flight.id),
-                Cargo::Ask(op, Request::Transact(txn)) if !awaited(self, flight.host, *op) => {
+                Message::Answer(op, _) if !awaited(self, flight.host, *op) => gone.push(flight.id),
+                Message::Ask(op, Request::Read) if !awaited(self, flight.host, *op) => gone.push(flight.id),
+                Message::Ask(op, Request::Transact(txn)) if !awaited(self, flight.host, *op) => {
                     let alive = txn.compare.iter().all(|(key, at)| self.store.view.revision(key) == *at);
                     if !alive || zombies.iter().any(|(_, _, other)| *other == txn) {
                         gone.push(flight.id);
@@ -150,10 +150,10 @@ impl World {
         }
         let over = zombies.len().saturating_sub(usize::from(self.setup.bounds.zombies));
         gone.extend(zombies.iter().take(over).map(|(id, _, _)| *id));
-        let kept: Vec<FlightId> = zombies.iter().skip(over).map(|(id, _, _)| *id).collect();
+        let kept: Vec<MessageId> = zombies.iter().skip(over).map(|(id, _, _)| *id).collect();
         self.flights.retain(|flight| !gone.contains(&flight.id));
         for flight in self.flights.iter_mut().filter(|flight| kept.contains(&flight.id)) {
-            if let Cargo::Ask(op, _) = &mut flight.cargo {
+            if let Message::Ask(op, _) = &mut flight.cargo {
                 *op = NOBODY;
             }
         }

@@ -5,7 +5,7 @@
 use super::event::{HostId, Site};
 use super::host::Host;
 use super::postgres::{Data, Timeline};
-use super::{World, Wrong};
+use super::{World, DataViolation};
 use primacy_core::event::{Eligibility, NeedsOperator};
 use primacy_core::instance::{Op, Operation};
 use primacy_core::pause::FOREVER;
@@ -38,11 +38,11 @@ impl World {
             });
             // What storage forgets once a copy was given up for want of WAL, nobody could know; it still lies aside.
             if needed > start && !elsewhere && !self.record.forgetful {
-                self.record.wrong = Some((host, Wrong::Destroyed));
+                self.record.wrong = Some((host, DataViolation::Destroyed));
             }
             let said = order.left.is_some_and(|left| left.lsn <= needed.max(start));
             if held > needed.max(start) && !said {
-                self.record.wrong = Some((host, Wrong::Unreported));
+                self.record.wrong = Some((host, DataViolation::Unreported));
             }
         }
         // Who isn't admitted yet may need others that have its WAL. It is taken beside the copy that was moved aside, or over
@@ -66,7 +66,7 @@ impl World {
         let followed = |at: &Timeline| one.saved.lineage.iter().any(|(epoch, _)| *epoch == at.epoch);
         let unknown = waits && !data.timelines.iter().all(followed);
         if data.end > Lsn(0) && !wanted && !unknown && follows && data.timelines.iter().all(elected) {
-            self.record.wrong = Some((host, Wrong::Needless));
+            self.record.wrong = Some((host, DataViolation::Needless));
         }
     }
 
@@ -93,7 +93,7 @@ impl World {
         // Who has just begun to look, or was away, waits for a lease anew.
         let since = self.record.beaten.max(one.postgres.hangs_since).max(one.heard_of_lease);
         if whole && !unused && !self.setup.instant && self.now > since + ttl * 6 / 5 + NOTICE {
-            self.record.wrong = Some((host, Wrong::Abandoned));
+            self.record.wrong = Some((host, DataViolation::Abandoned));
         }
     }
 
@@ -149,7 +149,7 @@ impl World {
             rule.leader_copy == mark || rule.quorum.members.values().any(|copy| *copy == mark)
         });
         if known || listed || self.hosts.iter().any(|one| one.saved.copy == mark) {
-            self.record.wrong = Some((host, Wrong::SameMark));
+            self.record.wrong = Some((host, DataViolation::SameMark));
         }
     }
 
@@ -186,7 +186,7 @@ impl World {
             }
             Event::Consented { .. } if self.hosts[usize::from(host)].consents => self.record.consented = true,
             Event::Consented { .. } if !self.hosts[usize::from(host)].consents => {
-                self.record.wrong = Some((host, Wrong::Unasked));
+                self.record.wrong = Some((host, DataViolation::Unasked));
             }
             _ => {}
         }
@@ -280,7 +280,7 @@ impl World {
         });
         // What storage forgets just then, nobody can know of either.
         if !elsewhere && !self.record.forgetful {
-            self.record.wrong = Some((host, Wrong::Unasked));
+            self.record.wrong = Some((host, DataViolation::Unasked));
         }
     }
 
@@ -288,10 +288,10 @@ impl World {
     pub(crate) fn watch_candidate(&mut self, host: HostId, epoch: Epoch, right: Eligibility) {
         self.record.handed = (right == Eligibility::HandedOver).then_some((epoch, host));
         if self.hosts[usize::from(host)].postgres.replays {
-            self.record.wrong = Some((host, Wrong::Unready));
+            self.record.wrong = Some((host, DataViolation::Unready));
         }
         if matches!(right, Eligibility::Listed | Eligibility::Leader) && self.lacks_too_much(host) {
-            self.record.wrong = Some((host, Wrong::TooShort));
+            self.record.wrong = Some((host, DataViolation::TooShort));
         }
     }
 
@@ -332,14 +332,14 @@ impl World {
             end.is_some_and(|end| held.is_none_or(|held| held < end))
         });
         if short {
-            self.record.wrong = Some((host, Wrong::Short));
+            self.record.wrong = Some((host, DataViolation::Short));
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::invariants::by_hand::{epoch, led, reign};
+    use crate::invariants::by_hand::{epoch, led, lease_record};
     use primacy_core::quorum::Quorum;
     use primacy_core::store::{LeaseRecord, QuorumRecord, Record, Request, Txn, WalSeal};
     use primacy_core::{DataDirId, Epoch, Event, Incarnation, Lsn, Position, Revision, Span};
@@ -353,11 +353,11 @@ mod tests {
         let took = Event::Took { epoch: Epoch(2), fence_in: Span::secs(4) };
         world.watch_told(1, &took);
         assert!(world.record.unwarned.is_empty() && !world.record.retaken);
-        reign(&mut world, 2, "b");
-        world.host(1).boot = Incarnation(world.reign().unwrap().boot.0 + 1);
+        lease_record(&mut world, 2, "b");
+        world.host(1).boot = Incarnation(world.lease_record().unwrap().boot.0 + 1);
         world.watch_told(1, &took);
         assert!(!world.record.retaken, "another life of the same agent");
-        world.host(1).boot = world.reign().unwrap().boot;
+        world.host(1).boot = world.lease_record().unwrap().boot;
         world.watch_told(1, &took);
         assert!(world.record.unwarned.contains(&Epoch(2)) && world.record.retaken);
     }
@@ -367,9 +367,9 @@ mod tests {
     fn whoever_was_told_is_not_excused() {
         let mut world = led();
         world.record.forgotten = Some(world.store.view.clone());
-        world.host(1).boot = world.reign().unwrap().boot;
+        world.host(1).boot = world.lease_record().unwrap().boot;
         epoch(&mut world, 9, None);
-        reign(&mut world, 2, "b");
+        lease_record(&mut world, 2, "b");
         world.watch_told(1, &Event::Resumed { epoch: Epoch(2) });
         assert!(!world.record.retaken);
         epoch(&mut world, 9, None);
@@ -385,7 +385,7 @@ mod tests {
         rule.quorum =
             Quorum { members: [("b".into(), DataDirId(2)), ("c".into(), DataDirId(3))].into(), acks: 1 };
         Arc::make_mut(&mut world.store.view).put(Record::Rule(rule), Revision(9));
-        let reign = LeaseRecord { epoch: Epoch(2), ..world.reign().unwrap().clone() };
+        let reign = LeaseRecord { epoch: Epoch(2), ..world.lease_record().unwrap().clone() };
         let request = Request::Transact(Txn { compare: vec![], put: vec![Record::Reign(reign)] });
         world.host(1).elected = Epoch(2);
         let mut lacks = |name: &str, copy, lsn, revision| {

@@ -9,7 +9,7 @@ pub fn check(world: &World) -> Option<String> {
     let given = world.history().epoch();
     let owners = (0u8..).zip(&world.hosts).filter_map(|(host, one)| {
         let lease = one.node()?.lease().filter(|lease| world.local(host) < lease.authority)?;
-        let lost = world.is_overruled(world.setup.name(host), lease.epoch);
+        let lost = world.is_unknowingly_replaced(world.setup.name(host), lease.epoch);
         (!lost).then_some((host, lease.epoch, lease.nonce))
     });
     for (host, epoch, nonce) in owners.clone() {

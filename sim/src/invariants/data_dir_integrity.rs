@@ -2,16 +2,16 @@
 //! election that can't be promoted yet, and no copy of the data bears the mark of another one.
 
 use crate::world::postgres::Process;
-use crate::world::{World, Wrong};
+use crate::world::{World, DataViolation};
 
 /// Says who runs what isn't whole, or isn't itself.
 pub fn check(world: &World) -> Option<String> {
     let name = |host| world.setup.name(host);
     match world.record.wrong {
-        Some((host, Wrong::SameMark)) => {
+        Some((host, DataViolation::SameMark)) => {
             return Some(format!("{}'s new copy bears the mark of another", name(host)));
         }
-        Some((host, Wrong::Unready)) => {
+        Some((host, DataViolation::Unready)) => {
             return Some(format!("{} stands and still replays its WAL", name(host)));
         }
         Some(_) | None => {}
@@ -25,7 +25,7 @@ pub fn check(world: &World) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::super::by_hand::led;
-    use super::{Wrong, check};
+    use super::{DataViolation, check};
     use primacy_core::Epoch;
     use primacy_core::event::Eligibility;
 
@@ -45,9 +45,9 @@ mod tests {
     #[test]
     fn a_mark_that_is_used_twice_is_seen() {
         let mut world = led();
-        world.record.wrong = Some((1, Wrong::SameMark));
+        world.record.wrong = Some((1, DataViolation::SameMark));
         assert!(check(&world).is_some());
-        world.record.wrong = Some((1, Wrong::Short));
+        world.record.wrong = Some((1, DataViolation::Short));
         assert_eq!(check(&world), None);
     }
     #[test]

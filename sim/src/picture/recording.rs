@@ -5,7 +5,7 @@ use crate::plan::HOSTS;
 use crate::schedule::Schedule;
 use crate::world::World;
 use crate::world::event::{Event, Fault, HostId, Site, name};
-use crate::world::host::{Agent, Host, Warden};
+use crate::world::host::{Agent, Host, SimGuard};
 use crate::world::postgres::Process;
 use primacy_core::Role;
 
@@ -14,7 +14,7 @@ const AFTERMATH_US: u64 = 2_000_000;
 
 /// A run as it is drawn. All moments are in microseconds of true time.
 #[derive(Clone, Debug, Default)]
-pub struct Film {
+pub struct Recording {
     /// The hosts, in order.
     pub hosts: [Lane; HOSTS as usize],
     /// Whom the store names as the holder of the lease.
@@ -26,7 +26,7 @@ pub struct Film {
     /// What went wrong first, and when.
     pub violation: Option<(u64, Violation)>,
     /// The story.
-    pub told: Vec<Told>,
+    pub told: Vec<TraceLine>,
     /// When the run ended.
     pub end: u64,
 }
@@ -68,7 +68,7 @@ pub struct Span {
 
 /// A line of the story.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct TraceLine {
     /// When.
     pub at: u64,
     /// Where it is marked, if it is.
@@ -106,7 +106,7 @@ impl Track {
 
 impl Lane {
     /// The times before `end` at which PostgreSQL could acknowledge commits, and nothing gave it the authority to.
-    pub fn overdue(&self, end: u64) -> Track {
+    pub fn writable_without_lease(&self, end: u64) -> Track {
         let mut found = Vec::new();
         for span in self.postgres.0.iter().filter(|span| span.kind == "writable") {
             let (mut from, to) = (span.from, span.to.min(end));
@@ -122,17 +122,17 @@ impl Lane {
     }
 }
 
-impl Film {
+impl Recording {
     /// Whether the run goes on at this moment.
-    pub fn goes_on(&self, now: u64) -> bool {
+    pub fn continues_at(&self, now: u64) -> bool {
         self.violation.as_ref().is_none_or(|(at, _)| now < at + AFTERMATH_US)
     }
 
     /// Adds a line to the story.
-    pub fn tell(&mut self, at: u64, place: Option<Site>, what: &str) {
+    pub fn add_line(&mut self, at: u64, place: Option<Site>, what: &str) {
         let trouble = what.strip_prefix("  ! ");
         let fact = what.split_once(' ').map_or(what, |(_, fact)| fact);
-        self.told.push(Told {
+        self.told.push(TraceLine {
             at,
             place,
             trouble: trouble.is_some(),
@@ -141,7 +141,7 @@ impl Film {
     }
 
     /// Takes down how the world is.
-    pub fn see(&mut self, world: &World, schedule: &Schedule, wrong: bool) {
+    pub fn sample(&mut self, world: &World, schedule: &Schedule, wrong: bool) {
         let now = world.now;
         self.wrong.see(now, wrong.then(|| ("broken", "an invariant doesn't hold".to_owned())));
         self.store.see(now, (!world.store.up).then(|| ("trouble", "no majority".to_owned())));
@@ -172,11 +172,11 @@ impl Lane {
             None => self.authority.see(now, None),
         }
         match one.guard {
-            Warden::Armed { epoch, until } => {
+            SimGuard::Armed { epoch, until } => {
                 let state = ("fence", format!("guard armed for epoch {epoch}"));
                 self.fence.see_until(now, Some(state), one.clock.when(until));
             }
-            Warden::Dead | Warden::Idle => self.fence.see(now, None),
+            SimGuard::Dead | SimGuard::Idle => self.fence.see(now, None),
         }
     }
 
@@ -208,7 +208,7 @@ fn postgres(world: &World, host: HostId) -> State {
     let epoch = one.postgres.data.as_ref()?.timeline()?.epoch;
     match one.postgres.process {
         _ if !one.awake() => None,
-        _ if one.postgres.can_acknowledge() && world.is_outvoted(world.setup.name(host), epoch) => {
+        _ if one.postgres.can_acknowledge() && world.is_replaced_early(world.setup.name(host), epoch) => {
             Some(("turns", format!("replaced, commits wait, timeline {epoch}")))
         }
         _ if one.postgres.can_acknowledge() => Some(("writable", format!("writable, timeline {epoch}"))),
@@ -228,7 +228,7 @@ fn troubles(world: &World, schedule: &Schedule, host: HostId) -> Vec<String> {
         (one.suspended, "host suspended"),
         (one.up && one.agent == Agent::Down, "agent down"),
         (matches!(one.agent, Agent::Frozen(_)), "agent frozen"),
-        (one.up && one.guard == Warden::Dead, "no guard"),
+        (one.up && one.guard == SimGuard::Dead, "no guard"),
         (one.postgres.stopped, "PostgreSQL hangs"),
         (one.postgres.stuck, "storage hangs"),
         (one.postgres.full, "storage full"),
@@ -240,7 +240,7 @@ fn troubles(world: &World, schedule: &Schedule, host: HostId) -> Vec<String> {
     let mut found: Vec<_> = ills.iter().filter(|(ill, _)| *ill).map(|(_, word)| (*word).to_owned()).collect();
     let me = Site::Host(host);
     for site in (0..HOSTS).map(Site::Host).chain([Site::Store]).filter(|site| *site != me) {
-        let silent = if site == Site::Store { schedule.silent(host, world.now) } else { [false; 2] };
+        let silent = if site == Site::Store { schedule.store_blackout(host, world.now) } else { [false; 2] };
         let out = silent[0] || world.cuts.contains(&(me, site));
         let back = silent[1] || world.cuts.contains(&(site, me));
         match (out, back) {
@@ -254,7 +254,7 @@ fn troubles(world: &World, schedule: &Schedule, host: HostId) -> Vec<String> {
 }
 
 /// Where an event is marked; nowhere if what it brings about is seen as long as it lasts.
-pub fn mark(event: &Event) -> Option<Site> {
+pub fn marker_site(event: &Event) -> Option<Site> {
     match event {
         Event::GuardFires(host)
         | Event::LookFails(host)

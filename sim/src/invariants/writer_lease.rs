@@ -5,7 +5,7 @@ use crate::world::World;
 
 /// Says whose PostgreSQL is writable without its reign standing in the store.
 pub fn check(world: &World) -> Option<String> {
-    let reign = world.reign();
+    let reign = world.lease_record();
     (0u8..).zip(&world.hosts).find_map(|(host, one)| {
         if !one.awake() || !one.postgres.can_acknowledge() {
             return None;
@@ -14,7 +14,7 @@ pub fn check(world: &World) -> Option<String> {
         let epoch = one.postgres.data.as_ref()?.timeline()?.epoch;
         let backed = reign
             .is_some_and(|reign| reign.holder == *me && reign.epoch == epoch && reign.released.is_none());
-        let excused = world.is_overruled(me, epoch) || world.is_outvoted(me, epoch);
+        let excused = world.is_unknowingly_replaced(me, epoch) || world.is_replaced_early(me, epoch);
         (!backed && !excused).then(|| match reign {
             Some(reign) if reign.released.is_some() => {
                 format!("{me} is writable in epoch {epoch}, and epoch {} was given back", reign.epoch)
@@ -29,7 +29,7 @@ pub fn check(world: &World) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::by_hand::{led, reign};
+    use super::super::by_hand::{led, lease_record};
     use super::check;
     use std::sync::Arc;
 
@@ -37,9 +37,9 @@ mod tests {
     fn a_writer_needs_the_reign_of_its_epoch() {
         let mut world = led();
         assert_eq!(check(&world), None);
-        reign(&mut world, 2, "a");
+        lease_record(&mut world, 2, "a");
         assert!(check(&world).is_some());
-        reign(&mut world, 1, "b");
+        lease_record(&mut world, 1, "b");
         assert!(check(&world).is_some());
     }
 
@@ -62,7 +62,7 @@ mod tests {
         assert!(check(&world).is_some(), "the store has forgotten that reign, but nobody has taken another");
         world.record.retaken = true;
         assert_eq!(check(&world), None);
-        reign(&mut world, 2, "b");
+        lease_record(&mut world, 2, "b");
         assert!(check(&world).is_some());
         world.record.overruled = Some(("a".into(), primacy_core::Epoch(1), 10));
         assert_eq!(check(&world), None, "it can't know yet");

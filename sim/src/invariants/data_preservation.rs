@@ -1,33 +1,33 @@
 //! I8: no copy is replaced that holds commits of the elected history which no other copy holds; and none that is part of
 //! that history as it is, whoever else holds the same.
 
-use crate::world::{World, Wrong};
+use crate::world::{World, DataViolation};
 
 /// Says who destroyed what.
 pub fn check(world: &World) -> Option<String> {
     let (host, wrong) = world.record.wrong?;
     let name = world.setup.name(host);
     match wrong {
-        Wrong::Destroyed => Some(format!("{name} discarded the last copy of commits that were not lost")),
-        Wrong::Abandoned => {
+        DataViolation::Destroyed => Some(format!("{name} discarded the last copy of commits that were not lost")),
+        DataViolation::Abandoned => {
             Some(format!("{name} discarded a whole copy, and nobody led to take another one from"))
         }
-        Wrong::Needless => Some(format!("{name} discarded a copy that could have followed as it was")),
-        Wrong::Unreported
-        | Wrong::Forgotten
-        | Wrong::Unelected
-        | Wrong::Short
-        | Wrong::SameMark
-        | Wrong::Unready
-        | Wrong::Unasked
-        | Wrong::TooShort => None,
+        DataViolation::Needless => Some(format!("{name} discarded a copy that could have followed as it was")),
+        DataViolation::Unreported
+        | DataViolation::Forgotten
+        | DataViolation::Unelected
+        | DataViolation::Short
+        | DataViolation::SameMark
+        | DataViolation::Unready
+        | DataViolation::Unasked
+        | DataViolation::TooShort => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::by_hand::{epoch, led};
-    use super::{Wrong, check};
+    use super::{DataViolation, check};
     use primacy_core::instance::{Op, Operation, PersistentState};
     use primacy_core::{Epoch, Lsn, Position, Time};
 
@@ -55,7 +55,7 @@ mod tests {
         shared.watch_discard(0, &order(None));
         assert_eq!(shared.record.wrong, None);
         world.watch_discard(0, &order(None));
-        assert_eq!(world.record.wrong, Some((0, Wrong::Destroyed)));
+        assert_eq!(world.record.wrong, Some((0, DataViolation::Destroyed)));
         assert!(check(&world).is_some());
     }
 
@@ -71,7 +71,7 @@ mod tests {
             world.watch_discard(1, &order(None));
             (world.record.wrong, check(&world).is_some())
         };
-        assert_eq!(discarded_at(7), (Some((1, Wrong::Needless)), true));
+        assert_eq!(discarded_at(7), (Some((1, DataViolation::Needless)), true));
         assert_eq!(discarded_at(8), (None, false), "it went beyond");
         assert_eq!(discarded_at(0), (None, false), "there is nothing in it");
     }
@@ -92,6 +92,6 @@ mod tests {
         assert!(said(3));
         assert!(!said(4), "too little");
         world.watch_discard(0, &order(None));
-        assert_eq!(world.record.wrong, Some((0, Wrong::Unreported)));
+        assert_eq!(world.record.wrong, Some((0, DataViolation::Unreported)));
     }
 }

@@ -2,7 +2,7 @@
 
 use super::event::{Event, Fault, HostId};
 use super::postgres::{Postgres, Process};
-use super::{Trail, World};
+use super::{StepOutput, World};
 use primacy_core::instance::Failure;
 use primacy_core::{Lsn, Role};
 
@@ -22,7 +22,7 @@ impl World {
     }
 
     /// They go on.
-    pub(crate) fn postgres_goes_on(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    pub(crate) fn postgres_goes_on(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         std::mem::take(&mut self.host(host).postgres.stopped) && self.go_on(host, trail)
     }
 
@@ -42,7 +42,7 @@ impl World {
     }
 
     /// The storage answers again. What was killed meanwhile is gone now, and has told nobody anything.
-    pub(crate) fn storage_goes_on(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    pub(crate) fn storage_goes_on(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let postgres = &mut self.host(host).postgres;
         if !std::mem::take(&mut postgres.stuck) {
             return false;
@@ -61,20 +61,20 @@ impl World {
         answers && recovers && !std::mem::replace(&mut one.postgres.paused, true)
     }
 
-    pub(crate) fn replay_resumed(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    pub(crate) fn replay_resumed(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         trail.possible.push(Event::Replicate(host));
         self.quicken(host, trail);
         std::mem::take(&mut self.host(host).postgres.paused)
     }
 
-    pub(crate) fn storage_quick(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    pub(crate) fn storage_quick(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         self.quicken(host, trail);
         self.count_from_now(host);
         std::mem::take(&mut self.host(host).postgres.slow)
     }
 
     /// What was held up is soon done.
-    fn quicken(&self, host: HostId, trail: &mut Trail) {
+    fn quicken(&self, host: HostId, trail: &mut StepOutput) {
         let order = self.hosts[usize::from(host)].order.as_ref();
         trail.possible.extend(order.map(|(op, _)| Event::Perform(host, *op)));
     }
@@ -93,7 +93,7 @@ impl World {
     }
 
     /// Standbys go on receiving. A primary that hangs may have had nobody to hand over to until now.
-    pub(crate) fn storage_freed(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    pub(crate) fn storage_freed(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         trail.possible.push(Event::Replicate(host));
         let freed = std::mem::take(&mut self.host(host).postgres.full);
         let others = (0..self.hosts.len() as HostId).filter(|other| freed && *other != host);
@@ -133,14 +133,14 @@ impl World {
         listed && able && near && self.streams(other) == Some(primary)
     }
 
-    pub(crate) fn postgres_keeps_dying(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    pub(crate) fn postgres_keeps_dying(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let changes = !std::mem::replace(&mut self.host(host).postgres.keeps_dying, true);
         self.may_die_again(host, trail);
         changes
     }
 
     /// It has started, been promoted, or become ill.
-    pub(crate) fn may_die_again(&mut self, host: HostId, trail: &mut Trail) {
+    pub(crate) fn may_die_again(&mut self, host: HostId, trail: &mut StepOutput) {
         if self.hosts[usize::from(host)].postgres.keeps_dying {
             trail.possible.push(Event::Fault(Fault::PostgresDiesAgain(host)));
         }
@@ -152,7 +152,7 @@ impl World {
         std::mem::take(&mut postgres.keeps_dying) || refuses
     }
 
-    fn go_on(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    fn go_on(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         trail.possible.extend([Event::Look(host), Event::Replicate(host), Event::Replayed(host)]);
         self.offer(host, trail);
         true
@@ -166,7 +166,7 @@ impl Postgres {
     }
 
     /// Why it doesn't start now, if so.
-    pub fn obstacle(&self) -> Option<Failure> {
+    pub fn start_failure(&self) -> Option<Failure> {
         let why = [(self.full, "there is no room"), (self.refuses, "PostgreSQL refuses its settings")];
         why.into_iter().find_map(|(holds, why)| holds.then(|| Failure::Other(why.into())))
     }

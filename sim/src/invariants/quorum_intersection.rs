@@ -4,15 +4,15 @@
 
 use crate::world::event::HostId;
 use crate::world::postgres::Process;
-use crate::world::{World, Wrong};
+use crate::world::{World, DataViolation};
 use primacy_core::quorum::is_safe;
 
 /// Says where they may miss each other.
 pub fn check(world: &World) -> Option<String> {
-    if let Some((host, Wrong::Unelected)) = world.record.wrong {
+    if let Some((host, DataViolation::Unelected)) = world.record.wrong {
         return Some(format!("{} took over with too few pledges", world.setup.name(host)));
     }
-    if world.record.forgiven() {
+    if world.record.loss_is_excused() {
         return None;
     }
     (0..world.hosts.len() as HostId).find_map(|host| {
@@ -51,7 +51,7 @@ fn unpledged(world: &World, host: HostId) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::super::by_hand::{epoch, led};
-    use super::{Process, Wrong, check};
+    use super::{Process, DataViolation, check};
     use crate::world::World;
     use crate::world::postgres::Data;
     use primacy_core::quorum::SyncStandbys;
@@ -63,7 +63,7 @@ mod tests {
     fn a_takeover_without_pledges_is_seen() {
         let mut world = led();
         assert_eq!(check(&world), None);
-        world.record.wrong = Some((1, Wrong::Unelected));
+        world.record.wrong = Some((1, DataViolation::Unelected));
         assert!(check(&world).is_some());
     }
 

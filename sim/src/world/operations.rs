@@ -1,9 +1,9 @@
 //! What the adapter does with an order, and what the instance says of itself.
 
 use super::event::{Event, HostId, Site};
-use super::host::{Cargo, Warden};
+use super::host::{Message, SimGuard};
 use super::postgres::{Data, Process, Timeline};
-use super::{Trail, World};
+use super::{StepOutput, World};
 use primacy_core::instance::{
     self, Failure, Foreign, Instance, Observation, Op, Operation, OperationResult, PersistentState,
 };
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 impl World {
     /// Carries out the order under way and sends its outcome.
-    pub(crate) fn perform(&mut self, host: HostId, op: OpId, trail: &mut Trail) -> bool {
+    pub(crate) fn perform(&mut self, host: HostId, op: OpId, trail: &mut StepOutput) -> bool {
         if !self.hosts[usize::from(host)].awake() {
             return false;
         }
@@ -23,7 +23,7 @@ impl World {
     }
 
     /// Carries out the order under way, and lets it count as failed.
-    pub(crate) fn perform_unheard(&mut self, host: HostId, op: OpId, trail: &mut Trail) -> bool {
+    pub(crate) fn perform_unheard(&mut self, host: HostId, op: OpId, trail: &mut StepOutput) -> bool {
         if !self.hosts[usize::from(host)].awake() {
             return false;
         }
@@ -36,7 +36,7 @@ impl World {
     }
 
     /// The order under way fails, without or with part of its effect.
-    pub(crate) fn fail(&mut self, host: HostId, op: OpId, trail: &mut Trail) -> bool {
+    pub(crate) fn fail(&mut self, host: HostId, op: OpId, trail: &mut StepOutput) -> bool {
         if !self.hosts[usize::from(host)].awake() {
             return false;
         }
@@ -58,10 +58,10 @@ impl World {
         Some(order)
     }
 
-    fn conclude(&mut self, host: HostId, op: OpId, failure: Option<Failure>, trail: &mut Trail) {
+    fn conclude(&mut self, host: HostId, op: OpId, failure: Option<Failure>, trail: &mut StepOutput) {
         self.host(host).rewinds = false;
-        let performed = OperationResult { failure, found: self.found(host) };
-        self.send(host, Cargo::Done(op, performed), trail);
+        let performed = OperationResult { failure, found: self.observe(host) };
+        self.send(host, Message::Done(op, performed), trail);
     }
 
     /// The adapter's work. It checks at the edge what an order rests on: the time, and the guard.
@@ -69,7 +69,7 @@ impl World {
         &mut self,
         host: HostId,
         order: &Operation,
-        trail: &mut Trail,
+        trail: &mut StepOutput,
     ) -> Result<(), Failure> {
         let now = self.local(host);
         if now >= order.start_by {
@@ -77,7 +77,7 @@ impl World {
         }
         if order.op.enables_writes() {
             let armed = matches!(self.hosts[usize::from(host)].guard,
-                Warden::Armed { epoch, until } if epoch == order.epoch && now < until);
+                SimGuard::Armed { epoch, until } if epoch == order.epoch && now < until);
             if !armed {
                 return Err(Failure::TooLate);
             }
@@ -242,17 +242,17 @@ impl World {
     }
 
     /// Starting in recovery means that nothing of an earlier primary is left: the guard is disarmed by it.
-    fn start_standby(&mut self, host: HostId, trail: &mut Trail) -> Result<(), Failure> {
+    fn start_standby(&mut self, host: HostId, trail: &mut StepOutput) -> Result<(), Failure> {
         let (replays, acks) = (!self.setup.instant, self.acks_at_first(host));
         let one = self.host(host);
         let fit = one.postgres.data.as_ref().is_some_and(|data| !data.damaged);
-        if let Some(why) = one.postgres.obstacle() {
+        if let Some(why) = one.postgres.start_failure() {
             return Err(why);
         }
         if !fit || one.postgres.process != Process::Down || one.postgres.orphans {
             return Err(Failure::TimedOut);
         }
-        one.guard = Warden::Idle;
+        one.guard = SimGuard::Idle;
         (one.postgres.process, one.postgres.acks) = (Process::Recovery(None), acks);
         if let Some(data) = &mut one.postgres.data {
             (data.clean, data.signal) = (false, true);
@@ -263,10 +263,10 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn start_in_place(&mut self, host: HostId, trail: &mut Trail) -> Result<(), Failure> {
+    pub(crate) fn start_in_place(&mut self, host: HostId, trail: &mut StepOutput) -> Result<(), Failure> {
         let acks = self.acks_at_first(host);
         let one = self.host(host);
-        if let Some(why) = one.postgres.obstacle() {
+        if let Some(why) = one.postgres.start_failure() {
             return Err(why);
         }
         let Some(data) = &mut one.postgres.data else { return Err(Failure::TimedOut) };
@@ -288,7 +288,7 @@ impl World {
         Ok(())
     }
 
-    fn follow(&mut self, host: HostId, from: HostId, epoch: Epoch, trail: &mut Trail) -> Result<(), Failure> {
+    fn follow(&mut self, host: HostId, from: HostId, epoch: Epoch, trail: &mut StepOutput) -> Result<(), Failure> {
         self.set_source(host, Some((from, epoch)))?;
         trail.possible.push(Event::Replicate(host));
         trail.possible.push(Event::Look(from));
@@ -304,7 +304,7 @@ impl World {
     }
 
     /// PostgreSQL leaves recovery on the ordered timeline; the end-of-recovery record is the first of it.
-    pub(crate) fn promote(&mut self, host: HostId, epoch: Epoch, trail: &mut Trail) -> Result<(), Failure> {
+    pub(crate) fn promote(&mut self, host: HostId, epoch: Epoch, trail: &mut StepOutput) -> Result<(), Failure> {
         // PostgreSQL writes a checkpoint after a promotion by itself, at once or much later. A run sees both.
         let instant = self.setup.instant;
         let at_once = if instant { !self.setup.bounds.late_checkpoints } else { epoch.0.is_multiple_of(2) };
@@ -341,7 +341,7 @@ impl World {
     }
 
     /// The checkpoint that a promotion left for later.
-    fn settle_down(&mut self, host: HostId, trail: &mut Trail) -> Result<(), Failure> {
+    fn settle_down(&mut self, host: HostId, trail: &mut StepOutput) -> Result<(), Failure> {
         let one = self.host(host);
         if one.postgres.process != Process::Primary {
             return Err(Failure::TimedOut);
@@ -359,7 +359,7 @@ impl World {
     }
 
     /// Clients get in, and standbys find what they wait for.
-    fn opened(&mut self, host: HostId, trail: &mut Trail) {
+    fn opened(&mut self, host: HostId, trail: &mut StepOutput) {
         self.sql_returns(host);
         trail.possible.push(Event::Commit(host));
         self.may_die_again(host, trail);
@@ -367,7 +367,7 @@ impl World {
     }
 
     /// A shutdown in order sends everything up to the shutdown checkpoint to those that stream.
-    pub(crate) fn stop(&mut self, host: HostId, trail: &mut Trail) -> Result<(), Failure> {
+    pub(crate) fn stop(&mut self, host: HostId, trail: &mut StepOutput) -> Result<(), Failure> {
         let one = self.host(host);
         let wrote = one.postgres.process == Process::Primary;
         if let Some(data) = &mut one.postgres.data {
@@ -393,7 +393,7 @@ impl World {
     }
 
     /// The agent's look at its instance, by itself or after an order.
-    pub fn found(&self, host: HostId) -> Observation {
+    pub fn observe(&self, host: HostId) -> Observation {
         let one = &self.hosts[usize::from(host)];
         if one.postgres.hangs() {
             return Observation::NOTHING;
@@ -442,7 +442,7 @@ impl World {
     }
 
     /// The agent looks by itself, unless it is just changing things. Whatever outlived its postmaster is killed then.
-    pub(crate) fn look(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    pub(crate) fn look(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let one = self.host(host);
         if !one.listens() || one.order.is_some() {
             return false;
@@ -452,11 +452,11 @@ impl World {
         }
         self.count_clinging(host);
         self.count_quiet(host);
-        let found = self.found(host);
+        let found = self.observe(host);
         self.hand(host, Input::Instance(found), trail)
     }
 
-    pub(crate) fn look_fails(&mut self, host: HostId, trail: &mut Trail) -> bool {
+    pub(crate) fn look_fails(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
         let one = &self.hosts[usize::from(host)];
         if !one.listens() || one.order.is_some() {
             return false;

@@ -7,11 +7,11 @@ pub fn check(world: &World) -> Option<String> {
     let claims = (0u8..)
         .zip(&world.hosts)
         .filter(|(host, one)| one.running().is_some_and(|node| node.is_primary(world.local(*host))));
-    let reign = world.reign();
+    let reign = world.lease_record();
     for (host, one) in claims {
         let me = world.setup.name(host);
         let epoch = one.node().and_then(|node| node.lease()).map(|lease| lease.epoch);
-        let lost = epoch.is_some_and(|epoch| world.is_overruled(me, epoch));
+        let lost = epoch.is_some_and(|epoch| world.is_unknowingly_replaced(me, epoch));
         if !lost && !reign.is_some_and(|reign| reign.holder == *me && Some(reign.epoch) == epoch) {
             return Some(format!("{me} calls itself the primary, and the store says otherwise"));
         }
