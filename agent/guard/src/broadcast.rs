@@ -23,7 +23,8 @@ const FIRST_READER: i32 = 64;
 /// Bounds the size of the descriptor table. Each process takes two.
 const DESCRIPTORS_MAX: u64 = 1 << 15;
 
-/// See the [module](self).
+/// The two signalling pipes and the processes registered with them; the [module documentation](self) explains
+/// the mechanism.
 pub(crate) struct Broadcast {
     // Fields are dropped in this order, so a panic signals the processes too.
     stop: Pipe,
@@ -32,7 +33,7 @@ pub(crate) struct Broadcast {
 }
 
 impl Broadcast {
-    /// Also changes this process's soft limit of open files.
+    /// Creates the pipes. Also changes this process's soft limit of open files.
     pub(crate) fn new() -> io::Result<Broadcast> {
         // Older kernels send the signals whenever any reader is closed.
         if !crate::kernel::is_at_least(5, 7) {
@@ -108,13 +109,14 @@ impl Pipe {
         Ok(reader)
     }
 
-    /// A failure only costs time: the caller also signals each process that it finds.
+    /// Signals all registered processes. A failure only costs time, because the caller also signals each
+    /// process that it finds.
     fn send(&self) {
         let _ = (&self.writer).write_all(&[0]).and_then(|()| (&self.drain).read_exact(&mut [0]));
     }
 }
 
-/// Unlike a duplicate, a reopened pipe has an owner of its own.
+/// Opens a new reader of the pipe. Unlike a duplicated descriptor, it has its own `F_SETOWN` owner.
 fn reopen(pipe: &impl AsRawFd) -> io::Result<File> {
     OpenOptions::new()
         .read(true)

@@ -1,5 +1,7 @@
-//! A cgroup of the instance's own, where one is delegated: then `cgroup.kill` ends everything in it at once, whoever
-//! its parent is by now. Before Linux 5.14 the group is frozen and its members are killed one by one.
+//! A dedicated cgroup for PostgreSQL, available when the agent's cgroup is delegated to it.
+//!
+//! `cgroup.kill` kills all members at once, including orphans. Before Linux 5.14, which added that file, the
+//! group is frozen and its members are killed one by one.
 
 use crate::proc::{parse_list, read};
 use rustix::io::{Errno, write};
@@ -9,26 +11,26 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// The name of the instance's group below the guard's own.
+/// Name prefix of PostgreSQL's cgroup, which is a child of the guard's cgroup.
 const NAME: &str = "postgres";
 
-/// The instance's group. Its files are held open: it must work where nothing more can be opened.
+/// PostgreSQL's cgroup. Its control files stay open, so that fencing works even when no descriptors are free.
 #[derive(Debug)]
 pub struct Group {
     members: OwnedFd,
     freeze: File,
-    /// Missing before Linux 5.14.
+    /// `cgroup.kill`; `None` before Linux 5.14.
     kill: Option<File>,
 }
 
-/// The group of the process that asks, as a folder.
+/// The directory of the calling process's cgroup.
 ///
 /// # Errors
-/// Where there is no cgroup v2, says so.
+/// Fails if cgroup v2 is not mounted.
 pub fn own() -> Result<PathBuf, String> {
-    let mounts = fs::read_to_string("/proc/self/mountinfo").map_err(|e| format!("read mountinfo: {e}"))?;
-    let groups = fs::read_to_string("/proc/self/cgroup").map_err(|e| format!("read cgroup: {e}"))?;
-    find(&mounts, &groups).ok_or_else(|| "no cgroup v2 is mounted".to_owned())
+    let read = |path| fs::read_to_string(path).map_err(|e| format!("could not read {path}: {e}"));
+    let (mounts, groups) = (read("/proc/self/mountinfo")?, read("/proc/self/cgroup")?);
+    find(&mounts, &groups).ok_or_else(|| "cgroup v2 is not mounted".to_owned())
 }
 
 fn find(mounts: &str, groups: &str) -> Option<PathBuf> {
@@ -42,21 +44,25 @@ fn find(mounts: &str, groups: &str) -> Option<PathBuf> {
     Some(Path::new(mount).join(path.trim_start_matches('/')))
 }
 
-/// Makes, or finds, the instance's group below the guard's own. A guard that already lives in its instance's sibling
-/// group is the successor of one that died; the group is found again.
+/// Creates PostgreSQL's cgroup below the guard's own, or reuses the one that an earlier guard created.
 ///
 /// # Errors
-/// Says why there is none: not delegated, most often.
+/// Returns the reason why no cgroup is available. Usually none is delegated to the agent.
 pub fn prepare(data_dir: &Path) -> Result<Group, String> {
     let own = own()?;
     if own.parent().is_none() || !own.join("cgroup.type").exists() {
-        return Err("the agent runs in the root cgroup: none is delegated to it".to_owned());
+        return Err("no cgroup is delegated to the agent; set Delegate=yes in its systemd unit".to_owned());
     }
     let group = path(&own, data_dir);
     match fs::create_dir(&group) {
         Ok(()) => {}
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
-        Err(e) => return Err(format!("make {}: {e}", group.display())),
+        Err(e) => {
+            return Err(format!(
+                "could not create cgroup {}: {e}; set Delegate=yes in the agent's systemd unit",
+                group.display()
+            ));
+        }
     }
     let group = open(&group)?;
     // An earlier guard may have died while the group was frozen.
@@ -77,7 +83,7 @@ fn open(group: &Path) -> Result<Group, String> {
     let open = |name: &str, for_reading: bool| {
         let file = group.join(name);
         let opened = fs::OpenOptions::new().read(for_reading).write(true).open(&file);
-        opened.map_err(|e| format!("open {}: {e}", file.display()))
+        opened.map_err(|e| format!("could not open {}: {e}", file.display()))
     };
     Ok(Group {
         members: open("cgroup.procs", true)?.into(),
@@ -87,38 +93,41 @@ fn open(group: &Path) -> Result<Group, String> {
 }
 
 impl Group {
-    /// Kills everything in the group. Nothing in it is no error. Has no effect before Linux 5.14.
+    /// Kills all members, if there are any. Has no effect before Linux 5.14.
     pub fn kill(&self) {
-        // Refused if the group is gone, and then so is everything in it; the caller looks for survivors anyway.
+        // The write fails only if the group was removed, which requires it to be empty. The caller checks for
+        // survivors.
         self.kill.iter().for_each(|kill| drop(kill.write_at(b"1", 0)));
     }
 
     /// Freezes or thaws all members. Frozen processes can be killed.
     pub(crate) fn set_frozen(&self, frozen: bool) {
-        // Refused only if the group is gone.
+        // The write fails only if the group was removed.
         drop(self.freeze.write_at(if frozen { b"1" } else { b"0" }, 0));
     }
 
-    /// The processes in the group.
+    /// The PIDs of the group's members.
     ///
     /// # Errors
-    /// If there is no knowing them.
+    /// Fails if `cgroup.procs` cannot be read.
     pub fn processes(&self) -> io::Result<Vec<i32>> {
         match read(&self.members) {
             Ok(list) => Ok(parse_list(&list)),
-            // The group is gone.
+            // The group was removed.
             Err(Errno::NODEV) => Ok(Vec::new()),
             Err(e) => Err(e.into()),
         }
     }
 
-    /// The process that calls becomes a member. One system call, and nothing is allocated.
+    /// Moves the calling process into the group. Makes one system call and does not allocate, so it is safe
+    /// between fork and exec.
     pub(crate) fn enter(&self) -> io::Result<()> {
         Ok(write(&self.members, b"0").map(drop)?)
     }
 }
 
-/// Two instances of one agent's user must not share a group.
+/// FNV-1a hash of the data directory's path. It gives instances that run under the same parent cgroup
+/// separate groups.
 fn hash(path: &Path) -> u32 {
     path.as_os_str()
         .as_encoded_bytes()
@@ -151,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_group_is_found_below_any_mount() {
+    fn finds_own_cgroup_under_any_mount_point() {
         let unified = "9:name=systemd:/\n0::/lab/h1\n";
         assert_eq!(find(HYBRID, unified).as_deref(), Some(Path::new("/sys/fs/cgroup/unified/lab/h1")));
         let pure = "25 1 0:22 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw\n";

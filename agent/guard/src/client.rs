@@ -1,9 +1,10 @@
-//! The agent's end: starts a guard where there is none, speaks to it, and hears of its death at once.
+//! The agent's connection to the guard: starts a guard if necessary, sends requests, and detects the guard's
+//! exit.
 
 use crate::proc::Proc;
 use crate::protocol::{AgentMessage, Command, GuardMessage, Response, VERSION};
 use crate::server::{LOG, Options, SOCKET};
-use crate::wire::{News, Request, Status};
+use crate::wire::{Notification, Request, Status};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -15,37 +16,41 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// Where the guard is, and how to start one.
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::Place;
+
+/// The location of a guard's socket, and the means to start a guard there.
 #[derive(Clone, Debug)]
-pub struct Place {
-    /// The program: this agent's own file. It is called with `guard --run-dir … --data-dir …`.
+pub struct Location {
+    /// The agent's executable. It is run with `guard --run-dir … --data-dir …`.
     pub program: PathBuf,
-    /// What it is told.
+    /// The guard's command-line options.
     pub options: Options,
 }
 
-/// Why a guard didn't do what it was asked.
+/// The reason why a request to the guard failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It is there, and said no; nothing has changed.
-    #[error("the guard refused: {0}")]
+    /// The guard rejected the request and changed nothing.
+    #[error("the guard rejected the request: {0}")]
     Refused(String),
-    /// It didn't answer in time: frozen, gone, or [busy](Client::is_busy).
+    /// The guard did not reply in time. It may be stopped, dead or [busy](Client::is_busy).
     #[error("the guard did not answer in time")]
     TimedOut,
-    /// The connection is closed: the guard is dead, or another agent speaks to it now.
-    #[error("the guard is gone")]
+    /// The connection is closed: the guard has exited, or another agent has connected to it.
+    #[error("the connection to the guard is closed")]
     Gone,
     /// No guard could be started.
-    #[error("start a guard: {0}")]
+    #[error("could not start the guard: {0}")]
     Start(#[from] std::io::Error),
 }
 
-/// What comes from the guard unasked.
+/// An unsolicited message from the guard, or the end of the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// See [`News`].
-    News(News),
+    /// The guard reports that PostgreSQL has exited or was killed.
+    News(Notification),
     /// The connection is closed.
     Gone,
 }
@@ -53,7 +58,7 @@ pub enum Event {
 /// A guard that is blocked, rather than waiting for the CPU, counts as hung when a request is unanswered for this long.
 const BLOCKED_MAX: Duration = Duration::from_secs(2);
 
-/// Shared with the task that reads from the guard.
+/// State shared between the client and the task that reads from the guard.
 #[derive(Debug, Default)]
 struct Shared {
     /// Unanswered requests, and when they were sent.
@@ -83,29 +88,29 @@ impl Drop for Client {
 }
 
 impl Client {
-    /// Connects to the guard that is there; none if there is none.
-    pub async fn attach(place: &Place) -> Option<(Client, mpsc::UnboundedReceiver<Event>)> {
-        let stream = UnixStream::connect(place.options.run_dir.join(SOCKET)).await.ok()?;
-        Some(Client::new(stream, place.options.watchdog.as_ref().map(|wish| wish.beyond)))
+    /// Connects to a running guard. Returns `None` if no guard is listening.
+    pub async fn attach(location: &Location) -> Option<(Client, mpsc::UnboundedReceiver<Event>)> {
+        let stream = UnixStream::connect(location.options.run_dir.join(SOCKET)).await.ok()?;
+        Some(Client::new(stream, location.options.watchdog.as_ref().map(|config| config.beyond)))
     }
 
-    /// Connects to the guard, and starts one if there is none.
+    /// Connects to the guard, starting one first if none is running.
     ///
     /// # Errors
-    /// If none could be started, or it can't be reached by the deadline.
+    /// Fails if no guard can be started, or if it does not accept a connection before the deadline.
     pub async fn attach_or_start(
-        place: &Place,
-        by: Instant,
+        location: &Location,
+        deadline: Instant,
     ) -> Result<(Client, mpsc::UnboundedReceiver<Event>), Error> {
-        if let Some(found) = Client::attach(place).await {
+        if let Some(found) = Client::attach(location).await {
             return Ok(found);
         }
-        start(place, by).await?;
+        start(location, deadline).await?;
         loop {
-            if let Some(found) = Client::attach(place).await {
+            if let Some(found) = Client::attach(location).await {
                 return Ok(found);
             }
-            if Instant::now() >= by {
+            if Instant::now() >= deadline {
                 return Err(Error::TimedOut);
             }
             sleep(Duration::from_millis(2)).await;
@@ -133,9 +138,9 @@ impl Client {
 
     /// Whether a guard that has not answered in time is still working, as opposed to dead, stopped or hung.
     pub fn is_busy(&self, proc: &Proc) -> bool {
-        let seen =
-            self.pid.and_then(|pid| proc.see(pid).ok().flatten()).filter(|_| !self.reader.is_finished());
-        match seen.map(|seen| seen.state) {
+        let stat =
+            self.pid.and_then(|pid| proc.stat(pid).ok().flatten()).filter(|_| !self.reader.is_finished());
+        match stat.map(|stat| stat.state) {
             Some('R') => true,
             Some('S' | 'D') => {
                 locked(&self.shared).waiting.values().all(|(sent, _)| sent.elapsed() < BLOCKED_MAX)
@@ -144,39 +149,41 @@ impl Client {
         }
     }
 
-    /// Has every process of the instance sent SIGKILL. Returns whether they have also exited.
+    /// Asks the guard to send SIGKILL to every PostgreSQL process. Returns whether they have all exited, too.
     ///
     /// # Errors
-    /// See [`Error`]. A guard of version 1 refuses until all have exited.
-    pub async fn fence(&self, by: Instant) -> Result<bool, Error> {
+    /// See [`Error`]. A guard of protocol version 1 rejects the request until all processes have exited.
+    pub async fn fence(&self, deadline: Instant) -> Result<bool, Error> {
         let command = if self.version() >= 2 { Command::Fence } else { Command::V1(Request::Kill) };
-        Ok(self.send(command, by).await?.left != Some(true))
+        Ok(self.send(command, deadline).await?.left != Some(true))
     }
 
-    /// Asks for something.
+    /// Sends a request and waits for the reply.
     ///
     /// # Errors
-    /// See [`Error`]. Dropping the future gives up waiting; the guard may still do it.
-    pub async fn ask(&self, request: Request, by: Instant) -> Result<Status, Error> {
-        self.send(Command::V1(request), by).await
+    /// See [`Error`]. After a timeout, or if the future is dropped, the guard may still carry out the
+    /// request.
+    pub async fn request(&self, request: Request, deadline: Instant) -> Result<Status, Error> {
+        self.send(Command::V1(request), deadline).await
     }
 
-    async fn send(&self, request: Command, by: Instant) -> Result<Status, Error> {
+    async fn send(&self, request: Command, deadline: Instant) -> Result<Status, Error> {
         let (sender, receiver) = oneshot::channel();
-        let sent = timeout_at(by, async {
+        let sent = timeout_at(deadline, async {
             let mut writer = self.writer.lock().await;
             writer.1 += 1;
-            let ask = AgentMessage { id: writer.1, request, version: VERSION, kill_budget: self.kill_budget };
-            let mut line = serde_json::to_vec(&ask).map_err(|_| Error::Gone)?;
+            let message =
+                AgentMessage { id: writer.1, request, version: VERSION, kill_budget: self.kill_budget };
+            let mut line = serde_json::to_vec(&message).map_err(|_| Error::Gone)?;
             line.push(b'\n');
-            locked(&self.shared).waiting.insert(ask.id, (Instant::now(), sender));
+            locked(&self.shared).waiting.insert(message.id, (Instant::now(), sender));
             writer.0.write_all(&line).await.map_err(|_| Error::Gone)
         });
         sent.await.map_err(|_| Error::TimedOut)??;
-        match timeout_at(by, receiver).await {
+        match timeout_at(deadline, receiver).await {
             Err(_) => Err(Error::TimedOut),
             Ok(Err(_)) => Err(Error::Gone),
-            Ok(Ok(Response::Refused(why))) => Err(Error::Refused(why)),
+            Ok(Ok(Response::Refused(reason))) => Err(Error::Refused(reason)),
             Ok(Ok(Response::Unsupported { version })) => {
                 Err(Error::Refused(format!("the request is not supported in protocol version {version}")))
             }
@@ -185,34 +192,39 @@ impl Client {
     }
 }
 
-/// Starts a guard by way of a process that ends at once, so that it is no child of the agent.
-async fn start(place: &Place, by: Instant) -> Result<(), Error> {
-    let mut launcher = tokio::process::Command::new(&place.program);
-    launcher.arg("guard").arg("--launch").args(place.options.arguments());
+/// Starts a guard through a short-lived launcher process, so that the guard is not a child of the agent.
+async fn start(location: &Location, deadline: Instant) -> Result<(), Error> {
+    let mut launcher = tokio::process::Command::new(&location.program);
+    launcher.arg("guard").arg("--launch").args(location.options.arguments());
     launcher.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
-    let status = timeout_at(by, launcher.status()).await.map_err(|_| Error::TimedOut)??;
+    let status = timeout_at(deadline, launcher.status()).await.map_err(|_| Error::TimedOut)??;
     if status.success() {
         Ok(())
     } else {
-        Err(std::io::Error::other(format!("its launcher: {status}")).into())
+        Err(std::io::Error::other(format!("the launcher process failed ({status})")).into())
     }
 }
 
-/// This program's own file. After an upgrade it is the new one at the same place: Linux marks the old one as deleted.
+/// The path of this program's executable.
+///
+/// After an upgrade, Linux reports the running file as "(deleted)". The suffix is removed, so the path names
+/// the new executable.
 ///
 /// # Errors
-/// If `/proc` can't be read.
+/// Fails if `/proc` cannot be read.
 pub fn program() -> std::io::Result<PathBuf> {
     let path = std::env::current_exe()?;
-    let place = path.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map(PathBuf::from);
-    Ok(place.unwrap_or(path))
+    let replaced = path.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map(PathBuf::from);
+    Ok(replaced.unwrap_or(path))
 }
 
-/// What the launcher does: starts the guard proper and leaves. The guard's messages go to a file: the agent's stderr
-/// may be a pipe that nobody reads, and the guard outlives the agent.
+/// The launcher's work: starts the guard and returns without waiting for it.
+///
+/// The guard logs to a file, because it outlives the agent and the agent's stderr may be a pipe that is no
+/// longer read.
 ///
 /// # Errors
-/// If the program can't be started.
+/// Fails if the program cannot be started.
 pub fn launch(options: &Options) -> std::io::Result<()> {
     let mut guard = std::process::Command::new(program()?);
     guard.arg("guard").args(options.arguments());
@@ -220,7 +232,7 @@ pub fn launch(options: &Options) -> std::io::Result<()> {
     guard.spawn().map(drop)
 }
 
-/// Without a file the messages are lost, and the guard is there all the same.
+/// Truncates and opens the guard's log file. If that fails, the guard runs without a log.
 fn log(run_dir: &Path) -> Stdio {
     let path = run_dir.join(LOG);
     let emptied = std::fs::write(&path, "");
@@ -237,15 +249,15 @@ async fn listen(reader: OwnedReadHalf, shared: Arc<Mutex<Shared>>, events: mpsc:
                 if let Response::Status { status, version } = &reply {
                     (shared.armed, shared.version) = (status.armed, Some(*version));
                 }
-                // Nobody may be waiting any more.
+                // The caller may have timed out and dropped the receiver.
                 shared.waiting.remove(&id).map(|(_, sender)| sender.send(reply));
             }
-            Ok(GuardMessage::News(news)) => {
-                shared.armed = shared.armed.filter(|_| news == News::Exited);
-                // Without a receiver nobody wants to know.
-                events.send(Event::News(news)).unwrap_or_default();
+            Ok(GuardMessage::News(notification)) => {
+                shared.armed = shared.armed.filter(|_| notification == Notification::Exited);
+                // The agent may have dropped the event receiver, which is harmless.
+                events.send(Event::News(notification)).unwrap_or_default();
             }
-            // A message of a later version.
+            // Ignore unknown messages, which a newer guard may send.
             Err(error) if error.is_data() => {}
             Err(_) => break,
         }

@@ -1,32 +1,36 @@
-//! The guard: the process that stops PostgreSQL when its deadline passes, whatever the agent does.
+//! The guard: a small process that fences PostgreSQL at a deadline, even if the agent has failed.
 //!
-//! PostgreSQL must not be writable for a moment longer than its node's authority lasts. The agent can't see to that: it
-//! may crash, freeze or be starved. So PostgreSQL is the child of this process, which does nothing but wait for its
-//! deadline: the fence F, on a clock that counts suspended time. The agent moves F forward each time the store, or
-//! enough other members, have confirmed its lease; if it doesn't, the guard kills every process of the instance at F.
+//! A primary must not accept writes after its leader lease has expired. The agent cannot guarantee that,
+//! because it may crash, freeze or be starved of CPU. PostgreSQL therefore runs as a child of the guard,
+//! which only waits for its *kill deadline*, on a clock that also counts suspended time. The agent extends
+//! the deadline whenever the store, or enough other members in failsafe mode, confirm the lease. If the
+//! deadline passes, the guard kills every PostgreSQL process.
 //!
-//! - [`server`] is the guard: one loop, states `idle` and `armed(epoch, F)`.
-//! - [`kill`] finds and kills the processes of an instance, and never a stranger. The agent uses it, too, when the
-//!   guard itself has died.
-//! - `broadcast` has the kernel kill the sessions if the guard dies.
-//! - [`proc`](mod@proc) is what it sees of processes, also where nothing more can be opened.
-//! - [`watchdog`] is the device that stands behind it, if there is one.
-//! - [`client`] is the agent's end.
-//! - [`wire`] is what they say to each other, a line of JSON each; [`protocol`] adds versions to it.
+//! - [`server`] is the guard process: one event loop with the states idle and armed.
+//! - [`kill`] finds and kills the processes of an instance. The agent uses it too, if the guard has died.
+//! - `broadcast` makes the kernel kill all sessions if the guard dies.
+//! - [`proc`](mod@proc) reads `/proc`, even when no file descriptors are free.
+//! - [`watchdog`] drives the optional watchdog device, which resets the host if the guard fails.
+//! - [`client`] is the agent's side of the connection.
+//! - [`wire`] defines the messages, one line of JSON each; [`protocol`] adds versioning.
 //! - [`kernel`] checks the required kernel features.
 //!
-//! Rules, in the order of their weight:
+//! The guard's rules, most important first:
 //!
-//! 1. Armed ends only when no process of the instance is left, and that is known. What can't be seen may be there.
-//! 2. F only moves forward, and only for the epoch the guard is armed for. One that [never](server::NEVER) falls may be
-//!    followed by any.
-//! 3. PostgreSQL is started as primary only while armed for just that epoch; else only in recovery; and if it leaves
-//!    recovery while the guard isn't armed, it is killed.
-//! 4. One agent speaks at a time. A new connection replaces the old one: an agent that thaws finds its own closed.
+//! 1. The guard stays armed until it has confirmed that no PostgreSQL process remains. A process that cannot
+//!    be inspected counts as running.
+//! 2. The kill deadline only moves forward, and only for the epoch that the guard is armed for. The exception
+//!    is [`NEVER`](server::NEVER), which any deadline may replace.
+//! 3. PostgreSQL is started as a primary only while the guard is armed for that epoch, and otherwise only in
+//!    recovery. If it leaves recovery while the guard is idle, it is killed.
+//! 4. Only one agent is connected at a time. A new connection closes the old one, so an agent that resumes
+//!    after a freeze cannot interfere.
 
 mod broadcast;
 pub mod cgroup;
 pub mod client;
+mod clock;
+mod compat;
 pub mod kernel;
 pub mod kill;
 mod load;
@@ -38,25 +42,24 @@ pub mod server;
 pub mod watchdog;
 pub mod wire;
 
-/// Microseconds since boot, suspended time included: the clock on which F is given.
-pub fn now_us() -> u64 {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    now.tv_sec.unsigned_abs() * 1_000_000 + now.tv_nsec.unsigned_abs() / 1_000
-}
+pub use clock::now_us;
 
-/// `primacy guard`, as the agent calls it; to be called before any runtime is started. With `--launch` first it only starts the
-/// guard proper and leaves.
+/// The entry point of `primacy guard`. Must be called before any async runtime is started.
+///
+/// If the first argument is `--launch`, this only starts the guard as a separate process and returns.
 pub fn main(arguments: &[std::ffi::OsString]) -> std::process::ExitCode {
     let launch = arguments.first().is_some_and(|first| first == "--launch");
     let ended = match server::Options::read(arguments) {
-        None => Err(std::io::Error::other("is started by the agent, with --run-dir and --data-dir")),
+        None => Err(std::io::Error::other(
+            "--run-dir and --data-dir are required; this command is meant to be started by the agent",
+        )),
         Some(options) if launch => client::launch(&options),
         Some(options) => server::run(&options),
     };
     match ended {
         Ok(()) => std::process::ExitCode::SUCCESS,
-        Err(why) => {
-            log::tell(&why.to_string());
+        Err(reason) => {
+            log::emit(&reason.to_string());
             std::process::ExitCode::FAILURE
         }
     }

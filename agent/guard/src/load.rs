@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 
 /// The delay caused by each runnable process on the guard's CPU, in microseconds: two scheduler ticks at 250 Hz.
 const DELAY_PER_PROCESS: u64 = 8_000;
-/// The kill budget covers shorter delays, in microseconds.
+/// Delays up to this many microseconds are ignored, because the time reserved for killing covers them.
 const NEGLIGIBLE: u64 = 200_000;
 
 /// `/proc/loadavg`, kept open.

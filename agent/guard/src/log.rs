@@ -1,7 +1,8 @@
-//! What the guard has to say, on its stderr: that is a file beside the data.
+//! The guard's log. It goes to stderr, which is a file in the run directory.
 //!
-//! Storage that hangs is just when there is something to say, and to kill. So a thread of its own writes, and the guard
-//! waits for it only at its end. Where lines found no room meanwhile, it is said how many.
+//! Hung storage must not block the guard, least of all when it has to kill PostgreSQL. A separate thread
+//! therefore does the writing, and the guard waits for that thread only when it exits. If the queue
+//! overflows, the number of dropped lines is logged.
 
 use rustix::io::fcntl_dupfd_cloexec;
 use rustix::stdio::dup2_stderr;
@@ -14,47 +15,50 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-/// So many lines wait at most.
+/// The maximum number of queued lines.
 const LINES_MAX: usize = 64;
-/// Whoever panics ends, and PostgreSQL with it: that waits for its last words no longer than this.
-const PANIC: Duration = Duration::from_millis(100);
+/// How long a panic waits for its message to be written. Short, because PostgreSQL is killed only once the
+/// guard has exited.
+const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
 static LOG: Log = Log::new();
 
-/// Says something. Whoever reads it may be gone, and the guard must go on.
-pub(crate) fn tell(what: &str) {
-    LOG.take(format!("guard: {what}\n"));
+/// Logs a message. Write errors are ignored, because the guard must keep running without a log.
+pub(crate) fn emit(message: &str) {
+    LOG.push(format!("guard: {message}\n"));
 }
 
-/// From here on nobody waits for the file.
-pub(crate) fn begin() {
-    // The guard's memory is locked, this stack as well.
+/// Starts the writer thread. After this, logging never blocks on the file.
+pub(crate) fn start() {
+    // The guard's memory is locked, so the thread's stack is kept small.
     let thread = thread::Builder::new().name("log".to_owned()).stack_size(64 << 10);
     let file = own_stderr();
     let write = move |line: &str| match &file {
         Ok(file) => drop((&*file).write_all(line.as_bytes())),
         Err(_) => write(line),
     };
-    if let Err(why) = thread.spawn(|| LOG.pour(write)) {
-        tell(&format!("says nothing from here on: start a thread for that: {why}"));
+    if let Err(reason) = thread.spawn(|| LOG.run(write)) {
+        emit(&format!("could not start the log thread; no further messages will be logged: {reason}"));
     }
     let mut queue = LOG.queue();
     queue.lines.reserve(LINES_MAX);
-    queue.begun = true;
+    queue.started = true;
     drop(queue);
-    panic::set_hook(Box::new(|why| {
-        tell(&why.to_string());
-        flush(PANIC);
+    panic::set_hook(Box::new(|reason| {
+        emit(&reason.to_string());
+        flush(PANIC_FLUSH_TIMEOUT);
     }));
 }
 
-/// Waits until all is written, but not for long.
-pub(crate) fn flush(patience: Duration) {
-    LOG.flush(patience);
+/// Waits up to `timeout` for all queued lines to be written.
+pub(crate) fn flush(timeout: Duration) {
+    LOG.flush(timeout);
 }
 
-/// Takes the file away from everybody else. What Rust itself says at the end of a process that has no memory left must not wait
-/// for it.
+/// Moves the log file to a private descriptor and points stderr at `/dev/null`.
+///
+/// The Rust runtime writes to stderr before it aborts on allocation failure, and that write must not block on
+/// hung storage.
 fn own_stderr() -> io::Result<File> {
     let file = fcntl_dupfd_cloexec(io::stderr(), 0)?;
     dup2_stderr(OpenOptions::new().write(true).open("/dev/null")?)?;
@@ -67,69 +71,72 @@ fn write(line: &str) {
 
 struct Log {
     queue: Mutex<Queue>,
-    news: Condvar,
+    changed: Condvar,
 }
 
 struct Queue {
-    /// A thread writes. Before that whoever has something to say does it.
-    begun: bool,
+    /// Whether the writer thread has been started. Until then, callers write directly.
+    started: bool,
     lines: VecDeque<String>,
-    /// So many more came after those, and found no room.
-    missed: usize,
-    /// One is being written.
-    writes: bool,
+    /// The number of lines dropped after the queued ones because the queue was full.
+    dropped: usize,
+    /// Whether the thread is writing a line at the moment.
+    writing: bool,
 }
 
 impl Queue {
     fn is_empty(&self) -> bool {
-        self.lines.is_empty() && self.missed == 0
+        self.lines.is_empty() && self.dropped == 0
     }
 }
 
 impl Log {
     const fn new() -> Log {
-        let queue = Queue { begun: false, lines: VecDeque::new(), missed: 0, writes: false };
-        Log { queue: Mutex::new(queue), news: Condvar::new() }
+        let queue = Queue { started: false, lines: VecDeque::new(), dropped: 0, writing: false };
+        Log { queue: Mutex::new(queue), changed: Condvar::new() }
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take(&self, line: String) {
+    fn push(&self, line: String) {
         let mut queue = self.queue();
-        if !queue.begun {
+        if !queue.started {
             drop(queue);
             return write(&line);
         }
-        if queue.missed == 0 && queue.lines.len() < LINES_MAX {
+        if queue.dropped == 0 && queue.lines.len() < LINES_MAX {
             queue.lines.push_back(line);
         } else {
-            queue.missed += 1;
+            queue.dropped += 1;
         }
-        self.news.notify_all();
+        self.changed.notify_all();
     }
 
-    /// The thread: writes line after line, however long that takes.
-    fn pour(&self, mut write: impl FnMut(&str)) {
+    /// The writer thread's loop. Each write may block indefinitely.
+    fn run(&self, mut write: impl FnMut(&str)) {
         loop {
-            let waited = self.news.wait_while(self.queue(), |queue| queue.is_empty());
+            let waited = self.changed.wait_while(self.queue(), |queue| queue.is_empty());
             let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
             let line = queue.lines.pop_front();
             let line = line.unwrap_or_else(|| {
-                format!("guard: {} lines are missing here\n", mem::take(&mut queue.missed))
+                format!(
+                    "guard: dropped {} log lines because the log file was not keeping up\n",
+                    mem::take(&mut queue.dropped)
+                )
             });
-            queue.writes = true;
+            queue.writing = true;
             drop(queue);
             write(&line);
-            self.queue().writes = false;
-            self.news.notify_all();
+            self.queue().writing = false;
+            self.changed.notify_all();
         }
     }
 
-    fn flush(&self, patience: Duration) {
-        let behind = |queue: &mut Queue| queue.writes || !queue.is_empty();
-        drop(self.news.wait_timeout_while(self.queue(), patience, behind));
+    fn flush(&self, timeout: Duration) {
+        let behind = |queue: &mut Queue| queue.writing || !queue.is_empty();
+        drop(self.changed.wait_timeout_while(self.queue(), timeout, behind));
     }
 }
 
@@ -141,28 +148,28 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn storage_that_hangs_costs_lines_and_it_is_said_how_many() {
+    fn reports_lines_dropped_while_storage_hangs() {
         static LOG: Log = Log::new();
         let ((writes, written), (answers, storage)) = (channel(), channel::<()>());
         thread::spawn(move || {
-            LOG.pour(|line| {
-                // Once it works again it answers at once.
+            LOG.run(|line| {
+                // Blocks like hung storage until the sender is dropped.
                 let _ = storage.recv();
                 writes.send(line.to_owned()).unwrap();
             });
         });
-        LOG.queue().begun = true;
-        LOG.take("0".to_owned());
-        while !LOG.queue().writes {
+        LOG.queue().started = true;
+        LOG.push("0".to_owned());
+        while !LOG.queue().writing {
             thread::yield_now();
         }
-        (1..LINES_MAX + 3).for_each(|number| LOG.take(number.to_string()));
+        (1..LINES_MAX + 3).for_each(|number| LOG.push(number.to_string()));
         LOG.flush(Duration::from_millis(1));
         assert!(written.try_recv().is_err());
         drop(answers);
         LOG.flush(Duration::from_secs(20));
-        let mut told: Vec<String> = (0..=LINES_MAX).map(|number| number.to_string()).collect();
-        told.push("guard: 2 lines are missing here\n".to_owned());
-        assert_eq!(written.try_iter().collect::<Vec<_>>(), told);
+        let mut expected: Vec<String> = (0..=LINES_MAX).map(|number| number.to_string()).collect();
+        expected.push("guard: dropped 2 log lines because the log file was not keeping up\n".to_owned());
+        assert_eq!(written.try_iter().collect::<Vec<_>>(), expected);
     }
 }

@@ -21,7 +21,7 @@ pub(crate) struct Priority {
 }
 
 impl Priority {
-    /// Of the calling thread, with the default time slice.
+    /// The calling thread's attributes, with the default time slice.
     pub(crate) fn current() -> Priority {
         let mut current = Priority::default();
         // SAFETY: the kernel writes at most the given size. After a failure the zeros mean the default priority.

@@ -3,7 +3,7 @@
 //! Version 1 is [`wire`](crate::wire). Its peers ignore unknown fields, but close the socket on an unknown message. A later
 //! version may therefore add fields freely, and sends a new request only to a guard that has announced support for it.
 
-use crate::wire::{News, Request, Status};
+use crate::wire::{Notification, Request, Status};
 use serde::{Deserialize, Serialize};
 
 /// The protocol version of this build.
@@ -41,7 +41,7 @@ pub(crate) enum Command {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum GuardMessage {
     Answer(u64, Response),
-    News(News),
+    News(Notification),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -63,7 +63,7 @@ pub(crate) enum Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{Ask, Say};
+    use crate::wire::{GuardLine, RequestLine};
     use serde_json::{from_str, to_string};
 
     #[test]
@@ -73,7 +73,7 @@ mod tests {
             assert!(matches!(message, AgentMessage { request: Command::V1(_), version: 1, .. }), "{line}");
             let sent =
                 to_string(&AgentMessage { version: VERSION, kill_budget: Some(1), ..message }).unwrap();
-            assert_eq!(to_string(&from_str::<Ask>(&sent).unwrap()).unwrap(), line);
+            assert_eq!(to_string(&from_str::<RequestLine>(&sent).unwrap()).unwrap(), line);
         }
     }
 
@@ -84,7 +84,10 @@ mod tests {
             if let GuardMessage::Answer(_, Response::Status { version, .. }) = &message {
                 assert_eq!(*version, 1);
             }
-            assert_eq!(to_string(&from_str::<Say>(&to_string(&message).unwrap()).unwrap()).unwrap(), line);
+            assert_eq!(
+                to_string(&from_str::<GuardLine>(&to_string(&message).unwrap()).unwrap()).unwrap(),
+                line
+            );
         }
     }
 }

@@ -1,19 +1,21 @@
-//! The guard itself: one loop. Only the watchdog and the log have threads of their own, as both may hang.
+//! The guard process: a single event loop. Only the watchdog and the log have their own threads, because both
+//! can block.
 
 mod fencing;
+mod options;
 
 use crate::broadcast::Broadcast;
+use crate::cgroup;
 use crate::cgroup::Group;
-use crate::kill::Instance;
+use crate::clock::now_us;
+use crate::kill::{Instance, STILL_EXITING};
 use crate::load::Load;
-use crate::log::{self, tell};
+use crate::log;
 use crate::priority::Priority;
 use crate::proc::Proc;
 use crate::protocol::{self, AgentMessage, GuardMessage, Response, VERSION};
-use crate::watchdog::{Watchdog, Wish};
-use crate::wire::{News, Request, Start, Status, Why};
-use crate::{cgroup, now_us};
-use fencing::Stage;
+use crate::watchdog::Watchdog;
+use crate::wire::{KillReason, Notification, Request, Start, Status};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FlockOperation, flock, inotify};
 use rustix::io::Errno;
@@ -24,7 +26,6 @@ use rustix::process::{
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime,
 };
-use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
@@ -36,151 +37,103 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Where a guard lives and what it watches over.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// Holds the lock and the socket; one such folder for each data directory.
-    pub run_dir: PathBuf,
-    /// The data directory; need not exist yet.
-    pub data_dir: PathBuf,
-    /// The device that stands behind the guard, if there is one.
-    pub watchdog: Option<Wish>,
-}
+pub use options::{LOCK, LOG, Options, SOCKET};
 
-impl Options {
-    /// Tries out the watchdog, which ends what a killed guard has left of it. Not while a guard has it, or processes of the instance are
-    /// left: it is for them.
-    ///
-    /// # Errors
-    /// Says why it can't be used.
-    pub fn try_watchdog(&self) -> Result<(), String> {
-        let Some(wish) = &self.watchdog else { return Ok(()) };
-        let guarded = UnixStream::connect(self.run_dir.join(SOCKET)).is_ok();
-        let instance = || Proc::open().map(|proc| Instance::new(&self.data_dir, None, Arc::new(proc)));
-        let left = guarded || instance().map_or(true, |instance| instance.any_left());
-        if left { Ok(()) } else { wish.try_out() }
-    }
-
-    /// How `primacy guard` is told of them.
-    pub(crate) fn arguments(&self) -> Vec<OsString> {
-        let mut arguments: Vec<OsString> = vec![
-            "--run-dir".into(),
-            self.run_dir.clone().into(),
-            "--data-dir".into(),
-            self.data_dir.clone().into(),
-        ];
-        if let Some(Wish { device, authority, beyond, required }) = &self.watchdog {
-            arguments.extend(["--watchdog".into(), device.clone().into()]);
-            arguments.extend(["--authority".into(), authority.to_string().into()]);
-            arguments.extend(["--beyond".into(), beyond.to_string().into()]);
-            arguments.extend(required.then(|| "--watchdog-required".into()));
-        }
-        arguments
-    }
-
-    /// What [`arguments`](Options::arguments) has made; none if something is missing.
-    pub(crate) fn read(arguments: &[OsString]) -> Option<Options> {
-        let value = |name: &str| arguments.iter().skip_while(|argument| *argument != name).nth(1);
-        let watchdog = value("--watchdog").and_then(|device| {
-            let number = |name| value(name)?.to_str()?.parse().ok();
-            let required = arguments.iter().any(|argument| argument == "--watchdog-required");
-            let (authority, beyond) = (number("--authority")?, number("--beyond")?);
-            Some(Wish { device: device.into(), authority, beyond, required })
-        });
-        Some(Options { run_dir: value("--run-dir")?.into(), data_dir: value("--data-dir")?.into(), watchdog })
-    }
-}
-
-/// A fence that never falls: in a pause PostgreSQL outlives its agent.
+/// A kill deadline that never expires. In maintenance mode it lets PostgreSQL outlive its agent.
 pub const NEVER: u64 = 1 << 62;
-/// Why the hold on a PostgreSQL isn't complete that a person has started.
-const BY_HAND: &str = "PostgreSQL was started by hand, and would outlive the guard";
-/// The socket's name in the run directory.
-pub const SOCKET: &str = "guard.sock";
-/// What the guard has to say goes to this file in the run directory; each guard begins it anew.
-pub const LOG: &str = "guard.log";
-/// The lock's name in the run directory.
-pub const LOCK: &str = "guard.lock";
-/// How often an armed guard looks for new sessions and at the load.
+/// The reason for degraded fencing when the guard is not the postmaster's parent.
+const STARTED_MANUALLY: &str = "PostgreSQL was started manually and would survive if the guard died";
+/// How often an armed guard checks for new sessions and samples the CPU load.
 const ARMED_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
-/// Between two attempts at what the kernel has no memory, or no descriptors, for.
-const NAP: Duration = Duration::from_millis(5);
-/// With nothing to watch over and no agent, a guard goes after this long.
-const ALONE_US: u64 = 30_000_000;
-/// So long may its last words take.
-const LAST_WORDS: Duration = Duration::from_secs(1);
-/// Somebody has asked it to end.
-static ASKED: AtomicBool = AtomicBool::new(false);
-/// A line longer than this is no request of ours.
+/// The delay before retrying a kill, or a system call that failed for lack of memory or descriptors.
+const RETRY_DELAY: Duration = Duration::from_millis(5);
+/// The guard exits after this many microseconds without an agent or a PostgreSQL to supervise.
+const IDLE_EXIT_US: u64 = 30_000_000;
+/// How long the exiting guard waits for its log to be written.
+const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Set when the guard receives SIGTERM, SIGINT or SIGHUP.
+static TERMINATE: AtomicBool = AtomicBool::new(false);
+/// The maximum length of a request in bytes. A longer line closes the connection.
 const LINE_MAX: usize = 1 << 16;
 
-/// Runs until it has had nothing to watch over, and no agent, for a while.
+/// Runs the guard until it has had neither an agent nor a PostgreSQL to supervise for 30 seconds.
 ///
 /// # Errors
-/// If another guard holds the lock, or the run directory can't be used.
+/// Fails if another guard holds the lock, or if the run directory cannot be used.
 pub fn run(options: &Options) -> io::Result<()> {
-    // The agent's terminal, its process group and its death must not reach the guard.
-    prefer("a session of its own", rustix::process::setsid().map(drop));
+    // Signals sent to the agent's terminal or process group must not reach the guard.
+    warn_on_error("start a new session", rustix::process::setsid().map(drop));
     let own = rustix::process::getpid();
-    prefer("to be given the instance's orphans", rustix::process::set_child_subreaper(Some(own)));
+    warn_on_error(
+        "become the subreaper of PostgreSQL's orphans",
+        rustix::process::set_child_subreaper(Some(own)),
+    );
     let locked = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
-    prefer("its memory kept from being swapped", rustix::mm::mlockall(locked));
-    prefer("to be killed last when memory is short", std::fs::write("/proc/self/oom_score_adj", "-900"));
-    outlive_a_shutdown();
+    warn_on_error("lock the guard's memory against swapping", rustix::mm::mlockall(locked));
+    warn_on_error(
+        "protect the guard from the OOM killer",
+        std::fs::write("/proc/self/oom_score_adj", "-900"),
+    );
+    install_signal_handlers();
     let lock = lock(&options.run_dir)?;
     let mut guard = Guard::new(options, lock)?;
-    log::begin();
-    let mut alone_since = now_us();
-    while now_us() < alone_since + ALONE_US {
-        guard.turn();
-        if !guard.is_alone() {
-            alone_since = now_us();
-        } else if ASKED.load(Ordering::Relaxed) {
+    log::start();
+    let mut unused_since = now_us();
+    while now_us() < unused_since + IDLE_EXIT_US {
+        guard.run_once();
+        if !guard.is_unused() {
+            unused_since = now_us();
+        } else if TERMINATE.load(Ordering::Relaxed) {
             break;
         }
     }
-    // Whoever comes next finds its place free at once.
+    // Release the lock before flushing the log, so that the next guard can start at once.
     drop(guard);
-    log::flush(LAST_WORDS);
+    log::flush(LOG_FLUSH_TIMEOUT);
     Ok(())
 }
 
-/// When a host goes down, or a service manager ends all that it started, everybody is asked to end at once. The agent
-/// then stops PostgreSQL in order and hands over, and the guard is needed until nothing is left to watch over.
+/// Makes termination signals take effect only once nothing is left to supervise.
 ///
-/// Then it goes at once. Handlers, as signals that are ignored would stay so in PostgreSQL.
-fn outlive_a_shutdown() {
-    extern "C" fn heard(_: libc::c_int) {
-        ASKED.store(true, Ordering::Relaxed);
+/// At host shutdown, or when a service manager stops the unit, all processes receive SIGTERM together. The
+/// agent then stops PostgreSQL cleanly and hands over the lease, and it needs the guard until that is done.
+///
+/// The signals are handled instead of ignored, because PostgreSQL would inherit ignored signals.
+fn install_signal_handlers() {
+    extern "C" fn on_terminate(_: libc::c_int) {
+        TERMINATE.store(true, Ordering::Relaxed);
     }
-    let handler = heard as extern "C" fn(libc::c_int);
+    let handler = on_terminate as extern "C" fn(libc::c_int);
     for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGHUP] {
-        // SAFETY: the handler stores one number.
+        // SAFETY: the handler only stores to an atomic.
         unsafe { libc::signal(signal, handler as libc::sighandler_t) };
     }
-    extern "C" fn aborts(_: libc::c_int) {
-        // SAFETY: it ends the process, and touches nothing of it.
+    extern "C" fn on_abort(_: libc::c_int) {
+        // SAFETY: `_exit` is async-signal-safe and accesses no process state.
         unsafe { libc::_exit(1) };
     }
-    // Else the kernel waits for all threads first, and one may hang; PostgreSQL would go on without a guard.
-    // SAFETY: as above.
-    unsafe { libc::signal(libc::SIGABRT, aborts as extern "C" fn(libc::c_int) as libc::sighandler_t) };
-    // SAFETY: that is how it is unless the agent was started by somebody who ignores it. Children that vanish by
-    // themselves would leave their numbers to strangers.
+    // The default action of SIGABRT waits for all threads, and one of them may hang; PostgreSQL would then
+    // run unguarded.
+    // SAFETY: the handler only calls `_exit`.
+    unsafe { libc::signal(libc::SIGABRT, on_abort as extern "C" fn(libc::c_int) as libc::sighandler_t) };
+    // An inherited SIG_IGN would make the kernel reap children at once, and their PIDs could be reused
+    // unnoticed.
+    // SAFETY: this restores the default action and installs no handler.
     unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
 }
 
-/// What the guard can do without, but says so.
-fn prefer<E: std::fmt::Display>(what: &str, outcome: Result<(), E>) {
-    if let Err(why) = outcome {
-        tell(&format!("could not get {what}: {why}"));
+/// Logs the failure of an optional setup step.
+fn warn_on_error<E: std::fmt::Display>(action: &str, outcome: Result<(), E>) {
+    if let Err(reason) = outcome {
+        log::emit(&format!("could not {action}: {reason}"));
     }
 }
 
 fn lock(run_dir: &Path) -> io::Result<File> {
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(run_dir.join(LOCK))?;
-    flock(&file, FlockOperation::NonBlockingLockExclusive)
-        .map_err(|_| io::Error::new(io::ErrorKind::AddrInUse, "another guard holds the lock"))?;
+    flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| {
+        io::Error::new(io::ErrorKind::AddrInUse, "another guard is already running for this data directory")
+    })?;
     Ok(file)
 }
 
@@ -188,8 +141,18 @@ fn lock(run_dir: &Path) -> io::Result<File> {
 enum State {
     /// PostgreSQL may run in recovery only.
     Idle,
-    /// It is killed at `until`.
+    /// PostgreSQL may be a primary in `epoch`, and is killed at `until` (microseconds since boot).
     Armed { epoch: u32, until: u64 },
+}
+
+/// The progress of fencing the current instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Running,
+    /// The processes were stopped ahead of the deadline. A lease renewal resumes them.
+    Suspended,
+    /// Every process has received SIGKILL. None can commit, but they still hold shared memory.
+    Signalled,
 }
 
 struct Guard {
@@ -202,26 +165,28 @@ struct Guard {
     proc: Arc<Proc>,
     instance: Instance,
     group: Result<Arc<Group>, String>,
-    /// Why the last round of killing was not the last, as it was told.
-    unfinished: Option<String>,
-    /// The postmaster that was started, while its end has not been told yet.
+    /// The last logged error of an incomplete kill, kept so that the same error is not logged again.
+    last_kill_error: Option<String>,
+    /// A pidfd for the postmaster, until its exit has been reported to the agent.
     postmaster: Option<OwnedFd>,
-    /// A person has started it, in a pause: it is no child of this process, and would outlive it.
-    by_hand: bool,
-    /// It was no standby when it was found: the agent knows whether it may be writable.
-    let_be: bool,
-    /// Runs out at the fence, on the clock that counts suspended time.
+    /// Whether an operator started the postmaster, in maintenance mode. It is then not a child of the guard
+    /// and would survive it.
+    started_manually: bool,
+    /// Whether the manually started postmaster was already a primary. It is not killed as an unauthorized
+    /// promotion; the agent decides whether it may run.
+    found_as_primary: bool,
+    /// Expires at the kill deadline, on the clock that also counts suspended time.
     timer: OwnedFd,
-    /// Tells of `standby.signal` being removed; made anew for each start.
-    signal: Option<OwnedFd>,
-    /// Why nothing tells of that, if so. It is looked for once a second then.
-    blind: Option<String>,
+    /// An inotify watch that reports the removal of `standby.signal`. It is recreated for each start.
+    promotion_watch: Option<OwnedFd>,
+    /// The reason why the inotify watch could not be created. The file is then checked once a second.
+    watch_error: Option<String>,
     stage: Stage,
     /// During an unfinished kill: the notification to send when all processes have exited.
-    ending: Option<News>,
-    /// When the deadline last moved.
+    pending_notification: Option<Notification>,
+    /// When the deadline was last extended, in microseconds since boot.
     renewed: u64,
-    /// Watched only without real-time priority.
+    /// The CPU load, monitored only if the guard lacks real-time priority.
     load: Option<Load>,
     broadcast: Option<Broadcast>,
     registration_failed: bool,
@@ -229,7 +194,7 @@ struct Guard {
     inherited: (Priority, Rlimit),
 }
 
-/// What there is to do.
+/// The descriptors that `poll` reported as ready.
 struct Ready {
     listener: bool,
     agent: bool,
@@ -250,18 +215,18 @@ impl Guard {
     fn new(options: &Options, lock: File) -> io::Result<Guard> {
         let inherited = (Priority::current(), getrlimit(Resource::Nofile));
         let realtime = inherited.0.raise();
-        prefer("real-time priority (set LimitRTPRIO=1)", realtime.as_ref().copied());
+        warn_on_error("get real-time priority (set LimitRTPRIO=1)", realtime.as_ref().copied());
         let broadcast = Broadcast::new();
-        prefer("sessions killed when the guard dies", broadcast.as_ref().map(drop));
+        warn_on_error("arrange for sessions to be killed if the guard dies", broadcast.as_ref().map(drop));
         let proc = Arc::new(Proc::open()?);
         let socket = options.run_dir.join(SOCKET);
-        // The lock is ours, so whoever made this socket is gone.
+        // This guard holds the lock, so an existing socket is stale.
         drop(std::fs::remove_file(&socket));
         let listener = UnixListener::bind(&socket)?;
         listener.set_nonblocking(true)?;
         let group = cgroup::prepare(&options.data_dir).map(Arc::new);
-        let instance =
-            Instance::new(&options.data_dir, group.as_ref().ok().cloned(), proc.clone()).below_me();
+        let instance = Instance::new(&options.data_dir, group.as_ref().ok().cloned(), proc.clone())
+            .with_own_descendants();
         Ok(Guard {
             data_dir: options.data_dir.clone(),
             watchdog: Watchdog::new(options.watchdog.clone()),
@@ -272,15 +237,15 @@ impl Guard {
             proc,
             instance,
             group,
-            unfinished: None,
+            last_kill_error: None,
             postmaster: None,
-            by_hand: false,
-            let_be: false,
+            started_manually: false,
+            found_as_primary: false,
             timer: timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?,
-            signal: None,
-            blind: None,
+            promotion_watch: None,
+            watch_error: None,
             stage: Stage::Running,
-            ending: None,
+            pending_notification: None,
             renewed: 0,
             load: realtime.is_err().then(Load::open),
             broadcast: broadcast.ok(),
@@ -289,52 +254,55 @@ impl Guard {
         })
     }
 
-    fn is_alone(&self) -> bool {
-        let watches = self.postmaster.is_some() || self.state != State::Idle || self.ending.is_some();
-        // A device that is left open would reset the host.
+    fn is_unused(&self) -> bool {
+        let watches =
+            self.postmaster.is_some() || self.state != State::Idle || self.pending_notification.is_some();
+        // Exiting with the watchdog device open would reset the host.
         self.agent.is_none() && !watches && self.watchdog.is_settled()
     }
 
-    /// Waits for something to do, and does it. The fence comes before everything else.
-    fn turn(&mut self) {
+    /// One iteration of the event loop. The kill deadline is handled before any request.
+    fn run_once(&mut self) {
         let ready = self.wait();
         self.continue_kill();
-        if self.fence_fell() {
-            self.kill_by_itself(Why::Fence);
+        if self.deadline_expired() {
+            self.kill_unrequested(KillReason::Fence);
         }
         self.suspend_if_overloaded();
         reap();
-        self.look_for_promotion();
-        if ready.postmaster && self.postmaster.is_some() && self.ending.is_none() {
+        self.kill_if_promoted();
+        if ready.postmaster && self.postmaster.is_some() && self.pending_notification.is_none() {
             self.postmaster_ended();
         }
-        self.take_hold();
+        self.adopt_manual_postmaster();
         if ready.listener {
             self.accept();
         }
         if ready.agent {
-            self.hear();
+            self.read_requests();
         }
         self.register_processes();
     }
 
-    /// Looks around once a second even if nothing happens: orphans are reaped then. Where the kernel can't even wait,
-    /// it goes on by looking often: the guard's end would be that of PostgreSQL.
+    /// Waits for an event, for at most a second, so that orphans are reaped regularly.
+    ///
+    /// If `poll` itself fails, the guard falls back to short sleeps. It must not exit, because that would
+    /// kill PostgreSQL.
     fn wait(&self) -> Ready {
         let mut fds =
             vec![PollFd::new(&self.listener, PollFlags::IN), PollFd::new(&self.timer, PollFlags::IN)];
         let agent = self.agent.as_ref().map(|agent| add(&mut fds, PollFd::new(&agent.stream, PollFlags::IN)));
-        fds.extend(self.signal.iter().map(|fd| PollFd::new(fd, PollFlags::IN)));
+        fds.extend(self.promotion_watch.iter().map(|fd| PollFd::new(fd, PollFlags::IN)));
         let postmaster = self.postmaster.as_ref().map(|fd| add(&mut fds, PollFd::new(fd, PollFlags::IN)));
         let pause = match self.state {
-            _ if self.ending.is_some() => Timespec::default(),
+            _ if self.pending_notification.is_some() => Timespec::default(),
             State::Armed { .. } => ARMED_INTERVAL,
             State::Idle => Timespec { tv_sec: 1, tv_nsec: 0 },
         };
         match poll(&mut fds, Some(&pause)) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(_) => {
-                std::thread::sleep(NAP);
+                std::thread::sleep(RETRY_DELAY);
                 return Ready { listener: true, agent: true, postmaster: false };
             }
         }
@@ -342,67 +310,74 @@ impl Guard {
         Ready { listener: ready(Some(0)), agent: ready(agent), postmaster: ready(postmaster) }
     }
 
-    fn fence_fell(&self) -> bool {
+    fn deadline_expired(&self) -> bool {
         matches!(self.state, State::Armed { until, .. } if now_us() >= until)
     }
 
-    /// `standby.signal` goes before the first write of a promotion. Unless it was ordered, that is one too many. Looked
-    /// for in every turn: the watch may be missing, and a kill unfinished.
-    fn look_for_promotion(&mut self) {
-        if let Some(signal) = &self.signal {
+    /// Kills PostgreSQL if it is promoted while the guard is idle.
+    ///
+    /// A promotion removes `standby.signal` before its first write. The file is checked in every iteration,
+    /// because the inotify watch may be missing or an earlier kill incomplete.
+    fn kill_if_promoted(&mut self) {
+        if let Some(watch) = &self.promotion_watch {
             let mut buffer = [std::mem::MaybeUninit::uninit(); 4096];
-            let mut reader = inotify::Reader::new(signal, &mut buffer);
+            let mut reader = inotify::Reader::new(watch, &mut buffer);
             while reader.next().is_ok() {}
         }
-        if self.postmaster.is_none() || self.let_be || self.state != State::Idle {
-            // Storage may hang, and who is armed waits for nothing.
+        if self.postmaster.is_none() || self.found_as_primary || self.state != State::Idle {
+            // In particular, an armed guard must not touch storage, which may hang past the deadline.
             return;
         }
         if !self.data_dir.join("standby.signal").exists() {
-            self.kill_by_itself(Why::Promotion);
+            self.kill_unrequested(KillReason::Promotion);
         }
     }
 
-    /// People start PostgreSQL by hand in a pause. It is ended like one of ours, if need be. Whoever has a fence waits for no storage.
-    fn take_hold(&mut self) {
+    /// Adopts a postmaster that an operator started in maintenance mode, so that it can be fenced too.
+    ///
+    /// Skipped while a kill deadline is pending, because reading `postmaster.pid` may block on hung storage.
+    fn adopt_manual_postmaster(&mut self) {
         let fenced = matches!(self.state, State::Armed { until, .. } if until < NEVER);
         if self.postmaster.is_none() && !fenced {
             self.postmaster = self.instance.postmaster();
-            self.by_hand = self.postmaster.is_some();
-            self.let_be = self.by_hand && !self.data_dir.join("standby.signal").exists();
+            self.started_manually = self.postmaster.is_some();
+            self.found_as_primary = self.started_manually && !self.data_dir.join("standby.signal").exists();
         }
     }
 
-    /// The postmaster ended by itself, or was killed by somebody: what it left behind is killed, then told. While armed
-    /// it stays so: the holder may start its primary again, in the same epoch. So may a person, at this very moment.
+    /// Handles the postmaster's exit: kills its remaining processes, then notifies the agent.
+    ///
+    /// The guard stays armed, because the leader may restart its primary in the same epoch.
     fn postmaster_ended(&mut self) {
-        // What isn't of this process's family ends by itself, and may be the next one.
-        let family = self.instance.family();
-        let all = std::mem::replace(&mut self.instance, family);
-        let killed = self.kill(NAP * 4);
+        // Kill only descendants and cgroup members. Another process in the data directory either exits by
+        // itself or is a postmaster that an operator has just started.
+        let own = self.instance.without_directory_match();
+        let all = std::mem::replace(&mut self.instance, own);
+        let killed = self.kill(RETRY_DELAY * 4);
         self.instance = all;
         if killed == Ok(true) {
             self.watchdog.close();
             self.forget_postmaster();
-            self.say(&GuardMessage::News(News::Exited));
+            self.send(&GuardMessage::News(Notification::Exited));
         }
     }
 
     fn forget_postmaster(&mut self) {
-        (self.postmaster, self.signal, self.by_hand, self.let_be) = (None, None, false, false);
+        (self.postmaster, self.promotion_watch, self.started_manually, self.found_as_primary) =
+            (None, None, false, false);
         self.stage = Stage::Running;
         self.broadcast.iter_mut().for_each(Broadcast::clear);
     }
 
-    /// No process of the instance is left.
-    fn nothing_left(&mut self) {
+    /// Returns to the idle state once no PostgreSQL process remains.
+    fn disarm(&mut self) {
         self.state = State::Idle;
         self.watchdog.close();
         self.forget_postmaster();
         self.set_timer();
     }
 
-    /// Sets the timer to the fence.
+    /// Sets the timer to the kill deadline, or disarms it when idle.
     fn set_timer(&self) {
         let until = match self.state {
             State::Idle => 0,
@@ -414,24 +389,25 @@ impl Guard {
         };
         let none = Timespec { tv_sec: 0, tv_nsec: 0 };
         let timer = Itimerspec { it_interval: none, it_value: at };
-        // It can only fail for a time that isn't one.
-        timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &timer).expect("set the timer");
+        // This fails only for an invalid time.
+        timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &timer)
+            .expect("could not set the kill deadline timer");
     }
 
-    /// A new agent replaces the old one, whose connection is closed.
+    /// Accepts a new agent connection and closes the previous one.
     fn accept(&mut self) {
         let stream = match self.listener.accept() {
             Ok((stream, _)) => stream,
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => return,
-            // Whoever waits goes on waiting, and would keep the loop busy.
-            Err(_) => return std::thread::sleep(NAP),
+            // The connection stays pending, so without a delay the loop would spin.
+            Err(_) => return std::thread::sleep(RETRY_DELAY),
         };
         if stream.set_nonblocking(true).is_ok() {
             self.agent = Some(Agent { stream, buffer: Vec::new() });
         }
     }
 
-    fn hear(&mut self) {
+    fn read_requests(&mut self) {
         let Some(agent) = &mut self.agent else { return };
         let mut chunk = [0; 4096];
         loop {
@@ -450,15 +426,15 @@ impl Guard {
             }
         }
         for line in self.lines() {
-            let Ok(ask) = serde_json::from_slice::<AgentMessage>(&line) else {
+            let Ok(message) = serde_json::from_slice::<AgentMessage>(&line) else {
                 self.agent = None;
                 return;
             };
-            if let Some(budget) = ask.kill_budget {
+            if let Some(budget) = message.kill_budget {
                 self.watchdog.set_kill_budget(budget);
             }
-            let reply = self.answer(ask.request);
-            self.say(&GuardMessage::Answer(ask.id, reply));
+            let reply = self.handle(message.request);
+            self.send(&GuardMessage::Answer(message.id, reply));
         }
     }
 
@@ -474,17 +450,17 @@ impl Guard {
         lines
     }
 
-    /// Never waits for an agent that doesn't read: it is as good as gone then.
-    fn say(&mut self, say: &GuardMessage) {
+    /// Sends a message without blocking. An agent that has stopped reading is disconnected.
+    fn send(&mut self, message: &GuardMessage) {
         let Some(agent) = &mut self.agent else { return };
-        let Ok(mut line) = serde_json::to_vec(say) else { return };
+        let Ok(mut line) = serde_json::to_vec(message) else { return };
         line.push(b'\n');
         if agent.stream.write_all(&line).is_err() {
             self.agent = None;
         }
     }
 
-    fn answer(&mut self, command: protocol::Command) -> Response {
+    fn handle(&mut self, command: protocol::Command) -> Response {
         use protocol::Command::{Fence, Unknown, V1};
         let left = match command {
             V1(Request::Status) => Ok(None),
@@ -492,7 +468,7 @@ impl Guard {
             V1(Request::Arm { epoch, until }) => self.arm(epoch, until).map(|()| None),
             V1(Request::Start(start)) => self.start(&start).map(|()| None),
             V1(Request::Kill) => match self.kill_on_demand() {
-                Ok(false) => Err("some processes are not gone yet".to_owned()),
+                Ok(false) => Err(STILL_EXITING.to_owned()),
                 other => other.map(|_| None),
             },
             Fence => self.kill_on_demand().map(|gone| Some(!gone)),
@@ -504,55 +480,59 @@ impl Guard {
         })
     }
 
-    /// A search takes a while on a host with many processes, and meanwhile the fence isn't moved. While the postmaster
-    /// lives there is no need for one.
+    /// Whether any PostgreSQL process remains.
+    ///
+    /// Scanning all processes is slow on a busy host and delays deadline extensions, so the scan is skipped
+    /// while the postmaster is alive.
     fn any_left(&self) -> bool {
-        let exiting = self.ending.is_some() || self.stage == Stage::Signalled;
+        let exiting = self.pending_notification.is_some() || self.stage == Stage::Signalled;
         exiting || self.postmaster.as_ref().is_some_and(is_alive) || self.instance.any_left()
     }
 
-    /// Without a search of all processes: it is asked for at each beat of the lease.
+    /// The guard's status. It is sent for every heartbeat, so it does not scan processes.
     fn status(&self) -> Status {
         let armed = match self.state {
             State::Idle => None,
             State::Armed { epoch, until } => Some((epoch, until)),
         };
         let pid = std::process::id().cast_signed();
-        Status { armed, left: None, pid, weak: self.weak(), watched: self.watchdog.is_wished() }
+        Status { armed, left: None, pid, weak: self.degradation(), watched: self.watchdog.is_configured() }
     }
 
-    fn weak(&self) -> Option<String> {
-        let by_hand = self.by_hand.then_some(BY_HAND);
-        let others = self.group.as_ref().err().into_iter().chain(&self.blind).map(|why| &**why);
-        let reasons: Vec<&str> = by_hand.into_iter().chain(others).collect();
+    fn degradation(&self) -> Option<String> {
+        let started_manually = self.started_manually.then_some(STARTED_MANUALLY);
+        let others = self.group.as_ref().err().into_iter().chain(&self.watch_error).map(|reason| &**reason);
+        let reasons: Vec<&str> = started_manually.into_iter().chain(others).collect();
         (!reasons.is_empty()).then(|| reasons.join("; "))
     }
 
     fn arm(&mut self, epoch: u32, until: u64) -> Result<(), String> {
-        self.take_hold();
+        self.adopt_manual_postmaster();
         let until = match self.state {
             State::Idle => until,
-            // Only one that never falls gives way to an earlier one.
-            State::Armed { epoch: known, until: fence } if known == epoch && fence < NEVER => {
-                fence.max(until)
+            // A deadline only moves forward, unless it is `NEVER`.
+            State::Armed { epoch: known, until: kill_at } if known == epoch && kill_at < NEVER => {
+                kill_at.max(until)
             }
             State::Armed { epoch: known, .. } if known == epoch => until,
             State::Armed { epoch: known, .. } if self.any_left() => {
-                return Err(format!("armed for epoch {known}, and its processes are not gone"));
+                return Err(format!(
+                    "still armed for epoch {known}, whose PostgreSQL processes have not exited"
+                ));
             }
             State::Armed { .. } => until,
         };
         if until <= now_us() {
-            return Err("that deadline has passed".to_owned());
+            return Err("the requested kill deadline has already passed".to_owned());
         }
         if until == NEVER {
-            // Whoever works on this host in a pause needs no reset.
+            // In maintenance mode, the watchdog must not reset the host.
             self.watchdog.close();
         } else if self.postmaster.is_some() && self.stage != Stage::Signalled {
-            let fence = if let State::Armed { until, .. } = self.state { until } else { u64::MAX };
-            self.watchdog.arm(until, fence)?;
+            let kill_at = if let State::Armed { until, .. } = self.state { until } else { u64::MAX };
+            self.watchdog.arm(until, kill_at)?;
         }
-        if self.state != (State::Armed { epoch, until }) && self.ending.is_none() {
+        if self.state != (State::Armed { epoch, until }) && self.pending_notification.is_none() {
             self.note_renewal();
         }
         self.state = State::Armed { epoch, until };
@@ -562,38 +542,49 @@ impl Guard {
 
     fn start(&mut self, start: &Start) -> Result<(), String> {
         if self.any_left() {
-            return Err("processes of the instance are left".to_owned());
+            return Err("cannot start PostgreSQL while processes of an earlier start remain".to_owned());
         }
         match (start.primary, self.state) {
-            // Nothing is left that could write, and what starts now can't: there is nothing to kill any more.
-            (None, _) => self.nothing_left(),
+            // No process remains and a standby cannot write, so the guard can disarm.
+            (None, _) => self.disarm(),
             (Some(epoch), State::Armed { epoch: armed, until }) if epoch == armed && now_us() < until => {}
-            (Some(epoch), _) => return Err(format!("not armed for epoch {epoch}")),
+            (Some(epoch), _) => {
+                return Err(format!("cannot start a primary: the guard is not armed for epoch {epoch}"));
+            }
         }
         self.group = cgroup::prepare(&self.data_dir).map(Arc::new);
         let group = self.group.as_ref().ok().cloned();
-        self.instance = Instance::new(&self.data_dir, group, self.proc.clone()).below_me();
-        (self.signal, self.blind) = match watch(&self.data_dir) {
-            Ok(signal) => (Some(signal), None),
-            Err(why) => (None, Some(format!("a promotion without an order is noticed late: inotify: {why}"))),
+        self.instance = Instance::new(&self.data_dir, group, self.proc.clone()).with_own_descendants();
+        (self.promotion_watch, self.watch_error) = match watch(&self.data_dir) {
+            Ok(watch) => (Some(watch), None),
+            Err(reason) => (
+                None,
+                Some(format!(
+                    "a manual promotion is detected up to 1 s late because inotify failed: {reason}"
+                )),
+            ),
         };
         if let (Some(_), State::Armed { until, .. }) = (start.primary, self.state) {
             self.watchdog.close();
             self.watchdog.arm(until, until)?;
             if now_us() >= until {
-                return Err("the fence has fallen".to_owned());
+                return Err("the kill deadline passed before PostgreSQL could be started".to_owned());
             }
         }
         match self.spawn(start) {
             Ok(postmaster) => self.postmaster = Some(postmaster),
             Err(e) => {
-                // Whatever it has started by then. Who is left is told, and keeps the next one from being started.
-                if self.kill(NAP * 4) == Ok(true) {
+                // Kill any process that the failed start created. Survivors block the next start, and the
+                // agent is notified when they have exited.
+                if self.kill(RETRY_DELAY * 4) == Ok(true) {
                     self.forget_postmaster();
                 } else {
-                    self.ending = Some(News::Exited);
+                    self.pending_notification = Some(Notification::Exited);
                 }
-                return Err(format!("start {:?}: {e}", start.argv.first()));
+                return Err(format!(
+                    "could not start {}: {e}",
+                    start.argv.first().map_or("PostgreSQL", String::as_str)
+                ));
             }
         }
         Ok(())
@@ -605,7 +596,7 @@ impl Guard {
         let mut command = Command::new(program);
         command.args(arguments).env_clear().envs(start.env.iter().cloned()).current_dir(&self.data_dir);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        command.envs(spare_the_backends(&start.env));
+        command.envs(oom_adjust_variables(&start.env));
         let (own, group) = (rustix::process::getpid(), self.group.as_ref().ok().cloned());
         let ((priority, open_files), realtime) = (self.inherited, self.load.is_none());
         // SAFETY: between fork and exec only system calls are made: nothing allocates, no lock is taken.
@@ -613,29 +604,32 @@ impl Guard {
             command.pre_exec(move || {
                 rustix::process::setsid()?;
                 die_with(own)?;
-                // PostgreSQL must not run at real-time priority. Without that, the call itself may be forbidden.
+                // PostgreSQL must not inherit real-time priority. If the guard has none, the call may be
+                // forbidden, which is harmless.
                 priority.apply().or_else(|error| if realtime { Err(error) } else { Ok(()) })?;
-                // Refused only if the hard limit was lowered meanwhile.
+                // This fails only if the hard limit was lowered after the guard started.
                 setrlimit(Resource::Nofile, open_files).unwrap_or_default();
                 group.as_ref().map_or(Ok(()), |group| group.enter())
             });
         }
-        // The loop reaps it with all the others, and not before this.
+        // Only the event loop reaps children, so the PID stays valid until the pidfd is open.
         let child = command.spawn()?;
         let handle = Pid::from_raw(child.id().cast_signed()).ok_or(io::ErrorKind::InvalidData.into());
-        held(child, handle.and_then(|pid| Ok(pidfd_open(pid, PidfdFlags::empty())?)))
+        pidfd_or_kill(child, handle.and_then(|pid| Ok(pidfd_open(pid, PidfdFlags::empty())?)))
     }
 }
 
-/// The kernel kills the process that calls when its parent dies, which must be this one.
+/// Asks the kernel to kill the calling process when its parent dies. Fails if its parent is no longer
+/// `parent`.
 fn die_with(parent: Pid) -> io::Result<()> {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-    // The parent may have died just before.
+    // The parent may have died before the call above took effect.
     if rustix::process::getppid() == Some(parent) { Ok(()) } else { Err(Errno::PIPE.into()) }
 }
 
-/// Its handle. What there is none for must not run: nothing would tell of its end.
-fn held(mut child: Child, handle: io::Result<OwnedFd>) -> io::Result<OwnedFd> {
+/// Returns the child's pidfd. Without one the guard could not detect the child's exit, so the child is
+/// killed.
+fn pidfd_or_kill(mut child: Child, handle: io::Result<OwnedFd>) -> io::Result<OwnedFd> {
     if handle.is_err() {
         child.kill()?;
         child.wait()?;
@@ -643,27 +637,29 @@ fn held(mut child: Child, handle: io::Result<OwnedFd>) -> io::Result<OwnedFd> {
     handle
 }
 
-/// PostgreSQL's backends set this in their own process. Without it they would inherit the guard's protection from being
-/// killed when memory is short, which is meant for the postmaster alone.
-fn spare_the_backends(env: &[(String, String)]) -> impl Iterator<Item = (&'static str, &'static str)> {
+/// Environment variables that make each backend reset its OOM score, unless the user has set them.
+///
+/// Backends would otherwise inherit the guard's protection from the OOM killer, which only the postmaster
+/// should keep.
+fn oom_adjust_variables(env: &[(String, String)]) -> impl Iterator<Item = (&'static str, &'static str)> {
     let wanted = [("PG_OOM_ADJUST_FILE", "/proc/self/oom_score_adj"), ("PG_OOM_ADJUST_VALUE", "0")];
     wanted.into_iter().filter(|(name, _)| env.iter().all(|(known, _)| known != name))
 }
 
-/// Whether the process of this handle hasn't ended, as far as is known.
+/// Whether the process behind a pidfd is still running. An error counts as running.
 fn is_alive(process: &OwnedFd) -> bool {
     let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
     !matches!(poll(&mut [PollFd::new(process, PollFlags::IN)], Some(&at_once)), Ok(1))
 }
 
-/// Watches for files leaving the data directory.
+/// Watches for files being deleted from or moved out of the data directory.
 fn watch(data_dir: &Path) -> rustix::io::Result<OwnedFd> {
     let fd = inotify::init(inotify::CreateFlags::NONBLOCK | inotify::CreateFlags::CLOEXEC)?;
     inotify::add_watch(&fd, data_dir, inotify::WatchFlags::DELETE | inotify::WatchFlags::MOVED_FROM)?;
     Ok(fd)
 }
 
-/// Collects children that have ended, the instance's orphans among them. Says whether one is left.
+/// Reaps exited children, including PostgreSQL's orphans. Returns whether any child remains.
 fn reap() -> bool {
     loop {
         match wait(WaitOptions::NOHANG) {
@@ -676,39 +672,39 @@ fn reap() -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{die_with, held, spare_the_backends};
+    use super::{die_with, oom_adjust_variables, pidfd_or_kill};
     use rustix::process::{Pid, getpid, test_kill_process};
     use std::io;
     use std::os::unix::process::CommandExt;
     use std::process::Command;
 
-    fn below(parent: Pid) -> io::Result<()> {
+    fn spawn_with_parent(parent: Pid) -> io::Result<()> {
         let mut command = Command::new("true");
-        // SAFETY: two system calls.
+        // SAFETY: `die_with` only makes two system calls.
         unsafe { command.pre_exec(move || die_with(parent)) };
         command.spawn()?.wait().map(drop)
     }
 
     #[test]
-    fn whoever_has_lost_its_guard_between_fork_and_exec_runs_nothing() {
-        below(getpid()).unwrap();
-        assert_eq!(below(Pid::INIT).unwrap_err().kind(), io::ErrorKind::BrokenPipe);
+    fn child_aborts_if_guard_dies_before_exec() {
+        spawn_with_parent(getpid()).unwrap();
+        assert_eq!(spawn_with_parent(Pid::INIT).unwrap_err().kind(), io::ErrorKind::BrokenPipe);
     }
 
     #[test]
-    fn a_postmaster_that_no_handle_can_be_had_for_is_killed_at_once() {
+    fn kills_postmaster_without_pidfd() {
         let child = Command::new("sleep").arg("60").spawn().unwrap();
         let pid = Pid::from_child(&child);
         let short = io::Error::from_raw_os_error(libc::EMFILE);
-        assert_eq!(held(child, Err(short)).unwrap_err().raw_os_error(), Some(libc::EMFILE));
+        assert_eq!(pidfd_or_kill(child, Err(short)).unwrap_err().raw_os_error(), Some(libc::EMFILE));
         test_kill_process(pid).unwrap_err();
     }
 
     #[test]
-    fn what_the_user_has_set_for_the_backends_is_kept() {
+    fn keeps_user_oom_settings() {
         let set = |name: &str| (name.to_owned(), "5".to_owned());
         let added =
-            |env: &[(String, String)]| spare_the_backends(env).map(|(name, _)| name).collect::<Vec<_>>();
+            |env: &[(String, String)]| oom_adjust_variables(env).map(|(name, _)| name).collect::<Vec<_>>();
         assert_eq!(added(&[set("PATH")]), ["PG_OOM_ADJUST_FILE", "PG_OOM_ADJUST_VALUE"]);
         assert_eq!(added(&[set("PG_OOM_ADJUST_VALUE")]), ["PG_OOM_ADJUST_FILE"]);
         assert_eq!(added(&[set("PG_OOM_ADJUST_VALUE"), set("PG_OOM_ADJUST_FILE")]), Vec::<&str>::new());

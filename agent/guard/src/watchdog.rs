@@ -1,14 +1,14 @@
-//! The last resort: a device that resets the host unless somebody writes to it every few seconds.
+//! The last line of fencing: a watchdog device, which resets the host unless it is pinged every few seconds.
 //!
-//! It stands behind the guard, for what the guard can do nothing about: a kernel that no longer ends processes, and a
-//! guard that isn't given any time itself. The host is reset just when this node's authority ends, as the last write
-//! comes a whole time-out before that. The fence falls earlier; mostly nothing of PostgreSQL is left by then, and the
-//! device is closed.
+//! The watchdog covers failures that the guard cannot: a kernel that no longer kills processes, or a guard
+//! that gets no CPU time. The last ping is sent one full device timeout before the lease deadline, so the
+//! host is reset when the lease expires. The kill deadline comes earlier, so normally PostgreSQL is gone by
+//! then and the device is disabled.
 //!
-//! A thread of its own has the device: a driver that hangs must not keep the guard from ending PostgreSQL.
+//! A separate thread owns the device, so that a hung driver cannot keep the guard from killing PostgreSQL.
 
-use crate::log::tell;
-use crate::now_us;
+use crate::clock::now_us;
+use crate::log;
 use rustix::fs::Access;
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -18,308 +18,323 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
-/// Sets the time-out in seconds, and says which one the device has taken (`linux/watchdog.h`).
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::Wish;
+
+/// `WDIOC_SETTIMEOUT` from `linux/watchdog.h`: sets the timeout in seconds and returns the value that the
+/// device accepted.
 const SET_TIMEOUT: libc::Ioctl = 0xc004_5706_u32 as libc::Ioctl;
-/// Asks for it, where it can't be set.
+/// `WDIOC_GETTIMEOUT`: reads the timeout of a device that does not allow setting it.
 const GET_TIMEOUT: libc::Ioctl = 0x8004_5707_u32 as libc::Ioctl;
 
-/// Between two writes.
-const NOD: Duration = Duration::from_millis(200);
-/// So much before the last moment for a write the thread wakes for it.
-const EARLY: Duration = Duration::from_millis(10);
-/// For so long the guard waits for the device at most, while its agent waits for an answer.
-const PATIENCE: Duration = Duration::from_millis(350);
-/// So long does it take to try a device out at most.
-const TRIAL: Duration = Duration::from_secs(1);
-/// A guard that has refused something for want of the device says so first.
+/// The interval between two pings.
+const PING_INTERVAL: Duration = Duration::from_millis(200);
+/// The thread wakes up this long before the last moment at which a ping is allowed.
+const WAKEUP_MARGIN: Duration = Duration::from_millis(10);
+/// The longest time that the guard waits for the device. The agent is waiting for a reply meanwhile.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(350);
+/// The time limit for testing a device.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The prefix of the guard's reply when it rejects a request because the watchdog is unusable. Agents match
+/// this text, so it is part of the protocol.
 pub const MISSING: &str = "no watchdog";
 
-/// Which device is to be used, and how.
+/// The watchdog device and its settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wish {
-    /// Its file, `/dev/watchdog` as a rule.
+pub struct WatchdogConfig {
+    /// The device file, usually `/dev/watchdog`.
     pub device: PathBuf,
-    /// How long the authority lasts that a renewal gives, in microseconds.
+    /// The duration of the lease after a renewal, in microseconds.
     pub authority: u64,
-    /// It ends so long after the fence.
+    /// The time from the kill deadline to the lease deadline, in microseconds.
     pub beyond: u64,
-    /// Without it nothing becomes writable.
+    /// Whether PostgreSQL may become a primary only while the watchdog is active.
     pub required: bool,
 }
 
-impl Wish {
-    /// Opens the device for a moment, to see whether it can be used. Also switches off what a killed guard has left running; so it is
-    /// only for when no guard is there, and no process of its instance.
+impl WatchdogConfig {
+    /// Tests the device by opening and disabling it.
+    ///
+    /// This also disables a watchdog that a killed guard left running. Call it only when neither a guard nor
+    /// a PostgreSQL process is running.
     ///
     /// # Errors
-    /// Says why it can't be used.
-    pub fn try_out(&self) -> Result<(), String> {
-        let (tell, told) = mpsc::channel();
-        let wish = self.clone();
-        // A driver that hangs must not hang whoever asks.
-        let begun = std::thread::Builder::new().spawn(move || {
-            let tried = Device::open(&wish, now_us() + wish.authority);
-            let tried = tried.map(|mut device| switch_off(&mut device.file));
-            // Nobody may be waiting any more.
-            let _ = tell.send(tried.map_err(|(Unusable::Late(why) | Unusable::Never(why))| why));
+    /// Returns the reason why the device is unusable.
+    pub fn probe(&self) -> Result<(), String> {
+        let (sender, receiver) = mpsc::channel();
+        let config = self.clone();
+        // Use a thread, so that a hung driver does not block the caller.
+        let spawned = std::thread::Builder::new().spawn(move || {
+            let opened = Device::open(&config, now_us() + config.authority);
+            let result = opened.map(|mut device| disable(&mut device.file));
+            // The caller may have timed out and dropped the receiver.
+            let _ = sender.send(result.map_err(|(Unusable::Late(reason) | Unusable::Never(reason))| reason));
         });
-        begun.map_err(|why| format!("start a thread for {}: {why}", self.device.display()))?;
-        told.recv_timeout(TRIAL).unwrap_or_else(|_| Err(self.silence()))
+        spawned.map_err(|reason| {
+            format!("could not start a thread to test {}: {reason}", self.device.display())
+        })?;
+        receiver.recv_timeout(PROBE_TIMEOUT).unwrap_or_else(|_| Err(self.not_responding()))
     }
 
-    fn silence(&self) -> String {
-        format!("{} doesn't answer", self.device.display())
+    fn not_responding(&self) -> String {
+        format!("{} is not responding", self.device.display())
     }
 }
 
-/// What the guard knows of it.
+/// The guard's handle to the watchdog thread.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
-    wish: Option<Wish>,
-    line: Arc<Line>,
-    /// Somebody is at the other end of the line.
-    tended: bool,
+    config: Option<WatchdogConfig>,
+    channel: Arc<Channel>,
+    /// Whether the watchdog thread was started.
+    has_thread: bool,
 }
 
-/// Between the guard and the thread that has the device.
+/// State shared between the guard and the watchdog thread.
 #[derive(Debug, Default)]
-struct Line {
-    said: Mutex<Said>,
-    news: Condvar,
+struct Channel {
+    shared: Mutex<Shared>,
+    changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Said {
-    /// When the host is to be reset; none: the device is to be closed.
+struct Shared {
+    /// When the host must be reset, in microseconds since boot; `None` if the device must be disabled.
     reset_at: Option<u64>,
-    /// So often the guard has changed that.
-    asked: u64,
-    /// So far the thread has come, and this is how it stands.
+    /// The number of requests that the guard has made.
+    requested: u64,
+    /// The number of requests that the thread has completed. `state` is the result of the last one.
     done: u64,
     state: State,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum State {
-    /// Closed.
+    /// The device is closed.
     #[default]
     Off,
-    /// Open while a PostgreSQL runs that may be writable.
+    /// The device is open, because a PostgreSQL that may be writable is running.
     On,
-    /// Closed, as too little was left of the lease when it was needed.
+    /// The device is closed, because the remaining lease was shorter than its minimum timeout.
     Late(String),
-    /// It can't be used. That isn't tried again for the same PostgreSQL.
+    /// The device is unusable. It is not tried again until PostgreSQL restarts.
     Failed(String),
 }
 
 impl State {
-    fn failed(why: String) -> State {
-        tell(&format!("{MISSING}: {why}"));
-        State::Failed(why)
+    fn failed(reason: String) -> State {
+        log::emit(&format!("{MISSING}: {reason}"));
+        State::Failed(reason)
     }
 }
 
 impl Watchdog {
-    pub(crate) fn new(wish: Option<Wish>) -> Watchdog {
-        let (line, mut tended) = (Arc::new(Line::default()), false);
-        if let Some(wish) = wish.clone() {
-            let line = line.clone();
-            let begun =
-                std::thread::Builder::new().name("watchdog".to_owned()).spawn(move || line.tend(&wish));
-            tended = begun.is_ok();
-            if let Err(why) = begun {
-                // Nobody answers then, which counts as a device that hangs.
-                tell(&format!("{MISSING}: start a thread for it: {why}"));
+    pub(crate) fn new(config: Option<WatchdogConfig>) -> Watchdog {
+        let (channel, mut has_thread) = (Arc::new(Channel::default()), false);
+        if let Some(config) = config.clone() {
+            let channel = channel.clone();
+            let started =
+                std::thread::Builder::new().name("watchdog".to_owned()).spawn(move || channel.run(&config));
+            has_thread = started.is_ok();
+            if let Err(reason) = started {
+                // Requests then time out, exactly as with a hung device.
+                log::emit(&format!("{MISSING}: could not start the watchdog thread: {reason}"));
             }
         }
-        Watchdog { wish, line, tended }
+        Watchdog { config, channel, has_thread }
     }
 
-    /// Has the host reset when the authority ends that belongs to this fence. Whatever the device does, that is over by `by`, in
-    /// microseconds since boot.
-    pub(crate) fn arm(&self, fence: u64, by: u64) -> Result<(), String> {
-        let Some(wish) = &self.wish else { return Ok(()) };
-        let patience = PATIENCE.min(Duration::from_micros(by.saturating_sub(now_us())));
-        let state = self.line.ask(patience, |said| {
-            said.reset_at = said.reset_at.max(Some(fence + wish.beyond));
-            // What is known needs no waiting for, nor what may be missing.
-            wish.required && !matches!(said.state, State::On | State::Failed(_))
+    /// Schedules the host's reset for the lease deadline that belongs to the kill deadline `kill_at`.
+    ///
+    /// Returns by `deadline` even if the device hangs. Both times are in microseconds since boot.
+    pub(crate) fn arm(&self, kill_at: u64, deadline: u64) -> Result<(), String> {
+        let Some(config) = &self.config else { return Ok(()) };
+        let timeout = REQUEST_TIMEOUT.min(Duration::from_micros(deadline.saturating_sub(now_us())));
+        let state = self.channel.request(timeout, |shared| {
+            shared.reset_at = shared.reset_at.max(Some(kill_at + config.beyond));
+            // Wait for the thread only if the watchdog is required and its state is not yet known.
+            config.required && !matches!(shared.state, State::On | State::Failed(_))
         });
         let refused = match state {
             Some(State::On) => return Ok(()),
-            _ if !wish.required => return Ok(()),
-            Some(State::Late(why)) => why,
-            Some(State::Failed(why)) => format!("{MISSING}: {why}"),
-            Some(State::Off) | None => format!("{MISSING}: {}", wish.silence()),
+            _ if !config.required => return Ok(()),
+            Some(State::Late(reason)) => reason,
+            Some(State::Failed(reason)) => format!("{MISSING}: {reason}"),
+            Some(State::Off) | None => format!("{MISSING}: {}", config.not_responding()),
         };
-        // It must not be opened for that any more.
-        self.line.ask(Duration::ZERO, Said::close);
+        // Cancel the request, so that the thread does not open the device after the rejection.
+        self.channel.request(Duration::ZERO, Shared::close);
         Err(refused)
     }
 
     /// Sets the time from the kill deadline to the reset, in microseconds.
     pub(crate) fn set_kill_budget(&mut self, budget: u64) {
-        if let Some(wish) = &mut self.wish {
-            wish.beyond = budget;
+        if let Some(config) = &mut self.config {
+            config.beyond = budget;
         }
     }
 
-    /// Whether the device is as it was ordered to be.
+    /// Whether the thread has completed all requests.
     pub(crate) fn is_settled(&self) -> bool {
-        let said = self.line.said();
-        !self.tended || said.done == said.asked
+        let shared = self.channel.shared();
+        !self.has_thread || shared.done == shared.requested
     }
 
-    /// Whether this guard was told of one.
-    pub(crate) fn is_wished(&self) -> bool {
-        self.wish.is_some()
+    /// Whether a watchdog device is configured.
+    pub(crate) fn is_configured(&self) -> bool {
+        self.config.is_some()
     }
 
-    /// No process of the instance can run any more.
+    /// Disables the watchdog. Call this only once no PostgreSQL process can run any more.
     pub(crate) fn close(&self) {
-        if self.wish.is_some() {
-            self.line.ask(PATIENCE, Said::close);
+        if self.config.is_some() {
+            self.channel.request(REQUEST_TIMEOUT, Shared::close);
         }
     }
 }
 
-impl Said {
-    /// Says that this is to be waited for.
+impl Shared {
+    /// Requests that the device be disabled. Returns true, which makes the caller wait for the thread.
     fn close(&mut self) -> bool {
         (self.reset_at, self.state) = (None, State::Off);
         true
     }
 }
 
-impl Line {
-    fn said(&self) -> MutexGuard<'_, Said> {
-        self.said.lock().unwrap_or_else(PoisonError::into_inner)
+impl Channel {
+    fn shared(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells the thread something new, and waits for it if that says so. None: it hasn't done it in time.
-    fn ask(&self, patience: Duration, change: impl FnOnce(&mut Said) -> bool) -> Option<State> {
-        let mut said = self.said();
-        let waits = change(&mut said);
-        said.asked += 1;
-        self.news.notify_all();
+    /// Applies `change` and wakes the thread. If `change` returns true, waits for the thread; `None` means
+    /// that the wait timed out.
+    fn request(&self, timeout: Duration, change: impl FnOnce(&mut Shared) -> bool) -> Option<State> {
+        let mut shared = self.shared();
+        let waits = change(&mut shared);
+        shared.requested += 1;
+        self.changed.notify_all();
         if !waits {
-            return Some(said.state.clone());
+            return Some(shared.state.clone());
         }
-        let mine = said.asked;
-        let waited = self.news.wait_timeout_while(said, patience, |said| said.done < mine);
-        let (said, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        (said.done >= mine).then(|| said.state.clone())
+        let number = shared.requested;
+        let waited = self.changed.wait_timeout_while(shared, timeout, |shared| shared.done < number);
+        let (shared, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        (shared.done >= number).then(|| shared.state.clone())
     }
 
-    /// The thread: does what the guard says, and tells the device in between that all is well.
-    fn tend(&self, wish: &Wish) {
+    /// The watchdog thread's loop: carries out the guard's requests and pings the device in between.
+    fn run(&self, config: &WatchdogConfig) {
         let mut device: Option<Device> = None;
         let (mut state, mut done) = (State::Off, 0);
-        // What the guard before this one has left running, if it was killed.
+        // A previous guard that was killed may have left the watchdog running.
         let mut leftover = true;
         loop {
             let pause = device.as_ref().map_or(Duration::MAX, Device::pause);
-            let idle = |said: &mut Said| said.asked == done;
-            let waited = self.news.wait_timeout_while(self.said(), pause, idle);
-            let (reset_at, asked) = {
-                let (said, _) = waited.unwrap_or_else(PoisonError::into_inner);
-                (said.reset_at, said.asked)
+            let idle = |shared: &mut Shared| shared.requested == done;
+            let waited = self.changed.wait_timeout_while(self.shared(), pause, idle);
+            let (reset_at, requested) = {
+                let (shared, _) = waited.unwrap_or_else(PoisonError::into_inner);
+                (shared.reset_at, shared.requested)
             };
             match (reset_at, &mut device) {
-                (Some(_), Some(open)) if asked == done => open.tend(),
+                (Some(_), Some(open)) if requested == done => open.ping(),
                 (Some(reset_at), Some(open)) => {
                     open.extend(reset_at);
-                    if !open.is_in_time() && !is_late(wish, reset_at) {
-                        // As after a shorter ttl. It would never be told any more that all is well.
-                        switch_off(&mut open.file);
-                        (device, state) = (None, State::failed(too_slow(&wish.device)));
+                    if !open.is_in_time() && !is_late(config, reset_at) {
+                        // The device's timeout exceeds the lease, as after `ttl` was lowered, so it would
+                        // never be pinged again.
+                        disable(&mut open.file);
+                        (device, state) = (None, State::failed(too_slow(&config.device)));
                     }
                 }
                 (Some(reset_at), None) if !matches!(state, State::Failed(_)) => {
-                    (device, state) = open(wish, reset_at);
+                    (device, state) = open(config, reset_at);
                 }
                 (Some(_), None) => {}
                 (None, open) => {
                     match open.take() {
-                        Some(mut open) => switch_off(&mut open.file),
-                        // If it can't be opened, it can't be on.
-                        None if leftover => drop(wish.try_out()),
+                        Some(mut open) => disable(&mut open.file),
+                        // Ignore errors: a device that cannot be opened cannot have been left running.
+                        None if leftover => drop(config.probe()),
                         None => {}
                     }
                     state = State::Off;
                 }
             }
-            (leftover, done) = (false, asked);
-            let mut said = self.said();
-            said.done = done;
-            // If it hung meanwhile, something else is wanted by now.
-            if said.asked == done {
-                said.state = state.clone();
+            (leftover, done) = (false, requested);
+            let mut shared = self.shared();
+            shared.done = done;
+            // If the device blocked and a newer request has arrived meanwhile, this state is out of date.
+            if shared.requested == done {
+                shared.state = state.clone();
             }
-            self.news.notify_all();
+            self.changed.notify_all();
         }
     }
 }
 
-fn open(wish: &Wish, reset_at: u64) -> (Option<Device>, State) {
-    match Device::open(wish, reset_at) {
+fn open(config: &WatchdogConfig, reset_at: u64) -> (Option<Device>, State) {
+    match Device::open(config, reset_at) {
         Ok(device) => (Some(device), State::On),
-        Err(Unusable::Late(why)) => (None, State::Late(why)),
-        Err(Unusable::Never(why)) => (None, State::failed(why)),
+        Err(Unusable::Late(reason)) => (None, State::Late(reason)),
+        Err(Unusable::Never(reason)) => (None, State::failed(reason)),
     }
 }
 
-/// Whether less is left of the lease than just after a renewal.
-fn is_late(wish: &Wish, reset_at: u64) -> bool {
-    reset_at.saturating_sub(now_us()) + 1_000_000 < wish.authority
+/// Whether the remaining lease is more than a second shorter than a freshly renewed one.
+fn is_late(config: &WatchdogConfig, reset_at: u64) -> bool {
+    reset_at.saturating_sub(now_us()) + 1_000_000 < config.authority
 }
 
 fn too_slow(device: &Path) -> String {
-    format!("{} can't be told to reset the host soon enough: ttl must be longer", device.display())
+    format!("the minimum timeout of {} is longer than the lease; increase ttl", device.display())
 }
 
-/// Why a device isn't used.
+/// The reason why the device cannot be used.
 enum Unusable {
-    /// It can't reset the host as soon as that would be needed now. After a renewal it can.
+    /// The remaining lease is shorter than the device's minimum timeout. A renewal resolves this.
     Late(String),
-    /// It doesn't serve.
+    /// The device cannot be used at all.
     Never(String),
 }
 
-/// An open device. Closed without the magic character it resets the host.
+/// An open watchdog device. Closing it without the magic character `V` resets the host.
 #[derive(Debug)]
 struct Device {
     file: File,
-    /// In microseconds.
+    /// The device's timeout in microseconds.
     timeout: u64,
-    /// When the host is to be reset, unless the device is closed before.
+    /// When the host is reset unless the device is disabled first, in microseconds since boot.
     reset_at: u64,
-    /// It takes longer time-outs than it is told, so it keeps the one it has.
+    /// Whether the device rounds timeouts up. Its timeout is then never increased again.
     coarse: bool,
 }
 
 impl Device {
-    /// Opens the device; from now on the host is reset at `reset_at`, unless that is moved.
-    fn open(wish: &Wish, reset_at: u64) -> Result<Device, Unusable> {
-        usable(&wish.device).map_err(Unusable::Never)?;
-        let name = wish.device.display();
-        let file = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(&wish.device);
-        let file = file.map_err(|why| Unusable::Never(format!("open {name}: {why}")))?;
+    /// Opens the device. From then on the host is reset at `reset_at`, unless that time is extended.
+    fn open(config: &WatchdogConfig, reset_at: u64) -> Result<Device, Unusable> {
+        usable(&config.device).map_err(Unusable::Never)?;
+        let name = config.device.display();
+        let file = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(&config.device);
+        let file = file.map_err(|reason| Unusable::Never(format!("could not open {name}: {reason}")))?;
         let mut opened = Device { file, timeout: u64::MAX, reset_at, coarse: false };
         opened.extend(reset_at);
         if !opened.is_in_time() {
-            switch_off(&mut opened.file);
-            return Err(if is_late(wish, reset_at) {
-                Unusable::Late(format!("{name} can't reset the host in what is left of the lease"))
+            disable(&mut opened.file);
+            return Err(if is_late(config, reset_at) {
+                Unusable::Late(format!("the minimum timeout of {name} is longer than the remaining lease"))
             } else {
-                Unusable::Never(too_slow(&wish.device))
+                Unusable::Never(too_slow(&config.device))
             });
         }
         Ok(opened)
     }
 
-    /// Moves the reset. The device is given the whole seconds that are left, so that it takes a stall of that length to reset a
-    /// host whose lease goes on. What it refuses changes nothing: it goes on as it was told before.
+    /// Postpones the reset.
+    ///
+    /// The device's timeout is set to the remaining whole seconds, so only a stall of that length resets a
+    /// host whose lease is still valid. If the device rejects the new timeout, it keeps the previous one.
     fn extend(&mut self, reset_at: u64) {
         self.reset_at = self.reset_at.max(reset_at);
         let seconds = self.reset_at.saturating_sub(now_us()) / 1_000_000;
@@ -332,7 +347,7 @@ impl Device {
                 self.set_timeout(before / 1_000_000);
             }
         }
-        self.tend();
+        self.ping();
     }
 
     fn set_timeout(&mut self, seconds: u64) {
@@ -341,48 +356,49 @@ impl Device {
         }
     }
 
-    /// Whether a reset that is put off now still comes by the end of the authority.
+    /// Whether a ping now would still reset the host no later than the lease deadline.
     fn is_in_time(&self) -> bool {
         now_us().saturating_add(self.timeout) <= self.reset_at
     }
 
-    /// Puts off the reset, but never beyond the end of the authority.
-    fn tend(&mut self) {
+    /// Pings the device, unless that would postpone the reset beyond the lease deadline.
+    fn ping(&mut self) {
         if self.is_in_time() {
-            // Where it can't be written to, the host is reset a little early.
+            // If the write fails, the host is reset slightly early, which is safe.
             let _ = self.file.write_all(b"1");
         }
     }
 
-    /// How long it can be left alone.
+    /// The time until the next ping.
     fn pause(&self) -> Duration {
         match Duration::from_micros(self.reset_at.saturating_sub(self.timeout.saturating_add(now_us()))) {
-            // No more is written to it, unless the lease is renewed.
+            // No further ping is allowed until the lease is renewed.
             Duration::ZERO => Duration::MAX,
-            last => NOD.min(last.saturating_sub(EARLY)).max(Duration::from_millis(1)),
+            last => PING_INTERVAL.min(last.saturating_sub(WAKEUP_MARGIN)).max(Duration::from_millis(1)),
         }
     }
 }
 
-/// Whether there is a device that could be used, as far as can be seen from outside.
+/// Checks, without opening it, that the device exists, is writable and can be disabled again.
 fn usable(device: &Path) -> Result<(), String> {
     let name = device.display();
-    let kind = fs::metadata(device).map_err(|why| format!("{name}: {why}"))?.file_type();
+    let kind = fs::metadata(device).map_err(|reason| format!("{name}: {reason}"))?.file_type();
     if !kind.is_char_device() && !kind.is_fifo() {
-        return Err(format!("{name} is no device"));
+        return Err(format!("{name} is not a character device"));
     }
-    rustix::fs::access(device, Access::WRITE_OK).map_err(|why| format!("write to {name}: {why}"))?;
+    rustix::fs::access(device, Access::WRITE_OK)
+        .map_err(|reason| format!("cannot write to {name}: {reason}"))?;
     match nowayout(device) {
         _ if kind.is_fifo() => Ok(()),
         Some(0) => Ok(()),
-        Some(_) => Err(format!("{name} can't be switched off any more once it was opened (nowayout)")),
-        None => {
-            Err(format!("nothing below /sys/class/watchdog says whether {name} can be switched off again"))
-        }
+        Some(_) => Err(format!("{name} cannot be disabled once opened; load its driver with nowayout=0")),
+        None => Err(format!(
+            "cannot tell whether {name} can be disabled: /sys/class/watchdog has no nowayout file for it"
+        )),
     }
 }
 
-/// Whether the device goes on for ever once it was opened, if the kernel says so.
+/// The device's `nowayout` flag from sysfs. Nonzero means that it cannot be disabled once opened.
 fn nowayout(device: &Path) -> Option<u8> {
     let path = fs::canonicalize(device).ok()?;
     let name = path.file_name()?.to_str()?;
@@ -390,48 +406,48 @@ fn nowayout(device: &Path) -> Option<u8> {
     fs::read_to_string(format!("/sys/class/watchdog/{name}/nowayout")).ok()?.trim().parse().ok()
 }
 
-/// In seconds, as asked or as the device has it.
+/// Sets the device's timeout and returns the value in effect, in seconds.
 fn set_timeout(device: &mut File, seconds: u64) -> std::io::Result<u64> {
     if !device.metadata()?.file_type().is_char_device() {
-        // As Patroni's driver for tests.
+        // A FIFO stands in for the device in tests, with the same text protocol as Patroni's testing driver.
         writeln!(device, "Ctimeout={seconds}")?;
         return Ok(seconds);
     }
-    let mut asked = libc::c_int::try_from(seconds).unwrap_or(libc::c_int::MAX);
+    let mut requested = libc::c_int::try_from(seconds).unwrap_or(libc::c_int::MAX);
     for call in [SET_TIMEOUT, GET_TIMEOUT] {
         // SAFETY: both calls read or write one int, which lives as long as the call.
-        if unsafe { libc::ioctl(device.as_raw_fd(), call, &raw mut asked) } == 0 {
-            return Ok(u64::try_from(asked).unwrap_or(u64::MAX));
+        if unsafe { libc::ioctl(device.as_raw_fd(), call, &raw mut requested) } == 0 {
+            return Ok(u64::try_from(requested).unwrap_or(u64::MAX));
         }
     }
     Err(std::io::Error::last_os_error())
 }
 
-/// The magic character that lets a device be closed without a reset.
-fn switch_off(device: &mut File) {
-    if let Err(why) = device.write_all(b"V") {
-        tell(&format!("the watchdog can't be switched off, and will reset this host: {why}"));
+/// Writes the magic character `V`, after which the device can be closed without a reset.
+fn disable(device: &mut File) {
+    if let Err(reason) = device.write_all(b"V") {
+        log::emit(&format!("could not disable the watchdog, so it will reset this host: {reason}"));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{MISSING, State, Watchdog, Wish};
-    use crate::now_us;
+    use super::{MISSING, State, Watchdog, WatchdogConfig};
+    use crate::clock::now_us;
     use std::sync::Arc;
     use std::time::{Duration, Instant};
 
-    /// Nobody answers, as when a driver hangs.
+    /// No watchdog thread is running, which looks the same as a hung driver.
     #[test]
-    fn a_device_that_hangs_keeps_the_guard_from_nothing() {
-        let wish = Wish { device: "/dev/hangs".into(), authority: 1, beyond: 1, required: true };
-        let watchdog = Watchdog { wish: Some(wish), line: Arc::default(), tended: false };
-        watchdog.line.said().state = State::On;
+    fn hung_watchdog_does_not_block_guard() {
+        let config = WatchdogConfig { device: "/dev/hangs".into(), authority: 1, beyond: 1, required: true };
+        let watchdog = Watchdog { config: Some(config), channel: Arc::default(), has_thread: false };
+        watchdog.channel.shared().state = State::On;
         assert_eq!(watchdog.arm(now_us() + 9_000_000, u64::MAX), Ok(()));
-        let begun = Instant::now();
+        let started = Instant::now();
         watchdog.close();
         assert!(watchdog.arm(now_us() + 9_000_000, now_us() + 50_000).unwrap_err().starts_with(MISSING));
-        assert!(watchdog.is_settled(), "nobody waits for it");
-        assert!(begun.elapsed() < Duration::from_secs(3));
+        assert!(watchdog.is_settled(), "the guard must be able to exit");
+        assert!(started.elapsed() < Duration::from_secs(3));
     }
 }

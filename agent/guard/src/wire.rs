@@ -1,103 +1,110 @@
-//! What agent and guard say to each other.
+//! Version 1 of the messages between agent and guard. The serialized form must not change, because a running
+//! guard outlives an agent upgrade.
 
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// What an agent asks.
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::{Ask, News, Say, Why};
+
+/// A request from the agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
-    /// How do you stand?
+    /// Report the guard's status.
     Status,
-    /// The same, and is any process of the instance left? That may take a search of all processes.
+    /// Report the status, including whether any PostgreSQL process remains. This may scan all processes.
     Look,
-    /// Kill the instance at `until`, in microseconds of the boot-time clock.
+    /// Set or extend the kill deadline.
     Arm {
-        /// The reign.
+        /// The epoch in which this node is the leader.
         epoch: u32,
-        /// The fence F.
+        /// The kill deadline, in microseconds of `CLOCK_BOOTTIME`.
         until: u64,
     },
     /// Start PostgreSQL.
     Start(Start),
-    /// Kill every process of the instance now; answered when none is left.
+    /// Kill every PostgreSQL process now. Succeeds only once all have exited.
     Kill,
 }
 
-/// How PostgreSQL is to be started.
+/// The parameters for starting PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Start {
     /// The program and its arguments.
     pub argv: Vec<String>,
-    /// Its whole environment.
+    /// The complete environment; nothing is inherited.
     pub env: Vec<(String, String)>,
-    /// Where its output goes, appended.
+    /// The file to which stdout and stderr are appended.
     pub log: PathBuf,
-    /// Started writable, in this epoch; none: in recovery.
+    /// The epoch in which PostgreSQL starts as a primary; `None` if it starts in recovery.
     pub primary: Option<u32>,
 }
 
-/// The guard's answer.
+/// The guard's reply to a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reply {
-    /// Done; so it stands now.
+    /// The request succeeded; this is the resulting status.
     Status(Status),
-    /// Not done, nothing has changed.
+    /// The request was rejected for the given reason, and nothing has changed.
     Refused(String),
 }
 
-/// How the guard stands.
+/// The guard's state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// Epoch and fence; none: PostgreSQL may run in recovery only.
+    /// The epoch and the kill deadline; `None` if PostgreSQL may run only in recovery.
     pub armed: Option<(u32, u64)>,
-    /// Whether a process of the instance is left. Told upon [`Look`](Request::Look) only.
+    /// Whether any PostgreSQL process remains. Set only in replies to [`Look`](Request::Look) and to a
+    /// fencing request.
     pub left: Option<bool>,
-    /// The guard's own process.
+    /// The guard's PID.
     pub pid: i32,
-    /// Why its hold on the instance isn't complete, if so: no cgroup of its own, or no watch on the data directory.
+    /// The reasons why fencing is degraded, if it is: for example no cgroup, or no inotify watch on the data
+    /// directory.
     pub weak: Option<String>,
-    /// It was started with a watchdog.
+    /// Whether the guard was started with a watchdog.
     #[serde(default)]
     pub watched: bool,
 }
 
-/// What the guard says by itself.
+/// An unsolicited message from the guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum News {
-    /// The postmaster has ended, and no process of the instance is left.
+pub enum Notification {
+    /// The postmaster has exited, and no PostgreSQL process remains.
     Exited,
-    /// The guard killed the instance, and none is left.
-    Killed(Why),
+    /// The guard killed PostgreSQL on its own initiative, and no process remains.
+    Killed(KillReason),
 }
 
-/// Why the guard killed by itself.
+/// The reason why the guard killed PostgreSQL without a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Why {
-    /// The fence fell.
+pub enum KillReason {
+    /// The kill deadline expired.
     Fence,
-    /// PostgreSQL left recovery without an order.
+    /// PostgreSQL was promoted while the guard was not armed.
     Promotion,
 }
 
 /// A line from the agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ask {
-    /// Repeated in the answer.
+pub struct RequestLine {
+    /// An identifier that the guard repeats in its reply.
     pub id: u64,
-    /// What is asked.
+    /// The request.
     pub request: Request,
 }
 
 /// A line from the guard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Say {
-    /// The answer to a request.
+pub enum GuardLine {
+    /// The reply to the request with this identifier.
     Answer(u64, Reply),
-    /// Something by itself.
-    News(News),
+    /// An unsolicited message.
+    News(Notification),
 }

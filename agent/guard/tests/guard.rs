@@ -1,11 +1,11 @@
-//! The guard as a real process, over a make-believe PostgreSQL: a copy of `sleep` or a shell called `postgres`.
+//! Tests the guard as a real process. A copy of the shell named `postgres` stands in for PostgreSQL.
 
 use primacy_guard::kill::Instance;
 use primacy_guard::now_us;
 use primacy_guard::proc::Proc;
 use primacy_guard::server::{NEVER, Options, SOCKET};
-use primacy_guard::watchdog::{MISSING, Wish};
-use primacy_guard::wire::{Ask, News, Reply, Request, Say, Start, Status, Why};
+use primacy_guard::watchdog::{MISSING, WatchdogConfig};
+use primacy_guard::wire::{GuardLine, KillReason, Notification, Reply, Request, RequestLine, Start, Status};
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -21,47 +21,47 @@ use std::time::{Duration, Instant};
 
 const AS_GUARD: &str = "PRIMACY_TEST_GUARD";
 
-/// Not a test: the guard's process, when this file is started again as one.
+/// Not a real test: the guard's entry point when the other tests re-execute this binary.
 #[test]
 fn as_guard() {
     let Some(dir) = std::env::var_os(AS_GUARD) else { return };
-    if let Err(why) = primacy_guard::server::run(&options(Path::new(&dir))) {
-        eprintln!("{why}");
+    if let Err(reason) = primacy_guard::server::run(&options(Path::new(&dir))) {
+        eprintln!("{reason}");
         std::process::exit(7);
     }
 }
 
 fn options(dir: &Path) -> Options {
     let device = dir.join("watchdog");
-    let wish = Wish { device, authority: 5_000_000, beyond: 500_000, required: true };
-    let watchdog = Some(wish).filter(|wish| wish.device.exists());
+    let config = WatchdogConfig { device, authority: 5_000_000, beyond: 500_000, required: true };
+    let watchdog = Some(config).filter(|config| config.device.exists());
     Options { run_dir: dir.join("run"), data_dir: dir.join("data"), watchdog }
 }
 
-/// A guard with its folders; both are gone with it.
-struct Place {
+/// A guard process and its directories. Both are removed on drop.
+struct Fixture {
     dir: PathBuf,
     guard: Child,
 }
 
-impl Place {
-    fn new() -> Place {
-        Place::after(|_| {})
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture::with_setup(|_| {})
     }
 
-    /// With a make-believe watchdog, and its other end.
-    fn watched() -> (Place, File) {
+    /// A guard with a FIFO as its watchdog device, and the FIFO's reading end.
+    fn with_watchdog() -> (Fixture, File) {
         let mut device = None;
-        let place = Place::after(|dir| {
+        let fixture = Fixture::with_setup(|dir| {
             let path = dir.join("watchdog");
             assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
             let other = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path).unwrap();
             device = Some(other);
         });
-        (place, device.unwrap())
+        (fixture, device.unwrap())
     }
 
-    fn after(prepare: impl FnOnce(&Path)) -> Place {
+    fn with_setup(prepare: impl FnOnce(&Path)) -> Fixture {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("primacy-guard-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let dir = std::env::temp_dir().join(name);
@@ -72,7 +72,7 @@ impl Place {
         fs::write(dir.join("data/standby.signal"), "").unwrap();
         prepare(&dir);
         let guard = spawn(&dir);
-        Place { dir, guard }
+        Fixture { dir, guard }
     }
 
     fn agent(&self) -> Agent {
@@ -82,12 +82,12 @@ impl Place {
                 stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
                 return Agent { reader: BufReader::new(stream.try_clone().unwrap()), stream, next: 0 };
             }
-            assert!(Instant::now() < until, "the guard doesn't come up");
+            assert!(Instant::now() < until, "the guard did not start");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
-    /// A postmaster with a child; the script runs in the data directory.
+    /// A request to start a fake postmaster that runs `script` in the data directory.
     fn start(&self, script: &str, primary: Option<u32>) -> Request {
         let program = self.dir.join("bin/postgres").to_str().unwrap().to_owned();
         Request::Start(Start {
@@ -98,7 +98,7 @@ impl Place {
         })
     }
 
-    fn end_guard(&mut self) {
+    fn kill_guard(&mut self) {
         self.guard.kill().unwrap();
         self.guard.wait().unwrap();
     }
@@ -107,7 +107,7 @@ impl Place {
         Instance::new(&self.dir.join("data"), None, Arc::new(Proc::open().unwrap()))
     }
 
-    /// From now on the guard can have descriptors below this number only. What it has open stays open.
+    /// Limits the guard's new descriptors to numbers below `limit`. Open descriptors stay open.
     fn limit_descriptors(&self, limit: u64) {
         let limit = Rlimit { current: Some(limit), maximum: Some(1_024) };
         prlimit(Some(Pid::from_child(&self.guard)), Resource::Nofile, limit).unwrap();
@@ -118,25 +118,25 @@ impl Place {
         (0..).find(|number| !used(number)).unwrap()
     }
 
-    /// A postmaster with a session, and an orphan of one that works elsewhere.
-    fn family(&self) -> Request {
+    /// A request to start a postmaster with one session and one orphan whose working directory is elsewhere.
+    fn start_with_orphan(&self) -> Request {
         let session = format!("{} -c 'sleep 71; :' &", self.dir.join("bin/postgres").display());
         let orphan = "(cd /; exec sleep 71) & echo $! > orphan";
-        self.start(&format!("{session} ({orphan}); mv orphan told; wait; sleep 71"), Some(3))
+        self.start(&format!("{session} ({orphan}); mv orphan result; wait; sleep 71"), Some(3))
     }
 
-    /// The process number that a script has written to this file.
-    fn told(&self, file: &str) -> i32 {
-        self.words(file).parse().unwrap()
+    /// Waits for a script to write a PID to `file`, and returns it.
+    fn read_pid(&self, file: &str) -> i32 {
+        self.read_file(file).parse().unwrap()
     }
 
-    fn words(&self, file: &str) -> String {
+    fn read_file(&self, file: &str) -> String {
         let until = Instant::now() + Duration::from_secs(5);
         loop {
             if let Ok(text) = fs::read_to_string(self.dir.join("data").join(file)) {
                 return text.trim().to_owned();
             }
-            assert!(Instant::now() < until, "nobody writes {file}");
+            assert!(Instant::now() < until, "{file} was not written in time");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -161,9 +161,9 @@ fn command(program: &Path, dir: &Path) -> Command {
     guard
 }
 
-impl Drop for Place {
+impl Drop for Fixture {
     fn drop(&mut self) {
-        self.end_guard();
+        self.kill_guard();
         self.instance().kill(Duration::from_secs(5)).unwrap();
         fs::remove_dir_all(&self.dir).unwrap();
     }
@@ -176,23 +176,23 @@ struct Agent {
 }
 
 impl Agent {
-    fn ask(&mut self, request: Request) -> Result<Status, String> {
+    fn request(&mut self, request: Request) -> Result<Status, String> {
         self.next += 1;
-        let mut line = serde_json::to_string(&Ask { id: self.next, request }).unwrap();
+        let mut line = serde_json::to_string(&RequestLine { id: self.next, request }).unwrap();
         line.push('\n');
         self.stream.write_all(line.as_bytes()).map_err(|e| e.to_string())?;
         loop {
-            if let Say::Answer(id, reply) = self.hear()? {
+            if let GuardLine::Answer(id, reply) = self.receive()? {
                 assert_eq!(id, self.next);
                 return match reply {
                     Reply::Status(status) => Ok(status),
-                    Reply::Refused(why) => Err(why),
+                    Reply::Refused(reason) => Err(reason),
                 };
             }
         }
     }
 
-    fn hear(&mut self) -> Result<Say, String> {
+    fn receive(&mut self) -> Result<GuardLine, String> {
         let mut line = String::new();
         match self.reader.read_line(&mut line) {
             Ok(0) => Err("closed".into()),
@@ -201,41 +201,42 @@ impl Agent {
         }
     }
 
-    fn news(&mut self) -> News {
-        match self.hear().unwrap() {
-            Say::News(news) => news,
-            other @ Say::Answer(..) => panic!("{other:?}"),
+    fn notification(&mut self) -> Notification {
+        match self.receive().unwrap() {
+            GuardLine::News(notification) => notification,
+            other @ GuardLine::Answer(..) => panic!("{other:?}"),
         }
     }
 }
 
-fn soon(ms: u64) -> u64 {
+fn in_ms(ms: u64) -> u64 {
     now_us() + ms * 1_000
 }
 
 #[test]
-fn at_the_fence_everything_dies_though_the_agent_is_gone() {
-    let place = Place::new();
-    let mut agent = place.agent();
-    agent.ask(Request::Arm { epoch: 3, until: soon(400) }).unwrap();
-    agent.ask(place.start("sleep 61 & wait", Some(3))).unwrap();
+fn kills_at_deadline_without_agent() {
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    agent.request(Request::Arm { epoch: 3, until: in_ms(400) }).unwrap();
+    agent.request(fixture.start("sleep 61 & wait", Some(3))).unwrap();
     drop(agent);
-    place.wait_for(2);
-    place.wait_for(0);
-    assert_eq!(place.agent().ask(Request::Status).unwrap().armed, None);
+    fixture.wait_for(2);
+    fixture.wait_for(0);
+    assert_eq!(fixture.agent().request(Request::Status).unwrap().armed, None);
 }
 
-/// What is written to a watchdog until this comes, and how long it was silent before.
-fn written(device: &mut File, last: u8) -> (String, Duration) {
-    let (mut text, mut spoke) = (Vec::new(), Instant::now());
+/// Reads from the fake watchdog up to the byte `last`. Returns the preceding text and the length of the
+/// silence before `last`.
+fn read_until(device: &mut File, last: u8) -> (String, Duration) {
+    let (mut text, mut last_write) = (Vec::new(), Instant::now());
     let until = Instant::now() + Duration::from_secs(20);
     loop {
         let mut byte = [0];
         match device.read(&mut byte) {
-            Ok(1) if byte[0] == last => return (String::from_utf8(text).unwrap(), spoke.elapsed()),
+            Ok(1) if byte[0] == last => return (String::from_utf8(text).unwrap(), last_write.elapsed()),
             Ok(1) => {
                 text.push(byte[0]);
-                spoke = Instant::now();
+                last_write = Instant::now();
             }
             Ok(_) | Err(_) => std::thread::sleep(Duration::from_millis(5)),
         }
@@ -243,185 +244,197 @@ fn written(device: &mut File, last: u8) -> (String, Duration) {
     }
 }
 
-/// Each new guard switches it off first, as one that was killed may have left it on.
-fn tried_out(device: &mut File) {
-    written(device, b'V');
+/// Consumes the output of a new guard's first step, which disables a watchdog that a killed guard may have
+/// left running.
+fn skip_probe(device: &mut File) {
+    read_until(device, b'V');
 }
 
-/// A guard that has its watchdog on, for a primary.
-fn watching() -> (Place, File) {
-    let (place, mut device) = Place::watched();
-    let mut agent = place.agent();
-    agent.ask(Request::Arm { epoch: 3, until: soon(60_000) }).unwrap();
-    agent.ask(place.start("sleep 61", Some(3))).unwrap();
-    tried_out(&mut device);
-    written(&mut device, b'1');
-    (place, device)
+/// A guard with a running primary and an active watchdog.
+fn with_active_watchdog() -> (Fixture, File) {
+    let (fixture, mut device) = Fixture::with_watchdog();
+    let mut agent = fixture.agent();
+    agent.request(Request::Arm { epoch: 3, until: in_ms(60_000) }).unwrap();
+    agent.request(fixture.start("sleep 61", Some(3))).unwrap();
+    skip_probe(&mut device);
+    read_until(&mut device, b'1');
+    (fixture, device)
 }
 
-/// It is to reset the host 4.5 s after this, unless nothing is left by then.
+/// The lease deadline is 4.5 s away, so the device gets a 4 s timeout and pings stop after 0.5 s.
 #[test]
-fn a_watchdog_hears_nothing_more_a_whole_time_out_before_the_authority_ends() {
-    let (place, mut device) = Place::watched();
-    let mut agent = place.agent();
-    agent.ask(Request::Arm { epoch: 3, until: soon(4_000) }).unwrap();
-    agent.ask(place.start("sleep 61 & wait", Some(3))).unwrap();
-    tried_out(&mut device);
-    let (said, silent) = written(&mut device, b'V');
-    assert!(said.starts_with("Ctimeout=4\n1") && !said.contains("Ctimeout=3"), "{said:?}");
+fn watchdog_pings_stop_one_timeout_before_lease_deadline() {
+    let (fixture, mut device) = Fixture::with_watchdog();
+    let mut agent = fixture.agent();
+    agent.request(Request::Arm { epoch: 3, until: in_ms(4_000) }).unwrap();
+    agent.request(fixture.start("sleep 61 & wait", Some(3))).unwrap();
+    skip_probe(&mut device);
+    let (output, silent) = read_until(&mut device, b'V');
+    assert!(output.starts_with("Ctimeout=4\n1") && !output.contains("Ctimeout=3"), "{output:?}");
     assert!(silent > Duration::from_secs(1), "{silent:?}");
-    assert_eq!(agent.news(), News::Killed(Why::Fence));
+    assert_eq!(agent.notification(), Notification::Killed(KillReason::Fence));
 }
 
 #[test]
-fn a_watchdog_is_told_with_each_renewal_how_long_the_lease_lasts() {
-    let (place, mut device) = Place::watched();
-    let mut agent = place.agent();
+fn watchdog_timeout_follows_each_renewal() {
+    let (fixture, mut device) = Fixture::with_watchdog();
+    let mut agent = fixture.agent();
     for lasts in [9_900, 12_900] {
-        agent.ask(Request::Arm { epoch: 3, until: soon(lasts) }).unwrap();
+        agent.request(Request::Arm { epoch: 3, until: in_ms(lasts) }).unwrap();
         if lasts == 9_900 {
-            agent.ask(place.start("sleep 0.3", Some(3))).unwrap();
+            agent.request(fixture.start("sleep 0.3", Some(3))).unwrap();
         }
     }
-    tried_out(&mut device);
-    let (said, _) = written(&mut device, b'V');
-    assert!(said.starts_with("Ctimeout=10\n1") && said.contains("Ctimeout=13\n1"), "{said:?}");
-    assert_eq!(agent.news(), News::Exited, "it is closed with its postmaster");
+    skip_probe(&mut device);
+    let (output, _) = read_until(&mut device, b'V');
+    assert!(output.starts_with("Ctimeout=10\n1") && output.contains("Ctimeout=13\n1"), "{output:?}");
+    assert_eq!(
+        agent.notification(),
+        Notification::Exited,
+        "the watchdog is disabled when the postmaster exits"
+    );
 }
 
 #[test]
-fn a_watchdog_that_a_killed_guard_has_left_running_is_switched_off_once_nothing_is_left() {
-    let (mut place, mut device) = watching();
-    let options = options(&place.dir);
-    assert_eq!(options.try_watchdog(), Ok(()), "a guard has it");
-    place.end_guard();
-    place.wait_for(0);
+fn leftover_watchdog_is_disabled_once_postgres_is_gone() {
+    let (mut fixture, mut device) = with_active_watchdog();
+    let options = options(&fixture.dir);
+    assert_eq!(options.try_watchdog(), Ok(()), "the running guard owns the device");
+    fixture.kill_guard();
+    fixture.wait_for(0);
     assert_eq!(options.try_watchdog(), Ok(()));
-    let (said, _) = written(&mut device, b'V');
-    assert_eq!(said.matches("Ctimeout=4\n").count(), 1, "tried out once: {said:?}");
+    let (output, _) = read_until(&mut device, b'V');
+    assert_eq!(
+        output.matches("Ctimeout=4\n").count(),
+        1,
+        "the device must be tested exactly once: {output:?}"
+    );
     drop(device);
     assert!(options.try_watchdog().is_err());
 }
 
 #[test]
-fn without_the_watchdog_that_is_required_nothing_becomes_writable() {
-    let (place, device) = Place::watched();
-    let mut agent = place.agent();
+fn no_primary_without_required_watchdog() {
+    let (fixture, device) = Fixture::with_watchdog();
+    let mut agent = fixture.agent();
     drop(device);
     let refused = |refusal: Result<Status, String>| assert!(refusal.unwrap_err().starts_with(MISSING));
-    agent.ask(Request::Arm { epoch: 3, until: soon(60_000) }).unwrap();
-    refused(agent.ask(place.start("sleep 61", Some(3))));
-    agent.ask(Request::Kill).unwrap();
-    agent.ask(place.start("sleep 61", None)).unwrap();
-    refused(agent.ask(Request::Arm { epoch: 3, until: soon(60_000) }));
-    assert_eq!(agent.ask(Request::Status).unwrap().armed, None);
+    agent.request(Request::Arm { epoch: 3, until: in_ms(60_000) }).unwrap();
+    refused(agent.request(fixture.start("sleep 61", Some(3))));
+    agent.request(Request::Kill).unwrap();
+    agent.request(fixture.start("sleep 61", None)).unwrap();
+    refused(agent.request(Request::Arm { epoch: 3, until: in_ms(60_000) }));
+    assert_eq!(agent.request(Request::Status).unwrap().armed, None);
 }
 
-/// As when a primary has crashed just before the next renewal of its lease.
+/// This happens when a primary crashes just before its next lease renewal.
 #[test]
-fn what_is_too_little_for_the_watchdog_is_enough_once_the_lease_is_renewed() {
-    let (place, mut device) = Place::watched();
-    let mut agent = place.agent();
-    agent.ask(Request::Arm { epoch: 3, until: soon(450) }).unwrap();
-    let late = agent.ask(place.start("sleep 61", Some(3))).unwrap_err();
+fn start_rejected_for_short_lease_succeeds_after_renewal() {
+    let (fixture, mut device) = Fixture::with_watchdog();
+    let mut agent = fixture.agent();
+    agent.request(Request::Arm { epoch: 3, until: in_ms(450) }).unwrap();
+    let late = agent.request(fixture.start("sleep 61", Some(3))).unwrap_err();
     assert!(!late.starts_with(MISSING), "{late}");
-    agent.ask(Request::Arm { epoch: 3, until: soon(60_000) }).unwrap();
-    agent.ask(place.start("sleep 0.1", Some(3))).unwrap();
-    tried_out(&mut device);
-    assert!(written(&mut device, b'1').0.ends_with("Ctimeout=60\n"));
+    agent.request(Request::Arm { epoch: 3, until: in_ms(60_000) }).unwrap();
+    agent.request(fixture.start("sleep 0.1", Some(3))).unwrap();
+    skip_probe(&mut device);
+    assert!(read_until(&mut device, b'1').0.ends_with("Ctimeout=60\n"));
 }
 
 #[test]
-fn a_new_guard_switches_off_what_a_killed_one_has_left_running_before_it_starts_anything() {
-    let (mut place, mut device) = watching();
-    place.end_guard();
-    place.wait_for(0);
-    place.guard = spawn(&place.dir);
-    place.agent().ask(place.start("sleep 61", None)).unwrap();
-    tried_out(&mut device);
+fn new_guard_disables_leftover_watchdog_before_start() {
+    let (mut fixture, mut device) = with_active_watchdog();
+    fixture.kill_guard();
+    fixture.wait_for(0);
+    fixture.guard = spawn(&fixture.dir);
+    fixture.agent().request(fixture.start("sleep 61", None)).unwrap();
+    skip_probe(&mut device);
 }
 
-fn is_there(pid: i32) -> bool {
+fn exists(pid: i32) -> bool {
     Path::new(&format!("/proc/{pid}")).exists()
 }
 
 #[test]
-fn a_guard_that_can_open_nothing_more_kills_everybody_at_the_fence() {
-    let place = Place::new();
-    let mut agent = place.agent();
-    agent.ask(Request::Arm { epoch: 3, until: soon(2_000) }).unwrap();
-    agent.ask(place.family()).unwrap();
-    let orphan = place.told("told");
-    place.limit_descriptors(place.first_free_descriptor());
-    assert_eq!(agent.news(), News::Killed(Why::Fence));
-    assert_eq!(place.instance().processes(), Vec::<i32>::new());
-    assert!(!is_there(orphan));
-    assert_eq!(agent.ask(Request::Status).unwrap().armed, None);
+fn kills_at_deadline_without_free_descriptors() {
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    agent.request(Request::Arm { epoch: 3, until: in_ms(2_000) }).unwrap();
+    agent.request(fixture.start_with_orphan()).unwrap();
+    let orphan = fixture.read_pid("result");
+    fixture.limit_descriptors(fixture.first_free_descriptor());
+    assert_eq!(agent.notification(), Notification::Killed(KillReason::Fence));
+    assert_eq!(fixture.instance().processes(), Vec::<i32>::new());
+    assert!(!exists(orphan));
+    assert_eq!(agent.request(Request::Status).unwrap().armed, None);
 }
 
-/// Not even what it has kept for this helps: it kills all the same, and doesn't say that it is done before it knows.
+/// With a limit of 0, even the reserved descriptors are useless. The guard must still kill, but must not
+/// report success until it can confirm it.
 #[test]
-fn what_the_guard_cannot_know_it_does_not_tell_as_done() {
-    let place = Place::new();
-    let mut agent = place.agent();
-    let until = soon(2_000);
-    agent.ask(Request::Arm { epoch: 3, until }).unwrap();
-    agent.ask(place.family()).unwrap();
-    let orphan = place.told("told");
-    place.limit_descriptors(0);
-    place.wait_for(0);
-    while is_there(orphan) {
+fn unconfirmed_kill_is_not_reported_as_done() {
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    let until = in_ms(2_000);
+    agent.request(Request::Arm { epoch: 3, until }).unwrap();
+    agent.request(fixture.start_with_orphan()).unwrap();
+    let orphan = fixture.read_pid("result");
+    fixture.limit_descriptors(0);
+    fixture.wait_for(0);
+    while exists(orphan) {
         std::thread::sleep(Duration::from_millis(5));
     }
-    let status = agent.ask(Request::Look).unwrap();
+    let status = agent.request(Request::Look).unwrap();
     assert_eq!((status.armed, status.left), (Some((3, until)), Some(true)));
     let refusals = [
-        agent.ask(Request::Kill).unwrap_err(),
-        agent.ask(Request::Arm { epoch: 4, until: soon(60_000) }).unwrap_err(),
-        agent.ask(place.start("sleep 71", None)).unwrap_err(),
+        agent.request(Request::Kill).unwrap_err(),
+        agent.request(Request::Arm { epoch: 4, until: in_ms(60_000) }).unwrap_err(),
+        agent.request(fixture.start("sleep 71", None)).unwrap_err(),
     ];
-    assert!(refusals[0].contains("no knowing"), "{refusals:?}");
-    assert_eq!(agent.ask(Request::Status).unwrap().armed, Some((3, until)));
-    place.limit_descriptors(1_024);
-    assert_eq!(agent.news(), News::Killed(Why::Fence));
-    assert_eq!(agent.ask(Request::Look).unwrap().left, Some(false));
+    assert!(refusals[0].contains("cannot determine"), "{refusals:?}");
+    assert_eq!(agent.request(Request::Status).unwrap().armed, Some((3, until)));
+    fixture.limit_descriptors(1_024);
+    assert_eq!(agent.notification(), Notification::Killed(KillReason::Fence));
+    assert_eq!(agent.request(Request::Look).unwrap().left, Some(false));
 }
 
 #[test]
-fn only_the_postmaster_keeps_the_guards_protection_when_memory_is_short() {
-    let place = Place::new();
-    let mut agent = place.agent();
-    let told = "echo $PG_OOM_ADJUST_FILE $PG_OOM_ADJUST_VALUE > words; mv words told; sleep 72";
-    agent.ask(place.start(told, None)).unwrap();
-    assert_eq!(place.words("told"), "/proc/self/oom_score_adj 0");
-    agent.ask(Request::Kill).unwrap();
+fn only_postmaster_inherits_oom_protection() {
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    let script = "echo $PG_OOM_ADJUST_FILE $PG_OOM_ADJUST_VALUE > partial; mv partial result; sleep 72";
+    agent.request(fixture.start(script, None)).unwrap();
+    assert_eq!(fixture.read_file("result"), "/proc/self/oom_score_adj 0");
+    agent.request(Request::Kill).unwrap();
 }
 
 #[test]
 fn stopped_processes_and_orphans_die_too() {
-    let place = Place::new();
-    let mut agent = place.agent();
-    agent.ask(Request::Arm { epoch: 1, until: soon(1_500) }).unwrap();
-    let program = place.dir.join("bin/postgres");
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    agent.request(Request::Arm { epoch: 1, until: in_ms(1_500) }).unwrap();
+    let program = fixture.dir.join("bin/postgres");
     let inner = format!("{0} -c 'sleep 62; :' & {0} -c 'sleep 62; :' & wait", program.display());
-    agent.ask(place.start(&inner, Some(1))).unwrap();
-    place.wait_for(5);
-    for pid in place.instance().processes() {
+    agent.request(fixture.start(&inner, Some(1))).unwrap();
+    fixture.wait_for(5);
+    for pid in fixture.instance().processes() {
         kill_process(Pid::from_raw(pid).unwrap(), Signal::STOP).unwrap();
     }
-    assert_eq!(agent.news(), News::Killed(Why::Fence));
-    assert_eq!(place.instance().processes(), Vec::<i32>::new());
+    assert_eq!(agent.notification(), Notification::Killed(KillReason::Fence));
+    assert_eq!(fixture.instance().processes(), Vec::<i32>::new());
 }
 
 #[test]
-fn what_a_dead_postmaster_leaves_behind_is_killed_and_told() {
-    let place = Place::new();
-    let mut agent = place.agent();
-    agent.ask(Request::Arm { epoch: 1, until: soon(60_000) }).unwrap();
-    let program = place.dir.join("bin/postgres");
-    agent.ask(place.start(&format!("{} -c 'sleep 63; :' & exit 0", program.display()), Some(1))).unwrap();
-    assert_eq!(agent.news(), News::Exited);
-    let status = agent.ask(Request::Look).unwrap();
+fn kills_leftovers_of_dead_postmaster_and_notifies() {
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    agent.request(Request::Arm { epoch: 1, until: in_ms(60_000) }).unwrap();
+    let program = fixture.dir.join("bin/postgres");
+    agent
+        .request(fixture.start(&format!("{} -c 'sleep 63; :' & exit 0", program.display()), Some(1)))
+        .unwrap();
+    assert_eq!(agent.notification(), Notification::Exited);
+    let status = agent.request(Request::Look).unwrap();
     assert_eq!(
         (status.left, status.armed.map(|(epoch, _)| epoch)),
         (Some(false), Some(1)),
@@ -429,312 +442,330 @@ fn what_a_dead_postmaster_leaves_behind_is_killed_and_told() {
     );
 }
 
-/// What a session has started with `COPY … TO PROGRAM` works wherever it likes, and has no parent when the session
-/// dies.
+/// A program started by `COPY … TO PROGRAM` may have any working directory, and becomes an orphan when its
+/// session dies.
 #[test]
-fn an_orphan_of_a_session_is_seen_and_killed() {
-    let place = Place::new();
-    let mut agent = place.agent();
-    let mut stranger = Command::new("sleep").arg("69").current_dir(place.dir.join("data")).spawn().unwrap();
+fn kills_orphan_of_session() {
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    let mut unrelated =
+        Command::new("sleep").arg("69").current_dir(fixture.dir.join("data")).spawn().unwrap();
     let orphan = "(cd /; exec sleep 69) & echo $! > orphan";
-    agent.ask(place.start(&format!("({orphan}); mv orphan told; sleep 69; :"), None)).unwrap();
-    let orphan = place.told("told");
-    agent.ask(Request::Kill).unwrap();
-    assert!(!Path::new(&format!("/proc/{orphan}")).exists(), "a killed one is reaped, too");
-    assert_eq!(stranger.try_wait().unwrap(), None);
-    stranger.kill().unwrap();
-    stranger.wait().unwrap();
+    agent.request(fixture.start(&format!("({orphan}); mv orphan result; sleep 69; :"), None)).unwrap();
+    let orphan = fixture.read_pid("result");
+    agent.request(Request::Kill).unwrap();
+    assert!(!Path::new(&format!("/proc/{orphan}")).exists(), "the killed orphan must also be reaped");
+    assert_eq!(unrelated.try_wait().unwrap(), None);
+    unrelated.kill().unwrap();
+    unrelated.wait().unwrap();
 }
 
 #[test]
-fn the_fence_only_moves_forward_and_only_for_its_epoch() {
-    let place = Place::new();
-    let mut agent = place.agent();
-    let (near, far) = (soon(30_000), soon(60_000));
-    agent.ask(Request::Arm { epoch: 2, until: far }).unwrap();
-    assert_eq!(agent.ask(Request::Arm { epoch: 2, until: near }).unwrap().armed, Some((2, far)));
-    agent.ask(place.start("sleep 64", Some(2))).unwrap();
-    assert!(agent.ask(Request::Arm { epoch: 3, until: far + 1 }).unwrap_err().contains("not gone"));
-    assert_eq!(agent.ask(Request::Status).unwrap().armed, Some((2, far)));
-    assert!(agent.ask(Request::Arm { epoch: 2, until: 5 }).is_ok(), "not moved back, so not refused either");
-    agent.ask(Request::Kill).unwrap();
-    assert!(agent.ask(Request::Arm { epoch: 4, until: 5 }).unwrap_err().contains("passed"));
+fn deadline_only_moves_forward_within_its_epoch() {
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    let (near, far) = (in_ms(30_000), in_ms(60_000));
+    agent.request(Request::Arm { epoch: 2, until: far }).unwrap();
+    assert_eq!(agent.request(Request::Arm { epoch: 2, until: near }).unwrap().armed, Some((2, far)));
+    agent.request(fixture.start("sleep 64", Some(2))).unwrap();
+    assert!(agent.request(Request::Arm { epoch: 3, until: far + 1 }).unwrap_err().contains("not exited"));
+    assert_eq!(agent.request(Request::Status).unwrap().armed, Some((2, far)));
+    assert!(
+        agent.request(Request::Arm { epoch: 2, until: 5 }).is_ok(),
+        "an earlier deadline is ignored, not rejected"
+    );
+    agent.request(Request::Kill).unwrap();
+    assert!(agent.request(Request::Arm { epoch: 4, until: 5 }).unwrap_err().contains("passed"));
 }
 
-/// A pause ends with a fence that falls.
+/// This happens when maintenance mode ends.
 #[test]
-fn a_fence_that_never_falls_gives_way_to_one_that_does() {
-    let place = Place::new();
-    let mut agent = place.agent();
-    agent.ask(Request::Arm { epoch: 3, until: soon(60_000) }).unwrap();
-    agent.ask(place.start("sleep 71", Some(3))).unwrap();
-    let armed = agent.ask(Request::Arm { epoch: 3, until: NEVER }).unwrap().armed;
+fn finite_deadline_replaces_never() {
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    agent.request(Request::Arm { epoch: 3, until: in_ms(60_000) }).unwrap();
+    agent.request(fixture.start("sleep 71", Some(3))).unwrap();
+    let armed = agent.request(Request::Arm { epoch: 3, until: NEVER }).unwrap().armed;
     assert_eq!(armed, Some((3, NEVER)));
-    let until = soon(300);
-    assert_eq!(agent.ask(Request::Arm { epoch: 3, until }).unwrap().armed, Some((3, until)));
-    assert_eq!(agent.news(), News::Killed(Why::Fence));
-    place.wait_for(0);
+    let until = in_ms(300);
+    assert_eq!(agent.request(Request::Arm { epoch: 3, until }).unwrap().armed, Some((3, until)));
+    assert_eq!(agent.notification(), Notification::Killed(KillReason::Fence));
+    fixture.wait_for(0);
 }
 
 #[test]
-fn what_a_person_starts_in_a_pause_is_let_be_and_ends_at_the_next_fence_all_the_same() {
-    let place = Place::new();
-    let mut agent = place.agent();
-    agent.ask(Request::Arm { epoch: 3, until: NEVER }).unwrap();
-    agent.ask(place.start("sleep 0.3", Some(3))).unwrap();
-    assert_eq!(agent.news(), News::Exited);
-    // The shell is the postmaster, and says so as PostgreSQL does.
+fn manually_started_postmaster_runs_until_next_deadline() {
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    agent.request(Request::Arm { epoch: 3, until: NEVER }).unwrap();
+    agent.request(fixture.start("sleep 0.3", Some(3))).unwrap();
+    assert_eq!(agent.notification(), Notification::Exited);
+    // The shell acts as the postmaster and writes `postmaster.pid`, as PostgreSQL does.
     let script = "echo $$ > postmaster.pid; sleep 71; :";
-    let data = place.dir.join("data");
-    let mut by_hand =
-        Command::new(place.dir.join("bin/postgres")).args(["-c", script]).current_dir(data).spawn().unwrap();
+    let data = fixture.dir.join("data");
+    let mut manual = Command::new(fixture.dir.join("bin/postgres"))
+        .args(["-c", script])
+        .current_dir(data)
+        .spawn()
+        .unwrap();
     let until = Instant::now() + Duration::from_secs(10);
-    while agent.ask(Request::Status).unwrap().weak.is_none_or(|why| !why.contains("started by hand")) {
-        assert!(Instant::now() < until, "the guard doesn't take hold of it");
+    while agent
+        .request(Request::Status)
+        .unwrap()
+        .weak
+        .is_none_or(|reason| !reason.contains("started manually"))
+    {
+        assert!(Instant::now() < until, "the guard did not adopt the postmaster");
         std::thread::sleep(Duration::from_millis(50));
     }
-    assert_eq!(by_hand.try_wait().unwrap(), None);
-    agent.ask(Request::Arm { epoch: 3, until: soon(300) }).unwrap();
-    assert_eq!(agent.news(), News::Killed(Why::Fence));
-    assert!(!by_hand.wait().unwrap().success());
+    assert_eq!(manual.try_wait().unwrap(), None);
+    agent.request(Request::Arm { epoch: 3, until: in_ms(300) }).unwrap();
+    assert_eq!(agent.notification(), Notification::Killed(KillReason::Fence));
+    assert!(!manual.wait().unwrap().success());
 }
 
-/// On a host with thousands of processes a search takes as long as an agent waits for the fence to be moved.
+/// On a host with thousands of processes, a scan takes as long as the agent waits for a deadline extension.
 #[test]
-fn the_fence_is_moved_without_a_search_of_all_processes() {
-    let place = Place::new();
-    let mut agent = place.agent();
-    for wanted in [Request::Arm { epoch: 1, until: soon(60_000) }, Request::Status] {
-        assert_eq!(agent.ask(wanted).unwrap().left, None);
+fn extends_deadline_without_process_scan() {
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    for wanted in [Request::Arm { epoch: 1, until: in_ms(60_000) }, Request::Status] {
+        assert_eq!(agent.request(wanted).unwrap().left, None);
     }
-    let (orphan, end) = ("(cd /; exec sleep 70) & echo $! > orphan", "mv orphan told; sleep 70; :");
-    agent.ask(place.start(&format!("({orphan}); {end}"), Some(1))).unwrap();
-    place.told("told");
-    assert_eq!(agent.ask(Request::Arm { epoch: 1, until: soon(60_000) }).unwrap().left, None);
-    assert_eq!(agent.ask(Request::Look).unwrap().left, Some(true));
-    agent.ask(Request::Kill).unwrap();
-    assert_eq!(agent.ask(Request::Look).unwrap().left, Some(false));
+    let (orphan, end) = ("(cd /; exec sleep 70) & echo $! > orphan", "mv orphan result; sleep 70; :");
+    agent.request(fixture.start(&format!("({orphan}); {end}"), Some(1))).unwrap();
+    fixture.read_pid("result");
+    assert_eq!(agent.request(Request::Arm { epoch: 1, until: in_ms(60_000) }).unwrap().left, None);
+    assert_eq!(agent.request(Request::Look).unwrap().left, Some(true));
+    agent.request(Request::Kill).unwrap();
+    assert_eq!(agent.request(Request::Look).unwrap().left, Some(false));
 }
 
 #[test]
-fn nothing_is_started_writable_without_the_fence_of_its_epoch() {
-    let place = Place::new();
-    let mut agent = place.agent();
-    assert!(agent.ask(place.start("sleep 65", Some(1))).unwrap_err().contains("not armed"));
-    agent.ask(Request::Arm { epoch: 1, until: soon(60_000) }).unwrap();
-    assert!(agent.ask(place.start("sleep 65", Some(2))).unwrap_err().contains("not armed"));
-    agent.ask(place.start("sleep 65", None)).unwrap();
-    assert_eq!(agent.ask(Request::Status).unwrap().armed, None, "what can't write needs no fence");
-    assert!(agent.ask(place.start("sleep 65", None)).unwrap_err().contains("left"));
+fn primary_starts_only_when_armed_for_its_epoch() {
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    assert!(agent.request(fixture.start("sleep 65", Some(1))).unwrap_err().contains("not armed"));
+    agent.request(Request::Arm { epoch: 1, until: in_ms(60_000) }).unwrap();
+    assert!(agent.request(fixture.start("sleep 65", Some(2))).unwrap_err().contains("not armed"));
+    agent.request(fixture.start("sleep 65", None)).unwrap();
+    assert_eq!(agent.request(Request::Status).unwrap().armed, None, "a standby needs no kill deadline");
+    assert!(agent.request(fixture.start("sleep 65", None)).unwrap_err().contains("remain"));
 }
 
 #[test]
-fn a_promotion_without_an_order_is_killed() {
-    let place = Place::new();
-    let mut agent = place.agent();
-    agent.ask(place.start("sleep 66", None)).unwrap();
-    place.wait_for(2);
-    fs::remove_file(place.dir.join("data/standby.signal")).unwrap();
-    assert_eq!(agent.news(), News::Killed(Why::Promotion));
-    assert!(!place.instance().any_left());
+fn kills_promotion_while_idle() {
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    agent.request(fixture.start("sleep 66", None)).unwrap();
+    fixture.wait_for(2);
+    fs::remove_file(fixture.dir.join("data/standby.signal")).unwrap();
+    assert_eq!(agent.notification(), Notification::Killed(KillReason::Promotion));
+    assert!(!fixture.instance().any_left());
 }
 
-/// Where the data directory can't be listed, nothing tells of changes in it.
+/// inotify cannot watch a data directory without read permission.
 #[test]
-fn a_promotion_that_no_watch_tells_of_is_killed_too_and_the_guard_is_weak() {
-    let mut place = Place::new();
-    place.agent().ask(Request::Status).unwrap();
-    place.end_guard();
-    let [run, data, program] = ["run", "data", "bin/guard"].map(|part| place.dir.join(part));
+fn kills_promotion_without_inotify_and_reports_degraded_fencing() {
+    let mut fixture = Fixture::new();
+    fixture.agent().request(Request::Status).unwrap();
+    fixture.kill_guard();
+    let [run, data, program] = ["run", "data", "bin/guard"].map(|part| fixture.dir.join(part));
     fs::copy(std::env::current_exe().unwrap(), &program).unwrap();
     fs::remove_dir_all(&run).unwrap();
     fs::create_dir(&run).unwrap();
     fs::set_permissions(&data, fs::Permissions::from_mode(0o300)).unwrap();
-    let mut guard = command(&program, &place.dir);
+    let mut guard = command(&program, &fixture.dir);
     if rustix::process::geteuid().is_root() {
-        // Root may list everything.
-        for owned in [&place.dir, &run, &data] {
+        // Root ignores directory permissions, so run the guard as an unprivileged user.
+        for owned in [&fixture.dir, &run, &data] {
             chown(owned, Some(65534), Some(65534)).unwrap();
         }
         guard.uid(65534).gid(65534);
     }
-    place.guard = guard.stderr(Stdio::null()).spawn().unwrap();
-    let mut agent = place.agent();
-    let weak = agent.ask(place.start("sleep 66", None)).unwrap().weak.unwrap();
+    fixture.guard = guard.stderr(Stdio::null()).spawn().unwrap();
+    let mut agent = fixture.agent();
+    let weak = agent.request(fixture.start("sleep 66", None)).unwrap().weak.unwrap();
     assert!(weak.contains("inotify"), "{weak}");
     fs::remove_file(data.join("standby.signal")).unwrap();
-    assert_eq!(agent.news(), News::Killed(Why::Promotion));
-    assert!(!place.instance().any_left());
+    assert_eq!(agent.notification(), Notification::Killed(KillReason::Promotion));
+    assert!(!fixture.instance().any_left());
 }
 
 #[test]
-fn a_promotion_under_the_fence_is_let_be() {
-    let place = Place::new();
-    let mut agent = place.agent();
-    agent.ask(place.start("sleep 67", None)).unwrap();
-    agent.ask(Request::Arm { epoch: 5, until: soon(60_000) }).unwrap();
-    fs::remove_file(place.dir.join("data/standby.signal")).unwrap();
+fn allows_promotion_while_armed() {
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    agent.request(fixture.start("sleep 67", None)).unwrap();
+    agent.request(Request::Arm { epoch: 5, until: in_ms(60_000) }).unwrap();
+    fs::remove_file(fixture.dir.join("data/standby.signal")).unwrap();
     std::thread::sleep(Duration::from_millis(100));
-    assert_eq!(agent.ask(Request::Look).unwrap().left, Some(true));
+    assert_eq!(agent.request(Request::Look).unwrap().left, Some(true));
 }
 
 #[test]
 fn a_new_agent_replaces_the_old_one() {
-    let place = Place::new();
-    let mut old = place.agent();
-    old.ask(Request::Arm { epoch: 1, until: soon(30_000) }).unwrap();
-    let mut new = place.agent();
-    let before = new.ask(Request::Status).unwrap().armed;
-    assert!(old.ask(Request::Arm { epoch: 1, until: soon(60_000) }).is_err());
-    assert_eq!(new.ask(Request::Status).unwrap().armed, before);
+    let fixture = Fixture::new();
+    let mut old = fixture.agent();
+    old.request(Request::Arm { epoch: 1, until: in_ms(30_000) }).unwrap();
+    let mut new = fixture.agent();
+    let before = new.request(Request::Status).unwrap().armed;
+    assert!(old.request(Request::Arm { epoch: 1, until: in_ms(60_000) }).is_err());
+    assert_eq!(new.request(Request::Status).unwrap().armed, before);
 }
 
 #[test]
 fn a_second_guard_is_refused() {
-    let place = Place::new();
-    place.agent().ask(Request::Status).unwrap();
-    assert_eq!(spawn(&place.dir).wait().unwrap().code(), Some(7));
-    place.agent().ask(Request::Status).unwrap();
+    let fixture = Fixture::new();
+    fixture.agent().request(Request::Status).unwrap();
+    assert_eq!(spawn(&fixture.dir).wait().unwrap().code(), Some(7));
+    fixture.agent().request(Request::Status).unwrap();
 }
 
-/// Whoever leads a process group can't get a session of its own, which the guard says.
+/// A process group leader cannot call `setsid`, so the guard logs a message, here into a closed pipe.
 #[test]
-fn a_guard_that_nobody_listens_to_goes_on() {
-    let mut place = Place::new();
-    place.agent().ask(Request::Status).unwrap();
-    place.end_guard();
+fn survives_closed_log_pipe() {
+    let mut fixture = Fixture::new();
+    fixture.agent().request(Request::Status).unwrap();
+    fixture.kill_guard();
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let program = std::env::current_exe().unwrap();
-    place.guard = command(&program, &place.dir).process_group(0).stderr(writer).spawn().unwrap();
-    assert_eq!(place.agent().ask(Request::Status).unwrap().pid, place.guard.id().cast_signed());
+    fixture.guard = command(&program, &fixture.dir).process_group(0).stderr(writer).spawn().unwrap();
+    assert_eq!(fixture.agent().request(Request::Status).unwrap().pid, fixture.guard.id().cast_signed());
 }
 
-/// The log is a pipe that takes nothing more, as a file on storage that hangs.
+/// The log is a full pipe, which blocks writers like a file on hung storage.
 #[test]
-fn a_log_that_hangs_keeps_the_guard_from_nothing_and_has_its_last_words_in_the_end() {
-    let mut place = Place::new();
-    place.agent().ask(Request::Status).unwrap();
-    place.end_guard();
+fn hung_log_does_not_block_guard_and_is_flushed_at_exit() {
+    let mut fixture = Fixture::new();
+    fixture.agent().request(Request::Status).unwrap();
+    fixture.kill_guard();
     let (mut log, writer) = std::io::pipe().unwrap();
     let same = format!("/proc/self/fd/{}", writer.as_raw_fd());
     let mut filler = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(same).unwrap();
     let program = std::env::current_exe().unwrap();
-    place.guard = command(&program, &place.dir).stderr(writer).spawn().unwrap();
-    let mut agent = place.agent();
-    agent.ask(place.start("sleep 71", None)).unwrap();
+    fixture.guard = command(&program, &fixture.dir).stderr(writer).spawn().unwrap();
+    let mut agent = fixture.agent();
+    agent.request(fixture.start("sleep 71", None)).unwrap();
     while filler.write(b".").is_ok() {}
     drop(filler);
-    place.limit_descriptors(0);
-    assert!(agent.ask(Request::Kill).unwrap_err().contains("no knowing"), "which it says in its log, too");
-    place.limit_descriptors(1_024);
-    agent.ask(Request::Kill).unwrap();
-    kill_process(Pid::from_child(&place.guard), Signal::TERM).unwrap();
+    fixture.limit_descriptors(0);
+    assert!(
+        agent.request(Request::Kill).unwrap_err().contains("cannot determine"),
+        "this error is also logged"
+    );
+    fixture.limit_descriptors(1_024);
+    agent.request(Request::Kill).unwrap();
+    kill_process(Pid::from_child(&fixture.guard), Signal::TERM).unwrap();
     drop(agent);
-    // It has nothing else to do any more.
+    // Give the guard time to leave its event loop and start flushing the log.
     std::thread::sleep(Duration::from_millis(100));
-    let mut told = String::new();
-    log.read_to_string(&mut told).unwrap();
-    assert!(told.contains("guard: goes on killing"));
+    let mut text = String::new();
+    log.read_to_string(&mut text).unwrap();
+    assert!(text.contains("guard: fencing is incomplete"));
 }
 
-/// As at the shutdown of a host, where the agent needs it for an orderly stop.
+/// At host shutdown the agent still needs the guard to stop PostgreSQL cleanly.
 #[test]
-fn a_guard_that_is_asked_to_end_watches_to_the_end_and_then_goes() {
-    let mut place = Place::new();
-    let mut agent = place.agent();
-    agent.ask(Request::Arm { epoch: 1, until: soon(60_000) }).unwrap();
-    agent.ask(place.start("sleep 63 & wait", Some(1))).unwrap();
-    place.wait_for(2);
-    kill_process(Pid::from_child(&place.guard), Signal::TERM).unwrap();
+fn sigterm_takes_effect_only_when_idle() {
+    let mut fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    agent.request(Request::Arm { epoch: 1, until: in_ms(60_000) }).unwrap();
+    agent.request(fixture.start("sleep 63 & wait", Some(1))).unwrap();
+    fixture.wait_for(2);
+    kill_process(Pid::from_child(&fixture.guard), Signal::TERM).unwrap();
     assert!(
-        agent.ask(Request::Status).unwrap().armed.is_some(),
-        "it is there, and so is what it watches over"
+        agent.request(Request::Status).unwrap().armed.is_some(),
+        "the guard must stay armed after SIGTERM"
     );
-    place.wait_for(2);
-    agent.ask(Request::Kill).unwrap();
+    fixture.wait_for(2);
+    agent.request(Request::Kill).unwrap();
     drop(agent);
-    assert!(place.guard.wait().unwrap().success(), "nothing is left to do");
+    assert!(fixture.guard.wait().unwrap().success(), "the idle guard must exit cleanly");
 }
 
 #[test]
 fn the_postmaster_dies_with_the_guard_and_the_agent_can_kill_the_rest() {
-    let mut place = Place::new();
-    let mut agent = place.agent();
-    agent.ask(Request::Arm { epoch: 1, until: soon(60_000) }).unwrap();
-    let program = place.dir.join("bin/postgres");
-    agent.ask(place.start(&format!("{} -c 'sleep 68; :' & wait", program.display()), Some(1))).unwrap();
-    place.wait_for(3);
-    place.end_guard();
-    assert_eq!(agent.hear(), Err("closed".into()));
-    place.instance().kill(Duration::from_secs(5)).unwrap();
-    assert!(!place.instance().any_left());
-    place.guard = spawn(&place.dir);
-    place.agent().ask(Request::Status).unwrap();
+    let mut fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    agent.request(Request::Arm { epoch: 1, until: in_ms(60_000) }).unwrap();
+    let program = fixture.dir.join("bin/postgres");
+    agent.request(fixture.start(&format!("{} -c 'sleep 68; :' & wait", program.display()), Some(1))).unwrap();
+    fixture.wait_for(3);
+    fixture.kill_guard();
+    assert_eq!(agent.receive(), Err("closed".into()));
+    fixture.instance().kill(Duration::from_secs(5)).unwrap();
+    assert!(!fixture.instance().any_left());
+    fixture.guard = spawn(&fixture.dir);
+    fixture.agent().request(Request::Status).unwrap();
 }
 
 #[test]
-fn rubbish_ends_the_connection_and_nothing_else() {
-    let place = Place::new();
-    let mut agent = place.agent();
+fn malformed_request_only_closes_connection() {
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
     agent.stream.write_all(b"{\"id\": \"no\"}\n").unwrap();
-    assert_eq!(agent.hear(), Err("closed".into()));
-    place.agent().ask(Request::Status).unwrap();
+    assert_eq!(agent.receive(), Err("closed".into()));
+    fixture.agent().request(Request::Status).unwrap();
 }
 
 #[test]
 fn an_unknown_request_is_answered_as_unsupported() {
-    let place = Place::new();
-    let mut agent = place.agent();
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
     agent.stream.write_all(b"{\"id\":7,\"version\":9,\"request\":{\"later\":{\"x\":1}}}\n").unwrap();
     let mut line = String::new();
     agent.reader.read_line(&mut line).unwrap();
     assert_eq!(line, "{\"answer\":[7,{\"unsupported\":{\"version\":2}}]}\n");
-    agent.ask(Request::Status).unwrap();
+    agent.request(Request::Status).unwrap();
 }
 
 #[test]
 fn sessions_die_with_the_guard_without_an_agent() {
-    let mut place = Place::new();
-    let mut agent = place.agent();
-    agent.ask(Request::Arm { epoch: 1, until: soon(60_000) }).unwrap();
-    let session = format!("{} -c 'while sleep 1; do :; done' &", place.dir.join("bin/postgres").display());
-    agent.ask(place.start(&format!("{session} {session} wait"), Some(1))).unwrap();
-    place.wait_for(5);
+    let mut fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    agent.request(Request::Arm { epoch: 1, until: in_ms(60_000) }).unwrap();
+    let session = format!("{} -c 'while sleep 1; do :; done' &", fixture.dir.join("bin/postgres").display());
+    agent.request(fixture.start(&format!("{session} {session} wait"), Some(1))).unwrap();
+    fixture.wait_for(5);
     // The guard registers new processes between two requests.
-    agent.ask(Request::Status).and_then(|_| agent.ask(Request::Status)).unwrap();
-    place.end_guard();
-    place.wait_for(0);
+    agent.request(Request::Status).and_then(|_| agent.request(Request::Status)).unwrap();
+    fixture.kill_guard();
+    fixture.wait_for(0);
 }
 
 #[test]
 fn postgresql_inherits_neither_the_priority_nor_the_file_limit_of_the_guard() {
-    let place = Place::new();
+    let fixture = Fixture::new();
     let script = "echo $(ulimit -n) $(cut -d' ' -f19,40,41 /proc/self/stat)";
-    place.agent().ask(place.start(&format!("{script} > words; mv words told"), None)).unwrap();
+    fixture.agent().request(fixture.start(&format!("{script} > partial; mv partial result"), None)).unwrap();
     let own = Command::new("sh").args(["-c", script]).output().unwrap().stdout;
-    assert_eq!(place.words("told"), String::from_utf8(own).unwrap().trim());
+    assert_eq!(fixture.read_file("result"), String::from_utf8(own).unwrap().trim());
 }
 
 #[tokio::test]
 async fn a_slow_guard_is_busy_and_a_stopped_one_is_not() {
     use primacy_guard::client::{self, Client, Error};
-    let (place, proc) = (Place::new(), Proc::open().unwrap());
-    drop(place.agent());
-    let address = client::Place { program: PathBuf::new(), options: options(&place.dir) };
+    let (fixture, proc) = (Fixture::new(), Proc::open().unwrap());
+    drop(fixture.agent());
+    let address = client::Location { program: PathBuf::new(), options: options(&fixture.dir) };
     let (client, _events) = Client::attach(&address).await.unwrap();
     let within = |ms| tokio::time::Instant::now() + Duration::from_millis(ms);
-    let until = soon(60_000);
-    client.ask(Request::Arm { epoch: 1, until }, within(10_000)).await.unwrap();
+    let until = in_ms(60_000);
+    client.request(Request::Arm { epoch: 1, until }, within(10_000)).await.unwrap();
     // Opening this log blocks the guard until the FIFO has a reader.
-    assert!(Command::new("mkfifo").arg(place.dir.join("log")).status().unwrap().success());
-    assert!(matches!(client.ask(place.start("sleep 61", Some(1)), within(50)).await, Err(Error::TimedOut)));
+    assert!(Command::new("mkfifo").arg(fixture.dir.join("log")).status().unwrap().success());
+    assert!(matches!(
+        client.request(fixture.start("sleep 61", Some(1)), within(50)).await,
+        Err(Error::TimedOut)
+    ));
     assert!(client.is_busy(&proc));
     assert_eq!(client.armed(), Some((1, until)));
-    let _reader = File::open(place.dir.join("log")).unwrap();
+    let _reader = File::open(fixture.dir.join("log")).unwrap();
     client.fence(within(10_000)).await.unwrap();
-    place.wait_for(0);
-    let guard = Pid::from_child(&place.guard);
+    fixture.wait_for(0);
+    let guard = Pid::from_child(&fixture.guard);
     kill_process(guard, Signal::STOP).unwrap();
     rustix::process::waitpid(Some(guard), rustix::process::WaitOptions::UNTRACED).unwrap();
     assert!(!client.is_busy(&proc));
@@ -742,32 +773,35 @@ async fn a_slow_guard_is_busy_and_a_stopped_one_is_not() {
 
 #[test]
 fn the_watchdog_and_a_release_need_only_sigkill_but_a_start_needs_the_exit() {
-    let (place, mut device) = Place::watched();
-    let mut agent = place.agent();
-    agent.ask(Request::Arm { epoch: 3, until: soon(60_000) }).unwrap();
-    agent.ask(place.start("sleep 61 & echo $! > pid; mv pid told; wait", Some(3))).unwrap();
-    let session = place.told("told");
-    tried_out(&mut device);
+    let (fixture, mut device) = Fixture::with_watchdog();
+    let mut agent = fixture.agent();
+    agent.request(Request::Arm { epoch: 3, until: in_ms(60_000) }).unwrap();
+    agent.request(fixture.start("sleep 61 & echo $! > pid; mv pid result; wait", Some(3))).unwrap();
+    let session = fixture.read_pid("result");
+    skip_probe(&mut device);
     // A traced process remains until its tracer has waited for it.
     // SAFETY: this request accesses no memory.
     assert_eq!(unsafe { libc::ptrace(libc::PTRACE_SEIZE, session, 0_usize, 0_usize) }, 0);
     agent.stream.write_all(b"{\"id\":0,\"version\":2,\"request\":\"fence\"}\n").unwrap();
-    assert!(matches!(agent.hear(), Ok(Say::Answer(0, Reply::Status(Status { left: Some(true), .. })))));
-    written(&mut device, b'V');
-    assert!(agent.ask(Request::Kill).unwrap_err().contains("not gone"));
-    assert!(agent.ask(place.start("sleep 61", None)).unwrap_err().contains("left"));
+    assert!(matches!(
+        agent.receive(),
+        Ok(GuardLine::Answer(0, Reply::Status(Status { left: Some(true), .. })))
+    ));
+    read_until(&mut device, b'V');
+    assert!(agent.request(Request::Kill).unwrap_err().contains("not exited"));
+    assert!(agent.request(fixture.start("sleep 61", None)).unwrap_err().contains("remain"));
     rustix::process::waitpid(Pid::from_raw(session), rustix::process::WaitOptions::empty()).unwrap();
-    assert_eq!(agent.news(), News::Exited);
-    agent.ask(place.start("sleep 61", None)).unwrap();
+    assert_eq!(agent.notification(), Notification::Exited);
+    agent.request(fixture.start("sleep 61", None)).unwrap();
 }
 
 #[tokio::test]
 async fn a_guard_of_version_1_receives_only_requests_that_it_knows() {
     use primacy_guard::client::{self, Client};
-    let mut place = Place::new();
-    drop(place.agent());
-    place.end_guard();
-    let socket = place.dir.join("run").join(SOCKET);
+    let mut fixture = Fixture::new();
+    drop(fixture.agent());
+    fixture.kill_guard();
+    let socket = fixture.dir.join("run").join(SOCKET);
     fs::remove_file(&socket).unwrap();
     let listener = std::os::unix::net::UnixListener::bind(socket).unwrap();
     let old = std::thread::spawn(move || {
@@ -776,14 +810,14 @@ async fn a_guard_of_version_1_receives_only_requests_that_it_knows() {
             include_str!("fixtures/v1-guard.jsonl").lines().take(2).zip(BufReader::new(&stream).lines());
         let requests = exchanges.map(|(reply, request)| {
             writeln!(&stream, "{reply}").unwrap();
-            serde_json::from_str::<Ask>(&request.unwrap()).unwrap().request
+            serde_json::from_str::<RequestLine>(&request.unwrap()).unwrap().request
         });
         requests.collect::<Vec<_>>()
     });
-    let address = client::Place { program: PathBuf::new(), options: options(&place.dir) };
+    let address = client::Location { program: PathBuf::new(), options: options(&fixture.dir) };
     let (client, _events) = Client::attach(&address).await.unwrap();
-    let by = tokio::time::Instant::now() + Duration::from_secs(10);
-    client.ask(Request::Status, by).await.unwrap();
-    assert!(client.fence(by).await.unwrap());
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
+    client.request(Request::Status, deadline).await.unwrap();
+    assert!(client.fence(deadline).await.unwrap());
     assert_eq!(old.join().unwrap(), [Request::Status, Request::Kill]);
 }

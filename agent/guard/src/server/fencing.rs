@@ -1,36 +1,26 @@
-//! The guard's steps in ending an instance: suspend every process, kill them, and wait until they have exited.
+//! The steps of fencing an instance: stop every process, kill them all, and wait until they have exited.
 
-use super::{Guard, NAP, State, reap};
-use crate::log::tell;
-use crate::now_us;
+use super::{Guard, RETRY_DELAY, Stage, State, reap};
+use crate::clock::now_us;
+use crate::log;
 use crate::protocol::GuardMessage;
-use crate::wire::{News, Why};
+use crate::wire::{KillReason, Notification};
 use rustix::process::{Signal, pidfd_send_signal};
 use std::time::{Duration, Instant};
 
 /// How long a request waits for killed processes to exit before it is answered.
 const EXIT_WAIT: Duration = Duration::from_millis(200);
 
-/// How far fencing has come for the present instance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
-    Running,
-    /// Stopped ahead of the deadline. A renewal resumes it.
-    Suspended,
-    /// Every process has received SIGKILL. None can commit, but they still hold shared memory.
-    Signalled,
-}
-
 impl Guard {
-    /// Keeps the list of processes current that the kernel kills if the guard dies.
+    /// Updates the set of processes that the kernel kills if the guard dies.
     pub(super) fn register_processes(&mut self) {
         let Some(broadcast) = &mut self.broadcast else { return };
         if self.stage == Stage::Running
             && let Err(error) = broadcast.update(|| self.instance.backends())
             && !std::mem::replace(&mut self.registration_failed, true)
         {
-            tell(&format!(
-                "some sessions would outlive the guard: {error}; raise the hard limit of open files"
+            log::emit(&format!(
+                "could not register all sessions, so some would survive if the guard died: {error}; raise the hard limit of open files"
             ));
         }
     }
@@ -48,17 +38,19 @@ impl Guard {
             self.broadcast.iter().for_each(|broadcast| broadcast.stop());
             self.instance.suspend();
             self.stage = Stage::Suspended;
-            tell("the host is overloaded and the lease was not renewed; PostgreSQL is suspended until it is");
+            log::emit(
+                "the host is overloaded and the lease renewal is overdue; suspending PostgreSQL until the lease is renewed",
+            );
         }
     }
 
-    /// Called when the deadline has moved.
+    /// Records an extension of the deadline, and resumes a suspended instance.
     pub(super) fn note_renewal(&mut self) {
         self.renewed = now_us();
         if self.stage == Stage::Suspended {
             self.instance.resume();
             self.stage = Stage::Running;
-            tell("the lease was renewed; PostgreSQL continues");
+            log::emit("the lease was renewed; resuming PostgreSQL");
         }
     }
 
@@ -80,7 +72,7 @@ impl Guard {
 
     fn signal_postmaster(&self, signal: Signal) {
         if let Some(postmaster) = &self.postmaster {
-            // Refused only if it has exited.
+            // This fails only if the postmaster has already exited.
             pidfd_send_signal(postmaster, signal).unwrap_or_default();
         }
     }
@@ -91,17 +83,18 @@ impl Guard {
         // While children are exiting there is no need to scan all processes again.
         let exiting = self.stage == Stage::Signalled && reap();
         let outcome = if exiting { Ok(()) } else { self.signal_all() };
-        let why = outcome.as_ref().err();
-        if let Some(why) = why.filter(|why| self.unfinished.as_ref() != Some(why)) {
-            tell(&format!("goes on killing: {why}"));
+        let reason = outcome.as_ref().err();
+        if let Some(reason) = reason.filter(|reason| self.last_kill_error.as_ref() != Some(reason)) {
+            log::emit(&format!("fencing is incomplete and will be retried: {reason}"));
         }
-        self.unfinished = why.cloned();
+        self.last_kill_error = reason.cloned();
         loop {
             if outcome.is_ok() && !reap() && !self.instance.any_left() {
                 return Ok(true);
             }
-            // Also on failure: at real-time priority a loop that never sleeps would take a whole CPU.
-            std::thread::sleep(NAP);
+            // Sleep even after a failure: at real-time priority, a loop that never sleeps would occupy a
+            // whole CPU.
+            std::thread::sleep(RETRY_DELAY);
             if outcome.is_err() || Instant::now() >= end {
                 self.instance.kill_children();
                 return outcome.map(|()| false);
@@ -110,35 +103,36 @@ impl Guard {
     }
 
     /// Starts a kill that the agent has not requested.
-    pub(super) fn kill_by_itself(&mut self, why: Why) {
-        if self.ending.is_none() {
-            self.ending = Some(News::Killed(why));
+    pub(super) fn kill_unrequested(&mut self, reason: KillReason) {
+        if self.pending_notification.is_none() {
+            self.pending_notification = Some(Notification::Killed(reason));
             self.continue_kill();
         }
     }
 
     /// Continues an unfinished kill, briefly enough for requests to be answered. The guard stays armed until it is finished.
     pub(super) fn continue_kill(&mut self) {
-        if self.ending.is_some() && self.kill(NAP * 4) == Ok(true) {
+        if self.pending_notification.is_some() && self.kill(RETRY_DELAY * 4) == Ok(true) {
             self.finish_kill();
         }
     }
 
-    /// Returns whether all processes have exited. If not, the agent is notified when they have.
+    /// Kills the instance at the agent's request. Returns whether all processes have exited; if not, the
+    /// agent is notified when they have.
     pub(super) fn kill_on_demand(&mut self) -> Result<bool, String> {
-        let gone = self.kill(if self.stage == Stage::Signalled { NAP } else { EXIT_WAIT });
+        let gone = self.kill(if self.stage == Stage::Signalled { RETRY_DELAY } else { EXIT_WAIT });
         if gone == Ok(true) {
             self.finish_kill();
         } else {
-            self.ending.get_or_insert(News::Exited);
+            self.pending_notification.get_or_insert(Notification::Exited);
         }
         gone
     }
 
     fn finish_kill(&mut self) {
-        self.nothing_left();
-        if let Some(news) = self.ending.take() {
-            self.say(&GuardMessage::News(news));
+        self.disarm();
+        if let Some(notification) = self.pending_notification.take() {
+            self.send(&GuardMessage::News(notification));
         }
     }
 }
