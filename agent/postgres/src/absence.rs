@@ -1,7 +1,7 @@
 //! What a standby finds when it comes back: whether the WAL that it needs next is still to be had.
 
-use crate::wal::{Forks, begin_of, segment_name};
-use crate::{Error, Found, Instant, Position, Postgres, Settings, Upstream, files};
+use crate::wal::{TimelineHistory, begin_of, segment_name};
+use crate::{DataDirState, Error, Instant, Position, Postgres, Settings, Upstream, files};
 use std::fs;
 use std::path::Path;
 
@@ -22,12 +22,12 @@ impl Postgres {
     pub async fn source_lacks_wal(
         &self,
         source: &Upstream,
-        history: &Forks,
+        history: &TimelineHistory,
         by: Instant,
     ) -> Result<bool, Error> {
-        let segment = self.settings.control(by).await?.segment;
+        let segment = self.setup().control(by).await?.segment;
         let (system_id, next) = self.next_wal(segment, by).await?;
-        let (system, end) = self.settings.identify(source, by).await?;
+        let (system, end) = self.setup().identify(source, by).await?;
         if system != system_id {
             return Err(Error::Unfit(format!("{}:{} is of another cluster", source.host, source.port)));
         }
@@ -36,10 +36,10 @@ impl Postgres {
             return Ok(false);
         }
         let owner = history.iter().rev().find(|(_, fork)| fork.lsn / segment <= next.lsn / segment);
-        match (&self.settings.restore_command, owner) {
+        match (&self.setup().restore_command, owner) {
             (Some(command), Some((timeline, _))) => {
                 let name = segment_name(*timeline, next.lsn, segment);
-                Ok(!self.settings.is_archived(command, &name, segment, by).await?)
+                Ok(!self.setup().is_archived(command, &name, segment, by).await?)
             }
             (_, _) => Ok(true),
         }
@@ -55,12 +55,12 @@ impl Postgres {
     ) -> Result<bool, Error> {
         let name = segment_name(at.timeline, at.lsn, segment);
         let sql = format!("SELECT '{name}' IN (SELECT pg_ls_dir('pg_wal', true, false))");
-        if let Ok(answer) = self.settings.query(source, &sql, by).await {
+        if let Ok(answer) = self.setup().query(source, &sql, by).await {
             return Ok(answer == "t");
         }
-        let folder = self.settings.run_dir.join("requested.wal");
+        let folder = self.setup().run_dir.join("requested.wal");
         let (receive, _) =
-            self.settings.receive_wal(source, at, at.lsn / segment * segment, segment, &folder)?;
+            self.setup().receive_wal(source, at, at.lsn / segment * segment, segment, &folder)?;
         let ended = receive.arg("--no-sync").finish(by).await;
         drop(fs::remove_dir_all(folder));
         match ended? {
@@ -84,8 +84,10 @@ impl Postgres {
             Ok(standing) => return Ok((standing.system_id, standing.position)),
             Err(error) if error.is_starting() => error,
             Err(error) => match self.inspect(by).await? {
-                Found::Present(present) => return Ok((present.system_id, present.position)),
-                Found::Absent | Found::Foreign(_) | Found::Incomplete(_) => return Err(error),
+                DataDirState::Present(present) => return Ok((present.system_id, present.position)),
+                DataDirState::Absent | DataDirState::Foreign(_) | DataDirState::Incomplete(_) => {
+                    return Err(error);
+                }
             },
         };
         let title = self.startup().map(|(_, title)| title).ok_or(starting)?;
@@ -93,7 +95,7 @@ impl Postgres {
         let awaited =
             begin_of(name, segment).zip(name.get(..8).and_then(|id| u32::from_str_radix(id, 16).ok()));
         let (lsn, timeline) = awaited.ok_or_else(|| Error::Unfit(format!("{title}: waits for no WAL")))?;
-        Ok((self.settings.control(by).await?.system_id, Position { timeline, lsn }))
+        Ok((self.setup().control(by).await?.system_id, Position { timeline, lsn }))
     }
 }
 
@@ -135,7 +137,7 @@ impl Settings {
 
 /// The timeline of the segment that a source of this history opens when it is asked for the WAL from a place on: where the
 /// next timeline begins in the same segment, it opens only that one's.
-fn sends_from(history: &Forks, next: Position, segment: u64) -> u32 {
+fn sends_from(history: &TimelineHistory, next: Position, segment: u64) -> u32 {
     if !history.contains_key(&next.timeline) {
         return next.timeline;
     }
@@ -165,12 +167,13 @@ pub(crate) fn filled(command: &str, file: &str, path: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Forks, Position, filled, sends_from};
+    use super::{Position, TimelineHistory, filled, sends_from};
 
     #[test]
     fn a_source_sends_from_the_next_timeline_where_that_begins_in_the_same_segment() {
         let at = |timeline, lsn| Position { timeline, lsn };
-        let history = Forks::from([(1, at(0, 0)), (3, at(1, 250)), (4, at(3, 260)), (5, at(4, 420))]);
+        let history =
+            TimelineHistory::from([(1, at(0, 0)), (3, at(1, 250)), (4, at(3, 260)), (5, at(4, 420))]);
         let from = |timeline, lsn| sends_from(&history, at(timeline, lsn), 100);
         assert_eq!([from(1, 120), from(1, 200), from(1, 249)], [1, 3, 3]);
         assert_eq!(

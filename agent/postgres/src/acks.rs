@@ -18,7 +18,7 @@ pub(crate) const ACKS: &str = "primacy.acks.conf";
 pub(crate) const IN_ACKS: [&str; 2] = ["synchronous_standby_names", "restart_after_crash"];
 
 /// No member may have this name. It is the one that people's alerts look for.
-pub const NOBODY: &str = "__patroni_strict_sync_replica_placeholder__";
+pub const PLACEHOLDER_STANDBY: &str = "__patroni_strict_sync_replica_placeholder__";
 
 /// Between two looks at whether those are still there for whom commits are about to wait.
 const GLANCE: Duration = Duration::from_millis(200);
@@ -36,14 +36,14 @@ SELECT string_agg(place || ': ' || level, E'\\n' ORDER BY place) FROM (
 
 /// What a commit waits for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Acks {
+pub struct SyncStandbys {
     /// Standbys, by their `application_name`.
     pub members: BTreeSet<String>,
     /// So many of them, whichever they are. More than there are: nothing is acknowledged.
     pub needed: usize,
 }
 
-/// The ways to tell PostgreSQL of the same [`Acks`]. A walsender shows nothing of what it goes by but its priority, and that is another
+/// The ways to tell PostgreSQL of the same [`SyncStandbys`]. A walsender shows nothing of what it goes by but its priority, and that is another
 /// one in [`Form::Shifted`] than in the other two: who shows first the one and then the other has read both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
@@ -55,10 +55,10 @@ enum Form {
     Shifted,
 }
 
-impl Acks {
+impl SyncStandbys {
     /// Nothing is acknowledged.
-    pub fn nothing() -> Acks {
-        Acks { members: BTreeSet::new(), needed: 1 }
+    pub fn block_all() -> SyncStandbys {
+        SyncStandbys { members: BTreeSet::new(), needed: 1 }
     }
 
     /// How it is written in the end; `chosen` as in [`Settings::chosen`].
@@ -68,7 +68,8 @@ impl Acks {
 
     /// What PostgreSQL is told.
     fn text(&self, form: Form) -> String {
-        let first = (form == Form::Shifted || self.members.len() < self.needed).then_some(NOBODY);
+        let first =
+            (form == Form::Shifted || self.members.len() < self.needed).then_some(PLACEHOLDER_STANDBY);
         let names = first.into_iter().chain(self.members.iter().map(String::as_str));
         let names = names.map(standby_name).collect::<Vec<_>>().join(",");
         match (self.needed, form) {
@@ -91,15 +92,16 @@ impl Acks {
     }
 
     /// What a text of ours means; none if it is another's.
-    pub(crate) fn read(text: &str) -> Option<Acks> {
+    pub(crate) fn read(text: &str) -> Option<SyncStandbys> {
         if text.is_empty() {
-            return Some(Acks::default());
+            return Some(SyncStandbys::default());
         }
         let (head, names) =
             text.strip_suffix(')').and_then(|text| text.split_once(" (")).unwrap_or(("1", text));
         let members = names.split(',').map(|name| name.trim_matches('"'));
-        let members = members.filter(|name| ![NOBODY, "*"].contains(name)).map(str::to_owned).collect();
-        let acks = Acks { members, needed: head.rsplit(' ').next()?.parse().ok()? };
+        let members =
+            members.filter(|name| ![PLACEHOLDER_STANDBY, "*"].contains(name)).map(str::to_owned).collect();
+        let acks = SyncStandbys { members, needed: head.rsplit(' ').next()?.parse().ok()? };
         let forms = [Form::Any, Form::Shifted, acks.form(true)];
         forms.into_iter().any(|form| acks.text(form) == text).then_some(acks)
     }
@@ -119,10 +121,10 @@ impl Postgres {
     /// # Errors
     /// If it isn't proved by the deadline: then some may go by the one, and some by the other. So it is if two standbys have
     /// one name, and if one goes meanwhile without which there are too few.
-    pub async fn require(&self, acks: &Acks, by: Instant) -> Result<(), Error> {
-        if *acks != Acks::nothing() {
+    pub async fn set_sync_standbys(&self, acks: &SyncStandbys, by: Instant) -> Result<(), Error> {
+        if *acks != SyncStandbys::block_all() {
             self.let_in(true).await?;
-        } else if Acks::read(&self.required(by).await?).as_ref() == Some(acks) {
+        } else if SyncStandbys::read(&self.required(by).await?).as_ref() == Some(acks) {
             // Whoever promoted it may have died before it could end the sessions of a standby's clients.
             self.let_in(false).await?;
             self.end_clients(by).await?;
@@ -137,7 +139,7 @@ impl Postgres {
 
     /// Ends when fewer standbys are there than are needed, though there were enough: commits would wait for as long as the
     /// proof takes.
-    async fn too_few(&self, acks: &Acks, by: Instant) {
+    async fn too_few(&self, acks: &SyncStandbys, by: Instant) {
         let mut were = false;
         loop {
             if let Ok(standing) = self.probe(self.step_deadline(by)).await {
@@ -152,11 +154,11 @@ impl Postgres {
         }
     }
 
-    async fn prove(&self, acks: &Acks, by: Instant) -> Result<(), Error> {
+    async fn prove(&self, acks: &SyncStandbys, by: Instant) -> Result<(), Error> {
         let said = self.required(by).await?;
         // No other form is written before everybody knows that commits wait.
-        let before = Acks::read(&said).filter(|before| before.text(Form::Shifted) != said);
-        let waited = before.is_some() && waits_for_others(&self.settings.data_dir);
+        let before = SyncStandbys::read(&said).filter(|before| before.text(Form::Shifted) != said);
+        let waited = before.is_some() && requires_sync_standbys(&self.setup().data_dir);
         // Whoever counts now and didn't, or the other way round, shows by its priority what it goes by.
         let shows = before.is_some_and(|before| before.members.is_disjoint(&acks.members));
         if acks.needed > 0 && !(waited && shows) {
@@ -166,9 +168,9 @@ impl Postgres {
                 self.checkpoint(by).await?;
             }
         }
-        self.put_in_force(acks, acks.form(self.settings.chosen), by).await?;
-        if acks.needed == 0 && self.settings.ends_synchronous {
-            self.settings.leave_acks().await?;
+        self.put_in_force(acks, acks.form(self.setup().chosen), by).await?;
+        if acks.needed == 0 && self.setup().ends_synchronous {
+            self.setup().leave_acks().await?;
             self.reload()?;
         }
         Ok(())
@@ -179,15 +181,15 @@ impl Postgres {
     ///
     /// # Errors
     /// If it can't be asked by the deadline, or a file not be written.
-    pub async fn take_over_acks(&self, by: Instant) -> Result<(), Error> {
+    pub async fn adopt_sync_mode(&self, by: Instant) -> Result<(), Error> {
         let recovers = self.written_timeline(by).await?.is_none();
         let said = self.required(by).await?;
-        let nobody = Acks::read(&said) == Some(Acks::nothing());
-        self.let_in(recovers || !self.settings.synchronous || !nobody).await?;
-        if !self.settings.synchronous {
-            self.settings.write_acks("", "").await?;
+        let nobody = SyncStandbys::read(&said) == Some(SyncStandbys::block_all());
+        self.let_in(recovers || !self.setup().synchronous || !nobody).await?;
+        if !self.setup().synchronous {
+            self.setup().write_acks("", "").await?;
         } else if recovers && !said.starts_with("ANY ") {
-            self.settings.write_acks(&Acks::nothing().text(Form::Shifted), "").await?;
+            self.setup().write_acks(&SyncStandbys::block_all().text(Form::Shifted), "").await?;
         }
         self.reload()
     }
@@ -197,7 +199,7 @@ impl Postgres {
     ///
     /// # Errors
     /// If it can't be asked by the deadline.
-    pub async fn opted_out(&self, by: Instant) -> Result<Vec<String>, Error> {
+    pub async fn async_commit_overrides(&self, by: Instant) -> Result<Vec<String>, Error> {
         let row = self.row("ask whose commits wait", OPTED_OUT, by).await?;
         let places = row.into_iter().next().flatten().unwrap_or_default();
         Ok(places.lines().map(str::to_owned).collect())
@@ -207,12 +209,12 @@ impl Postgres {
         self.setting("synchronous_standby_names", self.step_deadline(by)).await
     }
 
-    async fn put_in_force(&self, acks: &Acks, form: Form, by: Instant) -> Result<(), Error> {
+    async fn put_in_force(&self, acks: &SyncStandbys, form: Form, by: Instant) -> Result<(), Error> {
         let by = self.step_deadline(by);
         // Where it would win over the file.
         self.clean_auto_conf().await?;
         // After a crash PostgreSQL would let clients in by itself, and show them commits that still wait.
-        self.settings.write_acks(&acks.text(form), "restart_after_crash = off\n").await?;
+        self.setup().write_acks(&acks.text(form), "restart_after_crash = off\n").await?;
         self.reload_and_wait(by).await?;
         while !self.is_in_force(acks, form, by).await? {
             wait(by, "let commits wait for others").await?;
@@ -220,7 +222,7 @@ impl Postgres {
         Ok(())
     }
 
-    async fn is_in_force(&self, acks: &Acks, form: Form, by: Instant) -> Result<bool, Error> {
+    async fn is_in_force(&self, acks: &SyncStandbys, form: Form, by: Instant) -> Result<bool, Error> {
         let question = "SELECT current_setting('synchronous_standby_names'), \
                         (SELECT string_agg(sync_priority || '=' || application_name, E'\\n') \
                          FROM pg_stat_get_wal_senders() JOIN pg_stat_get_activity(NULL) USING (pid))";
@@ -238,7 +240,7 @@ impl Postgres {
 }
 
 /// Whether every walsender has read it: each line has the priority it has given to its standby, and that one's name.
-fn goes_by(acks: &Acks, form: Form, standbys: &str) -> bool {
+fn goes_by(acks: &SyncStandbys, form: Form, standbys: &str) -> bool {
     let mut counted = BTreeSet::new();
     standbys.lines().all(|line| {
         let Some((priority, name)) = line.split_once('=') else { return false };
@@ -251,7 +253,7 @@ fn goes_by(acks: &Acks, form: Form, standbys: &str) -> bool {
 
 /// Whether commits of a primary with these data wait for others, by the word of an earlier agent. The others may still count on that,
 /// and lead without it, until the rule says otherwise. So it is where that can't be read.
-pub fn waits_for_others(data_dir: &Path) -> bool {
+pub fn requires_sync_standbys(data_dir: &Path) -> bool {
     let Ok(said) = files::read(&data_dir.join(ACKS)) else { return true };
     let said = said.unwrap_or_default();
     let names = said.lines().find_map(|line| line.strip_prefix("synchronous_standby_names = "));
@@ -260,15 +262,15 @@ pub fn waits_for_others(data_dir: &Path) -> bool {
 
 impl Settings {
     /// The synchronous standbys that the agent's file names.
-    pub(crate) fn written_acks(&self) -> Result<Option<Acks>, Error> {
+    pub(crate) fn written_acks(&self) -> Result<Option<SyncStandbys>, Error> {
         let text = files::read(&self.data_dir.join(ACKS))?.unwrap_or_default();
         let names = text.lines().find_map(|line| line.strip_prefix("synchronous_standby_names = '"));
-        Ok(names.and_then(|names| Acks::read(&names.strip_suffix('\'')?.replace("''", "'"))))
+        Ok(names.and_then(|names| SyncStandbys::read(&names.strip_suffix('\'')?.replace("''", "'"))))
     }
 
     /// For the next start: where commits wait for others, nothing is acknowledged before somebody says for whom.
     pub(crate) async fn write_first_acks(&self) -> Result<(), Error> {
-        let acks = if self.synchronous { Acks::nothing() } else { Acks::default() };
+        let acks = if self.synchronous { SyncStandbys::block_all() } else { SyncStandbys::default() };
         self.write_acks(&acks.text(Form::Any), "").await
     }
 
@@ -288,10 +290,10 @@ impl Settings {
 
 #[cfg(test)]
 mod tests {
-    use super::{Acks, Form, NOBODY, goes_by};
+    use super::{Form, PLACEHOLDER_STANDBY, SyncStandbys, goes_by};
 
-    fn acks(needed: usize, members: &[&str]) -> Acks {
-        Acks { members: members.iter().map(|name| (*name).to_owned()).collect(), needed }
+    fn acks(needed: usize, members: &[&str]) -> SyncStandbys {
+        SyncStandbys { members: members.iter().map(|name| (*name).to_owned()).collect(), needed }
     }
 
     #[test]
@@ -303,15 +305,15 @@ mod tests {
             (acks(1, &["pg-1"]), true, r#""pg-1""#),
             (acks(3, &["1", "Any", "c"]), true, r#"3 ("1","Any",c)"#),
             (acks(1, &["b", "c"]), true, "ANY 1 (b,c)"),
-            (acks(2, &["b"]), true, &format!("ANY 2 ({NOBODY},b)")),
-            (Acks::nothing(), true, &format!("ANY 1 ({NOBODY})")),
+            (acks(2, &["b"]), true, &format!("ANY 2 ({PLACEHOLDER_STANDBY},b)")),
+            (SyncStandbys::block_all(), true, &format!("ANY 1 ({PLACEHOLDER_STANDBY})")),
         ] {
             assert_eq!(acks.text(acks.form(chosen)), text);
-            assert_eq!(Acks::read(&acks.text(Form::Shifted)).as_ref(), Some(&acks));
-            assert_eq!(Acks::read(text), Some(acks));
+            assert_eq!(SyncStandbys::read(&acks.text(Form::Shifted)).as_ref(), Some(&acks));
+            assert_eq!(SyncStandbys::read(text), Some(acks));
         }
         for others in ["*", r#""*""#, "b,c", "FIRST 1 (b,c)", "ANY 1 (*)"] {
-            assert_eq!(Acks::read(others), None, "{others}");
+            assert_eq!(SyncStandbys::read(others), None, "{others}");
         }
     }
 
@@ -323,6 +325,6 @@ mod tests {
         assert!(!goes_by(&both, Form::Any, "1=b\n0=c"));
         assert!(!goes_by(&both, Form::Any, "1=b\n1=d"));
         assert!(!goes_by(&both, Form::Any, "1=b\n1=b"), "two of one name");
-        assert!(goes_by(&Acks::default(), Form::Any, "0=b"));
+        assert!(goes_by(&SyncStandbys::default(), Form::Any, "0=b"));
     }
 }

@@ -18,7 +18,7 @@ impl Postgres {
     /// Terminates the sessions of clients, after `pg_hba.conf` was written to reject them.
     pub(crate) async fn end_clients(&self, by: Instant) -> Result<(), Error> {
         self.reload_and_wait(by).await?;
-        let roles = [&self.settings.superuser.name, &self.settings.rewind.name];
+        let roles = [&self.setup().superuser.name, &self.setup().rewind.name];
         let statement = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) \
              WHERE backend_type = 'client backend' AND pg_get_userbyid(usesysid) NOT IN ({})",
@@ -26,7 +26,7 @@ impl Postgres {
         );
         let ended = self.execute("end the sessions of clients", &statement, self.brief_deadline(by)).await;
         // The agent needs a connection slot to admit synchronous standbys.
-        let crowded = ended.is_err_and(|error| error.is_crowded());
+        let crowded = ended.is_err_and(|error| error.is_too_many_connections());
         // Titles need no SQL, and also show the clients that are still logging in.
         for client in self.children()?.into_iter().filter(|child| child.kind == Kind::Client) {
             if crowded || !roles.iter().any(|role| client.has_role(role)) {

@@ -10,7 +10,7 @@
 //! another name then. A copy without a manifest that can be read is nobody's to remove but a person's.
 
 use crate::data::beside;
-use crate::elsewhere::{Part, movable, move_parts, moved, parts};
+use crate::elsewhere::{ExternalDir, movable, move_parts, moved, parts};
 use crate::retention::Stop;
 use crate::{Error, Instant, Loss, Position, Postgres, files};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -34,7 +34,7 @@ const NUMBER_MAX: u64 = 1 << 48;
 /// What is known of a copy that is moved aside.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Aside {
+pub struct QuarantineInfo {
     /// Why, in words.
     pub why: String,
     /// When, in words: RFC 3339, UTC.
@@ -64,12 +64,12 @@ pub struct Manifest {
     pub bytes: Option<u64>,
     /// What of it lies elsewhere.
     #[serde(default)]
-    pub elsewhere: Vec<Part>,
+    pub elsewhere: Vec<ExternalDir>,
     /// When it was moved, by a clock that nobody sets.
     pub boot: Option<Uptime>,
-    /// See [`Aside`].
+    /// See [`QuarantineInfo`].
     #[serde(flatten)]
-    pub aside: Aside,
+    pub aside: QuarantineInfo,
 }
 
 /// A time by the clock that runs from the boot of the host on.
@@ -92,7 +92,7 @@ impl Uptime {
 
 /// A copy that was moved aside, as it is found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SetAside {
+pub struct QuarantinedDir {
     /// Where it is.
     pub path: PathBuf,
     /// When it was moved there, in seconds since 1970 as far as the clock was right. In any case the order is right.
@@ -101,7 +101,7 @@ pub struct SetAside {
     pub manifest: Manifest,
 }
 
-impl SetAside {
+impl QuarantinedDir {
     /// Whether a server has run on it since it was set aside, so that the manifest may be out of date.
     pub fn was_started(&self) -> bool {
         let modified = |path: PathBuf| fs::metadata(path).and_then(|file| file.modified()).ok();
@@ -129,7 +129,7 @@ impl SetAside {
 #[derive(Debug, Default)]
 pub(crate) struct Asides {
     /// Whole ones, oldest first.
-    pub copies: Vec<SetAside>,
+    pub copies: Vec<QuarantinedDir>,
     /// What is not as it should be, in words.
     pub odd: Vec<String>,
 }
@@ -141,13 +141,13 @@ impl Postgres {
     /// # Errors
     /// It is in its place then, unless it was a tablespace that could not be moved though it looked as if it could: that one
     /// is moved before the next copy, or that fails.
-    pub async fn set_aside(
+    pub async fn quarantine(
         &self,
-        aside: &Aside,
+        aside: &QuarantineInfo,
         may: impl Fn() -> bool,
         by: Instant,
     ) -> Result<PathBuf, Error> {
-        let dir = &self.settings.data_dir;
+        let dir = &self.setup().data_dir;
         if !files::is_there(dir)? {
             return Err(Error::Unfit(format!("there is no {}", dir.display())));
         }
@@ -167,7 +167,7 @@ impl Postgres {
                        does";
             return Err(Error::Unfit(why.to_owned()));
         }
-        self.settings.remember_wal_dir()?;
+        self.setup().remember_wal_dir()?;
         rename_to_new(dir, &path).map_err(Error::io(format!("move {} aside", dir.display())))?;
         files::sync_parent(dir)?;
         move_parts(&path, &manifest)?;
@@ -178,15 +178,15 @@ impl Postgres {
     ///
     /// # Errors
     /// If the folder that holds them can't be read.
-    pub fn asides(&self) -> Result<Vec<SetAside>, Error> {
+    pub fn quarantined_dirs(&self) -> Result<Vec<QuarantinedDir>, Error> {
         self.find_asides().map(|found| found.copies)
     }
 
     /// A name under which there is neither a copy nor a manifest, and nothing is being removed. Its number is above all
     /// that are there: clocks may go back, and the newest copy is to be known.
     fn free_name(&self, parts: &[(PathBuf, PathBuf)]) -> Result<(PathBuf, u64), Error> {
-        let (parent, prefix) = beside(&self.settings.data_dir, ".aside-")?;
-        let (_, doomed) = beside(&self.settings.data_dir, ".removing-")?;
+        let (parent, prefix) = beside(&self.setup().data_dir, ".aside-")?;
+        let (_, doomed) = beside(&self.setup().data_dir, ".removing-")?;
         // A link that leads nowhere is something, too.
         let is_taken = |path: &Path| fs::symlink_metadata(path).is_ok();
         let names = names_in(&parent)?;
@@ -206,11 +206,11 @@ impl Postgres {
                 return Ok((path, number));
             }
         }
-        Err(Error::Unfit(format!("there is no free name beside {}", self.settings.data_dir.display())))
+        Err(Error::Unfit(format!("there is no free name beside {}", self.setup().data_dir.display())))
     }
 
     pub(crate) fn find_asides(&self) -> Result<Asides, Error> {
-        let (parent, prefix) = beside(&self.settings.data_dir, ".aside-")?;
+        let (parent, prefix) = beside(&self.setup().data_dir, ".aside-")?;
         let mut found = Asides::default();
         let mut names = names_in(&parent)?;
         names.sort();
@@ -235,13 +235,13 @@ impl Postgres {
     }
 }
 
-fn read_manifest(path: &Path, name: &str) -> Result<SetAside, String> {
+fn read_manifest(path: &Path, name: &str) -> Result<QuarantinedDir, String> {
     let seconds = name.parse().map_err(|_| "its name tells no time".to_owned())?;
     if !fs::symlink_metadata(path).is_ok_and(|found| found.is_dir()) {
         return Err("it is no folder".to_owned());
     }
     let manifest = manifest_in(&manifest_of(path))?;
-    Ok(SetAside { path: path.to_owned(), seconds, manifest })
+    Ok(QuarantinedDir { path: path.to_owned(), seconds, manifest })
 }
 
 /// The manifest in this file.

@@ -23,8 +23,8 @@ impl Postgres {
                 tracing::warn!(
                     "the source invalidated this member's slot; cloning without it. Raise max_slot_wal_keep_size"
                 );
-                let drop = format!("DROP_REPLICATION_SLOT \"{}\"", slot_name(&self.settings.name));
-                if let Err(error) = self.settings.replication_command(source, &drop, by).await {
+                let drop = format!("DROP_REPLICATION_SLOT \"{}\"", slot_name(&self.setup().name));
+                if let Err(error) = self.setup().replication_command(source, &drop, by).await {
                     tracing::debug!(%error, "could not drop the invalidated slot");
                 }
                 self.clone_once(source, identity, false, by).await
@@ -40,7 +40,7 @@ impl Postgres {
         use_slot: bool,
         by: Instant,
     ) -> Result<(), Error> {
-        let settings = &self.settings;
+        let settings = self.setup();
         let new = self.new_dir(by).await?;
         let options = settings.with_wal_dir(&settings.basebackup, &settings.initdb)?;
         settings.write_passfile()?;
@@ -80,11 +80,11 @@ impl Postgres {
         by: Instant,
     ) -> Infallible {
         loop {
-            tokio::time::sleep(self.settings.stall / 6).await;
+            tokio::time::sleep(self.setup().stall / 6).await;
             let is_waiting = self.progress().is_some_and(|progress| progress.total_bytes.is_none());
             // pg_basebackup creates this directory after the checkpoint, before its first progress report.
             let has_started = target.join("pg_wal/archive_status").exists();
-            if is_waiting && !has_started && self.settings.identify(source, by).await.is_ok() {
+            if is_waiting && !has_started && self.setup().identify(source, by).await.is_ok() {
                 work.touch();
             }
         }

@@ -4,7 +4,7 @@ use crate::acks::{ACKS, IN_ACKS};
 use crate::conf_reader::assignment;
 use crate::reload::DesiredConfig;
 use crate::sources::{SOURCES, Sources};
-use crate::{Error, Feature, Postgres, Settings, files, modes};
+use crate::{Error, Feature, Postgres, Settings, files, permissions};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt::Write as _;
@@ -49,7 +49,7 @@ impl Postgres {
     /// # Errors
     /// If a file can't be written.
     pub async fn write_config(&self) -> Result<(), Error> {
-        let dir = &self.settings.data_dir;
+        let dir = &self.setup().data_dir;
         let base = dir.join(BASE);
         let main = dir.join("postgresql.conf");
         match (files::is_there(&base)?, files::is_there(&main)?) {
@@ -58,11 +58,11 @@ impl Postgres {
             // Debian keeps it elsewhere.
             (false, false) => files::write(base, Vec::new()).await?,
         }
-        modes::repair(dir);
+        permissions::repair(dir);
         self.write_wishes(&self.wishes_to_start_with()).await?;
         self.clean_auto_conf().await?;
-        self.settings.write_first_acks().await?;
-        self.settings.write_sources(&Sources::Closed).await
+        self.setup().write_first_acks().await?;
+        self.setup().write_sources(&Sources::Closed).await
     }
 
     /// Writes what the user wants. A start and a reload may write at once: whoever is later has read it later,
@@ -76,12 +76,12 @@ impl Postgres {
     /// Writes `postgresql.conf`.
     pub(crate) async fn write_parameters(&self, wishes: &DesiredConfig) -> Result<(), Error> {
         let sockets = self.sockets(wishes).await;
-        let (path, text) = (self.settings.run_dir.join(PATHS), self.settings.paths_conf(wishes, &sockets));
+        let (path, text) = (self.setup().run_dir.join(PATHS), self.setup().paths_conf(wishes, &sockets));
         if !files::says(&path, &text) {
             files::write(path, text.into_bytes()).await?;
         }
-        let main = self.settings.main_conf(wishes, &sockets, "", self.leads());
-        files::write(self.settings.data_dir.join("postgresql.conf"), main.into_bytes()).await
+        let main = self.setup().main_conf(wishes, &sockets, "", self.leads());
+        files::write(self.setup().data_dir.join("postgresql.conf"), main.into_bytes()).await
     }
 
     /// Who says nothing of it has a file of his own, and has it back when nothing is said any more.
@@ -89,7 +89,7 @@ impl Postgres {
         if !lines.is_empty() {
             return self.put_ident(OURS_HERE.to_owned() + &lines.join("\n") + "\n").await;
         }
-        let (path, others) = (self.settings.ident_path(), self.settings.data_dir.join(OTHERS_IDENT));
+        let (path, others) = (self.setup().ident_path(), self.setup().data_dir.join(OTHERS_IDENT));
         let ours = self.our_ident().is_some();
         if files::is_there(&others)? && (ours || !files::is_there(&path)?) {
             files::rename(others, path).await
@@ -102,14 +102,14 @@ impl Postgres {
 
     /// What is in `pg_ident.conf`, if it is ours.
     pub(crate) fn our_ident(&self) -> Option<String> {
-        let text = files::read(&self.settings.ident_path()).ok().flatten();
+        let text = files::read(&self.setup().ident_path()).ok().flatten();
         text.filter(|text| text.starts_with(OURS_HERE))
     }
 
     async fn put_ident(&self, text: String) -> Result<(), Error> {
-        let path = self.settings.ident_path();
+        let path = self.setup().ident_path();
         if files::is_there(&path)? && self.our_ident().is_none() {
-            files::rename(path.clone(), self.settings.data_dir.join(OTHERS_IDENT)).await?;
+            files::rename(path.clone(), self.setup().data_dir.join(OTHERS_IDENT)).await?;
         }
         files::write(path, text.into_bytes()).await
     }
@@ -124,13 +124,13 @@ impl Postgres {
 
     /// What `ALTER SYSTEM` may have said about recovery doesn't count; every other line stays.
     pub(crate) async fn clean_auto_conf(&self) -> Result<(), Error> {
-        let path = self.settings.data_dir.join("postgresql.auto.conf");
+        let path = self.setup().data_dir.join("postgresql.auto.conf");
         let text = files::read_bytes(&path)?;
         let mut kept = Vec::new();
         for line in text.split_inclusive(|byte| *byte == b'\n') {
             let readable = String::from_utf8_lossy(line);
             let name = name_in(&readable);
-            if is_about_recovery(&readable) || self.settings.synchronous && IN_ACKS.contains(&name.as_str()) {
+            if is_about_recovery(&readable) || self.setup().synchronous && IN_ACKS.contains(&name.as_str()) {
                 tracing::warn!("removing {name} from postgresql.auto.conf, because the agent manages it");
             } else {
                 kept.extend_from_slice(line);
@@ -141,7 +141,7 @@ impl Postgres {
 
     /// How the postmaster is called.
     pub(crate) fn argv(&self) -> Vec<OsString> {
-        let settings = &self.settings;
+        let settings = self.setup();
         let program = settings.bin_dir.join("postgres").into_os_string();
         vec![program, "-D".into(), settings.data_dir.clone().into_os_string()]
     }

@@ -3,7 +3,7 @@
 
 use crate::elsewhere::{self, is_empty};
 use crate::progress::{Work, copied};
-use crate::wal::Forks;
+use crate::wal::TimelineHistory;
 use crate::{Error, Instant, Position, Postgres, Settings, Upstream, User, files, leftovers};
 use serde_json::Value;
 use std::ffi::OsStr;
@@ -31,34 +31,34 @@ pub(crate) const MAKING: &str = "primacy-making";
 
 /// What is found where the data directory should be.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum DataDirState {
     /// Nothing, or an empty folder.
     Absent,
     /// Something that is not to be touched.
-    Foreign(Foreign),
+    Foreign(ForeignData),
     /// A data directory without the parts that every complete one has.
     Incomplete(String),
     /// A complete one.
-    Present(Present),
+    Present(DataDirInfo),
 }
 
 /// Why it is not to be touched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Foreign {
+pub enum ForeignData {
     /// Not a data directory.
     NotPostgres,
     /// Of another major version.
     OtherVersion,
 }
 
-impl fmt::Display for Foreign {
+impl fmt::Display for ForeignData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Foreign::NotPostgres => {
+            ForeignData::NotPostgres => {
                 "there are files, but it is no data directory of PostgreSQL: move them away, or name another place in \
                  postgresql.data_dir. Nothing was touched"
             }
-            Foreign::OtherVersion => {
+            ForeignData::OtherVersion => {
                 "the data is of another major version than the programs in postgresql.bin_dir: name those of its \
                  version there, or upgrade the data yourself. Nothing was touched"
             }
@@ -68,7 +68,7 @@ impl fmt::Display for Foreign {
 
 /// A complete data directory, at rest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Present {
+pub struct DataDirInfo {
     /// The system identifier.
     pub system_id: u64,
     /// The end of the last complete record.
@@ -78,7 +78,7 @@ pub struct Present {
     /// `standby.signal` is there, or what stands for it.
     pub signal: bool,
     /// The history of the position's timeline.
-    pub forks: Forks,
+    pub forks: TimelineHistory,
 }
 
 impl Postgres {
@@ -86,44 +86,44 @@ impl Postgres {
     ///
     /// # Errors
     /// If it can't be read.
-    pub async fn inspect(&self, by: Instant) -> Result<Found, Error> {
-        let dir = &self.settings.data_dir;
+    pub async fn inspect(&self, by: Instant) -> Result<DataDirState, Error> {
+        let dir = &self.setup().data_dir;
         if is_empty(dir)? {
-            return Ok(Found::Absent);
+            return Ok(DataDirState::Absent);
         }
         let Some(version) = version_of(dir)? else {
-            return Ok(Found::Foreign(Foreign::NotPostgres));
+            return Ok(DataDirState::Foreign(ForeignData::NotPostgres));
         };
-        if !files::is_there(&self.settings.control_path())? {
-            return Ok(Found::Incomplete("there is no pg_control".to_owned()));
+        if !files::is_there(&self.setup().control_path())? {
+            return Ok(DataDirState::Incomplete("there is no pg_control".to_owned()));
         }
         if version != self.major(by).await? {
-            return Ok(Found::Foreign(Foreign::OtherVersion));
+            return Ok(DataDirState::Foreign(ForeignData::OtherVersion));
         }
-        let control = match self.settings.intact_control(by).await? {
+        let control = match self.setup().intact_control(by).await? {
             Ok(control) => control,
-            Err(damage) => return Ok(Found::Incomplete(format!("pg_control is damaged: {damage}"))),
+            Err(damage) => return Ok(DataDirState::Incomplete(format!("pg_control is damaged: {damage}"))),
         };
-        let position = self.settings.wal_end(&control, by).await?;
-        Ok(Found::Present(Present {
+        let position = self.setup().wal_end(&control, by).await?;
+        Ok(DataDirState::Present(DataDirInfo {
             system_id: control.system_id,
             position,
             clean: control.clean,
-            signal: self.settings.is_standby()?,
-            forks: self.settings.forks(position.timeline)?,
+            signal: self.setup().is_standby()?,
+            forks: self.setup().forks(position.timeline)?,
         }))
     }
 
     /// The major version of the binaries. They are asked once, until they change: that takes longer than all the rest of a
     /// look, and a primary that has crashed is looked at before it is started again.
     async fn major(&self, by: Instant) -> Result<String, Error> {
-        let program = fs::metadata(self.settings.bin_dir.join("postgres"));
+        let program = fs::metadata(self.setup().bin_dir.join("postgres"));
         let changed = program.and_then(|file| file.modified()).ok();
         let known = self.known().binaries.clone();
         if let Some((_, major)) = known.filter(|(at, _)| Some(*at) == changed) {
             return Ok(major);
         }
-        let major = crate::Version::of_binaries(&self.settings.bin_dir, by).await?.to_string();
+        let major = crate::Version::of_binaries(&self.setup().bin_dir, by).await?.to_string();
         self.known().binaries = changed.map(|at| (at, major.clone()));
         Ok(major)
     }
@@ -134,10 +134,10 @@ impl Postgres {
     /// If there is one already, or `initdb` fails; nothing is at its place then.
     pub async fn initdb(&self, identity: &Value, by: Instant) -> Result<(), Error> {
         let new = self.new_dir(by).await?;
-        let options = self.settings.with_wal_dir(&self.settings.initdb, &self.settings.basebackup)?;
-        let password = self.settings.run_dir.join("initdb.password");
-        let superuser = &self.settings.superuser;
-        let mut initdb = self.settings.program("initdb").arg("-D").arg(&new);
+        let options = self.setup().with_wal_dir(&self.setup().initdb, &self.setup().basebackup)?;
+        let password = self.setup().run_dir.join("initdb.password");
+        let superuser = &self.setup().superuser;
+        let mut initdb = self.setup().program("initdb").arg("-D").arg(&new);
         initdb = initdb
             .arg("--username")
             .arg(&superuser.name)
@@ -156,7 +156,7 @@ impl Postgres {
     /// Where a data directory is to be made: in a folder of ours beside the one it will be. Those of dead orders are
     /// cleared away.
     pub(crate) async fn new_dir(&self, by: Instant) -> Result<PathBuf, Error> {
-        let dir = &self.settings.data_dir;
+        let dir = &self.setup().data_dir;
         if !is_empty(dir)? {
             return Err(Error::Unfit(format!("{} is not empty", dir.display())));
         }
@@ -184,19 +184,19 @@ impl Postgres {
     /// Puts a finished data directory in its place: from here on it is complete, or it isn't there.
     pub(crate) fn finish(&self, new: &Path, identity: &Value) -> Result<(), Error> {
         files::replace(&new.join(IDENTITY), identity.to_string().as_bytes())?;
-        let dir = &self.settings.data_dir;
+        let dir = &self.setup().data_dir;
         // From here on its own links tell where it has tablespaces, and in its place nobody clears them away.
         files::replace(&new.with_file_name(MAKING), b"")?;
         fs::rename(new, dir).map_err(Error::io(format!("put {} in its place", new.display())))?;
         files::sync_parent(dir)?;
         // Only the marker is left in there; if it can't be removed now, it goes with the next copy.
         drop(new.parent().map(fs::remove_dir_all));
-        self.settings.forget_wal_dir()
+        self.setup().forget_wal_dir()
     }
 
     /// What the agent wrote about this copy of the data; none if nothing, or nothing readable.
     pub fn identity(&self) -> Option<Value> {
-        let text = fs::read_to_string(self.settings.data_dir.join(IDENTITY)).ok()?;
+        let text = fs::read_to_string(self.setup().data_dir.join(IDENTITY)).ok()?;
         serde_json::from_str(&text).ok()
     }
 
@@ -205,7 +205,7 @@ impl Postgres {
     /// # Errors
     /// As [`files::replace`].
     pub async fn set_identity(&self, identity: &Value) -> Result<(), Error> {
-        files::keep(self.settings.data_dir.join(IDENTITY), identity.to_string().into_bytes()).await
+        files::persist(self.setup().data_dir.join(IDENTITY), identity.to_string().into_bytes()).await
     }
 }
 

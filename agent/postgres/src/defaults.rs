@@ -3,7 +3,7 @@
 
 use crate::conf_reader::parameters_in;
 use crate::volume::is_mount_point;
-use crate::{Settings, files};
+use crate::{DesiredConfig, Settings, files};
 use std::collections::BTreeMap;
 use std::fs;
 
@@ -55,10 +55,10 @@ impl Settings {
 
     /// The end of `primary_conninfo`: short timeouts for this member's walsender alone, so that a dead connection soon
     /// releases the member's slot. A parameter that the user has set is left alone.
-    pub(crate) fn walsender_options(&self) -> String {
+    pub(crate) fn walsender_options(&self, desired: &DesiredConfig) -> String {
         let files =
             [self.base_conf(), self.data_dir.join("postgresql.auto.conf")].map(|path| parameters_in(&path));
-        let on_primary = &self.wishes.primary.as_deref().unwrap_or(&self.wishes).parameters;
+        let on_primary = &desired.primary.as_deref().unwrap_or(desired).parameters;
         let options: Vec<_> = WALSENDER_DEFAULTS
             .iter()
             .filter(|(name, _)| !files.iter().chain([on_primary]).any(|set| set.contains_key(*name)))

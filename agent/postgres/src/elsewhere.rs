@@ -33,7 +33,7 @@ SELECT coalesce(json_agg(pg_tablespace_location(oid)), '[]') FROM pg_tablespace
 
 /// A part of a copy that was moved aside, outside of its data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct ExternalDir {
     /// The link in the data directory that leads to it.
     pub link: PathBuf,
     /// Where it was.
@@ -48,7 +48,7 @@ impl Postgres {
     /// Where the source has tablespaces. A place that isn't empty here is refused before the source begins a copy.
     pub(crate) async fn places_for(&self, source: &Upstream, by: Instant) -> Result<Vec<PathBuf>, Error> {
         let by = by.min(Instant::now() + ASK);
-        let places = match self.settings.query(source, QUESTION, by).await {
+        let places = match self.setup().query(source, QUESTION, by).await {
             Ok(said) => serde_json::from_str(&said).ok(),
             // The copy needs no user that may connect to a database.
             Err(error) => {
@@ -156,11 +156,11 @@ pub(crate) fn moved(place: &Path, number: u64) -> PathBuf {
 }
 
 /// As they are written down before anything is moved.
-pub(crate) async fn parts(found: Vec<(PathBuf, PathBuf)>, number: u64, by: Instant) -> Vec<Part> {
+pub(crate) async fn parts(found: Vec<(PathBuf, PathBuf)>, number: u64, by: Instant) -> Vec<ExternalDir> {
     let mut parts = Vec::new();
     for (link, from) in found {
         let (to, bytes) = (moved(&from, number), count(from.clone(), by).await);
-        parts.push(Part { link, from, to, bytes });
+        parts.push(ExternalDir { link, from, to, bytes });
     }
     parts
 }

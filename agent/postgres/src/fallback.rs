@@ -7,7 +7,7 @@ use std::path::PathBuf;
 impl Postgres {
     /// Notes that a server goes by the lines that are written.
     pub(crate) async fn keep_lines(&self) {
-        let (wanted, present) = (self.wanted(), self.wishes());
+        let (wanted, present) = (self.desired_config(), self.wishes());
         if !self.has_hba(&present.pg_hba) {
             // They are those of before, or others were wished while it started.
             return;
@@ -35,7 +35,7 @@ impl Postgres {
         self.last_failure().filter(|said| said.contains("pg_hba.conf"))?;
         let lines = self.wishes().pg_hba.clone();
         self.known().rejected = Some(lines);
-        Some(format!("it rejects pg_hba, and {} says which line", self.log().display()))
+        Some(format!("it rejects pg_hba, and {} says which line", self.log_path().display()))
     }
 
     /// What the next start goes by.
@@ -53,6 +53,6 @@ impl Postgres {
     }
 
     fn taken_lines(&self, leads: bool) -> PathBuf {
-        self.settings.run_dir.join(if leads { "pg_hba.primary" } else { "pg_hba.standby" })
+        self.setup().run_dir.join(if leads { "pg_hba.primary" } else { "pg_hba.standby" })
     }
 }

@@ -1,6 +1,6 @@
 //! Files that survive a power cut: written beside, synced, renamed.
 
-use crate::{Error, modes};
+use crate::{Error, permissions};
 use rustix::fs::syncfs;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -26,17 +26,17 @@ fn put(path: &Path, content: &[u8]) -> Result<(), Error> {
     let mut options = File::options();
     options.create(true).truncate(true).write(true).mode(0o600);
     let mut file = options.open(&beside).map_err(what())?;
-    file.set_permissions(fs::Permissions::from_mode(modes::for_file(path))).map_err(what())?;
+    file.set_permissions(fs::Permissions::from_mode(permissions::for_file(path))).map_err(what())?;
     file.write_all(content).and_then(|()| file.sync_all()).map_err(what())?;
     fs::rename(&beside, path).map_err(what())
 }
 
 /// One write away from the calling thread at a time: what is begun later is what stays. Holds what is known of the
-/// files that are [kept](keep).
+/// files that are [kept](persist).
 static TURN: Mutex<BTreeMap<PathBuf, Option<Durable>>> = Mutex::const_new(BTreeMap::new());
 
 /// The same as [`replace`], without keeping the calling thread waiting for the disk: a lease may depend on it. Whoever
-/// gives this up while the disk is at work has to wait for [`settled`] before anything else is done to the folder. What is there
+/// gives this up while the disk is at work has to wait for [`wait_for_writes`] before anything else is done to the folder. What is there
 /// already isn't written again: a crashed primary is started after a handful of these.
 ///
 /// # Errors
@@ -45,7 +45,7 @@ pub async fn write(path: PathBuf, content: Vec<u8>) -> Result<(), Error> {
     apart(move |_| {
         let there = fs::read(&path).is_ok_and(|there| there == content);
         // Whoever put it there may not have come to the folder any more.
-        if there && modes::apply(&path).is_ok() { sync_parent(&path) } else { replace(&path, &content) }
+        if there && permissions::apply(&path).is_ok() { sync_parent(&path) } else { replace(&path, &content) }
     })
     .await
 }
@@ -93,8 +93,20 @@ pub(crate) async fn rename(from: PathBuf, to: PathBuf) -> Result<(), Error> {
 ///
 /// # Errors
 /// As [`replace`].
-pub async fn keep(path: PathBuf, content: Vec<u8>) -> Result<(), Error> {
+pub async fn persist(path: PathBuf, content: Vec<u8>) -> Result<(), Error> {
     apart(move |known| keep_here(known.entry(path.clone()).or_default(), &path, content, sync)).await
+}
+
+#[doc(hidden)]
+#[deprecated(note = "use `persist`")]
+pub async fn keep(path: PathBuf, content: Vec<u8>) -> Result<(), Error> {
+    persist(path, content).await
+}
+
+#[doc(hidden)]
+#[deprecated(note = "use `wait_for_writes`")]
+pub async fn settled() {
+    wait_for_writes().await
 }
 
 /// What this process has made durable.
@@ -138,7 +150,8 @@ pub(crate) async fn make_empty(folder: PathBuf, names: Vec<String>) -> Result<()
         for name in &names {
             let path = folder.join(name);
             let made = File::options().create(true).append(true).mode(0o600).open(&path);
-            made.and_then(|_| modes::apply(&path)).map_err(Error::io(format!("write {}", path.display())))?;
+            made.and_then(|_| permissions::apply(&path))
+                .map_err(Error::io(format!("write {}", path.display())))?;
         }
         sync(&folder)
     })
@@ -146,7 +159,7 @@ pub(crate) async fn make_empty(folder: PathBuf, names: Vec<String>) -> Result<()
 }
 
 /// Waits until nothing is being written any more that somebody has given up.
-pub async fn settled() {
+pub async fn wait_for_writes() {
     drop(TURN.lock().await);
 }
 
@@ -318,13 +331,13 @@ mod tests {
         let mut later = Box::pin(write(path.clone(), b"new".to_vec()));
         tokio::select! {
             biased;
-            () = settled() => panic!("it is still being written"),
+            () = wait_for_writes() => panic!("it is still being written"),
             _ = &mut later => panic!("it has overtaken the first"),
             () = tokio::task::yield_now() => {}
         }
         answers.send(()).unwrap();
         later.await.unwrap();
-        settled().await;
+        wait_for_writes().await;
         assert_eq!(fs::read(&path).unwrap(), b"new");
         fs::remove_dir_all(&folder).unwrap();
     }

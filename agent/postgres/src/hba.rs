@@ -33,7 +33,7 @@ impl Settings {
 
 impl Postgres {
     /// Sets the addresses from which other members may replicate and rewind. Until the first call, only this host's
-    /// addresses are admitted. Takes effect with the next start or [`Postgres::admit_members`].
+    /// addresses are admitted. Takes effect with the next start or [`Postgres::refresh_hba`].
     pub fn set_member_addresses(&self, addresses: BTreeSet<IpAddr>) {
         self.known().members = Some(addresses);
     }
@@ -43,9 +43,9 @@ impl Postgres {
     ///
     /// # Errors
     /// If the file cannot be written or the server cannot be signaled.
-    pub async fn admit_members(&self) -> Result<bool, Error> {
+    pub async fn refresh_hba(&self) -> Result<bool, Error> {
         let _exclusive = self.taking.lock().await;
-        if self.postmaster().is_none() || self.identity().is_none() {
+        if self.postmaster_pid().is_none() || self.identity().is_none() {
             return Ok(false);
         }
         if self.edit_hba(|_| ()).await? {
@@ -56,13 +56,13 @@ impl Postgres {
 
     /// Waits, until the deadline at most, while the `pg_hba.conf` of `source` rejects this member. A member that has just
     /// joined is admitted as soon as the source's agent sees its address.
-    pub async fn await_admission(&self, source: &Upstream, by: Instant) {
-        let conninfo = self.settings.conninfo(source) + " replication=true";
-        if self.settings.write_passfile().is_err() {
+    pub async fn wait_for_hba_access(&self, source: &Upstream, by: Instant) {
+        let conninfo = self.setup().conninfo(source) + " replication=true";
+        if self.setup().write_passfile().is_err() {
             return;
         }
         loop {
-            let psql = self.settings.program("psql").args(["-Xw", "-d", &conninfo, "-c", "IDENTIFY_SYSTEM"]);
+            let psql = self.setup().program("psql").args(["-Xw", "-d", &conninfo, "-c", "IDENTIFY_SYSTEM"]);
             if !psql.finish(by).await.is_ok_and(|done| done.err.contains(NAME)) || Instant::now() >= by {
                 return;
             }
@@ -72,7 +72,7 @@ impl Postgres {
 
     /// Puts the bootstrap lines into a data directory that `initdb` has just created.
     pub(crate) fn write_bootstrap_hba(&self, dir: &Path) -> Result<(), Error> {
-        match self.settings.options.bootstrap_hba.as_slice() {
+        match self.options.bootstrap_hba.as_slice() {
             [] => Ok(()),
             lines => files::replace(&dir.join(NAME), (lines.join("\n") + "\n").as_bytes()),
         }
@@ -117,11 +117,11 @@ impl Postgres {
         let before = file::split(&self.render_hba(&self.hba_rules()?)).len() + 1 + REJECT.lines().count();
         let (this, trial) = (self.clone(), format!("{TRIAL}\n{REJECT}{}\n", lines.join("\n")));
         let append = move |text: &[u8]| [this.render_hba(&this.parse_hba(text)), trial.into_bytes()].concat();
-        files::update(self.settings.hba_path(), append).await.map(|_| before)
+        files::update(self.setup().hba_path(), append).await.map(|_| before)
     }
 
     pub(crate) fn hba_rules(&self) -> Result<Rules, Error> {
-        Ok(self.parse_hba(&files::read_bytes(&self.settings.hba_path())?))
+        Ok(self.parse_hba(&files::read_bytes(&self.setup().hba_path())?))
     }
 
     /// Changes the rules and regenerates the other lines in one step. Returns whether the file changed.
@@ -130,7 +130,7 @@ impl Postgres {
         edit: impl FnOnce(&mut Rules) + Send + 'static,
     ) -> Result<bool, Error> {
         let this = self.clone();
-        files::update(self.settings.hba_path(), move |text| {
+        files::update(self.setup().hba_path(), move |text| {
             let mut rules = this.parse_hba(text);
             edit(&mut rules);
             this.render_hba(&rules)
@@ -142,7 +142,7 @@ impl Postgres {
     /// configuration. An upgrade must not change access, so those lines stay until the dynamic ones are edited.
     fn parse_hba(&self, text: &[u8]) -> Rules {
         let Some(found) = file::parse_unmarked(text) else { return Rules::parse(text) };
-        let (wanted, mut bootstrap) = (self.wanted(), to_lines(&self.settings.options.bootstrap_hba));
+        let (wanted, mut bootstrap) = (self.desired_config(), to_lines(&self.options.bootstrap_hba));
         let configured =
             [&wanted, wanted.primary.as_deref().unwrap_or(&wanted)].map(|role| to_lines(&role.pg_hba));
         if configured.contains(&found) {
@@ -160,13 +160,13 @@ impl Postgres {
     }
 
     fn render_hba(&self, rules: &Rules) -> Vec<u8> {
-        let tail = self.member_lines("replication", &self.settings.replication) + &self.rewind_lines();
+        let tail = self.member_lines("replication", &self.setup().replication) + &self.rewind_lines();
         rules.render(&self.hba_head(), &tail)
     }
 
     /// The lines before the user's. The first matching line decides, and `all` does not match physical replication.
     pub(crate) fn hba_head(&self) -> String {
-        let (user, method) = (quoted(&self.settings.superuser.name), self.settings.local_method());
+        let (user, method) = (quoted(&self.setup().superuser.name), self.setup().local_method());
         let agent =
             format!("local all {user} {method}{GENERATED}\nlocal replication {user} {method}{GENERATED}\n");
         if !self.is_closed() {
@@ -180,9 +180,9 @@ impl Postgres {
     }
 
     fn rewind_lines(&self) -> String {
-        let databases = BTreeSet::from([self.settings.options.database.as_str(), "postgres", "template1"]);
+        let databases = BTreeSet::from([self.options.database.as_str(), "postgres", "template1"]);
         let databases: Vec<_> = databases.into_iter().map(quoted).collect();
-        self.member_lines(&databases.join(","), &self.settings.rewind)
+        self.member_lines(&databases.join(","), &self.setup().rewind)
     }
 
     /// The method `md5` uses SCRAM unless the role's stored secret is an MD5 hash.

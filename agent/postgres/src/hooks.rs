@@ -10,7 +10,7 @@ impl Postgres {
     ///
     /// # Errors
     /// If it fails, and if it hasn't ended by the deadline; nothing of it is left then.
-    pub async fn call(&self, name: &'static str, words: &[String], by: Instant) -> Result<(), Error> {
+    pub async fn run_hook(&self, name: &'static str, words: &[String], by: Instant) -> Result<(), Error> {
         Program::of_the_user(name, words).succeed(by).await
     }
 
@@ -18,14 +18,14 @@ impl Postgres {
     /// standby, and no statement is too long.
     ///
     /// # Errors
-    /// As [`Postgres::call`].
-    pub async fn call_with_dsn(
+    /// As [`Postgres::run_hook`].
+    pub async fn run_hook_with_dsn(
         &self,
         name: &'static str,
         words: &[String],
         by: Instant,
     ) -> Result<(), Error> {
-        let settings = &self.settings;
+        let settings = self.setup();
         let dsn = conninfo(&[
             ("host", settings.run_dir.to_string_lossy().into_owned()),
             ("port", settings.port.to_string()),

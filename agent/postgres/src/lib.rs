@@ -5,7 +5,7 @@
 //! another name, and is cleared away by the next call of its kind, with what a dead agent has left at work on it.
 //!
 //! But a rewind changes the data directory itself, and one that was dropped may have left it in pieces: the caller
-//! notes down elsewhere that it has begun one. [`Postgres::end_leftovers`] ends what a dead agent has left at it.
+//! notes down elsewhere that it has begun one. [`Postgres::kill_orphans`] ends what a dead agent has left at it.
 
 mod absence;
 mod acks;
@@ -13,6 +13,7 @@ mod admission;
 pub mod archive;
 mod aside;
 mod clone;
+mod compat;
 mod conf_reader;
 mod config;
 mod control;
@@ -29,8 +30,9 @@ mod hooks;
 mod leftovers;
 mod limits;
 mod loss;
-pub mod modes;
+pub mod names;
 mod options;
+pub mod permissions;
 mod process;
 mod progress;
 mod reload;
@@ -48,38 +50,40 @@ mod sockets;
 mod sources;
 mod sql;
 mod tools;
+mod update;
 mod version;
 mod volume;
 mod wal;
 mod waldir;
 
-pub use acks::{Acks, NOBODY, waits_for_others};
-pub use aside::{Aside, Manifest, SetAside, Uptime};
+pub use acks::{PLACEHOLDER_STANDBY, SyncStandbys, requires_sync_standbys};
+pub use aside::{Manifest, QuarantineInfo, QuarantinedDir, Uptime};
+pub use compat::*;
 pub use conf_reader::parameters_in;
-pub use data::{Foreign, Found, Present, conninfo};
+pub use data::{DataDirInfo, DataDirState, ForeignData, conninfo};
 pub use defaults::WALSENDER_DEFAULTS;
-pub use elsewhere::Part;
-pub use limits::is_limit;
+pub use elsewhere::ExternalDir;
+pub use limits::is_hot_standby_limit;
 pub use loss::{Commit, Gap, Loss};
 pub use options::Options;
 pub(crate) use options::Setup;
 pub use process::{Activity, Observation};
-pub use progress::{Progress, STALL};
+pub use progress::{Progress, STALL_TIMEOUT};
 pub use reload::DesiredConfig;
-pub use retention::{Bytes, Keep, Pruned, Space};
+pub use retention::{Bytes, DiskSpace, PruneReport, RetentionPolicy};
 pub use slot_retention::{SlotReport, SlotState};
 pub use slots::slot_name;
 pub use sockets::runs_as;
-pub use sql::{Moment, Probe, Standing};
+pub use sql::{ServerStatus, Timestamp};
 pub use version::{Feature, Version};
-pub use wal::Forks;
+pub use wal::TimelineHistory;
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 pub use tokio::time::Instant;
 
@@ -119,7 +123,7 @@ pub struct Settings {
     pub replication: User,
     /// Whom a rewind connects as, to the database `postgres`. The superuser, or one that may read files.
     pub rewind: User,
-    /// Commits wait for standbys: nothing is acknowledged from a start on until [`Postgres::require`] says for which.
+    /// Commits wait for standbys: nothing is acknowledged from a start on until [`Postgres::set_sync_standbys`] says for which.
     pub synchronous: bool,
     /// They wait for certain standbys, not for any: `pg_stat_replication` shall call these `sync`.
     pub chosen: bool,
@@ -243,7 +247,7 @@ impl Error {
     }
 
     /// Whether the server said that it has no room for another session.
-    pub fn is_crowded(&self) -> bool {
+    pub fn is_too_many_connections(&self) -> bool {
         matches!(self, Error::Sql { state: Some(state), .. } if state == "53300")
     }
 
@@ -260,7 +264,10 @@ impl Error {
 /// An instance.
 #[derive(Clone, Debug)]
 pub struct Postgres {
-    settings: Arc<Setup>,
+    /// Replaced as a whole, so that a reader has a consistent snapshot.
+    settings: Arc<Mutex<Arc<Settings>>>,
+    initial_settings: Arc<Settings>,
+    options: Arc<Options>,
     known: Arc<Mutex<reload::Known>>,
     /// Held while a server takes other wishes: two at a time would undo each other.
     taking: Arc<tokio::sync::Mutex<()>>,
@@ -276,7 +283,7 @@ impl Postgres {
 
     /// The instance with these settings and options.
     pub fn with_options(settings: Settings, options: Options) -> Postgres {
-        let settings = Setup { settings, options };
+        let settings = Arc::new(settings);
         let wanted = Arc::new(settings.wishes.clone());
         let known = reload::Known {
             taken: Arc::clone(&wanted),
@@ -286,7 +293,9 @@ impl Postgres {
         };
         let known = Arc::new(Mutex::new(known));
         Postgres {
-            settings: Arc::new(settings),
+            settings: Arc::new(Mutex::new(Arc::clone(&settings))),
+            initial_settings: settings,
+            options: Arc::new(options),
             known,
             taking: Arc::default(),
             board: progress::Board::default(),
@@ -294,13 +303,21 @@ impl Postgres {
         }
     }
 
-    /// Its settings.
-    pub fn settings(&self) -> &Settings {
-        &self.settings
+    /// A snapshot of the settings, including changes made by [`Postgres::update_settings`].
+    pub fn current_settings(&self) -> Arc<Settings> {
+        Arc::clone(&self.settings.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn edit_settings(&self, edit: impl FnOnce(&mut Settings)) {
+        edit(Arc::make_mut(&mut self.settings.lock().unwrap_or_else(PoisonError::into_inner)));
+    }
+
+    pub(crate) fn setup(&self) -> Setup {
+        Setup { settings: self.current_settings(), options: Arc::clone(&self.options) }
     }
 
     /// Its options.
     pub fn options(&self) -> &Options {
-        &self.settings.options
+        &self.options
     }
 }

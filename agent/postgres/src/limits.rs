@@ -16,7 +16,7 @@ pub(crate) const LIMITS: [(&str, &str); 5] = [
 ];
 
 /// Whether this setting is one of them.
-pub fn is_limit(setting: &str) -> bool {
+pub fn is_hot_standby_limit(setting: &str) -> bool {
     LIMITS.iter().any(|(name, _)| *name == setting)
 }
 
@@ -48,8 +48,8 @@ impl Postgres {
     ///
     /// # Errors
     /// If it can't be asked, or `pg_control` not be read, by the deadline.
-    pub async fn is_outgrown(&self, by: Instant) -> Result<bool, Error> {
-        let least = self.settings.control(by).await?.least;
+    pub async fn has_insufficient_limits(&self, by: Instant) -> Result<bool, Error> {
+        let least = self.setup().control(by).await?.least;
         let columns = LIMITS.map(|(name, _)| format!("current_setting('{name}')")).join(", ");
         let set = self.row("ask for its limits", &format!("SELECT {columns}"), by).await?;
         let set = set.iter().map(|set| set.as_deref()?.parse::<u64>().ok());

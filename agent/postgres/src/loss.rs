@@ -89,19 +89,19 @@ struct Stretch {
 
 impl Postgres {
     /// What this copy holds from `fork`, the last place that it shares with the elected history, to `end`, its own
-    /// [end](crate::Present). PostgreSQL is not running.
+    /// [end](crate::DataDirInfo). PostgreSQL is not running.
     ///
     /// WAL that is no longer there is named in the answer.
     ///
     /// # Errors
     /// If `fork` isn't in the history of `end`, or the WAL that is there can't be read.
-    pub async fn loss(&self, fork: Position, end: Position, by: Instant) -> Result<Loss, Error> {
-        let control = self.settings.control(by).await?;
-        let stretches = self.settings.stretches(fork, end)?;
+    pub async fn measure_loss(&self, fork: Position, end: Position, by: Instant) -> Result<Loss, Error> {
+        let control = self.setup().control(by).await?;
+        let stretches = self.setup().stretches(fork, end)?;
         let bytes = stretches.iter().map(|stretch| stretch.to - stretch.from.lsn).sum();
         let mut reading = Reading::default();
         for stretch in stretches {
-            self.settings
+            self.setup()
                 .read_stretch(stretch, bytes <= RELATIONS_WAL_MAX, &control, &mut reading, by)
                 .await?;
         }

@@ -2,6 +2,7 @@
 
 use crate::Settings;
 use std::ops::Deref;
+use std::sync::Arc;
 
 /// Settings that have a default. Unlike [`Settings`], this type can gain fields without breaking its users.
 #[derive(Clone, Debug)]
@@ -24,8 +25,8 @@ impl Default for Options {
 /// The complete configuration of an instance: its [`Settings`], reached by dereferencing, and its [`Options`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Setup {
-    pub settings: Settings,
-    pub options: Options,
+    pub settings: Arc<Settings>,
+    pub options: Arc<Options>,
 }
 
 impl Deref for Setup {

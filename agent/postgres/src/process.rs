@@ -19,8 +19,8 @@ pub use observe::Observation;
 pub(crate) use restore::interruptible;
 pub(crate) use titles::Kind;
 
-use crate::data::Found;
-use crate::sql::Standing;
+use crate::data::DataDirState;
+use crate::sql::ServerStatus;
 use crate::{Error, Instant, Postgres, Runner};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::fs;
@@ -38,8 +38,8 @@ const LINGERS: Duration = Duration::from_millis(300);
 
 impl Postgres {
     /// The postmaster's process as its own file names it; none if there is no file.
-    pub fn postmaster(&self) -> Option<i32> {
-        find_postmaster(&self.settings.data_dir).map(|(pid, _)| pid)
+    pub fn postmaster_pid(&self) -> Option<i32> {
+        find_postmaster(&self.setup().data_dir).map(|(pid, _)| pid)
     }
 
     /// Whether the postmaster has begun to accept connections.
@@ -52,13 +52,13 @@ impl Postgres {
     }
 
     fn has_status(&self, status: &str) -> bool {
-        let text = fs::read_to_string(self.settings.data_dir.join("postmaster.pid")).unwrap_or_default();
+        let text = fs::read_to_string(self.setup().data_dir.join("postmaster.pid")).unwrap_or_default();
         text.lines().nth(7).is_some_and(|line| line.trim() == status)
     }
 
     /// The deadline for a step whose progress cannot be measured, within an operation that may take much longer.
     pub(crate) fn step_deadline(&self, by: Instant) -> Instant {
-        by.min(Instant::now() + crate::STALL)
+        by.min(Instant::now() + crate::STALL_TIMEOUT)
     }
 
     /// Makes PostgreSQL read its configuration again.
@@ -68,7 +68,7 @@ impl Postgres {
 
     /// Says whether there was a postmaster.
     fn signal(&self, signal: Signal) -> Result<bool, Error> {
-        let Some((_, postmaster)) = find_postmaster(&self.settings.data_dir) else { return Ok(false) };
+        let Some((_, postmaster)) = find_postmaster(&self.setup().data_dir) else { return Ok(false) };
         match pidfd_send_signal(&postmaster, signal) {
             Ok(()) => Ok(true),
             Err(rustix::io::Errno::SRCH) => Ok(false),
@@ -80,11 +80,11 @@ impl Postgres {
     ///
     /// # Errors
     /// If it runs and doesn't answer, or can't be read.
-    pub async fn look(
+    pub async fn probe_or_inspect(
         &self,
         runner: &impl Runner,
         by: Instant,
-    ) -> Result<Result<Box<Standing>, Found>, Error> {
+    ) -> Result<Result<Box<ServerStatus>, DataDirState>, Error> {
         if runner.any_left().await.map_err(Error::runner("look for PostgreSQL"))? {
             return self.probe(by).await.map(|probe| Ok(Box::new(probe)));
         }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// For so long may something make no progress, unless the settings say otherwise.
-pub const STALL: Duration = Duration::from_secs(60);
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How far something has come. Rate and time left are the reader's to compute.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,20 +53,20 @@ impl KeepAlive {
 impl Postgres {
     /// How far the order has come that is being carried out; none if it is none of those that take long.
     pub fn progress(&self) -> Option<Progress> {
-        look(&self.board).clone()
+        lock(&self.board).clone()
     }
 
     /// Begins something that takes long.
     pub(crate) fn begin(&self, what: &'static str) -> Work {
         let began = Instant::now();
         let known = Progress { what, began, done_bytes: 0, total_bytes: None, position: None };
-        *look(&self.board) = Some(known.clone());
+        *lock(&self.board) = Some(known.clone());
         Work {
             board: self.board.clone(),
             known,
             pulse: None,
             moved: began,
-            patience: self.settings.stall,
+            patience: self.setup().stall,
             keep_alive: KeepAlive::default(),
         }
     }
@@ -84,7 +84,7 @@ impl Work {
         change(&mut now);
         if now != self.known {
             self.moved = Instant::now();
-            *look(&self.board) = Some(now.clone());
+            *lock(&self.board) = Some(now.clone());
             self.known = now;
         }
     }
@@ -128,12 +128,12 @@ impl Work {
 
 impl Drop for Work {
     fn drop(&mut self) {
-        *look(&self.board) = None;
+        *lock(&self.board) = None;
     }
 }
 
 /// Each change of it is whole, also where a thread panicked.
-fn look(board: &Mutex<Option<Progress>>) -> MutexGuard<'_, Option<Progress>> {
+fn lock(board: &Mutex<Option<Progress>>) -> MutexGuard<'_, Option<Progress>> {
     board.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

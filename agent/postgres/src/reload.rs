@@ -88,10 +88,10 @@ impl Postgres {
     ///
     /// # Errors
     /// If the files cannot be written, or the server is gone.
-    pub async fn lead(&self, by: Instant) -> Result<(), Error> {
+    pub async fn apply_primary_config(&self, by: Instant) -> Result<(), Error> {
         let _alone = self.taking.lock().await;
         self.known().leads = true;
-        let wanted = self.wanted();
+        let wanted = self.desired_config();
         if wanted.primary.is_none() && !self.is_deferred() {
             return self.remove_standby_defaults().await;
         }
@@ -102,7 +102,7 @@ impl Postgres {
             match self.take(&Arc::new(wishes), by).await {
                 // One that is gone has refused nothing.
                 Err(why @ (Error::Unfit(_) | Error::Program { .. } | Error::Sql { .. }))
-                    if self.postmaster().is_some() =>
+                    if self.postmaster_pid().is_some() =>
                 {
                     tracing::error!(%why, "PostgreSQL refuses a part of the primary's configuration; correct it and reload");
                 }
@@ -116,7 +116,7 @@ impl Postgres {
     async fn remove_standby_defaults(&self) -> Result<(), Error> {
         let remove =
             |text: &[u8]| String::from_utf8_lossy(text).replacen(defaults::STANDBY, "", 1).into_bytes();
-        if files::update(self.settings.data_dir.join("postgresql.conf"), remove).await? {
+        if files::update(self.setup().data_dir.join("postgresql.conf"), remove).await? {
             self.reload()?;
         }
         Ok(())
@@ -134,30 +134,30 @@ impl Postgres {
     }
 
     /// The configured parameters that `ALTER SYSTEM` has set to another value on this server.
-    pub fn overridden(&self) -> Vec<String> {
-        let mut altered = crate::parameters_in(&self.settings.data_dir.join("postgresql.auto.conf"));
+    pub fn overridden_parameters(&self) -> Vec<String> {
+        let mut altered = crate::parameters_in(&self.setup().data_dir.join("postgresql.auto.conf"));
         let wishes = self.wishes();
         altered.retain(|name, value| wishes.parameters.get(name).is_some_and(|wanted| wanted != value));
         altered.into_keys().collect()
     }
 
     /// What was wished last, for both roles.
-    pub fn wanted(&self) -> DesiredConfig {
+    pub fn desired_config(&self) -> DesiredConfig {
         DesiredConfig::clone(&self.known().wanted)
     }
 
     /// Whether just these wishes count already.
-    pub fn has_taken(&self, wishes: &DesiredConfig) -> bool {
+    pub fn is_applied(&self, wishes: &DesiredConfig) -> bool {
         let known = self.known();
         !known.deferred && *known.taken == *wishes && *known.wanted == *wishes
     }
 
     /// Whether a server runs whose files were written for other wishes, by an earlier agent.
-    pub async fn goes_by_others(&self) -> bool {
-        if self.postmaster().is_none() || self.identity().is_none() {
+    pub async fn has_stale_config(&self) -> bool {
+        if self.postmaster_pid().is_none() || self.identity().is_none() {
             return false;
         }
-        let (settings, wishes) = (&self.settings, self.wishes());
+        let (settings, wishes) = (&self.setup(), self.wishes());
         let primary = settings.is_standby().is_ok_and(|standby| !standby);
         let main = settings.main_conf(&wishes, &self.sockets(&wishes).await, "", primary);
         let says = |name, text: String| files::says(&settings.data_dir.join(name), &text);
@@ -178,15 +178,10 @@ impl Postgres {
     /// # Errors
     /// If PostgreSQL doesn't take them, or can't be asked by the deadline. All is as it was then.
     pub async fn reconfigure(&self, wishes: DesiredConfig, by: Instant) -> Result<bool, Error> {
-        const LIBRARY: &str = "archive_library";
         let _alone = self.taking.lock().await;
-        if wishes.parameters.contains_key(LIBRARY) && !self.settings.wishes.parameters.contains_key(LIBRARY) {
-            let why = format!("{LIBRARY}: needs another start of the agent, which holds it back on standbys");
-            return Err(Error::Unfit(why));
-        }
         self.known().usual_sockets = None;
-        if self.postmaster().is_none() {
-            self.try_parameters(&wishes, by).await?;
+        if self.postmaster_pid().is_none() {
+            self.validate_parameters(&wishes, by).await?;
             // Nothing is written where a copy may just be made or mended.
             self.wish(Arc::new(wishes));
             return Ok(false);
@@ -204,12 +199,12 @@ impl Postgres {
     async fn take(&self, wishes: &Arc<DesiredConfig>, by: Instant) -> Result<bool, Error> {
         self.check(wishes, by).await?;
         let answer = self.execute("connect", "SELECT 1", by.min(Instant::now() + ANSWER)).await;
-        if self.postmaster().is_none() {
+        if self.postmaster_pid().is_none() {
             self.wish(Arc::clone(wishes));
             return Ok(false);
         }
-        self.known().leads = !self.settings.is_standby()?;
-        let path = self.settings.data_dir.join("postgresql.conf");
+        self.known().leads = !self.setup().is_standby()?;
+        let path = self.setup().data_dir.join("postgresql.conf");
         let (main, hba, ident) = (files::read_bytes(&path)?, self.hba_rules()?, self.our_ident());
         self.wish(Arc::clone(wishes));
         if answer.is_err() {
@@ -225,7 +220,7 @@ impl Postgres {
             self.put_ident_back(ident).await?;
             // It may have loaded them, and take no session because of them. If it is gone, why says the error before.
             let _ = self.reload();
-            let transient = is_transient(&error) || self.postmaster().is_none();
+            let transient = is_transient(&error) || self.postmaster_pid().is_none();
             return if transient { Ok(false) } else { Err(error) };
         }
         let mut known = self.known();
@@ -237,19 +232,19 @@ impl Postgres {
     ///
     /// # Errors
     /// What PostgreSQL has against it, or if it can't be asked by the deadline.
-    pub async fn fits(&self, by: Instant) -> Result<(), Error> {
+    pub async fn validate_config(&self, by: Instant) -> Result<(), Error> {
         // What was adopted gets our files with its first start.
-        if self.identity().is_none() || !files::is_there(&self.settings.data_dir.join(SOURCES))? {
+        if self.identity().is_none() || !files::is_there(&self.setup().data_dir.join(SOURCES))? {
             return Ok(());
         }
-        self.check(&self.settings.wishes, by).await
+        self.check(&self.setup().wishes, by).await
     }
 
     /// Whether this version knows these parameters and their values. No data are needed for that, and nothing is written.
     ///
     /// # Errors
     /// What PostgreSQL has against them, or if it can't be asked by the deadline.
-    pub async fn try_parameters(&self, all: &DesiredConfig, by: Instant) -> Result<(), Error> {
+    pub async fn validate_parameters(&self, all: &DesiredConfig, by: Instant) -> Result<(), Error> {
         for wishes in [Some(all), all.primary.as_deref()].into_iter().flatten() {
             let lines = wishes.parameters.iter().map(|(name, value)| format!("{name} = {}\n", quoted(value)));
             // On a command line others would see them.
@@ -258,7 +253,7 @@ impl Postgres {
             let path = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
             std::fs::write(&path, lines.collect::<String>()).map_err(Error::io("write a file in memory"))?;
             // With -C first it answers root, too.
-            let reader = self.settings.program("postgres").args(["-C", "port", "-D", "/", "-c"]);
+            let reader = self.setup().program("postgres").args(["-C", "port", "-D", "/", "-c"]);
             let said = reader.arg(format!("config_file={path}")).finish(by).await?;
             if !said.succeeded {
                 let told = said.err.lines().filter_map(|line| Some(line.split_once(":  ")?.1));
@@ -273,9 +268,9 @@ impl Postgres {
     /// With a mistake in its settings a server that runs goes on, and never starts again. So they are read by another one
     /// first, which ends before it touches anything.
     async fn check(&self, wishes: &DesiredConfig, by: Instant) -> Result<(), Error> {
-        let (path, data_dir) = (self.settings.run_dir.join(CANDIDATE), &self.settings.data_dir);
+        let (path, data_dir) = (self.setup().run_dir.join(CANDIDATE), &self.setup().data_dir);
         for wishes in [Some(wishes), wishes.primary.as_deref()].into_iter().flatten() {
-            let text = self.settings.main_conf(
+            let text = self.setup().main_conf(
                 wishes,
                 &self.sockets(wishes).await,
                 &format!("{}/", data_dir.display()),
@@ -283,7 +278,7 @@ impl Postgres {
             );
             files::write(path.clone(), text.into_bytes()).await?;
             let file = format!("config_file={}", path.display());
-            let reader = self.settings.program("postgres").arg("-D").arg(data_dir);
+            let reader = self.setup().program("postgres").arg("-D").arg(data_dir);
             let there = reader.args(["-c", &file, "-C", "data_directory"]).run(by).await?;
             if there.trim_end() != data_dir.to_string_lossy() {
                 // It would win over what the postmaster is told.
@@ -305,7 +300,7 @@ impl Postgres {
         }
         self.write_wishes(&present).await?;
         self.read_hba(self.hba_head().lines().count(), by).await?;
-        if !present.pg_ident.is_empty() && self.settings.has(Feature::IdentFileMappings) {
+        if !present.pg_ident.is_empty() && self.setup().has(Feature::IdentFileMappings) {
             self.read_ident(by).await?;
         }
         self.reload_and_check(by).await?;
@@ -331,7 +326,7 @@ impl Postgres {
 
     /// An SQL expression for the file that a rule is in; null for the main file, which `parameter` names.
     fn included_file(&self, parameter: &str) -> String {
-        if self.settings.has(Feature::HbaIncludes) {
+        if self.setup().has(Feature::HbaIncludes) {
             format!("nullif(file_name, current_setting('{parameter}'))")
         } else {
             "NULL::text".to_owned()
@@ -341,7 +336,7 @@ impl Postgres {
     /// The same for `pg_ident.conf`. With mistakes in it a server would start.
     async fn read_ident(&self, by: Instant) -> Result<(), Error> {
         // A server that goes by a file elsewhere needs another start.
-        let path = literal(&self.settings.ident_path().to_string_lossy());
+        let path = literal(&self.setup().ident_path().to_string_lossy());
         let included = self.included_file("ident_file");
         let question = format!(
             "SELECT string_agg(format('line %s: %s', coalesce(line_number || ' of ' || {included}, \

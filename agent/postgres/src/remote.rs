@@ -28,9 +28,9 @@ const UNREACHABLE: [&str; 3] =
 impl Postgres {
     /// Whether the source accepts replication connections, and so could be cloned, but no session for `pg_rewind`.
     pub async fn source_refuses_rewind(&self, source: &Upstream, by: Instant) -> bool {
-        self.settings.identify(source, by).await.is_ok()
-            && (self.settings.rewind_login(source, by).await.is_err()
-                || self.settings.query(source, SOURCE_STATE, by).await.is_err())
+        self.setup().identify(source, by).await.is_ok()
+            && (self.setup().rewind_login(source, by).await.is_err()
+                || self.setup().query(source, SOURCE_STATE, by).await.is_err())
     }
 }
 

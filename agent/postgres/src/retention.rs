@@ -10,7 +10,7 @@
 use crate::aside::{count, manifest_in, manifest_of, names_in, rename_to_new};
 use crate::data::beside;
 use crate::elsewhere::{moved, places};
-use crate::{Error, Instant, Postgres, SetAside, files};
+use crate::{Error, Instant, Postgres, QuarantinedDir, files};
 use rustix::fs::statvfs;
 use std::fmt;
 use std::fs;
@@ -30,7 +30,7 @@ const AT_LEAST: Duration = Duration::from_secs(3_600);
 /// than a new copy needs. The newest whole one, one that is there for less than an hour, and one without a manifest are never
 /// removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Keep {
+pub struct RetentionPolicy {
     /// So many are kept whatever their age; one at least.
     pub count: usize,
     /// Older ones go after this time.
@@ -39,15 +39,15 @@ pub struct Keep {
     pub min_free: u64,
 }
 
-impl Default for Keep {
-    fn default() -> Keep {
-        Keep { count: 3, age: Duration::from_secs(7 * 86_400), min_free: 0 }
+impl Default for RetentionPolicy {
+    fn default() -> RetentionPolicy {
+        RetentionPolicy { count: 3, age: Duration::from_secs(7 * 86_400), min_free: 0 }
     }
 }
 
 /// Room on the file system that holds the data directory, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Space {
+pub struct DiskSpace {
     /// For this user.
     pub free: u64,
     /// In all.
@@ -56,11 +56,11 @@ pub struct Space {
 
 /// What was done about the copies that were moved aside, and what a person should know.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pruned {
+pub struct PruneReport {
     /// Those that are gone now.
     pub removed: Vec<PathBuf>,
     /// Those that are kept, oldest first.
-    pub kept: Vec<SetAside>,
+    pub kept: Vec<QuarantinedDir>,
     /// What isn't as it should be, a sentence each.
     pub odd: Vec<String>,
     /// That a new copy would find no room, with what takes it; none if it would.
@@ -72,23 +72,23 @@ impl Postgres {
     ///
     /// # Errors
     /// If it isn't told.
-    pub fn space(&self) -> Result<Space, Error> {
-        let (parent, _) = beside(&self.settings.data_dir, "")?;
+    pub fn disk_space(&self) -> Result<DiskSpace, Error> {
+        let (parent, _) = beside(&self.setup().data_dir, "")?;
         let told = statvfs(&parent).map_err(io::Error::from);
         let told = told.map_err(Error::io(format!("ask for the room in {}", parent.display())))?;
-        Ok(Space { free: told.f_bavail * told.f_frsize, total: told.f_blocks * told.f_frsize })
+        Ok(DiskSpace { free: told.f_bavail * told.f_frsize, total: told.f_blocks * told.f_frsize })
     }
 
     /// Why a copy of so many bytes would find no room here, in words; none if it would.
     ///
     /// # Errors
     /// If the room isn't told.
-    pub fn short_of(&self, bytes: u64) -> Result<Option<String>, Error> {
-        let free = self.space()?.free;
+    pub fn space_shortage(&self, bytes: u64) -> Result<Option<String>, Error> {
+        let free = self.disk_space()?.free;
         if free >= bytes {
             return Ok(None);
         }
-        let copies = self.asides()?;
+        let copies = self.quarantined_dirs()?;
         let shown = copies.iter().map(|copy| {
             let bytes =
                 copy.manifest.bytes.map_or("size not counted".to_owned(), |bytes| Bytes(bytes).to_string());
@@ -100,22 +100,23 @@ impl Postgres {
         } else {
             format!("Aside lie {}: remove what you don't need, or lower primacy.aside.keep", shown.join(", "))
         };
-        let place = self.settings.data_dir.display();
+        let settings = self.setup();
+        let place = settings.data_dir.display();
         let (needed, free) = (Bytes(bytes), Bytes(free));
         Ok(Some(format!("a new copy at {place} needs {needed}, and there are {free}. {aside}")))
     }
 
-    /// Removes the copies that need not be [kept](Keep) any more, and goes on with what an earlier call had begun.
+    /// Removes the copies that need not be [kept](RetentionPolicy) any more, and goes on with what an earlier call had begun.
     ///
     /// # Errors
     /// If something can't be read or removed, or not in time; what was removed until then is gone.
-    pub async fn prune_aside(&self, keep: Keep, by: Instant) -> Result<Pruned, Error> {
-        let mut pruned = Pruned::default();
+    pub async fn prune_quarantine(&self, keep: RetentionPolicy, by: Instant) -> Result<PruneReport, Error> {
+        let mut pruned = PruneReport::default();
         self.finish_moving()?;
         self.go_on_removing(&mut pruned, by).await?;
         let found = self.find_asides()?;
         pruned.odd.extend(found.odd);
-        let is_whole = |copy: &SetAside| !copy.manifest.aside.partial;
+        let is_whole = |copy: &QuarantinedDir| !copy.manifest.aside.partial;
         let mut whole = found.copies.iter().filter(|copy| is_whole(copy)).count();
         let newest = found.copies.iter().rfind(|copy| is_whole(copy)).or(found.copies.last());
         let needed = keep.min_free.max(newest.and_then(|copy| copy.manifest.bytes).unwrap_or(0));
@@ -123,8 +124,9 @@ impl Postgres {
             let (age, at_least) = copy.ages();
             let counts = is_whole(&copy) && whole <= keep.count.max(1);
             whole -= usize::from(is_whole(&copy));
-            let is_due =
-                !counts && age.min(at_least) >= AT_LEAST && (age >= keep.age || self.space()?.free < needed);
+            let is_due = !counts
+                && age.min(at_least) >= AT_LEAST
+                && (age >= keep.age || self.disk_space()?.free < needed);
             if is_due {
                 self.condemn(&copy)?;
                 self.go_on_removing(&mut pruned, by).await?;
@@ -132,24 +134,24 @@ impl Postgres {
                 pruned.kept.push(copy);
             }
         }
-        pruned.short = self.short_of(needed)?;
+        pruned.short = self.space_shortage(needed)?;
         Ok(pruned)
     }
 
     /// Deletes one data directory that was set aside, regardless of the retention rules.
     ///
     /// # Errors
-    /// If it cannot be deleted by the deadline; [`Postgres::prune_aside`] then finishes the deletion.
-    pub async fn remove_aside(&self, copy: &SetAside, by: Instant) -> Result<(), Error> {
+    /// If it cannot be deleted by the deadline; [`Postgres::prune_quarantine`] then finishes the deletion.
+    pub async fn remove_quarantined(&self, copy: &QuarantinedDir, by: Instant) -> Result<(), Error> {
         self.condemn(copy)?;
-        self.go_on_removing(&mut Pruned::default(), by).await
+        self.go_on_removing(&mut PruneReport::default(), by).await
     }
 
     /// The bytes on disk of the data directory with its tablespaces; `None` if they cannot be counted by the deadline.
     pub async fn data_bytes(&self, by: Instant) -> Option<u64> {
         let mut bytes = 0;
-        for place in places(&self.settings.data_dir).ok()? {
-            if place != self.settings.wal_dir() {
+        for place in places(&self.setup().data_dir).ok()? {
+            if place != self.setup().wal_dir() {
                 bytes += count(place, by).await?;
             }
         }
@@ -157,8 +159,8 @@ impl Postgres {
     }
 
     /// The first step, after which there is no way back.
-    fn condemn(&self, copy: &SetAside) -> Result<(), Error> {
-        let (parent, prefix) = beside(&self.settings.data_dir, ".removing-")?;
+    fn condemn(&self, copy: &QuarantinedDir) -> Result<(), Error> {
+        let (parent, prefix) = beside(&self.setup().data_dir, ".removing-")?;
         let to = manifest_of(&parent.join(format!("{prefix}{}", copy.seconds)));
         let what = || Error::io(format!("begin to remove {}", copy.path.display()));
         rename_to_new(&manifest_of(&copy.path), &to).map_err(what())?;
@@ -166,9 +168,9 @@ impl Postgres {
     }
 
     /// The other steps, for all that are to go.
-    async fn go_on_removing(&self, pruned: &mut Pruned, by: Instant) -> Result<(), Error> {
-        let (parent, prefix) = beside(&self.settings.data_dir, ".removing-")?;
-        let (_, aside) = beside(&self.settings.data_dir, ".aside-")?;
+    async fn go_on_removing(&self, pruned: &mut PruneReport, by: Instant) -> Result<(), Error> {
+        let (parent, prefix) = beside(&self.setup().data_dir, ".removing-")?;
+        let (_, aside) = beside(&self.setup().data_dir, ".aside-")?;
         let mut names = names_in(&parent)?;
         names.sort();
         for name in names.iter().filter_map(|name| name.to_str()?.strip_prefix(&prefix)) {

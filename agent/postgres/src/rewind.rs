@@ -47,10 +47,10 @@ impl Postgres {
     ///
     /// # Errors
     /// If something is left at the deadline.
-    pub async fn end_leftovers(&self, by: Instant) -> Result<(), Error> {
-        leftovers::kill_tools(&self.settings.data_dir, by).await?;
-        leftovers::kill_tools(&self.settings.wal_dir().join(FETCHED), by).await?;
-        remove_all(self.settings.wal_stash()?, by).await
+    pub async fn kill_orphans(&self, by: Instant) -> Result<(), Error> {
+        leftovers::kill_tools(&self.setup().data_dir, by).await?;
+        leftovers::kill_tools(&self.setup().wal_dir().join(FETCHED), by).await?;
+        remove_all(self.setup().wal_stash()?, by).await
     }
 
     /// Brings the data directory back to the history of a primary that writes this timeline, to be started as a standby.
@@ -73,11 +73,11 @@ impl Postgres {
         begin: impl FnOnce() -> std::io::Result<()>,
         by: Instant,
     ) -> Result<(), Error> {
-        self.end_leftovers(by).await?;
-        if self.postmaster().is_some() {
+        self.kill_orphans(by).await?;
+        if self.postmaster_pid().is_some() {
             return Err(Error::Unfit("PostgreSQL runs".to_owned()));
         }
-        let settings = &self.settings;
+        let settings = self.setup();
         let mut control = settings.control(by).await?;
         settings.check_target(&control)?;
         settings.write_passfile()?;
@@ -128,7 +128,7 @@ impl Postgres {
         control: &Control,
         by: Instant,
     ) -> Result<bool, Error> {
-        let rewind = self.settings.program("pg_rewind").arg("-D").arg(&self.settings.data_dir);
+        let rewind = self.setup().program("pg_rewind").arg("-D").arg(&self.setup().data_dir);
         // It would sync file by file.
         let rewind = rewind.args(files::can_sync_at_once().then_some("--no-sync"));
         let rewind = rewind.args(["--progress", "--no-ensure-shutdown", "--source-server"]);
@@ -153,7 +153,7 @@ impl Postgres {
             Ok(ended) => {
                 let why = ended.into_error();
                 // If the source can still be asked, it isn't the source.
-                self.settings.ask_source(source, control, by).await?;
+                self.setup().ask_source(source, control, by).await?;
                 Err(Error::Unrewindable(why.to_string()))
             }
             // It was killed, and what it said last may not have been read.
@@ -164,7 +164,7 @@ impl Postgres {
 
     /// Removes what describes the source, and puts back what is ours. The label that `pg_rewind` leaves is needed.
     async fn make_ours(&self, own: &BTreeMap<&str, Vec<u8>>) -> Result<(), Error> {
-        let dir = &self.settings.data_dir;
+        let dir = &self.setup().data_dir;
         for inherited in INHERITED {
             files::remove(&dir.join(inherited))?;
         }

@@ -22,7 +22,7 @@ struct Marker {
 impl Postgres {
     /// Recovers to the end of the local WAL and shuts down cleanly.
     pub(crate) async fn recover(&self, by: Instant) -> Result<(), Error> {
-        let (settings, dir) = (&self.settings, &self.settings.data_dir);
+        let (settings, dir) = (&self.setup(), &self.setup().data_dir);
         let is_standby = settings.is_standby()?;
         if is_standby && self.end_before_recovery()?.is_none() {
             let received = self.crash_recovery_end(by).await?;
@@ -49,11 +49,11 @@ impl Postgres {
 
     /// Crash recovery stays on the newest timeline that `pg_control` names, even if WAL of a later one was received.
     async fn crash_recovery_end(&self, by: Instant) -> Result<Position, Error> {
-        let control = self.settings.control(by).await?;
+        let control = self.setup().control(by).await?;
         let timeline = control.redo.timeline.max(control.recovery_end.timeline);
         let lsn =
-            self.settings.forks(timeline)?.get(&timeline).map_or(0, |fork| fork.lsn).max(control.redo.lsn);
-        self.settings.scan(Position { timeline, lsn }, control.segment, by).await
+            self.setup().forks(timeline)?.get(&timeline).map_or(0, |fork| fork.lsn).max(control.redo.lsn);
+        self.setup().scan(Position { timeline, lsn }, control.segment, by).await
     }
 
     /// Where the received WAL ends, if this standby was recovered for a rewind that has not happened.
@@ -61,7 +61,7 @@ impl Postgres {
     /// # Errors
     /// If the marker cannot be read.
     pub fn end_before_recovery(&self) -> Result<Option<Position>, Error> {
-        let path = self.settings.data_dir.join(RECOVERED);
+        let path = self.setup().data_dir.join(RECOVERED);
         let Some(text) = files::read(&path)? else { return Ok(None) };
         match format::decode(text.as_bytes()) {
             Ok(Marker { received }) => Ok(Some(received)),
@@ -78,7 +78,7 @@ impl Postgres {
     /// # Errors
     /// If the marker cannot be removed.
     pub fn accept_local_wal(&self) -> Result<(), Error> {
-        let path = self.settings.data_dir.join(RECOVERED);
+        let path = self.setup().data_dir.join(RECOVERED);
         files::remove(&path)?;
         files::sync_parent(&path)
     }
@@ -87,7 +87,7 @@ impl Postgres {
     /// directory is from now on reported, and handled, like that of a standby promoted by hand.
     pub(crate) async fn refuse_local_wal(&self, by: Instant) -> Result<(), Error> {
         let Some(received) = self.end_before_recovery()? else { return Ok(()) };
-        let (settings, dir) = (&self.settings, &self.settings.data_dir);
+        let (settings, dir) = (&self.setup(), &self.setup().data_dir);
         // Without the signal file, the caller has seen that report and has decided to start it.
         if !settings.is_standby()? || settings.wal_end(&settings.control(by).await?, by).await? <= received {
             return self.accept_local_wal();

@@ -11,7 +11,7 @@ use crate::data::beside;
 use crate::progress::Work;
 use crate::retention::remove_all;
 use crate::tools::Program;
-use crate::wal::{Forks, history, segment_name};
+use crate::wal::{TimelineHistory, history, segment_name};
 use crate::{Error, Instant, Position, Postgres, Setup, Upstream, files};
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -44,7 +44,7 @@ impl Postgres {
         control: &Control,
         by: Instant,
     ) -> Result<(), Error> {
-        let (settings, segment) = (&*self.settings, control.segment);
+        let (settings, segment) = (&self.setup(), control.segment);
         let ours = settings.forks(control.checkpoint.timeline)?;
         let theirs = settings.source_history(source, timeline, by).await?;
         let fork = divergence(&ours, &theirs).ok_or_else(|| {
@@ -72,10 +72,10 @@ impl Postgres {
 
     /// Puts the segments back that `pg_rewind` has deleted and recovery needs.
     pub(crate) async fn unstash_wal(&self, segment: u64) -> Result<(), Error> {
-        let stash = self.settings.wal_stash()?;
+        let stash = self.setup().wal_stash()?;
         let is_whole = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() == segment);
         for name in names_in(&stash)? {
-            let (from, to) = (stash.join(&name), self.settings.wal_dir().join(&name));
+            let (from, to) = (stash.join(&name), self.setup().wal_dir().join(&name));
             if is_whole(&from) && !is_whole(&to) {
                 files::remove(&to)?;
                 link_or_copy(from, to).await?;
@@ -91,7 +91,7 @@ impl Postgres {
         from: Position,
         by: Instant,
     ) -> Result<(), Error> {
-        let (settings, folder) = (&self.settings, self.settings.wal_dir().join(FETCHED));
+        let (settings, folder) = (&self.setup(), self.setup().wal_dir().join(FETCHED));
         let control = settings.control(by).await?;
         // pg_receivewal stops only beyond the end position, so an idle source has to write a record.
         let write = "SELECT pg_logical_emit_message(true, 'primacy', 'rewound')";
@@ -116,7 +116,7 @@ impl Postgres {
 
 impl Collector<'_> {
     /// Goes back from the end of the target's WAL to the redo point of the last common checkpoint.
-    async fn collect_target(&mut self, history: &Forks, end: u64) -> Result<(), Error> {
+    async fn collect_target(&mut self, history: &TimelineHistory, end: u64) -> Result<(), Error> {
         let (settings, segment) = (self.settings, self.segment);
         let mut redo = None;
         for number in (1..=end / segment).rev() {
@@ -151,7 +151,7 @@ impl Collector<'_> {
 
     /// Recovery needs the source's version of the segment with the divergence point. Without it, PostgreSQL would read
     /// the target's version and replay the diverged records.
-    async fn collect_fork_segment(&mut self, history: &Forks) -> Result<(), Error> {
+    async fn collect_fork_segment(&mut self, history: &TimelineHistory) -> Result<(), Error> {
         let start = segment_start(history, self.fork / self.segment, self.segment);
         let name = segment_name(start.timeline, start.lsn, self.segment);
         if self.on_source.contains(&name) {
@@ -223,7 +223,12 @@ impl Setup {
         Ok((receive.arg("-d").arg(self.transfer_conninfo("is rewound", source)), seed))
     }
 
-    async fn source_history(&self, source: &Upstream, timeline: u32, by: Instant) -> Result<Forks, Error> {
+    async fn source_history(
+        &self,
+        source: &Upstream,
+        timeline: u32,
+        by: Instant,
+    ) -> Result<TimelineHistory, Error> {
         if timeline == 1 {
             return Ok(history(1, ""));
         }
@@ -233,13 +238,13 @@ impl Setup {
 }
 
 /// The position at which either history leaves the last timeline that both share.
-fn divergence(ours: &Forks, theirs: &Forks) -> Option<u64> {
+fn divergence(ours: &TimelineHistory, theirs: &TimelineHistory) -> Option<u64> {
     let shared = ours.iter().zip(theirs).take_while(|(ours, theirs)| ours == theirs).count();
     [ours, theirs].iter().filter_map(|history| Some(history.values().nth(shared)?.lsn)).min()
 }
 
 /// The start of a segment, on the newest timeline of the history that reaches it.
-fn segment_start(history: &Forks, number: u64, segment: u64) -> Position {
+fn segment_start(history: &TimelineHistory, number: u64, segment: u64) -> Position {
     let newest = history.iter().rfind(|(_, fork)| fork.lsn / segment <= number);
     Position { timeline: newest.map_or(1, |(timeline, _)| *timeline), lsn: number * segment }
 }
@@ -265,7 +270,7 @@ async fn link_or_copy(from: PathBuf, to: PathBuf) -> Result<(), Error> {
         File::open(&from)?.sync_all()?;
         fs::hard_link(&from, &to)
             .or_else(|_| fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all()))?;
-        crate::modes::apply(&to)
+        crate::permissions::apply(&to)
     });
     done.await.unwrap_or_else(|panic| Err(panic.into())).map_err(failed)
 }

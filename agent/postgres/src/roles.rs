@@ -42,8 +42,8 @@ impl Postgres {
         let _ = timeout(wait, finished).await;
     }
 
-    fn runs_as_primary(&self) -> bool {
-        self.postmaster().is_some() && self.settings.is_standby().is_ok_and(|standby| !standby)
+    pub(crate) fn runs_as_primary(&self) -> bool {
+        self.postmaster_pid().is_some() && self.setup().is_standby().is_ok_and(|standby| !standby)
     }
 
     /// Creates missing roles and corrects attributes, passwords and grants that differ from the configuration.
@@ -51,7 +51,7 @@ impl Postgres {
     /// # Errors
     /// The first failure. The remaining steps are still attempted.
     pub async fn prepare_roles(&self, by: Instant) -> Result<(), Error> {
-        let settings = &self.settings;
+        let settings = self.setup();
         let mut result = Ok(());
         for name in
             BTreeSet::from([&settings.superuser.name, &settings.replication.name, &settings.rewind.name])
@@ -62,7 +62,7 @@ impl Postgres {
     }
 
     async fn prepare_role(&self, role: &str, by: Instant) -> Result<(), Error> {
-        let settings = &self.settings;
+        let settings = self.setup();
         let query = format!(
             "SELECT rolcanlogin, rolreplication OR rolsuper, rolpassword FROM (SELECT) AS one \
              LEFT JOIN pg_catalog.pg_authid ON rolname = {}::name",
@@ -113,8 +113,8 @@ impl Postgres {
     /// # Errors
     /// If a statement fails.
     pub async fn grant_rewind(&self, by: Instant) -> Result<(), Error> {
-        let role = &self.settings.rewind.name;
-        if *role == self.settings.superuser.name || !self.runs_as_primary() {
+        let role = &self.setup().rewind.name;
+        if *role == self.setup().superuser.name || !self.runs_as_primary() {
             return Ok(());
         }
         let checks = REWIND_CALLS

@@ -63,7 +63,7 @@ impl Postgres {
         let json = self.row("read the slots", LOCAL, by).await?.into_iter().next().flatten();
         let report = serde_json::from_str(&json.unwrap_or_default());
         let report = report.map_err(|why| Error::io("read the slots")(why.into()))?;
-        let wal = self.settings.wal_dir();
+        let wal = self.setup().wal_dir();
         let volume = tokio::task::spawn_blocking(move || Ok(statvfs(&wal)?)).await;
         let volume = volume.unwrap_or_else(|panic| Err(panic.into()));
         let volume = volume.map_err(Error::io("read the free space of pg_wal"))?;
@@ -75,7 +75,7 @@ impl Postgres {
     /// # Errors
     /// If it cannot be queried.
     pub async fn source_slots(&self, source: &Upstream, by: Instant) -> Result<BTreeMap<String, u64>, Error> {
-        let rows = self.settings.query(source, REMOTE, by).await?;
+        let rows = self.setup().query(source, REMOTE, by).await?;
         let rows = rows.lines().filter_map(|row| row.split_once('|'));
         Ok(rows.filter_map(|(name, lsn)| Some((name.to_owned(), parse_lsn(lsn)?))).collect())
     }

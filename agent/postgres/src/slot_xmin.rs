@@ -27,7 +27,7 @@ impl Postgres {
     }
 
     async fn send_empty_feedback(&self, slot: &str, lsn: u64) -> io::Result<()> {
-        let settings = &self.settings;
+        let settings = self.setup();
         let mut stream =
             UnixStream::connect(settings.run_dir.join(format!(".s.PGSQL.{}", settings.port))).await?;
         let mut request = BytesMut::new();

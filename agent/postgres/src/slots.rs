@@ -61,7 +61,7 @@ impl Postgres {
     ///
     /// # Errors
     /// If this is no primary. If one of them can't be made or dropped; all that can be done is done then.
-    pub async fn keep_slots(&self, members: &BTreeSet<String>, by: Instant) -> Result<(), Error> {
+    pub async fn ensure_primary_slots(&self, members: &BTreeSet<String>, by: Instant) -> Result<(), Error> {
         if self.written_timeline(by).await?.is_none() {
             return Err(Error::Unfit("a standby keeps no slots for others".to_owned()));
         }
@@ -73,7 +73,7 @@ impl Postgres {
     /// # Errors
     /// If a slot cannot be created or dropped; the others are still handled.
     pub async fn ensure_slots(&self, members: &BTreeSet<String>, by: Instant) -> Result<(), Error> {
-        let others = members.iter().filter(|name| **name != self.settings.name);
+        let others = members.iter().filter(|name| **name != self.setup().name);
         let mut wanted: BTreeSet<String> = others.map(|name| slot_name(name)).collect();
         wanted.extend(self.permanent_slots());
         let mut there = self.slots(by).await?;
@@ -95,7 +95,7 @@ impl Postgres {
     ///
     /// # Errors
     /// If it can't be asked by the deadline.
-    pub async fn with_slot(
+    pub async fn members_with_slot(
         &self,
         mut members: BTreeSet<String>,
         by: Instant,
@@ -112,7 +112,7 @@ impl Postgres {
     ///
     /// # Errors
     /// If source or server can't be asked, or one can't be made or moved.
-    pub async fn follow_slots(&self, source: &Upstream, by: Instant) -> Result<(), Error> {
+    pub async fn sync_permanent_slots(&self, source: &Upstream, by: Instant) -> Result<(), Error> {
         self.leave_slots(by).await?;
         let wanted = self.permanent_slots();
         if wanted.is_empty() {
@@ -137,8 +137,8 @@ impl Postgres {
 
     /// Those of users'. One of this member's own name is its slot at others.
     fn permanent_slots(&self) -> BTreeSet<String> {
-        let mut slots = self.settings.permanent_slots.clone();
-        slots.remove(&slot_name(&self.settings.name));
+        let mut slots = self.setup().permanent_slots.clone();
+        slots.remove(&slot_name(&self.setup().name));
         slots
     }
 
@@ -146,7 +146,7 @@ impl Postgres {
     /// on, so they would keep WAL for ever.
     pub(crate) async fn leave_slots(&self, by: Instant) -> Result<(), Error> {
         let mut known = self.members_slots()?;
-        if known.is_empty() || self.settings.options.standby_slots {
+        if known.is_empty() || self.options.standby_slots {
             return Ok(());
         }
         let mut there = self.slots(by).await?;
@@ -203,7 +203,7 @@ impl Postgres {
     /// Makes a source retain WAL for this member from now on, before a clone or a rewind. Returns whether it does.
     pub async fn reserve_slot(&self, source: &Upstream, by: Instant) -> bool {
         let created = async {
-            self.settings.write_passfile()?;
+            self.setup().write_passfile()?;
             self.create_slot(source, by).await
         };
         let warn =
@@ -214,8 +214,8 @@ impl Postgres {
     async fn create_slot(&self, source: &Upstream, by: Instant) -> Result<(), Error> {
         const DUPLICATE_OBJECT: &str = " 42710:";
         let command =
-            format!("CREATE_REPLICATION_SLOT \"{}\" PHYSICAL RESERVE_WAL", slot_name(&self.settings.name));
-        match self.settings.replication_command(source, &command, by).await {
+            format!("CREATE_REPLICATION_SLOT \"{}\" PHYSICAL RESERVE_WAL", slot_name(&self.setup().name));
+        match self.setup().replication_command(source, &command, by).await {
             Err(Error::Program { words, .. }) if words.contains(DUPLICATE_OBJECT) => Ok(()),
             result => result.map(drop),
         }
@@ -224,7 +224,7 @@ impl Postgres {
     /// `pg_rewind` removes all slots, because their positions may lie on the abandoned history.
     pub(crate) fn warn_of_user_slots(&self) {
         let managed = self.members_slots().unwrap_or_default();
-        for name in names_in(&self.settings.data_dir.join("pg_replslot")).unwrap_or_default() {
+        for name in names_in(&self.setup().data_dir.join("pg_replslot")).unwrap_or_default() {
             let slot = name.to_string_lossy();
             if !managed.contains(&*slot) && !slot.starts_with("primacy_") {
                 tracing::warn!(%slot, "pg_rewind removes this replication slot; create it on the leader if it is needed");
@@ -233,7 +233,7 @@ impl Postgres {
     }
 
     fn members_slots(&self) -> Result<BTreeSet<String>, Error> {
-        let text = files::read(&self.settings.data_dir.join(MEMBERS))?;
+        let text = files::read(&self.setup().data_dir.join(MEMBERS))?;
         // Written as a whole, so what can't be read is somebody else's. Then no slot is known, and none is dropped.
         Ok(text.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default())
     }
@@ -243,7 +243,7 @@ impl Postgres {
             return Ok(());
         }
         let text = serde_json::json!(names).to_string();
-        files::write(self.settings.data_dir.join(MEMBERS), text.into_bytes()).await
+        files::write(self.setup().data_dir.join(MEMBERS), text.into_bytes()).await
     }
 }
 

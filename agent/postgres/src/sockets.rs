@@ -30,7 +30,7 @@ pub fn runs_as(name: &str) -> bool {
 impl Postgres {
     /// The folders for sockets, the agent's own last. One that would keep PostgreSQL from starting is left out.
     pub(crate) async fn sockets(&self, wishes: &DesiredConfig) -> Vec<PathBuf> {
-        let settings = &self.settings;
+        let settings = self.setup();
         let named = match wishes.parameters.get(SETTING) {
             Some(named) => named.clone(),
             None => self.usual_sockets().await,
@@ -56,10 +56,10 @@ impl Postgres {
         if let Some(known) = self.known().usual_sockets.clone() {
             return known;
         }
-        let file = format!("config_file={}", self.settings.base_conf().display());
-        let reader = self.settings.program("postgres").args(["-C", SETTING, "-c", &file, "-D"]);
+        let file = format!("config_file={}", self.setup().base_conf().display());
+        let reader = self.setup().program("postgres").args(["-C", SETTING, "-c", &file, "-D"]);
         // What is wrong with that file is told by the start.
-        let said = reader.arg(&self.settings.data_dir).run(Instant::now() + ASK).await.ok();
+        let said = reader.arg(&self.setup().data_dir).run(Instant::now() + ASK).await.ok();
         self.known().usual_sockets.clone_from(&said);
         said.unwrap_or_default()
     }
@@ -70,7 +70,7 @@ impl Postgres {
         folders
             .iter()
             .filter(|folder| folder.is_absolute())
-            .try_for_each(|folder| files::remove(&self.settings.socket_lock(folder)))
+            .try_for_each(|folder| files::remove(&self.setup().socket_lock(folder)))
     }
 }
 

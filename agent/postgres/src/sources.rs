@@ -8,7 +8,7 @@
 use crate::config::quoted;
 use crate::process::interruptible;
 use crate::slots::slot_name;
-use crate::wal::{Forks, segment_name};
+use crate::wal::{TimelineHistory, segment_name};
 use crate::{Error, Instant, Postgres, Setup, Upstream, files};
 use std::fmt::Write as _;
 
@@ -32,6 +32,8 @@ pub(crate) enum Sources<'a> {
         slot: bool,
         /// The command that fetches WAL from the archive; empty if there is none.
         restore: String,
+        /// The end of `primary_conninfo`, with parameters for this member's WAL sender.
+        walsender_options: String,
     },
 }
 
@@ -41,11 +43,11 @@ impl Postgres {
     ///
     /// # Errors
     /// If this is no primary; nothing has changed then. If it isn't in force by the deadline; it may be all the same.
-    pub async fn open_archive(&self, by: Instant) -> Result<(), Error> {
+    pub async fn enable_archiving(&self, by: Instant) -> Result<(), Error> {
         if self.written_timeline(by).await?.is_none() {
             return Err(Error::Unfit("a standby has nothing to archive".to_owned()));
         }
-        self.settings.write_sources(&Sources::Archiving).await?;
+        self.setup().write_sources(&Sources::Archiving).await?;
         self.reload_and_wait(by).await
     }
 }
@@ -67,9 +69,9 @@ impl Setup {
     fn text(&self, sources: &Sources<'_>) -> String {
         let (conninfo, slot, restore) = match sources {
             Sources::Closed | Sources::Archiving => (String::new(), String::new(), ""),
-            Sources::Open { source, slot, restore } => {
+            Sources::Open { source, slot, restore, walsender_options } => {
                 let slot = if *slot { slot_name(&self.name) } else { String::new() };
-                (self.conninfo(source) + &self.walsender_options(), slot, restore.as_str())
+                (self.conninfo(source) + walsender_options, slot, restore.as_str())
             }
         };
         let mut text = String::new();
@@ -95,7 +97,7 @@ impl Setup {
 
     /// The user's command for the archive, in front of it a word about what may come from there. It has the user's
     /// placeholders, and ends as the user's does.
-    pub(crate) async fn restore(&self, history: &Forks, by: Instant) -> Result<String, Error> {
+    pub(crate) async fn restore(&self, history: &TimelineHistory, by: Instant) -> Result<String, Error> {
         match &self.restore_command {
             Some(command) => Ok(guarded(&interruptible(command), history, self.control(by).await?.segment)),
             None => Ok(String::new()),
@@ -106,7 +108,7 @@ impl Setup {
 /// Nothing but files of these timelines reaches the command: all of the newest, and of each other what it has before the
 /// segment in which the next one begins. What follows there was never elected, and PostgreSQL would take it as long as
 /// the archive lacks the right one.
-fn guarded(command: &str, history: &Forks, segment: u64) -> String {
+fn guarded(command: &str, history: &TimelineHistory, segment: u64) -> String {
     let mut cases = String::new();
     let mut next: Option<u64> = None;
     for (timeline, fork) in history.iter().rev().take(TIMELINES_MAX) {
@@ -127,11 +129,11 @@ fn guarded(command: &str, history: &Forks, segment: u64) -> String {
 mod tests {
     use super::guarded;
     use crate::Position;
-    use crate::wal::Forks;
+    use crate::wal::TimelineHistory;
     use std::process::Command;
 
     /// How the command ends that PostgreSQL would run for this file.
-    fn ends(command: &str, history: &Forks, file: &str) -> Option<i32> {
+    fn ends(command: &str, history: &TimelineHistory, file: &str) -> Option<i32> {
         let line = guarded(command, history, 1 << 24).replace("%f", file);
         Command::new("sh").args(["-c", &line]).status().unwrap().code()
     }
@@ -139,7 +141,8 @@ mod tests {
     #[test]
     fn only_what_is_of_the_history_is_asked_for() {
         let at = |timeline, lsn| Position { timeline, lsn };
-        let history = Forks::from([(1, at(0, 0)), (3, at(1, 0x0a12_3456)), (0x1f, at(3, 0x1_0b00_0000))]);
+        let history =
+            TimelineHistory::from([(1, at(0, 0)), (3, at(1, 0x0a12_3456)), (0x1f, at(3, 0x1_0b00_0000))]);
         let wanted = [
             "00000001.history",
             "00000003.history",
@@ -164,12 +167,12 @@ mod tests {
                 assert_eq!(ends("true && exit 7", &history, file), Some(code), "{file}");
             }
         }
-        assert_eq!(ends("true", &Forks::new(), "00000001.history"), Some(1));
+        assert_eq!(ends("true", &TimelineHistory::new(), "00000001.history"), Some(1));
     }
 
     #[test]
     fn a_long_history_is_short_enough_for_the_shell() {
-        let history: Forks =
+        let history: TimelineHistory =
             (1..5_000).map(|n| (n, Position { timeline: n - 1, lsn: u64::from(n) << 24 })).collect();
         assert_eq!(ends("true", &history, "00001387.history"), Some(0));
         assert_eq!(ends("true", &history, "00001388.history"), Some(1));

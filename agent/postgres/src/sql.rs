@@ -7,8 +7,8 @@ mod session;
 pub(crate) use pool::Pool;
 
 use crate::control::parse_lsn;
-use crate::wal::Forks;
-use crate::{Acks, Error, Instant, Position, Postgres};
+use crate::wal::TimelineHistory;
+use crate::{Error, Instant, Position, Postgres, SyncStandbys};
 use serde_json::Value;
 use session::{Libraries, Session};
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use tokio_postgres::SimpleQueryMessage;
 
 /// How a running instance stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct ServerStatus {
     /// The system identifier.
     pub system_id: u64,
     /// It can't be written.
@@ -31,12 +31,12 @@ pub struct Standing {
     /// The end of the WAL replayed; on a primary the same as the position.
     pub replayed: u64,
     /// When the last transaction that was replayed had been committed; none on a primary.
-    pub replayed_until: Option<Moment>,
+    pub replayed_until: Option<Timestamp>,
     /// Somebody has paused replay, or a setting too small for the primary's has. WAL goes on arriving as long as the stream
     /// lasts, and no longer.
     pub paused: bool,
     /// The history of the position's timeline.
-    pub forks: Forks,
+    pub forks: TimelineHistory,
     /// Its walreceiver streams.
     pub streaming: bool,
     /// Who streams from it, and how far they have flushed.
@@ -46,30 +46,27 @@ pub struct Standing {
     /// As a number: 150018 for 15.18.
     pub server_version: u32,
     /// When the postmaster started.
-    pub started: Moment,
+    pub started: Timestamp,
     /// WAL is archived, or would be if it were told how.
     pub archives: bool,
     /// What commits wait for, if the agent has said so.
-    pub acks: Option<Acks>,
+    pub acks: Option<SyncStandbys>,
 }
-
-/// The same, under the name of the act.
-pub type Probe = Standing;
 
 /// A moment by the server's wall clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Moment {
+pub struct Timestamp {
     /// In UTC, as `2026-11-23 15:34:19.794218+00:00`.
     pub text: String,
     /// Since 1970.
     pub microseconds: u64,
 }
 
-impl Moment {
+impl Timestamp {
     /// As [`QUESTION`] has it: PostgreSQL's text, its `+00` made `+00:00`, then `=` and the microseconds.
-    fn read(text: &str) -> Option<Moment> {
+    fn read(text: &str) -> Option<Timestamp> {
         let (text, microseconds) = text.split_once('=')?;
-        Some(Moment { text: text.to_owned(), microseconds: microseconds.parse().ok()? })
+        Some(Timestamp { text: text.to_owned(), microseconds: microseconds.parse().ok()? })
     }
 }
 
@@ -106,14 +103,14 @@ impl Postgres {
     ///
     /// # Errors
     /// If it takes no connection or doesn't answer by the deadline, or its history can't be read.
-    pub async fn probe(&self, by: Instant) -> Result<Probe, Error> {
+    pub async fn probe(&self, by: Instant) -> Result<ServerStatus, Error> {
         let row = self.row("look at the server", QUESTION, by).await?;
         let row: Vec<Option<&str>> = row.iter().map(Option::as_deref).collect();
         let row = row.try_into().map_err(|_| unknown())?;
         self.standing(row, by).await
     }
 
-    async fn standing(&self, row: [Option<&str>; 16], by: Instant) -> Result<Standing, Error> {
+    async fn standing(&self, row: [Option<&str>; 16], by: Instant) -> Result<ServerStatus, Error> {
         let [
             system,
             recovery,
@@ -138,7 +135,7 @@ impl Postgres {
         let position = match timeline {
             Some(_) => Position { timeline: number(timeline)?, lsn: replayed },
             None => {
-                let fetches = self.settings.restore_command.is_some() && streams != Some("t");
+                let fetches = self.setup().restore_command.is_some() && streams != Some("t");
                 let received = received.and_then(parse_lsn);
                 self.held(received, replayed, fetches, segment, by).await?
             }
@@ -147,22 +144,22 @@ impl Postgres {
             let (name, lsn) = line.rsplit_once('=')?;
             Some((name.to_owned(), parse_lsn(lsn)?))
         });
-        Ok(Standing {
+        Ok(ServerStatus {
             system_id: number::<i64>(system)?.cast_unsigned(),
             in_recovery,
             position,
             checkpoint: number(checkpoint)?,
             replayed,
-            replayed_until: replayed_until.and_then(Moment::read),
+            replayed_until: replayed_until.and_then(Timestamp::read),
             paused: paused == Some("t"),
-            forks: self.settings.forks(position.timeline)?,
+            forks: self.setup().forks(position.timeline)?,
             streaming: streams == Some("t"),
             followers: followers.collect(),
             senders: senders.and_then(|senders| serde_json::from_str(senders).ok()).unwrap_or_default(),
             server_version: number(version)?,
-            started: started.and_then(Moment::read).ok_or_else(unknown)?,
+            started: started.and_then(Timestamp::read).ok_or_else(unknown)?,
             archives: archives.ok_or_else(unknown)? == "t",
-            acks: acks.and_then(Acks::read),
+            acks: acks.and_then(SyncStandbys::read),
         })
     }
 
@@ -180,10 +177,10 @@ impl Postgres {
         by: Instant,
     ) -> Result<Position, Error> {
         let lsn = received.map_or(replayed, |received| received.max(replayed));
-        let known = Position { timeline: self.settings.timeline_at(lsn, segment)?, lsn };
+        let known = Position { timeline: self.setup().timeline_at(lsn, segment)?, lsn };
         match received {
             Some(_) if !fetches => Ok(known),
-            Some(_) | None => self.settings.wal_end_from(known, segment, by).await,
+            Some(_) | None => self.setup().wal_end_from(known, segment, by).await,
         }
     }
 
@@ -193,7 +190,7 @@ impl Postgres {
     }
 
     /// Whether a new connection gets any answer, including a refusal.
-    pub async fn answers(&self, by: Instant) -> bool {
+    pub async fn is_responsive(&self, by: Instant) -> bool {
         !matches!(self.ping(by).await, Err(Error::TimedOut(_)))
     }
 
@@ -218,7 +215,7 @@ impl Postgres {
         if let Ok(value) = self.value("read a setting", &question, self.brief_deadline(by)).await {
             return Ok(value);
         }
-        let reader = self.settings.program("postgres").arg("-D").arg(&self.settings.data_dir);
+        let reader = self.setup().program("postgres").arg("-D").arg(&self.setup().data_dir);
         Ok(reader.args(["-C", name]).run(by).await?.trim_end().to_owned())
     }
 
@@ -255,8 +252,8 @@ impl Postgres {
     ///
     /// # Errors
     /// If it can't be written.
-    pub async fn mark_epoch(&self, epoch: u32, nonce: u64, by: Instant) -> Result<(), Error> {
-        let (name, mark) = (self.settings.superuser.name.replace('"', "\"\""), format!("{epoch}:{nonce}"));
+    pub async fn write_epoch_marker(&self, epoch: u32, nonce: u64, by: Instant) -> Result<(), Error> {
+        let (name, mark) = (self.setup().superuser.name.replace('"', "\"\""), format!("{epoch}:{nonce}"));
         let script = format!(
             "SELECT pg_logical_emit_message(false, 'primacy', '{mark}'); \
              ALTER ROLE \"{name}\" SET primacy.epoch = '{mark}'"
@@ -267,7 +264,7 @@ impl Postgres {
     /// In synchronous mode, restores the roles if the superuser has lost `LOGIN`. Only an existing session can, and after the next restart
     /// no standby could be admitted without one.
     pub async fn restore_login(&self, by: Instant) {
-        if !self.settings.synchronous || self.pool.is_empty() {
+        if !self.setup().synchronous || self.pool.is_empty() {
             return;
         }
         let question = "SELECT rolcanlogin FROM pg_authid WHERE rolname = session_user";

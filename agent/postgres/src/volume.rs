@@ -14,7 +14,7 @@ impl Postgres {
     /// # Errors
     /// If a folder on the way can't be looked at.
     pub fn mount_point(&self) -> Result<PathBuf, Error> {
-        let (mut path, _) = beside(&self.settings.data_dir, "")?;
+        let (mut path, _) = beside(&self.setup().data_dir, "")?;
         loop {
             if is_mount_point(&path)? || !path.pop() {
                 return Ok(path);

@@ -11,7 +11,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 /// For each timeline of a history: the timeline before it, and where it left that one.
-pub type Forks = BTreeMap<u32, Position>;
+pub type TimelineHistory = BTreeMap<u32, Position>;
 
 const PAGE: u64 = 8192;
 /// Page headers: the first of a segment is longer.
@@ -263,7 +263,7 @@ impl Settings {
     }
 
     /// What a timeline's history file says; without one, that it is the first.
-    pub(crate) fn forks(&self, timeline: u32) -> Result<Forks, Error> {
+    pub(crate) fn forks(&self, timeline: u32) -> Result<TimelineHistory, Error> {
         let text = files::read(&self.wal_dir().join(format!("{timeline:08X}.history")))?;
         Ok(history(timeline, &text.unwrap_or_default()))
     }
@@ -300,14 +300,14 @@ fn ancestors(text: &str) -> Vec<(u32, &str)> {
 }
 
 /// Lines of `parent TLI, LSN, reason`, oldest first.
-pub(crate) fn history(timeline: u32, text: &str) -> Forks {
+pub(crate) fn history(timeline: u32, text: &str) -> TimelineHistory {
     let lines = text.lines().filter_map(|line| {
         let mut fields = line.split_whitespace();
         Some((fields.next()?.parse::<u32>().ok()?, parse_lsn(fields.next()?)?))
     });
     let lines: Vec<_> = lines.collect();
     let first = lines.first().map_or(timeline, |(first, _)| *first);
-    let mut forks = Forks::from([(first, Position::default())]);
+    let mut forks = TimelineHistory::from([(first, Position::default())]);
     for (at, (parent, lsn)) in lines.iter().enumerate() {
         let child = lines.get(at + 1).map_or(timeline, |(child, _)| *child);
         forks.insert(child, Position { timeline: *parent, lsn: *lsn });

@@ -63,10 +63,10 @@ impl Postgres {
     /// Moves WAL into the data directory that was set aside last, if its WAL directory could not be renamed: a mount
     /// point, or a directory whose parent is read-only. An interrupted move resumes at the next call.
     pub(crate) async fn vacate_wal_dir(&self) -> Result<(), Error> {
-        let Some(copy) = self.asides()?.pop() else { return Ok(()) };
+        let Some(copy) = self.quarantined_dirs()?.pop() else { return Ok(()) };
         let (link, moving) = (copy.path.join("pg_wal"), copy.path.join(MOVING));
         let was_renamed = copy.manifest.elsewhere.iter().any(|part| part.link == Path::new("pg_wal"));
-        let previous = files::read(&self.settings.run_dir.join(PREVIOUS))?.map(PathBuf::from);
+        let previous = files::read(&self.setup().run_dir.join(PREVIOUS))?.map(PathBuf::from);
         let occupied = link.canonicalize().ok().filter(|dir| !was_renamed && Some(dir) == previous.as_ref());
         if let Some(dir) = occupied {
             tracing::info!(from = %dir.display(), to = %link.display(), "moving old WAL out of the WAL directory");

@@ -16,7 +16,7 @@ use crate::{ClientStream, Error, Files};
 
 /// What is looked at in the certificate of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Check {
+pub enum ServerVerification {
     /// Who has signed it, and whether it has the name that the server was asked for by.
     Names,
     /// Only who has signed it.
@@ -27,14 +27,14 @@ pub enum Check {
 
 /// How to connect with TLS. Clones share the certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Client(Fresh<(Files, Check, &'static str), ClientConfig>);
+pub struct Client(Fresh<(Files, ServerVerification, &'static str), ClientConfig>);
 
 impl Client {
     /// Reads the files. `protocol` is what is spoken over the connection, as ALPN has it: `h2`, `http/1.1`.
     ///
     /// # Errors
     /// If a file can't be read or makes no sense, or certificate and key don't fit together.
-    pub fn new(files: Files, check: Check, protocol: &'static str) -> Result<Client, Error> {
+    pub fn new(files: Files, check: ServerVerification, protocol: &'static str) -> Result<Client, Error> {
         let from = (files, check, protocol);
         Ok(Client(Fresh::new(config(&from)?, from, |from| from.0.check_dates().and_then(|()| config(from)))))
     }
@@ -50,13 +50,15 @@ impl Client {
     }
 }
 
-fn config((files, check, protocol): &(Files, Check, &'static str)) -> Result<ClientConfig, Error> {
+fn config(
+    (files, check, protocol): &(Files, ServerVerification, &'static str),
+) -> Result<ClientConfig, Error> {
     let (provider, identity) = (crate::algorithms(), files.identity()?);
     let algorithms = provider.signature_verification_algorithms;
-    let mut trusted = if *check == Check::Nothing { Vec::new() } else { files.trusted()? };
+    let mut trusted = if *check == ServerVerification::Nothing { Vec::new() } else { files.trusted()? };
     let webpki = match roots(&trusted) {
         // Slim systems trust nobody.
-        nobody if nobody.is_empty() && (*check == Check::Nothing || identity.is_some()) => None,
+        nobody if nobody.is_empty() && (*check == ServerVerification::Nothing || identity.is_some()) => None,
         roots => {
             let webpki = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
             Some(webpki.map_err(|error| wrong_trust(files, error))?)

@@ -38,7 +38,7 @@ impl<K: Send + Sync + 'static, T: Send + Sync + 'static> Fresh<K, T> {
     }
 
     /// Looks at the files now, on this thread.
-    pub(crate) fn renew(&self) {
+    pub(crate) fn reload(&self) {
         self.shared.look();
     }
 

@@ -10,17 +10,19 @@
 //! Nothing here waits for a disk once the first look has gone well.
 
 mod client;
+mod compat;
 mod files;
 mod fresh;
 mod server;
+pub mod testing;
 #[cfg(test)]
 mod tests;
-pub mod trial;
 mod verify;
 
-pub use client::{Check, Client};
+pub use client::{Client, ServerVerification};
+pub use compat::*;
 pub use files::{Error, Files, Secret};
-pub use server::{Clients, Server, has_proved};
+pub use server::{ClientAuth, Server, has_client_certificate};
 
 /// One set of algorithms for all. The other one there is has much more code to build, and what it has beyond this (keys that
 /// withstand quantum computers, the curve P-521) a network of one's own can do without.

@@ -11,7 +11,9 @@ use rustls::pki_types::UnixTime;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::{Check, Client, Clients, Files, Secret, Server, has_proved, trial, verify};
+use crate::{
+    Client, ClientAuth, Files, Secret, Server, ServerVerification, has_client_certificate, testing, verify,
+};
 
 /// A directory that is gone after the test.
 struct Place(PathBuf);
@@ -34,7 +36,7 @@ impl Place {
     }
 
     fn own(&self, name: &str) -> Files {
-        trial::certificate(&self.0, name, &[]).expect("a certificate")
+        testing::self_signed_certificate(&self.0, name, &[]).expect("a certificate")
     }
 
     /// A certificate for `localhost` that the authority `by` has signed.
@@ -70,7 +72,7 @@ async fn talk(server: &Server, client: &Client, host: &str) -> io::Result<bool> 
         let mut stream = server.accept(listener.accept().await?.0).await?;
         stream.write_all(b"x").await?;
         stream.read_u8().await?;
-        io::Result::Ok(has_proved(&stream))
+        io::Result::Ok(has_client_certificate(&stream))
     };
     let ask = async {
         let mut stream = client.connect(host, stream).await?;
@@ -82,11 +84,11 @@ async fn talk(server: &Server, client: &Client, host: &str) -> io::Result<bool> 
     asked.and(served)
 }
 
-fn client(files: &Files, check: Check) -> Client {
+fn client(files: &Files, check: ServerVerification) -> Client {
     Client::new(files.clone(), check, "http/1.1").expect("a client")
 }
 
-fn server(files: &Files, clients: Clients) -> Server {
+fn server(files: &Files, clients: ClientAuth) -> Server {
     Server::new(files.clone(), clients).expect("a server")
 }
 
@@ -94,13 +96,20 @@ fn server(files: &Files, clients: Clients) -> Server {
 async fn one_certificate_that_signed_itself_serves_for_everything() {
     let place = Place::new("one");
     let files = place.own("one");
-    let server = server(&files, Clients::MustProve);
+    let server = server(&files, ClientAuth::MustProve);
     for host in ["localhost", "127.0.0.1"] {
-        assert!(talk(&server, &client(&files, Check::Names), host).await.expect("a word each way"));
+        assert!(
+            talk(&server, &client(&files, ServerVerification::Names), host).await.expect("a word each way")
+        );
     }
-    let error = talk(&server, &client(&files, Check::Names), "::1").await.expect_err("another name");
+    let error =
+        talk(&server, &client(&files, ServerVerification::Names), "::1").await.expect_err("another name");
     assert!(error.to_string().contains("not valid for name"), "{error}");
-    assert!(talk(&server, &client(&files, Check::Authority), "[::1]").await.expect("any name will do"));
+    assert!(
+        talk(&server, &client(&files, ServerVerification::Authority), "[::1]")
+            .await
+            .expect("any name will do")
+    );
 }
 
 #[tokio::test]
@@ -110,22 +119,29 @@ async fn who_an_authority_has_signed_is_believed_and_nobody_else() {
     let (a, b) = (place.signed("a", "authority"), place.signed("b", "authority"));
     let foreign = place.signed("foreign", "stranger");
     let nobody = Files { certificate: None, key: None, ..b.clone() };
-    let strict = server(&a, Clients::MustProve);
-    let polite = server(&a, Clients::MayProve);
-    assert!(talk(&strict, &client(&b, Check::Names), "localhost").await.expect("one of them"));
-    assert!(talk(&strict, &client(&nobody, Check::Names), "localhost").await.is_err(), "it has to prove it");
-    assert!(!talk(&polite, &client(&nobody, Check::Names), "localhost").await.expect("it may"));
+    let strict = server(&a, ClientAuth::MustProve);
+    let polite = server(&a, ClientAuth::MayProve);
+    assert!(talk(&strict, &client(&b, ServerVerification::Names), "localhost").await.expect("one of them"));
+    assert!(
+        talk(&strict, &client(&nobody, ServerVerification::Names), "localhost").await.is_err(),
+        "it has to prove it"
+    );
+    assert!(!talk(&polite, &client(&nobody, ServerVerification::Names), "localhost").await.expect("it may"));
     let disguised = Files { trusted: b.trusted.clone(), ..foreign.clone() };
-    assert!(talk(&polite, &client(&disguised, Check::Names), "localhost").await.is_err());
-    for check in [Check::Names, Check::Authority] {
+    assert!(talk(&polite, &client(&disguised, ServerVerification::Names), "localhost").await.is_err());
+    for check in [ServerVerification::Names, ServerVerification::Authority] {
         let error =
             talk(&polite, &client(&foreign, check), "localhost").await.expect_err("not its authority");
         assert!(error.to_string().contains("UnknownIssuer"), "{error}");
     }
-    let error = talk(&polite, &client(&b, Check::Names), "other.example").await.expect_err("another name");
+    let error = talk(&polite, &client(&b, ServerVerification::Names), "other.example")
+        .await
+        .expect_err("another name");
     assert!(error.to_string().contains("not valid for name"), "{error}");
     assert!(
-        !talk(&polite, &client(&nobody, Check::Authority), "other.example").await.expect("any name will do")
+        !talk(&polite, &client(&nobody, ServerVerification::Authority), "other.example")
+            .await
+            .expect("any name will do")
     );
 }
 
@@ -152,7 +168,7 @@ fn keys_are_opened_however_openssl_has_closed_them() {
             password: Some(Secret(word.into())),
             ..good.clone()
         };
-        let opened = |word| Client::new(files(word), Check::Authority, "h2").map(drop);
+        let opened = |word| Client::new(files(word), ServerVerification::Authority, "h2").map(drop);
         assert!(opened("x").is_ok() && opened("y").is_err(), "{cipher}: {:?}", opened("x"));
     }
 }
@@ -183,31 +199,31 @@ fn what_is_wrong_with_the_files_is_told() {
             assert_eq!(Path::new(&error.file).file_name(), Some(name.as_ref()), "{error}");
             assert!(error.reason.contains(reason), "{error}");
         };
-        told(Client::new(files.clone(), Check::Authority, "h2").expect_err(reason));
-        told(Server::new(files, Clients::MustProve).expect_err(reason));
+        told(Client::new(files.clone(), ServerVerification::Authority, "h2").expect_err(reason));
+        told(Server::new(files, ClientAuth::MustProve).expect_err(reason));
     }
     assert!(format!("{:?}", closed("x")).contains("(a password)"));
-    Server::new(closed("x"), Clients::Anybody).expect("its password");
+    Server::new(closed("x"), ClientAuth::Anybody).expect("its password");
     let anyone =
-        Server::new(Files { trusted: None, ..good }, Clients::MayProve).expect_err("the whole world");
+        Server::new(Files { trusted: None, ..good }, ClientAuth::MayProve).expect_err("the whole world");
     assert!(anyone.reason.contains("no file says whose"), "{anyone}");
-    Server::new(Files::default(), Clients::Anybody).expect_err("no certificate");
+    Server::new(Files::default(), ClientAuth::Anybody).expect_err("no certificate");
 }
 
 #[tokio::test]
 async fn a_renewed_certificate_counts_at_once_unless_it_has_expired() {
     let place = Place::new("renewed");
     let files = place.own("one");
-    let server = Server::new(files.clone(), Clients::Anybody).expect("a server");
-    let trusting = || client(&files, Check::Names);
+    let server = Server::new(files.clone(), ClientAuth::Anybody).expect("a server");
+    let trusting = || client(&files, ServerVerification::Names);
     let old = trusting();
     place.openssl("x509 -in one.crt -signkey one.key -days -1 -out expired.crt");
     fs::rename(place.file("expired.crt"), place.file("one.crt")).expect("renamed");
     assert_eq!(files.check_dates().expect_err("expired").reason, "it has expired: renew it");
-    server.renew();
+    server.reload();
     talk(&server, &old, "localhost").await.expect("it goes on with the one before");
     place.own("one");
-    server.renew();
+    server.reload();
     talk(&server, &trusting(), "localhost").await.expect("it shows the new one");
     let why = talk(&server, &old, "localhost").await.expect_err("a stranger").to_string();
     assert!(why.contains("UnknownIssuer"), "{why}");

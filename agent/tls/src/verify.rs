@@ -11,7 +11,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use x509_cert::der::Decode;
 
-use crate::Check;
+use crate::ServerVerification;
 use crate::files::Certificates;
 
 /// A signature is good or not, whoever has made it.
@@ -45,7 +45,7 @@ macro_rules! signatures {
 #[derive(Debug)]
 pub(crate) struct OfServers {
     pub(crate) trusted: Certificates,
-    pub(crate) check: Check,
+    pub(crate) check: ServerVerification,
     /// None if nobody is trusted but who is in `trusted` itself.
     pub(crate) webpki: Option<Arc<WebPkiServerVerifier>>,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
@@ -60,12 +60,12 @@ impl ServerCertVerifier for OfServers {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if self.check == Check::Nothing {
+        if self.check == ServerVerification::Nothing {
             return Ok(ServerCertVerified::assertion());
         }
         if self.trusted.contains(leaf) {
             valid(leaf, now)?;
-            if self.check == Check::Names {
+            if self.check == ServerVerification::Names {
                 rustls::client::verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
             }
             return Ok(ServerCertVerified::assertion());
@@ -75,7 +75,7 @@ impl ServerCertVerifier for OfServers {
         match webpki.verify_server_cert(leaf, between, name, ocsp, now) {
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if self.check == Check::Authority => Ok(ServerCertVerified::assertion()),
+            )) if self.check == ServerVerification::Authority => Ok(ServerCertVerified::assertion()),
             // One that signs itself, and isn't trusted.
             Err(rustls::Error::InvalidCertificate(CertificateError::Other(why)))
                 if why.to_string() == "CaUsedAsEndEntity" =>

@@ -50,7 +50,7 @@ impl Archive {
     /// As [`Archive::push`].
     pub async fn push_history(&self, timeline: u32, switches: &[Position], by: Instant) -> Result<(), Error> {
         let (stage, name, switches) = (self.stage().await?, history_name(timeline), switches.to_vec());
-        let (local, staged) = (self.postgres.settings.wal_dir().join(&name), stage.directory.join(&name));
+        let (local, staged) = (self.postgres.setup().wal_dir().join(&name), stage.directory.join(&name));
         blocking(move || {
             let agrees = |text: &String| crate::wal::history(timeline, text).values().skip(1).eq(&switches);
             let line =
@@ -90,12 +90,12 @@ impl Archive {
         by: Instant,
     ) -> Result<Option<i32>, Error> {
         let line = without_async_options(line);
-        let mut program = self.postgres.settings.command(what, &line).environment(&self.environment);
+        let mut program = self.postgres.setup().command(what, &line).environment(&self.environment);
         if !line.contains("--spool-path") {
             // A second asynchronous pgBackRest would delete the status files that PostgreSQL's own command waits for.
             program = program.env("PGBACKREST_ARCHIVE_ASYNC", "n");
         }
-        let log = (what == "archive_command").then(|| self.postgres.log());
+        let log = (what == "archive_command").then(|| self.postgres.log_path());
         match blocking(move || Ok(log.and_then(|log| File::options().append(true).open(log).ok()))).await? {
             Some(log) => program.code_logged(log, by).await,
             None => program.code(by).await,
@@ -120,7 +120,7 @@ impl Archive {
     }
 
     fn stages(&self) -> Result<(PathBuf, String), Error> {
-        let (parent, name) = beside(&self.postgres.settings.data_dir, ".archiving")?;
+        let (parent, name) = beside(&self.postgres.setup().data_dir, ".archiving")?;
         let escaped = name.bytes().map(|byte| match byte.is_ascii_alphanumeric() || b"._-".contains(&byte) {
             true => char::from(byte).to_string(),
             false => format!("+{byte:02X}"),

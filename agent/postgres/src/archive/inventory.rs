@@ -74,7 +74,7 @@ impl Archive {
     }
 
     fn list(&self, examine: impl Fn(u64) -> bool) -> Result<Inventory, Error> {
-        let (wal, spool) = (self.postgres.settings.wal_dir(), self.postgres.unarchived_dir()?);
+        let (wal, spool) = (self.postgres.setup().wal_dir(), self.postgres.unarchived_dir()?);
         // A file is spooled before it is marked as done, so the spool is read last.
         let (present, status, spooled) = (names(&wal)?, names(&wal.join("archive_status"))?, names(&spool)?);
         let mut files = Vec::new();
@@ -96,7 +96,7 @@ impl Archive {
         }
         let space = rustix::fs::statvfs(&wal)
             .map_err(|why| Error::io("read the free space of pg_wal")(why.into()))?;
-        let (wal_free, spool_free) = (space.f_bavail * space.f_frsize, self.postgres.space()?.free);
+        let (wal_free, spool_free) = (space.f_bavail * space.f_frsize, self.postgres.disk_space()?.free);
         Ok(Inventory { files, wal_free: wal_free / self.segment, spool_free: spool_free / self.segment })
     }
 
@@ -131,7 +131,7 @@ impl Archive {
     }
 
     pub(super) fn marker(&self, name: &str, suffix: &str) -> PathBuf {
-        self.postgres.settings.wal_dir().join(format!("archive_status/{name}.{suffix}"))
+        self.postgres.setup().wal_dir().join(format!("archive_status/{name}.{suffix}"))
     }
 }
 

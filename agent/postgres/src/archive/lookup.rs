@@ -59,7 +59,7 @@ impl Archive {
 
     /// Renames the remains of an interrupted `cp`, which a command that refuses to overwrite would never replace.
     /// The archived file must be a proper prefix of the spooled one, and must have stopped growing.
-    pub async fn set_truncated_aside(&self, name: &str, by: Instant) {
+    pub async fn rename_truncated(&self, name: &str, by: Instant) {
         let (Some(Reader::Directory(directory)), Ok(spool)) =
             (derived(&self.command), self.postgres.unarchived_dir())
         else {
@@ -81,7 +81,7 @@ impl Archive {
     }
 
     fn reader(&self) -> Option<Reader> {
-        self.postgres.settings.restore_command.clone().map(Reader::Command).or_else(|| derived(&self.command))
+        self.postgres.setup().restore_command.clone().map(Reader::Command).or_else(|| derived(&self.command))
     }
 
     async fn fetch(&self, name: &str, by: Instant) -> Result<Lookup, Error> {
@@ -100,7 +100,7 @@ impl Archive {
         };
         let fetched = directory.join(name);
         let local =
-            [self.postgres.unarchived_dir()?, self.postgres.settings.wal_dir()].map(|dir| dir.join(name));
+            [self.postgres.unarchived_dir()?, self.postgres.setup().wal_dir()].map(|dir| dir.join(name));
         let compared = blocking(move || {
             Ok(match fetched.metadata() {
                 Err(why) if why.kind() == io::ErrorKind::NotFound && directory.is_dir() => Lookup::Absent,

@@ -44,7 +44,7 @@ impl Postgres {
     /// # Errors
     /// If the configuration or `pg_control` cannot be read.
     pub async fn archive(&self, environment: Vec<(String, String)>, by: Instant) -> Result<Archive, Error> {
-        let (postgres, path) = (self.clone(), self.settings.run_dir.join(EFFECTIVE));
+        let (postgres, path) = (self.clone(), self.setup().run_dir.join(EFFECTIVE));
         let option = format!("config_file={}", path.display());
         let origin = blocking(move || {
             let origin = postgres.archive_origin();
@@ -55,29 +55,29 @@ impl Postgres {
         });
         let origin = origin.await?;
         let show = |name: &str| {
-            let reader = self.settings.program("postgres").args(["-C", name, "-c", &option, "-D"]);
-            reader.arg(&self.settings.data_dir).run(by)
+            let reader = self.setup().program("postgres").args(["-C", name, "-c", &option, "-D"]);
+            reader.arg(&self.setup().data_dir).run(by)
         };
         let mode = show("archive_mode").await?.trim().to_owned();
         let command = show("archive_command").await?.trim().to_owned();
         let library =
-            self.settings.has(Feature::ArchiveLibrary) && !show("archive_library").await?.trim().is_empty();
-        let control = self.settings.control(by).await?;
+            self.setup().has(Feature::ArchiveLibrary) && !show("archive_library").await?.trim().is_empty();
+        let control = self.setup().control(by).await?;
         let (postgres, segment, system_id) = (self.clone(), control.segment, control.system_id);
         Ok(Archive { postgres, mode, command, library, segment, system_id, environment, origin })
     }
 
     fn archive_origin(&self) -> Origin {
-        let (wanted, mut base) = (self.wanted(), self.settings.base_conf());
+        let (wanted, mut base) = (self.desired_config(), self.setup().base_conf());
         if !base.exists() {
             // An adopted data directory before its first start.
-            base = self.settings.data_dir.join("postgresql.conf");
+            base = self.setup().data_dir.join("postgresql.conf");
         }
         let mut text = format!("include_if_exists {}\n", quoted(&base.to_string_lossy()));
         let parameters = wanted.primary.as_deref().unwrap_or(&wanted).parameters.iter();
         let relevant = parameters.filter(|(name, _)| name.to_ascii_lowercase().starts_with("archive_"));
         text.extend(relevant.map(|(name, value)| format!("{name} = {}\n", quoted(value))));
-        let files = [base, self.settings.data_dir.join("postgresql.auto.conf")];
+        let files = [base, self.setup().data_dir.join("postgresql.auto.conf")];
         (text, files.map(|path| fs::metadata(path).and_then(|file| file.modified()).ok()))
     }
 }

@@ -76,7 +76,7 @@ impl Archive {
     /// # Errors
     /// If the statement fails.
     pub async fn release(&self, by: Instant) -> Result<(), Error> {
-        let path = self.postgres.settings.data_dir.join("pg_replslot").join(SLOT);
+        let path = self.postgres.setup().data_dir.join("pg_replslot").join(SLOT);
         if blocking(move || files::is_there(&path)).await? {
             self.postgres
                 .execute("drop a slot", &format!("SELECT pg_drop_replication_slot('{SLOT}')"), by)
@@ -108,14 +108,14 @@ impl Archive {
         name: &str,
         by: Instant,
     ) -> Result<(), Error> {
-        let path = self.postgres.settings.wal_dir().join(name);
+        let path = self.postgres.setup().wal_dir().join(name);
         let (ready, done) = (self.marker(name, "ready"), self.marker(name, "done"));
         let queued = ready.clone();
         blocking(move || {
             files::remove(&done)?;
             if !files::is_there(&path)? {
                 spool::copy(&staged, &path, &|| false)?;
-                crate::modes::apply(&path).map_err(Error::io("set the mode of a WAL file"))?;
+                crate::permissions::apply(&path).map_err(Error::io("set the mode of a WAL file"))?;
             }
             files::replace(&ready, b"")
         })

@@ -33,7 +33,7 @@ struct Retained {
 impl Postgres {
     /// Spools unarchived WAL before a rewind deletes it (hazard C08) or a standby recycles it.
     pub(crate) async fn keep_unarchived(&self, by: Instant) -> Result<(), Error> {
-        let (wal, spool, postgres) = (self.settings.wal_dir(), self.unarchived_dir()?, self.clone());
+        let (wal, spool, postgres) = (self.setup().wal_dir(), self.unarchived_dir()?, self.clone());
         let names = blocking(move || postgres.at_risk()).await?;
         let mut work = self.begin("keep WAL that is not archived");
         for name in names {
@@ -52,7 +52,7 @@ impl Postgres {
     /// # Errors
     /// If a file can be neither linked nor copied.
     pub async fn spool_before_removal(&self, diverged: Option<Position>) -> Result<(), Error> {
-        let (wal, spool, postgres) = (self.settings.wal_dir(), self.unarchived_dir()?, self.clone());
+        let (wal, spool, postgres) = (self.setup().wal_dir(), self.unarchived_dir()?, self.clone());
         let last = format!("{:08X}", diverged.map_or(u32::MAX, |at| at.timeline));
         blocking(move || {
             for name in postgres.at_risk()?.iter().filter(|name| name.get(..8) <= Some(&last)) {
@@ -71,14 +71,14 @@ impl Postgres {
 
     /// The unarchived files in `pg_wal` that are neither spooled nor retained by a running server's slot.
     fn at_risk(&self) -> Result<BTreeSet<String>, Error> {
-        let (settings, spool) = (&self.settings, self.unarchived_dir()?);
+        let (settings, spool) = (&self.setup(), self.unarchived_dir()?);
         clear_unfinished(&spool)?;
         let text = files::read(&settings.run_dir.join(RETAINED))?.unwrap_or_default();
         let retained: Retained = format::decode(text.as_bytes()).unwrap_or_default();
         let status = names(&settings.wal_dir().join("archive_status"))?;
         let mut risked: BTreeSet<_> =
             status.iter().filter_map(|name| name.strip_suffix(".ready")).map(str::to_owned).collect();
-        if self.postmaster().is_none() {
+        if self.postmaster_pid().is_none() {
             risked.extend(retained.pending);
         } else if let Some(from) = retained.from
             && files::is_there(&settings.data_dir.join("pg_replslot").join(SLOT))?
@@ -93,7 +93,7 @@ impl Postgres {
     /// # Errors
     /// If the data directory has no parent.
     pub fn unarchived_dir(&self) -> Result<PathBuf, Error> {
-        let (parent, name) = beside(&self.settings.data_dir, ".unarchived")?;
+        let (parent, name) = beside(&self.setup().data_dir, ".unarchived")?;
         Ok(parent.join(name))
     }
 }
@@ -106,7 +106,7 @@ impl Archive {
     pub async fn record_retention(&self, from: Option<u64>, pending: BTreeSet<String>) -> Result<(), Error> {
         let from = from.map(|number| self.segment_name(0, number).split_off(8));
         let text = serde_json::json!(format::versioned(&Retained { from, pending })).to_string();
-        let path = self.postgres.settings.run_dir.join(RETAINED);
+        let path = self.postgres.setup().run_dir.join(RETAINED);
         blocking(
             move || if files::says(&path, &text) { Ok(()) } else { files::replace(&path, text.as_bytes()) },
         )
@@ -119,7 +119,7 @@ impl Archive {
     /// If it cannot be copied.
     pub async fn spool(&self, name: &str) -> Result<(), Error> {
         let (from, to) =
-            (self.postgres.settings.wal_dir().join(name), self.postgres.unarchived_dir()?.join(name));
+            (self.postgres.setup().wal_dir().join(name), self.postgres.unarchived_dir()?.join(name));
         blocking(move || if files::is_there(&to)? { Ok(()) } else { copy(&from, &to, &|| false).map(drop) })
             .await
     }

@@ -26,15 +26,15 @@ impl Postgres {
     ///
     /// # Errors
     /// If it can't be proved by the deadline; WAL may go on arriving then.
-    pub async fn close_sources(&self, by: Instant) -> Result<(), Error> {
+    pub async fn stop_wal_sources(&self, by: Instant) -> Result<(), Error> {
         let by = self.step_deadline(by);
         self.clean_auto_conf().await?;
-        self.settings.write_sources(&Sources::Closed).await?;
+        self.setup().write_sources(&Sources::Closed).await?;
         self.reload_and_wait(by).await?;
         if !self.setting("primary_conninfo", by).await?.is_empty()
             || !self.setting("restore_command", by).await?.is_empty()
         {
-            let log = self.log();
+            let log = self.log_path();
             let why = format!("PostgreSQL did not apply its configuration files; see {}", log.display());
             return Err(Error::Unfit(why));
         }
@@ -46,7 +46,7 @@ impl Postgres {
             match carrier {
                 _ if carrier != current.0 => current = (carrier, Instant::now()),
                 // Promotion reads the last record again, and panics if it finds a partly streamed copy of that segment.
-                None if lasted >= APART => return self.settings.remove_half_segments(by).await,
+                None if lasted >= APART => return self.setup().remove_half_segments(by).await,
                 _ if closed.elapsed() < LINGERS => {}
                 // The startup process does not stop the receiver while replay is paused or waits for a query. When it continues, it
                 // reads its settings before it requests another one.
@@ -55,7 +55,7 @@ impl Postgres {
                     if restore::is_interruptible(shell) || lasted >= RESTORE_TIMEOUT =>
                 {
                     tracing::warn!("interrupting restore_command, which delays the election");
-                    restore::interrupt(shell);
+                    restore::interrupt_shell(shell);
                 }
                 Some(Carrier::Restore(_)) | None => {}
             }

@@ -28,8 +28,8 @@ impl Postgres {
 
     /// The end of what the latest postmaster has logged, including the file of `logging_collector`.
     fn log_tail(&self) -> String {
-        let dir = &self.settings.data_dir;
-        let mut text = files::tail(&self.log(), TAIL_BYTES);
+        let dir = &self.setup().data_dir;
+        let mut text = files::tail(&self.log_path(), TAIL_BYTES);
         let current = fs::read_to_string(dir.join(COLLECTED)).unwrap_or_default();
         // With csvlog or jsonlog, the file for stderr is listed first.
         if let Some((_, path)) = current.lines().next().and_then(|line| line.split_once(' ')) {

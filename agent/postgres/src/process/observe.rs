@@ -4,7 +4,7 @@ use super::titles::{Child, Kind};
 use crate::control::{Control, State};
 use crate::data::SIGNAL;
 use crate::wal::{begin_of, segment_name};
-use crate::{Acks, Error, Forks, Instant, Position, Postgres, files};
+use crate::{Error, Instant, Position, Postgres, SyncStandbys, TimelineHistory, files};
 use std::fs::{self, File};
 use std::io::ErrorKind;
 
@@ -19,7 +19,7 @@ pub struct Observation {
     /// The end of the last complete WAL record. It is durable on a standby without a WAL receiver.
     pub position: Position,
     /// The history of the position's timeline.
-    pub forks: Forks,
+    pub forks: TimelineHistory,
     /// The timeline of the latest checkpoint.
     pub checkpoint: u32,
     /// A standby has all the WAL that it needs to be promoted.
@@ -31,7 +31,7 @@ pub struct Observation {
     /// A WAL sender is running.
     pub has_senders: bool,
     /// The synchronous standbys that the agent has configured.
-    pub acks: Option<Acks>,
+    pub acks: Option<SyncStandbys>,
 }
 
 impl Postgres {
@@ -44,7 +44,7 @@ impl Postgres {
         let child = |kind| children.iter().find(|child| child.kind == kind);
         let (control, position) = self.live_wal_end(by).await?;
         let in_recovery = !(control.state == State::Production && self.is_ready());
-        if in_recovery && !files::is_there(&self.settings.data_dir.join(SIGNAL))? {
+        if in_recovery && !files::is_there(&self.setup().data_dir.join(SIGNAL))? {
             return Err(Error::Unfit("PostgreSQL is starting up or shutting down".to_owned()));
         }
         if in_recovery && child(Kind::WalReceiver).is_none() {
@@ -58,17 +58,17 @@ impl Postgres {
             system_id: control.system_id,
             in_recovery,
             position,
-            forks: self.settings.forks(position.timeline)?,
+            forks: self.setup().forks(position.timeline)?,
             checkpoint: control.checkpoint.timeline,
             consistent: control.state == State::ArchiveRecovery
                 && (complete || self.is_ready())
                 && !self.is_stopping()
-                && !files::is_there(&self.settings.data_dir.join("backup_label"))?,
+                && !files::is_there(&self.setup().data_dir.join("backup_label"))?,
             replaying: child(Kind::Startup).and_then(segment),
             streaming: child(Kind::WalReceiver)
                 .is_some_and(|receiver| has_received(receiver, control.segment)),
             has_senders: child(Kind::WalSender).is_some(),
-            acks: self.settings.written_acks()?,
+            acks: self.setup().written_acks()?,
         })
     }
 
@@ -76,7 +76,7 @@ impl Postgres {
     async fn live_wal_end(&self, by: Instant) -> Result<(Control, Position), Error> {
         let mut control = self.live_control(by).await?;
         loop {
-            let end = self.settings.wal_end_from(control.redo, control.segment, by).await;
+            let end = self.setup().wal_end_from(control.redo, control.segment, by).await;
             let after = self.live_control(by).await?;
             if after.redo == control.redo {
                 return Ok((control, end?));
@@ -87,16 +87,16 @@ impl Postgres {
 
     /// A read that overlaps a write by the server fails the checksum.
     async fn live_control(&self, by: Instant) -> Result<Control, Error> {
-        match self.settings.intact_control(by).await? {
+        match self.setup().intact_control(by).await? {
             Ok(control) => Ok(control),
-            Err(_) => self.settings.control(by).await,
+            Err(_) => self.setup().control(by).await,
         }
     }
 
     /// A WAL receiver that crashed has not flushed its last segment.
     async fn sync_segment(&self, end: Position, segment: u64) -> Result<(), Error> {
         let path =
-            self.settings.wal_dir().join(segment_name(end.timeline, end.lsn.saturating_sub(1), segment));
+            self.setup().wal_dir().join(segment_name(end.timeline, end.lsn.saturating_sub(1), segment));
         let failed = Error::io(format!("sync {}", path.display()));
         let synced = tokio::task::spawn_blocking(move || match File::open(path) {
             // The position is a timeline switch or a redo point whose WAL has yet to arrive.

@@ -21,7 +21,7 @@ impl Postgres {
     /// [`Error::TimedOut`] if it listens but does not reply, [`Error::Io`] if it does not listen.
     pub async fn ping(&self, by: Instant) -> Result<(), Error> {
         const WHAT: &str = "contact the postmaster";
-        let path = self.settings.run_dir.join(format!(".s.PGSQL.{}", self.settings.port));
+        let path = self.setup().run_dir.join(format!(".s.PGSQL.{}", self.setup().port));
         let mut socket = match UnixStream::connect(path).await {
             // The listen queue is full.
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
@@ -40,7 +40,7 @@ impl Postgres {
 
     /// Whether the kernel shows the postmaster as stopped or in an uninterruptible wait.
     pub fn postmaster_is_blocked(&self) -> bool {
-        matches!(self.postmaster().and_then(|pid| state(pid.unsigned_abs())), Some('T' | 't' | 'D'))
+        matches!(self.postmaster_pid().and_then(|pid| state(pid.unsigned_abs())), Some('T' | 't' | 'D'))
     }
 
     /// Returns once the postmaster has read its configuration files and has signalled its children to do so.

@@ -22,8 +22,8 @@ const BLOCKED: Duration = Duration::from_millis(1200);
 const SKIPPED_MAX: u32 = 10_000;
 
 impl Postgres {
-    /// Promotes onto just this timeline. Nothing is archived until [`Postgres::open_archive`] is called, and where commits wait for
-    /// standbys clients have to go, and aren't let in again until [`Postgres::require`] is.
+    /// Promotes onto just this timeline. Nothing is archived until [`Postgres::enable_archiving`] is called, and where commits wait for
+    /// standbys clients have to go, and aren't let in again until [`Postgres::set_sync_standbys`] is.
     ///
     /// PostgreSQL takes the number above the highest of which it knows a history file; so the numbers in between get
     /// empty ones first. So do lower ones that were skipped before this copy was made: who comes back from an older timeline asks
@@ -46,19 +46,19 @@ impl Postgres {
         }
         // No file of an archive's may have a say in the number, and nothing of the new timeline goes there yet. Without an
         // archive there is nothing to close: PostgreSQL ends its walreceiver itself.
-        let archive = archives || self.settings.restore_command.is_some();
-        if archive && !self.settings.says(&Sources::Closed)? {
-            self.close_sources(by).await?;
+        let archive = archives || self.setup().restore_command.is_some();
+        if archive && !self.setup().says(&Sources::Closed)? {
+            self.stop_wal_sources(by).await?;
         }
         let lowest = own.saturating_sub(SKIPPED_MAX).max(2);
         let others = (lowest..timeline).filter(|other| *other != own);
         let names = others.map(|other| format!("{other:08X}.history")).collect();
-        files::make_empty(self.settings.data_dir.join("pg_wal"), names).await?;
-        if self.settings.synchronous {
+        files::make_empty(self.setup().data_dir.join("pg_wal"), names).await?;
+        if self.setup().synchronous {
             self.let_in(false).await?;
             self.reload()?;
         }
-        fs::write(self.settings.data_dir.join(REQUEST), b"").map_err(Error::io("request the promotion"))?;
+        fs::write(self.setup().data_dir.join(REQUEST), b"").map_err(Error::io("request the promotion"))?;
         self.signal(Signal::USR1)?;
         if paused {
             // The promotion ends the pause by itself, but a second later; it may have done so by now.
@@ -74,13 +74,13 @@ impl Postgres {
         if reached != timeline {
             return Err(Error::Unfit(format!("promoted to timeline {reached} instead of {timeline}")));
         }
-        if self.settings.synchronous { self.end_clients(by).await } else { Ok(()) }
+        if self.setup().synchronous { self.end_clients(by).await } else { Ok(()) }
     }
 
     /// Waits until the server is writable, and returns its timeline.
     async fn end_of_recovery(&self, by: Instant) -> Result<u32, Error> {
-        while self.postmaster().is_some() {
-            if !files::is_there(&self.settings.data_dir.join(SIGNAL))?
+        while self.postmaster_pid().is_some() {
+            if !files::is_there(&self.setup().data_dir.join(SIGNAL))?
                 && self.is_ready()
                 && let Ok(Some(timeline)) = self.written_timeline(by).await
             {

@@ -25,7 +25,7 @@ pub(super) fn is_interruptible(shell: Process) -> bool {
 }
 
 /// The shell runs its trap once the command has exited.
-pub(super) fn interrupt(shell: Process) {
+pub(super) fn interrupt_shell(shell: Process) {
     shell.signal(Signal::USR2);
     kill_descendants(shell);
 }
@@ -54,15 +54,15 @@ impl Postgres {
     /// # Errors
     /// If the configuration cannot be written or reloaded.
     pub async fn suspend_restore(&self, by: Instant) -> Result<(), Error> {
-        files::settled().await;
-        let path = self.settings.data_dir.join(SOURCES);
+        files::wait_for_writes().await;
+        let path = self.setup().data_dir.join(SOURCES);
         let text = files::read(&path)?.unwrap_or_default() + "restore_command = ''\n";
         files::write(path, text.into_bytes()).await?;
         self.reload_and_wait(by).await?;
         let end = by.min(Instant::now() + DRAIN_TIME);
         while Instant::now() < end {
             if let Some(shell) = self.restore_shell().filter(|shell| is_interruptible(*shell)) {
-                interrupt(shell);
+                interrupt_shell(shell);
             }
             sleep(super::LOOK).await;
         }

@@ -36,7 +36,7 @@ impl Postgres {
                 senders.retain(|sender| pids.split(' ').any(|pid| pid.parse() == Ok(sender.process.pid)))
             }
             Err(_) => {
-                let member = format!("walsender {} ", self.settings.replication.name);
+                let member = format!("walsender {} ", self.setup().replication.name);
                 senders.retain(|sender| !sender.activity().is_empty() || !sender.title.starts_with(&member));
             }
         }

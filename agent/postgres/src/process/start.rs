@@ -27,47 +27,47 @@ impl Postgres {
     /// If it doesn't come up by the deadline.
     pub async fn start_standby(&self, runner: &impl Runner, by: Instant) -> Result<(), Error> {
         self.refuse_local_wal(by).await?;
-        if !files::is_there(&self.settings.data_dir.join(SIGNAL))? {
-            files::write(self.settings.data_dir.join(UNKEPT), Vec::new()).await?;
+        if !files::is_there(&self.setup().data_dir.join(SIGNAL))? {
+            files::write(self.setup().data_dir.join(UNKEPT), Vec::new()).await?;
         }
         (self.known().closed, self.known().leads) = (false, false);
         self.write_config().await?;
-        self.settings.remove_placeholders()?;
-        self.settings.remove_half_segments(by).await?;
-        files::write(self.settings.data_dir.join(SIGNAL), Vec::new()).await?;
-        files::remove(&self.settings.data_dir.join(LIFTED))?;
+        self.setup().remove_placeholders()?;
+        self.setup().remove_half_segments(by).await?;
+        files::write(self.setup().data_dir.join(SIGNAL), Vec::new()).await?;
+        files::remove(&self.setup().data_dir.join(LIFTED))?;
         self.start(runner, false, by).await
     }
 
     /// Starts writable, on the timeline it has, and waits until it takes connections. Nothing is archived until
-    /// [`Postgres::open_archive`] is called, and where commits wait for standbys no client is let in until [`Postgres::require`] is.
+    /// [`Postgres::enable_archiving`] is called, and where commits wait for standbys no client is let in until [`Postgres::set_sync_standbys`] is.
     ///
     /// # Errors
     /// If it doesn't come up by the deadline.
-    pub async fn start_in_place(&self, runner: &impl Runner, by: Instant) -> Result<(), Error> {
-        (self.known().closed, self.known().leads) = (self.settings.synchronous, true);
+    pub async fn start_primary(&self, runner: &impl Runner, by: Instant) -> Result<(), Error> {
+        (self.known().closed, self.known().leads) = (self.setup().synchronous, true);
         self.write_config().await?;
-        files::remove(&self.settings.data_dir.join(LIFTED))?;
-        files::remove(&self.settings.data_dir.join(SIGNAL))?;
+        files::remove(&self.setup().data_dir.join(LIFTED))?;
+        files::remove(&self.setup().data_dir.join(SIGNAL))?;
         self.start(runner, true, by).await
     }
 
     async fn start(&self, runner: &impl Runner, primary: bool, by: Instant) -> Result<(), Error> {
         // Nothing of it runs, so whatever these files say is of the past. PostgreSQL would respect a number that another
         // process of this user has by now, as after a power cut.
-        files::remove(&self.settings.data_dir.join("postmaster.pid"))?;
-        files::remove(&self.settings.data_dir.join(COLLECTED))?;
+        files::remove(&self.setup().data_dir.join("postmaster.pid"))?;
+        files::remove(&self.setup().data_dir.join(COLLECTED))?;
         self.pool.clear();
         self.remove_socket_locks().await?;
-        let log = self.log();
+        let log = self.log_path();
         if let Err(error) = files::rotate(&log, LOG_BYTES_MAX) {
             tracing::warn!(%error, "PostgreSQL's log goes on growing");
         }
-        let control = self.settings.control(by).await?;
+        let control = self.setup().control(by).await?;
         let mut work = self.begin("start PostgreSQL");
         let mut argv = self.argv();
         if !primary {
-            argv.extend(self.settings.raised(&control.least, by).await?);
+            argv.extend(self.setup().raised(&control.least, by).await?);
         }
         runner.start(argv, log, primary).await.map_err(Error::runner("start PostgreSQL"))?;
         let mut title = (None, Instant::now());
@@ -106,7 +106,7 @@ impl Postgres {
     ///
     /// Says what the startup process shows that it does, if there is one.
     fn watch_start(&self, control: &Control, work: &mut Work) -> Option<String> {
-        let postmaster = self.postmaster()?;
+        let postmaster = self.postmaster_pid()?;
         let Some((_, title)) = self.startup() else {
             work.feel(pulse(postmaster.unsigned_abs()));
             return None;
@@ -124,7 +124,7 @@ impl Postgres {
     }
 
     /// Where PostgreSQL's output goes.
-    pub fn log(&self) -> PathBuf {
-        self.settings.run_dir.join("postgres.log")
+    pub fn log_path(&self) -> PathBuf {
+        self.setup().run_dir.join("postgres.log")
     }
 }

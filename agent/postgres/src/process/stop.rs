@@ -16,7 +16,7 @@ impl Postgres {
     ///
     /// # Errors
     /// If the signal can't be sent.
-    pub fn interrupt(&self) -> Result<(), Error> {
+    pub fn request_shutdown(&self) -> Result<(), Error> {
         self.signal(Signal::INT).map(drop)
     }
 
@@ -29,9 +29,9 @@ impl Postgres {
     pub async fn stop(&self, runner: &impl Runner, by: Instant) -> Result<(), Error> {
         let logical = self.logical_senders(by).await;
         // Without a postmaster the others end by themselves, or are killed.
-        self.interrupt()?;
+        self.request_shutdown()?;
         let gone = async {
-            while self.postmaster().is_some() || !matches!(runner.any_left().await, Ok(false)) {
+            while self.postmaster_pid().is_some() || !matches!(runner.any_left().await, Ok(false)) {
                 sleep(LOOK).await;
             }
         };
@@ -66,7 +66,7 @@ impl Postgres {
 
     /// Waits until `pg_control` says that it is shut down: then the last checkpoint is written, and no session is left.
     async fn rests(&self) {
-        let control = self.settings.data_dir.join("global/pg_control");
+        let control = self.setup().data_dir.join("global/pg_control");
         let mut known = None;
         loop {
             let written = fs::metadata(&control).and_then(|file| file.modified()).ok();
@@ -81,7 +81,7 @@ impl Postgres {
     }
 
     async fn is_at_rest(&self) -> bool {
-        let said = self.settings.control(Instant::now() + GRACE).await;
+        let said = self.setup().control(Instant::now() + GRACE).await;
         said.is_ok_and(|control| control.clean)
     }
 }

@@ -60,7 +60,8 @@ impl Process {
 impl Postgres {
     pub(crate) fn children(&self) -> Result<Vec<Child>, Error> {
         let none = || Error::Unfit("no postmaster runs".to_owned());
-        let processes = children_of(self.postmaster().ok_or_else(none)?.unsigned_abs())?.ok_or_else(none)?;
+        let processes =
+            children_of(self.postmaster_pid().ok_or_else(none)?.unsigned_abs())?.ok_or_else(none)?;
         let titled = processes.into_iter().filter_map(|process| {
             let title = fs::read(format!("/proc/{}/cmdline", process.pid)).ok()?;
             Some((process, String::from_utf8_lossy(&title).trim_end_matches(['\0', ' ']).to_owned()))

@@ -21,12 +21,12 @@ SELECT (SELECT json_agg(datname) FROM (SELECT datname FROM pg_database
 
 impl Postgres {
     pub(super) fn configured_database(&self) -> &str {
-        &self.settings.options.database
+        &self.options.database
     }
 
     /// The databases to try, in order.
     pub(super) fn databases(&self) -> Vec<String> {
-        let known = fs::read(self.settings.run_dir.join(KNOWN)).unwrap_or_default();
+        let known = fs::read(self.setup().run_dir.join(KNOWN)).unwrap_or_default();
         let mut names = vec![self.configured_database().to_owned(), "postgres".to_owned()];
         names.extend(serde_json::from_slice::<Vec<String>>(&known).unwrap_or_default());
         names.push(TEMPLATE.to_owned());
@@ -34,7 +34,7 @@ impl Postgres {
     }
 
     /// Records the fallback databases, and closes the sessions if a user's command or a smart shutdown waits for them.
-    pub async fn review_sessions(&self, by: Instant) {
+    pub async fn maintain_sessions(&self, by: Instant) {
         if self.pool.is_empty() {
             return;
         }
@@ -42,7 +42,7 @@ impl Postgres {
         if row.get(1).and_then(Option::as_deref) == Some("t") || self.is_stopping() {
             self.pool.clear();
         }
-        let path = self.settings.run_dir.join(KNOWN);
+        let path = self.setup().run_dir.join(KNOWN);
         if let Some(names) = row.into_iter().next().flatten().filter(|names| !files::says(&path, names)) {
             tokio::task::spawn_blocking(move || {
                 if let Err(error) = fs::write(&path, names) {

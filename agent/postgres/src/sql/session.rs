@@ -57,7 +57,7 @@ pub(super) enum Libraries {
 
 impl Postgres {
     pub(super) fn session_config(&self, database: &str, libraries: Libraries) -> Config {
-        let settings = &self.settings;
+        let settings = self.setup();
         let mut options = PINNED.to_vec();
         options.extend(NO_LIBRARIES.iter().filter(|_| libraries == Libraries::Skip));
         let supported = VERSION_DEPENDENT.into_iter().filter(|(feature, _)| settings.has(*feature));

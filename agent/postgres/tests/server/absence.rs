@@ -1,13 +1,13 @@
 //! What a standby finds when it comes back.
 
 use crate::common::{Node, as_postgres, begun, joined, primary, runtime, soon};
-use primacy_postgres::{Error, Forks, Instant, Position, Postgres, Upstream};
+use primacy_postgres::{Error, Instant, Position, Postgres, TimelineHistory, Upstream};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-fn first() -> Forks {
-    Forks::from([(1, Position::default())])
+fn first() -> TimelineHistory {
+    TimelineHistory::from([(1, Position::default())])
 }
 
 fn nobody() -> Upstream {
@@ -85,7 +85,7 @@ fn wal_is_not_gone_as_long_as_the_archive_has_it() {
             let b = left_behind("e", &a).await;
             let copy = goes_on(&a, b.position().await.lsn).await;
             let with = |command: &str| {
-                let mut settings = b.postgres.settings().clone();
+                let mut settings = b.postgres.current_settings().as_ref().clone();
                 settings.restore_command = Some(command.to_owned());
                 Postgres::new(settings)
             };
@@ -94,7 +94,7 @@ fn wal_is_not_gone_as_long_as_the_archive_has_it() {
             let left: Vec<_> = fs::read_dir(b.root.join("run")).unwrap().flatten().collect();
             assert!(!left.iter().any(|entry| Path::new(&entry.file_name()).ends_with("restored.wal")));
             // Only what the history names counts.
-            let elsewhere = Forks::from([(2, Position::default())]);
+            let elsewhere = TimelineHistory::from([(2, Position::default())]);
             assert!(with(&fetch).source_lacks_wal(&a.upstream(), &elsewhere, soon()).await.unwrap());
 
             for (command, words) in [

@@ -11,7 +11,10 @@ const LOCAL: &str =
 const ADDRESSES: &str = "SELECT DISTINCT address FROM pg_hba_file_rules WHERE auth_method <> 'reject' AND type = 'host' ORDER BY 1";
 
 fn lines(node: &Node, lines: &[&str]) -> DesiredConfig {
-    DesiredConfig { pg_hba: lines.iter().map(ToString::to_string).collect(), ..node.postgres.wanted() }
+    DesiredConfig {
+        pg_hba: lines.iter().map(ToString::to_string).collect(),
+        ..node.postgres.desired_config()
+    }
 }
 
 #[test]
@@ -22,11 +25,11 @@ fn an_edited_file_is_kept_until_lines_are_configured() {
             let (path, own) = (a.root.join("data/pg_hba.conf"), b"# caf\xe9\r\nlocal all ann peer");
             fs::write(&path, own).unwrap();
             a.postgres.stop(&a.runner, soon()).await.unwrap();
-            a.postgres.start_in_place(&a.runner, soon()).await.unwrap();
+            a.postgres.start_primary(&a.runner, soon()).await.unwrap();
             a.postgres.reconfigure(lines(&a, &["local al"]), soon()).await.unwrap_err();
             assert!(fs::read(&path).unwrap().windows(own.len()).any(|part| part == own));
             assert_eq!(a.ask(LOCAL), "ann");
-            if a.postgres.settings().has(Feature::HbaIncludes) {
+            if a.postgres.current_settings().has(Feature::HbaIncludes) {
                 fs::write(a.root.join("data/more.conf"), "local al\n").unwrap();
                 let why =
                     a.postgres.reconfigure(lines(&a, &["include more.conf"]), soon()).await.unwrap_err();
@@ -54,7 +57,7 @@ fn generated_lines_name_only_members_also_while_clients_are_rejected() {
             .await;
             for address in ["127.0.0.2", "::1"] {
                 a.postgres.set_member_addresses([address.parse().unwrap()].into());
-                assert!(a.postgres.admit_members().await.unwrap());
+                assert!(a.postgres.refresh_hba().await.unwrap());
                 assert_eq!((a.ask(ADDRESSES), a.ask(LOCAL)), (address.into(), "all\nann".into()));
             }
         });
@@ -71,11 +74,12 @@ fn an_unmarked_file_keeps_its_bootstrap_lines_and_loses_its_open_ones() {
             let a = primary("a").await;
             for dynamic in [&[][..], &["local all bob peer"]] {
                 fs::write(a.root.join("data/pg_hba.conf"), UNMARKED).unwrap();
-                let (mut settings, mut options) = (a.postgres.settings().clone(), Options::default());
+                let (mut settings, mut options) =
+                    (a.postgres.current_settings().as_ref().clone(), Options::default());
                 (settings.wishes, options.bootstrap_hba) =
                     (lines(&a, dynamic), vec!["local all ann peer".into()]);
                 let upgraded = Postgres::with_options(settings, options);
-                upgraded.admit_members().await.unwrap();
+                upgraded.refresh_hba().await.unwrap();
                 for (dynamic, role) in [(dynamic, "ann"), (&["local all eve peer"], "eve")] {
                     while !upgraded.reconfigure(lines(&a, dynamic), soon()).await.unwrap() {}
                     assert_eq!((a.ask(LOCAL), a.ask(ADDRESSES)), (role.into(), "samehost".into()));

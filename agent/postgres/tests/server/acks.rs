@@ -1,14 +1,14 @@
 //! Commits that wait for standbys, over a real PostgreSQL 15: what is said to be in force is so for everybody.
 
 use crate::common::{Node, as_postgres, begun, process, runtime, soon, standby};
-use primacy_postgres::{Acks, Error, Instant, Runner, waits_for_others};
+use primacy_postgres::{Error, Instant, Runner, SyncStandbys, requires_sync_standbys};
 use rustix::process::{Pid, Signal, kill_process};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 use tokio::time::sleep;
 
-fn acks(needed: usize, members: &[&str]) -> Acks {
-    Acks { members: members.iter().map(|name| (*name).to_owned()).collect(), needed }
+fn acks(needed: usize, members: &[&str]) -> SyncStandbys {
+    SyncStandbys { members: members.iter().map(|name| (*name).to_owned()).collect(), needed }
 }
 
 /// A primary where commits wait for others, and two that stream from it.
@@ -19,8 +19,8 @@ async fn three(names: [&str; 3]) -> [Node; 3] {
 }
 
 /// What it can't prove within a moment.
-async fn try_for(node: &Node, wanted: &Acks) -> Result<(), Error> {
-    node.postgres.require(wanted, Instant::now() + Duration::from_secs(1)).await
+async fn try_for(node: &Node, wanted: &SyncStandbys) -> Result<(), Error> {
+    node.postgres.set_sync_standbys(wanted, Instant::now() + Duration::from_secs(1)).await
 }
 
 /// A commit that waits for standbys.
@@ -39,27 +39,27 @@ fn commits_wait_from_the_start_on_and_then_for_as_many_as_are_required() {
     if as_postgres("acks::commits_wait_from_the_start_on_and_then_for_as_many_as_are_required") {
         runtime().block_on(async {
             let [a, b, c] = three(["aa", "ab", "ac"]).await;
-            assert_eq!(a.postgres.probe(soon()).await.unwrap().acks, Some(Acks::nothing()));
+            assert_eq!(a.postgres.probe(soon()).await.unwrap().acks, Some(SyncStandbys::block_all()));
             let mut first = waiting(&a).await;
             let one = acks(1, &["ab", "ac"]);
-            a.postgres.require(&one, soon()).await.unwrap();
+            a.postgres.set_sync_standbys(&one, soon()).await.unwrap();
             assert!(first.wait().unwrap().success());
             assert_eq!(a.postgres.probe(soon()).await.unwrap().acks, Some(one));
 
             let receivers = [&b, &c].map(|node| process(node, "walreceiver"));
             kill_process(receivers[0], Signal::STOP).unwrap();
             a.ask("SELECT pg_logical_emit_message(true, 'test', 'y')");
-            a.postgres.require(&acks(2, &["ab", "ac"]), soon()).await.unwrap();
+            a.postgres.set_sync_standbys(&acks(2, &["ab", "ac"]), soon()).await.unwrap();
             let mut second = waiting(&a).await;
             kill_process(receivers[0], Signal::CONT).unwrap();
             assert!(second.wait().unwrap().success());
 
             receivers.iter().for_each(|pid| kill_process(*pid, Signal::STOP).unwrap());
             let mut third = waiting(&a).await;
-            a.postgres.require(&Acks::default(), soon()).await.unwrap();
+            a.postgres.set_sync_standbys(&SyncStandbys::default(), soon()).await.unwrap();
             assert!(third.wait().unwrap().success(), "nobody has to have it any more");
             receivers.iter().for_each(|pid| kill_process(*pid, Signal::CONT).unwrap());
-            a.postgres.require(&acks(1, &["ac"]), soon()).await.unwrap();
+            a.postgres.set_sync_standbys(&acks(1, &["ac"]), soon()).await.unwrap();
             a.ask("SELECT pg_logical_emit_message(true, 'test', 'z')");
         });
     }
@@ -72,19 +72,19 @@ fn nothing_is_in_force_before_each_walsender_goes_by_it() {
             let [a, _b, _c] = three(["ba", "bb", "bc"]).await;
             let sender = a.ask("SELECT pid FROM pg_stat_replication WHERE application_name = 'bb'");
             let sender = Pid::from_raw(sender.parse().unwrap()).unwrap();
-            let fails = async |wanted: Acks| {
+            let fails = async |wanted: SyncStandbys| {
                 let done = try_for(&a, &wanted).await;
                 assert!(matches!(done, Err(Error::TimedOut(_))), "{wanted:?}: {done:?}");
             };
             kill_process(sender, Signal::STOP).unwrap();
             fails(acks(1, &["bb", "bc"])).await;
             kill_process(sender, Signal::CONT).unwrap();
-            a.postgres.require(&acks(1, &["bb", "bc"]), soon()).await.unwrap();
+            a.postgres.set_sync_standbys(&acks(1, &["bb", "bc"]), soon()).await.unwrap();
             kill_process(sender, Signal::STOP).unwrap();
             fails(acks(1, &["bc"])).await;
             fails(acks(2, &["bb", "bc"])).await;
             kill_process(sender, Signal::CONT).unwrap();
-            a.postgres.require(&acks(2, &["bb", "bc"]), soon()).await.unwrap();
+            a.postgres.set_sync_standbys(&acks(2, &["bb", "bc"]), soon()).await.unwrap();
         });
     }
 }
@@ -95,7 +95,7 @@ fn a_try_that_was_cut_short_is_no_proof_for_the_next_one() {
         runtime().block_on(async {
             let [a, _b, _c] = three(["ca", "cb", "cc"]).await;
             let one = acks(1, &["cb", "cc"]);
-            a.postgres.require(&Acks::default(), soon()).await.unwrap();
+            a.postgres.set_sync_standbys(&SyncStandbys::default(), soon()).await.unwrap();
             // It tells the others whether commits wait at all.
             let checkpointer = process(&a, "checkpointer");
             kill_process(checkpointer, Signal::STOP).unwrap();
@@ -104,7 +104,7 @@ fn a_try_that_was_cut_short_is_no_proof_for_the_next_one() {
                 assert!(matches!(done, Err(Error::TimedOut(_) | Error::Sql { .. })), "{done:?}");
             }
             kill_process(checkpointer, Signal::CONT).unwrap();
-            a.postgres.require(&one, soon()).await.unwrap();
+            a.postgres.set_sync_standbys(&one, soon()).await.unwrap();
         });
     }
 }
@@ -114,7 +114,7 @@ fn who_goes_while_commits_are_about_to_wait_for_it_ends_that() {
     if as_postgres("acks::who_goes_while_commits_are_about_to_wait_for_it_ends_that") {
         runtime().block_on(async {
             let [a, b, _c] = three(["ga", "gb", "gc"]).await;
-            a.postgres.require(&Acks::default(), soon()).await.unwrap();
+            a.postgres.set_sync_standbys(&SyncStandbys::default(), soon()).await.unwrap();
             let checkpointer = process(&a, "checkpointer");
             kill_process(checkpointer, Signal::STOP).unwrap();
             let one = acks(1, &["gb"]);
@@ -122,7 +122,7 @@ fn who_goes_while_commits_are_about_to_wait_for_it_ends_that() {
                 sleep(Duration::from_secs(1)).await;
                 b.runner.kill_all().await.unwrap();
             };
-            let (required, ()) = tokio::join!(a.postgres.require(&one, soon()), goes);
+            let (required, ()) = tokio::join!(a.postgres.set_sync_standbys(&one, soon()), goes);
             kill_process(checkpointer, Signal::CONT).unwrap();
             assert!(matches!(required, Err(Error::Unfit(_))), "{required:?}");
         });
@@ -135,13 +135,13 @@ fn what_somebody_else_has_set_does_not_stay() {
         runtime().block_on(async {
             let [a, _b, _c] = three(["da", "db", "dc"]).await;
             let one = acks(1, &["db"]);
-            a.postgres.require(&one, soon()).await.unwrap();
+            a.postgres.set_sync_standbys(&one, soon()).await.unwrap();
             a.ask("ALTER SYSTEM SET synchronous_standby_names = '*'");
             a.ask("SELECT pg_reload_conf()");
             while a.postgres.probe(soon()).await.unwrap().acks.is_some() {
                 sleep(Duration::from_millis(20)).await;
             }
-            a.postgres.require(&one, soon()).await.unwrap();
+            a.postgres.set_sync_standbys(&one, soon()).await.unwrap();
             assert_eq!(a.postgres.probe(soon()).await.unwrap().acks, Some(one));
         });
     }
@@ -152,22 +152,22 @@ fn a_server_that_outlived_its_agent_is_told_of_another_mode() {
     if as_postgres("acks::a_server_that_outlived_its_agent_is_told_of_another_mode") {
         runtime().block_on(async {
             let [a, b, _c] = three(["ea", "eb", "ec"]).await;
-            a.postgres.require(&acks(1, &["eb"]), soon()).await.unwrap();
-            let waits = |node: &Node| waits_for_others(&node.root.join("data"));
+            a.postgres.set_sync_standbys(&acks(1, &["eb"]), soon()).await.unwrap();
+            let waits = |node: &Node| requires_sync_standbys(&node.root.join("data"));
             assert_eq!([waits(&a), waits(&b)], [true, false]);
             let said = || std::fs::read_to_string(a.root.join("data/primacy.acks.conf")).unwrap();
-            a.postgres.require(&Acks::default(), soon()).await.unwrap();
+            a.postgres.set_sync_standbys(&SyncStandbys::default(), soon()).await.unwrap();
             assert!(!waits(&a) && said().starts_with("synchronous_standby_names = ''\n"), "{}", said());
             let ending = a.with_settings(|settings| settings.ends_synchronous = true);
-            ending.require(&Acks::default(), soon()).await.unwrap();
+            ending.set_sync_standbys(&SyncStandbys::default(), soon()).await.unwrap();
             assert!(said().starts_with('#'), "what the user has set elsewhere counts: {}", said());
             let asynchronous = a.with_settings(|settings| settings.synchronous = false);
-            asynchronous.take_over_acks(soon()).await.unwrap();
+            asynchronous.adopt_sync_mode(soon()).await.unwrap();
             a.ask("SELECT pg_logical_emit_message(true, 'test', 'x')");
             let synchronous = b.with_settings(|settings| settings.synchronous = true);
-            synchronous.take_over_acks(soon()).await.unwrap();
+            synchronous.adopt_sync_mode(soon()).await.unwrap();
             let until = soon();
-            while synchronous.probe(soon()).await.unwrap().acks != Some(Acks::nothing()) {
+            while synchronous.probe(soon()).await.unwrap().acks != Some(SyncStandbys::block_all()) {
                 assert!(Instant::now() < until, "commits would be acknowledged from its promotion on");
                 sleep(Duration::from_millis(20)).await;
             }
@@ -180,8 +180,8 @@ fn roles_and_databases_whose_commits_do_not_wait_are_found() {
     if as_postgres("acks::roles_and_databases_whose_commits_do_not_wait_are_found") {
         runtime().block_on(async {
             let a = begun(Node::new("fa").but(|settings| settings.synchronous = true)).await;
-            a.postgres.require(&Acks::default(), soon()).await.unwrap();
-            assert!(a.postgres.opted_out(soon()).await.unwrap().is_empty());
+            a.postgres.set_sync_standbys(&SyncStandbys::default(), soon()).await.unwrap();
+            assert!(a.postgres.async_commit_overrides(soon()).await.unwrap().is_empty());
             for statement in [
                 "CREATE ROLE bob",
                 "ALTER ROLE bob SET synchronous_commit = remote_apply",
@@ -196,7 +196,7 @@ fn roles_and_databases_whose_commits_do_not_wait_are_found() {
                 "role bob in database postgres: local",
                 "server: remote_write",
             ];
-            assert_eq!(a.postgres.opted_out(soon()).await.unwrap(), expected);
+            assert_eq!(a.postgres.async_commit_overrides(soon()).await.unwrap(), expected);
         });
     }
 }
@@ -232,10 +232,10 @@ fn after_a_crash_it_does_not_start_again_by_itself() {
         runtime().block_on(async {
             let a = begun(Node::new("ia").but(|settings| settings.synchronous = true)).await;
             a.ask("ALTER SYSTEM SET restart_after_crash = on");
-            a.postgres.require(&acks(1, &["ib"]), soon()).await.unwrap();
+            a.postgres.set_sync_standbys(&acks(1, &["ib"]), soon()).await.unwrap();
             kill_process(process(&a, "walwriter"), Signal::KILL).unwrap();
             let until = soon();
-            while a.postgres.postmaster().is_some() {
+            while a.postgres.postmaster_pid().is_some() {
                 assert!(Instant::now() < until, "it goes on");
                 sleep(Duration::from_millis(20)).await;
             }
@@ -253,7 +253,7 @@ fn chosen_standbys_show_as_sync_and_a_priority_of_before_proves_nothing() {
                 "SELECT string_agg(sync_state, ' ' ORDER BY application_name) FROM pg_stat_replication";
             // The priority of the first is the one that it would have in the end, that of the second the one on the way.
             for name in ["s-b", "sc"] {
-                a.postgres.require(&acks(2, &["s-b", "sc"]), soon()).await.unwrap();
+                a.postgres.set_sync_standbys(&acks(2, &["s-b", "sc"]), soon()).await.unwrap();
                 assert_eq!(a.ask("SHOW synchronous_standby_names"), r#"2 ("s-b",sc)"#);
                 let sender =
                     a.ask(&format!("SELECT pid FROM pg_stat_replication WHERE application_name = '{name}'"));
@@ -263,7 +263,7 @@ fn chosen_standbys_show_as_sync_and_a_priority_of_before_proves_nothing() {
                 kill_process(sender, Signal::CONT).unwrap();
                 assert!(tries.iter().all(Result::is_err), "{name}: {tries:?}");
             }
-            a.postgres.require(&acks(1, &["sc"]), soon()).await.unwrap();
+            a.postgres.set_sync_standbys(&acks(1, &["sc"]), soon()).await.unwrap();
             assert_eq!(
                 (a.ask("SHOW synchronous_standby_names"), a.ask(states)),
                 ("sc".into(), "async sync".into())

@@ -1,7 +1,7 @@
 //! Clients and a primary that has just begun, over a real PostgreSQL 15.
 
 use crate::common::{BIN, Node, as_postgres, begun, joined, runtime, soon};
-use primacy_postgres::{Acks, Forks, Runner};
+use primacy_postgres::{Runner, SyncStandbys, TimelineHistory};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -39,25 +39,25 @@ fn no_client_sees_what_perhaps_nobody_else_has() {
             let a = begun(node("ha")).await;
             a.ask("SET synchronous_commit = local; CREATE ROLE client LOGIN");
             assert!(is_rejected(&a), "its first start");
-            let b = joined(node("hb"), &a, &Forks::new()).await;
+            let b = joined(node("hb"), &a, &TimelineHistory::new()).await;
             assert_eq!(refusal(&b), None, "a standby");
-            let one = Acks { members: ["hb".to_owned()].into(), needed: 1 };
-            a.postgres.require(&one, soon()).await.unwrap();
+            let one = SyncStandbys { members: ["hb".to_owned()].into(), needed: 1 };
+            a.postgres.set_sync_standbys(&one, soon()).await.unwrap();
             assert_eq!(refusal(&a), None);
 
             a.runner.kill_all().await.unwrap();
-            a.postgres.start_in_place(&a.runner, soon()).await.unwrap();
+            a.postgres.start_primary(&a.runner, soon()).await.unwrap();
             assert!(is_rejected(&a), "it was started again");
-            a.postgres.require(&Acks::nothing(), soon()).await.unwrap();
+            a.postgres.set_sync_standbys(&SyncStandbys::block_all(), soon()).await.unwrap();
             assert!(is_rejected(&a), "nothing is acknowledged yet");
             // Another agent takes it over.
             let next = a.with_settings(|_| ());
-            next.take_over_acks(soon()).await.unwrap();
-            next.reconfigure(next.settings().wishes.clone(), soon()).await.unwrap();
+            next.adopt_sync_mode(soon()).await.unwrap();
+            next.reconfigure(next.current_settings().wishes.clone(), soon()).await.unwrap();
             assert!(is_rejected(&a), "still not");
             let next = a.with_settings(|settings| settings.rewind.name = "another".to_owned());
-            next.take_over_acks(soon()).await.unwrap();
-            next.require(&Acks::default(), soon()).await.unwrap();
+            next.adopt_sync_mode(soon()).await.unwrap();
+            next.set_sync_standbys(&SyncStandbys::default(), soon()).await.unwrap();
             assert_eq!(refusal(&a), None, "commits wait for nobody");
 
             let mut reader = client(&b, "SELECT pg_sleep(60)").stderr(Stdio::null()).spawn().unwrap();
@@ -68,7 +68,7 @@ fn no_client_sees_what_perhaps_nobody_else_has() {
             b.postgres.promote(2, soon()).await.unwrap();
             assert!(!reader.wait().unwrap().success(), "it began while that was a standby");
             assert!(is_rejected(&b), "it was promoted");
-            b.postgres.require(&Acks::default(), soon()).await.unwrap();
+            b.postgres.set_sync_standbys(&SyncStandbys::default(), soon()).await.unwrap();
             assert_eq!(refusal(&b), None);
         });
     }
@@ -82,7 +82,7 @@ fn where_commits_wait_for_nobody_clients_stay() {
             let a = begun(asynchronous("ia")).await;
             a.ask("CREATE ROLE client LOGIN");
             assert_eq!(refusal(&a), None);
-            let b = joined(asynchronous("ib"), &a, &Forks::new()).await;
+            let b = joined(asynchronous("ib"), &a, &TimelineHistory::new()).await;
             let mut reader = client(&b, "SELECT pg_sleep(3)").stdout(Stdio::null()).spawn().unwrap();
             while b.ask("SELECT count(*) FROM pg_stat_activity WHERE usename = 'client'") == "0" {
                 sleep(Duration::from_millis(10)).await;
@@ -100,16 +100,16 @@ fn whoever_takes_over_a_promotion_ends_the_sessions_that_a_standby_had() {
         runtime().block_on(async {
             let a = begun(node("ja")).await;
             a.ask("SET synchronous_commit = local; CREATE ROLE client LOGIN");
-            let b = joined(node("jb"), &a, &Forks::new()).await;
+            let b = joined(node("jb"), &a, &TimelineHistory::new()).await;
             let mut reader = client(&b, "SELECT pg_sleep(60)").stderr(Stdio::null()).spawn().unwrap();
             while b.ask("SELECT count(*) FROM pg_stat_activity WHERE usename = 'client'") == "0" {
                 sleep(Duration::from_millis(10)).await;
             }
             a.runner.kill_all().await.unwrap();
-            b.postgres.take_over_acks(soon()).await.unwrap();
+            b.postgres.adopt_sync_mode(soon()).await.unwrap();
             b.ask("SELECT pg_promote()");
             assert!(reader.try_wait().unwrap().is_none(), "it goes on");
-            b.postgres.require(&Acks::nothing(), soon()).await.unwrap();
+            b.postgres.set_sync_standbys(&SyncStandbys::block_all(), soon()).await.unwrap();
             assert!(!reader.wait().unwrap().success());
             assert!(is_rejected(&b));
         });

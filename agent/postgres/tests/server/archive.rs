@@ -1,7 +1,7 @@
 //! An archive that WAL comes from and goes to.
 
 use crate::common::{Node, as_postgres, begun, joined, primary, runtime, soon, standby};
-use primacy_postgres::{Forks, Instant, Position, Runner, Upstream};
+use primacy_postgres::{Instant, Position, Runner, TimelineHistory, Upstream};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -48,7 +48,7 @@ impl Archive {
     /// The first member of such a cluster.
     async fn primary(&self, name: &str) -> Node {
         let node = begun(self.node(name)).await;
-        node.postgres.open_archive(soon()).await.unwrap();
+        node.postgres.enable_archiving(soon()).await.unwrap();
         node
     }
 }
@@ -78,8 +78,8 @@ async fn recycle(node: &Node, segment: &Path) {
     }
 }
 
-fn first() -> Forks {
-    Forks::from([(1, Position::default())])
+fn first() -> TimelineHistory {
+    TimelineHistory::from([(1, Position::default())])
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn what_the_source_has_no_more_comes_from_the_archive_and_no_ghost_with_it() {
             a.followed_by(&[]).await;
             recycle(&a, &a.segment(b.found().await.position.lsn)).await;
             // The leader's agent replaces an invalidated slot, which PostgreSQL 18 does not let a standby use.
-            a.postgres.keep_slots(&["b".to_owned()].into(), soon()).await.unwrap();
+            a.postgres.ensure_primary_slots(&["b".to_owned()].into(), soon()).await.unwrap();
 
             // Somebody was promoted a little further on, and never elected.
             a.run_sql("CREATE TABLE t AS SELECT generate_series(1, 1000)").await;
@@ -160,7 +160,7 @@ fn what_an_old_primary_archived_beyond_the_fork_is_passed_over() {
             until("it has looked", || log().matches("could not connect").count() > 2).await;
             assert_eq!(c.position().await, fork);
 
-            b.postgres.open_archive(soon()).await.unwrap();
+            b.postgres.enable_archiving(soon()).await.unwrap();
             b.run_sql("DELETE FROM t").await;
             recycle(&b, &b.root.join("data/pg_wal").join(tail.replacen('1', "2", 1))).await;
             c.postgres.follow(&b.upstream(), &history, soon()).await.unwrap();
@@ -184,7 +184,7 @@ fn who_was_away_for_numbers_that_a_copied_primary_has_never_seen_can_follow_it()
             away.postgres.stop(&away.runner, soon()).await.unwrap();
             a.postgres.stop(&a.runner, soon()).await.unwrap();
             b.postgres.promote(3, soon()).await.unwrap();
-            b.postgres.open_archive(soon()).await.unwrap();
+            b.postgres.enable_archiving(soon()).await.unwrap();
             let history = b.postgres.probe(soon()).await.unwrap().forks;
             let c = joined(archive.node("s"), &b, &history).await;
             let history_of_3 =
@@ -194,7 +194,7 @@ fn who_was_away_for_numbers_that_a_copied_primary_has_never_seen_can_follow_it()
             c.postgres.promote(5, soon()).await.unwrap();
             let d = joined(archive.node("t"), &c, &c.postgres.probe(soon()).await.unwrap().forks).await;
             assert_eq!(history_of_3(&d), truth, "of the newest timeline's it is the beginning");
-            c.postgres.open_archive(soon()).await.unwrap();
+            c.postgres.enable_archiving(soon()).await.unwrap();
 
             let history = c.postgres.probe(soon()).await.unwrap().forks;
             assert!(history.keys().eq(&[1, 3, 5]), "{history:?}");
@@ -289,7 +289,7 @@ fn nothing_is_archived_of_a_reign_before_its_place_is_known() {
             let parameters = [("archive_mode", "on"), ("archive_command", command.as_str())];
             let a = primary("g").await;
             let b = joined(Node::with("h", &[], &parameters), &a, &first()).await;
-            let early = b.postgres.open_archive(soon()).await.unwrap_err().to_string();
+            let early = b.postgres.enable_archiving(soon()).await.unwrap_err().to_string();
             assert_eq!(early, "a standby has nothing to archive");
             a.run_sql("CREATE TABLE t()").await;
             b.reaches(a.position().await).await;
@@ -304,19 +304,19 @@ fn nothing_is_archived_of_a_reign_before_its_place_is_known() {
             until("the archiver has looked again", || waits(2)).await;
             assert_eq!(archive.names(), [""; 0]);
 
-            b.postgres.open_archive(soon()).await.unwrap();
+            b.postgres.enable_archiving(soon()).await.unwrap();
             let all = ["000000010000000000000003.partial", "00000002.history", "000000020000000000000003"];
             until("all is archived", || archive.names() == all).await;
             assert_eq!(b.ask("SELECT failed_count FROM pg_stat_archiver"), "0");
 
             // A start begins with a closed archive, whatever was before.
             b.runner.kill_all().await.unwrap();
-            b.postgres.start_in_place(&b.runner, soon()).await.unwrap();
+            b.postgres.start_primary(&b.runner, soon()).await.unwrap();
             b.run_sql("CREATE TABLE u()").await;
             b.run_sql("SELECT pg_switch_wal()").await;
             until("the archiver has looked once more", || waits(3)).await;
             assert_eq!(archive.names(), all);
-            b.postgres.open_archive(soon()).await.unwrap();
+            b.postgres.enable_archiving(soon()).await.unwrap();
             until("the rest is archived", || archive.names().len() > all.len()).await;
             // Closed again, by the start as a standby.
             b.postgres.stop(&b.runner, soon()).await.unwrap();
@@ -349,7 +349,7 @@ fn wal_that_a_primary_had_not_archived_is_kept_when_it_returns_as_a_standby() {
         runtime().block_on(async {
             let slow = [("archive_mode", "on"), ("archive_command", "false")];
             let a = begun(Node::with("u", &["--wal-segsize=1"], &slow)).await;
-            a.postgres.open_archive(soon()).await.unwrap();
+            a.postgres.enable_archiving(soon()).await.unwrap();
             let b = standby("w", &a).await;
             let segment = a.segment(a.position().await.lsn);
             a.run_sql("SELECT pg_logical_emit_message(false, 'x', repeat('x', 2000000))").await;

@@ -1,6 +1,6 @@
 //! Copies that were moved aside: none is lost by a crash, and none goes that should be kept. No PostgreSQL runs here.
 
-use primacy_postgres::{Aside, Instant, Keep, Position, Postgres, Settings};
+use primacy_postgres::{Instant, Position, Postgres, QuarantineInfo, RetentionPolicy, Settings};
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::Value;
 use std::fs;
@@ -51,12 +51,12 @@ impl Place {
 
     /// One that was moved aside so long ago; by its number.
     async fn aside(&self, seconds_ago: u64) -> u64 {
-        self.aside_as(seconds_ago, &Aside::default()).await
+        self.aside_as(seconds_ago, &QuarantineInfo::default()).await
     }
 
-    async fn aside_as(&self, seconds_ago: u64, aside: &Aside) -> u64 {
+    async fn aside_as(&self, seconds_ago: u64, aside: &QuarantineInfo) -> u64 {
         self.make("data");
-        let path = self.postgres.set_aside(aside, || true, soon()).await.unwrap();
+        let path = self.postgres.quarantine(aside, || true, soon()).await.unwrap();
         let number = now() - seconds_ago;
         let aged = self.path(&format!("data.aside-{number}"));
         fs::rename(&path, &aged).unwrap();
@@ -75,8 +75,8 @@ impl Place {
         names
     }
 
-    async fn prune(&self, keep: Keep) -> primacy_postgres::Pruned {
-        self.postgres.prune_aside(keep, soon()).await.unwrap()
+    async fn prune(&self, keep: RetentionPolicy) -> primacy_postgres::PruneReport {
+        self.postgres.prune_quarantine(keep, soon()).await.unwrap()
     }
 }
 
@@ -102,13 +102,13 @@ fn pair(number: u64) -> [String; 2] {
 async fn a_manifest_lies_beside_each_copy_and_nothing_is_overwritten() {
     let place = Place::new("manifest");
     let end = Position { timeline: 3, lsn: 0x500_0060 };
-    let aside = Aside {
+    let aside = QuarantineInfo {
         why: "it left the elected history".to_owned(),
         member: "a".to_owned(),
         system_id: Some("7432156789012345678".to_owned()),
         lineage: vec!["3 1f".to_owned()],
         end: Some(end),
-        ..Aside::default()
+        ..QuarantineInfo::default()
     };
     // Two within the same second; a link that leads nowhere has such a name, too, and one is still being removed.
     symlink("nowhere", place.path(&format!("data.aside-{}", now()))).unwrap();
@@ -117,10 +117,10 @@ async fn a_manifest_lies_beside_each_copy_and_nothing_is_overwritten() {
     let mut paths = Vec::new();
     for _ in 0..2 {
         place.make("data");
-        paths.push(place.postgres.set_aside(&aside, || true, soon()).await.unwrap());
+        paths.push(place.postgres.quarantine(&aside, || true, soon()).await.unwrap());
         assert!(!place.path("data").exists());
     }
-    let copies = place.postgres.asides().unwrap();
+    let copies = place.postgres.quarantined_dirs().unwrap();
     assert_eq!(copies.iter().map(|copy| &copy.path).collect::<Vec<_>>(), paths.iter().collect::<Vec<_>>());
     for copy in copies {
         assert_ne!(copy.seconds, doomed);
@@ -129,7 +129,7 @@ async fn a_manifest_lies_beside_each_copy_and_nothing_is_overwritten() {
         assert!(copy.manifest.bytes.unwrap() >= 10_000);
         assert_eq!(fs::read(copy.path.join("base/1/2")).unwrap(), vec![1; 10_000]);
     }
-    let nothing = place.postgres.set_aside(&aside, || true, soon()).await.unwrap_err().to_string();
+    let nothing = place.postgres.quarantine(&aside, || true, soon()).await.unwrap_err().to_string();
     assert!(nothing.starts_with("there is no "), "{nothing}");
 }
 
@@ -146,7 +146,7 @@ async fn what_a_crash_between_two_steps_leaves_is_named_and_kept() {
     place.make("data.aside-mine");
     place.make("data.removing-8");
     let before = place.names();
-    let pruned = place.prune(Keep { count: 1, age: Duration::ZERO, min_free: 0 }).await;
+    let pruned = place.prune(RetentionPolicy { count: 1, age: Duration::ZERO, min_free: 0 }).await;
     assert_eq!(place.names(), before);
     assert_eq!((pruned.removed, pruned.kept, pruned.short), (vec![], vec![], None));
     for name in
@@ -157,8 +157,8 @@ async fn what_a_crash_between_two_steps_leaves_is_named_and_kept() {
         assert_eq!(pruned.odd.iter().filter(|odd| odd.contains(path)).count(), 1, "{name}: {:?}", pruned.odd);
     }
     // It is moved aside all the same, under another name.
-    let aside = place.postgres.set_aside(&Aside::default(), || true, soon()).await.unwrap();
-    assert_eq!(place.postgres.asides().unwrap()[0].path, aside);
+    let aside = place.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
+    assert_eq!(place.postgres.quarantined_dirs().unwrap()[0].path, aside);
 }
 
 #[tokio::test]
@@ -168,7 +168,7 @@ async fn only_old_copies_beyond_the_number_go() {
     for age in [30 * DAY, 9 * DAY, 8 * DAY, 2 * DAY, 10] {
         numbers.push(place.aside(age).await);
     }
-    let keep = |count, days| Keep { count, age: Duration::from_secs(days * DAY), min_free: 0 };
+    let keep = |count, days| RetentionPolicy { count, age: Duration::from_secs(days * DAY), min_free: 0 };
     assert_eq!(place.prune(keep(3, 40)).await.removed, Vec::<PathBuf>::new());
     assert_eq!(place.prune(keep(5, 0)).await.removed, Vec::<PathBuf>::new());
     let pruned = place.prune(keep(3, 8)).await;
@@ -180,16 +180,16 @@ async fn only_old_copies_beyond_the_number_go() {
 #[tokio::test]
 async fn what_was_never_whole_takes_no_copy_s_place() {
     let place = Place::new("partial");
-    let partial = Aside { partial: true, ..Aside::default() };
+    let partial = QuarantineInfo { partial: true, ..QuarantineInfo::default() };
     let whole = place.aside(9 * DAY).await;
     let mut halves = Vec::new();
     for age in [8 * DAY, 2 * DAY, HOUR / 2] {
         halves.push(place.aside_as(age, &partial).await);
     }
-    let keep = Keep { count: 1, age: Duration::from_secs(3 * DAY), min_free: 0 };
+    let keep = RetentionPolicy { count: 1, age: Duration::from_secs(3 * DAY), min_free: 0 };
     let kept = place.prune(keep).await.kept;
     assert_eq!(kept.iter().map(|copy| copy.seconds).collect::<Vec<_>>(), [whole, halves[1], halves[2]]);
-    let kept = place.prune(Keep { min_free: u64::MAX, ..keep }).await.kept;
+    let kept = place.prune(RetentionPolicy { min_free: u64::MAX, ..keep }).await.kept;
     assert_eq!(kept.iter().map(|copy| copy.seconds).collect::<Vec<_>>(), [whole, halves[2]]);
 }
 
@@ -200,17 +200,18 @@ async fn without_room_the_number_is_kept_and_it_is_said_what_takes_the_room() {
     for age in [3 * HOUR, 2 * HOUR, HOUR / 2, 10] {
         numbers.push(place.aside(age).await);
     }
-    let space = place.postgres.space().unwrap();
+    let space = place.postgres.disk_space().unwrap();
     assert!(space.free > 0 && space.free <= space.total);
     // Neither the newest one goes, nor one of less than an hour.
-    let pruned = place.prune(Keep { count: 0, min_free: u64::MAX, ..Keep::default() }).await;
+    let pruned =
+        place.prune(RetentionPolicy { count: 0, min_free: u64::MAX, ..RetentionPolicy::default() }).await;
     assert_eq!(pruned.kept.iter().map(|copy| copy.seconds).collect::<Vec<_>>(), numbers[2..]);
     let short = pruned.short.unwrap();
     for number in &numbers[2..] {
         assert!(short.contains(&format!("data.aside-{number} (")), "{short}");
     }
     assert!(short.contains("kB)") && short.contains("primacy.aside.keep"), "{short}");
-    assert_eq!(place.postgres.short_of(0).unwrap(), None);
+    assert_eq!(place.postgres.space_shortage(0).unwrap(), None);
 }
 
 #[tokio::test]
@@ -234,9 +235,9 @@ async fn a_removal_goes_on_from_any_step() {
         }
     }
     // At a deadline that has passed nothing is lost but time.
-    let late = place.postgres.prune_aside(Keep::default(), Instant::now()).await;
+    let late = place.postgres.prune_quarantine(RetentionPolicy::default(), Instant::now()).await;
     assert!(late.unwrap_err().to_string().contains("not done in time"));
-    let pruned = place.prune(Keep::default()).await;
+    let pruned = place.prune(RetentionPolicy::default()).await;
     assert_eq!(pruned.removed.len(), 3);
     assert_eq!(place.names(), pair(numbers[3]));
 }
@@ -245,13 +246,13 @@ async fn a_removal_goes_on_from_any_step() {
 async fn what_a_copy_has_elsewhere_goes_aside_with_it_and_is_removed_with_it() {
     let place = Place::new("parts");
     place.make_with_parts();
-    let path = place.postgres.set_aside(&Aside::default(), || true, soon()).await.unwrap();
-    let number = place.postgres.asides().unwrap()[0].seconds;
+    let path = place.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
+    let number = place.postgres.quarantined_dirs().unwrap()[0].seconds;
     let parts = [format!("space.aside-{number}"), format!("wal.aside-{number}")];
     assert_eq!(place.names(), [&pair(number)[..], &parts].concat());
     assert_eq!(fs::read_to_string(path.join("pg_tblspc/16400/PG_15_1/file")).unwrap(), "space/PG_15_1");
     assert_eq!(fs::read_to_string(path.join("pg_wal/file")).unwrap(), "wal");
-    let manifest = place.postgres.asides().unwrap().remove(0).manifest;
+    let manifest = place.postgres.quarantined_dirs().unwrap().remove(0).manifest;
     let told: Vec<_> = manifest.elsewhere.iter().map(|part| (part.from.clone(), part.to.clone())).collect();
     let expected =
         ["space", "wal"].map(|name| (place.path(name), place.path(&format!("{name}.aside-{number}"))));
@@ -260,13 +261,13 @@ async fn what_a_copy_has_elsewhere_goes_aside_with_it_and_is_removed_with_it() {
     // Put back by hand it is whole, and goes aside again.
     fs::rename(&path, place.path("data")).unwrap();
     fs::remove_file(manifest_of(&path)).unwrap();
-    let path = place.postgres.set_aside(&Aside::default(), || true, soon()).await.unwrap();
+    let path = place.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
     assert_eq!(fs::read_to_string(path.join("pg_wal/file")).unwrap(), "wal");
     // What has its old place by now is another's.
     fs::create_dir_all(place.path("space/PG_15_1")).unwrap();
-    let number = place.postgres.asides().unwrap()[0].seconds;
+    let number = place.postgres.quarantined_dirs().unwrap()[0].seconds;
     fs::rename(manifest_of(&path), place.path(&format!("data.removing-{number}.json"))).unwrap();
-    place.prune(Keep::default()).await;
+    place.prune(RetentionPolicy::default()).await;
     assert_eq!(place.names(), ["space"]);
 }
 
@@ -274,8 +275,8 @@ async fn what_a_copy_has_elsewhere_goes_aside_with_it_and_is_removed_with_it() {
 async fn a_tablespace_that_was_not_moved_before_a_crash_is_moved_afterwards() {
     let place = Place::new("halfway");
     place.make_with_parts();
-    let path = place.postgres.set_aside(&Aside::default(), || true, soon()).await.unwrap();
-    let copy = place.postgres.asides().unwrap().remove(0);
+    let path = place.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
+    let copy = place.postgres.quarantined_dirs().unwrap().remove(0);
     let expected = place.names();
     // One was not moved yet; of the other only the link leads to its old place.
     let [space, wal] = &copy.manifest.elsewhere[..] else { panic!("{copy:?}") };
@@ -284,7 +285,7 @@ async fn a_tablespace_that_was_not_moved_before_a_crash_is_moved_afterwards() {
         fs::remove_file(path.join(&part.link)).unwrap();
         symlink(&part.from, path.join(&part.link)).unwrap();
     }
-    place.prune(Keep::default()).await;
+    place.prune(RetentionPolicy::default()).await;
     assert_eq!(place.names(), expected);
     for part in [space, wal] {
         assert_eq!(fs::read_link(path.join(&part.link)).unwrap(), part.to);
@@ -298,7 +299,7 @@ async fn a_tablespace_that_can_not_be_moved_keeps_the_copy_in_its_place() {
     fs::write(place.path("space/mine"), "").unwrap();
     let before = place.names();
     let refused = || async {
-        place.postgres.set_aside(&Aside::default(), || true, soon()).await.unwrap_err().to_string()
+        place.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap_err().to_string()
     };
     let why = refused().await;
     assert!(why.contains(place.path("space").to_str().unwrap()) && why.contains("mine in it"), "{why}");
@@ -312,7 +313,7 @@ async fn a_tablespace_that_can_not_be_moved_keeps_the_copy_in_its_place() {
     fs::create_dir(place.path("empty")).unwrap();
     symlink(place.path("empty"), place.path("data/pg_tblspc/16401")).unwrap();
     symlink("/nowhere", place.path("data/pg_tblspc/16402")).unwrap();
-    place.postgres.set_aside(&Aside::default(), || true, soon()).await.unwrap();
+    place.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
     assert!(place.path("empty").exists());
 }
 
@@ -326,13 +327,13 @@ async fn the_newest_copy_is_the_last_that_was_moved_whatever_the_clock_said() {
         fs::write(place.path(&format!("{name}{number}.json")), r#"{"from": "/data", "bytes": 1}"#).unwrap();
     }
     place.make("data");
-    let path = place.postgres.set_aside(&Aside::default(), || true, soon()).await.unwrap();
+    let path = place.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
     assert_eq!(path, place.path(&format!("data.aside-{}", ahead + 1)));
-    assert_eq!(place.postgres.asides().unwrap().last().unwrap().path, path);
+    assert_eq!(place.postgres.quarantined_dirs().unwrap().last().unwrap().path, path);
     // A number that nobody can count on from is nobody's.
     place.make(&format!("data.aside-{}", u64::MAX));
     place.make("data");
-    let path = place.postgres.set_aside(&Aside::default(), || true, soon()).await.unwrap();
+    let path = place.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
     assert_eq!(path, place.path(&format!("data.aside-{}", ahead + 2)));
 }
 
@@ -343,13 +344,13 @@ async fn a_copy_of_this_hour_stays_though_the_clock_has_gone_on_for_years() {
     // Moved aside just now, while the clock showed these times.
     for age in [30 * DAY, 20 * DAY, 10 * DAY] {
         place.make("data");
-        let path = place.postgres.set_aside(&Aside::default(), || true, soon()).await.unwrap();
+        let path = place.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
         let aged = place.path(&format!("data.aside-{}", now() - age));
         fs::rename(&path, &aged).unwrap();
         fs::rename(manifest_of(&path), manifest_of(&aged)).unwrap();
         numbers.push(now() - age);
     }
-    let keep = Keep { count: 1, age: Duration::ZERO, min_free: u64::MAX };
+    let keep = RetentionPolicy { count: 1, age: Duration::ZERO, min_free: u64::MAX };
     assert_eq!(place.prune(keep).await.removed, Vec::<PathBuf>::new());
     // Before this boot it was, but nobody knows how long.
     let manifest = manifest_of(&place.path(&format!("data.aside-{}", numbers[0])));

@@ -1,7 +1,9 @@
 //! Its life: made, started, promoted, followed, stopped.
 
 use crate::common::{Node, SECRET, as_postgres, begun, primary, runtime, soon, standby};
-use primacy_postgres::{Aside, Forks, Found, Postgres, Runner, Settings, Upstream, User};
+use primacy_postgres::{
+    DataDirState, Postgres, QuarantineInfo, Runner, Settings, TimelineHistory, Upstream, User,
+};
 use serde_json::json;
 use std::ffi::OsString;
 use std::fs;
@@ -18,7 +20,7 @@ fn a_port_that_is_in_use_is_named() {
             let a = Node::new("port");
             let _taken = TcpListener::bind(("127.0.0.1", a.port)).unwrap();
             a.postgres.initdb(&json!({}), soon()).await.unwrap();
-            let why = a.postgres.start_in_place(&a.runner, soon()).await.unwrap_err().to_string();
+            let why = a.postgres.start_primary(&a.runner, soon()).await.unwrap_err().to_string();
             assert!(why.contains(&format!("already running on port {}?", a.port)), "{why}");
         });
     }
@@ -35,7 +37,7 @@ fn a_number_that_another_process_has_since_a_power_cut_keeps_nobody_down() {
             for left in [a.root.join("data/postmaster.pid"), socket] {
                 fs::write(left, format!("{}\n", stranger.id())).unwrap();
             }
-            a.postgres.start_in_place(&a.runner, soon()).await.unwrap();
+            a.postgres.start_primary(&a.runner, soon()).await.unwrap();
             stranger.kill().unwrap();
             stranger.wait().unwrap();
         });
@@ -51,7 +53,7 @@ fn a_promotion_takes_the_ordered_timeline_and_others_follow_it() {
             let c = standby("c", &a).await;
             a.followed_by(&["b", "c"]).await;
             b.postgres
-                .follow(&Upstream { host: "127.0.0.1".into(), port: 9 }, &Forks::new(), soon())
+                .follow(&Upstream { host: "127.0.0.1".into(), port: 9 }, &TimelineHistory::new(), soon())
                 .await
                 .unwrap();
             a.followed_by(&["c"]).await;
@@ -61,7 +63,7 @@ fn a_promotion_takes_the_ordered_timeline_and_others_follow_it() {
                 }
             };
             tokio::time::timeout_at(soon(), said).await.unwrap();
-            b.postgres.follow(&a.upstream(), &Forks::new(), soon()).await.unwrap();
+            b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             a.followed_by(&["b", "c"]).await;
             a.run_sql("CREATE TABLE t AS SELECT generate_series(1, 1000) AS n").await;
             b.reaches(a.position().await).await;
@@ -74,7 +76,7 @@ fn a_promotion_takes_the_ordered_timeline_and_others_follow_it() {
             let refused = b.postgres.promote(4_000_000_000, soon()).await.unwrap_err();
             assert_eq!(refused.to_string(), "timeline 4000000000 is more than 10000 above 1");
             b.postgres.promote(5, soon()).await.unwrap();
-            b.postgres.mark_epoch(5, 77, soon()).await.unwrap();
+            b.postgres.write_epoch_marker(5, 77, soon()).await.unwrap();
             let leads = b.postgres.probe(soon()).await.unwrap();
             assert!(!leads.in_recovery);
             assert_eq!(leads.position.timeline, 5);
@@ -102,11 +104,11 @@ fn a_promotion_that_was_cut_short_leaves_nothing_in_the_way() {
             b.runner.kill_all().await.unwrap();
             a.run_sql("CREATE TABLE t AS SELECT generate_series(1, 1000) AS n").await;
             b.postgres.start_standby(&b.runner, soon()).await.unwrap();
-            b.postgres.follow(&a.upstream(), &Forks::new(), soon()).await.unwrap();
+            b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             b.reaches(a.position().await).await;
 
             // Those of a promotion that came to its end are needed by others.
-            b.postgres.close_sources(soon()).await.unwrap();
+            b.postgres.stop_wal_sources(soon()).await.unwrap();
             b.postgres.promote(4, soon()).await.unwrap();
             b.runner.kill_all().await.unwrap();
             b.postgres.start_standby(&b.runner, soon()).await.unwrap();
@@ -130,7 +132,7 @@ fn a_clean_shutdown_ends_where_its_standby_ends() {
             // The other way round: the old primary follows without a copy.
             b.postgres.promote(2, soon()).await.unwrap();
             a.postgres.start_standby(&a.runner, soon()).await.unwrap();
-            a.postgres.follow(&b.upstream(), &Forks::new(), soon()).await.unwrap();
+            a.postgres.follow(&b.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             b.run_sql("INSERT INTO t VALUES (0)").await;
             a.reaches(b.position().await).await;
 
@@ -166,17 +168,18 @@ fn a_crashed_primary_is_known_to_its_last_flushed_record() {
                 made.set_len(1 << 24).unwrap();
             }
             assert_eq!(a.found().await.position, found.position);
-            a.postgres.start_in_place(&a.runner, soon()).await.unwrap();
+            a.postgres.start_primary(&a.runner, soon()).await.unwrap();
             assert!(a.position().await >= found.position);
 
             a.runner.kill_all().await.unwrap();
-            let unheard = a.postgres.follow(&a.upstream(), &Forks::new(), soon()).await.unwrap_err();
+            let unheard =
+                a.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap_err();
             assert_eq!(unheard.to_string(), "no postmaster runs");
             a.postgres.set_identity(&json!({"copy": 9})).await.unwrap();
             assert_eq!(a.postgres.identity(), Some(json!({"copy": 9})));
-            let aside = a.postgres.set_aside(&Aside::default(), || true, soon()).await.unwrap();
+            let aside = a.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
             assert!(aside.join("PG_VERSION").exists());
-            assert_eq!(a.postgres.inspect(soon()).await.unwrap(), Found::Absent);
+            assert_eq!(a.postgres.inspect(soon()).await.unwrap(), DataDirState::Absent);
         });
     }
 }
@@ -203,7 +206,7 @@ fn the_end_of_the_wal_is_found_without_reading_all_of_it() {
             let found = a.found().await.position;
             fs::set_permissions(&unreadable, fs::Permissions::from_mode(0o600)).unwrap();
             assert!(found >= flushed, "{found:?} below {flushed:?}");
-            a.postgres.start_in_place(&a.runner, soon()).await.unwrap();
+            a.postgres.start_primary(&a.runner, soon()).await.unwrap();
             assert!(a.position().await >= found);
 
             a.run_sql("SELECT pg_switch_wal()").await;
@@ -237,7 +240,7 @@ fn a_record_over_many_segments_counts_once_it_is_complete() {
             file.write_all_at(&[0; 8_192], page).unwrap();
             let found = a.found().await.position;
             assert!(found >= before && found < flushed, "{found:?} after {before:?}");
-            a.postgres.start_in_place(&a.runner, soon()).await.unwrap();
+            a.postgres.start_primary(&a.runner, soon()).await.unwrap();
         });
     }
 }
@@ -251,19 +254,23 @@ fn what_is_no_data_directory_is_left_alone() {
             fs::create_dir(&data).unwrap();
             fs::write(data.join("precious"), "x").unwrap();
             let found = a.postgres.inspect(soon()).await.unwrap();
-            assert_eq!(found, Found::Foreign(primacy_postgres::Foreign::NotPostgres));
+            assert_eq!(found, DataDirState::Foreign(primacy_postgres::ForeignData::NotPostgres));
             assert!(
                 a.postgres.initdb(&json!({}), soon()).await.unwrap_err().to_string().contains("not empty")
             );
             fs::write(data.join("PG_VERSION"), "\n").unwrap();
             let found = a.postgres.inspect(soon()).await.unwrap();
-            assert_eq!(found, Found::Foreign(primacy_postgres::Foreign::NotPostgres), "it names no version");
+            assert_eq!(
+                found,
+                DataDirState::Foreign(primacy_postgres::ForeignData::NotPostgres),
+                "it names no version"
+            );
             fs::write(data.join("PG_VERSION"), "9.6\n").unwrap();
             fs::create_dir(data.join("global")).unwrap();
-            assert!(matches!(a.postgres.inspect(soon()).await.unwrap(), Found::Incomplete(_)));
+            assert!(matches!(a.postgres.inspect(soon()).await.unwrap(), DataDirState::Incomplete(_)));
             fs::write(data.join("global/pg_control"), "x").unwrap();
             let found = a.postgres.inspect(soon()).await.unwrap();
-            assert_eq!(found, Found::Foreign(primacy_postgres::Foreign::OtherVersion));
+            assert_eq!(found, DataDirState::Foreign(primacy_postgres::ForeignData::OtherVersion));
             assert_eq!(fs::read_to_string(data.join("precious")).unwrap(), "x");
         });
     }
@@ -275,7 +282,7 @@ fn a_password_is_in_one_file_and_in_no_log() {
         runtime().block_on(async {
             let a = primary("i").await;
             let b = standby("j", &a).await;
-            b.postgres.close_sources(soon()).await.unwrap();
+            b.postgres.stop_wal_sources(soon()).await.unwrap();
             for node in [&a, &b] {
                 let files = ["data/primacy.source.conf", "data/postgresql.conf", "run/postgres.log"];
                 for file in files.map(|file| node.root.join(file)) {
@@ -299,11 +306,11 @@ fn roles_are_set_up_in_silence_though_all_is_logged_and_read_only() {
                 ("default_transaction_read_only", "on"),
             ];
             let a = begun(Node::with("k", &[], &parameters)).await;
-            a.postgres.mark_epoch(1, 7, soon()).await.unwrap();
+            a.postgres.write_epoch_marker(1, 7, soon()).await.unwrap();
             // Names that begin like this are PostgreSQL's own.
             let replication =
                 User { name: "pg_mine".into(), password: Some(SECRET.into()), ..User::default() };
-            let settings = Settings { replication, ..a.postgres.settings().clone() };
+            let settings = Settings { replication, ..a.postgres.current_settings().as_ref().clone() };
             let refused = Postgres::new(settings).prepare_roles(soon()).await.unwrap_err().to_string();
             assert!(refused.contains("reserved"), "{refused}");
             a.run_sql("SELECT 'of others'").await;
@@ -386,7 +393,7 @@ fn what_can_not_be_read_is_no_fact() {
         runtime().block_on(async {
             let a = primary("o").await;
             let b = standby("p", &a).await;
-            b.postgres.close_sources(soon()).await.unwrap();
+            b.postgres.stop_wal_sources(soon()).await.unwrap();
             b.postgres.promote(2, soon()).await.unwrap();
             let data = b.root.join("data");
             let hidden = |name: &str, mode| {
@@ -435,7 +442,7 @@ fn who_is_being_copied_does_not_pass_for_a_standby() {
             let a = begun(Node::with("x", &[], &[("log_connections", "on")])).await;
             let b = Node::new("y");
             b.postgres.clone_from(&a.upstream(), &json!({"copy": 2}), soon()).await.unwrap();
-            let log = fs::read_to_string(a.postgres.log()).unwrap();
+            let log = fs::read_to_string(a.postgres.log_path()).unwrap();
             let streams = || log.lines().filter(|line| line.contains("replication connection authorized"));
             assert!(
                 streams().filter(|line| line.ends_with("application_name=y is copied")).count() >= 2,
@@ -456,7 +463,7 @@ fn a_standby_can_be_copied_and_its_copy_follows_the_primary() {
             let c = Node::new("m");
             c.postgres.clone_from(&b.upstream(), &json!({"copy": 3}), soon()).await.unwrap();
             c.postgres.start_standby(&c.runner, soon()).await.unwrap();
-            c.postgres.follow(&a.upstream(), &Forks::new(), soon()).await.unwrap();
+            c.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             a.run_sql("INSERT INTO t VALUES (6)").await;
             c.reaches(a.position().await).await;
             assert_eq!(c.ask("SELECT count(*) FROM t"), "6");

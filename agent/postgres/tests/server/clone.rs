@@ -2,7 +2,7 @@
 
 use crate::common::{Node, as_postgres, begun, joined, process, runtime, soon};
 use crate::rewind::{frugal, switch_segments, until};
-use primacy_postgres::{Aside, Forks};
+use primacy_postgres::{QuarantineInfo, TimelineHistory};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use std::fs::{self, Permissions};
@@ -30,7 +30,7 @@ fn a_clone_holds_a_slot_until_it_streams() {
             a.ask("CHECKPOINT");
             assert!(next.exists());
             b.postgres.start_standby(&b.runner, soon()).await.unwrap();
-            b.postgres.follow(&a.upstream(), &Forks::new(), soon()).await.unwrap();
+            b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             b.reaches(a.position().await).await;
             assert!(b.ask("SHOW primary_conninfo").contains("dbname='postgres'"));
         });
@@ -43,7 +43,7 @@ fn a_clone_needs_no_free_slot() {
         runtime().block_on(async {
             let a = begun(Node::with("a", &[], &[("max_replication_slots", "1")])).await;
             a.ask("SELECT pg_create_physical_replication_slot('mine')");
-            joined(Node::new("b"), &a, &Forks::new()).await;
+            joined(Node::new("b"), &a, &TimelineHistory::new()).await;
             assert_eq!(a.ask("SELECT slot_name FROM pg_replication_slots"), "mine");
         });
     }
@@ -102,7 +102,7 @@ fn an_adopted_wal_directory_is_kept_across_re_clones() {
                 fs::set_permissions(&volume, Permissions::from_mode(mode)).unwrap();
                 let segment = b.segments().remove(0);
                 let content = fs::read(&segment).unwrap();
-                let aside = b.postgres.set_aside(&Aside::default(), || true, soon()).await.unwrap();
+                let aside = b.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
                 clone(&b, &a).await;
                 assert_eq!(fs::read_link(&link).unwrap(), wal);
                 assert!(

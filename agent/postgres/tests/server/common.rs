@@ -2,7 +2,8 @@
 //! more as the user `postgres` where it was started as root.
 
 use primacy_postgres::{
-    DesiredConfig, Forks, Found, Instant, Position, Postgres, Runner, Settings, Upstream, User,
+    DataDirState, DesiredConfig, Instant, Position, Postgres, Runner, Settings, TimelineHistory, Upstream,
+    User,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
@@ -168,14 +169,14 @@ impl Node {
             custom_conf: None,
             initdb: ["--encoding=UTF8", "--no-sync"].iter().chain(initdb).map(ToString::to_string).collect(),
             basebackup: vec!["--max-rate=1000M".into(), "--verbose".into()],
-            stall: primacy_postgres::STALL,
+            stall: primacy_postgres::STALL_TIMEOUT,
         });
         Node { postgres, runner: Direct { data_dir, child: Mutex::default() }, root, port }
     }
 
     /// The same instance, with other settings.
     pub fn with_settings(&self, change: impl FnOnce(&mut Settings)) -> Postgres {
-        let mut settings = self.postgres.settings().clone();
+        let mut settings = self.postgres.current_settings().as_ref().clone();
         change(&mut settings);
         Postgres::new(settings)
     }
@@ -190,9 +191,9 @@ impl Node {
         Upstream { host: "127.0.0.1".into(), port: self.port }
     }
 
-    pub async fn found(&self) -> primacy_postgres::Present {
+    pub async fn found(&self) -> primacy_postgres::DataDirInfo {
         match self.postgres.inspect(soon()).await.unwrap() {
-            Found::Present(present) => present,
+            DataDirState::Present(present) => present,
             other => panic!("{other:?}"),
         }
     }
@@ -213,7 +214,7 @@ impl Node {
 
     /// Closes its sources of WAL, and says how far it has come.
     pub async fn closed(&self, by: Instant) -> Position {
-        self.postgres.close_sources(by).await.unwrap();
+        self.postgres.stop_wal_sources(by).await.unwrap();
         self.position().await
     }
 
@@ -314,20 +315,20 @@ pub async fn primary(name: &str) -> Node {
 }
 
 pub async fn begun(node: Node) -> Node {
-    assert_eq!(node.postgres.inspect(soon()).await.unwrap(), Found::Absent);
+    assert_eq!(node.postgres.inspect(soon()).await.unwrap(), DataDirState::Absent);
     node.postgres.initdb(&json!({"copy": 1}), soon()).await.unwrap();
     assert_eq!(node.found().await.position.timeline, 1);
-    node.postgres.start_in_place(&node.runner, soon()).await.unwrap();
+    node.postgres.start_primary(&node.runner, soon()).await.unwrap();
     node.postgres.prepare_roles(soon()).await.unwrap();
     node.postgres.prepare_roles(soon()).await.unwrap();
     node
 }
 
 pub async fn standby(name: &str, source: &Node) -> Node {
-    joined(Node::new(name), source, &Forks::new()).await
+    joined(Node::new(name), source, &TimelineHistory::new()).await
 }
 
-pub async fn joined(node: Node, source: &Node, history: &Forks) -> Node {
+pub async fn joined(node: Node, source: &Node, history: &TimelineHistory) -> Node {
     node.postgres.clone_from(&source.upstream(), &json!({"copy": 2}), soon()).await.unwrap();
     node.postgres.start_standby(&node.runner, soon()).await.unwrap();
     node.postgres.follow(&source.upstream(), history, soon()).await.unwrap();

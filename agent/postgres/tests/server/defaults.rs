@@ -1,7 +1,7 @@
 //! The agent's defaults and the user's settings.
 
 use crate::common::{as_postgres, primary, runtime, soon, standby};
-use primacy_postgres::Forks;
+use primacy_postgres::TimelineHistory;
 use std::fs;
 
 #[test]
@@ -16,7 +16,7 @@ fn only_what_replication_needs_overrides_the_base_configuration() {
             let own =
                 "wal_level = minimal\nmax_wal_senders = 0\nwal_keep_size = 0\nwal_receiver_timeout = 90s\n";
             fs::write(data.join("conf.d/own.conf"), own).unwrap();
-            a.postgres.start_in_place(&a.runner, soon()).await.unwrap();
+            a.postgres.start_primary(&a.runner, soon()).await.unwrap();
             let b = standby("b", &a).await;
             for (name, value) in
                 [("wal_keep_size", "0"), ("wal_receiver_timeout", "90s"), ("wal_sender_timeout", "1min")]
@@ -25,7 +25,7 @@ fn only_what_replication_needs_overrides_the_base_configuration() {
             }
             assert!(b.ask("SHOW primary_conninfo").contains("wal_sender_timeout=5s"));
             b.ask("ALTER SYSTEM SET wal_sender_timeout = '2min'");
-            b.postgres.follow(&a.upstream(), &Forks::new(), soon()).await.unwrap();
+            b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             let written = b.ask("SELECT setting FROM pg_file_settings WHERE name = 'primary_conninfo'");
             assert!(written.contains("host=") && !written.contains("wal_sender_timeout"), "{written}");
         });
@@ -42,15 +42,16 @@ fn a_change_that_a_standby_without_sql_received_is_in_force_after_promotion() {
             let b =
                 b.but(|settings| drop(settings.wishes.parameters.insert("hot_standby".into(), "off".into())));
             b.postgres.start_standby(&b.runner, soon()).await.unwrap();
-            let mut wishes = b.postgres.wanted();
+            let mut wishes = b.postgres.desired_config();
             wishes.parameters.insert("work_mem".into(), "7MB".into());
             wishes.pg_hba.push("local all bob reject".into());
             assert!(!b.postgres.reconfigure(wishes, soon()).await.unwrap());
-            let mut promote = std::process::Command::new(b.postgres.settings().bin_dir.join("pg_ctl"));
+            let mut promote =
+                std::process::Command::new(b.postgres.current_settings().bin_dir.join("pg_ctl"));
             assert!(promote.args(["promote", "-sD"]).arg(b.root.join("data")).status().unwrap().success());
             assert_eq!(b.ask("SHOW work_mem"), "7MB");
             while b.postgres.is_deferred() {
-                b.postgres.lead(soon()).await.unwrap();
+                b.postgres.apply_primary_config(soon()).await.unwrap();
             }
             assert_eq!(
                 b.ask("SELECT user_name FROM pg_hba_file_rules WHERE auth_method = 'reject'"),

@@ -46,7 +46,7 @@ fn each_commit_after_the_fork_is_counted_and_nothing_else() {
             a.runner.kill_all().await.unwrap();
 
             let end = a.found().await.position;
-            let loss = a.postgres.loss(fork, end, soon()).await.unwrap();
+            let loss = a.postgres.measure_loss(fork, end, soon()).await.unwrap();
             let plain: Vec<u32> = loss
                 .listed
                 .iter()
@@ -63,10 +63,10 @@ fn each_commit_after_the_fork_is_counted_and_nothing_else() {
             assert_eq!(counts, [5, 4], "the rows of k, and those of t: {relations:?}");
 
             // What was prepared before is committed behind the fork all the same.
-            let loss = a.postgres.loss(after, end, soon()).await.unwrap();
+            let loss = a.postgres.measure_loss(after, end, soon()).await.unwrap();
             assert_eq!((loss.transactions, loss.prepared), (3, 0), "{loss:?}");
             assert!(loss.missing.is_empty());
-            let none = a.postgres.loss(end, end, soon()).await.unwrap();
+            let none = a.postgres.measure_loss(end, end, soon()).await.unwrap();
             assert_eq!((none.transactions, none.bytes), (0, 0));
         });
     }
@@ -81,18 +81,18 @@ fn a_loss_goes_over_the_copy_s_own_timelines() {
             let fork = a.position().await;
             let mut lost = commits(&a, 2).await;
             b.reaches(a.position().await).await;
-            b.postgres.close_sources(soon()).await.unwrap();
+            b.postgres.stop_wal_sources(soon()).await.unwrap();
             b.postgres.promote(4, soon()).await.unwrap();
             lost.extend(commits(&b, 3).await);
             b.runner.kill_all().await.unwrap();
             let end = b.found().await.position;
             assert_eq!(end.timeline, 4);
-            let loss = b.postgres.loss(fork, end, soon()).await.unwrap();
+            let loss = b.postgres.measure_loss(fork, end, soon()).await.unwrap();
             assert_eq!(loss.listed.iter().map(|commit| commit.xid).collect::<Vec<_>>(), lost, "{loss:?}");
             assert_eq!((loss.bytes, loss.missing.len()), (end.lsn - fork.lsn, 0));
 
             let elsewhere = Position { timeline: 3, ..fork };
-            let why = b.postgres.loss(elsewhere, end, soon()).await.unwrap_err().to_string();
+            let why = b.postgres.measure_loss(elsewhere, end, soon()).await.unwrap_err().to_string();
             assert!(why.contains("is not in the history of the copy at t4 "), "{why}");
         });
     }
@@ -114,7 +114,7 @@ fn wal_that_is_gone_is_named_and_a_record_that_is_not_whole_is_not_counted() {
             let end = a.found().await.position;
             fs::remove_file(a.segment(gone.lsn)).unwrap();
 
-            let loss = a.postgres.loss(fork, end, soon()).await.unwrap();
+            let loss = a.postgres.measure_loss(fork, end, soon()).await.unwrap();
             let xids: Vec<u32> = loss.listed.iter().map(|commit| commit.xid).collect();
             assert_eq!(xids, [first, last.clone()].concat(), "{loss:?}");
             assert_eq!(loss.missing.len(), 1);
@@ -123,7 +123,7 @@ fn wal_that_is_gone_is_named_and_a_record_that_is_not_whole_is_not_counted() {
 
             // The last commit record lost its end.
             let cut = Position { lsn: loss.listed.last().unwrap().lsn + 16, ..end };
-            let loss = a.postgres.loss(fork, cut, soon()).await.unwrap();
+            let loss = a.postgres.measure_loss(fork, cut, soon()).await.unwrap();
             assert_eq!(loss.transactions, 2, "{loss:?}");
             assert!(loss.listed.iter().all(|commit| commit.xid != last[1]));
         });

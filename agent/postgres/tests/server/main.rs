@@ -23,3 +23,4 @@ mod sockets;
 mod stop;
 mod tablespaces;
 mod tls;
+mod update;

@@ -1,7 +1,7 @@
 //! What takes long says how far it is, and ends when nothing moves any more.
 
 use crate::common::{Node, as_postgres, begun, ends_after, joined, primary, runtime, soon, standby};
-use primacy_postgres::{Error, Forks, Found, Postgres, Progress, Runner};
+use primacy_postgres::{DataDirState, Error, Postgres, Progress, Runner, TimelineHistory};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::fs;
@@ -32,7 +32,7 @@ fn a_copy_from_a_source_that_stops_sending_ends() {
             assert!(matches!(copied, Err(Error::Stalled("copy from another member"))), "{copied:?}");
             assert!(seen.iter().any(|at| at.what == "copy from another member"));
             assert_eq!(hasty.progress(), None);
-            assert_eq!(b.postgres.inspect(soon()).await.unwrap(), Found::Absent);
+            assert_eq!(b.postgres.inspect(soon()).await.unwrap(), DataDirState::Absent);
             let source = a.upstream();
             let whole = b.postgres.clone_from(&source, &identity, soon());
             let (copied, seen) = watched(&b.postgres, whole).await;
@@ -53,7 +53,7 @@ fn recovery_says_how_far_it_is() {
             a.ask("CREATE TABLE t AS SELECT generate_series(1, 1000000) AS n");
             let after = a.position().await.lsn;
             a.runner.kill_all().await.unwrap();
-            let (started, seen) = watched(&a.postgres, a.postgres.start_in_place(&a.runner, soon())).await;
+            let (started, seen) = watched(&a.postgres, a.postgres.start_primary(&a.runner, soon())).await;
             started.unwrap();
             let positions: BTreeSet<u64> = seen.iter().filter_map(|at| at.position).collect();
             assert!(positions.len() > 1, "{seen:?}");
@@ -109,7 +109,7 @@ fn a_standby_with_half_a_segment_is_given_a_source() {
             let b = harmed("g", &a, 1 << 20, halve).await;
             b.postgres.start_standby(&b.runner, soon()).await.unwrap();
             assert!(b.postgres.probe(soon()).await.unwrap_err().is_starting());
-            b.postgres.follow(&a.upstream(), &Forks::new(), soon()).await.unwrap();
+            b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             let end = a.position().await;
             while b.postgres.probe(soon()).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
@@ -143,7 +143,7 @@ fn keeps_what_it_has([primary, standby]: [&str; 2], part: usize) {
         let a = begun(Node::with(primary, &[], &idle)).await;
         a.ask("CREATE TABLE t (n int, x text)");
         a.ask("SELECT pg_switch_wal()");
-        let b = joined(Node::with(standby, &[], &idle), &a, &Forks::new()).await;
+        let b = joined(Node::with(standby, &[], &idle), &a, &TimelineHistory::new()).await;
         a.ask("INSERT INTO t SELECT n, repeat(md5(n::text), 20) FROM generate_series(1, 8000) AS n");
         let end = a.position().await;
         b.reaches(end).await;

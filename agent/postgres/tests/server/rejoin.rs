@@ -1,7 +1,7 @@
 //! Members that have left the elected history come back to it.
 
 use crate::common::{BIN, Node, as_postgres, begun, ends_after, primary, process, runtime, soon, standby};
-use primacy_postgres::{Error, Forks, Instant, Postgres, Runner, Upstream};
+use primacy_postgres::{Error, Instant, Postgres, Runner, TimelineHistory, Upstream};
 use rustix::process::{Signal, kill_process};
 use serde_json::json;
 use std::fs;
@@ -13,7 +13,7 @@ pub async fn parted(old: Node, name: &str) -> (Node, Node) {
     let elected = standby(name, &old).await;
     old.ask("CREATE TABLE t AS SELECT n, 'both' AS held FROM generate_series(1, 20000) AS n");
     elected.reaches(old.position().await).await;
-    elected.postgres.close_sources(soon()).await.unwrap();
+    elected.postgres.stop_wal_sources(soon()).await.unwrap();
     old.ask("UPDATE t SET held = 'lost' WHERE n % 2 = 0");
     (old, elected)
 }
@@ -27,7 +27,7 @@ pub async fn elect(node: &Node) {
 /// Starts it, which it does without a source, and lets it follow.
 pub async fn comes_back(node: &Node, source: &Node) {
     node.postgres.start_standby(&node.runner, soon()).await.unwrap();
-    node.postgres.follow(&source.upstream(), &Forks::new(), soon()).await.unwrap();
+    node.postgres.follow(&source.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
     node.reaches(source.position().await).await;
     let question = "SELECT count(*), sum(hashtext(t::text)) FROM t WHERE held <> 'lost'";
     assert_eq!(node.ask(question), source.ask(question));
@@ -90,7 +90,7 @@ fn wal_that_the_source_has_recycled_is_not_taken_away() {
             let common = a.segment(a.position().await.lsn);
             a.ask("CREATE TABLE t AS SELECT n, 'both' AS held FROM generate_series(1, 60000) AS n");
             b.reaches(a.position().await).await;
-            b.postgres.close_sources(soon()).await.unwrap();
+            b.postgres.stop_wal_sources(soon()).await.unwrap();
             a.ask("UPDATE t SET held = 'lost' WHERE n % 2 = 0");
             a.runner.kill_all().await.unwrap();
             elect(&b).await;
@@ -320,7 +320,7 @@ fn a_standby_whose_agent_dies_while_it_recovers_does_not_pass_for_a_promoted_one
             }
             // Nobody is left to put anything right.
             std::mem::forget(running);
-            ahead.postgres.end_leftovers(soon()).await.unwrap();
+            ahead.postgres.kill_orphans(soon()).await.unwrap();
             assert!(ahead.found().await.signal, "it was never promoted");
             ahead.postgres.rewind(&upstream, 2, || Ok(()), soon()).await.unwrap();
             comes_back(&ahead, &b).await;
@@ -349,8 +349,8 @@ fn what_a_dead_agent_left_at_work_is_ended_and_no_server_is() {
                 .stdout(Stdio::null())
                 .spawn()
                 .unwrap();
-            a.postgres.end_leftovers(soon()).await.unwrap();
-            b.postgres.end_leftovers(soon()).await.unwrap();
+            a.postgres.kill_orphans(soon()).await.unwrap();
+            b.postgres.kill_orphans(soon()).await.unwrap();
             for child in [&mut left, &mut single] {
                 assert!(child.try_wait().unwrap().is_some());
             }

@@ -38,7 +38,7 @@ fn other_settings_count_at_once_and_after_each_start() {
             assert_eq!(pending, json!({"max_connections": {"old_value": "100", "new_value": "33"}}));
             a.postgres.stop(&a.runner, soon()).await.unwrap();
             assert!(!a.wants(&[few, ("work_mem", "9MB"), ("max_connections", "33")], &[]).await.unwrap());
-            a.postgres.start_in_place(&a.runner, soon()).await.unwrap();
+            a.postgres.start_primary(&a.runner, soon()).await.unwrap();
             assert_eq!((a.ask("SHOW work_mem"), a.ask("SHOW max_connections")), ("9MB".into(), "33".into()));
             assert!(a.postgres.pending_restart(soon()).await.unwrap().is_null());
         });
@@ -133,7 +133,7 @@ fn names_of_the_system_are_mapped_as_the_user_says() {
             let a = primary("d").await;
             let wants = async |lines: &[&str]| {
                 let pg_ident = lines.iter().map(ToString::to_string).collect();
-                let wishes = DesiredConfig { pg_ident, ..a.postgres.settings().wishes.clone() };
+                let wishes = DesiredConfig { pg_ident, ..a.postgres.current_settings().wishes.clone() };
                 a.postgres.reconfigure(wishes, soon()).await.map_err(|error| error.to_string())
             };
             let (path, own) = (a.root.join("data/pg_ident.conf"), b"# \xe9\nnonsense\n");
@@ -141,13 +141,15 @@ fn names_of_the_system_are_mapped_as_the_user_says() {
             assert_eq!(wants(&[]).await, Ok(true), "the user's own file");
             assert_eq!(std::fs::read(&path).unwrap(), own);
             std::fs::write(&path, "mine a b\n").unwrap();
-            let mut for_primary = a.postgres.settings().wishes.clone();
+            let mut for_primary = a.postgres.current_settings().wishes.clone();
             let pg_ident = vec!["map x y".to_owned()];
             for_primary.primary = Some(Arc::new(DesiredConfig { pg_ident, ..for_primary.clone() }));
             a.postgres.reconfigure(for_primary, soon()).await.unwrap();
             assert!(std::fs::read_to_string(&path).unwrap().contains("map x y"));
-            let wrong =
-                DesiredConfig { pg_hba: vec!["local al".into()], ..a.postgres.settings().wishes.clone() };
+            let wrong = DesiredConfig {
+                pg_hba: vec!["local al".into()],
+                ..a.postgres.current_settings().wishes.clone()
+            };
             a.postgres.reconfigure(wrong, soon()).await.unwrap_err();
             assert!(std::fs::read_to_string(&path).unwrap().contains("map x y"), "as it was");
             assert_eq!(wants(&[]).await, Ok(true));
@@ -155,7 +157,7 @@ fn names_of_the_system_are_mapped_as_the_user_says() {
             std::fs::remove_file(&path).unwrap();
             assert_eq!(wants(&[]).await, Ok(true), "no file at all");
 
-            if !a.postgres.settings().has(primacy_postgres::Feature::IdentFileMappings) {
+            if !a.postgres.current_settings().has(primacy_postgres::Feature::IdentFileMappings) {
                 assert_eq!(wants(&["map x y"]).await, Ok(true));
                 return assert!(std::fs::read_to_string(&path).unwrap().contains("map x y"));
             }
@@ -177,7 +179,7 @@ fn who_leads_gets_the_settings_for_a_primary() {
         runtime().block_on(async {
             let (a, b) = (primary("d").await, standby("e", &primary("f").await).await);
             for node in [&a, &b] {
-                let mut standby = node.postgres.settings().wishes.clone();
+                let mut standby = node.postgres.current_settings().wishes.clone();
                 let mut primary = standby.clone();
                 standby.parameters.insert("work_mem".into(), "3MB".into());
                 primary.parameters.insert("work_mem".into(), "9MB".into());
@@ -187,7 +189,7 @@ fn who_leads_gets_the_settings_for_a_primary() {
                     .await
                     .unwrap();
             }
-            let (good, now) = (b.postgres.settings().wishes.clone(), b.ask("SHOW work_mem"));
+            let (good, now) = (b.postgres.current_settings().wishes.clone(), b.ask("SHOW work_mem"));
             let wrong = DesiredConfig { pg_hba: vec!["local al".into()], ..good.clone() };
             let refused = b
                 .postgres
@@ -204,7 +206,7 @@ fn who_leads_gets_the_settings_for_a_primary() {
             assert_eq!((asked(&a), asked(&b)), (("9MB".into(), "1".into()), ("3MB".into(), "0".into())));
             b.closed(soon()).await;
             b.postgres.promote(2, soon()).await.unwrap();
-            b.postgres.lead(soon()).await.unwrap();
+            b.postgres.apply_primary_config(soon()).await.unwrap();
             assert_eq!(asked(&b), ("9MB".into(), "1".into()));
 
             a.postgres.stop(&a.runner, soon()).await.unwrap();
@@ -247,11 +249,11 @@ fn a_mistake_in_what_only_a_primary_has_keeps_nobody_from_leading_or_from_starti
             });
             b.closed(soon()).await;
             next.promote(2, soon()).await.unwrap();
-            next.lead(soon()).await.unwrap();
+            next.apply_primary_config(soon()).await.unwrap();
             // The agent tries what it began with once more.
-            next.reconfigure(next.settings().wishes.clone(), soon()).await.unwrap_err();
+            next.reconfigure(next.current_settings().wishes.clone(), soon()).await.unwrap_err();
             next.stop(&b.runner, soon()).await.unwrap();
-            next.start_in_place(&b.runner, soon()).await.unwrap();
+            next.start_primary(&b.runner, soon()).await.unwrap();
             assert_eq!(b.ask("SELECT pg_is_in_recovery()"), "f");
         });
     }
@@ -262,14 +264,14 @@ fn what_has_changed_while_no_agent_ran_is_noticed() {
     if as_postgres("reload::what_has_changed_while_no_agent_ran_is_noticed") {
         runtime().block_on(async {
             let a = primary("a").await;
-            assert!(!a.with_settings(|_| ()).goes_by_others().await);
+            assert!(!a.with_settings(|_| ()).has_stale_config().await);
             let changes: [fn(&mut DesiredConfig); 3] = [
                 |wishes| drop(wishes.parameters.insert("work_mem".into(), "7MB".into())),
                 |wishes| wishes.pg_hba.push("local all bob reject".into()),
                 |wishes| wishes.pg_ident.push("staff bob postgres".into()),
             ];
             for change in changes {
-                assert!(a.with_settings(|settings| change(&mut settings.wishes)).goes_by_others().await);
+                assert!(a.with_settings(|settings| change(&mut settings.wishes)).has_stale_config().await);
             }
         });
     }
@@ -295,10 +297,10 @@ fn a_mistake_that_comes_while_nothing_runs_keeps_no_server_down() {
             a.postgres.stop(&a.runner, soon()).await.unwrap();
             let a = a.but(|settings| settings.wishes.pg_hba = vec!["local all all maybe".into()]);
             a.wants(&[("work_men", "1MB")], &[]).await.unwrap_err();
-            let why = a.postgres.start_in_place(&a.runner, soon()).await.unwrap_err().to_string();
+            let why = a.postgres.start_primary(&a.runner, soon()).await.unwrap_err().to_string();
             assert!(why.contains("pg_hba") && !why.contains("maybe"), "{why}");
             assert!(!a.wants(&[], &["local all all maybe"]).await.unwrap(), "the agent tries them again");
-            a.postgres.start_in_place(&a.runner, soon()).await.unwrap();
+            a.postgres.start_primary(&a.runner, soon()).await.unwrap();
             assert_eq!(
                 a.ask("SELECT user_name[1] FROM pg_hba_file_rules WHERE auth_method = 'reject'"),
                 "bob"

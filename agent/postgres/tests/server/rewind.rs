@@ -2,7 +2,7 @@
 
 use crate::common::{BIN, Node, as_postgres, begun, joined, runtime, soon};
 use crate::rejoin::{comes_back, elect, parted};
-use primacy_postgres::{Error, Forks, Instant, Runner};
+use primacy_postgres::{Error, Instant, Runner, TimelineHistory};
 use std::fs;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 async fn follower(name: &str, source: &Node) -> Node {
-    joined(frugal(name), source, &Forks::new()).await
+    joined(frugal(name), source, &TimelineHistory::new()).await
 }
 
 /// A diverged primary and its standby. Their last checkpoint spans 3 segments, and 12 more follow it.
@@ -48,7 +48,7 @@ async fn diverged_after_spread_checkpoint() -> (Node, Node) {
         "-h",
     ]);
     let mut backup = backup.arg(a.root.join("run")).stdout(Stdio::null()).spawn().unwrap();
-    let log = || fs::read_to_string(a.postgres.log()).unwrap();
+    let log = || fs::read_to_string(a.postgres.log_path()).unwrap();
     until("the checkpoint starts", || log().contains("checkpoint starting: force wait")).await;
     switch_segments(&a, 3);
     a.ask("ALTER SYSTEM SET checkpoint_completion_target = 0");
@@ -62,7 +62,7 @@ async fn diverged_after_spread_checkpoint() -> (Node, Node) {
     let confirmed =
         format!("SELECT restart_lsn - '0/0' >= {} FROM pg_replication_slots WHERE slot_name = 'b'", end.lsn);
     until("the slot has advanced", || a.ask(&confirmed) == "t").await;
-    b.postgres.close_sources(soon()).await.unwrap();
+    b.postgres.stop_wal_sources(soon()).await.unwrap();
     a.ask("UPDATE t SET held = 'lost' WHERE n < 100");
     (a, b)
 }

@@ -11,7 +11,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// The client backends whose title contains `text`, counted without SQL.
 fn backends(node: &Node, text: &str) -> usize {
-    let pid = node.postgres.postmaster().unwrap();
+    let pid = node.postgres.postmaster_pid().unwrap();
     let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
     let titles =
         children.split(' ').filter_map(|pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).ok());
@@ -22,7 +22,7 @@ fn backends(node: &Node, text: &str) -> usize {
 async fn succeeds(node: &Node, mut client: Child) -> bool {
     while client.try_wait().unwrap().is_none() {
         drop(node.postgres.probe(soon()).await);
-        node.postgres.review_sessions(soon()).await;
+        node.postgres.maintain_sessions(soon()).await;
         sleep(PAUSE).await;
     }
     client.wait().unwrap().success()
@@ -46,7 +46,7 @@ fn probes_behind_a_lock_do_not_pile_up() {
                 restarted.probe(Instant::now() + 4 * PAUSE).await.unwrap_err();
             }
             assert!(backends(&a, "") <= before + 4);
-            assert!(restarted.answers(soon()).await);
+            assert!(restarted.is_responsive(soon()).await);
             lock.kill().unwrap();
             lock.wait().unwrap();
         });
@@ -80,7 +80,7 @@ fn triggers_do_not_fire_and_terminated_sessions_are_replaced() {
     if as_postgres("sessions::triggers_do_not_fire_and_terminated_sessions_are_replaced") {
         runtime().block_on(async {
 let a = primary("e").await;
-let login = a.postgres.settings().has(primacy_postgres::Feature::LoginTriggers);
+let login = a.postgres.current_settings().has(primacy_postgres::Feature::LoginTriggers);
 let event = if login { "login" } else { "ddl_command_start" };
 a.ask(&format!(
                 "CREATE FUNCTION fail() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE division_by_zero; END'; \
@@ -115,7 +115,7 @@ fn a_server_without_room_for_another_session_says_so() {
             let (mut sessions, end) = (Vec::new(), soon());
             loop {
                 match a.with_settings(|_| ()).probe(soon()).await {
-                    Err(error) if error.is_crowded() => break,
+                    Err(error) if error.is_too_many_connections() => break,
                     looked => assert!(Instant::now() < end, "{looked:?}"),
                 }
                 // There is room for one more, once the session of this look has ended.

@@ -1,7 +1,7 @@
 //! Slots of members.
 
 use crate::common::{Node, as_postgres, begun, joined, primary, runtime, soon, standby};
-use primacy_postgres::{Forks, Instant, Runner};
+use primacy_postgres::{Instant, Runner, TimelineHistory};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -34,9 +34,9 @@ fn each_member_has_a_slot_and_nobody_elses_is_touched() {
             a.run_sql("SELECT pg_create_logical_replication_slot('theirs', 'pgoutput')").await;
             // Somebody has made it without reserving WAL.
             a.run_sql("SELECT pg_create_physical_replication_slot('c')").await;
-            a.postgres.keep_slots(&members(&["a", "B-1", "c"]), soon()).await.unwrap();
+            a.postgres.ensure_primary_slots(&members(&["a", "B-1", "c"]), soon()).await.unwrap();
             assert_eq!(
-                a.postgres.with_slot(members(&["B-1", "gone"]), soon()).await.unwrap(),
+                a.postgres.members_with_slot(members(&["B-1", "gone"]), soon()).await.unwrap(),
                 members(&["B-1"])
             );
             let users = ["mine|physical|f|f", "theirs|logical|f|t"];
@@ -44,16 +44,16 @@ fn each_member_has_a_slot_and_nobody_elses_is_touched() {
 
             // One that is in use stays, whoever its member is.
             let d = standby("d", &a).await;
-            a.postgres.keep_slots(&members(&["c"]), soon()).await.unwrap();
+            a.postgres.ensure_primary_slots(&members(&["c"]), soon()).await.unwrap();
             comes_to(&a, &["c|physical|f|t", "d|physical|t|t", users[0], users[1]]).await;
-            a.postgres.keep_slots(&members(&["d"]), soon()).await.unwrap();
-            a.postgres.keep_slots(&members(&[]), soon()).await.unwrap();
+            a.postgres.ensure_primary_slots(&members(&["d"]), soon()).await.unwrap();
+            a.postgres.ensure_primary_slots(&members(&[]), soon()).await.unwrap();
             assert_eq!(slots(&a), ["d|physical|t|t", users[0], users[1]]);
-            let refused = d.postgres.keep_slots(&members(&["a"]), soon()).await.unwrap_err();
+            let refused = d.postgres.ensure_primary_slots(&members(&["a"]), soon()).await.unwrap_err();
             assert_eq!(refused.to_string(), "a standby keeps no slots for others");
             d.postgres.stop(&d.runner, soon()).await.unwrap();
             a.followed_by(&[]).await;
-            a.postgres.keep_slots(&members(&[]), soon()).await.unwrap();
+            a.postgres.ensure_primary_slots(&members(&[]), soon()).await.unwrap();
             assert_eq!(slots(&a), users);
         });
     }
@@ -66,9 +66,9 @@ fn a_permanent_slot_is_on_every_member_and_moves_with_the_primarys() {
             let permanent =
                 |node: Node| node.but(|settings| settings.permanent_slots = members(&["backup", "q"]));
             let a = begun(permanent(Node::new("p"))).await;
-            let b = joined(permanent(Node::new("q")), &a, &Forks::new()).await;
-            a.postgres.keep_slots(&members(&["p", "q"]), soon()).await.unwrap();
-            b.postgres.follow_slots(&a.upstream(), soon()).await.unwrap();
+            let b = joined(permanent(Node::new("q")), &a, &TimelineHistory::new()).await;
+            a.postgres.ensure_primary_slots(&members(&["p", "q"]), soon()).await.unwrap();
+            b.postgres.sync_permanent_slots(&a.upstream(), soon()).await.unwrap();
             assert_eq!(slots(&b), ["backup|physical|f|t"], "not the one for itself");
 
             let at = "SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = 'backup'";
@@ -77,14 +77,14 @@ fn a_permanent_slot_is_on_every_member_and_moves_with_the_primarys() {
             b.reaches(a.position().await).await;
             a.ask(moved);
             assert_ne!(a.ask(at), b.ask(at));
-            b.postgres.follow_slots(&a.upstream(), soon()).await.unwrap();
+            b.postgres.sync_permanent_slots(&a.upstream(), soon()).await.unwrap();
             assert_eq!(a.ask(at), b.ask(at));
 
             // It stays when the standby is told to follow, and goes when nobody wants it any more.
-            b.postgres.follow(&a.upstream(), &Forks::new(), soon()).await.unwrap();
+            b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             assert_eq!(slots(&b), ["backup|physical|f|t"]);
             let unwanted = b.with_settings(|settings| settings.permanent_slots.clear());
-            unwanted.follow(&a.upstream(), &Forks::new(), soon()).await.unwrap();
+            unwanted.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             assert!(slots(&b).is_empty());
         });
     }
@@ -96,7 +96,7 @@ fn a_slot_that_has_lost_its_wal_is_made_anew() {
         runtime().block_on(async {
             let parameters = [("wal_keep_size", "0"), ("max_slot_wal_keep_size", "1MB")];
             let a = begun(Node::with("e", &["--wal-segsize=1"], &parameters)).await;
-            a.postgres.keep_slots(&members(&["x"]), soon()).await.unwrap();
+            a.postgres.ensure_primary_slots(&members(&["x"]), soon()).await.unwrap();
             let status = || a.ask("SELECT wal_status FROM pg_replication_slots");
             let until = soon();
             while status() != "lost" {
@@ -105,7 +105,7 @@ fn a_slot_that_has_lost_its_wal_is_made_anew() {
                 a.run_sql("INSERT INTO t SELECT generate_series(1, 50000)").await;
                 a.run_sql("CHECKPOINT").await;
             }
-            a.postgres.keep_slots(&members(&["x"]), soon()).await.unwrap();
+            a.postgres.ensure_primary_slots(&members(&["x"]), soon()).await.unwrap();
             assert_eq!(status(), "reserved");
         });
     }
@@ -117,13 +117,13 @@ fn a_standby_without_a_slot_streams_all_the_same() {
         runtime().block_on(async {
             let a = begun(Node::with("f", &[], &[("max_replication_slots", "1")])).await;
             let b = standby("g", &a).await;
-            a.postgres.keep_slots(&members(&["g"]), soon()).await.unwrap();
+            a.postgres.ensure_primary_slots(&members(&["g"]), soon()).await.unwrap();
             b.postgres.stop(&b.runner, soon()).await.unwrap();
             a.followed_by(&[]).await;
-            let full = a.postgres.keep_slots(&members(&["x", "y"]), soon()).await.unwrap_err();
+            let full = a.postgres.ensure_primary_slots(&members(&["x", "y"]), soon()).await.unwrap_err();
             assert!(full.to_string().contains("all replication slots are in use"), "{full}");
             b.postgres.start_standby(&b.runner, soon()).await.unwrap();
-            b.postgres.follow(&a.upstream(), &Forks::new(), soon()).await.unwrap();
+            b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             a.followed_by(&["g"]).await;
             assert_eq!(
                 (slots(&a), b.ask("SHOW primary_slot_name").as_str()),
@@ -131,8 +131,8 @@ fn a_standby_without_a_slot_streams_all_the_same() {
             );
 
             // As soon as there is room, it has one when it is told again.
-            a.postgres.keep_slots(&members(&["g"]), soon()).await.unwrap();
-            b.postgres.follow(&a.upstream(), &Forks::new(), soon()).await.unwrap();
+            a.postgres.ensure_primary_slots(&members(&["g"]), soon()).await.unwrap();
+            b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             comes_to(&a, &["g|physical|t|t"]).await;
         });
     }
@@ -154,19 +154,19 @@ fn a_slot_keeps_what_a_member_misses_and_ends_with_the_reign() {
             }
             assert!(needed.exists());
             b.postgres.start_standby(&b.runner, soon()).await.unwrap();
-            b.postgres.follow(&a.upstream(), &Forks::new(), soon()).await.unwrap();
+            b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             b.reaches(a.position().await).await;
 
-            a.postgres.keep_slots(&members(&["h", "i", "gone"]), soon()).await.unwrap();
+            a.postgres.ensure_primary_slots(&members(&["h", "i", "gone"]), soon()).await.unwrap();
             comes_to(&a, &["gone|physical|f|t", "i|physical|t|t"]).await;
             a.postgres.stop(&a.runner, soon()).await.unwrap();
-            b.postgres.close_sources(soon()).await.unwrap();
+            b.postgres.stop_wal_sources(soon()).await.unwrap();
             b.postgres.promote(2, soon()).await.unwrap();
             assert!(slots(&b).is_empty());
-            b.postgres.keep_slots(&members(&["h", "i", "gone"]), soon()).await.unwrap();
+            b.postgres.ensure_primary_slots(&members(&["h", "i", "gone"]), soon()).await.unwrap();
             a.postgres.start_standby(&a.runner, soon()).await.unwrap();
             assert_eq!(slots(&a).len(), 2);
-            a.postgres.follow(&b.upstream(), &Forks::new(), soon()).await.unwrap();
+            a.postgres.follow(&b.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             assert!(slots(&a).is_empty(), "{:?}", slots(&a));
             a.reaches(b.position().await).await;
             comes_to(&b, &["gone|physical|f|t", "h|physical|t|t"]).await;
@@ -183,7 +183,7 @@ fn a_silent_source_does_not_hold_up_who_is_to_follow_it() {
             let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             let port = silent.local_addr().unwrap().port();
             let source = primacy_postgres::Upstream { host: "127.0.0.1".into(), port };
-            b.postgres.follow(&source, &Forks::new(), soon()).await.unwrap();
+            b.postgres.follow(&source, &TimelineHistory::new(), soon()).await.unwrap();
             assert!(b.ask("SHOW primary_conninfo").contains(&port.to_string()));
             assert_eq!(b.ask("SHOW primary_slot_name"), "");
         });

@@ -33,15 +33,15 @@ fn sockets_are_where_the_user_wants_them_and_nobody_is_trusted_there() {
             let mut stranger = Command::new("sleep").arg("60").spawn().unwrap();
             let lock = format!("{}\n{}\n", stranger.id(), a.root.join("data").display());
             fs::write(format!("{}.lock", socket.display()), lock).unwrap();
-            let started = a.postgres.start_in_place(&a.runner, soon()).await;
+            let started = a.postgres.start_primary(&a.runner, soon()).await;
             stranger.kill().and_then(|()| stranger.wait()).unwrap();
             started.unwrap();
 
             let other = a.with_settings(|settings| settings.peer = false);
-            other.take_over_acks(soon()).await.unwrap();
+            other.adopt_sync_mode(soon()).await.unwrap();
             assert!(!trusts(), "the socket is still there");
             other.stop(&a.runner, soon()).await.unwrap();
-            other.start_in_place(&a.runner, soon()).await.unwrap();
+            other.start_primary(&a.runner, soon()).await.unwrap();
             assert!(!socket.exists() && trusts());
         });
     }

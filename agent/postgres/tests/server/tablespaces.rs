@@ -1,7 +1,7 @@
 //! Copies with a tablespace.
 
 use crate::common::{Node, as_postgres, primary, runtime, soon};
-use primacy_postgres::{Aside, Forks, Position, Runner};
+use primacy_postgres::{Position, QuarantineInfo, Runner, TimelineHistory};
 use serde_json::json;
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -31,11 +31,11 @@ fn a_copy_with_a_tablespace_is_made_anew_as_often_as_need_be() {
             let link = a.root.join("data/pg_tblspc").join(&names(&a.root.join("data/pg_tblspc"), "")[0]);
             fs::remove_file(&link).unwrap();
             symlink(PLACE, &link).unwrap();
-            a.postgres.start_in_place(&a.runner, soon()).await.unwrap();
+            a.postgres.start_primary(&a.runner, soon()).await.unwrap();
 
             let b = Node::new("b");
             std::env::set_current_dir(b.root.join("run")).unwrap();
-            let history = Forks::from([(1, Position::default())]);
+            let history = TimelineHistory::from([(1, Position::default())]);
             for round in 1..=3 {
                 // The second of three fails half way, and its agent dies.
                 if round == 2 {
@@ -50,7 +50,7 @@ fn a_copy_with_a_tablespace_is_made_anew_as_often_as_need_be() {
                 b.reaches(a.position().await).await;
                 assert_eq!(b.ask("SELECT n FROM t"), "7");
                 b.runner.kill_all().await.unwrap();
-                b.postgres.set_aside(&Aside::default(), || true, soon()).await.unwrap();
+                b.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
                 let aside = names(&b.root, "space");
                 assert_eq!(aside.len(), round, "{aside:?}");
             }

@@ -1,7 +1,7 @@
 //! Members that reach each other by TLS.
 
 use crate::common::{Node, as_postgres, begun, joined, runtime, soon};
-use primacy_postgres::{Forks, Settings};
+use primacy_postgres::{Settings, TimelineHistory};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -54,10 +54,12 @@ fn members_that_want_tls_take_nothing_from_who_has_another_certificate() {
             let refused = b.postgres.clone_from(&a.upstream(), &json!({}), soon()).await.unwrap_err();
             assert!(refused.to_string().contains("certificate verify failed"), "{refused}");
 
-            let b = joined(b.but(trusts(&own)), &a, &Forks::new()).await;
+            let b = joined(b.but(trusts(&own)), &a, &TimelineHistory::new()).await;
             let secured = "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_replication USING (pid)";
             assert_eq!(a.ask(secured), "t");
-            assert!(!b.postgres.source_lacks_wal(&a.upstream(), &Forks::new(), soon()).await.unwrap());
+            assert!(
+                !b.postgres.source_lacks_wal(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap()
+            );
         });
     }
 }

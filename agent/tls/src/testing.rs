@@ -11,7 +11,7 @@ use crate::Files;
 ///
 /// # Errors
 /// If `openssl` isn't there, or doesn't do it.
-pub fn certificate(directory: &Path, name: &str, names: &[&str]) -> io::Result<Files> {
+pub fn self_signed_certificate(directory: &Path, name: &str, names: &[&str]) -> io::Result<Files> {
     let names = [&["DNS:localhost", "IP:127.0.0.1"], names].concat();
     let file = |end: &str| directory.join(format!("{name}.{end}"));
     let made = Command::new("openssl")

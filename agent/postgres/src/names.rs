@@ -1,0 +1,97 @@
+//! The names of the files that Primacy keeps in and beside the data directory. See `docs/reference/formats.md`.
+//!
+//! These names are a stored format and must not change: an agent that looks for a marker under another name overlooks an
+//! interrupted operation.
+
+// In the data directory.
+
+/// The identity file: the directory's ID and the epochs whose WAL it contains.
+pub const IDENTITY: &str = "primacy.json";
+/// PostgreSQL's marker that makes the server start as a standby.
+pub const STANDBY_SIGNAL: &str = "standby.signal";
+/// Replaces `standby.signal` during recovery in single-user mode, which refuses to start with that file.
+pub const SUSPENDED_SIGNAL: &str = "primacy-standby.signal";
+/// Marks a former primary whose unarchived WAL has not been copied to the spool yet.
+pub const SPOOL_PENDING: &str = "primacy-unkept";
+/// Records where a standby's received WAL ended before it was recovered for a rewind.
+pub const RECOVERED: &str = "primacy-recovered.json";
+/// Sets `synchronous_standby_names`. Included by `postgresql.conf`.
+pub const SYNC_CONF: &str = "primacy.acks.conf";
+/// Sets the upstream server and `restore_command`, and suspends archiving. Included by `postgresql.conf`.
+pub const SOURCES_CONF: &str = "primacy.source.conf";
+/// The user's original `postgresql.conf`. Included by the generated one.
+pub const BASE_CONF: &str = "postgresql.base.conf";
+/// The user's original `pg_ident.conf`, while a generated one replaces it.
+pub const BASE_IDENT: &str = "pg_ident.base.conf";
+/// Lists the replication slots that the agent manages.
+pub const MANAGED_SLOTS: &str = "primacy.slots.json";
+/// Marks a new cluster whose `post_bootstrap` script has not been started.
+pub const POST_BOOTSTRAP_PENDING: &str = "primacy.unfilled";
+/// Marks a cluster whose `post_bootstrap` script was started and has not finished.
+pub const POST_BOOTSTRAP_RUNNING: &str = "primacy.filling";
+/// The files that the agent writes periodically to check that storage responds.
+pub const STORAGE_PROBES: [&str; 2] = ["pg_wal/primacy.alive", "primacy.alive"];
+/// A quarantine manifest inside the data directory. It is never written, but a rewind removes one that it has copied.
+pub const INNER_MANIFEST: &str = "primacy-aside.json";
+/// In `pg_wal`: the directory that WAL is fetched into during a rewind.
+pub const FETCHED_WAL: &str = "primacy-fetched";
+/// In a quarantined data directory: its WAL, while that is being moved out of a separate WAL directory.
+pub const MOVING_WAL: &str = "pg_wal.moving";
+/// In a quarantined data directory: a symbolic link that is about to replace another one.
+pub const NEW_LINK: &str = "primacy-link.new";
+/// The extension of a file that is being written and will then be renamed.
+pub const TEMP_EXTENSION: &str = "primacy-new";
+
+// Beside the data directory: suffixes of its name.
+
+/// The run directory, for sockets, logs and the agent's own state.
+pub const RUN_SUFFIX: &str = ".run";
+/// The file that exists while a rewind is in progress.
+pub const REWIND_MARKER_SUFFIX: &str = ".mending";
+/// The directory that keeps WAL segments while `pg_rewind` runs.
+pub const REWIND_WAL_SUFFIX: &str = ".rewind-wal";
+/// The directory with reports of discarded WAL.
+pub const LOSSES_SUFFIX: &str = ".losses";
+/// The spool: the directory with WAL that is waiting to be archived.
+pub const SPOOL_SUFFIX: &str = ".unarchived";
+/// In the spool: the directory with diverged WAL, which must not be archived.
+pub const SPOOL_DIVERGED: &str = "diverged";
+/// The directory with temporary files of archive commands.
+pub const ARCHIVING_SUFFIX: &str = ".archiving";
+/// A staging directory for `initdb` or a clone. A number follows.
+pub const STAGING_SUFFIX: &str = ".new-";
+/// In a staging directory: marks it as the agent's, and lists the tablespace locations of the clone.
+pub const STAGING_MARKER: &str = "primacy-making";
+/// A quarantined data directory or tablespace. A number follows.
+pub const QUARANTINE_SUFFIX: &str = ".aside-";
+/// A quarantined data directory that is being deleted. A number follows.
+pub const REMOVING_SUFFIX: &str = ".removing-";
+
+// In the run directory.
+
+/// PostgreSQL's standard output and standard error.
+pub const SERVER_LOG: &str = "postgres.log";
+/// The passwords for connections to other members, in libpq's format.
+pub const PASSFILE: &str = "replication.pgpass";
+/// The superuser's password, while `initdb` runs.
+pub const INITDB_PASSWORD: &str = "initdb.password";
+/// The parameters that name paths on this host. A backup lacks this file, so it can be restored on any host.
+pub const PATHS_CONF: &str = "paths.conf";
+/// A configuration that is being validated before it is applied.
+pub const CANDIDATE_CONF: &str = "postgresql.candidate.conf";
+/// The archive settings without the lines that suspend archiving.
+pub const ARCHIVE_CONF: &str = "postgresql.archive.conf";
+/// Records which unarchived WAL is retained by a slot, and which must be spooled.
+pub const ARCHIVE_RETAINED: &str = "archive-retained.json";
+/// The `pg_hba` lines that PostgreSQL last accepted for a primary.
+pub const ACCEPTED_HBA_PRIMARY: &str = "pg_hba.primary";
+/// The `pg_hba` lines that PostgreSQL last accepted for a standby.
+pub const ACCEPTED_HBA_STANDBY: &str = "pg_hba.standby";
+/// Some databases that accepted connections at the last probe. It is only a hint, and is not synced.
+pub const KNOWN_DATABASES: &str = "databases.json";
+/// The target of `pg_wal` in the quarantined data directory, until that directory has been replaced.
+pub const PREVIOUS_WAL_DIR: &str = "waldir";
+/// A temporary directory for a segment that is requested from another member to see whether it exists.
+pub const REQUESTED_WAL: &str = "requested.wal";
+/// A temporary file for a segment that is restored from the archive to see whether it exists.
+pub const RESTORED_WAL: &str = "restored.wal";
