@@ -1,20 +1,21 @@
-//! `cargo demo`: a cluster of three real nodes, its birth, the loss of its primary and a switchover, in two minutes.
+//! `cargo demo`: runs a real three-node cluster through a bootstrap, a failover and a switchover.
 
 use std::process::{ExitCode, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
+use primacy_tests::faults::report::{self, StatusLine};
 use primacy_tests::faults::{self, Outcome};
-use primacy_tests::lab::{Lab, Options, again_as_root, inner_role, is_root};
-use primacy_tests::report::{self, Live};
-use primacy_tests::{packages, parts, place, postgres};
+use primacy_tests::lab::{Lab, Options, rerun_as_root, run_internal_process};
+use primacy_tests::system::command::{cargo, is_root};
+use primacy_tests::system::{packages, paths, postgres};
 
-/// What is shown, with a line about it.
-const ACTS: [(&str, &str); 3] = [
-    ("C1", "Three empty nodes become a cluster: one primary, two streaming standbys."),
-    ("B5", "The primary's machine is lost, all at once. It comes back 10 s later."),
-    ("C5", "A planned switchover to a named standby."),
+/// The faults that the demo runs, each with its introduction.
+const STEPS: [(&str, &str); 3] = [
+    ("bootstrap", "Three empty nodes become a cluster: one primary, two streaming standbys."),
+    ("primary-host-loss", "The primary's host loses power and returns 10 s later."),
+    ("switchover", "A planned switchover to a named standby."),
 ];
 
 /// Runs a cluster of three real nodes through a bootstrap, a failover and a switchover. Installs the packages it needs.
@@ -28,14 +29,14 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let all: Vec<String> = std::env::args().collect();
-    if let Some(inner) = inner_role(&all) {
+    if let Some(inner) = run_internal_process(&all) {
         return exit(inner.map(|()| true));
     }
     exit(demo(Arguments::parse()))
 }
 
-fn exit(done: Result<bool>) -> ExitCode {
-    match done {
+fn exit(result: Result<bool>) -> ExitCode {
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -45,81 +46,86 @@ fn exit(done: Result<bool>) -> ExitCode {
     }
 }
 
-/// Whether nothing happened that must not.
+/// Runs the demo and returns whether all checks passed.
 fn demo(arguments: Arguments) -> Result<bool> {
     let installed = packages::install()?;
     if !installed.is_empty() {
-        println!("Installed; none of their services runs.\n");
+        println!("Packages installed; their system services are disabled.\n");
     }
     // SAFETY: no thread has been started yet.
     unsafe { postgres::select(arguments.postgres) }?;
     build()?;
     if !is_root() {
-        return again_as_root(&[]);
+        return rerun_as_root(&[]);
     }
     let start = Instant::now();
     println!(
-        "Three hosts with etcd, an agent and PostgreSQL {} each, on a network of their own.",
+        "Three hosts on a private network, each with etcd, a Primacy agent and PostgreSQL {}.",
         postgres::major()?
     );
-    println!("A client writes 40 rows a second; another one on each host tries to write there alone.\n");
-    let options = Options { name: "demo".into(), agent: place::agent(), dynamic: Vec::new() };
+    println!(
+        "A client writes 40 rows per second to the primary. A second client on each host\nwrites only to that host, to detect split brain.\n"
+    );
+    let options = Options { name: "demo".into(), agent: paths::agent(), dynamic: Vec::new() };
     let lab = Lab::start(&options)?;
-    let outcomes = acts(&lab).inspect_err(|_| keep_logs(&lab))?;
-    let good = outcomes.iter().all(|outcome| outcome.problems.is_empty());
-    if !good {
-        keep_logs(&lab);
+    let outcomes = run_steps(&lab).inspect_err(|_| save_logs(&lab))?;
+    let passed = outcomes.iter().all(|outcome| outcome.problems.is_empty());
+    if !passed {
+        save_logs(&lab);
     }
     lab.down()?;
-    println!("In short:");
+    println!("Summary:");
     for outcome in &outcomes {
-        println!("  {:<3} {}", outcome.id, short(outcome));
+        println!("  {:<18} {}", outcome.name, summary(outcome));
     }
-    println!("\nDone in {:.0} s; nothing of it is left on this machine.", start.elapsed().as_secs_f64());
-    println!("More: `cargo lab fault` lists faults, `cargo lab fault B6` inflicts one.");
-    Ok(good)
+    println!(
+        "\nFinished in {:.0} s. The cluster and its data have been removed.",
+        start.elapsed().as_secs_f64()
+    );
+    println!("Next: `cargo lab fault` lists more faults; try `cargo lab fault primary-partition`.");
+    Ok(passed)
 }
 
-/// All acts, up to the first one that goes wrong.
-fn acts(lab: &Lab) -> Result<Vec<Outcome>> {
+/// Runs the demo's faults in order and stops after the first one that fails.
+fn run_steps(lab: &Lab) -> Result<Vec<Outcome>> {
     let mut outcomes = Vec::new();
-    for (id, about) in ACTS {
-        let outcome = act(lab, id, about)?;
-        let good = outcome.problems.is_empty();
+    for (id, introduction) in STEPS {
+        let outcome = run_step(lab, id, introduction)?;
+        let passed = outcome.problems.is_empty();
         outcomes.push(outcome);
-        if !good {
+        if !passed {
             break;
         }
     }
     Ok(outcomes)
 }
 
-fn act(lab: &Lab, id: &str, about: &str) -> Result<Outcome> {
-    println!("{about}");
+fn run_step(lab: &Lab, id: &str, introduction: &str) -> Result<Outcome> {
+    println!("{introduction}");
     let fault = faults::find(id).context("a fault of the catalogue")?;
     let mut live = None;
-    let outcome = faults::run(lab, &fault, &mut |clients| live = Some(Live::start(clients)));
+    let outcome = faults::run(lab, &fault, &mut |clients| live = Some(StatusLine::start(clients)));
     drop(live);
     let outcome = outcome?;
-    report::save(&outcome, &place::reports(), &format!("demo-{id}"))?;
+    report::save(&outcome, &paths::reports(), &format!("demo-{}", fault.id))?;
     println!("{}", report::text(&outcome));
     Ok(outcome)
 }
 
-fn short(outcome: &Outcome) -> String {
-    let seconds = |value: Option<f64>| value.map_or("without end".to_string(), |s| format!("{s:.2} s"));
-    let good = if outcome.problems.is_empty() { "as it should be" } else { "NOT as it should be" };
-    let first = match outcome.id.as_str() {
-        "C1" => format!("first write after {}", seconds(outcome.outage.longest.seconds())),
-        _ => format!("no writes for {}", seconds(outcome.outage.longest.seconds())),
+fn summary(outcome: &Outcome) -> String {
+    let seconds = |value: Option<f64>| value.map_or("(never)".to_string(), |s| format!("{s:.2} s"));
+    let passed = if outcome.problems.is_empty() { "passed" } else { "FAILED" };
+    let first = match outcome.name.as_str() {
+        "bootstrap" => format!("first write after {}", seconds(outcome.outage.longest.seconds())),
+        _ => format!("write outage {}", seconds(outcome.outage.longest.seconds())),
     };
-    format!("{first}, {} rows lost, {good}", outcome.loss.rows)
+    format!("{first}, {} rows lost, {passed}", outcome.loss.rows)
 }
 
-fn keep_logs(lab: &Lab) {
-    let directory = place::reports().join("demo-logs");
+fn save_logs(lab: &Lab) {
+    let directory = paths::reports().join("demo-logs");
     if lab.save_logs(&directory).is_ok() {
-        eprintln!("The logs are kept in {}.", directory.display());
+        eprintln!("Logs saved to {}.", directory.display());
     }
 }
 
@@ -128,15 +134,15 @@ fn build() -> Result<()> {
     if std::env::var_os("PRIMACY_LAB_AGENT").is_some() {
         return Ok(());
     }
-    println!("Building the agent, if it isn't up to date.");
-    let status = parts::program("cargo")
+    println!("Building the agent if necessary.");
+    let status = cargo()
         .args(["build", "--release", "--quiet", "--bin", "primacy"])
-        .current_dir(place::repository())
+        .current_dir(paths::repository())
         .stdin(Stdio::null())
         .status()
         .context("run cargo")?;
     if !status.success() {
-        bail!("the agent can't be built");
+        bail!("the agent failed to build");
     }
     Ok(())
 }

@@ -1,31 +1,35 @@
-//! `cargo lab`: clusters of real processes on this machine, with faults.
+//! `cargo lab`: runs real clusters on this machine and injects faults.
 
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand, ValueEnum};
+use primacy_tests::cases::{self, fence};
 use primacy_tests::chaos;
 use primacy_tests::chaos::interrupt::Interrupt;
+use primacy_tests::faults::report::{self, StatusLine};
 use primacy_tests::faults::{self, Fault, Outcome};
-use primacy_tests::lab::{Lab, Options, again_as_root, inner_role, is_root};
+use primacy_tests::lab::{Lab, Options, journals, rerun_as_root, run_internal_process};
 use primacy_tests::network::{self, Host};
-use primacy_tests::report::{self, Live};
-use primacy_tests::time::Moment;
-use primacy_tests::tools::Tally;
-use primacy_tests::{cases, dropin, fence, journals, packages, place, postgres};
+use primacy_tests::patroni;
+use primacy_tests::system::command::is_root;
+use primacy_tests::system::time::Timestamp;
+use primacy_tests::system::{packages, paths, postgres};
+use primacy_tests::tally::Tally;
 
-/// Clusters of real etcd, agents and PostgreSQL on three hosts, with faults and clients that count.
+/// Runs etcd, Primacy and PostgreSQL on three simulated hosts, injects faults, and measures outage and data
+/// loss.
 #[derive(Parser)]
 #[command(name = "cargo lab", version)]
 struct Arguments {
-    /// The lab's name, of a-z, 0-9 and -; several may be up at the same time.
-    #[arg(long, global = true, default_value = "lab", value_parser = place::lab_name)]
+    /// The lab's name (a-z, 0-9 and -). Labs with different names can run at the same time.
+    #[arg(long, global = true, default_value = "lab", value_parser = paths::lab_name)]
     name: String,
-    /// Dynamic configuration at bootstrap, beyond the agent's defaults, for example `--set ttl=20`.
+    /// Sets a key under bootstrap.dcs, for example `--set ttl=20`.
     #[arg(long = "set", global = true, value_name = "KEY=VALUE")]
     dynamic: Vec<String>,
-    /// Whether commits wait for standbys; short for some `--set`.
+    /// The replication mode; a shorthand for setting synchronous_mode.
     #[arg(long, global = true)]
     mode: Option<Mode>,
     /// The PostgreSQL to run: a major version from 14 to 18, or its bin directory [env: PRIMACY_TEST_PG].
@@ -35,18 +39,18 @@ struct Arguments {
     #[arg(long, global = true, value_name = "PATH")]
     agent: Option<PathBuf>,
     #[command(subcommand)]
-    act: Act,
+    run: LabCommand,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Mode {
-    /// For none.
+    /// Asynchronous replication.
     Async,
-    /// For a certain one.
+    /// Commits wait for one fixed synchronous standby.
     Sync,
-    /// For any one.
+    /// Commits wait for any one standby.
     Quorum,
-    /// For any one, also if none is there.
+    /// Like quorum, and commits block while no standby is available.
     Strict,
 }
 
@@ -62,25 +66,25 @@ impl Mode {
 }
 
 #[derive(Subcommand)]
-enum Act {
-    /// Starts a lab in the background and waits until three nodes stream.
+enum LabCommand {
+    /// Starts a lab in the background and waits until its cluster is healthy.
     Up {
-        /// Only network, hosts and etcd; no agents.
+        /// Starts only the network, the hosts and etcd, without agents.
         #[arg(long)]
         bare: bool,
     },
-    /// Shows how everything is.
+    /// Shows the processes of each host and the active network rules.
     Status {
-        /// As JSON.
+        /// Prints JSON instead of a table.
         #[arg(long)]
         json: bool,
     },
-    /// Inflicts faults, one after the other, and judges what came of them. Without a running lab, one is started for
-    /// them and taken down afterwards.
+    /// Injects faults one at a time and checks the result. Starts a temporary lab if none is running.
     Fault {
-        /// Ids of faults, `all` or `quick`; none lists them.
+        /// Fault names or short IDs, `quick` or `all`. Without an argument, lists the faults.
+        #[arg(value_name = "FAULT")]
         ids: Vec<String>,
-        /// How often each one is run.
+        /// The number of runs per fault.
         #[arg(long, default_value_t = 1)]
         times: usize,
         /// Prints JSON instead of text.
@@ -89,7 +93,7 @@ enum Act {
     },
     /// Runs regression cases, each on a new cluster.
     Case {
-        /// Names of cases or areas, `quick` or `all`; none lists them.
+        /// Names of cases or areas, `quick` or `all`. Without an argument, lists the cases.
         names: Vec<String>,
         /// Keeps the logs of cases that pass, too.
         #[arg(long)]
@@ -97,36 +101,38 @@ enum Act {
     },
     /// Checks that a primary with many sessions commits nothing after its lease deadline.
     Fence(fence::Arguments),
-    /// Plays stories of tests/scenarios on real processes, and judges what came of them.
+    /// Runs scenarios from tests/scenarios on real processes and checks the result.
     Scenario {
-        /// Their names; all that a lab can play without.
+        /// Scenario names. Without an argument, runs all that the lab supports.
         names: Vec<String>,
-        /// How often each one is played.
+        /// The number of runs per scenario.
         #[arg(long, default_value_t = 1)]
         times: usize,
     },
-    /// Inflicts random faults at random moments, several at a time, and judges the whole. Ctrl-C asks for a verdict so
-    /// far.
+    /// Injects random, overlapping faults and checks the whole run. Ctrl-C stops early and prints the result
+    /// so far.
     Chaos {
-        /// For how long faults are inflicted.
+        /// The duration of fault injection in minutes.
         #[arg(long, default_value_t = 10)]
         minutes: u64,
-        /// What decides faults and moments; without it, one is drawn.
+        /// The seed of the fault plan; random by default.
         #[arg(long)]
         seed: Option<u64>,
-        /// Keeps the logs of all hosts even if all went well.
+        /// Keeps the logs of all hosts even if the run passes.
         #[arg(long)]
         logs: bool,
         #[command(flatten)]
         workload: chaos::WorkloadOptions,
     },
-    /// Has HAProxy, PgBouncer, keepalived, patronictl, check_patroni and etcdctl work with the cluster; installs them.
+    /// Installs HAProxy, PgBouncer, keepalived, patronictl and check_patroni, and tests them against the
+    /// cluster.
     Tools,
-    /// Begins clusters with files like Patroni's samples, and operates them.
+    /// Bootstraps and operates clusters with configuration files like Patroni's samples.
     Samples,
-    /// Measures how quickly agents answer and act, and their memory.
-    Figures,
-    /// Runs a program in the network of a host.
+    /// Measures the agent's response times and memory use.
+    #[command(visible_alias = "figures")]
+    Benchmark,
+    /// Runs a program in the network namespace of a host.
     Exec {
         /// h1, h2, h3 or client.
         host: String,
@@ -134,19 +140,19 @@ enum Act {
         #[arg(trailing_var_arg = true, required = true)]
         command: Vec<String>,
     },
-    /// Checks the lab's own network: cuts, delays, directions, ports.
+    /// Tests the lab's simulated network: partitions, delays, directions and ports.
     Check,
-    /// Ends the lab and removes all of it.
+    /// Stops the lab and removes its files.
     Down,
 }
 
 fn main() -> ExitCode {
     let all: Vec<String> = std::env::args().collect();
-    let done = match inner_role(&all) {
+    let result = match run_internal_process(&all) {
         Some(inner) => inner.map(|()| true),
-        None => act(Arguments::parse(), &all[1..]),
+        None => run(Arguments::parse(), &all[1..]),
     };
-    match done {
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -156,45 +162,51 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whether all went well.
-fn act(arguments: Arguments, words: &[String]) -> Result<bool> {
+/// Runs the subcommand and returns whether all its checks passed.
+fn run(arguments: Arguments, args: &[String]) -> Result<bool> {
     let options = options(&arguments)?;
     // SAFETY: no thread has been started yet.
     unsafe { postgres::select(arguments.postgres) }?;
-    if let Act::Case { names, .. } = &arguments.act {
+    if let LabCommand::Case { names, .. } = &arguments.run {
         cases::prepare(&cases::select(names)?)?;
     }
-    match arguments.act {
-        Act::Case { names, .. } if names.is_empty() => list_cases(),
-        Act::Fault { ids, .. } if ids.is_empty() => list(),
+    match arguments.run {
+        LabCommand::Case { names, .. } if names.is_empty() => list_cases(),
+        LabCommand::Fault { ids, .. } if ids.is_empty() => list(),
         _ if !is_root() => {
-            // Ctrl-C reaches the inner program by itself, and this one has to wait for it.
+            // Ctrl-C also reaches the child process. Ignore it here and wait for the child to exit.
             let _interrupt = Interrupt::listen()?;
-            again_as_root(words)
+            rerun_as_root(args)
         }
-        Act::Up { bare } => up(&options, bare),
-        Act::Status { json } => status(&options.name, json),
-        Act::Fault { ids, times, json } => fault(&options, &chosen(&ids)?, times, json),
-        Act::Case { names, logs } => {
+        LabCommand::Up { bare } => up(&options, bare),
+        LabCommand::Status { json } => status(&options.name, json),
+        LabCommand::Fault { ids, times, json } => fault(&options, &faults::select(&ids)?, times, json),
+        LabCommand::Case { names, logs } => {
             packages::check()?;
-            Ok(tell(&cases::run(&cases::select(&names)?, &options, logs)))
+            Ok(print_totals(&cases::run(&cases::select(&names)?, &options, logs)))
         }
-        Act::Fence(arguments) => Ok(tell(&fence::run(&arguments, &options)?)),
-        Act::Scenario { names, times } => fault(&options, &faults::text::named(&names)?, times, false),
-        Act::Chaos { minutes, seed, logs, workload } => chaos(&options, minutes, seed, logs, &workload),
-        Act::Exec { host, command } => exec(&options.name, &host, &command),
-        Act::Tools => tools(&options),
-        Act::Samples => Ok(tell(&dropin::try_samples(&bare(&options)?))),
-        Act::Figures => dropin::measure(&bare(&options)?).inspect(|lines| print!("{lines}")).map(|_| true),
-        Act::Check => network::check::run(),
-        Act::Down => down(&options.name),
+        LabCommand::Fence(arguments) => Ok(print_totals(&fence::run(&arguments, &options)?)),
+        LabCommand::Scenario { names, times } => {
+            fault(&options, &faults::scenario::named(&names)?, times, false)
+        }
+        LabCommand::Chaos { minutes, seed, logs, workload } => {
+            chaos(&options, minutes, seed, logs, &workload)
+        }
+        LabCommand::Exec { host, command } => exec(&options.name, &host, &command),
+        LabCommand::Tools => tools(&options),
+        LabCommand::Samples => Ok(print_totals(&patroni::run_samples(&bare(&options)?))),
+        LabCommand::Benchmark => {
+            patroni::measure(&bare(&options)?).inspect(|lines| print!("{lines}")).map(|_| true)
+        }
+        LabCommand::Check => network::check::run(),
+        LabCommand::Down => down(&options.name),
     }
 }
 
 fn options(arguments: &Arguments) -> Result<Options> {
     let pair = |text: &String| {
         let (key, value) =
-            text.split_once('=').with_context(|| format!("--set {text}: KEY=VALUE is needed"))?;
+            text.split_once('=').with_context(|| format!("--set {text}: expected KEY=VALUE"))?;
         Ok((key.to_string(), value.to_string()))
     };
     let mode = arguments.mode.into_iter().flat_map(Mode::settings);
@@ -202,7 +214,7 @@ fn options(arguments: &Arguments) -> Result<Options> {
     let dynamic = mode.chain(arguments.dynamic.iter().map(pair)).collect::<Result<_>>()?;
     Ok(Options {
         name: arguments.name.clone(),
-        agent: arguments.agent.clone().unwrap_or_else(place::agent),
+        agent: arguments.agent.clone().unwrap_or_else(paths::agent),
         dynamic,
     })
 }
@@ -211,10 +223,10 @@ fn up(options: &Options, bare: bool) -> Result<bool> {
     packages::check()?;
     let lab = Lab::start(options)?;
     if !bare {
-        faults::prepare(&lab).inspect_err(|_| keep_logs(&lab, "up"))?;
+        faults::prepare(&lab).inspect_err(|_| save_logs(&lab, "up"))?;
     }
     lab.detach()?;
-    println!("The lab is up below {}.", place::of_lab(&options.name).display());
+    println!("The lab is running; its files are in {}.", paths::lab_dir(&options.name).display());
     status(&options.name, false)
 }
 
@@ -224,14 +236,14 @@ fn status(name: &str, json: bool) -> Result<bool> {
         println!("{}", serde_json::to_string_pretty(&status)?);
         return Ok(true);
     }
-    println!("host    address      etcd    agent   guard   postmaster  backends");
+    println!("host    address      etcd PID  agent PID  guard PID  postmaster PID  backends");
     let pid = |pid: Option<i32>| pid.map_or("-".to_string(), |pid| pid.to_string());
     for host in status.hosts.iter().filter(|host| host.on) {
         let (etcd, agent, guard) = (pid(host.etcd), pid(host.agent), pid(host.guard));
         let (address, postmaster) = (host.host.address(), pid(host.postmaster));
         let name = host.host;
         println!(
-            "{name:<7} {address:<12} {etcd:<7} {agent:<7} {guard:<7} {postmaster:<11} {}",
+            "{name:<7} {address:<12} {etcd:<9} {agent:<10} {guard:<10} {postmaster:<15} {}",
             host.backends
         );
     }
@@ -242,8 +254,9 @@ fn status(name: &str, json: bool) -> Result<bool> {
 }
 
 fn list() -> Result<bool> {
+    println!("{:<34} {:<13} description", "name", "short ID");
     for fault in faults::ALL {
-        println!("{:<12} {}", fault.id, fault.title);
+        println!("{:<34} {:<13} {}", fault.name, fault.id, fault.title);
     }
     Ok(true)
 }
@@ -251,7 +264,7 @@ fn list() -> Result<bool> {
 fn list_cases() -> Result<bool> {
     for (area, cases) in cases::AREAS {
         for case in *cases {
-            println!("{area:<10} {:<6} {}", if case.quick { "quick" } else { "" }, case.name);
+            println!("{area:<12} {:<6} {}", if case.quick { "quick" } else { "" }, case.name);
         }
     }
     Ok(true)
@@ -265,58 +278,44 @@ fn chaos(
     workload: &chaos::WorkloadOptions,
 ) -> Result<bool> {
     let interrupt = Interrupt::listen()?;
-    let seed = seed.unwrap_or_else(|| Moment::now().0 as u64 % 1_000_000);
+    let seed = seed.unwrap_or_else(|| Timestamp::now().0 as u64 % 1_000_000);
     println!("seed {seed}");
-    let asked = chaos::Options { seconds: minutes * 60, seed };
+    let chaos_options = chaos::Options { seconds: minutes * 60, seed };
     let name = format!("chaos-{seed}");
-    let mut say = |line: &str| println!("{line}");
+    let mut log = |line: &str| println!("{line}");
     let (lab, workload) = if workload.is_set() {
         packages::check()?;
         let lab = Lab::start(options)?;
-        let workload = workload.start(&lab, &mut say).inspect_err(|_| keep_logs(&lab, &name))?;
+        let workload = workload.start(&lab, &mut log).inspect_err(|_| save_logs(&lab, &name))?;
         (lab, workload)
     } else {
         (ready(options)?, chaos::Workload::default())
     };
-    let verdict = chaos::run_with(&lab, &asked, workload, &interrupt, &mut say)
-        .inspect_err(|_| keep_logs(&lab, &name))?;
-    let report = verdict.save(&place::reports(), &name)?;
-    println!("\n{}the report is {}", verdict.text(), report.display());
+    let verdict = chaos::run_with(&lab, &chaos_options, workload, &interrupt, &mut log)
+        .inspect_err(|_| save_logs(&lab, &name))?;
+    let report = verdict.save(&paths::reports(), &name)?;
+    println!("\n{}report saved to {}", verdict.text(), report.display());
     if logs || !verdict.passed() {
-        keep_logs(&lab, &name);
+        save_logs(&lab, &name);
     }
-    let told_the_same = journals_agree(&lab)?;
-    Ok(verdict.passed() && told_the_same)
+    let replay_matches = journals_agree(&lab)?;
+    Ok(verdict.passed() && replay_matches)
 }
 
-/// The lab of this name with a cluster, started if it isn't up.
+/// Connects to the named lab, or starts it with a healthy cluster.
 fn ready(options: &Options) -> Result<Lab> {
     if let Ok(lab) = Lab::find(&options.name) {
         return Ok(lab);
     }
     packages::check()?;
     let lab = Lab::start(options)?;
-    faults::prepare(&lab).inspect_err(|_| keep_logs(&lab, "up"))?;
+    faults::prepare(&lab).inspect_err(|_| save_logs(&lab, "up"))?;
     Ok(lab)
 }
 
-/// The same without a cluster.
+/// Connects to the named lab, or starts it without agents.
 fn bare(options: &Options) -> Result<Lab> {
     Lab::find(&options.name).or_else(|_| packages::check().and_then(|()| Lab::start(options)))
-}
-
-fn chosen(ids: &[String]) -> Result<Vec<Fault>> {
-    let mut found = Vec::new();
-    for id in ids {
-        match id.as_str() {
-            "all" => found.extend(faults::ALL),
-            "quick" => found.extend(faults::QUICK.iter().filter_map(|id| faults::find(id))),
-            id => found.push(
-                faults::find(id).with_context(|| format!("no fault {id}; `cargo lab fault` lists all"))?,
-            ),
-        }
-    }
-    Ok(found)
 }
 
 fn fault(options: &Options, faults: &[Fault], times: usize, json: bool) -> Result<bool> {
@@ -325,26 +324,26 @@ fn fault(options: &Options, faults: &[Fault], times: usize, json: bool) -> Resul
         Err(_) => {
             packages::check()?;
             let lab = Lab::start(options)?;
-            if !faults.first().is_some_and(Fault::founds) {
-                faults::prepare(&lab).inspect_err(|_| keep_logs(&lab, "up"))?;
+            if !faults.first().is_some_and(Fault::starts_empty) {
+                faults::prepare(&lab).inspect_err(|_| save_logs(&lab, "up"))?;
             }
             lab
         }
     };
     let (mut outcomes, mut broken, mut table) = (Vec::new(), 0, Vec::new());
     for fault in faults {
-        let (done, failed) = repeat(&lab, fault, times, json)?;
+        let (result, failed) = repeat(&lab, fault, times, json)?;
         broken += failed;
-        table.push(report::row(fault.id, &done));
-        outcomes.extend(done);
+        table.push(report::row(fault.name, &result));
+        outcomes.extend(result);
     }
     if json {
         println!("{}", serde_json::to_string_pretty(&outcomes.iter().map(report::json).collect::<Vec<_>>())?);
     }
-    let told_the_same = journals_agree(&lab)?;
+    let replay_matches = journals_agree(&lab)?;
     let failed = broken
         + outcomes.iter().filter(|outcome| !outcome.problems.is_empty()).count()
-        + usize::from(!told_the_same);
+        + usize::from(!replay_matches);
     let passed = outcomes.len() + broken + 1 - failed;
     if !json {
         if outcomes.len() > 1 {
@@ -355,55 +354,55 @@ fn fault(options: &Options, faults: &[Fault], times: usize, json: bool) -> Resul
     Ok(failed == 0)
 }
 
-/// Whether the core tells the same as the agents did, given all that they had to decide from.
+/// Replays the agents' journals and returns whether the core reproduces every logged event.
 fn journals_agree(lab: &Lab) -> Result<bool> {
-    let replayed = journals::of_lab(&lab.name)?;
+    let replayed = journals::replay_lab(&lab.name)?;
     let (lives, inputs) = (replayed.lives, replayed.inputs);
     if replayed.wrong.is_empty() {
-        eprintln!("journals: {lives} lives of agents, {inputs} inputs; the core tells the same again");
-        replayed.unseen().iter().for_each(|unseen| eprintln!("  {unseen}"));
+        eprintln!("journal replay: {inputs} inputs from {lives} agent runs, no mismatch");
+        replayed.uncovered_transitions().iter().for_each(|transition| eprintln!("  {transition}"));
         return Ok(true);
     }
-    eprintln!("journals: {} times the core doesn't tell what an agent did", replayed.wrong.len());
-    replayed.wrong.iter().take(5).for_each(|what| eprintln!("  {what}"));
-    keep_logs(lab, "journals");
+    eprintln!("journal replay: {} mismatches between the core and the agents", replayed.wrong.len());
+    replayed.wrong.iter().take(5).for_each(|label| eprintln!("  {label}"));
+    save_logs(lab, "journals");
     Ok(false)
 }
 
-/// Runs a fault so often; returns what came of it, and how many runs couldn't even be judged.
+/// Runs a fault `times` times. Returns the outcomes and the number of runs that failed before producing one.
 fn repeat(lab: &Lab, fault: &Fault, times: usize, json: bool) -> Result<(Vec<Outcome>, usize)> {
     let (mut outcomes, mut broken) = (Vec::new(), 0);
     for run in 1..=times {
         let name = if times > 1 { format!("{}-{run}", fault.id) } else { fault.id.to_string() };
-        match once(lab, fault, &name, json) {
+        match run_fault_once(lab, fault, &name, json) {
             Ok(outcome) => {
                 if outcome.healthy_at.is_none() {
-                    eprintln!("the cluster doesn't recover: it is made anew");
-                    faults::renew(lab)?;
+                    eprintln!("the cluster did not recover; bootstrapping a new one");
+                    faults::rebuild(lab)?;
                 }
                 outcomes.push(outcome);
             }
             Err(error) => {
                 broken += 1;
-                eprintln!("{}: {error:#}", fault.id);
-                keep_logs(lab, &name);
+                eprintln!("{}: {error:#}", fault.name);
+                save_logs(lab, &name);
             }
         }
     }
     Ok((outcomes, broken))
 }
 
-fn once(lab: &Lab, fault: &Fault, name: &str, json: bool) -> Result<Outcome> {
+fn run_fault_once(lab: &Lab, fault: &Fault, name: &str, json: bool) -> Result<Outcome> {
     let mut live = None;
-    let outcome = faults::run(lab, fault, &mut |clients| live = (!json).then(|| Live::start(clients)));
+    let outcome = faults::run(lab, fault, &mut |clients| live = (!json).then(|| StatusLine::start(clients)));
     drop(live);
     let outcome = outcome?;
-    report::save(&outcome, &place::reports(), name)?;
+    report::save(&outcome, &paths::reports(), name)?;
     if !json {
         println!("{}", report::text(&outcome));
     }
     if !outcome.problems.is_empty() {
-        keep_logs(lab, name);
+        save_logs(lab, name);
     }
     Ok(outcome)
 }
@@ -411,29 +410,29 @@ fn once(lab: &Lab, fault: &Fault, name: &str, json: bool) -> Result<Outcome> {
 fn tools(options: &Options) -> Result<bool> {
     packages::install_tools()?;
     let lab = ready(options)?;
-    let tally = primacy_tests::tools::run(&lab).inspect_err(|_| keep_logs(&lab, "tools"))?;
+    let tally = primacy_tests::tools::run(&lab).inspect_err(|_| save_logs(&lab, "tools"))?;
     if tally.failed > 0 {
-        keep_logs(&lab, "tools");
+        save_logs(&lab, "tools");
     }
-    Ok(tell(&tally))
+    Ok(print_totals(&tally))
 }
 
-/// Whether all went well.
-fn tell(Tally { passed, failed }: &Tally) -> bool {
+/// Prints the totals and returns whether all checks passed.
+fn print_totals(Tally { passed, failed }: &Tally) -> bool {
     println!("test result: {passed} passed; {failed} failed");
     *failed == 0
 }
 
-fn keep_logs(lab: &Lab, what: &str) {
-    let directory = place::reports().join(format!("{what}-logs"));
+fn save_logs(lab: &Lab, label: &str) {
+    let directory = paths::reports().join(format!("{label}-logs"));
     match lab.save_logs(&directory) {
-        Ok(()) => eprintln!("the logs are kept in {}", directory.display()),
-        Err(error) => eprintln!("the logs can't be kept: {error:#}"),
+        Ok(()) => eprintln!("logs saved to {}", directory.display()),
+        Err(error) => eprintln!("cannot save the logs: {error:#}"),
     }
 }
 
 fn exec(name: &str, host: &str, command: &[String]) -> Result<bool> {
-    let host = Host::named(host).with_context(|| format!("no host is called {host}"))?;
+    let host = Host::named(host).with_context(|| format!("unknown host {host}; use h1, h2, h3 or client"))?;
     let namespace = Lab::find(name)?.namespace(host)?;
     let status =
         Command::new("nsenter").arg(format!("--net={}", namespace.display())).args(command).status()?;
@@ -443,9 +442,9 @@ fn exec(name: &str, host: &str, command: &[String]) -> Result<bool> {
 fn down(name: &str) -> Result<bool> {
     match Lab::find(name) {
         Ok(lab) => lab.down()?,
-        // Nothing answers, but an earlier lab may have left something.
-        Err(_) => primacy_tests::keeper::clear(name)?,
+        // No supervisor is running, but an earlier lab may have left files behind.
+        Err(_) => primacy_tests::supervisor::cleanup::clear(name)?,
     }
-    println!("Nothing of the lab is left.");
+    println!("The lab is stopped and its files are removed.");
     Ok(true)
 }

@@ -6,8 +6,8 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::harness::{Case, Cluster, Node, Tool};
-use crate::backup::Archive;
-use crate::shell::wait_until;
+use crate::lab::backup::Archive;
+use crate::lab::shell::wait_until;
 
 pub const CASES: &[Case] = &[
     Case::quick("archive-lost-primary", lost_primary),
@@ -36,14 +36,14 @@ fn backup(archive: &Archive, primary: &Node) -> Result<String> {
     archive.backup(primary)
 }
 
-/// Writes each row into a segment of its own, and returns the name of the last one.
+/// Writes each row into its own WAL segment, and returns the name of the last segment.
 fn write(primary: &Node, rows: usize) -> Result<String> {
     let statements = ["INSERT INTO t VALUES (1)", "SELECT pg_walfile_name(pg_switch_wal() - 1)"];
     let names = primary.sql_in("postgres", &statements.repeat(rows))?;
     Ok(names.lines().last().unwrap_or_default().to_owned())
 }
 
-/// Makes a standby remove the WAL that nothing retains.
+/// Forces restartpoints on a standby, so that it removes all WAL that no slot retains.
 fn recycle(primary: &Node, standby: &Node) -> Result<()> {
     for _ in 0..2 {
         let lsn = primary.sql_in("postgres", &["CHECKPOINT", "SELECT pg_current_wal_lsn()"])?;
@@ -63,7 +63,8 @@ fn wait_error(node: &Node, text: &str) -> Result<()> {
     })
 }
 
-/// Waits until these nodes have nothing pending, then restores the backup. The first node is the primary.
+/// Waits until these nodes have no files left to archive, restores the backup and counts its rows. The first
+/// node must be the primary.
 fn restored_rows(archive: &Archive, backup: &str, nodes: &[&Node]) -> Result<String> {
     archive.flush(nodes[0], TIMEOUT)?;
     for node in nodes {
@@ -121,9 +122,9 @@ fn switchovers(cluster: &Cluster) -> Result<()> {
 
 /// The released agent leaves a gap and skips a timeline in a failed promotion. Both are repaired after the upgrade.
 fn upgrade(cluster: &Cluster) -> Result<()> {
-    anyhow::ensure!(crate::postgres::major()? <= 15, "the released agent needs --postgres 14 or 15");
+    anyhow::ensure!(crate::system::postgres::major()? <= 15, "the released agent needs --postgres 14 or 15");
     let archive = archive(cluster)?;
-    let released = crate::released::agent()?;
+    let released = crate::system::released::agent()?;
     let [a, b] = cluster.nodes();
     a.install_agent(&released)?;
     b.install_agent(&released)?;
@@ -165,7 +166,8 @@ fn new_host(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Only the former primary has the backlog. It archives that, but not its diverged WAL.
+/// Only the former primary has the unarchived WAL. After rejoining, it must archive that WAL but not its
+/// diverged WAL.
 fn former_primary(cluster: &Cluster, reclone: bool) -> Result<()> {
     let archive = archive(cluster)?;
     cluster.dcs(json!({"maximum_lag_on_failover": 1 << 30, "postgresql": {"use_pg_rewind": !reclone}}));
@@ -192,7 +194,8 @@ fn former_primary(cluster: &Cluster, reclone: bool) -> Result<()> {
     Ok(())
 }
 
-/// All skipped numbers have a history file before the first new segment is archived, and a real one is kept.
+/// After `rebuild-etcd` skips timeline numbers, each gets a history file before the first new segment is
+/// archived. An existing history file is kept.
 fn rebuild_store(cluster: &Cluster) -> Result<()> {
     let archive = archive(cluster)?;
     let overwriting =
@@ -216,7 +219,8 @@ fn rebuild_store(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A refused duplicate blocks no later WAL, whether or not the agent can read the archive. A truncated one is replaced.
+/// A segment that is already in the archive must not block later WAL, even if the agent cannot read the
+/// archive. A truncated archived segment is replaced.
 fn duplicate(cluster: &Cluster) -> Result<()> {
     let archive = archive(cluster)?;
     let [a] = cluster.start()?;

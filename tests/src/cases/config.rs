@@ -17,7 +17,7 @@ pub const CASES: &[Case] = &[
 const REWIND: &str = "user=rewinder password=lab-rewind dbname=postgres";
 const REPLICATION: &str = "user=replicator password=lab-replication replication=true";
 
-/// Whether `pg_hba.conf` on `to` admits the login. Any other failure is an error.
+/// Whether `pg_hba.conf` on `to` allows the login. A failure for any other reason is an error.
 fn admits(to: &Node, from: &Shell, login: &str) -> Result<bool> {
     match from.sql_in(&format!("host={} {login}", to.host.address()), &["SHOW port"]) {
         Err(error) if format!("{error:#}").contains("pg_hba.conf") => Ok(false),
@@ -25,7 +25,8 @@ fn admits(to: &Node, from: &Shell, login: &str) -> Result<bool> {
     }
 }
 
-/// Retries, because the leader sees a new standby later than the standby reports itself.
+/// Performs a switchover with retries, because the leader notices a new standby later than the standby
+/// reports itself.
 fn switch_over(c: &Cluster, from: &Node, to: &Node) -> Result<()> {
     wait_until("the switchover succeeds", TIMEOUT, || {
         Ok(to.is_ok("/primary") || c.switchover(from, to).map(|()| true)?)
@@ -41,16 +42,17 @@ fn refusal(node: &Node, command: &str) -> Result<String> {
     }
 }
 
-/// Members clone and stream without any line of the user's; other hosts and former members are rejected.
+/// Members can clone and stream without a user-supplied `pg_hba` line; other hosts and former members are
+/// rejected.
 fn members_only_access(c: &Cluster) -> Result<()> {
     c.dcs(json!({ "member_slots_ttl": 0 }));
     c.configure(json!({ "postgresql": { "pg_hba": ["local all all peer"] } }));
     let [_, b] = c.nodes();
-    // A host name that does not resolve to the address from which it connects.
+    // Advertise a host name that does not resolve to the address from which this member connects.
     b.configure(json!({ "postgresql": { "connect_address": "localhost:5432" } }));
     let [a, b] = c.start()?;
     for login in [REWIND, REPLICATION] {
-        ensure!(!admits(&a, &c.client(), login)?, "a host that is no member logs in with {login}");
+        ensure!(!admits(&a, &c.client(), login)?, "a non-member host can log in with {login}");
         ensure!(admits(&a, &b, login)? && admits(&b, &a, login)?, "a member cannot log in with {login}");
     }
     b.stop()?;
@@ -59,7 +61,8 @@ fn members_only_access(c: &Cluster) -> Result<()> {
     c.wait_healthy().map(drop)
 }
 
-/// No key that asks for other data results in an empty primary, and none stops an existing member.
+/// Unsupported keys that request existing data must not bootstrap an empty primary, and must not stop an
+/// initialized member.
 fn refused_keys(c: &Cluster) -> Result<()> {
     let [a] = c.nodes();
     let refuses = |key: &str| {
@@ -120,7 +123,7 @@ fn adopt_changes_nothing(c: &Cluster) -> Result<()> {
     b.wait_sql(STATE, &before)
 }
 
-/// Neither a broken local file nor a refused `pg_hba` line keeps an accepted parameter from the next leader.
+/// An accepted parameter reaches the next leader despite an invalid local file and a rejected `pg_hba` line.
 fn settings_reach_successor(c: &Cluster) -> Result<()> {
     c.configure(json!({ "postgresql": { "pg_hba": null } }));
     let [a, b] = c.start()?;
@@ -147,7 +150,8 @@ fn pgpassword(c: &Cluster) -> Result<()> {
     a.wait_sql("SELECT state FROM pg_stat_replication WHERE application_name = 'h2'", "streaming")
 }
 
-/// A new cluster has the agent's locale and the bootstrap lines, and group access covers all files on all members.
+/// A new cluster uses the agent's locale and `bootstrap.pg_hba`, and `allow-group-access` applies to all
+/// files on all members.
 fn initdb_environment(c: &Cluster) -> Result<()> {
     let bootstrap = json!({ "initdb": ["allow-group-access"], "pg_hba": ["host all all samenet trust"] });
     c.configure(json!({ "bootstrap": bootstrap, "postgresql": { "pg_hba": null } }));

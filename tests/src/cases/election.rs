@@ -31,15 +31,7 @@ fn write_wal(megabytes: u32) -> String {
     )
 }
 
-/// Waits until the election quorum in the store lists these standbys.
-fn wait_listed(cluster: &Cluster, standbys: &[&Node]) -> Result<()> {
-    wait_until("the standbys are electable", TIMEOUT, || {
-        let rule = cluster.etcdctl(&["get", "/service/lab/primacy/rule"])?;
-        Ok(standbys.iter().all(|standby| rule.contains(&standby.name())))
-    })
-}
-
-/// Waits for the leader's decision about its frozen server, and fails unless it keeps the server.
+/// Waits until the leader has detected that PostgreSQL is frozen, and fails if it kills PostgreSQL.
 fn expect_kept(leader: &Node) -> Result<()> {
     let killed = || leader.log().contains("nothing has shown for");
     wait_until(
@@ -68,7 +60,7 @@ fn frozen(cluster: &Cluster, mode: &str) -> Result<()> {
 
 fn short_stall(cluster: &Cluster) -> Result<()> {
     let [primary, standby] = cluster.start()?;
-    wait_listed(cluster, &[&standby])?;
+    cluster.wait_electable(&[&standby])?;
     let started = primary.sql(STARTED)?;
     primary.freeze()?;
     sleep(Duration::from_secs(4));
@@ -78,11 +70,11 @@ fn short_stall(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// One of two standbys dies after the freeze. The other cannot be elected until it returns.
+/// One of two standbys dies after the primary freezes. No failover is possible until that standby returns.
 fn frozen_without_quorum(cluster: &Cluster) -> Result<()> {
     cluster.mode("quorum");
     let [first, second, third] = cluster.start()?;
-    wait_listed(cluster, &[&second, &third])?;
+    cluster.wait_electable(&[&second, &third])?;
     third.wait_ok("/quorum")?;
     first.freeze()?;
     third.crash()?;
@@ -94,7 +86,7 @@ fn frozen_without_quorum(cluster: &Cluster) -> Result<()> {
 fn frozen_without_standby(cluster: &Cluster) -> Result<()> {
     cluster.configure(json!({"primacy": {"health_age": "3s"}}));
     let [primary, dead, frozen] = cluster.start()?;
-    wait_listed(cluster, &[&dead, &frozen])?;
+    cluster.wait_electable(&[&dead, &frozen])?;
     let started = primary.sql(STARTED)?;
     dead.crash()?;
     frozen.freeze()?;
@@ -108,13 +100,13 @@ fn frozen_without_standby(cluster: &Cluster) -> Result<()> {
 
 fn frozen_with_lagging_standby(cluster: &Cluster) -> Result<()> {
     let [primary, standby] = cluster.start()?;
-    wait_listed(cluster, &[&standby])?;
+    cluster.wait_electable(&[&standby])?;
     standby.stop()?;
     primary.sql(&write_wal(20))?;
     let end: u64 = primary.sql("SELECT pg_current_wal_lsn() - '0/0'")?.parse()?;
     wait_until("the leader publishes its position", TIMEOUT, || {
-        let beat = cluster.etcdctl(&["get", "--print-value-only", "/service/lab/primacy/beat"])?;
-        Ok(serde_json::from_str::<serde_json::Value>(&beat)?["end"].as_u64() >= Some(end))
+        let heartbeat = cluster.etcdctl(&["get", "--print-value-only", "/service/lab/primacy/beat"])?;
+        Ok(serde_json::from_str::<serde_json::Value>(&heartbeat)?["end"].as_u64() >= Some(end))
     })?;
     primary.freeze()?;
     standby.start()?;
@@ -130,7 +122,7 @@ fn frozen_without_rest(cluster: &Cluster) -> Result<()> {
     let [_, standby] = cluster.nodes();
     standby.configure(json!({"restapi": {"connect_address": "192.0.2.2:8009"}}));
     let [primary, standby] = cluster.start()?;
-    wait_listed(cluster, &[&standby])?;
+    cluster.wait_electable(&[&standby])?;
     primary.freeze()?;
     standby.wait_ok("/primary")
 }
@@ -152,11 +144,12 @@ fn failover_remedy(cluster: &Cluster) -> Result<()> {
     standby.wait_ok("/primary")
 }
 
-/// Both standbys have all WAL. The one that would win by name has not replayed it.
+/// Both standbys have received all WAL. The one that would win the tie by name has not replayed it, so the
+/// other must win.
 fn replay_backlog(cluster: &Cluster) -> Result<()> {
     cluster.mode("quorum");
     let [first, second, third] = cluster.start()?;
-    wait_listed(cluster, &[&second, &third])?;
+    cluster.wait_electable(&[&second, &third])?;
     second.sql("SELECT pg_wal_replay_pause()")?;
     first.sql(&write_wal(100))?;
     let end = first.sql("SELECT pg_current_wal_flush_lsn()")?;
@@ -169,11 +162,12 @@ fn replay_backlog(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// With a lag bound of one byte, continuous writes keep the standby beyond it on any hardware.
+/// A switchover succeeds although the standby lags. A limit of one byte makes continuous writes exceed it on
+/// any hardware.
 fn switchover_under_writes(cluster: &Cluster) -> Result<()> {
     cluster.dcs(json!({"maximum_lag_on_failover": 1}));
     let [first, second] = cluster.start()?;
-    wait_listed(cluster, &[&second])?;
+    cluster.wait_electable(&[&second])?;
     let writes = "DO $$ BEGIN FOR i IN 1..20000 LOOP PERFORM pg_logical_emit_message(true, 'lab', repeat('x', 100000)); \
                   COMMIT; END LOOP; END $$";
     let _writer = first.spawn_sql("postgres", &[writes])?;

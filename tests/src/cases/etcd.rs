@@ -21,10 +21,10 @@ pub const CASES: &[Case] = &[
     Case::full("etcd-v2-keyspace", v2_keyspace),
 ];
 
-/// Added to each round trip.
+/// The latency that the relay adds to each round trip.
 const LATENCY: Duration = Duration::from_millis(600);
 const RELAY_PORT: u16 = 2579;
-/// Of an etcd that a case starts with options of its own.
+/// The client port of the additional etcd that some cases start with their own options.
 const OWN_PORT: u16 = 2479;
 
 fn slow(cluster: &Cluster) -> Result<()> {
@@ -73,8 +73,8 @@ fn operate_through_relay(cluster: &Cluster, port: u16) -> Result<()> {
 fn v2_keyspace(cluster: &Cluster) -> Result<()> {
     let _etcd = start_etcd(cluster, "http", "--enable-v2")?;
     let endpoint = format!("{}:{OWN_PORT}", CLIENT.address());
-    let v2 = |words: &str| {
-        cluster.client().sh(&format!("ETCDCTL_API=2 etcdctl --endpoints http://{endpoint} {words}"))
+    let v2 = |args: &str| {
+        cluster.client().sh(&format!("ETCDCTL_API=2 etcdctl --endpoints http://{endpoint} {args}"))
     };
     wait_until("etcd is up", TIMEOUT, || v2(r#"set /service/lab/config '{"ttl":7}'"#).map(|_| true))?;
     v2("set /service/lab/members/old {}")?;
@@ -133,7 +133,7 @@ fn start_relay(cluster: &Cluster, port: u16) -> Result<oneshot::Sender<()>> {
 }
 
 async fn relay(client: TcpStream, port: u16) -> Result<()> {
-    // Stands in for the TCP handshake.
+    // Simulates the round trip of the TCP handshake.
     sleep(LATENCY).await;
     let server = TcpStream::connect((CLIENT.address(), port)).await?;
     client.set_nodelay(true).and(server.set_nodelay(true))?;

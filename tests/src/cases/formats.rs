@@ -6,7 +6,7 @@ use anyhow::Result;
 use serde_json::Value;
 
 use super::harness::{Case, Cluster};
-use crate::place;
+use crate::system::paths;
 
 pub const CASES: &[Case] =
     &[Case::quick("newer-format", newer_format), Case::quick("version-1-files", version_1_files)];
@@ -48,13 +48,14 @@ fn newer_format(cluster: &Cluster) -> Result<()> {
     node.wait_ok("/primary")
 }
 
-/// Starts on the fixtures that only a running agent interprets, with etcd's configuration key missing.
+/// Starts an agent on version 1 fixtures that only a running agent reads, with the configuration key missing
+/// from etcd.
 fn version_1_files(cluster: &Cluster) -> Result<()> {
     let [node] = cluster.start()?;
     node.sql("SELECT pg_create_physical_replication_slot('n2')")?;
     node.stop()?;
     let base = node.sh("cat data/postgresql.base.conf")?;
-    let fixtures = place::repository().join("agent/fixtures/v1/primary");
+    let fixtures = paths::repository().join("agent/fixtures/v1/primary");
     for file in [
         "data/postgresql.conf",
         "data/pg_hba.conf",
@@ -73,7 +74,7 @@ fn version_1_files(cluster: &Cluster) -> Result<()> {
     node.wait_ok("/primary")?;
     node.wait_sql("SHOW archive_command", "false")?;
     assert_eq!(node.sh("cat data/postgresql.base.conf")?, base, "a generated file was taken for the user's");
-    // Only the slot list says that this slot belongs to a former member.
+    // Only primacy.slots.json identifies the slot n2 as a former member's.
     node.cli(&["edit-config", "--force", "--set", "member_slots_ttl=0"])?.checked()?;
     node.wait_sql("SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'n2'", "0")
 }

@@ -7,11 +7,12 @@ use super::harness::{Case, Cluster, Signal, TIMEOUT, Target, wait_until};
 
 pub const CASES: &[Case] = &[Case::full("guard-overload", overload), Case::full("guard-stopped", stopped)];
 
-/// A primary that was suspended ahead of its deadline continues when the lease is renewed.
+/// A primary that the guard suspended early because of overload resumes when the lease is renewed.
 fn overload(cluster: &Cluster) -> Result<()> {
     cluster.dcs(json!({ "ttl": 20 }));
     let [node] = cluster.nodes();
-    // Real overload would make the timing unpredictable. The host has a /proc of its own.
+    // Fake the load average in the host's private /proc, because real overload would make the timing
+    // unpredictable.
     node.sh("echo '0.00 0.00 0.00 999999/999999 1' > loadavg")?;
     let init = std::fs::read_to_string(node.home().with_file_name("init.pid"))?;
     let mut mount = std::process::Command::new("nsenter");
@@ -30,7 +31,8 @@ fn overload(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A stopped guard enforces no deadline, so it must not pass for a busy one.
+/// A guard stopped with SIGSTOP enforces no deadline, so the agent must replace it instead of treating it as
+/// busy.
 fn stopped(cluster: &Cluster) -> Result<()> {
     let [node] = cluster.start()?;
     let before = node.processes()?;

@@ -1,4 +1,4 @@
-//! Cases for telling a primary that works from one that hangs.
+//! Cases for distinguishing a busy primary from a hung one.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub const CASES: &[Case] = &[
 
 const STARTED: &str = "SELECT pg_postmaster_start_time()";
 
-/// Several times the `health_age` of these cases.
+/// The duration of a stall: several times the `health_age` that these cases set.
 const STALL: Duration = Duration::from_secs(10);
 
 fn start(cluster: &Cluster) -> Result<[Node; 2]> {
@@ -24,7 +24,7 @@ fn start(cluster: &Cluster) -> Result<[Node; 2]> {
     cluster.start()
 }
 
-/// The agent also loses its sessions, so it has no SQL at all.
+/// A catalog lock that blocks all logins is not a hang, even after the agent has lost its own sessions.
 fn catalog_lock(cluster: &Cluster) -> Result<()> {
     let [primary, _standby] = start(cluster)?;
     let started = primary.sql(STARTED)?;
@@ -37,7 +37,7 @@ fn catalog_lock(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Suspending the startup process stands in for a long recovery.
+/// A long crash recovery is not a hang. The case simulates one by suspending the startup process.
 fn crash_recovery(cluster: &Cluster) -> Result<()> {
     let [primary, _standby] = start(cluster)?;
     let started = primary.sql(STARTED)?;
@@ -54,7 +54,7 @@ fn crash_recovery(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// The agent's sessions still answer, but no client can connect.
+/// A frozen postmaster causes a failover: the agent's open sessions still work, but no client can connect.
 fn frozen_postmaster(cluster: &Cluster) -> Result<()> {
     let [primary, standby] = start(cluster)?;
     primary.sh("kill -STOP $(head -1 data/postmaster.pid)")?;

@@ -5,10 +5,13 @@ mod basics;
 mod config;
 mod election;
 mod etcd;
+pub mod fence;
 mod formats;
 mod guard;
 pub mod harness;
 mod health;
+mod logs;
+mod reconfigure;
 mod rejoin;
 mod sql;
 mod upgrade;
@@ -20,8 +23,8 @@ use anyhow::{Result, anyhow, ensure};
 
 use self::harness::{Case, Cluster};
 use crate::lab::Options;
-use crate::place;
-use crate::tools::Tally;
+use crate::system::paths;
+use crate::tally::Tally;
 
 /// All cases, by area.
 pub const AREAS: &[(&str, &[Case])] = &[
@@ -36,6 +39,8 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("formats", formats::CASES),
     ("upgrade", upgrade::CASES),
     ("health", health::CASES),
+    ("reconfigure", reconfigure::CASES),
+    ("logs", logs::CASES),
 ];
 
 /// The cases selected by names of cases or areas, `quick` or `all`.
@@ -53,10 +58,11 @@ pub fn select(names: &[String]) -> Result<Vec<Case>> {
     Ok(selected)
 }
 
-/// Builds the released agent if one of the cases needs it. Call this before becoming root, who may have no cargo.
+/// Builds the released agent if one of the cases needs it. Call this before switching to root, whose `PATH`
+/// may lack cargo.
 pub fn prepare(cases: &[Case]) -> Result<()> {
     if cases.iter().any(|case| upgrade::CASES.iter().any(|upgrade| upgrade.name == case.name)) {
-        crate::released::agent()?;
+        crate::system::released::agent()?;
     }
     Ok(())
 }
@@ -67,22 +73,22 @@ pub fn run(cases: &[Case], options: &Options, keep_logs: bool) -> Tally {
     for case in cases {
         let start = Instant::now();
         let result = run_one(case, options, keep_logs);
-        tally.say(case.name, result.map(|()| format!("{:.1} s", start.elapsed().as_secs_f64())));
+        tally.log(case.name, result.map(|()| format!("{:.1} s", start.elapsed().as_secs_f64())));
     }
     tally
 }
 
 fn run_one(case: &Case, options: &Options, keep_logs: bool) -> Result<()> {
     let cluster = Cluster::new(&Options { name: format!("case-{}", std::process::id()), ..options.clone() })?;
-    let record = crate::record::Record::from_now(&cluster.lab().name);
+    let logs = crate::lab::logs::AgentLogs::from_now(&cluster.lab().name);
     let result = catch_unwind(AssertUnwindSafe(|| (case.run)(&cluster)))
         .unwrap_or_else(|_| Err(anyhow!("an assertion failed")))
-        .and_then(|()| record.panics().first().map_or(Ok(()), |panic| Err(anyhow!("{panic}"))));
+        .and_then(|()| logs.panics().first().map_or(Ok(()), |panic| Err(anyhow!("{panic}"))));
     if keep_logs || result.is_err() {
-        let directory = place::reports().join(format!("case-{}-logs", case.name));
+        let directory = paths::reports().join(format!("case-{}-logs", case.name));
         let _ = std::fs::remove_dir_all(&directory);
         cluster.lab().save_logs(&directory)?;
-        eprintln!("the logs are kept in {}", directory.display());
+        eprintln!("logs saved to {}", directory.display());
     }
     result
 }

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::harness::{Case, Cluster, Node, TIMEOUT, wait_until};
-use crate::faults::volume::Volume;
+use crate::host::volume::Volume;
 
 pub const CASES: &[Case] = &[
     Case::quick("wal_reserved_before_promotion", wal_reserved_before_promotion),
@@ -18,7 +18,7 @@ pub const CASES: &[Case] = &[
     Case::full("volume_fills_quickly", volume_fills_quickly),
 ];
 
-/// Segments of 1 MB, retained by slots only.
+/// Configures 1 MB WAL segments that only replication slots retain.
 fn small_wal(cluster: &Cluster) {
     cluster.configure(json!({ "bootstrap": { "initdb": [{ "wal-segsize": "1" }] } }));
     cluster.parameters(json!({ "wal_keep_size": "0", "wal_recycle": "off" }));
@@ -69,7 +69,8 @@ fn leave_free(node: &Node, megabytes: u32) -> Result<()> {
         .map(drop)
 }
 
-/// The new leader has the WAL for a standby that was away, and for a former primary that has recycled its own.
+/// The new leader retains the WAL needed by a standby that was down and by a former primary that has recycled
+/// its own.
 fn wal_reserved_before_promotion(cluster: &Cluster) -> Result<()> {
     small_wal(cluster);
     let [a, b, c] = cluster.start()?;
@@ -112,7 +113,7 @@ fn idle_slot_xmin(cluster: &Cluster) -> Result<()> {
     b.wait_sql(STATE, "f|t")
 }
 
-/// The slot of a stalled member gives way when space runs short. A user's slot does not.
+/// The slot of a stalled member is advanced or dropped when disk space runs low. A user's slot is left alone.
 fn slot_space_bound(cluster: &Cluster) -> Result<()> {
     small_wal(cluster);
     let [a] = cluster.nodes();
@@ -153,8 +154,8 @@ fn rewind_without_sql(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A standby is recovered for a rewind that never begins. Then the former primary leads again, with other records at
-/// the positions that the recovery has written.
+/// A standby runs crash recovery for a rewind that never starts. The former primary then becomes leader
+/// again, with different WAL at the positions that the recovery wrote, so the standby must be re-cloned.
 fn abandoned_rewind(cluster: &Cluster) -> Result<()> {
     small_wal(cluster);
     cluster.parameters(json!({ "archive_mode": "on", "archive_command": "true" }));
@@ -165,7 +166,7 @@ fn abandoned_rewind(cluster: &Cluster) -> Result<()> {
     a.sql("CREATE TABLE t AS SELECT generate_series(1, 100)")?;
     a.crash()?;
     b.wait_ok("/primary")?;
-    // The marker that precedes pg_rewind cannot be written.
+    // Make writing the rewind marker fail, so that pg_rewind never starts.
     c.sh("mkdir data.primacy-new")?;
     c.start()?;
     c.wait_log("write down that a rewind begins")?;
@@ -177,7 +178,7 @@ fn abandoned_rewind(cluster: &Cluster) -> Result<()> {
     c.sh("rmdir data.primacy-new")?;
     b.crash()?;
     a.start()?;
-    wait_until("the former primary leads", TIMEOUT, || {
+    wait_until("the former primary is the leader again", TIMEOUT, || {
         a.cli(&["failover", "--candidate", "h1", "--accept-loss", "--force"])?;
         Ok(a.is_ok("/primary"))
     })?;
@@ -215,7 +216,7 @@ fn reclone_keeps_unique_data(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A primary that writes about 10 MB of WAL a second hands over before it runs out of space.
+/// A primary that writes about 10 MB of WAL per second switches over before its disk is full.
 fn volume_fills_quickly(cluster: &Cluster) -> Result<()> {
     small_wal(cluster);
     let [a] = cluster.nodes();

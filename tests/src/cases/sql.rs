@@ -22,7 +22,7 @@ const SLEEP: &str = "SELECT pg_sleep(3600)";
 fn start_in_strict_mode<const N: usize>(cluster: &Cluster) -> Result<[Node; N]> {
     cluster.mode("quorum");
     cluster.dcs(json!({"synchronous_mode_strict": true}));
-    // The first node is not admitted until it has a standby.
+    // In strict mode, the first node does not report itself as primary until it has a standby.
     let nodes: [Node; N] = cluster.nodes();
     nodes[0].start()?;
     nodes[0].wait_sql("SELECT 1", "1")?;
@@ -34,13 +34,14 @@ fn start_in_strict_mode<const N: usize>(cluster: &Cluster) -> Result<[Node; N]> 
     Ok(nodes)
 }
 
-/// The cluster becomes healthy, has the first row and commits another.
+/// Asserts that the cluster becomes healthy, still has the first row and can commit another.
 fn assert_writable(cluster: &Cluster) -> Result<()> {
     assert_eq!(cluster.wait_healthy()?.sql("INSERT INTO t SELECT * FROM t LIMIT 1 RETURNING *")?, "42");
     Ok(())
 }
 
-/// Every node replays a lock that blocks all logins until a promotion.
+/// After all nodes crash, each replays a catalog lock that blocks logins until a promotion. A node must be
+/// promoted anyway.
 fn crash_under_catalog_lock(cluster: &Cluster) -> Result<()> {
     let nodes: [Node; 3] = start_in_strict_mode(cluster)?;
     let _lock = nodes[0].spawn_sql("postgres", &["BEGIN", "REINDEX TABLE pg_authid", "CHECKPOINT", SLEEP])?;
@@ -54,7 +55,8 @@ fn crash_under_catalog_lock(cluster: &Cluster) -> Result<()> {
     assert_writable(cluster)
 }
 
-/// Hot standby waits for a snapshot that only a primary can write.
+/// After a subtransaction overflow, no node accepts connections until a primary writes a snapshot. A node
+/// must be promoted anyway.
 fn subtransaction_overflow(cluster: &Cluster) -> Result<()> {
     let nodes: [Node; 2] = cluster.start()?;
     let [primary, standby] = &nodes;
@@ -104,7 +106,7 @@ fn session_defaults(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// These locks outlive promotions and restarts.
+/// Catalog locks held by a prepared transaction survive promotions and restarts, and must block neither.
 fn prepared_locks(cluster: &Cluster) -> Result<()> {
     cluster.parameters(json!({"max_prepared_transactions": 2}));
     let [primary, standby] = start_in_strict_mode(cluster)?;
@@ -125,7 +127,7 @@ fn superuser_nologin(cluster: &Cluster) -> Result<()> {
     assert_writable(cluster)
 }
 
-/// The standby is not eligible, and has no SQL before or after its promotion.
+/// `failover --accept-loss` promotes an ineligible standby to which its agent cannot log in.
 fn accept_loss_without_sql(cluster: &Cluster) -> Result<()> {
     cluster.mode("quorum");
     let [primary, standby] = cluster.start()?;

@@ -1,4 +1,4 @@
-//! Cases that upgrade a running cluster from the [released](crate::released) agent, under writes.
+//! Cases that upgrade a running cluster from the [released](crate::system::released) agent, under writes.
 
 use std::time::Duration;
 
@@ -6,10 +6,11 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::harness::{Case, Cluster, Node, Signal, TIMEOUT, Target, wait_until};
+use crate::analysis;
 use crate::client::Clients;
 use crate::network::CLIENT;
-use crate::time::Moment;
-use crate::{judge, postgres, released};
+use crate::system::time::Timestamp;
+use crate::system::{postgres, released};
 
 pub const CASES: &[Case] = &[Case::full("upgrade-rolling", rolling), Case::full("upgrade-paused", paused)];
 
@@ -22,7 +23,7 @@ fn rolling(cluster: &Cluster) -> Result<()> {
     wait_for_writes(&clients, &old)?;
     restart_upgraded(cluster, &new)?;
     for (leader, standby) in [(&old, &new), (&new, &old)] {
-        println!("  {leader:?} leads: re-clone {standby:?}, lose etcd, fail over");
+        println!("  leader {leader:?}: re-clone {standby:?}, lose etcd, fail over");
         reclone(cluster, standby)?;
         survive_without_etcd(cluster, &clients, leader)?;
         cluster.wait_healthy()?;
@@ -79,7 +80,8 @@ fn paused(cluster: &Cluster) -> Result<()> {
     check_writes(clients)
 }
 
-/// The third node cannot be elected, so each failover has a known direction.
+/// Starts three nodes with the released agent. The third cannot be elected, so each failover has a known
+/// target.
 fn start_released(cluster: &Cluster) -> Result<[Node; 3]> {
     if postgres::major()? > 15 {
         println!("  using PostgreSQL 15: the released agent does not run later versions");
@@ -103,8 +105,8 @@ fn restart_upgraded(cluster: &Cluster, node: &Node) -> Result<()> {
 
 fn reclone(cluster: &Cluster, node: &Node) -> Result<()> {
     node.sh("touch data/previous-copy")?;
-    let answer = node.rest("POST", "/reinitialize", json!({}))?;
-    ensure!(answer.code == 200, "{}", answer.text);
+    let response = node.rest("POST", "/reinitialize", json!({}))?;
+    ensure!(response.code == 200, "{}", response.text);
     wait_until("the data directory is replaced", TIMEOUT, || {
         Ok(!node.data().join("previous-copy").exists())
     })?;
@@ -119,18 +121,20 @@ fn survive_without_etcd(cluster: &Cluster, clients: &Clients, leader: &Node) -> 
 }
 
 fn wait_for_writes(clients: &Clients, node: &Node) -> Result<()> {
-    let since = Moment::now();
+    let since = Timestamp::now();
     wait_until(&format!("{node:?} acknowledges writes"), TIMEOUT, || {
-        Ok(clients.look(|seen| seen.acks.last().is_some_and(|ack| ack.host == node.host && ack.sent > since)))
+        Ok(clients.with_history(|history| {
+            history.acks.last().is_some_and(|ack| ack.host == node.host && ack.sent > since)
+        }))
     })
 }
 
 fn check_writes(clients: Clients) -> Result<()> {
-    let (seen, missing) = clients.finish()?;
+    let (history, missing) = clients.finish()?;
     let missing = missing?;
-    ensure!(missing.is_empty(), "{} of {} acknowledged rows are lost", missing.len(), seen.acks.len());
-    let overlaps = judge::overlaps(&judge::reigns(&seen.samples));
+    ensure!(missing.is_empty(), "{} of {} acknowledged rows are lost", missing.len(), history.acks.len());
+    let overlaps = analysis::overlaps(&analysis::primary_periods(&history.samples));
     ensure!(overlaps.is_empty(), "two primaries at once: {overlaps:?}");
-    println!("  all {} acknowledged rows are present", seen.acks.len());
+    println!("  all {} acknowledged rows are present", history.acks.len());
     Ok(())
 }

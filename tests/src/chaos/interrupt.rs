@@ -1,4 +1,4 @@
-//! Ctrl-C: asks for an end in order. A second one ends at once.
+//! Ctrl-C handling: the first signal requests an orderly stop, and the second exits immediately.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context, Result};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Whether somebody wants an end.
+/// A flag that SIGINT or SIGTERM sets.
 #[derive(Clone, Debug, Default)]
 pub struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
-    /// Begins to listen. From now on SIGINT and SIGTERM don't end this program at once.
+    /// Installs the signal handlers. From then on, the first SIGINT or SIGTERM only sets the flag.
     pub fn listen() -> Result<Interrupt> {
         let interrupt = Interrupt::default();
-        let same = interrupt.clone();
+        let flag = interrupt.clone();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (mut interrupts, mut terminations) = {
             let _inside = runtime.enter();
@@ -29,7 +29,7 @@ impl Interrupt {
                         _ = interrupts.recv() => {}
                         _ = terminations.recv() => {}
                     }
-                    if same.0.swap(true, Ordering::SeqCst) {
+                    if flag.0.swap(true, Ordering::SeqCst) {
                         std::process::exit(130);
                     }
                 }
@@ -38,8 +38,8 @@ impl Interrupt {
         Ok(interrupt)
     }
 
-    /// Whether it has come.
-    pub fn has_come(&self) -> bool {
+    /// Whether a signal has arrived.
+    pub fn is_set(&self) -> bool {
         self.0.load(Ordering::SeqCst)
     }
 }

@@ -1,104 +1,105 @@
-//! What members report in the store of the WAL they have discarded.
+//! Reads the loss reports that members publish in etcd after discarding diverged WAL.
 //!
-//! A report names the place where a copy left the elected history, its own end, and how many transactions were
-//! committed between them. Members that were not there to discard anything report nothing.
+//! A report gives the position at which a data directory diverged, the end of its WAL and the number of
+//! transactions committed in between. A member that never rejoined publishes no report.
 
 use anyhow::Result;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::faults::Store;
-use crate::judge::Tail;
+use crate::analysis::EpochLoss;
+use crate::client::Etcd;
 
-/// Where reports lie.
+/// The etcd key prefix of the loss reports.
 const PREFIX: &str = "/service/lab/primacy/losses/";
 
-/// A row's place in the WAL is noted before its commit is written, which may come that much later.
+/// The allowed distance in bytes between a row's recorded WAL position and its commit record, which is
+/// written later.
 const COMMIT_BYTES: u64 = 8_192;
 
-/// A report.
+/// A member's report of discarded WAL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Report {
-    /// Who has discarded it.
+pub struct LossReport {
+    /// The member that discarded the WAL.
     pub member: String,
-    /// From where: timeline and byte.
+    /// The start of the discarded WAL, as timeline and byte position.
     pub from: (u32, u64),
-    /// Up to where.
+    /// The end of the discarded WAL, as timeline and byte position.
     pub to: (u32, u64),
-    /// How many transactions were committed there.
+    /// The number of transactions committed in the discarded WAL.
     pub transactions: u64,
 }
 
-/// All reports that are in the store and can be understood.
-pub fn reports(store: &Store) -> Result<Vec<Report>> {
-    let all = store.values(PREFIX)?;
+/// Reads all loss reports from etcd, skipping those that cannot be parsed.
+pub fn reports(etcd: &Etcd) -> Result<Vec<LossReport>> {
+    let all = etcd.values(PREFIX)?;
     Ok(all.iter().filter_map(|(_, text)| read(text)).collect())
 }
 
-fn read(text: &str) -> Option<Report> {
+fn read(text: &str) -> Option<LossReport> {
     let value: Value = serde_json::from_str(text).ok()?;
-    Some(Report {
+    Some(LossReport {
         member: value["member"].as_str()?.to_owned(),
-        from: place(&value["fork"])?,
-        to: place(&value["end"])?,
+        from: position(&value["fork"])?,
+        to: position(&value["end"])?,
         transactions: value["transactions"].as_u64()?,
     })
 }
 
-fn place(value: &Value) -> Option<(u32, u64)> {
+fn position(value: &Value) -> Option<(u32, u64)> {
     let (high, low) = value["lsn"].as_str()?.split_once('/')?;
     let half = |text| u64::from_str_radix(text, 16).ok();
     Some((value["timeline"].as_u64()? as u32, (half(high)? << 32) | half(low)?))
 }
 
-/// Whether the rows lost of a reign are what was reported of it: `None` if nothing was.
-pub fn covers(reports: &[Report], tail: &Tail) -> Option<bool> {
-    let of_reign = |report: &&Report| (report.from.0..=report.to.0).contains(&tail.epoch);
-    let of_reign: Vec<&Report> = reports.iter().filter(of_reign).collect();
-    let from = of_reign.iter().map(|report| report.from.1).min()?;
-    let to = of_reign.iter().map(|report| report.to.1).max()?;
-    let transactions: u64 = of_reign.iter().map(|report| report.transactions).sum();
-    let (first, last) = tail.positions;
-    Some(first + COMMIT_BYTES >= from && last <= to && tail.rows as u64 <= transactions)
+/// Whether the reports account for all lost rows of an epoch; `None` if no report concerns that epoch.
+pub fn covers(reports: &[LossReport], loss: &EpochLoss) -> Option<bool> {
+    let of_epoch = |report: &&LossReport| (report.from.0..=report.to.0).contains(&loss.epoch);
+    let of_epoch: Vec<&LossReport> = reports.iter().filter(of_epoch).collect();
+    let from = of_epoch.iter().map(|report| report.from.1).min()?;
+    let to = of_epoch.iter().map(|report| report.to.1).max()?;
+    let transactions: u64 = of_epoch.iter().map(|report| report.transactions).sum();
+    let (first, last) = loss.positions;
+    Some(first + COMMIT_BYTES >= from && last <= to && loss.rows as u64 <= transactions)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::network::Host;
-    use crate::time::Moment;
+    use crate::system::time::Timestamp;
 
     const REPORT: &str = r#"{"member":"h1","at":"2026","fork":{"timeline":3,"lsn":"0/186A0"},
         "end":{"timeline":3,"lsn":"0/30D40"},"bytes":100000,"transactions":2,"listed":[],"missing":[]}"#;
 
-    fn tail(first: u64, last: u64) -> Tail {
-        Tail {
+    fn loss(first: u64, last: u64) -> EpochLoss {
+        EpochLoss {
             epoch: 3,
             host: Host(1),
             rows: 2,
-            from: Moment(1),
-            to: Moment(2),
+            from: Timestamp(1),
+            to: Timestamp(2),
             positions: (first, last),
-            lapse: None,
+            failover: None,
             holes: 0,
         }
     }
 
     #[test]
-    fn lost_rows_must_be_what_was_reported() {
+    fn reports_must_cover_lost_rows() {
         let report = read(REPORT).expect("a report");
         assert_eq!((report.from, report.to, report.transactions), ((3, 100_000), (3, 200_000), 2));
         let reports = [report];
-        assert_eq!(covers(&reports, &tail(99_000, 190_000)), Some(true));
-        assert_eq!(covers(&reports, &tail(50_000, 190_000)), Some(false));
-        assert_eq!(covers(&reports, &tail(150_000, 200_001)), Some(false));
-        assert_eq!(covers(&reports, &Tail { rows: 3, ..tail(150_000, 160_000) }), Some(false));
-        assert_eq!(covers(&reports, &Tail { epoch: 4, ..tail(150_000, 160_000) }), None);
+        assert_eq!(covers(&reports, &loss(99_000, 190_000)), Some(true));
+        assert_eq!(covers(&reports, &loss(50_000, 190_000)), Some(false));
+        assert_eq!(covers(&reports, &loss(150_000, 200_001)), Some(false));
+        assert_eq!(covers(&reports, &EpochLoss { rows: 3, ..loss(150_000, 160_000) }), Some(false));
+        assert_eq!(covers(&reports, &EpochLoss { epoch: 4, ..loss(150_000, 160_000) }), None);
     }
 
     #[test]
-    fn a_place_is_two_hexadecimal_numbers() {
-        let at = |lsn: &str| place(&serde_json::json!({ "timeline": 1, "lsn": lsn }));
+    fn parses_lsn_as_two_hex_numbers() {
+        let at = |lsn: &str| position(&serde_json::json!({ "timeline": 1, "lsn": lsn }));
         assert_eq!(at("1/A"), Some((1, 0x1_0000_000A)));
         assert_eq!((at("10"), at("x/1")), (None, None));
     }

@@ -1,28 +1,22 @@
-//! Chaos: faults drawn from a seed, several at a time, under load, for as long as one likes.
+//! `cargo lab chaos`: injects random, overlapping faults under load, reproducibly from a seed.
 //!
-//! | module | what it is |
+//! | Module | Purpose |
 //! |---|---|
-//! | [`plan`] | which faults happen when: pure, from a seed |
-//! | `random` | the generator that draws it |
-//! | `hand` | inflicts a fault on a lab, and undoes it |
-//! | `run` | the loop: rounds of faults, and a checkpoint after each |
-//! | `workload` | pgbench and a WAL archive during the faults |
-//! | `restore` | the check that the first backup restores |
-//! | `losses` | what members report of the rows they have discarded |
-//! | [`verdict`] | what came of it, in words and as JSON |
-//! | [`interrupt`] | Ctrl-C, which asks for a verdict so far |
+//! | `run` | The main loop: rounds of faults, each followed by a check |
+//! | [`plan`], `random` | Generate the faults and their times from the seed |
+//! | `workload`, `restore` | pgbench and WAL archiving during the run, and a restore test afterwards |
+//! | `losses` | Reads the members' reports of discarded WAL |
+//! | [`report`] | The result as text and JSON |
+//! | [`interrupt`] | Ends the run early on Ctrl-C |
 
-mod hand;
 pub mod interrupt;
 mod losses;
 pub mod plan;
 mod random;
+pub mod report;
 mod restore;
 mod run;
-pub mod verdict;
 mod workload;
 
-pub use hand::Hand;
-pub use plan::{Kind, Planned, Trouble, Victim, Whom};
 pub use run::{Options, run, run_with};
 pub use workload::{Workload, WorkloadOptions};

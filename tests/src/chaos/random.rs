@@ -1,11 +1,12 @@
-//! The generator that draws plans: small, its own, and the same on every machine.
+//! The random number generator for fault plans. It is implemented here so that a seed gives the same plan in
+//! every build.
 
-/// A sequence of numbers that a seed decides (SplitMix64).
+/// A SplitMix64 generator.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// One of many independent sequences of a seed.
+    /// Creates the generator for one of the independent sequences of `seed`.
     pub fn new(seed: u64, sequence: u64) -> Random {
         let mut random = Random(seed);
         let start = random.next();
@@ -22,17 +23,17 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number from the first to before the second.
+    /// A number in `from..to`.
     pub fn between(&mut self, from: u64, to: u64) -> u64 {
         from + self.next() % (to - from)
     }
 
-    /// Whether something happens that does so many times out of a hundred.
+    /// Returns true with a probability of `chance` percent.
     pub fn percent(&mut self, chance: u64) -> bool {
         self.between(0, 100) < chance
     }
 
-    /// One of several, each as often as its weight says.
+    /// Picks one choice with a probability proportional to its weight.
     pub fn weighted<'a, T>(&mut self, choices: &'a [(T, u64)]) -> &'a T {
         let total = choices.iter().map(|(_, weight)| weight).sum();
         let mut left = self.between(0, total);
@@ -42,7 +43,7 @@ impl Random {
             }
             left -= weight;
         }
-        unreachable!("what is left is less than the sum of all weights")
+        unreachable!("the drawn number is less than the sum of the weights")
     }
 }
 
@@ -51,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_decides_the_sequence_and_sequences_differ() {
+    fn sequences_are_reproducible_and_distinct() {
         let drawn = |seed, sequence| {
             let mut random = Random::new(seed, sequence);
             (0..8).map(|_| random.between(0, 1_000_000)).collect::<Vec<_>>()
@@ -62,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn weights_are_kept() {
+    fn choices_follow_weights() {
         let mut random = Random::new(7, 0);
         let heads = (0..10_000).filter(|_| *random.weighted(&[(true, 3), (false, 1)])).count();
         assert!((7_200..7_800).contains(&heads), "{heads}");

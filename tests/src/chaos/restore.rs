@@ -4,12 +4,12 @@ use std::collections::HashSet;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::backup::Archive;
 use crate::client::Ack;
 use crate::lab::Lab;
+use crate::lab::backup::Archive;
+use crate::lab::shell::{Shell, wait_until};
 use crate::network::NODES;
-use crate::shell::{Shell, wait_until};
-use crate::time::Moment;
+use crate::system::time::Timestamp;
 
 /// Seconds without a new file after which the archive is considered stuck. The archiver retries every 60 s.
 const STALL: u64 = 150;
@@ -32,13 +32,14 @@ impl FirstBackup {
         Ok(FirstBackup { label: archive.backup(primary)?, archive, first_segment })
     }
 
-    /// Waits for the archive to drain, restores the backup and looks for `rows`. Returns the restored server.
+    /// Waits for archiving to catch up, restores the backup and checks that it has all `rows`. Returns a
+    /// shell for the restored server.
     pub fn verify(
         &self,
         lab: &Lab,
         primary: &Shell,
         rows: &[Ack],
-        say: &mut dyn FnMut(&str),
+        log: &mut dyn FnMut(&str),
     ) -> Result<Shell> {
         let (timeline, last) = switch_segment(primary)?;
         let history = if timeline > 1 {
@@ -47,15 +48,15 @@ impl FirstBackup {
             String::new()
         };
         let required = required_files(&history, timeline, self.first_segment..=last);
-        let start = Moment::now();
+        let start = Timestamp::now();
         let missing = self.drain(required.clone());
-        let (total, waited) = (required.len(), Moment::now().since(start));
-        say(&format!(
+        let (total, waited) = (required.len(), Timestamp::now().since(start));
+        log(&format!(
             "archive: {} of {total} required files up to timeline {timeline}, after {waited:.0} s",
             total - missing.len()
         ));
         for file in &missing {
-            say(&format!("  not archived: {file}; on the nodes: {}", locate(lab, file)));
+            log(&format!("  not archived: {file}; on the nodes: {}", locate(lab, file)));
         }
         let gaps = if missing.is_empty() { "no file".to_owned() } else { missing.join(" ") };
         let restored =
@@ -63,7 +64,7 @@ impl FirstBackup {
         let ids: HashSet<i64> =
             restored.sql("SELECT id FROM lab_rows")?.lines().map(str::parse).collect::<Result<_, _>>()?;
         let lost = rows.iter().filter(|row| !ids.contains(&row.id)).count();
-        say(&format!(
+        log(&format!(
             "restore of backup {}: {} of {} acknowledged rows",
             self.label,
             rows.len() - lost,
@@ -92,7 +93,7 @@ impl FirstBackup {
 
 /// Finishes the current segment, and returns its timeline and number.
 fn switch_segment(primary: &Shell) -> Result<(u64, u64)> {
-    let name = crate::backup::switch_wal(primary)?;
+    let name = crate::lab::backup::switch_wal(primary)?;
     let part =
         |at: usize| name.get(at..at + 8).and_then(hex).with_context(|| format!("not a segment name: {name}"));
     Ok((part(0)?, part(8)? * SEGMENTS_PER_ID + part(16)?))

@@ -1,56 +1,57 @@
-//! The loop: rounds of faults, and a checkpoint after each.
+//! The main loop of a chaos run: rounds of faults, each followed by a health and data check.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::hand::Hand;
 use super::interrupt::Interrupt;
 use super::losses;
 use super::plan::Round;
-use super::verdict::{Checkpoint, Inflicted, Verdict};
+use super::report::{ChaosReport, InjectedFault, RoundCheck};
 use super::workload::Workload;
-use crate::client::{Clients, Missing};
-use crate::faults::{SETTLED, Store, wait_healthy_within};
-use crate::judge;
+use crate::analysis;
+use crate::client::{Clients, Etcd, Missing};
+use crate::faults::injector::Injector;
+use crate::faults::{SETTLE_TIME, wait_healthy_within};
 use crate::lab::Lab;
+use crate::lab::logs::AgentLogs;
 use crate::network::CLIENT;
-use crate::record::Record;
-use crate::time::Moment;
+use crate::system::time::Timestamp;
 
-/// What is asked for.
+/// The parameters of a chaos run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// How long faults are inflicted, in seconds.
+    /// The duration of fault injection in seconds.
     pub seconds: u64,
-    /// What decides the plan.
+    /// The seed of the fault plan.
     pub seed: u64,
 }
 
-/// A run as it goes on.
+/// The state of a chaos run in progress.
 struct Chaos<'a> {
     clients: &'a Clients,
-    hand: Hand<'a>,
+    injector: Injector<'a>,
     interrupt: &'a Interrupt,
-    start: Moment,
-    end: Moment,
+    start: Timestamp,
+    end: Timestamp,
     recovery_timeout: Duration,
-    /// Told line by line.
-    say: &'a mut dyn FnMut(&str),
-    faults: Vec<Inflicted>,
-    checkpoints: Vec<Checkpoint>,
+    /// Receives each progress line.
+    log: &'a mut dyn FnMut(&str),
+    faults: Vec<InjectedFault>,
+    checkpoints: Vec<RoundCheck>,
     missing: Missing,
     problems: Vec<String>,
 }
 
-/// Inflicts faults on a lab whose cluster is up, and judges what came of them. `say` is told each step.
+/// Injects random faults into a lab whose cluster is running, and evaluates the result. `log` receives each
+/// progress line.
 pub fn run(
     lab: &Lab,
     options: &Options,
     interrupt: &Interrupt,
-    say: &mut dyn FnMut(&str),
-) -> Result<Verdict> {
-    run_with(lab, options, Workload::default(), interrupt, say)
+    log: &mut dyn FnMut(&str),
+) -> Result<ChaosReport> {
+    run_with(lab, options, Workload::default(), interrupt, log)
 }
 
 /// Like [`run`], with a workload whose checks become part of the verdict.
@@ -59,162 +60,169 @@ pub fn run_with(
     options: &Options,
     workload: Workload,
     interrupt: &Interrupt,
-    say: &mut dyn FnMut(&str),
-) -> Result<Verdict> {
+    log: &mut dyn FnMut(&str),
+) -> Result<ChaosReport> {
     let recovery_timeout = workload.recovery_timeout();
     let clients = Clients::start(lab)?;
-    let record = Record::from_now(&lab.name);
-    wait_healthy_within(&clients, Moment::now(), SETTLED, recovery_timeout)
+    let logs = AgentLogs::from_now(&lab.name);
+    wait_healthy_within(&clients, Timestamp::now(), SETTLE_TIME, recovery_timeout)
         .context("before the first fault")?;
-    let start = Moment::now();
+    let start = Timestamp::now();
     let mut chaos = Chaos {
         clients: &clients,
-        hand: Hand::new(lab, &clients)?,
+        injector: Injector::new(lab, &clients)?,
         interrupt,
         start,
         end: start.plus(Duration::from_secs(options.seconds)),
         recovery_timeout,
-        say,
+        log,
         faults: Vec::new(),
         checkpoints: Vec::new(),
         missing: Missing::new(),
         problems: Vec::new(),
     };
-    chaos.play(options.seed)?;
+    chaos.run_rounds(options.seed)?;
     let Chaos { faults, checkpoints, mut problems, .. } = chaos;
-    let end = Moment::now();
-    let (seen, missing) = clients.finish()?;
+    let end = Timestamp::now();
+    let (history, missing) = clients.finish()?;
     let missing = missing.unwrap_or_else(|error| {
-        problems.push(format!("the rows can't be compared: {error:#}"));
+        problems.push(format!("cannot check for lost rows: {error:#}"));
         Missing::new()
     });
-    // Rows that the cluster itself has lost are judged separately.
-    let kept: Vec<_> = seen.acks.iter().filter(|ack| !missing.contains(&ack.id)).copied().collect();
-    problems.extend(workload.finish(lab, &kept, say).err().map(|error| format!("{error:#}")));
-    let (waits, takings) = (lab.waits_for_standbys()?, record.takings());
-    let reports = losses::reports(&Store { namespace: lab.namespace(CLIENT)? }).unwrap_or_default();
-    let mut verdict = Verdict {
+    // Rows lost in a failover are checked separately; the restore is not expected to have them.
+    let kept: Vec<_> = history.acks.iter().filter(|ack| !missing.contains(&ack.id)).copied().collect();
+    problems.extend(workload.finish(lab, &kept, log).err().map(|error| format!("{error:#}")));
+    let (synchronous, elections) = (lab.is_synchronous()?, logs.elections());
+    let reports = losses::reports(&Etcd { namespace: lab.namespace(CLIENT)? }).unwrap_or_default();
+    let mut report = ChaosReport {
         seed: options.seed,
         seconds: end.since(start),
-        interrupted: interrupt.has_come(),
+        interrupted: interrupt.is_set(),
         start,
         faults,
         checkpoints,
-        acked: seen.acks.len(),
-        outages: judge::outages(&seen.acks, start, end),
+        acked: history.acks.len(),
+        outages: analysis::outages(&history.acks, start, end),
         lost: missing.len(),
-        reads: seen.reads,
-        tails: judge::tails(&seen.acks, &missing, &takings),
-        takings,
+        reads: history.reads,
+        epoch_losses: analysis::epoch_losses(&history.acks, &missing, &elections),
+        elections,
         reports,
-        two_writers: judge::two_writers(&seen.acks, |ack| !waits || missing.contains(&ack.id)),
-        overlaps: judge::overlaps(&judge::reigns(&seen.samples)),
-        returns: record.returns(),
+        two_writers: analysis::two_writers(&history.acks, |ack| !synchronous || missing.contains(&ack.id)),
+        overlaps: analysis::overlaps(&analysis::primary_periods(&history.samples)),
+        rejoins: logs.rejoins(),
         problems,
     };
-    verdict.problems.extend(verdict.found(waits));
-    verdict.problems.extend(record.panics());
-    Ok(verdict)
+    report.problems.extend(report.violations(synchronous));
+    report.problems.extend(logs.panics());
+    Ok(report)
 }
 
 impl Chaos<'_> {
-    /// Rounds until the time is over, somebody wants an end, or the cluster doesn't recover.
-    fn play(&mut self, seed: u64) -> Result<()> {
+    /// Runs rounds until the time is up, the run is interrupted or the cluster fails to recover.
+    fn run_rounds(&mut self, seed: u64) -> Result<()> {
         for number in 1.. {
             let round = Round::draw(seed, number);
-            self.inflict(&round)?;
-            self.hand.undo_all()?;
+            self.inject(&round)?;
+            self.injector.undo_all()?;
             let recovered = self.check(number);
             if !recovered || self.is_over() {
                 break;
             }
         }
-        for answer in self.hand.finish() {
-            self.say(&answer);
+        for response in self.injector.finish() {
+            self.log(&response);
         }
         Ok(())
     }
 
     fn is_over(&self) -> bool {
-        self.interrupt.has_come() || Moment::now() >= self.end
+        self.interrupt.is_set() || Timestamp::now() >= self.end
     }
 
-    fn say(&mut self, what: &str) {
-        (self.say)(&format!("{:9.3} s  {what}", Moment::now().since(self.start)));
+    fn log(&mut self, description: &str) {
+        (self.log)(&format!("{:9.3} s  {description}", Timestamp::now().since(self.start)));
     }
 
-    /// Lets a round happen, or as much of it as there is time for.
-    fn inflict(&mut self, round: &Round) -> Result<()> {
-        let begin = Moment::now();
+    /// Injects and undoes the faults of one round. Stops early if the run ends.
+    fn inject(&mut self, round: &Round) -> Result<()> {
+        let begin = Timestamp::now();
         let first = self.faults.len();
-        self.say(&format!("round {}", round.number));
+        self.log(&format!("round {}", round.number));
         let begins = round.faults.iter().enumerate().map(|(index, fault)| (fault.at, index, true));
         let lasting = round.faults.iter().enumerate().filter(|(_, fault)| fault.until > fault.at);
         let ends = lasting.map(|(index, fault)| (fault.until, index, false));
         let mut steps: Vec<(u64, usize, bool)> = begins.chain(ends).collect();
         steps.sort();
         for (millis, index, begins) in steps {
-            if !self.pass_until(begin.plus(Duration::from_millis(millis))) {
+            if !self.sleep_until(begin.plus(Duration::from_millis(millis))) {
                 return Ok(());
             }
             if begins {
                 let fault = &round.faults[index];
-                let at = Moment::now();
-                let (whom, done) = self.hand.inflict(first + index, fault);
-                let lasts = (fault.until - fault.at) as f64 / 1_000.0;
-                let error = done.err().map(|error| format!("{error:#}"));
-                let inflicted = Inflicted { round: round.number, at, kind: fault.kind, whom, lasts, error };
-                self.say(&inflicted.line());
-                self.faults.push(inflicted);
+                let at = Timestamp::now();
+                let (target, result) = self.injector.inject(first + index, fault);
+                let duration_seconds = (fault.until - fault.at) as f64 / 1_000.0;
+                let error = result.err().map(|error| format!("{error:#}"));
+                let injected = InjectedFault {
+                    round: round.number,
+                    at,
+                    kind: fault.kind,
+                    target,
+                    duration_seconds,
+                    error,
+                };
+                self.log(&injected.line());
+                self.faults.push(injected);
             } else {
-                self.hand.undo(first + index)?;
-                let what = format!("  over: {}", self.faults[first + index].what());
-                self.say(&what);
+                self.injector.undo(first + index)?;
+                let description = format!("  repaired: {}", self.faults[first + index].description());
+                self.log(&description);
             }
         }
-        self.pass_until(begin.plus(Duration::from_millis(round.end)));
+        self.sleep_until(begin.plus(Duration::from_millis(round.end)));
         Ok(())
     }
 
-    /// Whether that moment has come before the end.
-    fn pass_until(&mut self, moment: Moment) -> bool {
-        while Moment::now() < moment {
+    /// Sleeps until `deadline`, logging REST responses. Returns false if the run ends first.
+    fn sleep_until(&mut self, deadline: Timestamp) -> bool {
+        while Timestamp::now() < deadline {
             if self.is_over() {
                 return false;
             }
-            for answer in self.hand.answers() {
-                self.say(&format!("  {answer}"));
+            for response in self.injector.responses() {
+                self.log(&format!("  {response}"));
             }
             std::thread::sleep(Duration::from_millis(10));
         }
         !self.is_over()
     }
 
-    /// With everything undone, the cluster must become healthy by itself, and keep what it kept.
+    /// Checks after a round that the cluster recovers without help and that no lost row has reappeared.
+    /// Returns whether the run can continue.
     fn check(&mut self, round: u64) -> bool {
-        let undone = Moment::now();
-        if let Err(error) = wait_healthy_within(self.clients, undone, SETTLED, self.recovery_timeout) {
+        let undone = Timestamp::now();
+        if let Err(error) = wait_healthy_within(self.clients, undone, SETTLE_TIME, self.recovery_timeout) {
             self.problems.push(format!("after round {round}: {error:#}"));
-            self.say(&format!("checkpoint {round}: {error:#}"));
+            self.log(&format!("checkpoint {round}: {error:#}"));
             return false;
         }
-        let healthy_after = (Moment::now().since(undone) - SETTLED.as_secs_f64()).max(0.0);
+        let healthy_after = (Timestamp::now().since(undone) - SETTLE_TIME.as_secs_f64()).max(0.0);
         let missing = match self.clients.missing() {
             Ok(missing) => missing,
             Err(error) => {
-                self.problems.push(format!("after round {round}: the rows can't be compared: {error:#}"));
+                self.problems.push(format!("after round {round}: cannot check for lost rows: {error:#}"));
                 return false;
             }
         };
         let returned = self.missing.difference(&missing).count();
         if returned > 0 {
-            self.problems
-                .push(format!("after round {round}: {returned} rows that were lost are there again"));
+            self.problems.push(format!("after round {round}: {returned} lost rows have reappeared"));
         }
-        let acked = self.clients.look(|seen| seen.acks.len());
+        let acked = self.clients.with_history(|history| history.acks.len());
         let checkpoint =
-            Checkpoint { round, at: Moment::now(), healthy_after, acked, missing: missing.len() };
-        self.say(&checkpoint.line(missing.difference(&self.missing).count()));
+            RoundCheck { round, at: Timestamp::now(), healthy_after, acked, missing: missing.len() };
+        self.log(&checkpoint.line(missing.difference(&self.missing).count()));
         self.checkpoints.push(checkpoint);
         self.missing = missing;
         true

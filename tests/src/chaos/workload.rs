@@ -6,13 +6,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::restore::FirstBackup;
-use crate::backup::{Archive, Tool};
 use crate::client::Ack;
-use crate::faults::HEALTHY_WITHIN;
+use crate::faults::RECOVERY_TIMEOUT;
 use crate::lab::Lab;
+use crate::lab::backup::{Archive, Tool};
+use crate::lab::shell::{Job, Shell, wait_for};
 use crate::network::{CLIENT, NODES};
-use crate::place;
-use crate::shell::{Job, Shell, wait_for};
+use crate::system::paths;
 
 /// The number of pgbench transactions, and whether the balances agree with them.
 const PGBENCH_STATE: &str = "SELECT count(*), sum(delta) = ALL (ARRAY[(SELECT sum(abalance) FROM pgbench_accounts), \
@@ -42,7 +42,7 @@ impl WorkloadOptions {
     }
 
     /// Bootstraps the cluster of a new lab, loads the data, takes the backup and starts pgbench.
-    pub fn start(&self, lab: &Lab, say: &mut dyn FnMut(&str)) -> Result<Workload> {
+    pub fn start(&self, lab: &Lab, log: &mut dyn FnMut(&str)) -> Result<Workload> {
         lab.power_on_idle(CLIENT)?;
         let archive = self.archive.map(|_| Archive::create(&lab.name, Tool::PgBackRest)).transpose()?;
         self.configure(lab, archive.as_ref())?;
@@ -52,12 +52,12 @@ impl WorkloadOptions {
             archive.initialize(&primary(lab)?)?;
         }
         if let Some(scale) = self.pgbench {
-            say(&format!("loading pgbench at scale {scale}"));
+            log(&format!("loading pgbench at scale {scale}"));
             primary(lab)?.spawn(&["pgbench", "-iq", "-s", &scale.to_string()])?.wait(3_600)?.checked()?;
             workload.clone_time = Duration::from_secs(3) * scale;
         }
         if let Some((archive, delay)) = archive.zip(self.archive) {
-            say("taking the first backup");
+            log("taking the first backup");
             workload.backup = Some(FirstBackup::take(archive.clone(), &primary(lab)?)?);
             archive.set_delay(delay.into())?;
         }
@@ -74,10 +74,11 @@ impl WorkloadOptions {
         Ok(workload)
     }
 
-    /// Extends the agents' files, which end with `postgresql.parameters`.
+    /// Appends settings to the agents' configuration files. This relies on `postgresql.parameters` being
+    /// their last section.
     fn configure(&self, lab: &Lab, archive: Option<&Archive>) -> Result<()> {
         for host in NODES {
-            let file = place::of_lab(&lab.name).join(host.to_string()).join("agent.yml");
+            let file = paths::lab_dir(&lab.name).join(host.to_string()).join("agent.yml");
             let mut lines: Vec<String> = fs::read_to_string(&file)?.lines().map(String::from).collect();
             if let Some(size) = &self.shared_buffers {
                 lines.retain(|line| !line.contains("shared_buffers:"));
@@ -107,11 +108,11 @@ pub struct Workload {
 impl Workload {
     /// The time that the cluster may take to become healthy, which can include a re-clone.
     pub(super) fn recovery_timeout(&self) -> Duration {
-        HEALTHY_WITHIN + self.clone_time
+        RECOVERY_TIMEOUT + self.clone_time
     }
 
     /// Stops pgbench, and checks its tables and the restore. `rows` are the acknowledged rows that must be restored.
-    pub(super) fn finish(self, lab: &Lab, rows: &[Ack], say: &mut dyn FnMut(&str)) -> Result<()> {
+    pub(super) fn finish(self, lab: &Lab, rows: &[Ack], log: &mut dyn FnMut(&str)) -> Result<()> {
         let mut expected = None;
         if let Some(job) = self.pgbench {
             drop(job);
@@ -121,11 +122,11 @@ impl Workload {
             let count = state.strip_suffix("|t").with_context(|| {
                 format!("pgbench's history is empty or does not match its balances: {state}")
             })?;
-            say(&format!("pgbench: {count} transactions, balances consistent"));
+            log(&format!("pgbench: {count} transactions, balances consistent"));
             expected = Some(state);
         }
         if let Some(backup) = self.backup {
-            let restored = backup.verify(lab, &primary(lab)?, rows, say)?;
+            let restored = backup.verify(lab, &primary(lab)?, rows, log)?;
             if let Some(expected) = expected {
                 let found = restored.sql(PGBENCH_STATE)?;
                 ensure!(
@@ -140,9 +141,9 @@ impl Workload {
 
 fn primary(lab: &Lab) -> Result<Shell> {
     let is_primary =
-        |shell: &Shell| shell.sql("SELECT pg_is_in_recovery()").is_ok_and(|answer| answer == "f");
+        |shell: &Shell| shell.sql("SELECT pg_is_in_recovery()").is_ok_and(|response| response == "f");
     let shells = NODES.map(|host| Shell::new(&lab.name, host));
-    wait_for("a primary", HEALTHY_WITHIN.as_secs(), || {
+    wait_for("a primary", RECOVERY_TIMEOUT.as_secs(), || {
         Ok(shells.iter().find(|shell| is_primary(shell)).cloned())
     })
 }

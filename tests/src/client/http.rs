@@ -1,81 +1,112 @@
-//! As much of HTTP as the agents' and etcd's interfaces need.
+//! A minimal HTTP client for the agents' REST API and etcd's JSON gateway. Each request uses a new connection.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use http_body_util::{BodyExt as _, Full};
+use hyper::Request;
+use hyper::body::Bytes;
+use hyper::header::{CONNECTION, HOST};
+use hyper_util::rt::TokioIo;
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 use crate::network::Host;
 
-/// An answer with JSON in it.
+/// An HTTP response with its complete body.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct Response {
     /// The HTTP status code.
     pub code: u16,
-    /// The body, `Null` if it isn't JSON.
+    /// The body parsed as JSON; `Null` if it is not JSON.
     pub body: Value,
     /// The body as text.
     pub text: String,
 }
 
-/// Asks a host for a path; with a body it's a POST.
-pub async fn ask(
+/// Sends a GET request to a lab host, or a POST request if there is a body.
+pub async fn call(
     host: Host,
     port: u16,
     path: &str,
     body: Option<&Value>,
-    within: Duration,
-) -> Result<Answer> {
+    timeout: Duration,
+) -> Result<Response> {
     let method = if body.is_some() { "POST" } else { "GET" };
-    timeout(within, request(method, host, port, path, body))
+    tokio::time::timeout(timeout, send_json(method, host, port, path, body))
         .await
-        .with_context(|| format!("{host} keeps silent"))?
+        .with_context(|| format!("{host} did not respond within {:.1} s", timeout.as_secs_f64()))?
 }
 
-pub(crate) async fn request(
+/// Sends a request with an optional JSON body to a lab host, without a timeout.
+pub(crate) async fn send_json(
     method: &str,
     host: Host,
     port: u16,
     path: &str,
     body: Option<&Value>,
-) -> Result<Answer> {
-    let address = host.address();
-    let mut stream = TcpStream::connect((address.as_str(), port)).await?;
-    let head = match body {
-        None => format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\n\r\n"),
-        Some(body) => {
-            let text = body.to_string();
-            let kind = "Content-Type: application/json";
-            format!(
-                "{method} {path} HTTP/1.0\r\nHost: {address}\r\n{kind}\r\nContent-Length: {}\r\n\r\n{text}",
-                text.len()
-            )
-        }
-    };
-    stream.write_all(head.as_bytes()).await?;
-    let mut bytes = Vec::new();
-    stream.read_to_end(&mut bytes).await?;
-    parse(&String::from_utf8_lossy(&bytes))
+) -> Result<Response> {
+    let headers: &[_] = if body.is_some() { &[("content-type", "application/json")] } else { &[] };
+    send(&format!("{}:{port}", host.address()), method, path, headers, body.map(Value::to_string)).await
 }
 
-pub(crate) fn parse(answer: &str) -> Result<Answer> {
-    let (head, text) = answer.split_once("\r\n\r\n").context("an answer without end of its head")?;
-    let code = head.split(' ').nth(1).and_then(|code| code.parse().ok()).context("an answer without code")?;
-    Ok(Answer { code, body: serde_json::from_str(text).unwrap_or(Value::Null), text: text.to_string() })
+/// Sends a request to `address` (`host:port`), without a timeout.
+pub(crate) async fn send(
+    address: &str,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: Option<String>,
+) -> Result<Response> {
+    let mut request =
+        Request::builder().method(method).uri(path).header(HOST, address).header(CONNECTION, "close");
+    for (name, value) in headers {
+        request = request.header(*name, *value);
+    }
+    let request = request.body(Full::new(Bytes::from(body.unwrap_or_default())))?;
+    let stream = TcpStream::connect(address).await?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let exchange = async move {
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let text = String::from_utf8_lossy(&body.collect().await?.to_bytes()).into_owned();
+        Ok(Response {
+            code: head.status.as_u16(),
+            body: serde_json::from_str(&text).unwrap_or(Value::Null),
+            text,
+        })
+    };
+    // The connection is polled here instead of in a task, so that a timeout also closes the socket. A connection
+    // error that affects the request is reported by `exchange`.
+    tokio::join!(exchange, connection).0
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+
     use super::*;
 
-    #[test]
-    fn an_answer_has_code_and_body() {
-        let answer = parse("HTTP/1.0 503 Service Unavailable\r\nA: b\r\n\r\n{\"state\": \"running\"}")
-            .expect("parsed");
-        assert_eq!((answer.code, answer.body["state"].as_str()), (503, Some("running")));
-        assert!(parse("garbage").is_err());
+    /// Sends a GET request to a loopback server that replies with exactly these bytes.
+    async fn get(reply: &'static str) -> Result<Response> {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+        let address = listener.local_addr()?.to_string();
+        std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept()?;
+            BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+            stream.write_all(reply.as_bytes())
+        });
+        send(&address, "GET", "/primary", &[], None).await
+    }
+
+    #[tokio::test]
+    async fn reads_status_code_and_body() {
+        for reply in [
+            "HTTP/1.0 503 Service Unavailable\r\nA: b\r\n\r\n{\"state\": \"running\"}",
+            "HTTP/1.1 503 X\r\nTransfer-Encoding: chunked\r\n\r\n13\r\n{\"state\":\"running\"}\r\n0\r\n\r\n",
+        ] {
+            let response = get(reply).await.expect(reply);
+            assert_eq!((response.code, response.body["state"].as_str()), (503, Some("running")));
+        }
+        assert!(get("garbage").await.is_err());
     }
 }

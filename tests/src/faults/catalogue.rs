@@ -1,514 +1,631 @@
-//! The list of faults.
+//! The catalogue of faults and the script of each.
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use primacy_scenarios::Scenario;
 
-use super::volume::Volume;
-use super::{STORE_PORTS, Scene};
+use super::context::{ETCD_PORTS, FaultContext};
 use crate::host::Service;
-use crate::keeper::protocol::{Request, Signal, Target};
-use crate::network::{Act, Host, NODES, Peer, Rule};
-use crate::record::Way;
-use crate::time::Moment;
+use crate::host::volume::Volume;
+use crate::lab::logs::RejoinMethod;
+use crate::network::{Action, Host, NODES, Peer, Rule};
+use crate::supervisor::protocol::Request;
+use crate::system::processes::{Signal, Target};
+use crate::system::time::Timestamp;
 
-/// A fault and what it must not do.
+/// A fault, with the limits that its outcome must meet.
 #[derive(Clone, Copy, Debug)]
 pub struct Fault {
-    /// Its id, as in the handbook.
+    /// The descriptive name, such as `primary-host-loss`.
+    pub name: &'static str,
+    /// The short identifier, such as `B5`. It is accepted in place of the name, and names the report files.
     pub id: &'static str,
-    /// One line on what happens.
+    /// A one-line description.
     pub title: &'static str,
     /// Whether acknowledged rows may be lost in asynchronous mode.
     pub may_lose: bool,
     /// Whether the primary may change.
     pub may_move: bool,
-    /// The hardest way by which a node may have to come back.
-    pub returns_by: Way,
-    /// Whether no writer may notice.
+    /// The most expensive method that a node may need to rejoin the cluster.
+    pub rejoin_limit: RejoinMethod,
+    /// Whether writes must continue without an outage.
     pub seamless: bool,
-    /// The story. Its first mark is the moment of the fault.
-    pub story: Story,
+    /// The steps that inject and repair the fault. The first recorded event is the time of the fault.
+    pub script: Script,
 }
 
 impl Fault {
-    /// Whether it begins with empty hosts.
-    pub fn founds(&self) -> bool {
-        matches!(self.id, "C1" | "bootstrap")
+    /// Whether the fault starts from empty hosts instead of a running cluster.
+    pub fn starts_empty(&self) -> bool {
+        self.name == "bootstrap"
     }
 }
 
-/// What happens.
+/// The steps of a fault.
 #[derive(Clone, Copy, Debug)]
-pub enum Story {
-    /// One that is told here.
-    Code(fn(&mut Scene) -> Result<()>),
-    /// One of `tests/scenarios`.
+pub enum Script {
+    /// A function in this module.
+    Code(fn(&mut FaultContext) -> Result<()>),
+    /// A scenario file from `tests/scenarios`.
     Text(&'static Scenario),
 }
 
 /// All faults.
 pub const ALL: &[Fault] = &[
-    fault("C1", "bootstrap from nothing to three streaming nodes", KEEPS, bootstrap),
-    fault("C5", "switchover to a named standby", MOVES, switchover).by(Way::Stream),
+    fault("bootstrap", "C1", "bootstrap three empty nodes", MAY_MOVE, bootstrap),
+    fault("switchover", "C5", "switchover to a named standby", MAY_MOVE, switchover)
+        .rejoin_by(RejoinMethod::Stream),
     fault(
+        "switchover-during-partition",
         "C5-cut",
-        "switchover to a standby, 1 s after the other was cut off",
-        MOVES,
-        switchover_beside_a_cut,
+        "switchover 1 s after the other standby is partitioned",
+        MAY_MOVE,
+        switchover_during_partition,
     )
-    .by(Way::Stream),
-    fault("B1", "kill -9 of the postmaster", MOVES, |scene| kill(scene, &[Target::Postmaster])),
-    fault("B2", "kill -9 of the checkpointer", MOVES, |scene| kill(scene, &[Target::Checkpointer])),
-    fault("B3", "kill -9 of the agent, restarted at once", STAYS, |scene| kill(scene, &[Target::Agent]))
-        .unnoticed(),
-    fault("B3-away", "kill -9 of the agent, away for 20 s", LOSES, agent_away),
-    fault("B4", "agent frozen for 15 s", LOSES, agent_frozen),
-    fault("guard", "kill -9 of the guard", LOSES, |scene| kill(scene, &[Target::Guard])),
-    fault("agent+guard", "kill -9 of agent and guard at once", LOSES, |scene| {
-        kill(scene, &[Target::Guard, Target::Agent])
+    .rejoin_by(RejoinMethod::Stream),
+    fault("postmaster-crash", "B1", "kill -9 of the primary's postmaster", MAY_MOVE, |ctx| {
+        kill(ctx, &[Target::Postmaster])
     }),
-    fault("B5", "node death for 10 s, etcd's leader elsewhere", LOSES, |scene| node_death(scene, false)),
-    fault("B5-leader", "node death for 10 s, etcd's leader with it", LOSES, |scene| node_death(scene, true)),
+    fault("checkpointer-crash", "B2", "kill -9 of the primary's checkpointer", MAY_MOVE, |ctx| {
+        kill(ctx, &[Target::Checkpointer])
+    }),
+    fault("agent-crash", "B3", "kill -9 of the primary's agent, restarted at once", NO_CHANGE, |ctx| {
+        kill(ctx, &[Target::Agent])
+    })
+    .without_outage(),
+    fault("agent-outage", "B3-away", "kill -9 of the primary's agent, down for 20 s", MAY_LOSE, agent_outage),
+    fault("agent-freeze", "B4", "primary's agent frozen for 15 s", MAY_LOSE, agent_frozen),
+    fault("guard-crash", "guard", "kill -9 of the primary's guard", MAY_LOSE, |ctx| {
+        kill(ctx, &[Target::Guard])
+    }),
     fault(
+        "agent-and-guard-crash",
+        "agent+guard",
+        "kill -9 of the primary's agent and guard",
+        MAY_LOSE,
+        |ctx| kill(ctx, &[Target::Guard, Target::Agent]),
+    ),
+    fault(
+        "primary-host-loss",
+        "B5",
+        "primary's host lost for 10 s; etcd leader elsewhere",
+        MAY_LOSE,
+        |ctx| primary_host_loss(ctx, false),
+    ),
+    fault(
+        "primary-and-etcd-leader-loss",
+        "B5-leader",
+        "host of both the primary and the etcd leader lost for 10 s",
+        MAY_LOSE,
+        |ctx| primary_host_loss(ctx, true),
+    ),
+    fault(
+        "primary-loss-replay-paused",
         "paused",
-        "node death for 10 s while a person has paused replay on both standbys",
-        LOSES,
-        death_beside_pauses,
+        "primary's host lost for 10 s; WAL replay paused on both standbys",
+        MAY_LOSE,
+        primary_loss_with_replay_paused,
     ),
-    fault("B6", "primary's host cut off for 15 s, etcd's leader elsewhere", LOSES, |scene| {
-        netsplit(scene, false)
-    }),
-    fault("B6-leader", "primary's host cut off for 15 s, etcd's leader with it", LOSES, |scene| {
-        netsplit(scene, true)
-    }),
-    fault("B7", "primary's host cut off from etcd alone for 15 s", STAYS, store_out_of_reach).unnoticed(),
-    fault("B8", "all of the primary's PostgreSQL frozen for 20 s", LOSES, postgres_frozen),
-    fault("disk-full", "no room left for the primary's data and WAL for 12 s", LOSES, disk_full),
-    fault("B10", "a standby's host lost for 10 s", STAYS, standby_death).by(Way::Stream).unnoticed(),
-    fault("B10-kill", "kill -9 of a standby's postmaster", STAYS, standby_killed).by(Way::Stream).unnoticed(),
-    fault("B10-cut", "a standby's host cut off for 10 s", STAYS, standby_cut_off).by(Way::Stream).unnoticed(),
-    fault("B11", "a standby away until the WAL it needs is gone", STAYS, wal_gone),
-    fault("reinit", "a standby is asked to take a new copy", STAYS, new_copy).unnoticed(),
-    fault("stop", "the primary's agent asked to end, away for 10 s", MOVES, agent_stopped).by(Way::Stream),
-    fault("C6", "a pause in which the primary's agent and all of etcd are away for 10 s", STAYS, paused)
-        .unnoticed(),
     fault(
+        "primary-partition",
+        "B6",
+        "primary's host partitioned for 15 s; etcd leader elsewhere",
+        MAY_LOSE,
+        |ctx| primary_partition(ctx, false),
+    ),
+    fault(
+        "primary-and-etcd-leader-partition",
+        "B6-leader",
+        "host of both the primary and the etcd leader partitioned for 15 s",
+        MAY_LOSE,
+        |ctx| primary_partition(ctx, true),
+    ),
+    fault(
+        "primary-cut-from-etcd",
+        "B7",
+        "primary's host cut off from etcd only, for 15 s",
+        NO_CHANGE,
+        primary_cut_from_etcd,
+    )
+    .without_outage(),
+    fault(
+        "postgres-freeze",
+        "B8",
+        "all PostgreSQL processes of the primary frozen for 20 s",
+        MAY_LOSE,
+        postgres_frozen,
+    ),
+    fault("disk-full", "disk-full", "primary's data and WAL volume full for 12 s", MAY_LOSE, disk_full),
+    fault("standby-host-loss", "B10", "a standby's host lost for 10 s", NO_CHANGE, standby_host_loss)
+        .rejoin_by(RejoinMethod::Stream)
+        .without_outage(),
+    fault("standby-crash", "B10-kill", "kill -9 of a standby's postmaster", NO_CHANGE, standby_killed)
+        .rejoin_by(RejoinMethod::Stream)
+        .without_outage(),
+    fault(
+        "standby-partition",
+        "B10-cut",
+        "a standby's host partitioned for 10 s",
+        NO_CHANGE,
+        standby_cut_off,
+    )
+    .rejoin_by(RejoinMethod::Stream)
+    .without_outage(),
+    fault(
+        "standby-wal-removed",
+        "B11",
+        "a standby is down until the WAL it needs is removed",
+        NO_CHANGE,
+        standby_wal_removed,
+    ),
+    fault("standby-reinit", "reinit", "a standby is re-cloned on request", NO_CHANGE, standby_reinit)
+        .without_outage(),
+    fault("agent-stop", "stop", "SIGTERM to the primary's agent, down for 10 s", MAY_MOVE, agent_stopped)
+        .rejoin_by(RejoinMethod::Stream),
+    fault(
+        "maintenance-outage",
+        "C6",
+        "primary's agent and all of etcd down for 10 s in maintenance mode",
+        NO_CHANGE,
+        maintenance_outage,
+    )
+    .without_outage(),
+    fault(
+        "maintenance-restart",
         "C6-restart",
-        "the primary restarted by hand in a pause; then its agent frozen for 15 s",
-        LOSES,
-        restarted_by_hand,
+        "pg_ctl restart of the primary in maintenance mode, then agent frozen 15 s",
+        MAY_LOSE,
+        maintenance_restart,
     ),
     fault(
+        "agent-stop-postgres-frozen",
         "stop-hung",
-        "all of the primary's PostgreSQL frozen, then the agent asked to end",
-        LOSES,
+        "primary's PostgreSQL frozen, then SIGTERM to its agent",
+        MAY_LOSE,
         stopped_while_hung,
     ),
+    fault("host-shutdown", "shutdown", "primary's host shut down for 10 s, agent first", MAY_MOVE, |ctx| {
+        host_shut_down(ctx, true)
+    })
+    .rejoin_by(RejoinMethod::Stream),
+    // The WAL senders receive SIGTERM too, so the standbys may miss the last WAL.
     fault(
-        "shutdown",
-        "the primary's host shut down for 10 s: first the agent, then the rest",
-        MOVES,
-        |scene| host_shut_down(scene, true),
-    )
-    .by(Way::Stream),
-    // Those that send WAL are asked to end, too: nobody gets the last of it.
-    fault(
+        "host-shutdown-unordered",
         "shutdown-all",
-        "all processes of the primary's host asked to end at once, for 10 s",
-        LOSES,
-        |scene| host_shut_down(scene, false),
+        "SIGTERM to all processes of the primary's host at once, down for 10 s",
+        MAY_LOSE,
+        |ctx| host_shut_down(ctx, false),
     )
-    .by(Way::Rewind),
-    fault("A1", "etcd's leader frozen for 10 s", STAYS, store_leader_frozen).unnoticed(),
-    fault("A2", "etcd leader's host cut off for 10 s, a standby's", STAYS, store_leader_cut_off),
-    fault("A3", "600 ms of round trip between etcd's members for 20 s", LOSES, store_slow),
-    fault("A4", "primary's host down 1.5 s, up 1.5 s, five times", LOSES, flapping),
+    .rejoin_by(RejoinMethod::Rewind),
+    fault("etcd-leader-freeze", "A1", "etcd leader frozen for 10 s", NO_CHANGE, etcd_leader_freeze)
+        .without_outage(),
     fault(
+        "etcd-leader-partition",
+        "A2",
+        "host of the etcd leader and a standby partitioned for 10 s",
+        NO_CHANGE,
+        etcd_leader_partition,
+    ),
+    fault("etcd-latency", "A3", "600 ms round trip between etcd members for 20 s", MAY_LOSE, etcd_latency),
+    fault(
+        "primary-link-flapping",
+        "A4",
+        "primary's network down 1.5 s and up 1.5 s, five times",
+        MAY_LOSE,
+        flapping,
+    ),
+    fault(
+        "etcd-data-loss",
         "store-wiped",
-        "all keys of the store deleted; made anew from the primary's copy",
-        MOVES,
-        store_wiped,
+        "all etcd keys deleted, then restored with primacy rebuild-store",
+        MAY_MOVE,
+        etcd_data_loss,
     )
-    .by(Way::Stream),
-    fault("A6", "all of etcd down for 20 s", STAYS, store_down).unnoticed(),
+    .rejoin_by(RejoinMethod::Stream),
+    fault("etcd-outage", "A6", "all etcd members down for 20 s", NO_CHANGE, etcd_outage).without_outage(),
     fault(
+        "failover-accept-loss",
         "consent",
-        "the primary's host lost while both standbys lack 4 MiB; a person lets one of them lead",
-        LOSES,
-        failover_by_consent,
+        "primary's host lost with standbys 4 MiB behind, then a manual failover",
+        MAY_LOSE,
+        failover_accept_loss,
     ),
 ];
 
-/// The faults of a quick look.
-pub const QUICK: &[&str] = &["C1", "B1", "B3", "B5", "B6-leader", "C5"];
+/// The faults that `cargo lab fault quick` runs.
+pub const QUICK: &[&str] = &[
+    "bootstrap",
+    "postmaster-crash",
+    "agent-crash",
+    "primary-host-loss",
+    "primary-and-etcd-leader-partition",
+    "switchover",
+];
 
-/// Finds a fault, in any case of letters.
-pub fn find(id: &str) -> Option<Fault> {
-    ALL.iter().copied().find(|fault| fault.id.eq_ignore_ascii_case(id))
+/// Finds a fault by its name or its short identifier, ignoring case.
+pub fn find(name: &str) -> Option<Fault> {
+    ALL.iter()
+        .copied()
+        .find(|fault| fault.name.eq_ignore_ascii_case(name) || fault.id.eq_ignore_ascii_case(name))
 }
 
+/// Resolves command-line arguments: names, short identifiers, `all` or `quick`.
+pub fn select(names: &[String]) -> Result<Vec<Fault>> {
+    let mut selected = Vec::new();
+    for name in names {
+        match name.as_str() {
+            "all" => selected.extend(ALL),
+            "quick" => selected.extend(QUICK.iter().filter_map(|name| find(name))),
+            name => selected.push(
+                find(name).with_context(|| format!("unknown fault {name}; `cargo lab fault` lists them"))?,
+            ),
+        }
+    }
+    Ok(selected)
+}
+
+/// The values of [`Fault::may_lose`] and [`Fault::may_move`].
 type Limits = (bool, bool);
-/// No loss; there is no primary yet that could stay.
-const KEEPS: Limits = (false, true);
-/// No loss and the same primary.
-const STAYS: Limits = (false, false);
-/// No loss, but the primary may change.
-const MOVES: Limits = (false, true);
-/// Asynchronous standbys may lack the last rows.
-const LOSES: Limits = (true, true);
+/// No rows may be lost, and the primary must not change.
+const NO_CHANGE: Limits = (false, false);
+/// No rows may be lost, but the primary may change.
+const MAY_MOVE: Limits = (false, true);
+/// The primary may change, and in asynchronous mode the last rows may be lost.
+const MAY_LOSE: Limits = (true, true);
 
 const fn fault(
+    name: &'static str,
     id: &'static str,
     title: &'static str,
     (may_lose, may_move): Limits,
-    story: fn(&mut Scene) -> Result<()>,
+    script: fn(&mut FaultContext) -> Result<()>,
 ) -> Fault {
-    let story = Story::Code(story);
-    Fault { id, title, may_lose, may_move, returns_by: Way::Clone, seamless: false, story }
+    let script = Script::Code(script);
+    Fault { name, id, title, may_lose, may_move, rejoin_limit: RejoinMethod::Clone, seamless: false, script }
 }
 
 impl Fault {
-    const fn by(self, hardest: Way) -> Fault {
-        Fault { returns_by: hardest, ..self }
+    const fn rejoin_by(self, limit: RejoinMethod) -> Fault {
+        Fault { rejoin_limit: limit, ..self }
     }
 
-    const fn unnoticed(self) -> Fault {
+    const fn without_outage(self) -> Fault {
         Fault { seamless: true, ..self }
     }
 }
 
-fn kill(scene: &mut Scene, targets: &[Target]) -> Result<()> {
-    let primary = scene.primary()?;
-    scene.signal(primary, targets, Signal::Kill)
+fn kill(ctx: &mut FaultContext, targets: &[Target]) -> Result<()> {
+    let primary = ctx.primary()?;
+    ctx.signal(primary, targets, Signal::Kill)
 }
 
-fn agent_away(scene: &mut Scene) -> Result<()> {
-    let primary = scene.primary()?;
-    scene.keep(primary, Service::Agent, false)?;
-    scene.signal(primary, &[Target::Agent], Signal::Kill)?;
-    scene.pass(20);
-    scene.start(primary, Service::Agent)
+fn agent_outage(ctx: &mut FaultContext) -> Result<()> {
+    let primary = ctx.primary()?;
+    ctx.set_enabled(primary, Service::Agent, false)?;
+    ctx.signal(primary, &[Target::Agent], Signal::Kill)?;
+    ctx.sleep(20);
+    ctx.start(primary, Service::Agent)
 }
 
-fn agent_frozen(scene: &mut Scene) -> Result<()> {
-    let primary = scene.primary()?;
-    scene.signal(primary, &[Target::Agent], Signal::Stop)?;
-    scene.pass(15);
-    scene.signal(primary, &[Target::Agent], Signal::Continue)
+fn agent_frozen(ctx: &mut FaultContext) -> Result<()> {
+    let primary = ctx.primary()?;
+    ctx.signal(primary, &[Target::Agent], Signal::Stop)?;
+    ctx.sleep(15);
+    ctx.signal(primary, &[Target::Agent], Signal::Continue)
 }
 
-fn node_death(scene: &mut Scene, with_store_leader: bool) -> Result<()> {
-    let primary = scene.primary()?;
-    scene.place_store_leader(primary, with_store_leader)?;
-    scene.switch_off(primary)?;
-    scene.pass(10);
-    scene.switch_on(primary)
+fn primary_host_loss(ctx: &mut FaultContext, with_etcd_leader: bool) -> Result<()> {
+    let primary = ctx.primary()?;
+    ctx.place_etcd_leader(primary, with_etcd_leader)?;
+    ctx.power_off(primary)?;
+    ctx.sleep(10);
+    ctx.power_on(primary)
 }
 
-/// One of them leads with what it has received, and the other gets no WAL before the person lets it go on.
-fn death_beside_pauses(scene: &mut Scene) -> Result<()> {
-    let primary = scene.primary()?;
+/// One standby must be promoted with the WAL it has received. The other follows only after its replay is
+/// resumed.
+fn primary_loss_with_replay_paused(ctx: &mut FaultContext) -> Result<()> {
+    let primary = ctx.primary()?;
     let standbys = NODES.into_iter().filter(|host| *host != primary);
-    scene.place_store_leader(primary, false)?;
+    ctx.place_etcd_leader(primary, false)?;
     for standby in standbys.clone() {
-        scene.clients.query(standby, "select pg_wal_replay_pause()")?;
+        ctx.clients.query(standby, "select pg_wal_replay_pause()")?;
     }
-    scene.write_wal(primary, 4 << 20)?;
-    scene.pass(1);
-    scene.switch_off(primary)?;
-    scene.pass(10);
-    scene.switch_on(primary)?;
+    ctx.write_wal(primary, 4 << 20)?;
+    ctx.sleep(1);
+    ctx.power_off(primary)?;
+    ctx.sleep(10);
+    ctx.power_on(primary)?;
     for standby in standbys {
-        scene.clients.query(standby, "select pg_wal_replay_resume() where pg_is_in_recovery()")?;
+        ctx.clients.query(standby, "select pg_wal_replay_resume() where pg_is_in_recovery()")?;
     }
-    scene.mark_repair(Moment::now(), "replay goes on");
+    ctx.record_repair(Timestamp::now(), "WAL replay resumed");
     Ok(())
 }
 
-fn netsplit(scene: &mut Scene, with_store_leader: bool) -> Result<()> {
-    let primary = scene.primary()?;
-    scene.place_store_leader(primary, with_store_leader)?;
-    scene.isolate(primary)?;
-    scene.pass(15);
-    scene.heal()
+fn primary_partition(ctx: &mut FaultContext, with_etcd_leader: bool) -> Result<()> {
+    let primary = ctx.primary()?;
+    ctx.place_etcd_leader(primary, with_etcd_leader)?;
+    ctx.isolate(primary)?;
+    ctx.sleep(15);
+    ctx.heal()
 }
 
-fn store_out_of_reach(scene: &mut Scene) -> Result<()> {
-    let primary = scene.primary()?;
-    scene.place_store_leader(primary, false)?;
-    let rules = Rule::isolate(primary).into_iter().map(|rule| Rule { ports: STORE_PORTS.to_vec(), ..rule });
-    let at = scene.lab.set_rules(rules.collect())?;
-    scene.mark(at, format!("{primary} can't reach the rest of etcd"));
-    scene.pass(15);
-    scene.heal()
+fn primary_cut_from_etcd(ctx: &mut FaultContext) -> Result<()> {
+    let primary = ctx.primary()?;
+    ctx.place_etcd_leader(primary, false)?;
+    let rules = Rule::isolate(primary).into_iter().map(|rule| Rule { ports: ETCD_PORTS.to_vec(), ..rule });
+    let at = ctx.lab.set_rules(rules.collect())?;
+    ctx.record(at, format!("{primary} cut off from the other etcd members"));
+    ctx.sleep(15);
+    ctx.heal()
 }
 
-/// A standby gets a volume that can be filled, then the lease, and its old storage back in the end.
-fn disk_full(scene: &mut Scene) -> Result<()> {
-    let before = scene.primary()?;
-    let host = scene.other_than(before);
-    scene.place_store_leader(host, false)?;
-    scene.lab.ask(Request::Power(host, false))?;
-    let volume = Volume::mount(&scene.lab.name, host)?;
-    scene.lab.ask(Request::Power(host, true))?;
-    scene.wait_until_it_streams(host)?;
-    // The primary looks once a second who streams from it.
-    scene.pass(1);
-    scene.switchover(before, host)?;
-    scene.pass(2);
+/// Moves a standby onto a small volume, switches over to it and fills the volume. Restores its storage
+/// afterwards.
+fn disk_full(ctx: &mut FaultContext) -> Result<()> {
+    let before = ctx.primary()?;
+    let host = ctx.other_than(before);
+    ctx.place_etcd_leader(host, false)?;
+    ctx.lab.request(Request::Power(host, false))?;
+    let volume = Volume::mount(&ctx.lab.name, host)?;
+    ctx.lab.request(Request::Power(host, true))?;
+    ctx.wait_until_streaming(host)?;
+    // The primary checks only once per second which standbys are streaming.
+    ctx.sleep(1);
+    ctx.switchover(before, host)?;
+    ctx.sleep(2);
     volume.fill()?;
-    scene.mark(Moment::now(), format!("{host} has no room left"));
-    scene.pass(12);
+    ctx.record(Timestamp::now(), format!("volume of {host} filled"));
+    ctx.sleep(12);
     volume.free()?;
-    scene.mark(Moment::now(), format!("{host} has room again"));
-    scene.wait_until_it_streams(host)?;
-    scene.lab.ask(Request::Power(host, false))?;
+    ctx.record(Timestamp::now(), format!("space freed on {host}"));
+    ctx.wait_until_streaming(host)?;
+    ctx.lab.request(Request::Power(host, false))?;
     volume.unmount()?;
-    scene.switch_on(host)
+    ctx.power_on(host)
 }
 
-/// All of PostgreSQL.
-const POSTGRES: [Target; 3] = [Target::Postmaster, Target::Checkpointer, Target::Backends];
-
-fn postgres_frozen(scene: &mut Scene) -> Result<()> {
-    let primary = scene.primary()?;
-    scene.signal(primary, &POSTGRES, Signal::Stop)?;
-    scene.pass(20);
-    if scene.clients.look(|seen| seen.acks.last().is_none_or(|ack| ack.host == primary)) {
-        scene.problems.push(format!("the frozen primary {primary} was not replaced"));
+fn postgres_frozen(ctx: &mut FaultContext) -> Result<()> {
+    let primary = ctx.primary()?;
+    ctx.signal(primary, &Target::POSTGRES, Signal::Stop)?;
+    ctx.sleep(20);
+    if ctx.clients.with_history(|history| history.acks.last().is_none_or(|ack| ack.host == primary)) {
+        ctx.problems.push(format!("the frozen primary {primary} was not replaced"));
     }
-    thaw(scene, primary);
+    thaw(ctx, primary);
     Ok(())
 }
 
-/// Those that are gone by now need no thawing.
-fn thaw(scene: &Scene, host: Host) {
-    for target in POSTGRES {
-        let _ = scene.lab.signal(host, &[target], Signal::Continue);
+/// Resumes the PostgreSQL processes of a host. Processes that were killed in the meantime are skipped.
+fn thaw(ctx: &FaultContext, host: Host) {
+    for target in Target::POSTGRES {
+        let _ = ctx.lab.signal(host, &[target], Signal::Continue);
     }
 }
 
-fn stopped_while_hung(scene: &mut Scene) -> Result<()> {
-    let primary = scene.primary()?;
-    scene.signal(primary, &POSTGRES, Signal::Stop)?;
-    scene.pass(1);
-    scene.keep(primary, Service::Agent, false)?;
-    scene.signal(primary, &[Target::Agent], Signal::Terminate)?;
-    scene.pass(15);
-    thaw(scene, primary);
-    scene.start(primary, Service::Agent)
+fn stopped_while_hung(ctx: &mut FaultContext) -> Result<()> {
+    let primary = ctx.primary()?;
+    ctx.signal(primary, &Target::POSTGRES, Signal::Stop)?;
+    ctx.sleep(1);
+    ctx.set_enabled(primary, Service::Agent, false)?;
+    ctx.signal(primary, &[Target::Agent], Signal::Terminate)?;
+    ctx.sleep(15);
+    thaw(ctx, primary);
+    ctx.start(primary, Service::Agent)
 }
 
-fn standby_death(scene: &mut Scene) -> Result<()> {
-    let standby = scene.other_than(scene.primary()?);
-    scene.place_store_leader(standby, false)?;
-    scene.switch_off(standby)?;
-    scene.pass(10);
-    scene.switch_on(standby)
+fn standby_host_loss(ctx: &mut FaultContext) -> Result<()> {
+    let standby = ctx.other_than(ctx.primary()?);
+    ctx.place_etcd_leader(standby, false)?;
+    ctx.power_off(standby)?;
+    ctx.sleep(10);
+    ctx.power_on(standby)
 }
 
-fn standby_killed(scene: &mut Scene) -> Result<()> {
-    let standby = scene.other_than(scene.primary()?);
-    scene.signal(standby, &[Target::Postmaster], Signal::Kill)
+fn standby_killed(ctx: &mut FaultContext) -> Result<()> {
+    let standby = ctx.other_than(ctx.primary()?);
+    ctx.signal(standby, &[Target::Postmaster], Signal::Kill)
 }
 
-fn standby_cut_off(scene: &mut Scene) -> Result<()> {
-    let standby = scene.other_than(scene.primary()?);
-    scene.place_store_leader(standby, false)?;
-    scene.isolate(standby)?;
-    scene.pass(10);
-    scene.heal()
+fn standby_cut_off(ctx: &mut FaultContext) -> Result<()> {
+    let standby = ctx.other_than(ctx.primary()?);
+    ctx.place_etcd_leader(standby, false)?;
+    ctx.isolate(standby)?;
+    ctx.sleep(10);
+    ctx.heal()
 }
 
-fn wal_gone(scene: &mut Scene) -> Result<()> {
-    let primary = scene.primary()?;
-    let standby = scene.other_than(primary);
-    scene.place_store_leader(standby, false)?;
-    scene.switch_off(standby)?;
-    scene.recycle_wal(primary)?;
-    scene.switch_on(standby)
+fn standby_wal_removed(ctx: &mut FaultContext) -> Result<()> {
+    let primary = ctx.primary()?;
+    let standby = ctx.other_than(primary);
+    ctx.place_etcd_leader(standby, false)?;
+    ctx.power_off(standby)?;
+    ctx.recycle_wal(primary)?;
+    ctx.power_on(standby)
 }
 
-fn new_copy(scene: &mut Scene) -> Result<()> {
-    let standby = scene.other_than(scene.primary()?);
-    scene.reinitialize(standby)
+fn standby_reinit(ctx: &mut FaultContext) -> Result<()> {
+    let standby = ctx.other_than(ctx.primary()?);
+    ctx.reinitialize(standby)
 }
 
-fn agent_stopped(scene: &mut Scene) -> Result<()> {
-    let primary = scene.primary()?;
-    scene.keep(primary, Service::Agent, false)?;
-    scene.signal(primary, &[Target::Agent], Signal::Terminate)?;
-    scene.pass(10);
-    scene.start(primary, Service::Agent)
+fn agent_stopped(ctx: &mut FaultContext) -> Result<()> {
+    let primary = ctx.primary()?;
+    ctx.set_enabled(primary, Service::Agent, false)?;
+    ctx.signal(primary, &[Target::Agent], Signal::Terminate)?;
+    ctx.sleep(10);
+    ctx.start(primary, Service::Agent)
 }
 
-/// Whoever works on agents and etcd pauses the cluster, and nobody is to notice.
-fn paused(scene: &mut Scene) -> Result<()> {
-    let primary = scene.primary()?;
-    scene.command(primary, &["pause", "--reason", "a new etcd"])?;
-    scene.keep(primary, Service::Agent, false)?;
-    scene.signal(primary, &[Target::Agent], Signal::Terminate)?;
-    scene.wait_for_the_end_of_agent(primary)?;
-    NODES.into_iter().try_for_each(|host| scene.keep(host, Service::Etcd, false))?;
-    NODES.into_iter().try_for_each(|host| scene.signal(host, &[Target::Etcd], Signal::Kill))?;
-    scene.pass(10);
-    NODES.into_iter().try_for_each(|host| scene.start(host, Service::Etcd))?;
-    scene.start(primary, Service::Agent)?;
-    scene.store()?.wait_until_complete()?;
-    scene.command(primary, &["resume"])
+/// In maintenance mode, stopping the primary's agent and all of etcd must not interrupt writes.
+fn maintenance_outage(ctx: &mut FaultContext) -> Result<()> {
+    let primary = ctx.primary()?;
+    ctx.command(primary, &["pause", "--reason", "a new etcd"])?;
+    ctx.set_enabled(primary, Service::Agent, false)?;
+    ctx.signal(primary, &[Target::Agent], Signal::Terminate)?;
+    ctx.wait_for_agent_exit(primary)?;
+    NODES.into_iter().try_for_each(|host| ctx.set_enabled(host, Service::Etcd, false))?;
+    NODES.into_iter().try_for_each(|host| ctx.signal(host, &[Target::Etcd], Signal::Kill))?;
+    ctx.sleep(10);
+    NODES.into_iter().try_for_each(|host| ctx.start(host, Service::Etcd))?;
+    ctx.start(primary, Service::Agent)?;
+    ctx.etcd()?.wait_until_complete()?;
+    ctx.command(primary, &["resume"])
 }
 
-/// What a person has started has to end at the fence like any other.
-fn restarted_by_hand(scene: &mut Scene) -> Result<()> {
-    let primary = scene.primary()?;
-    scene.command(primary, &["pause"])?;
-    scene.restart_by_hand(primary)?;
-    scene.command(primary, &["resume"])?;
-    agent_frozen(scene)
+/// A PostgreSQL that an operator restarted in maintenance mode must be fenced again after `resume`.
+fn maintenance_restart(ctx: &mut FaultContext) -> Result<()> {
+    let primary = ctx.primary()?;
+    ctx.command(primary, &["pause"])?;
+    ctx.restart_with_pg_ctl(primary)?;
+    ctx.command(primary, &["resume"])?;
+    agent_frozen(ctx)
 }
 
-/// A service manager stops the agent's service first, and what it leaves behind with the host.
-fn host_shut_down(scene: &mut Scene, agent_first: bool) -> Result<()> {
-    let primary = scene.primary()?;
+/// With `agent_first`, stops the agent before the other processes, as systemd does.
+fn host_shut_down(ctx: &mut FaultContext, agent_first: bool) -> Result<()> {
+    let primary = ctx.primary()?;
     if agent_first {
-        scene.keep(primary, Service::Agent, false)?;
-        scene.signal(primary, &[Target::Agent], Signal::Terminate)?;
-        scene.wait_for_the_end_of_agent(primary)?;
+        ctx.set_enabled(primary, Service::Agent, false)?;
+        ctx.signal(primary, &[Target::Agent], Signal::Terminate)?;
+        ctx.wait_for_agent_exit(primary)?;
     }
-    scene.shut_down(primary)?;
-    scene.pass(10);
-    scene.switch_on(primary)?;
-    scene.keep(primary, Service::Etcd, true)?;
-    scene.start(primary, Service::Agent)
+    ctx.shut_down(primary)?;
+    ctx.sleep(10);
+    ctx.power_on(primary)?;
+    ctx.set_enabled(primary, Service::Etcd, true)?;
+    ctx.start(primary, Service::Agent)
 }
 
-fn store_leader_cut_off(scene: &mut Scene) -> Result<()> {
-    let standby = scene.other_than(scene.primary()?);
-    scene.place_store_leader(standby, true)?;
-    scene.isolate(standby)?;
-    scene.pass(10);
-    scene.heal()
+fn etcd_leader_partition(ctx: &mut FaultContext) -> Result<()> {
+    let standby = ctx.other_than(ctx.primary()?);
+    ctx.place_etcd_leader(standby, true)?;
+    ctx.isolate(standby)?;
+    ctx.sleep(10);
+    ctx.heal()
 }
 
-fn store_slow(scene: &mut Scene) -> Result<()> {
-    let act = Act::Delay { millis: 300 };
-    let rule = Rule { from: Peer::Any, to: Peer::Any, ports: vec![2380], act };
-    let at = scene.lab.set_rules(vec![rule])?;
-    scene.mark(at, "a round trip between etcd's members takes 600 ms");
-    scene.pass(20);
-    scene.heal()
+fn etcd_latency(ctx: &mut FaultContext) -> Result<()> {
+    let action = Action::Delay { millis: 300 };
+    let rule = Rule { from: Peer::Any, to: Peer::Any, ports: vec![2380], action };
+    let at = ctx.lab.set_rules(vec![rule])?;
+    ctx.record(at, "etcd round trip delayed to 600 ms");
+    ctx.sleep(20);
+    ctx.heal()
 }
 
-fn flapping(scene: &mut Scene) -> Result<()> {
-    let host = scene.primary()?;
-    scene.place_store_leader(host, true)?;
+fn flapping(ctx: &mut FaultContext) -> Result<()> {
+    let host = ctx.primary()?;
+    ctx.place_etcd_leader(host, true)?;
     for _ in 0..5 {
-        scene.isolate(host)?;
+        ctx.isolate(host)?;
         std::thread::sleep(Duration::from_millis(1_500));
-        scene.heal()?;
+        ctx.heal()?;
         std::thread::sleep(Duration::from_millis(1_500));
     }
     Ok(())
 }
 
-fn store_leader_frozen(scene: &mut Scene) -> Result<()> {
-    let leader = scene.store()?.leader()?;
-    scene.signal(leader, &[Target::Etcd], Signal::Stop)?;
-    scene.pass(10);
-    scene.signal(leader, &[Target::Etcd], Signal::Continue)
+fn etcd_leader_freeze(ctx: &mut FaultContext) -> Result<()> {
+    let leader = ctx.etcd()?.leader()?;
+    ctx.signal(leader, &[Target::Etcd], Signal::Stop)?;
+    ctx.sleep(10);
+    ctx.signal(leader, &[Target::Etcd], Signal::Continue)
 }
 
-fn store_down(scene: &mut Scene) -> Result<()> {
+fn etcd_outage(ctx: &mut FaultContext) -> Result<()> {
     for host in NODES {
-        scene.keep(host, Service::Etcd, false)?;
+        ctx.set_enabled(host, Service::Etcd, false)?;
     }
     for host in NODES {
-        scene.signal(host, &[Target::Etcd], Signal::Kill)?;
+        ctx.signal(host, &[Target::Etcd], Signal::Kill)?;
     }
-    scene.pass(20);
+    ctx.sleep(20);
     for host in NODES {
-        scene.start(host, Service::Etcd)?;
+        ctx.start(host, Service::Etcd)?;
     }
     Ok(())
 }
 
-/// Every agent says that a person is needed; and this is what the handbook tells that person to do.
-fn store_wiped(scene: &mut Scene) -> Result<()> {
-    let primary = scene.primary()?;
-    let at = Moment::now();
-    scene.store()?.forget("/")?;
-    scene.mark(at, "all keys of the store deleted");
-    scene.pass(3);
-    scene.expect_silence_after(at.plus(scene.lease()?));
+/// After etcd loses its data, writes must stop until an operator runs `primacy rebuild-etcd`.
+fn etcd_data_loss(ctx: &mut FaultContext) -> Result<()> {
+    let primary = ctx.primary()?;
+    let at = Timestamp::now();
+    ctx.etcd()?.delete_prefix("/")?;
+    ctx.record(at, "all etcd keys deleted");
+    ctx.sleep(3);
+    ctx.expect_no_writes_after(at.plus(ctx.lease()?));
     for host in NODES {
-        scene.keep(host, Service::Agent, false)?;
-        scene.signal(host, &[Target::Agent], Signal::Terminate)?;
+        ctx.set_enabled(host, Service::Agent, false)?;
+        ctx.signal(host, &[Target::Agent], Signal::Terminate)?;
     }
     for host in NODES {
-        scene.wait_for_the_end_of_agent(host)?;
+        ctx.wait_for_agent_exit(host)?;
     }
-    scene.command(primary, &["rebuild-store", "--accept-loss"])?;
+    ctx.command(primary, &["rebuild-store", "--accept-loss"])?;
     for host in NODES {
-        scene.start(host, Service::Agent)?;
+        ctx.start(host, Service::Agent)?;
     }
     Ok(())
 }
 
-/// Nobody may stand unasked that lacks so much. A person asks what is lost, and accepts it.
-fn failover_by_consent(scene: &mut Scene) -> Result<()> {
-    let primary = scene.primary()?;
-    scene.place_store_leader(primary, false)?;
-    scene.cut_replication(primary)?;
-    scene.write_wal(primary, 4 << 20)?;
-    // So that a sign of life says how far it is.
-    scene.pass(3);
-    scene.switch_off(primary)?;
-    let lapsed = Moment::now().plus(scene.lease()?);
-    scene.pass(12);
-    scene.expect_silence_after(lapsed);
-    let other = scene.other_than(primary);
-    scene.refused(other, &["failover"], "--accept-loss")?;
-    scene.command(other, &["failover", "--accept-loss"])?;
-    scene.switch_on(primary)
+/// The standbys lag too far for an automatic failover. `primacy failover` must refuse until `--accept-loss`
+/// is given.
+fn failover_accept_loss(ctx: &mut FaultContext) -> Result<()> {
+    let primary = ctx.primary()?;
+    ctx.place_etcd_leader(primary, false)?;
+    ctx.cut_replication(primary)?;
+    ctx.write_wal(primary, 4 << 20)?;
+    // Wait until a heartbeat has published the primary's WAL position.
+    ctx.sleep(3);
+    ctx.power_off(primary)?;
+    let expiry = Timestamp::now().plus(ctx.lease()?);
+    ctx.sleep(12);
+    ctx.expect_no_writes_after(expiry);
+    let other = ctx.other_than(primary);
+    ctx.refused(other, &["failover"], "--accept-loss")?;
+    ctx.command(other, &["failover", "--accept-loss"])?;
+    ctx.power_on(primary)
 }
 
-fn switchover(scene: &mut Scene) -> Result<()> {
-    let primary = scene.primary()?;
-    let candidate = scene.successor(primary)?;
-    scene.switchover(primary, candidate)
+fn switchover(ctx: &mut FaultContext) -> Result<()> {
+    let primary = ctx.primary()?;
+    let candidate = ctx.successor(primary)?;
+    ctx.switchover(primary, candidate)
 }
 
-/// The other standby can't confirm that it has received the end of the WAL, and nobody may wait for it.
-fn switchover_beside_a_cut(scene: &mut Scene) -> Result<()> {
-    let primary = scene.primary()?;
-    let candidate = scene.other_than(primary);
+/// The partitioned standby cannot confirm the end of the WAL, and the switchover must not wait for it.
+fn switchover_during_partition(ctx: &mut FaultContext) -> Result<()> {
+    let primary = ctx.primary()?;
+    let candidate = ctx.other_than(primary);
     let third = NODES.into_iter().find(|host| ![primary, candidate].contains(host));
     let third = third.expect("there are three nodes");
-    scene.place_store_leader(third, false)?;
-    scene.isolate(third)?;
-    scene.pass(1);
-    scene.switchover(primary, candidate)?;
-    scene.heal()
+    ctx.place_etcd_leader(third, false)?;
+    ctx.isolate(third)?;
+    ctx.sleep(1);
+    ctx.switchover(primary, candidate)?;
+    ctx.heal()
 }
 
-/// Takes away what the cluster has, before anybody writes or counts: a new one begins with timeline 1 again.
-pub fn empty(scene: &Scene) -> Result<()> {
+/// Deletes all etcd and PostgreSQL data. Call this before starting the measuring clients, because the new
+/// cluster restarts at timeline 1.
+pub fn wipe_cluster(ctx: &FaultContext) -> Result<()> {
     let all = |request: fn(Host) -> Request| -> Result<()> {
-        NODES.into_iter().try_for_each(|host| scene.lab.ask(request(host)).map(drop))
+        NODES.into_iter().try_for_each(|host| ctx.lab.request(request(host)).map(drop))
     };
     all(|host| Request::Service(host, Service::Agent, false))?;
     all(|host| Request::Power(host, false))?;
     all(Request::Wipe)?;
     all(|host| Request::Power(host, true))?;
-    scene.store()?.wait_until_complete()
+    ctx.etcd()?.wait_until_complete()
 }
 
-fn bootstrap(scene: &mut Scene) -> Result<()> {
-    let at = Moment::now();
-    scene.lab.start_agents()?;
-    scene.mark(at, "agents started on three empty nodes");
+fn bootstrap(ctx: &mut FaultContext) -> Result<()> {
+    let at = Timestamp::now();
+    ctx.lab.start_agents()?;
+    ctx.record(at, "agents started on three empty nodes");
     Ok(())
 }
 
@@ -517,15 +634,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_unique_and_the_quick_ones_exist() {
-        for (index, fault) in ALL.iter().enumerate() {
-            assert!(
-                ALL[index + 1..].iter().all(|other| !other.id.eq_ignore_ascii_case(fault.id)),
-                "{}",
-                fault.id
-            );
+    fn names_and_ids_each_select_their_own_fault() {
+        for fault in ALL {
+            for name in [fault.name, fault.id, &fault.id.to_uppercase()] {
+                let selected = select(&[name.to_owned()]).expect(name);
+                assert_eq!(selected.iter().map(|found| found.name).collect::<Vec<_>>(), [fault.name]);
+            }
         }
-        assert!(QUICK.iter().all(|id| find(id).is_some()));
         assert_eq!(find("b5-LEADER").map(|fault| fault.id), Some("B5-leader"));
+        assert_eq!(find("B5").map(|fault| fault.name), Some("primary-host-loss"));
+        assert!(select(&["B99".to_owned()]).is_err());
+    }
+
+    #[test]
+    fn released_ids_are_still_accepted() {
+        let released = "C1 C5 C5-cut B1 B2 B3 B3-away B4 guard agent+guard B5 B5-leader paused B6 B6-leader \
+                        B7 B8 disk-full B10 B10-kill B10-cut B11 reinit stop C6 C6-restart stop-hung \
+                        shutdown shutdown-all A1 A2 A3 A4 store-wiped A6 consent";
+        for id in released.split(' ') {
+            assert_eq!(find(id).map(|fault| fault.id), Some(id));
+        }
+        let quick = select(&["quick".to_owned()]).expect("the quick faults");
+        assert_eq!(
+            quick.iter().map(|fault| fault.id).collect::<Vec<_>>(),
+            ["C1", "B1", "B3", "B5", "B6-leader", "C5"]
+        );
     }
 }

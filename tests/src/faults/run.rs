@@ -1,4 +1,5 @@
-//! Running one fault: wait for health, let it happen, wait for health again, judge.
+//! Runs one fault: waits for a healthy cluster, injects the fault, waits for recovery and evaluates the
+//! result.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -7,61 +8,76 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use super::{Fault, HEALTHY_WITHIN, Mark, Scene, Story, text};
-use crate::client::{Ack, Clients, Missing, Reads, Seen};
-use crate::judge::{self, Loss, NOTICED, Outage, Overlap, Reign, TwoWriters};
+use super::catalogue::{Fault, Script, wipe_cluster};
+use super::context::{FaultContext, FaultEvent};
+use super::scenario;
+use crate::analysis::{self, Loss, MIN_OUTAGE_SECONDS, Outage, Overlap, PrimaryPeriod, TwoWriters};
+use crate::client::{Ack, Clients, History, Missing, Reads};
 use crate::lab::Lab;
+use crate::lab::logs::{AgentLogs, RejoinMethod, aside_directories};
 use crate::network::Host;
-use crate::record::{Record, Way, kept_aside};
-use crate::time::Moment;
+use crate::system::time::Timestamp;
 
-/// What came of one fault.
+/// The time within which the cluster must become healthy, before and after a fault.
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The measurements and problems of one run of a fault.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Outcome {
-    /// Which fault.
-    pub id: String,
-    /// One line on what happened.
-    pub title: String,
-    /// What was done, the fault itself first.
-    pub marks: Vec<Mark>,
-    /// How long nobody could write.
-    pub outage: Outage,
-    /// Acknowledged rows that are gone.
-    pub loss: Loss,
-    /// Two writers, which there must never be.
-    pub two_writers: TwoWriters,
-    /// Who called itself primary when.
-    pub reigns: Vec<Reign>,
-    /// Who did so at the same time.
-    pub overlaps: Vec<Overlap>,
-    /// The hardest way each node has gone to follow anew.
+    /// The fault's descriptive name.
     #[serde(default)]
-    pub ways: Vec<(Host, Way)>,
-    /// When all three nodes were streaming again, and written to, for good; `None` if they never were.
-    pub healthy_at: Option<Moment>,
-    /// Writes with unknown outcome.
+    pub name: String,
+    /// The fault's short identifier.
+    pub id: String,
+    /// The fault's one-line description.
+    pub title: String,
+    /// The actions performed on the cluster, starting with the fault itself.
+    #[serde(rename = "marks")]
+    pub events: Vec<FaultEvent>,
+    /// The write outage.
+    pub outage: Outage,
+    /// The acknowledged rows that were lost.
+    pub loss: Loss,
+    /// Split-brain violations; there must be none.
+    pub two_writers: TwoWriters,
+    /// The periods in which each node reported itself as the primary.
+    #[serde(rename = "reigns")]
+    pub primary_periods: Vec<PrimaryPeriod>,
+    /// The periods in which two nodes reported themselves as the primary; there must be none.
+    pub overlaps: Vec<Overlap>,
+    /// The most expensive method that each node used to rejoin.
+    #[serde(default)]
+    #[serde(rename = "ways")]
+    pub rejoin_methods: Vec<(Host, RejoinMethod)>,
+    /// The time from which the cluster stayed healthy and writable; `None` if it did not recover.
+    pub healthy_at: Option<Timestamp>,
+    /// The number of writes with an unknown outcome.
     pub unknown: u64,
-    /// How reads from primaries went.
+    /// Statistics of the reads from primaries.
     #[serde(default)]
     pub reads: Reads,
-    /// Everything that must not be.
+    /// The failed checks. The run passed if this is empty.
     pub problems: Vec<String>,
-    /// When the record ends.
-    pub end: Moment,
+    /// The end of the run.
+    pub end: Timestamp,
     /// All acknowledgements; not part of the JSON report.
     #[serde(skip)]
     pub acks: Vec<Ack>,
 }
 
 impl Outcome {
-    /// When the fault happened.
-    pub fn fault_at(&self) -> Moment {
-        self.marks.first().map_or(self.end, |mark| mark.at)
+    /// The time of the fault.
+    pub fn fault_at(&self) -> Timestamp {
+        self.events.first().map_or(self.end, |record| record.at)
     }
 
-    /// When it was undone, if it was one to undo; else when it happened.
-    pub fn repaired_at(&self) -> Moment {
-        self.marks.iter().rev().find(|mark| mark.repair).map_or_else(|| self.fault_at(), |mark| mark.at)
+    /// The time of the last repair, or the time of the fault if it needs no repair.
+    pub fn repaired_at(&self) -> Timestamp {
+        self.events
+            .iter()
+            .rev()
+            .find(|record| record.repair)
+            .map_or_else(|| self.fault_at(), |record| record.at)
     }
 
     /// Seconds from the repair until all nodes were streaming again.
@@ -70,100 +86,106 @@ impl Outcome {
     }
 }
 
-/// Brings a lab's cluster up, if it isn't, and waits until it is healthy.
+/// Starts the lab's cluster unless it is running, and waits until it is healthy.
 pub fn prepare(lab: &Lab) -> Result<()> {
     let clients = Clients::start(lab)?;
-    let scene = Scene { lab, clients: &clients, marks: Vec::new(), problems: Vec::new() };
-    scene.store()?.wait_until_complete()?;
-    scene.repair()?;
-    wait_healthy(&clients, Moment::now(), Duration::ZERO).context("bring the cluster up")
+    let ctx = FaultContext { lab, clients: &clients, events: Vec::new(), problems: Vec::new() };
+    ctx.etcd()?.wait_until_complete()?;
+    ctx.repair()?;
+    wait_healthy(&clients, Timestamp::now(), Duration::ZERO).context("start the cluster")
 }
 
-/// Makes a cluster that doesn't recover anew, from nothing.
-pub fn renew(lab: &Lab) -> Result<()> {
+/// Wipes a cluster that did not recover and bootstraps a new one.
+pub fn rebuild(lab: &Lab) -> Result<()> {
     let clients = Clients::start(lab)?;
-    let scene = Scene { lab, clients: &clients, marks: Vec::new(), problems: Vec::new() };
-    scene.repair()?;
-    super::catalogue::empty(&scene)?;
+    let ctx = FaultContext { lab, clients: &clients, events: Vec::new(), problems: Vec::new() };
+    ctx.repair()?;
+    wipe_cluster(&ctx)?;
     prepare(lab)
 }
 
-/// Runs a fault on a lab whose cluster is up. `watch` gets to see the clients before it begins.
+/// Runs a fault on a lab whose cluster is running. `watch` receives the clients before the fault, to display
+/// progress.
 pub fn run(lab: &Lab, fault: &Fault, watch: &mut dyn FnMut(&Clients)) -> Result<Outcome> {
-    let empty = fault.founds();
+    let empty = fault.starts_empty();
     if empty {
         let clients = Clients::start(lab)?;
-        super::catalogue::empty(&Scene { lab, clients: &clients, marks: Vec::new(), problems: Vec::new() })?;
+        wipe_cluster(&FaultContext { lab, clients: &clients, events: Vec::new(), problems: Vec::new() })?;
     }
     let clients = Clients::start(lab)?;
     watch(&clients);
     if !empty {
-        let warm_up = if lab.waits_for_standbys()? { CALM } else { WARM_UP };
-        wait_healthy(&clients, Moment::now(), warm_up).context("before the fault")?;
+        let warm_up = if lab.is_synchronous()? { SYNC_WARM_UP } else { WARM_UP };
+        wait_healthy(&clients, Timestamp::now(), warm_up).context("before the fault")?;
     }
     let before = clients.nodes().primary();
-    let (record, aside) = (Record::from_now(&lab.name), kept_aside(&lab.name));
-    let mut scene = Scene { lab, clients: &clients, marks: Vec::new(), problems: Vec::new() };
-    let story = match fault.story {
-        Story::Code(story) => story(&mut scene),
-        Story::Text(scenario) => text::play(scenario, &mut scene),
+    let (logs, aside) = (AgentLogs::from_now(&lab.name), aside_directories(&lab.name));
+    let mut ctx = FaultContext { lab, clients: &clients, events: Vec::new(), problems: Vec::new() };
+    let script = match fault.script {
+        Script::Code(script) => script(&mut ctx),
+        Script::Text(file) => scenario::play(file, &mut ctx),
     };
-    let story = story.with_context(|| format!("in the story of {}", fault.id));
-    scene.repair()?;
-    let (marks, mut problems) = (scene.marks, scene.problems);
-    if let Err(error) = story {
+    let script = script.with_context(|| format!("while injecting {}", fault.name));
+    ctx.repair()?;
+    let (events, mut problems) = (ctx.events, ctx.problems);
+    if let Err(error) = script {
         problems.push(format!("{error:#}"));
     }
-    let repaired = marks.last().map_or_else(Moment::now, |mark| mark.at);
-    if let Err(error) = wait_healthy(&clients, repaired, SETTLED) {
+    let repaired = events.last().map_or_else(Timestamp::now, |record| record.at);
+    if let Err(error) = wait_healthy(&clients, repaired, SETTLE_TIME) {
         problems.push(format!("after the fault: {error:#}"));
     }
     let after = clients.nodes().primary();
-    let waits = lab.waits_for_standbys()?;
-    let end = Moment::now();
-    let (seen, missing) = clients.finish()?;
+    let synchronous = lab.is_synchronous()?;
+    let end = Timestamp::now();
+    let (history, missing) = clients.finish()?;
     let missing = missing.unwrap_or_else(|error| {
         problems.push(format!("{error:#}"));
         Missing::new()
     });
-    let limits = Fault { may_lose: fault.may_lose && !waits, ..*fault };
-    let mut outcome = judge(fault, marks, seen, &missing, waits, end);
+    let limits = Fault { may_lose: fault.may_lose && !synchronous, ..*fault };
+    let mut outcome = evaluate(fault, events, history, &missing, synchronous, end);
     problems.extend(problems_of(&limits, &outcome, before, after));
-    if waits && outcome.reads.gone > 0 {
-        problems.push(format!("{} rows are gone that a primary had shown", outcome.reads.gone));
+    if synchronous && outcome.reads.read_then_lost > 0 {
+        problems.push(format!(
+            "{} rows that a primary had returned to a reader were lost",
+            outcome.reads.read_then_lost
+        ));
     }
-    let ways = record.ways();
-    problems.extend(wrong_ways(fault, &ways));
-    problems.extend(not_kept(&ways, &aside, &kept_aside(&lab.name)));
-    // Who set out but never arrived has gone no way.
-    outcome.ways = if outcome.healthy_at.is_some() { ways } else { Vec::new() };
+    let rejoin_methods = logs.rejoin_methods();
+    problems.extend(excessive_rejoins(fault, &rejoin_methods));
+    problems.extend(discarded_data_dirs(&rejoin_methods, &aside, &aside_directories(&lab.name)));
+    // Report rejoin methods only if the nodes actually rejoined.
+    outcome.rejoin_methods = if outcome.healthy_at.is_some() { rejoin_methods } else { Vec::new() };
     outcome.problems = problems;
     Ok(outcome)
 }
 
-/// How long a cluster must have been healthy before a fault.
+/// The time for which the cluster must be healthy before a fault.
 const WARM_UP: Duration = Duration::from_millis(1_500);
-/// The same where commits wait for others: a primary that has come just now isn't replaced before its lease lapses.
-const CALM: Duration = Duration::from_secs(10);
-/// And after it, to count as settled.
-pub(crate) const SETTLED: Duration = Duration::from_secs(2);
+/// The warm-up in synchronous mode. It is longer because a newly promoted primary is not replaced before its
+/// lease expires.
+const SYNC_WARM_UP: Duration = Duration::from_secs(10);
+/// The time for which the cluster must be healthy after a fault to count as recovered.
+pub(crate) const SETTLE_TIME: Duration = Duration::from_secs(2);
 
-/// Waits until the cluster has been healthy for a while after a moment, with the steady client writing.
-pub(crate) fn wait_healthy(clients: &Clients, from: Moment, duration: Duration) -> Result<()> {
-    wait_healthy_within(clients, from, duration, HEALTHY_WITHIN)
+/// Waits until the cluster has been healthy and writable for `duration`, counting only time after `from`.
+pub(crate) fn wait_healthy(clients: &Clients, from: Timestamp, duration: Duration) -> Result<()> {
+    wait_healthy_within(clients, from, duration, RECOVERY_TIMEOUT)
 }
 
 pub(crate) fn wait_healthy_within(
     clients: &Clients,
-    from: Moment,
+    from: Timestamp,
     duration: Duration,
     timeout: Duration,
 ) -> Result<()> {
     let end = Instant::now() + timeout;
     let mut since = None;
     loop {
-        let now = Moment::now();
-        let writing = clients.look(|seen| seen.acks.last().is_some_and(|ack| now.since(ack.acked) < 0.5));
+        let now = Timestamp::now();
+        let writing =
+            clients.with_history(|history| history.acks.last().is_some_and(|ack| now.since(ack.acked) < 0.5));
         let good = writing && now > from && clients.nodes().healthy();
         since = if good { since.or(Some(now)) } else { None };
         if since.is_some_and(|since| now >= since.plus(duration)) {
@@ -177,126 +199,140 @@ pub(crate) fn wait_healthy_within(
 }
 
 fn describe(clients: &Clients) -> String {
-    let one = |(host, says): &(Host, Option<crate::client::Says>)| match says {
-        None => format!("{host} is silent"),
-        Some(says) if says.primary => {
-            format!("{host} is primary with {} standbys", says.standbys.unwrap_or(0))
+    let one = |(host, status): &(Host, Option<crate::client::NodeStatus>)| match status {
+        None => format!("{host} does not respond"),
+        Some(status) if status.primary => {
+            format!("{host} is primary with {} standbys", status.standbys.unwrap_or(0))
         }
-        Some(says) => {
-            format!("{host} is {} {}", says.role, if says.streaming { "streaming" } else { &says.state })
+        Some(status) => {
+            format!(
+                "{host} is {} {}",
+                status.role,
+                if status.streaming { "streaming" } else { &status.state }
+            )
         }
     };
     clients.nodes().0.iter().map(one).collect::<Vec<_>>().join(", ")
 }
 
-fn judge(
+fn evaluate(
     fault: &Fault,
-    marks: Vec<Mark>,
-    seen: Seen,
+    events: Vec<FaultEvent>,
+    history: History,
     missing: &Missing,
-    waits: bool,
-    end: Moment,
+    synchronous: bool,
+    end: Timestamp,
 ) -> Outcome {
-    let at = marks.first().map_or(end, |mark| mark.at);
-    let reigns = judge::reigns(&seen.samples);
-    let last_bad = judge::unhealthy_since(&seen.samples, at);
+    let at = events.first().map_or(end, |record| record.at);
+    let primary_periods = analysis::primary_periods(&history.samples);
+    let last_bad = analysis::last_unhealthy(&history.samples, at);
     let healthy_at = match last_bad {
         None => Some(at),
-        Some(bad) => seen.samples.iter().map(|sample| sample.answered).find(|answered| *answered > bad),
+        Some(bad) => history.samples.iter().map(|sample| sample.received).find(|received| *received > bad),
     };
-    let healthy_at = healthy_at.max(healthy_at.and(judge::silent_until(&seen.acks, at)));
+    let healthy_at = healthy_at.max(healthy_at.and(analysis::last_outage_end(&history.acks, at)));
     Outcome {
+        name: fault.name.into(),
         id: fault.id.into(),
         title: fault.title.into(),
-        outage: judge::outage(&seen.acks, at, end),
-        loss: judge::loss(&seen.acks, missing),
-        two_writers: judge::two_writers(&seen.acks, |ack| !waits || missing.contains(&ack.id)),
-        overlaps: judge::overlaps(&reigns),
-        reigns,
-        ways: Vec::new(),
+        outage: analysis::outage(&history.acks, at, end),
+        loss: analysis::loss(&history.acks, missing),
+        two_writers: analysis::two_writers(&history.acks, |ack| !synchronous || missing.contains(&ack.id)),
+        overlaps: analysis::overlaps(&primary_periods),
+        primary_periods,
+        rejoin_methods: Vec::new(),
         healthy_at,
-        unknown: seen.unknown,
-        reads: seen.reads,
+        unknown: history.unknown,
+        reads: history.reads,
         problems: Vec::new(),
-        marks,
+        events,
         end,
-        acks: seen.acks,
+        acks: history.acks,
     }
 }
 
 fn problems_of(fault: &Fault, outcome: &Outcome, before: Option<Host>, after: Option<Host>) -> Vec<String> {
     let mut problems = Vec::new();
     let two = &outcome.two_writers;
-    if two.instants > 0 {
-        problems.push(format!("two writers: {} acknowledgements over {:.3} s", two.instants, two.seconds));
+    if two.count > 0 {
+        problems.push(format!(
+            "split brain: {} acknowledgements from a second primary over {:.3} s",
+            two.count, two.seconds
+        ));
     }
     for overlap in &outcome.overlaps {
         let seconds = overlap.to.since(overlap.from);
-        problems
-            .push(format!("{} and {} both said primary for {seconds:.3} s", overlap.older, overlap.newer));
+        problems.push(format!(
+            "{} and {} both reported primary for {seconds:.3} s",
+            overlap.older, overlap.newer
+        ));
     }
     if outcome.loss.rows > 0 && !fault.may_lose {
-        problems.push(format!("{} acknowledged rows lost, where none may be", outcome.loss.rows));
+        problems.push(format!("{} acknowledged rows lost, but this fault allows no loss", outcome.loss.rows));
     }
     if outcome.outage.longest.to.is_none() {
-        problems.push("nobody could write any more".into());
+        problems.push("writes never resumed".into());
     }
     if let Some(seconds) = outcome.outage.longest.seconds()
         && fault.seamless
-        && seconds > NOTICED
+        && seconds > MIN_OUTAGE_SECONDS
     {
-        problems.push(format!("nobody could write for {seconds:.2} s, where nobody may notice"));
+        problems.push(format!("writes stopped for {seconds:.2} s, but this fault allows no outage"));
     }
     if !fault.may_move {
-        problems.extend(needless_move(outcome, before, after));
+        problems.extend(unnecessary_failover(outcome, before, after));
     }
     problems
 }
 
-/// Nodes that went a harder way than they should have had to.
-fn wrong_ways(fault: &Fault, ways: &[(Host, Way)]) -> Vec<String> {
-    let (hardest, id) = (fault.returns_by, fault.id);
-    let harder = ways.iter().filter(|(_, way)| *way > hardest);
-    let say = |(host, way): &(Host, Way)| {
-        format!("{host} came back by {}; after {id}, {} is enough", way.word(), hardest.word())
+/// Reports nodes that rejoined by a more expensive method than the fault allows.
+fn excessive_rejoins(fault: &Fault, rejoin_methods: &[(Host, RejoinMethod)]) -> Vec<String> {
+    let (limit, name) = (fault.rejoin_limit, fault.name);
+    let excessive = rejoin_methods.iter().filter(|(_, method)| *method > limit);
+    let describe = |(host, method): &(Host, RejoinMethod)| {
+        format!("{host} rejoined by {}, but {name} allows at most {}", method.as_str(), limit.as_str())
     };
-    harder.map(say).collect()
+    excessive.map(describe).collect()
 }
 
-/// Nodes that were copied anew without keeping what they had.
-fn not_kept(ways: &[(Host, Way)], before: &Aside, after: &Aside) -> Vec<String> {
+/// Reports nodes that were re-cloned without keeping their previous data directory.
+fn discarded_data_dirs(
+    rejoin_methods: &[(Host, RejoinMethod)],
+    before: &AsideDirs,
+    after: &AsideDirs,
+) -> Vec<String> {
     let kept = |host: &Host| after.difference(before).any(|(of, _)| of == host);
-    let lacking = ways.iter().filter(|(host, way)| *way == Way::Clone && !kept(host));
-    lacking.map(|(host, _)| format!("{host} was copied anew, but its old data is not kept aside")).collect()
+    let lacking =
+        rejoin_methods.iter().filter(|(host, method)| *method == RejoinMethod::Clone && !kept(host));
+    lacking.map(|(host, _)| format!("{host} was re-cloned without keeping its old data directory")).collect()
 }
 
-/// Directories kept aside.
-type Aside = BTreeSet<(Host, OsString)>;
+/// The data directories that were moved aside before a re-clone, by host and name.
+type AsideDirs = BTreeSet<(Host, OsString)>;
 
-/// A change of the primary, or a new promotion of the same one, where neither is needed.
-fn needless_move(outcome: &Outcome, before: Option<Host>, after: Option<Host>) -> Option<String> {
+/// Reports a change of the primary, or a new promotion of the same node, for a fault that requires neither.
+fn unnecessary_failover(outcome: &Outcome, before: Option<Host>, after: Option<Host>) -> Option<String> {
     if let (Some(before), Some(after)) = (before, after)
         && before != after
     {
-        return Some(format!("the primary moved from {before} to {after} without need"));
+        return Some(format!("unnecessary failover from {before} to {after}"));
     }
     let timelines = outcome.acks.iter().map(|ack| ack.timeline);
     let (first, last) = timelines.clone().min().zip(timelines.max())?;
-    (first != last)
-        .then(|| format!("the primary was promoted anew, from timeline {first} to {last}, without need"))
+    (first != last).then(|| format!("unnecessary promotion from timeline {first} to {last}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::client::Writer;
-    use crate::faults::find;
+    use crate::faults::catalogue::find;
 
     fn ack(id: i64, host: u8, timeline: u32) -> Ack {
-        let acked = Moment(id * 1_000);
+        let acked = Timestamp(id * 1_000);
         Ack {
             id,
-            writer: Writer::Steady,
+            writer: Writer::MultiHost,
             host: Host(host),
             timeline,
             position: id as u64,
@@ -307,55 +343,56 @@ mod tests {
 
     fn outcome(id: &str, acks: Vec<Ack>, missing: &Missing) -> Vec<String> {
         let fault = find(id).expect("a fault");
-        let seen = Seen { acks, ..Seen::default() };
-        let marks = vec![Mark { at: Moment(1_000), what: "fault".into(), repair: false }];
-        let outcome = judge(&fault, marks, seen, missing, false, Moment(10_000));
+        let history = History { acks, ..History::default() };
+        let events = vec![FaultEvent { at: Timestamp(1_000), description: "fault".into(), repair: false }];
+        let outcome = evaluate(&fault, events, history, missing, false, Timestamp(10_000));
         problems_of(&fault, &outcome, Some(Host(1)), Some(Host(2)))
     }
 
     #[test]
-    fn loss_is_a_problem_only_where_none_may_be() {
+    fn loss_is_a_problem_only_if_not_allowed() {
         let acks = vec![ack(1, 1, 1), ack(2, 1, 1), ack(5, 2, 2)];
         assert_eq!(outcome("B5", acks.clone(), &Missing::from([2])), Vec::<String>::new());
-        let lost = "1 acknowledged rows lost, where none may be";
+        let lost = "1 acknowledged rows lost, but this fault allows no loss";
         assert_eq!(outcome("C5", acks, &Missing::from([2])), [lost]);
     }
 
     #[test]
-    fn what_nobody_may_notice_must_not_stop_writers() {
+    fn outage_is_a_problem_for_seamless_faults() {
         let acks = |last| vec![ack(1, 1, 1), ack(2, 1, 1), ack(last, 1, 1), ack(10_000, 1, 1)];
-        let seen = |id, last| {
+        let problems = |id, last| {
             let fault = find(id).expect("a fault");
-            let seen = Seen { acks: acks(last), ..Seen::default() };
-            let marks = vec![Mark { at: Moment(1_000), what: "fault".into(), repair: false }];
-            let outcome = judge(&fault, marks, seen, &Missing::new(), false, Moment(10_000_000));
+            let history = History { acks: acks(last), ..History::default() };
+            let events =
+                vec![FaultEvent { at: Timestamp(1_000), description: "fault".into(), repair: false }];
+            let outcome = evaluate(&fault, events, history, &Missing::new(), false, Timestamp(10_000_000));
             problems_of(&fault, &outcome, None, None).len()
         };
-        assert_eq!((seen("A1", 9_400), seen("B2", 9_400)), (1, 0));
+        assert_eq!((problems("A1", 9_400), problems("B2", 9_400)), (1, 0));
     }
 
     #[test]
-    fn a_harder_way_than_needed_is_a_problem() {
-        let ways = [(Host(1), Way::Clone), (Host(2), Way::Stream)];
-        let expected = "h1 came back by clone; after B10, stream is enough";
-        assert_eq!(wrong_ways(&find("B10").expect("a fault"), &ways), [expected]);
-        assert_eq!(wrong_ways(&find("B6").expect("a fault"), &ways), Vec::<String>::new());
+    fn reports_excessive_rejoin_method() {
+        let rejoin_methods = [(Host(1), RejoinMethod::Clone), (Host(2), RejoinMethod::Stream)];
+        let expected = "h1 rejoined by clone, but standby-host-loss allows at most stream";
+        assert_eq!(excessive_rejoins(&find("B10").expect("a fault"), &rejoin_methods), [expected]);
+        assert_eq!(excessive_rejoins(&find("B6").expect("a fault"), &rejoin_methods), Vec::<String>::new());
     }
 
     #[test]
-    fn old_data_must_be_kept_when_it_is_copied_anew() {
+    fn reclone_must_keep_old_data_directory() {
         let kept = |names: &[&str]| names.iter().map(|name| (Host(1), OsString::from(name))).collect();
-        let (before, after): (Aside, Aside) = (kept(&["aside-1"]), kept(&["aside-1", "aside-2"]));
-        let ways = [(Host(1), Way::Clone), (Host(2), Way::Stream)];
-        assert_eq!(not_kept(&ways, &before, &after), Vec::<String>::new());
-        let expected = "h1 was copied anew, but its old data is not kept aside";
-        assert_eq!(not_kept(&ways, &before, &before), [expected]);
+        let (before, after): (AsideDirs, AsideDirs) = (kept(&["aside-1"]), kept(&["aside-1", "aside-2"]));
+        let rejoin_methods = [(Host(1), RejoinMethod::Clone), (Host(2), RejoinMethod::Stream)];
+        assert_eq!(discarded_data_dirs(&rejoin_methods, &before, &after), Vec::<String>::new());
+        let expected = "h1 was re-cloned without keeping its old data directory";
+        assert_eq!(discarded_data_dirs(&rejoin_methods, &before, &before), [expected]);
     }
 
     #[test]
-    fn two_writers_and_a_needless_move_are_always_named() {
+    fn reports_split_brain_and_unnecessary_failover() {
         let problems = outcome("B3", vec![ack(1, 1, 1), ack(3, 2, 2), ack(4, 1, 1)], &Missing::new());
-        let moved = "the primary moved from h1 to h2 without need";
-        assert_eq!(problems, ["two writers: 1 acknowledgements over 0.001 s", moved]);
+        let moved = "unnecessary failover from h1 to h2";
+        assert_eq!(problems, ["split brain: 1 acknowledgements from a second primary over 0.001 s", moved]);
     }
 }

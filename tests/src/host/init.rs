@@ -1,7 +1,7 @@
-//! The first process of a host: mounts what a host has of its own, runs services, reaps orphans.
+//! The init process of a host: mounts its private file systems, runs its services and reaps orphans.
 //!
-//! It restarts a service 100 ms after it ended and kills nothing else then, as systemd does with `Restart=always` and
-//! `KillMode=process`. It ends when its orders end, that is, with the keeper, and the host with it.
+//! It restarts a service 100 ms after it exits and kills no other process, like systemd with `Restart=always`
+//! and `KillMode=process`. It exits when the supervisor closes its stdin, which kills the whole host.
 
 use std::collections::BTreeMap;
 use std::ffi::CStr;
@@ -18,31 +18,32 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Order, Service, Unit};
-use crate::time::Moment;
+use super::service::{InitCommand, Service, Unit};
+use crate::system::time::Timestamp;
 
-/// What systemd waits by default before it restarts a service.
-const RESTART_AFTER: Duration = Duration::from_millis(100);
+/// The delay before a service is restarted; the same as systemd's default.
+const RESTART_DELAY: Duration = Duration::from_millis(100);
 
-/// What a host says on stdout once it takes orders.
+/// The line that init prints on stdout once it accepts commands.
 pub const READY: &str = "ready";
 
-/// Runs as the first process of a host until the orders on stdin end.
+/// The main function of the init process. Executes commands from stdin until stdin closes.
 pub fn run(name: &str) -> Result<()> {
-    rustix::system::sethostname(name.as_bytes()).context("name the host")?;
-    mount_own()?;
+    rustix::system::sethostname(name.as_bytes()).context("set the host name")?;
+    mount_private()?;
     println!("{READY}");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(Init::default().serve())
 }
 
-/// Gives the host its own /proc and /dev/shm. All changes stay private to it.
-fn mount_own() -> Result<()> {
+/// Mounts a private /proc and /dev/shm. The mounts do not propagate to the real machine.
+fn mount_private() -> Result<()> {
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     let all_private = mount_change("/", private).is_ok();
-    // Without a mount at / (a plain chroot), each place is private only if it's a mount of its own.
+    // In a plain chroot / is not a mount point, so /proc and /dev/shm must be made private one by one.
     let _ = mount_change("/proc", private);
-    mount("proc", "/proc", "proc", MountFlags::NOSUID | MountFlags::NODEV, NOTHING).context("mount /proc")?;
+    mount("proc", "/proc", "proc", MountFlags::NOSUID | MountFlags::NODEV, NO_MOUNT_OPTIONS)
+        .context("mount /proc")?;
     let has_shm = Path::new("/dev/shm").is_dir();
     if has_shm && (all_private || mount_change("/dev/shm", private).is_ok()) {
         mount("shm", "/dev/shm", "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, Some(c"mode=1777"))
@@ -51,25 +52,25 @@ fn mount_own() -> Result<()> {
     Ok(())
 }
 
-const NOTHING: Option<&CStr> = None;
+const NO_MOUNT_OPTIONS: Option<&CStr> = None;
 
 #[derive(Default)]
 struct Init {
-    wanted: BTreeMap<Service, Unit>,
+    enabled: BTreeMap<Service, Unit>,
     running: BTreeMap<Service, Pid>,
-    /// When to start again what ended.
+    /// The time at which each stopped service is started next.
     due: BTreeMap<Service, Instant>,
 }
 
 impl Init {
     async fn serve(mut self) -> Result<()> {
         let mut children = signal(SignalKind::child()).context("listen to SIGCHLD")?;
-        let mut orders = orders();
+        let mut commands = commands();
         loop {
             let next = self.due.values().min().copied();
             tokio::select! {
-                order = orders.recv() => match order {
-                    Some(order) => self.obey(order),
+                command = commands.recv() => match command {
+                    Some(command) => self.execute(command),
                     None => return Ok(()),
                 },
                 _ = children.recv() => self.reap(),
@@ -78,31 +79,31 @@ impl Init {
         }
     }
 
-    fn obey(&mut self, order: Order) {
-        match order {
-            Order::Want(service, unit) => {
-                self.wanted.insert(service, unit);
+    fn execute(&mut self, command: InitCommand) {
+        match command {
+            InitCommand::Enable(service, unit) => {
+                self.enabled.insert(service, unit);
                 if !self.running.contains_key(&service) {
                     self.due.insert(service, Instant::now());
                 }
             }
-            Order::Leave(service) => {
-                self.wanted.remove(&service);
+            InitCommand::Disable(service) => {
+                self.enabled.remove(&service);
                 self.due.remove(&service);
             }
         }
     }
 
-    /// Collects all that ended, services and orphans alike.
+    /// Reaps all exited children, including orphans, and schedules the restart of enabled services.
     fn reap(&mut self) {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             let Some(service) = self.running.iter().find(|(_, p)| **p == pid).map(|(s, _)| *s) else {
                 continue;
             };
             self.running.remove(&service);
-            say(&format!("{service:?} ended: {}", describe(status)));
-            if self.wanted.contains_key(&service) {
-                self.due.insert(service, Instant::now() + RESTART_AFTER);
+            log(&format!("{service} exited: {}", describe(status)));
+            if self.enabled.contains_key(&service) {
+                self.due.insert(service, Instant::now() + RESTART_DELAY);
             }
         }
     }
@@ -112,13 +113,13 @@ impl Init {
         let due: Vec<Service> = self.due.iter().filter(|(_, at)| **at <= now).map(|(s, _)| *s).collect();
         for service in due {
             self.due.remove(&service);
-            match start(&self.wanted[&service]) {
+            match start(&self.enabled[&service]) {
                 Ok(pid) => {
-                    say(&format!("{service:?} started"));
+                    log(&format!("{service} started"));
                     self.running.insert(service, pid);
                 }
                 Err(error) => {
-                    say(&format!("{service:?} can't be started: {error:#}"));
+                    log(&format!("{service} failed to start: {error:#}"));
                     self.due.insert(service, now + Duration::from_secs(1));
                 }
             }
@@ -150,20 +151,20 @@ fn describe(status: WaitStatus) -> String {
     }
 }
 
-/// The host's journal is the keeper's log, to which stderr goes.
-fn say(what: &str) {
+/// Logs a line to stderr, which is the supervisor's log.
+fn log(message: &str) {
     let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    eprintln!("{} {} {what}", Moment::now(), name.trim());
+    eprintln!("{} {} {message}", Timestamp::now(), name.trim());
 }
 
-/// Orders as they are read; the channel closes with stdin.
-fn orders() -> mpsc::UnboundedReceiver<Order> {
+/// Reads commands from stdin on a separate thread. The channel closes when stdin does.
+fn commands() -> mpsc::UnboundedReceiver<InitCommand> {
     let (sender, receiver) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
         for line in std::io::stdin().lock().lines().map_while(Result::ok) {
             match serde_json::from_str(&line) {
-                Ok(order) => drop(sender.send(order)),
-                Err(error) => say(&format!("not an order: {line}: {error}")),
+                Ok(command) => drop(sender.send(command)),
+                Err(error) => log(&format!("invalid command {line}: {error}")),
             }
         }
     });

@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use super::{Service, Unit};
+use super::service::{Service, Unit};
 use crate::network::{CLIENT, Host, NODES, SUBNET};
-use crate::place;
+use crate::system::paths;
 
 /// The settings of all hosts of a lab.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The lab's directory.
     pub root: PathBuf,
-    /// Dynamic configuration at bootstrap, `(key, value)`, beyond the agent's defaults.
+    /// Dynamic configuration settings, as `(key, value)`, that override the agent's defaults at bootstrap.
     pub dynamic: Vec<(String, String)>,
-    /// PostgreSQL's server programs.
+    /// The directory of PostgreSQL's server programs.
     pub postgres_programs: PathBuf,
 }
 
@@ -32,7 +32,7 @@ impl Settings {
         self.directory(host).join("agent.yml")
     }
 
-    /// Makes a host's directories and files, for the users that need them.
+    /// Creates a host's directories with the right owners, and writes the agent's configuration file.
     pub fn install(&self, host: Host) -> Result<()> {
         let directory = self.directory(host);
         for (name, owner) in
@@ -44,7 +44,7 @@ impl Settings {
         fs::write(&file, self.agent_yaml(host)).with_context(|| format!("write {}", file.display()))
     }
 
-    /// Removes what a host's etcd and PostgreSQL have stored.
+    /// Removes a host's etcd and PostgreSQL data, and recreates the empty directories.
     pub fn wipe(&self, host: Host) -> Result<()> {
         for name in ["etcd", "postgres", "run"] {
             let path = self.directory(host).join(name);
@@ -64,7 +64,7 @@ impl Settings {
         Ok(())
     }
 
-    /// How a service is run on a host; the agent in a cgroup of its own if there is one.
+    /// The definition of a service on a host. If `cgroup` is given, the service runs in it.
     pub fn unit(&self, host: Host, service: Service, cgroup: Option<&Path>) -> Unit {
         let directory = self.directory(host);
         let (user, command, log) = match service {
@@ -84,8 +84,9 @@ impl Settings {
     }
 
     fn agent_command(&self, host: Host) -> Vec<String> {
-        let own = Some(self.directory(host).join("primacy")).filter(|own| own.exists());
-        let program = own.unwrap_or_else(|| self.root.join("bin/primacy")).display().to_string();
+        let host_specific =
+            Some(self.directory(host).join("primacy")).filter(|host_specific| host_specific.exists());
+        let program = host_specific.unwrap_or_else(|| self.root.join("bin/primacy")).display().to_string();
         vec![program, "agent".into(), self.agent_file(host).display().to_string()]
     }
 
@@ -115,7 +116,7 @@ impl Settings {
 
     fn agent_yaml(&self, host: Host) -> String {
         let (address, directory) = (host.address(), self.directory(host).display().to_string());
-        let stores: Vec<String> = NODES.iter().map(|node| format!("{}:2379", node.address())).collect();
+        let endpoints: Vec<String> = NODES.iter().map(|node| format!("{}:2379", node.address())).collect();
         let dynamic: String =
             self.dynamic.iter().map(|(key, value)| format!("    {key}: {value}\n")).collect();
         format!(
@@ -126,7 +127,7 @@ restapi:
   listen: {address}:8008
   connect_address: {address}:8008
 etcd3:
-  hosts: [{stores}]
+  hosts: [{endpoints}]
 bootstrap:
   dcs:
 {dynamic}    postgresql:
@@ -157,38 +158,39 @@ postgresql:
     max_connections: 60
     log_line_prefix: '%m [%p] '
 ",
-            stores = stores.join(", "),
+            endpoints = endpoints.join(", "),
             programs = self.postgres_programs.display(),
         )
     }
 }
 
-/// The user etcd runs as: the package's own, if it is there.
+/// The user that runs etcd: `etcd` if Debian's package created it, otherwise `postgres`.
 fn etcd_user() -> &'static str {
-    if place::user("etcd").is_some() { "etcd" } else { "postgres" }
+    if paths::user("etcd").is_some() { "etcd" } else { "postgres" }
 }
 
 fn owned_directory(path: &Path, owner: &str) -> Result<()> {
     let (user, group) =
-        place::user(owner).with_context(|| format!("no user {owner}: is its package installed?"))?;
-    fs::create_dir_all(path).with_context(|| format!("make {}", path.display()))?;
+        paths::user(owner).with_context(|| format!("no user {owner}: is its package installed?"))?;
+    fs::create_dir_all(path).with_context(|| format!("create {}", path.display()))?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o755))?;
-    chown(path, Some(user), Some(group)).with_context(|| format!("give {} to {owner}", path.display()))
+    chown(path, Some(user), Some(group))
+        .with_context(|| format!("change the owner of {} to {owner}", path.display()))
 }
 
-/// A command as another user, after the process has moved into a cgroup.
+/// Wraps a command so that it joins `cgroup` while still root, and then runs as `user`.
 fn as_user(user: &str, cgroup: Option<&Path>, command: Vec<String>) -> Vec<String> {
-    let mut whole: Vec<String> = Vec::new();
+    let mut wrapped: Vec<String> = Vec::new();
     if let Some(cgroup) = cgroup {
         let script = "echo 0 > \"$0/cgroup.procs\" && exec \"$@\"";
-        whole.extend(["sh".into(), "-c".into(), script.into(), cgroup.display().to_string()]);
+        wrapped.extend(["sh".into(), "-c".into(), script.into(), cgroup.display().to_string()]);
     }
     let identity = [format!("--reuid={user}"), format!("--regid={user}")];
-    whole.push("setpriv".into());
-    whole.extend(identity);
-    whole.extend(["--init-groups".into(), "--".into()]);
-    whole.extend(command);
-    whole
+    wrapped.push("setpriv".into());
+    wrapped.extend(identity);
+    wrapped.extend(["--init-groups".into(), "--".into()]);
+    wrapped.extend(command);
+    wrapped
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! A check of the network itself, on two real hosts: what the rules say is what happens.
+//! `cargo lab check`: tests that the switch drops and delays packets as its rules specify, between two
+//! namespaces.
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;
@@ -6,40 +7,43 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use super::{Act, Host, Namespace, Peer, Rule, Switch, enter};
+use super::hosts::Host;
+use super::namespace::{Namespace, enter};
+use super::rules::{Action, Peer, Rule};
+use super::switch::Switch;
 
 const FROM: Host = Host(1);
 const TO: Host = Host(2);
 const PORT: u16 = 4_000;
 
 /// A network of two hosts with a socket on each.
-struct Bench {
+struct TestNetwork {
     switch: Switch,
     sockets: [UdpSocket; 2],
-    // Namespaces last as long as their files are open.
+    // Keeps the namespaces alive: they exist only while their files are open.
     _namespaces: [Namespace; 2],
 }
 
 /// A check and its name.
-type Check = (&'static str, fn(&Bench) -> Result<()>);
+type Check = (&'static str, fn(&TestNetwork) -> Result<()>);
 
 const CHECKS: [Check; 5] = [
     ("packets pass without rules", passes),
-    ("a cut link loses packets in one direction only", cuts_one_way),
-    ("a rule may hold for a port only", cuts_a_port),
-    ("a delay is kept, and so is the order", delays),
+    ("a cut link drops packets in one direction only", cuts_one_way),
+    ("a rule can be limited to a port", cuts_a_port),
+    ("a delay is applied and preserves packet order", delays),
     ("a cleared rule has no effect", heals),
 ];
 
-/// Runs all checks and prints what came of them; whether all went well.
+/// Runs all checks, prints their results and returns whether all passed.
 pub fn run() -> Result<bool> {
-    let bench = Bench::new()?;
+    let network = TestNetwork::new()?;
     let mut failed = 0;
     for (name, check) in CHECKS {
-        bench.switch.set_rules(Vec::new());
-        let done = check(&bench);
-        failed += usize::from(done.is_err());
-        match done {
+        network.switch.set_rules(Vec::new());
+        let result = check(&network);
+        failed += usize::from(result.is_err());
+        match result {
             Ok(()) => println!("test {name} ... ok"),
             Err(error) => println!("test {name} ... FAILED: {error:#}"),
         }
@@ -48,23 +52,24 @@ pub fn run() -> Result<bool> {
     Ok(failed == 0)
 }
 
-impl Bench {
-    fn new() -> Result<Bench> {
-        let (first, first_cable) = Namespace::create(FROM)?;
-        let (second, second_cable) = Namespace::create(TO)?;
-        let switch = Switch::start(vec![(FROM, first_cable), (TO, second_cable)]);
+impl TestNetwork {
+    fn new() -> Result<TestNetwork> {
+        let (first, first_tun) = Namespace::create(FROM)?;
+        let (second, second_tun) = Namespace::create(TO)?;
+        let switch = Switch::start(vec![(FROM, first_tun), (TO, second_tun)]);
         let sockets = [socket(&first, FROM)?, socket(&second, TO)?];
-        Ok(Bench { switch, sockets, _namespaces: [first, second] })
+        Ok(TestNetwork { switch, sockets, _namespaces: [first, second] })
     }
 
-    /// Sends a number from one host to the other; how long it took, if it came.
+    /// Sends one byte from host `from` to the other host. Returns the latency, or `None` if the packet was
+    /// lost.
     fn send(&self, from: usize, number: u8) -> Result<Option<Duration>> {
         let start = Instant::now();
-        self.post(from, number)?;
+        self.transmit(from, number)?;
         Ok(self.receive(1 - from)?.map(|_| start.elapsed()))
     }
 
-    fn post(&self, from: usize, number: u8) -> Result<()> {
+    fn transmit(&self, from: usize, number: u8) -> Result<()> {
         let to = [FROM, TO][1 - from];
         self.sockets[from].send_to(&[number], (to.address(), PORT)).context("send")?;
         Ok(())
@@ -80,7 +85,7 @@ impl Bench {
     }
 }
 
-/// A socket on a host; it stays there, wherever the thread that uses it is.
+/// Opens a UDP socket in a host's namespace. The socket stays in that namespace, whichever thread uses it.
 fn socket(namespace: &Namespace, host: Host) -> Result<UdpSocket> {
     let path = namespace.path();
     let open = move || {
@@ -89,53 +94,53 @@ fn socket(namespace: &Namespace, host: Host) -> Result<UdpSocket> {
         socket.set_read_timeout(Some(Duration::from_millis(400)))?;
         Ok(socket)
     };
-    std::thread::spawn(open).join().expect("opening a socket doesn't panic")
+    std::thread::spawn(open).join().expect("opening a socket does not panic")
 }
 
-fn one_way(act: Act, ports: Vec<u16>) -> Vec<Rule> {
-    vec![Rule { from: Peer::Only(FROM), to: Peer::Only(TO), ports, act }]
+fn one_way(action: Action, ports: Vec<u16>) -> Vec<Rule> {
+    vec![Rule { from: Peer::Only(FROM), to: Peer::Only(TO), ports, action }]
 }
 
-fn passes(bench: &Bench) -> Result<()> {
-    ensure!(bench.send(0, 1)?.is_some() && bench.send(1, 2)?.is_some(), "a packet was lost");
+fn passes(network: &TestNetwork) -> Result<()> {
+    ensure!(network.send(0, 1)?.is_some() && network.send(1, 2)?.is_some(), "a packet was lost");
     Ok(())
 }
 
-fn cuts_one_way(bench: &Bench) -> Result<()> {
-    bench.switch.set_rules(one_way(Act::Drop, Vec::new()));
-    ensure!(bench.send(0, 1)?.is_none(), "a packet passed the cut");
-    ensure!(bench.send(1, 2)?.is_some(), "the other direction is cut, too");
+fn cuts_one_way(network: &TestNetwork) -> Result<()> {
+    network.switch.set_rules(one_way(Action::Drop, Vec::new()));
+    ensure!(network.send(0, 1)?.is_none(), "a packet passed the cut");
+    ensure!(network.send(1, 2)?.is_some(), "the other direction is cut, too");
     Ok(())
 }
 
-fn cuts_a_port(bench: &Bench) -> Result<()> {
-    bench.switch.set_rules(one_way(Act::Drop, vec![PORT + 1]));
-    ensure!(bench.send(0, 1)?.is_some(), "another port is cut, too");
-    bench.switch.set_rules(one_way(Act::Drop, vec![PORT]));
-    ensure!(bench.send(0, 1)?.is_none(), "a packet passed the cut");
+fn cuts_a_port(network: &TestNetwork) -> Result<()> {
+    network.switch.set_rules(one_way(Action::Drop, vec![PORT + 1]));
+    ensure!(network.send(0, 1)?.is_some(), "another port is cut, too");
+    network.switch.set_rules(one_way(Action::Drop, vec![PORT]));
+    ensure!(network.send(0, 1)?.is_none(), "a packet passed the cut");
     Ok(())
 }
 
-fn delays(bench: &Bench) -> Result<()> {
-    bench.switch.set_rules(one_way(Act::Delay { millis: 200 }, Vec::new()));
+fn delays(network: &TestNetwork) -> Result<()> {
+    network.switch.set_rules(one_way(Action::Delay { millis: 200 }, Vec::new()));
     let start = Instant::now();
     for number in 1..=3 {
-        bench.post(0, number)?;
+        network.transmit(0, number)?;
     }
     for number in 1..=3 {
-        ensure!(bench.receive(1)? == Some(number), "packets came in another order, or not at all");
+        ensure!(network.receive(1)? == Some(number), "packets were reordered or lost");
     }
     let took = start.elapsed().as_millis();
-    ensure!((200..350).contains(&took), "it took {took} ms");
+    ensure!((200..350).contains(&took), "a delay of 200 ms took {took} ms");
     ensure!(
-        bench.send(1, 4)?.is_some_and(|took| took < Duration::from_millis(100)),
-        "the way back is slow, too"
+        network.send(1, 4)?.is_some_and(|took| took < Duration::from_millis(100)),
+        "the reverse direction is delayed, too"
     );
     Ok(())
 }
 
-fn heals(bench: &Bench) -> Result<()> {
-    bench.switch.set_rules(one_way(Act::Drop, Vec::new()));
-    bench.switch.set_rules(Vec::new());
-    passes(bench)
+fn heals(network: &TestNetwork) -> Result<()> {
+    network.switch.set_rules(one_way(Action::Drop, Vec::new()));
+    network.switch.set_rules(Vec::new());
+    passes(network)
 }

@@ -1,4 +1,4 @@
-//! A host's network namespace with its one device, both held as open files.
+//! A host's network namespace and its TUN device, both held as open files.
 
 use std::fs::File;
 use std::io::Write;
@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use rustix::ioctl::{Setter, ioctl, opcode};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 
-use super::Host;
+use super::hosts::Host;
 
 /// A network namespace with the host's address on a TUN device.
 #[derive(Debug)]
@@ -21,21 +21,22 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// Makes the namespace of a host; the second part is the switch's end of its cable.
+    /// Creates the namespace of a host. Also returns the descriptor through which the switch reads and writes
+    /// the host's packets.
     pub fn create(host: Host) -> Result<(Namespace, OwnedFd)> {
-        let made = std::thread::spawn(move || {
+        let thread = std::thread::spawn(move || {
             // SAFETY: only the network namespace of this short-lived thread changes, no file table is unshared.
             unsafe { unshare_unsafe(UnshareFlags::NEWNET) }
-                .context("make a network namespace (are you root?)")?;
+                .context("create a network namespace (this needs root)")?;
             let file = File::open("/proc/thread-self/ns/net").context("open the new network namespace")?;
-            let cable = open_device()?;
+            let tun = open_device()?;
             configure(host)?;
-            Ok((Namespace { file }, cable))
+            Ok((Namespace { file }, tun))
         });
-        made.join().expect("making a namespace doesn't panic")
+        thread.join().expect("making a namespace does not panic")
     }
 
-    /// A path by which other processes of root find it, as long as this process lives.
+    /// A path through which other root processes can enter the namespace while this process runs.
     pub fn path(&self) -> PathBuf {
         PathBuf::from(format!("/proc/{}/fd/{}", std::process::id(), self.file.as_raw_fd()))
     }
@@ -50,7 +51,7 @@ pub fn enter(path: &Path) -> Result<()> {
 
 /// The name of each host's device, in its own namespace.
 pub const DEVICE: &str = "lab0";
-/// Large packets spare the switch work, which matters when three nodes share two cores.
+/// Large packets reduce the switch's CPU use, which matters when three nodes share two cores.
 const MTU: &str = "9000";
 
 fn open_device() -> Result<OwnedFd> {
@@ -67,7 +68,7 @@ fn open_device() -> Result<OwnedFd> {
     request[16..18].copy_from_slice(&(IFF_TUN | IFF_NO_PI).to_ne_bytes());
     const TUNSETIFF: rustix::ioctl::Opcode = opcode::write::<i32>(b'T', 202);
     // SAFETY: TUNSETIFF takes a struct ifreq, 40 bytes with the name at 0 and the flags at 16.
-    unsafe { ioctl(&file, Setter::<TUNSETIFF, [u8; 40]>::new(request)) }.context("make a TUN device")?;
+    unsafe { ioctl(&file, Setter::<TUNSETIFF, [u8; 40]>::new(request)) }.context("create a TUN device")?;
     Ok(file)
 }
 
@@ -75,7 +76,8 @@ fn open_tun(path: &str) -> Result<OwnedFd, Errno> {
     rustix::fs::open(path, OFlags::RDWR | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())
 }
 
-/// A plain chroot has no such file in /dev, which says nothing about the kernel.
+/// Opens the TUN driver through a temporary device node. A plain chroot lacks /dev/net/tun even if the kernel
+/// has the driver.
 fn open_own_node() -> Result<OwnedFd, Errno> {
     let path = format!("/var/tmp/primacy-lab-tun-{}", std::process::id());
     let _ = std::fs::remove_file(&path);
@@ -95,9 +97,9 @@ fn configure(host: Host) -> Result<()> {
         .stdin(Stdio::piped())
         .spawn()
         .context("run ip (package iproute2)")?;
-    ip.stdin.take().expect("piped").write_all(batch.as_bytes()).context("tell ip what to do")?;
+    ip.stdin.take().expect("piped").write_all(batch.as_bytes()).context("send commands to ip")?;
     if !ip.wait().context("wait for ip")?.success() {
-        bail!("ip could not give {host} its address");
+        bail!("ip could not assign the address of {host}");
     }
     Ok(())
 }

@@ -1,20 +1,20 @@
-//! What the switch reads of an IP packet.
+//! Parses the IP header fields that the switch needs.
 
-use super::Host;
+use super::hosts::Host;
 
-/// Where a packet comes from and goes to.
+/// The source and destination of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Packet {
     /// The sending host.
     pub from: Host,
     /// The receiving host.
     pub to: Host,
-    /// Source and destination port, of TCP and UDP.
+    /// The source and destination ports; `None` unless this is the first fragment of a TCP or UDP packet.
     pub ports: Option<(u16, u16)>,
 }
 
 impl Packet {
-    /// Reads the headers; `None` for anything but IPv4 inside the lab's network.
+    /// Parses the headers. Returns `None` unless this is an IPv4 packet within the lab's subnet.
     pub fn read(bytes: &[u8]) -> Option<Packet> {
         if bytes.len() < 20
             || bytes[0] >> 4 != 4
@@ -52,20 +52,20 @@ mod tests {
     }
 
     #[test]
-    fn a_tcp_packet_tells_hosts_and_ports() {
+    fn parses_hosts_and_ports_of_tcp_packet() {
         let packet = Packet::read(&tcp(1, 2)).expect("a packet");
         assert_eq!(packet, Packet { from: Host(1), to: Host(2), ports: Some((36865, 2379)) });
     }
 
     #[test]
-    fn a_later_fragment_has_no_ports() {
+    fn later_fragment_has_no_ports() {
         let mut bytes = tcp(1, 2);
         bytes[7] = 1;
         assert_eq!(Packet::read(&bytes).expect("a packet").ports, None);
     }
 
     #[test]
-    fn what_is_not_of_this_network_is_no_packet() {
+    fn ignores_ipv6_and_other_subnets() {
         let mut foreign = tcp(1, 2);
         foreign[16] = 10;
         let mut six = tcp(1, 2);

@@ -1,79 +1,82 @@
-//! What happens to a packet: a list of rules per directed link, the first that fits decides.
+//! Rules that drop or delay packets. The first matching rule applies.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Host;
+use super::hosts::Host;
 use super::packet::Packet;
 
 /// One side of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Peer {
-    /// Every host.
+    /// Matches every host.
     Any,
-    /// This one.
+    /// Matches one host.
     Only(Host),
 }
 
-/// What a rule does to a packet it fits.
+/// The effect of a rule on a matching packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Act {
-    /// Loses it.
+pub enum Action {
+    /// Drops the packet.
     Drop,
-    /// Delivers it so much later.
+    /// Delivers the packet after a delay.
     Delay {
-        /// Milliseconds.
+        /// The delay in milliseconds.
         millis: u64,
     },
 }
 
-/// One rule of a directed link.
+/// A rule for packets in one direction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
-    /// Who sends.
+    /// The sending host.
     pub from: Peer,
-    /// Who receives.
+    /// The receiving host.
     pub to: Peer,
-    /// Only packets from or to one of these ports; all if empty.
+    /// Limits the rule to packets from or to these ports. An empty list matches all packets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<u16>,
-    /// What to do.
-    pub act: Act,
+    /// The effect on matching packets.
+    #[serde(rename = "act")]
+    pub action: Action,
 }
 
-/// The switch's answer for one packet.
+/// The switch's decision for one packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Deliver it now.
+    /// Deliver the packet immediately.
     Pass,
-    /// Lose it.
+    /// Drop the packet.
     Drop,
-    /// Deliver it after this time.
+    /// Deliver the packet after this delay.
     Delay(Duration),
 }
 
 impl Rule {
-    /// Both directions between a host and everybody else, cut.
+    /// Rules that drop all traffic from and to `host`, in that order.
     pub fn isolate(host: Host) -> Vec<Rule> {
         let (only, any) = (Peer::Only(host), Peer::Any);
         vec![
-            Rule { from: only, to: any, ports: Vec::new(), act: Act::Drop },
-            Rule { from: any, to: only, ports: Vec::new(), act: Act::Drop },
+            Rule { from: only, to: any, ports: Vec::new(), action: Action::Drop },
+            Rule { from: any, to: only, ports: Vec::new(), action: Action::Drop },
         ]
     }
 
-    fn fits(&self, packet: &Packet) -> bool {
-        let port_fits = || match packet.ports {
+    fn matches(&self, packet: &Packet) -> bool {
+        let port_matches = || match packet.ports {
             Some((source, destination)) => self.ports.iter().any(|port| [source, destination].contains(port)),
             None => false,
         };
-        self.from.fits(packet.from) && self.to.fits(packet.to) && (self.ports.is_empty() || port_fits())
+        self.from.matches(packet.from)
+            && self.to.matches(packet.to)
+            && (self.ports.is_empty() || port_matches())
     }
 }
 
 impl Peer {
-    fn fits(self, host: Host) -> bool {
+    fn matches(self, host: Host) -> bool {
         match self {
             Peer::Any => true,
             Peer::Only(only) => only == host,
@@ -81,12 +84,12 @@ impl Peer {
     }
 }
 
-/// What these rules say about a packet.
+/// Applies the first rule that matches the packet. Without a match, the packet passes.
 pub fn verdict(rules: &[Rule], packet: &Packet) -> Verdict {
-    match rules.iter().find(|rule| rule.fits(packet)).map(|rule| rule.act) {
+    match rules.iter().find(|rule| rule.matches(packet)).map(|rule| rule.action) {
         None => Verdict::Pass,
-        Some(Act::Drop) => Verdict::Drop,
-        Some(Act::Delay { millis }) => Verdict::Delay(Duration::from_millis(millis)),
+        Some(Action::Drop) => Verdict::Drop,
+        Some(Action::Delay { millis }) => Verdict::Delay(Duration::from_millis(millis)),
     }
 }
 
@@ -107,9 +110,9 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_may_hold_for_one_direction_and_some_ports() {
+    fn rule_can_match_one_direction_and_some_ports() {
         let (from, to) = (Peer::Only(Host(1)), Peer::Only(Host(2)));
-        let rules = [Rule { from, to, ports: vec![2379, 2380], act: Act::Delay { millis: 600 } }];
+        let rules = [Rule { from, to, ports: vec![2379, 2380], action: Action::Delay { millis: 600 } }];
         let late = Verdict::Delay(Duration::from_millis(600));
         assert_eq!(verdict(&rules, &packet(1, 2, (40_000, 2379))), late);
         assert_eq!(verdict(&rules, &packet(1, 2, (2380, 40_000))), late);

@@ -1,4 +1,4 @@
-//! The switch: one thread that moves packets between the hosts' cables.
+//! The switch: one thread that forwards packets between the hosts' TUN devices.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -9,55 +9,56 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use super::hosts::Host;
 use super::packet::Packet;
-use super::{Host, Rule, Verdict, verdict};
+use super::rules::{Rule, Verdict, verdict};
 
-/// A running switch; it ends with its process.
+/// A handle to the switch thread, which runs until the process exits.
 #[derive(Clone, Debug)]
 pub struct Switch {
     rules: Arc<Mutex<Vec<Rule>>>,
 }
 
 impl Switch {
-    /// Starts forwarding between these cables.
-    pub fn start(cables: Vec<(Host, OwnedFd)>) -> Switch {
+    /// Starts forwarding between these TUN devices.
+    pub fn start(devices: Vec<(Host, OwnedFd)>) -> Switch {
         let rules = Arc::<Mutex<Vec<Rule>>>::default();
-        let fabric = Fabric { cables, rules: rules.clone(), late: BinaryHeap::new(), sequence: 0 };
+        let forwarder = Forwarder { devices, rules: rules.clone(), delayed: BinaryHeap::new(), sequence: 0 };
         thread::Builder::new()
             .name("switch".into())
-            .spawn(|| fabric.run())
+            .spawn(|| forwarder.run())
             .expect("start the switch's thread");
         Switch { rules }
     }
 
-    /// Puts these rules in place of all others, from the next packet on.
+    /// Replaces all rules, effective from the next packet.
     pub fn set_rules(&self, rules: Vec<Rule>) {
         *self.rules.lock().expect("rules") = rules;
     }
 
-    /// The rules in force.
+    /// The current rules.
     pub fn rules(&self) -> Vec<Rule> {
         self.rules.lock().expect("rules").clone()
     }
 }
 
-struct Fabric {
-    cables: Vec<(Host, OwnedFd)>,
+struct Forwarder {
+    devices: Vec<(Host, OwnedFd)>,
     rules: Arc<Mutex<Vec<Rule>>>,
-    late: BinaryHeap<Reverse<Late>>,
+    delayed: BinaryHeap<Reverse<DelayedPacket>>,
     sequence: u64,
 }
 
-/// A packet on its way. Order by time, then by arrival, so that a constant delay keeps the order.
+/// A delayed packet. Packets sort by due time and then by arrival, so a constant delay preserves their order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Late {
+struct DelayedPacket {
     due: Instant,
     sequence: u64,
     to: Host,
     bytes: Vec<u8>,
 }
 
-impl Fabric {
+impl Forwarder {
     fn run(mut self) {
         let mut buffer = vec![0; 65_536];
         loop {
@@ -68,12 +69,12 @@ impl Fabric {
         }
     }
 
-    /// Which cables have something to read, at the latest when a late packet is due.
+    /// Waits for packets, at most until a delayed packet is due. Returns the indexes of the readable devices.
     fn wait(&self) -> Vec<usize> {
         let mut polled: Vec<PollFd> =
-            self.cables.iter().map(|(_, cable)| PollFd::new(cable, PollFlags::IN)).collect();
+            self.devices.iter().map(|(_, tun)| PollFd::new(tun, PollFlags::IN)).collect();
         let timeout =
-            self.late.peek().map(|Reverse(next)| next.due.saturating_duration_since(Instant::now()));
+            self.delayed.peek().map(|Reverse(next)| next.due.saturating_duration_since(Instant::now()));
         let timeout = timeout.map(|left| Timespec::try_from(left).expect("a short delay"));
         if poll(&mut polled, timeout.as_ref()).is_err() {
             return Vec::new();
@@ -81,13 +82,13 @@ impl Fabric {
         (0..polled.len()).filter(|index| polled[*index].revents().contains(PollFlags::IN)).collect()
     }
 
-    /// Forwards what one cable holds, but not so much that the others starve.
+    /// Forwards up to 64 packets from one device. The limit keeps a busy host from starving the others.
     fn drain(&mut self, index: usize, buffer: &mut [u8]) {
         for _ in 0..64 {
-            let Ok(length) = rustix::io::read(&self.cables[index].1, &mut *buffer) else { return };
+            let Ok(length) = rustix::io::read(&self.devices[index].1, &mut *buffer) else { return };
             let bytes = &buffer[..length];
             let Some(packet) = Packet::read(bytes) else { continue };
-            // Asked for each packet after it was read, so that rules hold from the moment they are set.
+            // The rules are read for each packet, so that a change takes effect immediately.
             let verdict = verdict(&self.rules.lock().expect("rules"), &packet);
             match verdict {
                 Verdict::Pass => self.deliver(packet.to, bytes),
@@ -99,22 +100,23 @@ impl Fabric {
 
     fn postpone(&mut self, to: Host, bytes: &[u8], delay: Duration) {
         self.sequence += 1;
-        let late = Late { due: Instant::now() + delay, sequence: self.sequence, to, bytes: bytes.to_vec() };
-        self.late.push(Reverse(late));
+        let delayed =
+            DelayedPacket { due: Instant::now() + delay, sequence: self.sequence, to, bytes: bytes.to_vec() };
+        self.delayed.push(Reverse(delayed));
     }
 
     fn deliver_due(&mut self) {
         let now = Instant::now();
-        while self.late.peek().is_some_and(|Reverse(next)| next.due <= now) {
-            let Reverse(packet) = self.late.pop().expect("peeked");
+        while self.delayed.peek().is_some_and(|Reverse(next)| next.due <= now) {
+            let Reverse(packet) = self.delayed.pop().expect("peeked");
             self.deliver(packet.to, &packet.bytes);
         }
     }
 
-    /// A packet the receiver can't take is lost, as on any network.
+    /// Writes a packet to its host. If the host's queue is full, the packet is lost, as on a real network.
     fn deliver(&self, to: Host, bytes: &[u8]) {
-        if let Some((_, cable)) = self.cables.iter().find(|(host, _)| *host == to) {
-            let _ = rustix::io::write(cable, bytes);
+        if let Some((_, tun)) = self.devices.iter().find(|(host, _)| *host == to) {
+            let _ = rustix::io::write(tun, bytes);
         }
     }
 }

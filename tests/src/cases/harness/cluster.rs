@@ -5,10 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{Archive, Node, Shell, TIMEOUT, Tool, wait_for, wait_until};
-use crate::keeper::protocol::Request;
+use super::node::{Node, TIMEOUT};
+use crate::lab::backup::{Archive, Tool};
+use crate::lab::shell::{Shell, wait_for, wait_until};
 use crate::lab::{Lab, Options};
 use crate::network::{CLIENT, NODES};
+use crate::supervisor::protocol::Request;
 
 /// A lab in which etcd runs and no agent has been started yet.
 pub struct Cluster {
@@ -18,7 +20,7 @@ pub struct Cluster {
 impl Cluster {
     pub(crate) fn new(options: &Options) -> Result<Cluster> {
         let lab = Lab::start_powered_off(options)?;
-        lab.ask(Request::Power(CLIENT, true))?;
+        lab.request(Request::Power(CLIENT, true))?;
         for host in NODES {
             lab.power_on_idle(host)?;
         }
@@ -32,7 +34,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The underlying lab, for network rules and the like. Release it before the next call to the harness.
+    /// Locks the underlying lab, for example to set network rules. Drop the guard before the next call to the
+    /// harness.
     pub fn lab(&self) -> MutexGuard<'_, Lab> {
         self.nodes[0].lab()
     }
@@ -43,8 +46,8 @@ impl Cluster {
     }
 
     /// Runs `etcdctl`. The cluster's keys are under `/service/lab/`.
-    pub fn etcdctl(&self, words: &[&str]) -> Result<String> {
-        self.client().run(&[&["etcdctl"], words].concat())
+    pub fn etcdctl(&self, args: &[&str]) -> Result<String> {
+        self.client().run(&[&["etcdctl"], args].concat())
     }
 
     /// Applies [`Node::configure`] to all nodes.
@@ -122,15 +125,23 @@ impl Cluster {
         })
     }
 
+    /// Waits until the election quorum record in etcd lists these standbys.
+    pub fn wait_electable(&self, standbys: &[&Node]) -> Result<()> {
+        wait_until("the standbys are electable", TIMEOUT, || {
+            let quorum = self.etcdctl(&["get", "/service/lab/primacy/rule"])?;
+            Ok(standbys.iter().all(|standby| quorum.contains(&standby.name())))
+        })
+    }
+
     /// Requests a switchover and waits until `to` is the primary.
     pub fn switchover(&self, from: &Node, to: &Node) -> Result<()> {
         // The leader notices a standby that has just connected at its next probe.
-        let answer = wait_for("the leader sees the candidate stream", TIMEOUT, || {
+        let response = wait_for("the leader sees the candidate stream", TIMEOUT, || {
             let request = json!({ "leader": from.name(), "candidate": to.name() });
-            let answer = from.rest("POST", "/switchover", request)?;
-            Ok(Some(answer).filter(|answer| !answer.text.contains("doesn't stream")))
+            let response = from.rest("POST", "/switchover", request)?;
+            Ok(Some(response).filter(|response| !response.text.contains("doesn't stream")))
         })?;
-        ensure!(answer.code == 200, "the switchover returned {}: {}", answer.code, answer.text);
+        ensure!(response.code == 200, "the switchover returned {}: {}", response.code, response.text);
         to.wait_ok("/primary")
     }
 }

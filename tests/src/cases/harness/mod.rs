@@ -4,18 +4,15 @@ mod cluster;
 mod node;
 
 pub use self::cluster::Cluster;
-pub use self::node::Node;
-pub use crate::backup::{Archive, Tool};
-pub use crate::keeper::protocol::{Signal, Target};
-pub use crate::shell::{Job, Output, Shell, wait_for, wait_until};
-
-/// Seconds that the harness waits for a state change. Generous, so that a busy machine does not fail a case.
-pub const TIMEOUT: u64 = 120;
+pub use self::node::{Node, TIMEOUT};
+pub use crate::lab::backup::{Archive, Tool};
+pub use crate::lab::shell::{Job, Output, Shell, wait_for, wait_until};
+pub use crate::system::processes::{Signal, Target};
 
 /// One regression case. It fails by returning an error or by panicking.
 #[derive(Clone, Copy, Debug)]
 pub struct Case {
-    /// Its name on the command line.
+    /// The case's name on the command line.
     pub name: &'static str,
     /// Whether the default `cargo verify` runs it.
     pub quick: bool,

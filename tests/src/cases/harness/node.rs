@@ -9,21 +9,23 @@ use std::{fmt, fs};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::{Output, Shell, Signal, TIMEOUT, Target, wait_until};
-use crate::client::http::{self, Answer};
-use crate::client::{REST, in_namespace};
+use crate::client::http::{self, Response};
+use crate::client::{REST_PORT, in_namespace};
 use crate::host::Service;
-use crate::keeper::protocol::{HostStatus, Request};
 use crate::lab::Lab;
+use crate::lab::shell::{Output, Shell, wait_until};
 use crate::network::{CLIENT, Host, SUBNET};
-use crate::place;
+use crate::supervisor::protocol::{HostStatus, Request};
+use crate::system::processes::{Signal, Target};
+use crate::system::{paths, postgres};
 
-const POSTGRES: [Target; 3] = [Target::Postmaster, Target::Checkpointer, Target::Backends];
+/// Seconds that the harness waits for a state change. Generous, so that a busy machine does not fail a case.
+pub const TIMEOUT: u64 = 120;
 
 /// A host with an agent. It dereferences to a [`Shell`] for SQL and commands.
 #[derive(Clone)]
 pub struct Node {
-    /// The host.
+    /// The node's host in the lab network.
     pub host: Host,
     lab: Arc<Mutex<Lab>>,
     shell: Shell,
@@ -39,7 +41,7 @@ impl Node {
             let lab = lab.lock().expect("the lab");
             (lab.name.clone(), lab.namespace(host)?)
         };
-        let (directory, shell) = (place::of_lab(&name).join(host.to_string()), Shell::new(&name, host));
+        let (directory, shell) = (paths::lab_dir(&name).join(host.to_string()), Shell::new(&name, host));
         let node =
             Node { host, lab, shell, directory, namespace, config: Arc::default(), started: Arc::default() };
         node.configure(default_config(host, &node.directory)?);
@@ -98,9 +100,9 @@ impl Node {
     }
 
     /// Sets whether the agent is started when it is not running.
-    pub fn supervise(&self, wanted: bool) -> Result<()> {
-        self.started.store(wanted, Ordering::Relaxed);
-        self.lab().ask(Request::Service(self.host, Service::Agent, wanted)).map(drop)
+    pub fn supervise(&self, enabled: bool) -> Result<()> {
+        self.started.store(enabled, Ordering::Relaxed);
+        self.lab().request(Request::Service(self.host, Service::Agent, enabled)).map(drop)
     }
 
     pub(super) fn is_started(&self) -> bool {
@@ -117,7 +119,7 @@ impl Node {
     /// Kills all processes of the host at once. Commands work afterwards; the agent stays down until started.
     pub fn crash(&self) -> Result<()> {
         self.supervise(false)?;
-        self.lab().ask(Request::Power(self.host, false))?;
+        self.lab().request(Request::Power(self.host, false))?;
         self.lab().power_on_idle(self.host)
     }
 
@@ -128,7 +130,7 @@ impl Node {
 
     /// Stops all PostgreSQL processes with SIGSTOP.
     pub fn freeze(&self) -> Result<()> {
-        self.signal(&POSTGRES, Signal::Stop)
+        self.signal(&Target::POSTGRES, Signal::Stop)
     }
 
     /// Resumes all stopped processes that still exist.
@@ -144,29 +146,29 @@ impl Node {
     }
 
     /// Runs `primacy WORDS --config-file FILE`.
-    pub fn cli(&self, words: &[&str]) -> Result<Output> {
-        self.try_run(&[&[self.program().as_str()], words, &["--config-file", &self.config_file()]].concat())
+    pub fn cli(&self, args: &[&str]) -> Result<Output> {
+        self.try_run(&[&[self.program().as_str()], args, &["--config-file", &self.config_file()]].concat())
     }
 
     /// Sends a REST request from the node's own host. `Value::Null` means no body.
-    pub fn rest(&self, method: &'static str, path: &str, body: Value) -> Result<Answer> {
+    pub fn rest(&self, method: &'static str, path: &str, body: Value) -> Result<Response> {
         let (host, path) = (self.host, path.to_owned());
         let limit = Duration::from_secs(if method == "GET" { 5 } else { TIMEOUT });
         let request = move || async move {
             let body = Some(&body).filter(|body| !body.is_null());
-            tokio::time::timeout(limit, http::request(method, host, REST, &path, body)).await?
+            tokio::time::timeout(limit, http::send_json(method, host, REST_PORT, &path, body)).await?
         };
         in_namespace(self.namespace.clone(), request)?.join().ok().context("the lab has ended")?
     }
 
     /// Sends a GET request.
-    pub fn get(&self, path: &str) -> Result<Answer> {
+    pub fn get(&self, path: &str) -> Result<Response> {
         self.rest("GET", path, Value::Null)
     }
 
     /// Whether a GET request returns 200.
     pub fn is_ok(&self, path: &str) -> bool {
-        self.get(path).is_ok_and(|answer| answer.code == 200)
+        self.get(path).is_ok_and(|response| response.code == 200)
     }
 
     /// Waits until a GET request returns 200.
@@ -239,7 +241,7 @@ fn merge(target: &mut Value, patch: Value) {
 }
 
 fn default_config(host: Host, directory: &Path) -> Result<Value> {
-    let [rest, postgres] = [REST, 5432].map(|port| format!("{}:{port}", host.address()));
+    let [rest, postgres] = [REST_PORT, 5432].map(|port| format!("{}:{port}", host.address()));
     Ok(json!({
         "scope": "lab",
         "name": host,
@@ -254,7 +256,7 @@ fn default_config(host: Host, directory: &Path) -> Result<Value> {
             "listen": postgres,
             "connect_address": postgres,
             "data_dir": directory.join("postgres/data"),
-            "bin_dir": place::postgres_programs()?,
+            "bin_dir": postgres::bin_dir()?,
             "authentication": {
                 "superuser": { "username": "postgres", "password": "lab-superuser" },
                 "replication": { "username": "replicator", "password": "lab-replication" },

@@ -1,0 +1,9 @@
+//! Control of a running lab from outside: its hosts, commands on them, a WAL archive, and the agents' logs.
+
+pub mod backup;
+mod handle;
+pub mod journals;
+pub mod logs;
+pub mod shell;
+
+pub use handle::{Lab, Options, rerun_as_root, run_internal_process};

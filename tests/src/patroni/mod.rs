@@ -1,0 +1,13 @@
+//! Patroni compatibility checks, on clusters with Patroni-style configuration: three members and one etcd on one host.
+
+mod benchmark;
+mod cluster;
+pub(crate) mod ctl;
+mod migration;
+mod operations;
+mod responses;
+mod sample;
+
+pub use benchmark::measure;
+pub use migration::migrate_and_revert;
+pub use operations::run_samples;

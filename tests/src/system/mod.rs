@@ -1,0 +1,9 @@
+//! Access to the real machine: clock, paths, processes, packages and PostgreSQL installations.
+
+pub mod command;
+pub mod packages;
+pub mod paths;
+pub mod postgres;
+pub mod processes;
+pub mod released;
+pub mod time;

@@ -1,0 +1,96 @@
+//! File system locations of labs, the repository, reports and executables.
+
+use std::path::{Path, PathBuf};
+
+/// The directory that holds all files of the named lab. It is outside the repository because the user
+/// postgres cannot read a checkout under /root.
+///
+/// # Panics
+/// If `name` is not a valid [`lab_name`]. The directory is later removed as root, so its path must be safe.
+pub fn lab_dir(name: &str) -> PathBuf {
+    let name = lab_name(name).expect("a valid lab name");
+    Path::new("/var/tmp/primacy-lab").join(name)
+}
+
+/// Validates a lab name. The name becomes part of paths, so the character set is restricted.
+///
+/// # Errors
+/// The name is empty, too long or has other characters than `a-z`, `0-9` and `-`.
+pub fn lab_name(text: &str) -> Result<String, String> {
+    let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    if (1..=20).contains(&text.len()) && text.chars().all(allowed) {
+        return Ok(text.to_owned());
+    }
+    Err("a lab name must have 1 to 20 characters from a-z, 0-9 and -".to_owned())
+}
+
+/// The repository this program was built from.
+pub fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this crate is inside the repository").to_path_buf()
+}
+
+/// The cargo target directory that contains this executable, or else the repository's `target`.
+pub fn target() -> PathBuf {
+    let built = std::env::current_exe().ok();
+    let built = built.as_deref().and_then(Path::parent).and_then(Path::parent);
+    match built {
+        Some(directory) if directory.join("CACHEDIR.TAG").exists() => directory.to_path_buf(),
+        _ => repository().join("target"),
+    }
+}
+
+/// The directory for JSON reports and the logs of failed runs.
+pub fn reports() -> PathBuf {
+    target().join("lab")
+}
+
+/// The agent's executable: the one named by `PRIMACY_LAB_AGENT`, else the release build beside this program.
+pub fn agent() -> PathBuf {
+    std::env::var_os("PRIMACY_LAB_AGENT").map_or_else(|| target().join("release/primacy"), PathBuf::from)
+}
+
+/// Finds a program in `PATH` or in the standard system directories, which `PATH` may omit.
+pub fn program(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path)
+        .chain(
+            ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"]
+                .map(PathBuf::from),
+        )
+        .map(|directory| directory.join(name))
+        .find(|candidate| candidate.is_file())
+}
+
+/// Recursively transfers files that root created in the target directory to the owner of that directory.
+pub fn chown_to_target_owner(path: &Path) {
+    use std::os::unix::fs::{MetadataExt, chown};
+    let Ok(owner) = std::fs::metadata(target()) else { return };
+    let _ = chown(path, Some(owner.uid()), Some(owner.gid()));
+    for entry in std::fs::read_dir(path).into_iter().flatten().flatten() {
+        chown_to_target_owner(&entry.path());
+    }
+}
+
+/// Looks up the user ID and primary group ID of a system user.
+pub fn user(name: &str) -> Option<(u32, u32)> {
+    let users = std::fs::read_to_string("/etc/passwd").ok()?;
+    let line = users.lines().find(|line| line.split(':').next() == Some(name))?;
+    let mut fields = line.split(':').skip(2);
+    Some((fields.next()?.parse().ok()?, fields.next()?.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lab_names_cannot_escape_the_lab_root() {
+        for name in ["", ".", "..", "../x", "/etc", "a/b", "a b", "Lab", "é", "a\n", &"a".repeat(21)] {
+            lab_name(name).expect_err(name);
+            std::panic::catch_unwind(|| lab_dir(name)).expect_err(name);
+        }
+        for name in ["lab", "3", "a-b", &"a".repeat(20)] {
+            assert_eq!(lab_dir(name).parent(), Some(Path::new("/var/tmp/primacy-lab")), "{name}");
+        }
+    }
+}
