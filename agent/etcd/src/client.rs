@@ -1,4 +1,4 @@
-//! The client: which member is used, for how long, and when to move on.
+//! The client: endpoint selection, timeouts and rotation.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -12,18 +12,19 @@ use tonic::Status;
 
 use crate::connect::Resolver;
 use crate::connection::Connection;
-use crate::login::{Badge, Link, Login};
+use crate::login::{Link, Login, Token};
 use crate::timeouts::Timeouts;
 use crate::{Config, ConfigError, Endpoint, Error, identity};
 
-/// The pause after all endpoints in turn have failed, so that refused connections don't become a busy loop.
-const PAUSE_AFTER_ROUND: Duration = Duration::from_millis(50);
+/// The delay after all endpoints have failed in turn, which keeps refused connections from causing a busy
+/// loop.
+const DELAY_AFTER_ROTATION: Duration = Duration::from_millis(50);
 
 /// A client of one etcd cluster. Clones share the connection.
 #[derive(Clone, Debug)]
 pub struct Client {
     shared: Arc<Shared>,
-    /// Whether a deadline also ends a try that has begun.
+    /// Whether the caller's deadline also aborts an attempt in progress.
     strict: bool,
 }
 
@@ -31,36 +32,38 @@ pub struct Client {
 struct Shared {
     config: Config,
     endpoints: Vec<Endpoint>,
-    /// These, and after them the members that were discovered.
-    round: Mutex<Vec<(Endpoint, Resolver)>>,
+    /// The rotation order: the configured endpoints, followed by discovered members.
+    rotation: Mutex<Vec<(Endpoint, Resolver)>>,
     login: Login,
-    /// The cluster that this client has settled on.
+    /// The ID of the etcd cluster that this client is pinned to.
     cluster: OnceCell<u64>,
-    /// Complaints about clusters: each is made once.
-    told: Mutex<BTreeSet<String>>,
+    /// The configuration errors that have been logged, so that each is logged only once.
+    logged: Mutex<BTreeSet<String>>,
     current: Mutex<Current>,
-    /// Of an adaptive client.
+    /// The adaptive timeouts; `None` for a client with a fixed timeout.
     timeouts: Option<Mutex<Timeouts>>,
 }
 
 #[derive(Debug)]
 struct Current {
-    /// Index into the round.
+    /// The index of the current endpoint in `Shared::rotation`.
     index: usize,
     connection: Arc<Connection>,
 }
 
 impl Client {
-    /// A client of these endpoints. Nothing is connected before the first call.
+    /// Creates a client with a fixed timeout. It connects on the first call.
     ///
     /// # Errors
-    /// If there is no endpoint, one can't be used, or the time for a try is zero.
+    /// Fails if there is no endpoint, an endpoint is invalid, or [`Config::try_timeout`] is zero.
     pub fn new(config: Config) -> Result<Client, ConfigError> {
         Client::build(config, None)
     }
 
-    /// A client that also works if the whole cluster answers more slowly than [`Config::try_timeout`]. Connecting and each request
-    /// have timeouts of their own, which grow while the cluster is slow. A deadline only keeps further tries from starting.
+    /// Creates a client that keeps working when the whole cluster is slower than [`Config::try_timeout`].
+    ///
+    /// Connecting and each request have their own timeouts, which grow while the cluster is slow. A deadline
+    /// prevents further attempts, but does not abort one in progress.
     ///
     /// # Errors
     /// As for [`Client::new`].
@@ -82,7 +85,7 @@ impl Client {
         Client { strict: true, ..self.clone() }
     }
 
-    /// How long a member may take to answer a read at present.
+    /// The current timeout for a read.
     pub fn request_timeout(&self) -> Duration {
         self.timeouts()
             .map_or(self.shared.config.try_timeout, |timeouts| timeouts.request(Instant::now(), true))
@@ -91,33 +94,35 @@ impl Client {
     fn build(config: Config, timeouts: Option<Mutex<Timeouts>>) -> Result<Client, ConfigError> {
         let endpoints = config.parse_endpoints()?;
         let all = endpoints.iter().chain(config.others.iter().flatten());
-        let round: Vec<_> = all.map(|endpoint| (endpoint.clone(), Resolver::default())).collect();
-        let connection = Connection::new(endpoints[0].clone(), round[0].1.clone(), config.tls.clone());
+        let rotation: Vec<_> = all.map(|endpoint| (endpoint.clone(), Resolver::default())).collect();
+        let connection = Connection::new(endpoints[0].clone(), rotation[0].1.clone(), config.tls.clone());
         Ok(Client {
             strict: timeouts.is_none(),
             shared: Arc::new(Shared {
                 timeouts,
                 endpoints,
-                round: Mutex::new(round),
+                rotation: Mutex::new(rotation),
                 login: Login::new(config.user.clone()),
                 config,
                 cluster: OnceCell::new(),
-                told: Mutex::default(),
+                logged: Mutex::default(),
                 current: Mutex::new(Current { index: 0, connection: Arc::new(connection) }),
             }),
         })
     }
 
-    /// What another client is made from that is to know all that this one has found out.
+    /// A configuration for a new client that includes this client's cluster ID and discovered members.
     pub fn config(&self) -> Config {
         let Shared { config, endpoints, cluster, .. } = &*self.shared;
-        let found = self.round()[endpoints.len()..].iter().map(|(endpoint, _)| endpoint.clone()).collect();
+        let found = self.rotation()[endpoints.len()..].iter().map(|(endpoint, _)| endpoint.clone()).collect();
         let others = config.others.is_some().then_some(found);
         Config { others, cluster: cluster.get().copied().or(config.cluster), ..config.clone() }
     }
 
-    /// Asks the cluster for its members, and from then on goes round over those that answer, too. Nothing is added if as many endpoints are named
-    /// as it has members: they may be the same ones by other names. One try for each.
+    /// Fetches the member list and adds the reachable members to the rotation, with one attempt each.
+    ///
+    /// Nothing is added if at least as many endpoints are configured as the cluster has members, because
+    /// those may be the same members under other names.
     ///
     /// # Errors
     /// See [`Error`].
@@ -131,19 +136,19 @@ impl Client {
         let cluster = self.cluster(deadline).await?;
         let urls =
             members.iter().flat_map(|member| &member.client_urls).filter(|_| members.len() > endpoints.len());
-        let said: Vec<_> = urls.filter_map(|url| config.endpoint(url).ok()).collect();
-        self.round().retain(|(endpoint, _)| endpoints.contains(endpoint) || said.contains(endpoint));
-        for endpoint in said {
-            let is_new = self.round().iter().all(|(known, _)| *known != endpoint);
-            // One behind a firewall would cost a try in each round.
+        let advertised: Vec<_> = urls.filter_map(|url| config.endpoint(url).ok()).collect();
+        self.rotation().retain(|(endpoint, _)| endpoints.contains(endpoint) || advertised.contains(endpoint));
+        for endpoint in advertised {
+            let is_new = self.rotation().iter().all(|(known, _)| *known != endpoint);
+            // Skip unreachable members: one behind a firewall would waste an attempt in every rotation.
             if is_new && self.cluster_at(&endpoint, deadline).await == Ok(cluster) {
-                self.round().push((endpoint, Resolver::default()));
+                self.rotation().push((endpoint, Resolver::default()));
             }
         }
         Ok(())
     }
 
-    /// The endpoints that were named, in the order in which they are tried.
+    /// The configured endpoints, in rotation order.
     pub fn endpoints(&self) -> &[Endpoint] {
         &self.shared.endpoints
     }
@@ -153,14 +158,16 @@ impl Client {
         self.current().connection.endpoint().clone()
     }
 
-    /// Leaves the current endpoint for the next one and ends its watches. For when the caller knows better
-    /// than the client that a member is of no use, e.g. because its watch has gone silent.
+    /// Switches to the next endpoint and ends the watches on the current one.
+    ///
+    /// Use this when the caller has evidence that the member has failed, such as a watch that has gone
+    /// silent.
     pub fn rotate(&self, reason: &str) {
         let connection = self.current().connection.clone();
         self.retire(&connection, reason);
     }
 
-    /// One try of `call` on the current endpoint.
+    /// Attempts `call` once on the current endpoint.
     pub(crate) async fn once<T, F>(&self, deadline: Instant, call: impl Fn(Link) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Status>>,
@@ -169,7 +176,7 @@ impl Client {
         self.once_over(&connection, deadline, call).await
     }
 
-    /// One try of `call` over `connection`, which is retired unless the answer is definitive.
+    /// Attempts `call` once over `connection`, and retires the connection unless the response is definitive.
     pub(crate) async fn once_over<T, F>(
         &self,
         connection: &Arc<Connection>,
@@ -192,22 +199,25 @@ impl Client {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let (end, fixed) = (self.try_end(deadline)?, self.shared.config.try_timeout);
-        // The timeout of each step is chosen when it starts: the step before may have shown that the cluster is slow.
+        let (end, fixed) = (self.attempt_deadline(deadline)?, self.shared.config.try_timeout);
+        // Each step's timeout is chosen when the step starts, because the previous step may have shown that
+        // the cluster is slow.
         let handshake = || self.timeouts().map_or(fixed, |timeouts| timeouts.handshake(Instant::now()));
         let request =
             || self.timeouts().map_or(fixed, |timeouts| timeouts.request(Instant::now(), repeatable));
         let first_contact = self.timeouts().map_or(fixed, |timeouts| timeouts.long_handshake());
-        let settled = self.step(connection, end, first_contact, |end| self.settled(end)).await?;
-        self.step(connection, end, handshake(), |end| self.check(connection, settled, end)).await?;
+        let pinned = self.step(connection, end, first_contact, |end| self.pinned(end)).await?;
+        self.step(connection, end, handshake(), |end| self.check(connection, pinned, end)).await?;
         let sent = Instant::now();
-        let answer =
-            self.step(connection, end, request(), |end| self.try_over(connection, end, call)).await?;
-        self.note_answer(sent);
-        Ok(answer)
+        let response = self
+            .step(connection, end, request(), |end| self.send_authenticated(connection, end, call))
+            .await?;
+        self.record_response(sent);
+        Ok(response)
     }
 
-    /// One step of a try. A failure retires the connection, unless the caller's deadline left the member too little time.
+    /// Runs one step of an attempt. A failure retires the connection, unless the caller's deadline left the
+    /// member too little time.
     async fn step<T, F>(
         &self,
         connection: &Arc<Connection>,
@@ -222,26 +232,27 @@ impl Client {
         let end = if self.strict { deadline.min(started + timeout) } else { started + timeout };
         let result = work(end).await;
         let Some(error) = result.as_ref().err().filter(|error| error.is_retriable()) else { return result };
-        let (in_use, endpoints) = (Arc::ptr_eq(&self.connection(), connection), self.round().len());
+        let (in_use, endpoints) = (Arc::ptr_eq(&self.connection(), connection), self.rotation().len());
         if let Some(mut timeouts) = self.timeouts().filter(|_| in_use && Instant::now() >= end) {
             if end < started + timeout * 3 / 4 {
                 return result;
             }
-            timeouts.note_timeout(Instant::now(), endpoints);
+            timeouts.record_timeout(Instant::now(), endpoints);
         }
         self.retire(connection, &error.to_string());
         result
     }
 
-    fn note_answer(&self, sent: Instant) {
+    fn record_response(&self, sent: Instant) {
         if let Some(mut timeouts) = self.timeouts() {
-            timeouts.note_answer(Instant::now(), sent.elapsed());
+            timeouts.record_response(Instant::now(), sent.elapsed());
         }
     }
 
-    /// One try of `call` over `connection` that ends at `end`. If etcd doesn't know its token any more there is a new one,
-    /// and nothing has happened so far.
-    pub(crate) async fn try_over<T, F>(
+    /// Sends `call` over `connection`, giving up at `end`.
+    ///
+    /// If etcd rejects the auth token, the request was not applied, so it is sent again with a new token.
+    pub(crate) async fn send_authenticated<T, F>(
         &self,
         connection: &Connection,
         end: Instant,
@@ -250,43 +261,45 @@ impl Client {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let badge = self.badge(connection, end, None).await?;
-        let result = connection.ask(end, call(badge.on(connection.channel()))).await;
+        let token = self.token(connection, end, None).await?;
+        let result = connection.send(end, call(token.on(connection.channel()))).await;
         match result {
-            Err(error) if self.shared.login.is_over(&error) => {
-                let badge = self.badge(connection, end, Some(&badge)).await?;
-                connection.ask(end, call(badge.on(connection.channel()))).await
+            Err(error) if self.shared.login.needs_new_token(&error) => {
+                let token = self.token(connection, end, Some(&token)).await?;
+                connection.send(end, call(token.on(connection.channel()))).await
             }
             result => result,
         }
     }
 
-    /// What the requests carry. To get it nothing is changed.
-    async fn badge(
+    /// The auth token for requests, logging in if there is none or it equals `expired`. Any error means that the
+    /// request was not sent.
+    async fn token(
         &self,
         connection: &Connection,
         end: Instant,
-        over: Option<&Badge>,
-    ) -> Result<Badge, Error> {
-        match timeout_at(end, self.shared.login.badge(connection.channel(), over)).await {
-            Ok(Ok(badge)) => Ok(badge),
+        expired: Option<&Token>,
+    ) -> Result<Token, Error> {
+        match timeout_at(end, self.shared.login.token(connection.channel(), expired)).await {
+            Ok(Ok(token)) => Ok(token),
             Ok(Err(status)) => {
                 let endpoint = connection.endpoint();
                 match Error::from_status(endpoint.clone(), status) {
-                    Error::Refused { message, .. } => Err(self.complain(endpoint, message)),
-                    error => Err(error.before_anything_was_sent()),
+                    Error::Refused { message, .. } => Err(self.report_once(endpoint, message)),
+                    error => Err(error.into_not_sent()),
                 }
             }
             Err(_) => {
-                let reason = "the password wasn't checked in time".to_owned();
+                let reason = "authentication timed out".to_owned();
                 Err(Error::NotSent { endpoint: connection.endpoint().clone(), reason })
             }
         }
     }
 
-    /// Tries of `call`, over all endpoints in turn, until one has a definitive answer or the deadline passes.
-    /// Only for what changes nothing. The error is that of the last try.
-    pub(crate) async fn repeatedly<T, F>(
+    /// Attempts `call` on each endpoint in turn until it gets a definitive response or the deadline passes.
+    ///
+    /// Use this only for read-only requests. The error is that of the last attempt.
+    pub(crate) async fn with_retries<T, F>(
         &self,
         deadline: Instant,
         call: impl Fn(Link) -> F,
@@ -298,7 +311,7 @@ impl Client {
         loop {
             let result = self.attempt(&self.connection(), deadline, true, &call).await;
             tries += 1;
-            let pause = pause_after(tries, self.round().len());
+            let pause = pause_after(tries, self.rotation().len());
             match result {
                 Err(error) if error.is_retriable() && Instant::now() + pause < deadline => {
                     tokio::time::sleep(pause).await;
@@ -312,97 +325,106 @@ impl Client {
         self.current().connection.clone()
     }
 
-    /// Moves on to the next endpoint, unless this connection was retired before.
+    /// Switches to the next endpoint, unless `connection` has already been retired.
     pub(crate) fn retire(&self, connection: &Arc<Connection>, reason: &str) {
         let mut current = self.current();
         if Arc::ptr_eq(&current.connection, connection) {
-            current.index = (current.index + 1) % self.round().len();
+            current.index = (current.index + 1) % self.rotation().len();
             current.connection = Arc::new(self.connection_to(current.index));
-            tracing::debug!(left = %connection.endpoint(), next = %current.connection.endpoint(), reason, "rotated");
+            tracing::debug!(from = %connection.endpoint(), to = %current.connection.endpoint(), reason, "switching to the next etcd endpoint");
         }
         drop(current);
         connection.retire(reason.to_owned());
     }
 
-    /// A connection to the first endpoint, unless that is the one in use.
-    pub(crate) fn home(&self) -> Option<Arc<Connection>> {
+    /// A new connection to the first endpoint; `None` if that endpoint is already in use.
+    pub(crate) fn first_connection(&self) -> Option<Arc<Connection>> {
         (self.current().index != 0).then(|| Arc::new(self.connection_to(0)))
     }
 
-    /// Uses this connection to the first endpoint from now on.
-    pub(crate) fn move_to(&self, home: Arc<Connection>) {
-        let before = std::mem::replace(&mut *self.current(), Current { index: 0, connection: home });
-        before.connection.retire("the first endpoint is back".to_owned());
+    /// Makes `first_connection`, a connection to the first endpoint, the current connection.
+    pub(crate) fn switch_to_first(&self, first_connection: Arc<Connection>) {
+        let before =
+            std::mem::replace(&mut *self.current(), Current { index: 0, connection: first_connection });
+        before.connection.retire("returning to the first endpoint".to_owned());
     }
 
-    /// The id of the cluster that this client uses, from now on and for life. The first call, of this kind or any
-    /// other, settles it by asking all endpoints. One try, which may use half of its time for that.
+    /// The ID of the etcd cluster that this client is pinned to for its lifetime.
+    ///
+    /// The client's first request of any kind determines the ID by querying all endpoints, which may take
+    /// half of that attempt's time. Makes one attempt.
     ///
     /// # Errors
-    /// [`Error::NotSent`] if none answers, or if they don't belong to one cluster. See [`Config::cluster`].
+    /// [`Error::NotSent`] if no endpoint responds, or if the endpoints belong to different clusters. See
+    /// [`Config::cluster`].
     pub async fn cluster(&self, deadline: Instant) -> Result<u64, Error> {
-        self.settled(self.try_end(deadline)?).await
+        self.pinned(self.attempt_deadline(deadline)?).await
     }
 
-    /// The id of the cluster that one endpoint belongs to, over a connection of its own. One try.
+    /// The ID of the cluster that `endpoint` belongs to. Makes one attempt, over a separate connection.
     ///
     /// # Errors
-    /// [`Error::NotSent`] if it doesn't answer.
+    /// [`Error::NotSent`] if the endpoint does not respond.
     pub async fn cluster_at(&self, endpoint: &Endpoint, deadline: Instant) -> Result<u64, Error> {
-        self.aside(endpoint).cluster(&self.shared.login, self.try_end(deadline)?).await
+        self.separate_connection(endpoint).cluster(&self.shared.login, self.attempt_deadline(deadline)?).await
     }
 
-    /// Makes sure that `connection` leads to the cluster in use, before anything is sent over it.
-    async fn check(&self, connection: &Connection, settled: u64, end: Instant) -> Result<(), Error> {
+    /// Verifies that `connection` leads to the pinned cluster, before any request is sent over it.
+    async fn check(&self, connection: &Connection, pinned: u64, end: Instant) -> Result<(), Error> {
         let found = connection.cluster(&self.shared.login, end).await?;
-        if found == settled {
-            return self.badge(connection, end, None).await.map(drop);
+        if found == pinned {
+            return self.token(connection, end, None).await.map(drop);
         }
-        let reason = identity::stranger(connection.endpoint(), found, settled);
-        Err(self.complain(connection.endpoint(), reason))
+        let reason = identity::wrong_cluster(connection.endpoint(), found, pinned);
+        Err(self.report_once(connection.endpoint(), reason))
     }
 
-    async fn settled(&self, end: Instant) -> Result<u64, Error> {
-        let settling = self.shared.cluster.get_or_try_init(|| self.settle(end));
+    async fn pinned(&self, end: Instant) -> Result<u64, Error> {
+        let settling = self.shared.cluster.get_or_try_init(|| self.choose_cluster(end));
         match timeout_at(end, settling).await {
-            Ok(settled) => settled.copied(),
+            Ok(pinned) => pinned.copied(),
             Err(_) => {
-                let reason = "no endpoint has answered in time".to_owned();
+                let reason = "no endpoint responded in time".to_owned();
                 Err(Error::NotSent { endpoint: self.current_endpoint(), reason })
             }
         }
     }
 
-    /// Settles on a cluster, as far as the endpoints that answer say which one it is. A silent one must not use up the
-    /// time of the request that waits for this.
-    async fn settle(&self, end: Instant) -> Result<u64, Error> {
-        let mut said = self.ask_all_endpoints(end).await;
-        said.sort_by_key(|(index, _)| *index);
-        let (mut answers, mut failed) = (Vec::new(), None);
-        for (index, result) in said {
+    /// Determines the cluster ID from the endpoints that respond. An unresponsive endpoint must not use up
+    /// the time of the waiting request.
+    async fn choose_cluster(&self, end: Instant) -> Result<u64, Error> {
+        let mut results = self.query_all_endpoints(end).await;
+        results.sort_by_key(|(index, _)| *index);
+        let (mut responses, mut failed) = (Vec::new(), None);
+        for (index, result) in results {
             match result {
-                Ok(id) => answers.push((self.endpoints()[index].clone(), id)),
+                Ok(id) => responses.push((self.endpoints()[index].clone(), id)),
                 Err(error) => failed = failed.or(Some(error)),
             }
         }
         let (earlier, count) = (self.shared.config.cluster, self.endpoints().len());
-        if let (true, Some(error)) = (answers.is_empty(), failed) {
-            // Members that were discovered have no say in which cluster is meant, but they may answer for the one that they are of.
-            return earlier.filter(|_| self.round().len() > count).ok_or(error);
+        if let (true, Some(error)) = (responses.is_empty(), failed) {
+            // Discovered members never determine the cluster ID, but they can serve requests for the one that
+            // is already known.
+            return earlier.filter(|_| self.rotation().len() > count).ok_or(error);
         }
-        let id = identity::settle(earlier, count, &answers)
-            .map_err(|reason| self.complain(&self.current_endpoint(), reason))?;
+        let id = identity::choose_cluster(earlier, count, &responses)
+            .map_err(|reason| self.report_once(&self.current_endpoint(), reason))?;
         if let Some(earlier) = earlier.filter(|earlier| *earlier != id) {
-            tracing::warn!("etcd is another cluster than before: {id:x} in place of {earlier:x}");
+            tracing::warn!(previous = %format_args!("{earlier:x}"), current = %format_args!("{id:x}"), "the etcd cluster ID has changed; etcd was probably recreated or restored");
         }
         Ok(id)
     }
 
-    /// The cluster ID of each endpoint, by index. After the first answer the others get as long again, or half a try.
-    async fn ask_all_endpoints(&self, end: Instant) -> Vec<(usize, Result<u64, Error>)> {
+    /// Queries the cluster ID of every configured endpoint, and returns the results with the endpoints'
+    /// indexes.
+    ///
+    /// After the first response, the others get as much time again, but at least half of `try_timeout` in
+    /// total.
+    async fn query_all_endpoints(&self, end: Instant) -> Vec<(usize, Result<u64, Error>)> {
         let started = Instant::now();
         let available = end.saturating_duration_since(started);
-        let mut asked = JoinSet::new();
+        let mut queries = JoinSet::new();
         for index in 0..self.endpoints().len() {
             // Using the current connection saves a handshake.
             let current =
@@ -411,48 +433,49 @@ impl Client {
                 (current.unwrap_or_else(|| Arc::new(self.connection_to(index))), self.clone());
             let end =
                 started + if self.shared.timeouts.is_some() { available * 9 / 10 } else { available / 2 };
-            asked.spawn(async move { (index, connection.cluster(&client.shared.login, end).await) });
+            queries.spawn(async move { (index, connection.cluster(&client.shared.login, end).await) });
         }
-        let (mut said, mut cutoff) = (Vec::new(), None);
-        while let Ok(Some(Ok((index, result)))) = timeout_at(cutoff.unwrap_or(end), asked.join_next()).await {
+        let (mut results, mut cutoff) = (Vec::new(), None);
+        while let Ok(Some(Ok((index, result)))) = timeout_at(cutoff.unwrap_or(end), queries.join_next()).await
+        {
             if result.is_ok() && cutoff.is_none() {
-                self.note_answer(started);
+                self.record_response(started);
                 cutoff = Some(started + (started.elapsed() * 2).max(self.shared.config.try_timeout / 2));
             }
-            said.push((index, result));
+            results.push((index, result));
         }
-        said
+        results
     }
 
-    /// An endpoint can't be used for a reason that only a person can mend.
-    fn complain(&self, endpoint: &Endpoint, reason: String) -> Error {
-        let mut told = self.shared.told.lock().unwrap_or_else(PoisonError::into_inner);
-        if told.insert(reason.clone()) {
-            tracing::error!("etcd: {reason}");
+    /// Logs, once, a problem that needs an operator, and returns it as an error.
+    fn report_once(&self, endpoint: &Endpoint, reason: String) -> Error {
+        let mut logged = self.shared.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged.insert(reason.clone()) {
+            tracing::error!("cannot use etcd: {reason}");
         }
         Error::NotSent { endpoint: endpoint.clone(), reason }
     }
 
-    /// A new connection to the endpoint of this index.
+    /// A new connection to the endpoint at this index of the rotation.
     fn connection_to(&self, index: usize) -> Connection {
-        let round = self.round();
-        let (endpoint, resolver) = round[index % round.len()].clone();
+        let rotation = self.rotation();
+        let (endpoint, resolver) = rotation[index % rotation.len()].clone();
         Connection::new(endpoint, resolver, self.shared.config.tls.clone())
     }
 
-    /// A connection of its own to a member.
-    pub(crate) fn aside(&self, endpoint: &Endpoint) -> Connection {
+    /// A new connection to `endpoint` that is independent of the rotation.
+    pub(crate) fn separate_connection(&self, endpoint: &Endpoint) -> Connection {
         match self.endpoints().iter().position(|known| known == endpoint) {
             Some(index) => self.connection_to(index),
             None => Connection::new(endpoint.clone(), Resolver::default(), self.shared.config.tls.clone()),
         }
     }
 
-    /// When a try that starts now must end.
-    pub(crate) fn try_end(&self, deadline: Instant) -> Result<Instant, Error> {
+    /// The time at which an attempt that starts now must end.
+    pub(crate) fn attempt_deadline(&self, deadline: Instant) -> Result<Instant, Error> {
         let now = Instant::now();
         if deadline <= now {
-            let reason = "the deadline had passed".to_owned();
+            let reason = "the deadline had already passed".to_owned();
             return Err(Error::NotSent { endpoint: self.current_endpoint(), reason });
         }
         Ok(match self.timeouts() {
@@ -466,8 +489,8 @@ impl Client {
         Some(self.shared.timeouts.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn round(&self) -> MutexGuard<'_, Vec<(Endpoint, Resolver)>> {
-        self.shared.round.lock().unwrap_or_else(PoisonError::into_inner)
+    fn rotation(&self) -> MutexGuard<'_, Vec<(Endpoint, Resolver)>> {
+        self.shared.rotation.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn current(&self) -> MutexGuard<'_, Current> {
@@ -477,7 +500,7 @@ impl Client {
 
 fn pause_after(tries: usize, endpoints: usize) -> Duration {
     match tries % endpoints {
-        0 => PAUSE_AFTER_ROUND,
+        0 => DELAY_AFTER_ROTATION,
         _ => Duration::ZERO,
     }
 }
@@ -492,7 +515,7 @@ mod tests {
         fn movable<T: Send>(_: T) {}
         let id = LeaseId::new(1).expect("not zero");
         let later = Instant::now() + Duration::from_secs(1);
-        // Built, never run: the compiler checks.
+        // The closure is never called; compiling it is the test.
         let _ = |client: Client| {
             movable(client.txn(vec![], vec![], vec![], later));
             movable(client.read("/a", later));

@@ -17,7 +17,7 @@ pub enum Is {
     Less,
 }
 
-/// One condition on one key. Of a key that doesn't exist, both revisions and the lease are 0.
+/// One condition on one key. For a key that does not exist, both revisions and the lease are 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compare {
     key: Vec<u8>,
@@ -34,27 +34,27 @@ enum Target {
 }
 
 impl Compare {
-    /// The revision of the key's last change.
+    /// Compares the revision of the key's last change.
     pub fn mod_revision(key: impl Into<Vec<u8>>, is: Is, revision: i64) -> Compare {
         Compare { key: key.into(), is, target: Target::ModRevision(revision) }
     }
 
-    /// The revision that created the key.
+    /// Compares the revision that created the key.
     pub fn create_revision(key: impl Into<Vec<u8>>, is: Is, revision: i64) -> Compare {
         Compare { key: key.into(), is, target: Target::CreateRevision(revision) }
     }
 
-    /// The value, by bytes. Never holds for a key that doesn't exist, not even with [`Is::NotEqual`].
+    /// Compares the value bytewise. Always false for a key that does not exist, even with [`Is::NotEqual`].
     pub fn value(key: impl Into<Vec<u8>>, is: Is, value: impl Into<Vec<u8>>) -> Compare {
         Compare { key: key.into(), is, target: Target::Value(value.into()) }
     }
 
-    /// The lease the key hangs on; `None` for no lease.
+    /// Compares the lease that the key is attached to; `None` means no lease.
     pub fn lease(key: impl Into<Vec<u8>>, is: Is, lease: Option<LeaseId>) -> Compare {
         Compare { key: key.into(), is, target: Target::Lease(LeaseId::or_zero(lease)) }
     }
 
-    /// The key doesn't exist.
+    /// True if the key does not exist.
     pub fn absent(key: impl Into<Vec<u8>>) -> Compare {
         Compare::create_revision(key, Is::Equal, 0)
     }

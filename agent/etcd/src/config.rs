@@ -1,36 +1,34 @@
-//! Where the store is and how long one try may take.
+//! Client configuration: endpoints, timeout, TLS and credentials.
 
 use std::fmt;
-use std::str::FromStr;
 use std::time::Duration;
 
-use tonic::transport::Uri;
+use crate::endpoint::{ConfigError, Endpoint};
 
-use crate::User;
-
-/// What a [`Client`](crate::Client) is made from.
+/// The settings of a [`Client`](crate::Client).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// The members' client addresses, `host:port`, also with `http://` or `https://` before it. The first is used first; on failure
-    /// the client goes round in this order.
+    /// The members' client addresses as `host:port`, optionally prefixed with `http://` or `https://`. The
+    /// client starts with the first and rotates in this order after a failure.
     pub endpoints: Vec<String>,
-    /// Further members as far as they are known, which come after those; none if the cluster isn't to be
-    /// [asked for them](crate::Client::discover).
+    /// Previously discovered members, tried after `endpoints`; `None` disables
+    /// [discovery](crate::Client::discover).
     pub others: Option<Vec<Endpoint>>,
-    /// How long one try may take, connecting included. 400 ms unless told: two tries on bad members and one
-    /// on a good one then fit into 1.3 s.
+    /// The timeout of one attempt, including connecting. The default is 400 ms, so that two attempts on
+    /// failed members and one on a healthy member fit into 1.3 s.
     pub try_timeout: Duration,
-    /// The id of the cluster, if an earlier client had one. It is used as soon as an endpoint belongs to it; another
-    /// one only if more than half of the endpoints belong to that, and none to a third.
+    /// The cluster ID that an earlier client used, if any. It is kept if any endpoint belongs to that
+    /// cluster. Another ID is accepted only if more than half of the endpoints report it and none reports a
+    /// third.
     pub cluster: Option<u64>,
-    /// TLS to all members, or to none.
+    /// The TLS settings for all members; `None` for plain connections.
     pub tls: Option<primacy_tls::Client>,
-    /// Who asks, if etcd wants to know.
+    /// The credentials, if etcd requires authentication.
     pub user: Option<User>,
 }
 
 impl Config {
-    /// These endpoints, with the default time for a try.
+    /// A configuration with these endpoints and the default timeout.
     pub fn new<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Config {
         Config {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
@@ -52,84 +50,32 @@ impl Config {
         self.endpoints.iter().map(|text| self.endpoint(text)).collect()
     }
 
-    /// An address may say by itself whether it wants TLS; then it has to be right.
+    /// Parses an address. If it has a scheme, the scheme must agree with the TLS settings.
     pub(crate) fn endpoint(&self, text: &str) -> Result<Endpoint, ConfigError> {
-        let wrong = |reason: &'static str| ConfigError::Endpoint { text: text.to_owned(), reason };
+        let invalid = |reason: &'static str| ConfigError::Endpoint { text: text.to_owned(), reason };
         match (text.split_once("://"), &self.tls) {
             (Some(("https", address)), Some(_)) => address.parse(),
-            (Some(("https", _)), None) => Err(wrong("TLS isn't set up")),
-            (Some(("http", _)), Some(_)) => Err(wrong("expected https, as TLS is set up")),
+            (Some(("https", _)), None) => Err(invalid("uses https, but TLS is not configured")),
+            (Some(("http", _)), Some(_)) => Err(invalid("must use https because TLS is configured")),
             (_, _) => text.parse(),
         }
     }
 }
 
-/// The client address of one member.
-#[derive(Clone, PartialEq, Eq, Hash)]
-pub struct Endpoint {
-    uri: Uri,
+/// The credentials of an etcd user.
+#[derive(Clone, PartialEq, Eq)]
+pub struct User {
+    /// The user name.
+    pub name: String,
+    /// The password.
+    pub password: String,
 }
 
-impl Endpoint {
-    pub(crate) fn uri(&self) -> &Uri {
-        &self.uri
-    }
-
-    /// `host:port`, as the resolver takes it.
-    fn address(&self) -> &str {
-        self.uri.authority().map_or("", |authority| authority.as_str())
-    }
-}
-
-impl FromStr for Endpoint {
-    type Err = ConfigError;
-
-    fn from_str(text: &str) -> Result<Endpoint, ConfigError> {
-        let wrong = |reason: &'static str| ConfigError::Endpoint { text: text.to_owned(), reason };
-        let address = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
-        let uri: Uri = format!("http://{address}").parse().map_err(|_| wrong("expected host:port"))?;
-        match uri.authority() {
-            Some(authority) if authority.as_str() != address => {
-                Err(wrong("expected host:port, nothing more"))
-            }
-            Some(_) if address.contains('@') => Err(wrong("a user isn't taken here")),
-            Some(authority) if authority.host().is_empty() => Err(wrong("the host is missing")),
-            Some(authority) if authority.port_u16().is_none() => Err(wrong("the port is missing")),
-            Some(_) => Ok(Endpoint { uri }),
-            None => Err(wrong("expected host:port")),
-        }
-    }
-}
-
-impl fmt::Display for Endpoint {
+/// Omits the password, so that it cannot end up in a log.
+impl fmt::Debug for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.address())
+        f.debug_struct("User").field("name", &self.name).finish_non_exhaustive()
     }
-}
-
-impl fmt::Debug for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-/// What is wrong with a [`Config`] or an [`Endpoint`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ConfigError {
-    /// The list of endpoints is empty.
-    #[error("no etcd endpoint is given")]
-    NoEndpoint,
-    /// The time for a try is zero.
-    #[error("the time for one try must be above zero")]
-    NoTime,
-    /// An endpoint can't be used.
-    #[error("etcd endpoint \"{text}\": {reason}")]
-    Endpoint {
-        /// The endpoint as given.
-        text: String,
-        /// What is wrong with it.
-        reason: &'static str,
-    },
 }
 
 #[cfg(test)]
@@ -147,12 +93,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_endpoint_is_refused_with_the_reason() {
+    fn rejects_invalid_endpoints_with_reason() {
         let reasons = [
             ("a", "the port is missing"),
             (":2379", "the host is missing"),
-            ("a:2379/v3", "expected host:port, nothing more"),
-            ("user@a:2379", "a user isn't taken here"),
+            ("a:2379/v3", "expected host:port without a path"),
+            ("user@a:2379", "must not contain a user name"),
             ("", "expected host:port"),
             ("a:99999", "the port is missing"),
         ];
@@ -163,13 +109,16 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_wants_tls_needs_it() {
-        let wrong = Config::new(["https://a:2379"]).parse_endpoints();
-        assert!(matches!(wrong, Err(ConfigError::Endpoint { reason: "TLS isn't set up", .. })));
+    fn https_endpoint_requires_tls() {
+        let invalid = Config::new(["https://a:2379"]).parse_endpoints();
+        assert!(matches!(
+            invalid,
+            Err(ConfigError::Endpoint { reason: "uses https, but TLS is not configured", .. })
+        ));
     }
 
     #[test]
-    fn a_client_needs_an_endpoint_and_time() {
+    fn requires_endpoint_and_nonzero_timeout() {
         assert_eq!(Config::new([""; 0]).parse_endpoints(), Err(ConfigError::NoEndpoint));
         let config = Config { try_timeout: Duration::ZERO, ..Config::new(["a:1"]) };
         assert_eq!(config.parse_endpoints(), Err(ConfigError::NoTime));

@@ -1,4 +1,4 @@
-//! How bytes get to a member: the one place that opens sockets.
+//! Opens TCP and TLS connections to members. No other module of this crate opens sockets.
 
 use std::future::Future;
 use std::io;
@@ -17,10 +17,11 @@ use tokio::time::timeout;
 use tonic::transport::Uri;
 use tower_service::Service;
 
-/// How long a connection may take to come about, with TLS.
-const CONNECT: Duration = Duration::from_secs(3);
+/// The time limit for establishing a connection, including the TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a channel runs over, with or without TLS. Its URI is `http://` always, or tonic would insist on TLS of its own.
+/// A plain or TLS byte stream. The channel's URI is always `http://`, because with `https://` tonic would
+/// apply its own TLS.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl Stream for TcpStream {}
@@ -28,7 +29,7 @@ impl Stream for primacy_tls::ClientStream {}
 
 type Io = TokioIo<Box<dyn Stream>>;
 
-/// Opens the one connection of one channel.
+/// Opens the single connection of a channel.
 #[derive(Clone, Debug)]
 pub(crate) struct Connector {
     pub(crate) once: Once,
@@ -50,7 +51,7 @@ impl Service<Uri> for Connector {
         let connected = async move {
             let address = uri.authority().map_or("", |authority| authority.as_str());
             let stream = TcpStream::connect(&*resolver.resolve(address).await?).await?;
-            // Without it each request waits for a delayed acknowledgement, some 40 ms.
+            // Without TCP_NODELAY, each request waits about 40 ms for a delayed ACK.
             stream.set_nodelay(true)?;
             let stream: Box<dyn Stream> = match tls {
                 Some(tls) => Box::new(tls.connect(uri.host().unwrap_or_default(), stream).await?),
@@ -58,43 +59,45 @@ impl Service<Uri> for Connector {
             };
             match once.take() {
                 true => Ok(TokioIo::new(stream)),
-                false => Err(io::Error::new(io::ErrorKind::NotConnected, "the connection is broken")),
+                false => Err(io::Error::new(io::ErrorKind::NotConnected, "the connection was lost")),
             }
         };
-        // Whoever waited for it is gone long before, and nobody else would end it.
-        Box::pin(async { timeout(CONNECT, connected).await.unwrap_or_else(|late| Err(late.into())) })
+        // tonic keeps connecting after the caller has timed out, so the attempt needs its own time limit.
+        Box::pin(async { timeout(CONNECT_TIMEOUT, connected).await.unwrap_or_else(|late| Err(late.into())) })
     }
 }
 
-/// Lets a channel have one connection and never another. Who answers on a connection stays the same for as
-/// long as it lasts; after it, another cluster's member may be at the same address.
+/// Prevents a channel from reconnecting. The cluster ID is verified once per connection, and after a
+/// reconnect the same address could belong to another cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Once {
     taken: Arc<AtomicBool>,
 }
 
 impl Once {
-    /// Whether the connection just made is the first.
+    /// Records a new connection. Returns whether it is the channel's first.
     fn take(&self) -> bool {
         !self.taken.swap(true, Ordering::AcqRel)
     }
 
-    /// Whether there was a connection.
+    /// Whether the channel has ever connected.
     pub(crate) fn is_taken(&self) -> bool {
         self.taken.load(Ordering::Acquire)
     }
 }
 
-/// Resolves the name of one endpoint, once at a time: the system's resolver can't be interrupted, so with a dead
-/// name server each try would leave one more thread behind that waits for it.
+/// Resolves one endpoint's host name, with at most one lookup at a time.
+///
+/// The system resolver cannot be interrupted, so with a dead name server each attempt would otherwise leave
+/// another blocked thread behind.
 #[derive(Clone, Debug)]
 pub(crate) struct Resolver {
-    turn: Arc<Semaphore>,
+    permit: Arc<Semaphore>,
 }
 
 impl Default for Resolver {
     fn default() -> Resolver {
-        Resolver { turn: Arc::new(Semaphore::new(1)) }
+        Resolver { permit: Arc::new(Semaphore::new(1)) }
     }
 }
 
@@ -109,14 +112,15 @@ impl Resolver {
         }
     }
 
-    /// The turn ends with the look-up, also if nobody waits for that any more.
+    /// Runs a blocking lookup. The permit is held until the lookup ends, even if the caller has stopped
+    /// waiting.
     async fn look_up<T: Send + 'static>(
         &self,
         look_up: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let turn = self.turn.clone().acquire_owned().await.map_err(io::Error::other)?;
+        let permit = self.permit.clone().acquire_owned().await.map_err(io::Error::other)?;
         let looked_up = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             look_up()
         });
         looked_up.await.map_err(io::Error::other)?
@@ -137,37 +141,37 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_is_looked_up_once_at_a_time_also_when_nobody_waits_any_more() {
+    async fn abandoned_lookup_blocks_the_next() {
         let resolver = Resolver::default();
         let (begun, begins) = tokio::sync::oneshot::channel();
-        let (answer, answers) = mpsc::channel::<()>();
+        let (response, responses) = mpsc::channel::<()>();
         let dead = resolver.look_up(move || {
             let _ = begun.send(());
-            let _ = answers.recv();
+            let _ = responses.recv();
             Ok(1)
         });
         tokio::select! {
-            _ = dead => panic!("nobody has answered"),
-            begun = begins => begun.expect("begun"),
+            _ = dead => panic!("the lookup must still be blocked"),
+            begun = begins => begun.expect("the lookup starts"),
         }
-        assert_eq!(resolver.turn.available_permits(), 0, "held by a look-up that nobody waits for");
+        assert_eq!(resolver.permit.available_permits(), 0, "the abandoned lookup must keep the permit");
         let (second, seconds) = mpsc::channel();
         let mut next = Box::pin(resolver.look_up(move || second.send(()).map_err(io::Error::other)));
         tokio::select! {
             biased;
-            _ = &mut next => panic!("the first look-up is under way"),
+            _ = &mut next => panic!("the second lookup must wait for the first"),
             () = std::future::ready(()) => {}
         }
         assert_eq!(seconds.try_recv(), Err(mpsc::TryRecvError::Empty));
-        drop(answer);
-        next.await.expect("its turn");
+        drop(response);
+        next.await.expect("the second lookup runs");
         assert_eq!(seconds.try_recv(), Ok(()));
     }
 
     #[tokio::test]
     async fn an_address_needs_no_look_up() {
         let resolver = Resolver::default();
-        let _turn = resolver.turn.clone().acquire_owned().await.expect("the turn");
+        let _permit = resolver.permit.clone().acquire_owned().await.expect("the permit is free");
         let address = "[::1]:2379".parse().expect("an address");
         assert_eq!(resolver.resolve("[::1]:2379").await.expect("resolved"), [address]);
     }

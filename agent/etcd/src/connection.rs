@@ -1,4 +1,4 @@
-//! One connection to one member, until it is retired.
+//! A single connection to one member, used until the client retires it.
 
 use std::time::Duration;
 
@@ -8,17 +8,20 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint as Transport};
 
 use crate::connect::{Connector, Once, Resolver};
-use crate::login::{Badge, Link, Login};
+use crate::login::{Link, Login, Token};
 use crate::proto::etcdserverpb as pb;
-use crate::{Cause, Endpoint, Error, member};
+use crate::{Cause, Endpoint, Error, Header};
 use pb::cluster_client::ClusterClient;
+use pb::maintenance_client::MaintenanceClient;
 
-/// etcd takes pings faster than every 5 s for an attack and hangs up.
-const PING_EVERY: Duration = Duration::from_secs(6);
+/// The HTTP/2 keepalive interval. etcd closes connections that ping more often than every 5 s.
+const PING_INTERVAL: Duration = Duration::from_secs(6);
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A lazy channel to one member, over one TCP connection. Whoever holds it may go on using it, but once it is
-/// retired the client hands out another one, and watches on it end.
+/// A lazily connected channel to one member, over a single TCP connection.
+///
+/// After the connection is retired, requests in progress may still use it, but its watches end and the client
+/// hands out a new one.
 #[derive(Debug)]
 pub(crate) struct Connection {
     endpoint: Endpoint,
@@ -35,9 +38,9 @@ impl Connection {
         tls: Option<primacy_tls::Client>,
     ) -> Connection {
         let once = Once::default();
-        // No pings without a stream: etcd counts those as an attack, too.
+        // Ping only while a stream is open: etcd also closes idle connections that ping.
         let transport = Transport::from(endpoint.uri().clone())
-            .http2_keep_alive_interval(PING_EVERY)
+            .http2_keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(false);
         let connector = Connector { once: once.clone(), resolver, tls };
@@ -53,34 +56,33 @@ impl Connection {
         self.channel.clone()
     }
 
-    /// The id of the cluster that is at the other end. It is asked for once, as it can't change: an etcd has one
-    /// for life, and a channel one connection. Until it is known nothing else is sent, so each error is
-    /// [`Error::NotSent`].
+    /// The ID of the member's cluster.
+    ///
+    /// It is queried only once, because a member never changes its cluster and the channel never reconnects. No
+    /// request is sent before the ID is known, so every error is [`Error::NotSent`].
     pub(crate) async fn cluster(&self, login: &Login, end: Instant) -> Result<u64, Error> {
-        let asked = self.cluster.get_or_try_init(|| cluster(self.channel(), login));
-        match timeout_at(end, asked).await {
+        let queries = self.cluster.get_or_try_init(|| cluster(self.channel(), login));
+        match timeout_at(end, queries).await {
             Ok(Ok(id)) => Ok(*id),
-            Ok(Err(status)) => {
-                Err(Error::from_status(self.endpoint.clone(), status).before_anything_was_sent())
-            }
+            Ok(Err(status)) => Err(Error::from_status(self.endpoint.clone(), status).into_not_sent()),
             Err(_) => {
                 let reason = match self.once.is_taken() {
-                    true => "connected, but no answer in time",
-                    false => "no connection in time",
+                    true => "connected, but the response timed out",
+                    false => "the connection attempt timed out",
                 };
                 Err(Error::NotSent { endpoint: self.endpoint.clone(), reason: reason.to_owned() })
             }
         }
     }
 
-    /// What comes of a request over this connection by `end`.
-    pub(crate) async fn ask<T>(
+    /// Waits until `end` for the result of a request over this connection, and classifies any error.
+    pub(crate) async fn send<T>(
         &self,
         end: Instant,
         request: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Error> {
         match timeout_at(end, request).await {
-            Ok(Ok(answer)) => Ok(answer),
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(status)) => Err(Error::from_status(self.endpoint.clone(), status)),
             Err(_) => Err(Error::Unknown { endpoint: self.endpoint.clone(), cause: Cause::Timeout }),
         }
@@ -91,32 +93,38 @@ impl Connection {
         self.retired.send_replace(Some(reason));
     }
 
-    /// Turns to the reason when the connection is retired.
+    /// A receiver that gets the reason when the connection is retired.
     pub(crate) fn retirement(&self) -> watch::Receiver<Option<String>> {
         self.retired.subscribe()
     }
 }
 
-/// By a question that every user may ask. Older versions answer it to anybody, so a stranger gets no password of ours.
+/// Queries the cluster ID with a request that every user may make.
+///
+/// The first try carries no credentials. Older etcd versions answer it anyway, so the password is not sent to a
+/// foreign cluster.
 async fn cluster(channel: Channel, login: &Login) -> Result<u64, Status> {
-    let mut badge = Badge::default();
+    let mut token = Token::default();
     for _ in 0..2 {
-        match cluster_by(badge.on(channel.clone())).await {
-            // No token, or one that is over.
-            Err(status) if login.asks_for_one(&status) => {
-                badge = login.badge(channel.clone(), Some(&badge)).await?;
+        match cluster_by(token.on(channel.clone())).await {
+            // The member requires a token, or the current one has expired.
+            Err(status) if login.requires_token(&status) => {
+                token = login.token(channel.clone(), Some(&token)).await?;
             }
             result => return result,
         }
     }
-    cluster_by(badge.on(channel)).await
+    cluster_by(token.on(channel)).await
 }
 
 async fn cluster_by(link: Link) -> Result<u64, Status> {
     let request = pb::MemberListRequest { linearizable: false };
     match ClusterClient::new(link.clone()).member_list(request).await?.into_inner().header {
         Some(header) => Ok(header.cluster_id),
-        // etcd's own proxy.
-        None => Ok(member::status(link).await?.header.cluster_id),
+        // etcd's gRPC proxy omits the header from this response.
+        None => {
+            let status = MaintenanceClient::new(link).status(pb::StatusRequest {}).await?.into_inner();
+            Ok(Header::read(status.header)?.cluster_id)
+        }
     }
 }

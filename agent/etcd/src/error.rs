@@ -1,4 +1,4 @@
-//! What can go wrong, sorted by what the caller may conclude about the store.
+//! Errors, classified by whether the request may have changed the store.
 
 use std::error::Error as StdError;
 
@@ -6,34 +6,35 @@ use tonic::{Code, ConnectError, Status};
 
 use crate::Endpoint;
 
-/// Why a call has no result, and what that says about the store.
+/// The reason why a call failed, and whether its request may have been applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The request never left: **surely not applied**, and it never will be. A connection was refused or
-    /// didn't come about in time, the member didn't say which cluster it belongs to or belongs to another one, or
-    /// the deadline had passed before the try.
+    /// The request was **not sent**, so it was not and will not be applied.
+    ///
+    /// The connection was refused or timed out, the member's cluster ID is unknown or wrong, or the deadline
+    /// had already passed.
     #[error("etcd {endpoint}: not sent: {reason}")]
     NotSent {
         /// The member that was tried.
         endpoint: Endpoint,
-        /// Why it wasn't sent.
+        /// The reason why the request was not sent.
         reason: String,
     },
-    /// There is no definitive answer: the request **may have been applied, or may be later**, as when a
-    /// frozen member wakes up and passes on what it finds in its socket.
+    /// There was no definitive response: the request **may have been applied, or may be applied later**, for
+    /// example when a frozen member resumes and processes its socket buffer.
     ///
-    /// A read that shows the write tells that it was applied. A read that doesn't show it tells nothing. Only a
-    /// transaction that changes what the lost one compares rules it out for good; so a write that
-    /// must not come late needs a condition (F24).
+    /// A read that shows the write proves that it was applied, but a read that does not show it proves
+    /// nothing. The request is ruled out only when a later transaction changes a key that it compares. A
+    /// write that must not be applied late therefore needs a condition (hazard F24).
     #[error("etcd {endpoint}: outcome unknown: {cause}")]
     Unknown {
         /// The member that was tried.
         endpoint: Endpoint,
-        /// What happened in place of an answer.
+        /// The timeout or error that occurred instead of a response.
         cause: Cause,
     },
-    /// The store refused the request: **nothing changed**. The same request would be refused again unless
-    /// the store's state changes.
+    /// etcd rejected the request, and **nothing changed**. It would be rejected again unless the store's
+    /// state changes.
     #[error("etcd {endpoint}: refused: {message}")]
     Refused {
         /// The member that answered.
@@ -51,20 +52,21 @@ impl Error {
         matches!(self, Error::Unknown { .. })
     }
 
-    /// Whether another member may give a definitive answer. Whether a write may be repeated is another matter,
-    /// see [`Error::Unknown`].
+    /// Whether another member may give a definitive response. This does not mean that repeating a write is
+    /// safe; see [`Error::Unknown`].
     pub fn is_retriable(&self) -> bool {
         !matches!(self, Error::Refused { .. })
     }
 
-    /// Whether etcd's database has reached its quota: until a person makes room, no member takes writes.
+    /// Whether etcd's database has reached its quota. No member accepts writes until an operator frees space.
     pub fn is_out_of_space(&self) -> bool {
         let Error::Unknown { cause: Cause::Status { code, message }, .. } = self else { return false };
         *code == Code::ResourceExhausted && message.contains("database space exceeded")
     }
 
-    /// The same for a request that would have been sent next: it never will be.
-    pub(crate) fn before_anything_was_sent(self) -> Error {
+    /// Converts the error of a preparatory step, such as a login, into [`Error::NotSent`] for the request
+    /// that was to follow.
+    pub(crate) fn into_not_sent(self) -> Error {
         let (endpoint, reason) = match self {
             Error::NotSent { endpoint, reason } => (endpoint, reason),
             Error::Unknown { endpoint, cause } => (endpoint, cause.to_string()),
@@ -85,35 +87,37 @@ impl Error {
     }
 }
 
-/// What happened in place of a definitive answer.
+/// The reason why the outcome of a request is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Cause {
-    /// No answer within the time for a try or until the deadline.
-    #[error("no answer in time")]
+    /// No response arrived before the attempt's timeout or the caller's deadline.
+    #[error("the request timed out")]
     Timeout,
-    /// The connection broke, the answer made no sense, or the member sent an error that leaves the outcome
-    /// open, such as a lost leader.
+    /// The connection broke, the response was malformed, or the member returned an error that leaves the
+    /// outcome open, such as a leader change.
     #[error("{message} ({code:?})")]
     Status {
-        /// The gRPC code; `Unknown` for most broken connections, and for some errors of etcd's that should
-        /// have had another one.
+        /// The gRPC code. It is `Unknown` for most broken connections, and for some errors that etcd does not
+        /// classify.
         code: Code,
-        /// The text that came with it.
+        /// The accompanying message.
         message: String,
     },
 }
 
-/// An answer that lacks what it must have: the request may well have been applied.
-pub(crate) fn malformed(what: &str) -> Status {
-    Status::internal(format!("malformed answer: {what}"))
+/// The error for a response that lacks a required field. The request may still have been applied.
+pub(crate) fn malformed(defect: &str) -> Status {
+    Status::internal(format!("malformed response: {defect}"))
 }
 
-/// Whether etcd itself says that the request was not and will not be applied.
+/// Whether etcd itself reports that the request was not and will not be applied.
 ///
-/// The code alone doesn't do: tonic makes some of the same codes itself, for instance OutOfRange for an answer
-/// above the size limit, when the request has long been applied. etcd's own errors start with its name.
-/// Deliberately absent: ResourceExhausted, because a member over its space quota applies the write and
-/// **then** reports "database space exceeded"; Unavailable and Unknown, the usual codes of time-outs (F29).
+/// The code alone is not enough, because tonic produces some of the same codes: for example `OutOfRange` for
+/// an oversized response to a request that was applied. etcd's own messages start with `etcdserver: `.
+///
+/// `ResourceExhausted` is deliberately absent, because a member over its space quota applies the write and
+/// **then** reports "database space exceeded". So are `Unavailable` and `Unknown`, the usual codes of
+/// timeouts (hazard F29).
 fn is_refusal(code: Code, message: &str) -> bool {
     let definitive = matches!(
         code,
@@ -128,7 +132,7 @@ fn is_refusal(code: Code, message: &str) -> bool {
     definitive && message.starts_with("etcdserver: ")
 }
 
-/// The reason, if the connection for this request couldn't be made.
+/// The underlying error, if the request failed because no connection could be established.
 fn connect_failure(status: &Status) -> Option<String> {
     let mut source = status.source();
     while let Some(error) = source {
@@ -147,7 +151,7 @@ fn innermost(mut error: &dyn StdError) -> String {
     error.to_string()
 }
 
-/// tonic's own message is often just "transport error".
+/// Appends the underlying error, because tonic's own message is often just "transport error".
 fn or_source(message: String, status: &Status) -> String {
     match status.source() {
         Some(source) => format!("{message}: {}", innermost(source)),
@@ -159,15 +163,15 @@ fn or_source(message: String, status: &Status) -> String {
 mod tests {
     use super::*;
 
-    fn sorted(code: Code, message: &str) -> Error {
+    fn classify(code: Code, message: &str) -> Error {
         let endpoint = "a:1".parse().expect("an endpoint");
         Error::from_status(endpoint, Status::new(code, message))
     }
 
     #[test]
-    fn what_etcd_refuses_before_applying_is_definitive() {
+    fn etcd_rejections_are_definitive() {
         for code in [Code::NotFound, Code::InvalidArgument, Code::OutOfRange, Code::FailedPrecondition] {
-            let error = sorted(code, "etcdserver: no");
+            let error = classify(code, "etcdserver: no");
             assert!(matches!(error, Error::Refused { .. }), "{error}");
             assert!(!error.may_be_applied() && !error.is_retriable());
         }
@@ -177,20 +181,20 @@ mod tests {
     fn every_other_code_leaves_the_outcome_open() {
         use Code::*;
         for code in [Unknown, Unavailable, Cancelled, DeadlineExceeded, Aborted, Internal, DataLoss, Ok] {
-            assert!(sorted(code, "etcdserver: leader changed").may_be_applied(), "{code:?}");
+            assert!(classify(code, "etcdserver: leader changed").may_be_applied(), "{code:?}");
         }
     }
 
     #[test]
     fn a_member_out_of_space_may_have_applied_the_write() {
-        let error = sorted(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
+        let error = classify(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
         assert!(error.may_be_applied() && error.is_out_of_space());
-        assert!(!sorted(Code::ResourceExhausted, "etcdserver: too many requests").is_out_of_space());
+        assert!(!classify(Code::ResourceExhausted, "etcdserver: too many requests").is_out_of_space());
     }
 
     #[test]
-    fn a_code_made_on_this_side_is_no_refusal() {
-        let error = sorted(Code::OutOfRange, "Error, decoded message length too large");
+    fn client_side_error_code_is_not_a_rejection() {
+        let error = classify(Code::OutOfRange, "Error, decoded message length too large");
         assert!(error.may_be_applied(), "{error}");
     }
 }

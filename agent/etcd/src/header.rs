@@ -1,19 +1,20 @@
-//! What every answer says about the cluster and the member that gave it.
+//! The header that every etcd response carries.
 
 use tonic::Status;
 
 use crate::error::malformed;
 use crate::proto::etcdserverpb::ResponseHeader;
 
-/// Who answered, and at which point of the store's history.
+/// The cluster and member that responded, and the store's revision at that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The cluster. Another one is another store altogether, so a client asks for it before anything else and never
-    /// uses two ([`Client::cluster`](crate::Client::cluster)).
+    /// The cluster ID. A client verifies it before any request and never uses two clusters; see
+    /// [`Client::cluster`](crate::Client::cluster).
     pub cluster_id: u64,
-    /// The member that answered.
+    /// The ID of the member that responded.
     pub member_id: u64,
-    /// The store's revision when the request was applied. One that goes back means a restored store.
+    /// The store's revision when the request was applied. A decrease means that the store was restored from a
+    /// backup.
     pub revision: i64,
     /// The raft term when the request was applied.
     pub raft_term: u64,

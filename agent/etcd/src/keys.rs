@@ -1,11 +1,11 @@
-//! Which keys a request is about.
+//! The key or key range of a request.
 
-/// One key, or all keys that start alike.
+/// A single key, or all keys with a common prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Keys {
     /// Exactly this key.
     One(Vec<u8>),
-    /// Every key that starts with this; all keys if it is empty.
+    /// Every key that starts with this prefix; all keys if the prefix is empty.
     Prefix(Vec<u8>),
 }
 
@@ -20,7 +20,7 @@ impl Keys {
         Keys::Prefix(prefix.into())
     }
 
-    /// etcd's `key` and `range_end`.
+    /// Converts to the `key` and `range_end` fields of an etcd request.
     pub(crate) fn into_range(self) -> (Vec<u8>, Vec<u8>) {
         match self {
             Keys::One(key) => (key, Vec::new()),
@@ -39,7 +39,8 @@ impl<K: Into<Vec<u8>>> From<K> for Keys {
     }
 }
 
-/// The first key after all that start with `prefix`; `\0` if there is none, which etcd takes for "no end".
+/// The exclusive upper bound of the keys that start with `prefix`. If there is none, returns `\0`, which etcd
+/// treats as unbounded.
 fn end_of(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {

@@ -8,79 +8,81 @@ use crate::proto::mvccpb;
 use crate::{Client, Error, Header, Instant, Keys, LeaseId};
 use pb::kv_client::KvClient;
 
-/// Answers come whole, so this bounds how much may lie under one prefix. tonic's own limit is 4 MiB.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// The maximum response size. Responses are not paginated, so this limits the data under one prefix. tonic's
+/// default is 4 MiB.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// A key as stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyValue {
     /// The key.
     pub key: Vec<u8>,
-    /// Its value.
+    /// The value.
     pub value: Vec<u8>,
-    /// The revision that created it.
+    /// The revision that created the key.
     pub create_revision: i64,
-    /// The revision of its last change.
+    /// The revision of the key's last change.
     pub mod_revision: i64,
-    /// How many times it was set since it was created.
+    /// The number of writes to the key since it was created.
     pub version: i64,
-    /// The lease it hangs on.
+    /// The lease that the key is attached to, if any.
     pub lease: Option<LeaseId>,
 }
 
 /// The keys found by a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Range {
-    /// Who answered. Its revision is the one the read saw, from which to watch on (plus one).
+    /// The response header. To follow later changes, watch from its revision plus one.
     pub header: Header,
-    /// The keys, ordered.
+    /// The matching entries, sorted by key.
     pub entries: Vec<KeyValue>,
 }
 
-/// What a deletion did.
+/// The result of a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deletion {
-    /// Who answered.
+    /// The response header.
     pub header: Header,
-    /// How many keys are gone.
+    /// The number of deleted keys.
     pub deleted: i64,
 }
 
 impl Client {
-    /// Reads keys, linearizably. One try.
+    /// Reads keys linearizably. Makes one attempt.
     ///
     /// # Errors
-    /// See [`Error`]; a read never changes anything.
+    /// See [`Error`]. A read never changes the store.
     pub async fn range(&self, keys: impl Into<Keys>, deadline: Instant) -> Result<Range, Error> {
         let request = range_request(keys.into());
         self.once(deadline, |link| range(link, request.clone())).await
     }
 
-    /// Reads keys, linearizably, with as many tries as fit before the deadline, on each endpoint in turn.
+    /// Reads keys linearizably, retrying on each endpoint in turn until the deadline.
     ///
     /// # Errors
-    /// [`Error::Refused`] at once, anything else from the last try.
+    /// Returns [`Error::Refused`] immediately; any other error is that of the last attempt.
     pub async fn read(&self, keys: impl Into<Keys>, deadline: Instant) -> Result<Range, Error> {
         let request = range_request(keys.into());
-        self.repeatedly(deadline, |link| range(link, request.clone())).await
+        self.with_retries(deadline, |link| range(link, request.clone())).await
     }
 
-    /// Goes back to the first endpoint if another one is in use and the first answers reads again, which takes a quorum. Watches end
-    /// with that.
-    pub async fn go_home(&self, deadline: Instant) {
-        let Some(home) = self.home() else { return };
+    /// Switches back to the first endpoint if another is in use and the first serves linearizable reads
+    /// again, which shows that it has a quorum. Switching ends all watches.
+    pub async fn return_to_first_endpoint(&self, deadline: Instant) {
+        let Some(first_connection) = self.first_connection() else { return };
         let request = range_request(Keys::one("home"));
-        match self.once_over(&home, deadline, |link| range(link, request.clone())).await {
-            // That this key is no business of ours is an answer, too.
-            Ok(_) | Err(Error::Refused { .. }) => self.move_to(home),
+        match self.once_over(&first_connection, deadline, |link| range(link, request.clone())).await {
+            // A rejection, such as a missing permission for this key, also shows that the member works.
+            Ok(_) | Err(Error::Refused { .. }) => self.switch_to_first(first_connection),
             Err(_) => {}
         }
     }
 
-    /// Sets a key, on `lease` or on none. One try. The revision in the answer is the key's mod revision.
+    /// Sets a key, optionally attached to `lease`. Makes one attempt. The header's revision is the key's new
+    /// mod revision.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `NotFound` if the lease doesn't exist.
+    /// [`Error::Refused`] with `NotFound` if the lease does not exist.
     pub async fn put(
         &self,
         key: impl Into<Vec<u8>>,
@@ -93,19 +95,20 @@ impl Client {
         self.once(deadline, put).await
     }
 
-    /// Deletes keys. One try.
+    /// Deletes keys. Makes one attempt.
     ///
     /// # Errors
-    /// See [`Error`]. That there was nothing to delete is none.
+    /// See [`Error`]. Deleting a key that does not exist is not an error.
     pub async fn delete(&self, keys: impl Into<Keys>, deadline: Instant) -> Result<Deletion, Error> {
         let request = delete_request(keys.into());
         self.once(deadline, |link| delete(link, request.clone())).await
     }
 
-    /// Forgets the history before `revision`: reads and watches below it are refused from now on. One try.
+    /// Discards the history before `revision`; reads and watches of earlier revisions then fail. Makes one
+    /// attempt.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `OutOfRange` if it is compacted that far already, or lies in the future.
+    /// [`Error::Refused`] with `OutOfRange` if the revision is already compacted or lies in the future.
     pub async fn compact(&self, revision: i64, deadline: Instant) -> Result<Header, Error> {
         let request = pb::CompactionRequest { revision, physical: false };
         let compact = async |link| Header::read(kv_client(link).compact(request).await?.into_inner().header);
@@ -125,20 +128,21 @@ impl KeyValue {
 }
 
 pub(crate) fn kv_client(link: Link) -> KvClient<Link> {
-    KvClient::new(link).max_decoding_message_size(ANSWER_BYTES_MAX)
+    KvClient::new(link).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 async fn range(link: Link, request: pb::RangeRequest) -> Result<Range, Status> {
-    let answer = kv_client(link).range(request).await?.into_inner();
-    Ok(Range { header: Header::read(answer.header)?, entries: KeyValue::read_all(answer.kvs) })
+    let response = kv_client(link).range(request).await?.into_inner();
+    Ok(Range { header: Header::read(response.header)?, entries: KeyValue::read_all(response.kvs) })
 }
 
 async fn delete(link: Link, request: pb::DeleteRangeRequest) -> Result<Deletion, Status> {
-    let answer = kv_client(link).delete_range(request).await?.into_inner();
-    Ok(Deletion { header: Header::read(answer.header)?, deleted: answer.deleted })
+    let response = kv_client(link).delete_range(request).await?.into_inner();
+    Ok(Deletion { header: Header::read(response.header)?, deleted: response.deleted })
 }
 
-/// Never serializable: a member cut off from the others must not answer from its own memory (A10).
+/// Builds a linearizable read. A serializable one would let a partitioned member answer with stale data
+/// (hazard A10).
 pub(crate) fn range_request(keys: Keys) -> pb::RangeRequest {
     let (key, range_end) = keys.into_range();
     pb::RangeRequest { key, range_end, ..Default::default() }

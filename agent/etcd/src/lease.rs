@@ -1,4 +1,4 @@
-//! Leases: keys that go by themselves.
+//! etcd leases, whose attached keys are deleted when the lease expires.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,17 +11,17 @@ use crate::proto::etcdserverpb as pb;
 use crate::{Client, Error, Header, Instant};
 use pb::lease_client::LeaseClient;
 
-/// The name of a lease, never 0.
+/// The ID of an etcd lease, never 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(i64);
 
 impl LeaseId {
-    /// The lease of this number; `None` for 0, etcd's "no lease".
+    /// Wraps a lease ID. Returns `None` for 0, which etcd uses for "no lease".
     pub fn new(id: i64) -> Option<LeaseId> {
         LeaseId::not_zero(id)
     }
 
-    /// The number, as etcd has it.
+    /// The numeric ID.
     pub fn get(self) -> i64 {
         self.0
     }
@@ -35,46 +35,47 @@ impl LeaseId {
     }
 }
 
-/// In hexadecimal, as etcdctl prints it.
+/// Formats the ID in hexadecimal, as etcdctl does.
 impl fmt::Display for LeaseId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }
 }
 
-/// A lease just granted.
+/// A newly granted lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// Who answered.
+    /// The response header.
     pub header: Header,
-    /// Its name.
+    /// The lease's ID.
     pub id: LeaseId,
-    /// How long it lives, counted from some moment between request and answer: count from the request. May
-    /// be longer than asked for; etcd has a minimum.
+    /// The time to live. It starts at some point between request and response, so count it from the request.
+    /// It may exceed the requested time, because etcd has a minimum.
     pub ttl: Duration,
 }
 
-/// The answer to a keepalive.
+/// The response to a keepalive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
-    /// The lease lives on.
+    /// The lease was renewed.
     Alive {
-        /// How long, counted from some moment between request and answer: count from the request.
+        /// The new time to live. It starts at some point between request and response, so count it from the
+        /// request.
         ttl: Duration,
     },
-    /// The store has no such lease: it has ended or was revoked, and its keys are gone or about to go.
+    /// The lease has expired or was revoked. Its keys are deleted or about to be.
     Gone,
 }
 
 impl Client {
-    /// Asks for a lease of `ttl`, rounded up to whole seconds. One try.
+    /// Requests a lease of `ttl`, rounded up to whole seconds. Makes one attempt.
     ///
-    /// With an `id` of the caller's own, a grant of unknown outcome can be looked into by keeping that lease
-    /// alive, and can't leave behind a lease nobody knows of.
+    /// If the caller chooses the `id`, it can resolve an unknown outcome by sending a keepalive for that ID,
+    /// and no untracked lease is left behind.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `FailedPrecondition` if that lease exists already, `OutOfRange` for a time
-    /// that is too long (9,000,000,000 s).
+    /// [`Error::Refused`] with `FailedPrecondition` if the lease already exists, or with `OutOfRange` if
+    /// `ttl` exceeds 9,000,000,000 s.
     pub async fn lease_grant(
         &self,
         ttl: Duration,
@@ -85,21 +86,21 @@ impl Client {
         self.once(deadline, |link| grant(link, request)).await
     }
 
-    /// Renews a lease to its full time, once. One try; an answer that comes too late is never taken for that
-    /// to a later keepalive.
+    /// Renews a lease for its full time to live. Makes one attempt; a late response is never mistaken for
+    /// that of a later keepalive.
     ///
     /// # Errors
-    /// See [`Error`]. A lease that doesn't exist is [`Renewal::Gone`], no error. After [`Error::Unknown`] the
-    /// lease may end as late as if the keepalive had been answered, or later: the holder counts from its last
-    /// answered one, whoever waits for the end watches the key.
+    /// See [`Error`]. A missing lease is reported as [`Renewal::Gone`], not as an error. After
+    /// [`Error::Unknown`] the renewal may still be applied, even later. The lease's owner should count from
+    /// its last confirmed keepalive, and other clients should watch the key.
     pub async fn lease_keepalive(&self, id: LeaseId, deadline: Instant) -> Result<Renewal, Error> {
         self.once(deadline, |link| keepalive(link, id)).await
     }
 
-    /// Ends a lease; its keys go with it. One try.
+    /// Revokes a lease, which deletes its keys. Makes one attempt.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `NotFound` if there is no such lease.
+    /// [`Error::Refused`] with `NotFound` if the lease does not exist.
     pub async fn lease_revoke(&self, id: LeaseId, deadline: Instant) -> Result<Header, Error> {
         let request = pb::LeaseRevokeRequest { id: id.0 };
         let revoke = async |link| {
@@ -110,27 +111,28 @@ impl Client {
 }
 
 async fn grant(link: Link, request: pb::LeaseGrantRequest) -> Result<Lease, Status> {
-    let answer = LeaseClient::new(link).lease_grant(request).await?.into_inner();
-    if !answer.error.is_empty() {
-        return Err(Status::unknown(answer.error));
+    let response = LeaseClient::new(link).lease_grant(request).await?.into_inner();
+    if !response.error.is_empty() {
+        return Err(Status::unknown(response.error));
     }
-    let id = LeaseId::not_zero(answer.id).ok_or_else(|| malformed("lease 0"))?;
-    let ttl = seconds(answer.ttl).ok_or_else(|| malformed("a lease without time"))?;
-    Ok(Lease { header: Header::read(answer.header)?, id, ttl })
+    let id = LeaseId::not_zero(response.id).ok_or_else(|| malformed("lease 0"))?;
+    let ttl = seconds(response.ttl).ok_or_else(|| malformed("a lease without a TTL"))?;
+    Ok(Lease { header: Header::read(response.header)?, id, ttl })
 }
 
-/// A stream of its own for each request, dropped with the answer or on time-out.
+/// Uses a separate stream for each keepalive, so that a late response cannot be attributed to a later
+/// request.
 async fn keepalive(link: Link, id: LeaseId) -> Result<Renewal, Status> {
     let request = tokio_stream::once(pb::LeaseKeepAliveRequest { id: id.0 });
-    let mut answers = LeaseClient::new(link).lease_keep_alive(request).await?.into_inner();
-    let answer = answers.message().await?.ok_or_else(|| malformed("no answer to a keepalive"))?;
-    if answer.id != id.0 {
-        return Err(malformed("another lease"));
+    let mut responses = LeaseClient::new(link).lease_keep_alive(request).await?.into_inner();
+    let response = responses.message().await?.ok_or_else(|| malformed("an empty keepalive stream"))?;
+    if response.id != id.0 {
+        return Err(malformed("a keepalive for another lease"));
     }
-    Ok(seconds(answer.ttl).map_or(Renewal::Gone, |ttl| Renewal::Alive { ttl }))
+    Ok(seconds(response.ttl).map_or(Renewal::Gone, |ttl| Renewal::Alive { ttl }))
 }
 
-/// A time above zero; etcd reports a lease that has ended with 0 or -1.
+/// Converts a positive TTL. etcd reports an expired lease with 0 or -1.
 fn seconds(ttl: i64) -> Option<Duration> {
     u64::try_from(ttl).ok().filter(|ttl| *ttl > 0).map(Duration::from_secs)
 }
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn no_time_left_is_no_lease() {
+    fn nonpositive_ttl_means_expired() {
         assert_eq!([seconds(-1), seconds(0), seconds(1)], [None, None, Some(Duration::from_secs(1))]);
     }
 }

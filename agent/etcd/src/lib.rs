@@ -1,26 +1,23 @@
 //! A small etcd v3 client: transactions, linearizable reads, watches, leases, rotation of endpoints.
 //!
-//! It knows nothing of what is stored: keys and values are bytes. What it is careful about is failure.
+//! Keys and values are plain bytes. The crate's focus is precise behavior under failure:
 //!
-//! - **One try.** A call makes exactly one try, on the current endpoint, and ends at its deadline or after
-//!   the time allowed for a try ([`Config::try_timeout`]), whichever comes first. A frozen member never holds
-//!   a caller longer than that. Only [`Client::read`], which changes nothing, tries on until its deadline.
-//! - **Slow clusters.** A client made by [`Client::adaptive`] lengthens that time while all members are slow.
-//! - **Rotation.** A try without a definitive answer retires the connection: its watches end with
-//!   [`Notice::Lost`] at once and the next call goes to the next endpoint. Otherwise the client stays
-//!   where it is.
-//! - **One cluster.** Before its first request a client settles on one cluster for life, and each new connection is
-//!   asked for the cluster it leads to before anything else is sent. A stranger counts as a member that doesn't
-//!   answer; it is never written to, read or watched.
-//! - **Honest errors.** [`Error`] says whether the request was surely not sent, may have been applied (now
-//!   or later), or was refused by the store with nothing changed. What isn't known to be definitive isn't
-//!   taken for it.
-//! - **Logged in all the time.** With a name and a password ([`Config::user`]) all requests carry etcd's token. When
-//!   that has expired, the same try gets a new one.
-//! - **Linearizable reads only.** There is no way to ask for a member's local, perhaps stale, data.
+//! - **One attempt per call.** A call makes one attempt on the current endpoint, and returns at its deadline or after
+//!   [`Config::try_timeout`], whichever comes first, even if the member is frozen. Only [`Client::read`], which changes
+//!   nothing, retries until its deadline.
+//! - **Slow clusters.** A client created by [`Client::adaptive`] extends its timeouts while all members are slow.
+//! - **Rotation.** An attempt without a definitive response retires the connection: its watches end immediately with
+//!   [`Notice::Lost`], and the next call uses the next endpoint. Otherwise the client keeps its endpoint.
+//! - **One cluster.** A client pins a cluster ID before its first request, and verifies every new connection against
+//!   it. A member of another cluster is treated as unreachable, and is never read, written or watched.
+//! - **Classified errors.** [`Error`] says whether the request was not sent, was rejected, or may have been applied
+//!   (now or later). When in doubt, the outcome is reported as unknown.
+//! - **Authentication.** With [`Config::user`], every request carries an auth token. An expired token is renewed
+//!   within the same attempt.
+//! - **Linearizable reads only.** There is no way to read a member's local, possibly stale, data.
 //!
-//! Dropping the future of a call before it ends leaves the outcome of that call unknown. Everything here
-//! needs a tokio runtime with IO and time enabled.
+//! Dropping a call's future leaves the outcome of that call unknown. The crate needs a tokio runtime with I/O and
+//! time enabled.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -45,9 +42,11 @@
 
 mod client;
 mod compare;
+mod compat;
 mod config;
 mod connect;
 mod connection;
+mod endpoint;
 mod error;
 mod header;
 mod identity;
@@ -65,20 +64,20 @@ mod watch;
 
 pub use client::Client;
 pub use compare::{Compare, Is};
-pub use config::{Config, ConfigError, Endpoint};
+pub use config::{Config, User};
+pub use endpoint::{ConfigError, Endpoint};
 pub use error::{Cause, Error};
 pub use header::Header;
 pub use keys::Keys;
 pub use kv::{Deletion, KeyValue, Range};
 pub use lease::{Lease, LeaseId, Renewal};
-pub use login::User;
 pub use member::{Member, Status};
 pub use op::{Op, OpResult};
 pub use txn::Txn;
 pub use watch::{Event, Events, Loss, Notice, Watch};
 
-/// The code of an error, as gRPC has them.
+/// A gRPC status code.
 pub use tonic::Code;
 
-/// A point in time: deadlines are given as one.
+/// The type of all deadlines.
 pub use tokio::time::Instant;

@@ -1,6 +1,5 @@
-//! Names and passwords, and the tokens that etcd gives for them.
+//! Authentication: exchanges a user name and password for an etcd auth token.
 
-use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -11,54 +10,39 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::Error;
 use crate::error::malformed;
 use crate::proto::etcdserverpb as pb;
+use crate::{Error, User};
 use pb::auth_client::AuthClient;
 
-/// How long one login may take. etcd makes passwords costly to check, a tenth of a second on an idle host.
-const LOGIN: Duration = Duration::from_secs(7);
+/// The time limit of a login. etcd's password check is deliberately slow: about 0.1 s on an idle host.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// What a refused login, or a token that was just given, says about the next one holds for so long. etcd's time is for
-/// others, too.
-const PAUSE: Duration = Duration::from_secs(5);
+/// The minimum time between logins after rejected credentials or a fresh token. It protects etcd from
+/// repeated password checks.
+const LOGIN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What etcd says, in words of its own, of a token that it doesn't know or no longer takes, or that is missing.
-const OVER: [&str; 3] = ["invalid auth token", "revision of auth store is old", "user name is empty"];
+/// etcd's messages for a token that is unknown, outdated or missing.
+const INVALID_TOKEN: [&str; 3] =
+    ["invalid auth token", "revision of auth store is old", "user name is empty"];
 
-/// What older versions say of such a token for a watch, and all of what isn't permitted.
+/// etcd's message for a missing permission. Older versions also use it for a watch with an invalid token.
 const DENIED: &str = "permission denied";
 
-/// A user of etcd's.
-#[derive(Clone, PartialEq, Eq)]
-pub struct User {
-    /// Its name.
-    pub name: String,
-    /// Its password.
-    pub password: String,
-}
+/// A channel that adds the auth token, if there is one, to every request.
+pub(crate) type Link = InterceptedService<Channel, Token>;
 
-/// Without the password.
-impl fmt::Debug for User {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("User").field("name", &self.name).finish_non_exhaustive()
-    }
-}
-
-/// What requests go over: a channel, and a token if etcd wants one.
-pub(crate) type Link = InterceptedService<Channel, Badge>;
-
-/// The token that requests carry.
+/// An etcd auth token; empty if authentication is not in use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Badge(Option<AsciiMetadataValue>);
+pub(crate) struct Token(Option<AsciiMetadataValue>);
 
-impl Badge {
+impl Token {
     pub(crate) fn on(&self, channel: Channel) -> Link {
         InterceptedService::new(channel, self.clone())
     }
 }
 
-impl Interceptor for Badge {
+impl Interceptor for Token {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(token) = &self.0 {
             request.metadata_mut().insert("token", token.clone());
@@ -67,43 +51,47 @@ impl Interceptor for Badge {
     }
 }
 
-/// The token of one client; all members know it.
+/// A client's credentials and current token. The token is valid on all members.
 #[derive(Debug)]
 pub(crate) struct Login {
     user: Option<User>,
-    known: Arc<Mutex<Known>>,
+    state: Arc<Mutex<TokenState>>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    /// The token in use, and since when.
-    badge: Option<(Badge, Instant)>,
-    /// Why the last login was refused, and when.
+struct TokenState {
+    /// The current token and the time at which it was issued.
+    token: Option<(Token, Instant)>,
+    /// The error and the time of the last rejected login.
     refused: Option<(Status, Instant)>,
 }
 
 impl Login {
     pub(crate) fn new(user: Option<User>) -> Login {
-        Login { user, known: Arc::default() }
+        Login { user, state: Arc::default() }
     }
 
-    /// The token in use, unless that is `over`. Then, or if there is none, the member at the other end of `channel` is asked
-    /// for one; if that takes longer than the caller waits, it is there for the next. Others go on with the old one.
-    pub(crate) async fn badge(&self, channel: Channel, over: Option<&Badge>) -> Result<Badge, Status> {
-        let Some(user) = self.user.clone() else { return Ok(Badge::default()) };
-        let known = self.known.clone();
-        match &*held(&known) {
-            Known { badge: Some((badge, _)), .. } if over != Some(badge) => return Ok(badge.clone()),
-            Known { refused: Some((why, at)), .. } if at.elapsed() < PAUSE => return Err(why.clone()),
-            Known { .. } => {}
+    /// Returns the current token, or logs in over `channel` if there is none or it equals `expired`.
+    ///
+    /// The login runs as a separate task, so its token is kept for the next call even if this caller times
+    /// out. Concurrent callers keep using the old token meanwhile.
+    pub(crate) async fn token(&self, channel: Channel, expired: Option<&Token>) -> Result<Token, Status> {
+        let Some(user) = self.user.clone() else { return Ok(Token::default()) };
+        let state = self.state.clone();
+        match &*lock(&state) {
+            TokenState { token: Some((token, _)), .. } if expired != Some(token) => return Ok(token.clone()),
+            TokenState { refused: Some((reason, at)), .. } if at.elapsed() < LOGIN_INTERVAL => {
+                return Err(reason.clone());
+            }
+            TokenState { .. } => {}
         }
         let login = tokio::spawn(async move {
-            let new = timeout(LOGIN, log_in(channel, user)).await;
-            let new = new.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer to a login")));
-            let (mut known, now) = (held(&known), Instant::now());
+            let new = timeout(LOGIN_TIMEOUT, log_in(channel, user)).await;
+            let new = new.unwrap_or_else(|_| Err(Status::deadline_exceeded("authentication timed out")));
+            let (mut state, now) = (lock(&state), Instant::now());
             match &new {
-                Ok(badge) => *known = Known { badge: Some((badge.clone(), now)), refused: None },
-                Err(why) if rejects_credentials(why) => known.refused = Some((why.clone(), now)),
+                Ok(token) => *state = TokenState { token: Some((token.clone(), now)), refused: None },
+                Err(reason) if rejects_credentials(reason) => state.refused = Some((reason.clone(), now)),
                 Err(_) => {}
             }
             new
@@ -111,24 +99,25 @@ impl Login {
         login.await.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
     }
 
-    /// Whether etcd answers this only to whom it knows, and might know us.
-    pub(crate) fn asks_for_one(&self, status: &Status) -> bool {
-        self.user.is_some() && OVER.iter().any(|words| status.message().contains(words))
+    /// Whether etcd rejected the request for lack of a valid token, and credentials are configured.
+    pub(crate) fn requires_token(&self, status: &Status) -> bool {
+        self.user.is_some() && INVALID_TOKEN.iter().any(|words| status.message().contains(words))
     }
 
-    /// Whether this error means that it takes a new login. What isn't permitted with a token that was just given isn't
-    /// permitted.
-    pub(crate) fn is_over(&self, error: &Error) -> bool {
+    /// Whether a new login could resolve this error. "Permission denied" with a freshly issued token is
+    /// final.
+    pub(crate) fn needs_new_token(&self, error: &Error) -> bool {
         let Error::Refused { message, .. } = error else { return false };
-        let old = held(&self.known).badge.as_ref().is_none_or(|(_, since)| since.elapsed() > PAUSE);
+        let old = lock(&self.state).token.as_ref().is_none_or(|(_, since)| since.elapsed() > LOGIN_INTERVAL);
         self.user.is_some()
-            && (OVER.iter().any(|words| message.contains(words)) || (old && message.contains(DENIED)))
+            && (INVALID_TOKEN.iter().any(|words| message.contains(words))
+                || (old && message.contains(DENIED)))
     }
 }
 
-/// Whether a watch was cancelled for want of a permission, or of a token that is still good.
-pub(crate) fn forbids(message: &str) -> bool {
-    OVER.iter().any(|words| message.contains(words)) || message.contains(DENIED)
+/// Whether a watch's cancel reason is a missing permission or an invalid token.
+pub(crate) fn is_auth_failure(message: &str) -> bool {
+    INVALID_TOKEN.iter().any(|words| message.contains(words)) || message.contains(DENIED)
 }
 
 /// Other failures of a login, such as a leader change, are transient: the next request must try again.
@@ -136,20 +125,22 @@ fn rejects_credentials(status: &Status) -> bool {
     status.message().contains("authentication failed")
 }
 
-fn held(known: &Mutex<Known>) -> MutexGuard<'_, Known> {
-    known.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(state: &Mutex<TokenState>) -> MutexGuard<'_, TokenState> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn log_in(channel: Channel, user: User) -> Result<Badge, Status> {
+async fn log_in(channel: Channel, user: User) -> Result<Token, Status> {
     let request = pb::AuthenticateRequest { name: user.name, password: user.password };
     match AuthClient::new(channel).authenticate(request).await {
-        Ok(answer) => match answer.into_inner().token.parse() {
-            Ok(token) => Ok(Badge(Some(token))),
-            Err(_) => Err(malformed("a token that can't be sent")),
+        Ok(response) => match response.into_inner().token.parse() {
+            Ok(token) => Ok(Token(Some(token))),
+            Err(_) => Err(malformed("an auth token that is not ASCII")),
         },
         Err(status) if status.message().contains("authentication is not enabled") => {
-            tracing::warn!("etcd asks nobody for a password: authentication is not enabled there");
-            Ok(Badge::default())
+            tracing::warn!(
+                "an etcd user is configured, but authentication is not enabled in etcd; continuing without it"
+            );
+            Ok(Token::default())
         }
         Err(status) => Err(status),
     }
@@ -161,9 +152,9 @@ mod tests {
 
     #[test]
     fn only_wrong_credentials_delay_the_next_login() {
-        let wrong =
+        let invalid =
             Status::invalid_argument("etcdserver: authentication failed, invalid user ID or password");
-        assert!(rejects_credentials(&wrong));
+        assert!(rejects_credentials(&invalid));
         for transient in ["leader changed", "request timed out", "no leader", "too many requests"] {
             assert!(!rejects_credentials(&Status::unavailable(format!("etcdserver: {transient}"))));
         }

@@ -1,4 +1,4 @@
-//! The members of the cluster: who they are, and what one of them believes.
+//! The cluster's member list and the status of single members.
 
 use crate::login::Link;
 use crate::proto::etcdserverpb as pb;
@@ -6,58 +6,58 @@ use crate::{Client, Endpoint, Error, Header, Instant};
 use pb::cluster_client::ClusterClient;
 use pb::maintenance_client::MaintenanceClient;
 
-/// One member as the cluster knows it.
+/// An entry of the cluster's member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its number.
+    /// The member ID.
     pub id: u64,
-    /// Its name; empty if it has not started yet.
+    /// The member's name; empty if it has not started yet.
     pub name: String,
-    /// Where other members reach it.
+    /// The URLs at which other members reach this one.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it; empty if it has not started yet.
+    /// The URLs at which clients reach this member; empty if it has not started yet.
     pub client_urls: Vec<String>,
-    /// Whether it only listens, without a vote.
+    /// Whether the member is a non-voting learner.
     pub is_learner: bool,
 }
 
-/// What one member says of itself and believes of the cluster. Its own view, which may be stale.
+/// One member's local view of itself and the cluster, which may be stale.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Who answered; the revision is this member's.
+    /// The response header, with this member's local revision.
     pub header: Header,
-    /// The version of etcd it runs.
+    /// The member's etcd version.
     pub version: String,
-    /// The member it takes for the leader, if any.
+    /// The ID of the Raft leader known to this member, if any.
     pub leader_id: Option<u64>,
-    /// Its raft term.
+    /// The member's Raft term.
     pub raft_term: u64,
-    /// The last entry it knows to be committed.
+    /// The index of the last Raft entry that the member knows to be committed.
     pub raft_index: u64,
-    /// The last entry it has applied; 0 before etcd 3.4.
+    /// The index of the last Raft entry that the member has applied; 0 before etcd 3.4.
     pub raft_applied_index: u64,
-    /// The size of its database file in bytes.
+    /// The size of the member's database file in bytes.
     pub db_size_bytes: i64,
-    /// How much of that holds data; the rest is used again, or given back when the member is defragmented.
+    /// The bytes of that file that hold data. The rest is reused, or released by defragmentation.
     pub db_size_in_use_bytes: i64,
-    /// What it complains of, e.g. an alarm about space.
+    /// The member's active alarms and errors, such as an exceeded space quota.
     pub errors: Vec<String>,
-    /// Whether it only listens, without a vote.
+    /// Whether the member is a non-voting learner.
     pub is_learner: bool,
 }
 
 impl Client {
-    /// Asks one member for its state, over a connection of its own, whichever cluster it belongs to. One try;
-    /// doesn't rotate anything.
+    /// Queries one member's status over a separate connection, without checking its cluster ID. Makes one
+    /// attempt and does not affect the rotation.
     ///
     /// # Errors
     /// See [`Error`].
     pub async fn status(&self, endpoint: &Endpoint, deadline: Instant) -> Result<Status, Error> {
-        let end = self.try_end(deadline)?;
-        self.try_over(&self.aside(endpoint), end, status).await
+        let end = self.attempt_deadline(deadline)?;
+        self.send_authenticated(&self.separate_connection(endpoint), end, status).await
     }
 
-    /// The members of the cluster; linearizable since etcd 3.5. One try.
+    /// Lists the cluster's members; linearizable since etcd 3.5. Makes one attempt.
     ///
     /// # Errors
     /// See [`Error`].
@@ -66,26 +66,26 @@ impl Client {
     }
 }
 
-pub(crate) async fn status(link: Link) -> Result<Status, tonic::Status> {
-    let answer = MaintenanceClient::new(link).status(pb::StatusRequest {}).await?.into_inner();
+async fn status(link: Link) -> Result<Status, tonic::Status> {
+    let response = MaintenanceClient::new(link).status(pb::StatusRequest {}).await?.into_inner();
     Ok(Status {
-        header: Header::read(answer.header)?,
-        version: answer.version,
-        leader_id: (answer.leader != 0).then_some(answer.leader),
-        raft_term: answer.raft_term,
-        raft_index: answer.raft_index,
-        raft_applied_index: answer.raft_applied_index,
-        db_size_bytes: answer.db_size,
-        db_size_in_use_bytes: answer.db_size_in_use,
-        errors: answer.errors,
-        is_learner: answer.is_learner,
+        header: Header::read(response.header)?,
+        version: response.version,
+        leader_id: (response.leader != 0).then_some(response.leader),
+        raft_term: response.raft_term,
+        raft_index: response.raft_index,
+        raft_applied_index: response.raft_applied_index,
+        db_size_bytes: response.db_size,
+        db_size_in_use_bytes: response.db_size_in_use,
+        errors: response.errors,
+        is_learner: response.is_learner,
     })
 }
 
 async fn member_list(link: Link) -> Result<Vec<Member>, tonic::Status> {
     let request = pb::MemberListRequest { linearizable: true };
-    let answer = ClusterClient::new(link).member_list(request).await?.into_inner();
-    Ok(answer.members.into_iter().map(Member::read).collect())
+    let response = ClusterClient::new(link).member_list(request).await?.into_inner();
+    Ok(response.members.into_iter().map(Member::read).collect())
 }
 
 impl Member {

@@ -16,9 +16,9 @@ pub enum Op {
     Put {
         /// The key.
         key: Vec<u8>,
-        /// Its new value.
+        /// The new value.
         value: Vec<u8>,
-        /// The lease the key hangs on from now on; `None` takes it off any lease.
+        /// The lease to attach the key to; `None` detaches it from any lease.
         lease: Option<LeaseId>,
     },
     /// Reads keys, as they are at this point of the transaction.
@@ -28,12 +28,12 @@ pub enum Op {
 }
 
 impl Op {
-    /// Sets a key that hangs on no lease.
+    /// Sets a key without a lease.
     pub fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Op {
         Op::Put { key: key.into(), value: value.into(), lease: None }
     }
 
-    /// Sets a key that goes when `lease` ends.
+    /// Sets a key that is deleted when `lease` expires.
     pub fn put_with_lease(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>, lease: LeaseId) -> Op {
         Op::Put { key: key.into(), value: value.into(), lease: Some(lease) }
     }
@@ -58,7 +58,7 @@ impl Op {
     }
 }
 
-/// What one operation of a transaction did, in the order of the operations.
+/// The result of one operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OpResult {
     /// The key is set; its mod revision is the transaction's.
@@ -75,7 +75,7 @@ impl OpResult {
             Some(Response::ResponsePut(_)) => Ok(OpResult::Put),
             Some(Response::ResponseRange(range)) => Ok(OpResult::Get(KeyValue::read_all(range.kvs))),
             Some(Response::ResponseDeleteRange(deletion)) => Ok(OpResult::Delete(deletion.deleted)),
-            Some(Response::ResponseTxn(_)) => Err(malformed("a transaction nobody asked for")),
+            Some(Response::ResponseTxn(_)) => Err(malformed("an unrequested nested transaction")),
             None => Err(malformed("an operation without a result")),
         }
     }

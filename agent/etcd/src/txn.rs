@@ -8,10 +8,10 @@ use crate::login::Link;
 use crate::proto::etcdserverpb as pb;
 use crate::{Client, Compare, Error, Header, Instant, Op, OpResult};
 
-/// A transaction that was carried out, by either branch.
+/// The result of an executed transaction, whichever branch it took.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Txn {
-    /// Who answered; its revision is the transaction's own if anything was written.
+    /// The response header. If the transaction wrote anything, the revision is that of its writes.
     pub header: Header,
     /// Whether all conditions held, so that the first branch was taken.
     pub succeeded: bool,
@@ -20,11 +20,11 @@ pub struct Txn {
 }
 
 impl Client {
-    /// If all `compares` hold, carries out `success`, else `failure`; atomically, at one revision. One try.
+    /// Atomically executes `success` if all `compares` hold, and `failure` otherwise. Makes one attempt.
     ///
     /// # Errors
-    /// [`Error::Refused`] for a lease that doesn't exist (`NotFound`), or one key written twice
-    /// (`InvalidArgument`). Conditions that don't hold are no error.
+    /// [`Error::Refused`] if a lease does not exist (`NotFound`) or a key is written twice
+    /// (`InvalidArgument`). A failed comparison is not an error.
     pub async fn txn(
         &self,
         compares: Vec<Compare>,
@@ -43,13 +43,13 @@ impl Client {
 
 async fn send(link: Link, request: pb::TxnRequest) -> Result<Txn, Status> {
     let expected = [request.failure.len(), request.success.len()];
-    let answer = kv_client(link).txn(request).await?.into_inner();
-    if answer.responses.len() != expected[usize::from(answer.succeeded)] {
-        return Err(malformed("not one result for each operation"));
+    let response = kv_client(link).txn(request).await?.into_inner();
+    if response.responses.len() != expected[usize::from(response.succeeded)] {
+        return Err(malformed("the number of results differs from the number of operations"));
     }
     Ok(Txn {
-        header: Header::read(answer.header)?,
-        succeeded: answer.succeeded,
-        results: answer.responses.into_iter().map(OpResult::read).collect::<Result<_, _>>()?,
+        header: Header::read(response.header)?,
+        succeeded: response.succeeded,
+        results: response.responses.into_iter().map(OpResult::read).collect::<Result<_, _>>()?,
     })
 }

@@ -1,4 +1,4 @@
-//! Watches: changes as they happen, and an honest end.
+//! Watches: streams of key changes that always report when they end.
 
 use std::sync::Arc;
 
@@ -17,31 +17,33 @@ use crate::{Client, Endpoint, Error, Instant, Keys};
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 
-/// One revision is never split, so this bounds what a single transaction may have written.
+/// The maximum message size. A revision is never split across messages, so this limits the size of one
+/// transaction's writes.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// What a watch has to say next.
+/// The next item of a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// Keys changed.
     Events(Events),
-    /// Nothing new, but the member is there: an answer to [`Watch::ping`], or one of etcd's own occasional
-    /// signs of life. Says nothing about how far the watch has got; some versions answer ahead of changes
-    /// still to come.
+    /// The member is responsive: a reply to [`Watch::ping`], or one of etcd's periodic progress
+    /// notifications. It does not prove that the watch is up to date, because some etcd versions reply ahead
+    /// of pending events.
     Alive,
-    /// The history asked for is gone, and the watch with it. Read everything afresh and watch from there.
+    /// The requested revision was compacted, and the watch has ended. Read the keys again and watch from that
+    /// revision.
     Compacted {
         /// The oldest revision a watch may start from.
         resume_at: i64,
     },
-    /// The watch is over. Whatever was cached from it is of unknown age from now on.
+    /// The watch has ended. Data cached from it may be stale from now on.
     Lost(Loss),
 }
 
-/// Changes in the order in which they happened; all those of a revision come together.
+/// A batch of changes in revision order. The changes of one revision are never split across batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Events {
-    /// The revision of the last of them. To resume after a loss, watch from the next one.
+    /// The revision of the last change. To resume a lost watch, start from the next revision.
     pub revision: i64,
     /// The changes, at least one.
     pub events: Vec<Event>,
@@ -54,16 +56,16 @@ pub enum Event {
     Put {
         /// The key as it is now.
         entry: KeyValue,
-        /// The key as it was before, if it existed and that isn't compacted.
+        /// The previous entry, if the key existed and that revision is not compacted.
         previous: Option<KeyValue>,
     },
-    /// The key was deleted, or went with its lease.
+    /// The key was deleted, explicitly or because its lease expired.
     Delete {
         /// The key.
         key: Vec<u8>,
         /// The revision of the deletion.
         mod_revision: i64,
-        /// The key as it was before, unless that is compacted.
+        /// The previous entry, unless that revision is compacted.
         previous: Option<KeyValue>,
     },
 }
@@ -86,21 +88,21 @@ impl Event {
     }
 }
 
-/// Why a watch is over.
+/// The reason why a watch ended.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Loss {
-    /// The client has left the member, usually because a request there got no answer.
-    #[error("the member was left: {0}")]
+    /// The client switched to another member, usually because a request timed out.
+    #[error("switched to another etcd endpoint: {0}")]
     Retired(String),
     /// The member cancelled the watch. The text is the member's and may be empty.
     #[error("cancelled by the member: {0}")]
     Cancelled(String),
-    /// The connection broke, or the member gave up, e.g. because it has lost its leader.
+    /// The connection broke, or the member ended the stream, for example because it lost its Raft leader.
     #[error("{message} ({code:?})")]
     Failed {
         /// The gRPC code.
         code: Code,
-        /// The text that came with it.
+        /// The accompanying message.
         message: String,
     },
 }
@@ -111,27 +113,27 @@ pub struct Watch {
     client: Client,
     connection: Arc<Connection>,
     retirement: watch::Receiver<Option<String>>,
-    /// `None` once the watch is over, with the reason in `over`.
+    /// `None` once the watch has ended; `end_reason` then holds the reason.
     stream: Option<Stream>,
-    over: Loss,
+    end_reason: Loss,
 }
 
 #[derive(Debug)]
 struct Stream {
     requests: mpsc::Sender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
-    /// The answer to the creation, to be looked at like any other.
+    /// The response to the create request, which is processed like any later response.
     first: Option<pb::WatchResponse>,
 }
 
 impl Client {
-    /// Watches keys from `from_revision` on, that revision included; 0 means from now on. One try, which ends
-    /// when the member has confirmed the watch.
+    /// Watches keys starting at `from_revision`, inclusive; 0 means the next change. Makes one attempt, which
+    /// completes when the member confirms the watch.
     ///
-    /// A member that loses its leader ends the watch rather than staying silent.
+    /// A member that loses its Raft leader ends the watch instead of staying silent.
     ///
     /// # Errors
-    /// See [`Error`]. A compacted revision is reported by the watch itself.
+    /// See [`Error`]. A compacted revision is reported as a [`Notice`], not as an error.
     pub async fn watch(
         &self,
         keys: impl Into<Keys>,
@@ -142,26 +144,26 @@ impl Client {
         let connection = self.connection();
         let retirement = connection.retirement();
         let stream = self.once_over(&connection, deadline, |link| open(link, create.clone())).await?;
-        let over = Loss::Cancelled(String::new());
-        Ok(Watch { client: self.clone(), connection, retirement, stream: Some(stream), over })
+        let end_reason = Loss::Cancelled(String::new());
+        Ok(Watch { client: self.clone(), connection, retirement, stream: Some(stream), end_reason })
     }
 }
 
 impl Watch {
-    /// The member that is watched through.
+    /// The member that serves this watch.
     pub fn endpoint(&self) -> &Endpoint {
         self.connection.endpoint()
     }
 
-    /// Waits for the next notice. Can be dropped and called again without losing anything. After
-    /// [`Notice::Compacted`] or [`Notice::Lost`], always `Lost`, at once.
+    /// Waits for the next notice. Cancel-safe. After [`Notice::Compacted`] or [`Notice::Lost`], it always
+    /// returns `Lost` immediately.
     ///
-    /// A silent member is noticed by HTTP/2 pings within 9 s or so; sooner when a request to it times out,
-    /// or with [`Watch::ping`] and a deadline of the caller's.
+    /// HTTP/2 pings detect an unresponsive member within about 9 s. It is detected sooner if a request to it
+    /// times out, or if the caller uses [`Watch::ping`] with its own deadline.
     pub async fn next(&mut self) -> Notice {
         loop {
             let Some(stream) = &mut self.stream else {
-                return Notice::Lost(self.over.clone());
+                return Notice::Lost(self.end_reason.clone());
             };
             let outcome = tokio::select! {
                 biased;
@@ -179,29 +181,29 @@ impl Watch {
         }
     }
 
-    /// Asks the member for a sign of life; it comes as [`Notice::Alive`], though changes may come first.
-    /// Never waits. Needs etcd 3.4.
+    /// Requests a progress notification, which arrives as [`Notice::Alive`], possibly after pending changes.
+    /// Does not block. Requires etcd 3.4.
     pub fn ping(&self) {
         let union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
         if let Some(stream) = &self.stream {
-            // A full queue means that earlier pings have not even been sent: one more wouldn't help.
+            // If the queue is full, earlier pings are still unsent and another would not help.
             let _ = stream.requests.try_send(pb::WatchRequest { request_union: union });
         }
     }
 
-    /// A member that fails a watch is left like one that fails a request.
+    /// Rotates away from a member whose watch failed, as after a failed request.
     fn failed(&self, status: Status) -> Loss {
         self.client.retire(&self.connection, &format!("a watch failed: {}", status.message()));
         status.into()
     }
 
     fn close_after(&mut self, notice: &Notice) {
-        let over = match notice {
+        let end_reason = match notice {
             Notice::Events(_) | Notice::Alive => return,
             Notice::Compacted { resume_at } => Loss::Cancelled(format!("compacted up to {resume_at}")),
             Notice::Lost(loss) => loss.clone(),
         };
-        self.over = over;
+        self.end_reason = end_reason;
         self.stream = None;
     }
 }
@@ -231,26 +233,28 @@ fn create_request(keys: Keys, start_revision: i64) -> pb::WatchCreateRequest {
 async fn open(link: Link, create: pb::WatchCreateRequest) -> Result<Stream, Status> {
     let (requests, receiver) = mpsc::channel(4);
     let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    requests.try_send(create).map_err(|_| Status::internal("no room for the first request"))?;
+    requests.try_send(create).map_err(|_| Status::internal("could not queue the watch request"))?;
     let mut request = Request::new(ReceiverStream::new(receiver));
-    // Without it a member cut off from its leader keeps the watch open and silent (A10).
+    // Without this header, a member that has lost its Raft leader keeps the watch open and silent (hazard
+    // A10).
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
     let mut client = WatchClient::new(link).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let mut responses = client.watch(request).await?.into_inner();
     match responses.message().await? {
-        Some(first) if first.canceled && login::forbids(&first.cancel_reason) => {
+        Some(first) if first.canceled && login::is_auth_failure(&first.cancel_reason) => {
             Err(Status::unauthenticated(format!("etcdserver: {}", first.cancel_reason)))
         }
         Some(first) if first.created || first.canceled => {
             Ok(Stream { requests, responses, first: Some(first) })
         }
-        Some(_) => Err(malformed("a watch that wasn't confirmed")),
+        Some(_) => Err(malformed("the watch was not confirmed")),
         None => Err(Status::unavailable("the member ended the stream")),
     }
 }
 
-/// What a response means; `None` for the mere confirmation. The reason of a cancelled watch may be empty, and
-/// so may its `compact_revision`: only the flags count.
+/// Converts a response into a notice; `None` for the confirmation of a new watch.
+///
+/// A cancelled watch may have neither a reason nor a `compact_revision`, so the `canceled` flag decides.
 fn read(response: pb::WatchResponse) -> Option<Notice> {
     if response.compact_revision > 0 {
         return Some(Notice::Compacted { resume_at: response.compact_revision });
@@ -261,7 +265,7 @@ fn read(response: pb::WatchResponse) -> Option<Notice> {
     let Some(events) = response.events.into_iter().map(Event::read).collect::<Option<Vec<_>>>() else {
         return Some(Notice::Lost(malformed("an event without a key").into()));
     };
-    // Not the header's revision: for a watch that catches up it is ahead of the events.
+    // Use the last event's revision: while a watch catches up, the header's revision is ahead of its events.
     match events.last().map(Event::mod_revision) {
         Some(revision) => Some(Notice::Events(Events { revision, events })),
         None if response.created => None,
@@ -288,10 +292,10 @@ impl From<Status> for Loss {
     }
 }
 
-/// Waits until the connection is retired, and says why.
+/// Waits until the connection is retired, and returns the reason.
 async fn retired(retirement: &mut watch::Receiver<Option<String>>) -> String {
     match retirement.wait_for(Option::is_some).await {
         Ok(reason) => reason.clone().unwrap_or_default(),
-        Err(_) => "the connection is gone".to_owned(),
+        Err(_) => "the connection was closed".to_owned(),
     }
 }

@@ -10,22 +10,21 @@ use std::time::Duration;
 use primacy_etcd::{Client, Config, Endpoint, Instant};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-/// How long a cluster may take to come up, or a new leader to be elected, on a loaded machine.
-const PATIENCE: Duration = Duration::from_secs(15);
+/// The time allowed for a cluster to start or elect a leader on a loaded machine.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub struct Cluster {
     members: Vec<Member>,
     directory: PathBuf,
-    /// How to get in.
-    door: Door,
+    security: Security,
 }
 
-/// What a cluster wants of its clients.
+/// The TLS and authentication settings of a test cluster.
 #[derive(Clone, Default)]
-pub struct Door {
-    /// What members are started with besides.
+pub struct Security {
+    /// Additional command-line arguments for the members.
     pub arguments: Vec<String>,
-    /// How clients connect.
+    /// The clients' TLS settings.
     pub tls: Option<primacy_tls::Client>,
 }
 
@@ -35,17 +34,17 @@ struct Member {
 }
 
 impl Cluster {
-    /// Starts a cluster of this size and waits until it takes writes.
+    /// Starts a cluster of `size` members and waits until it accepts writes.
     pub async fn start(size: usize) -> Cluster {
-        Cluster::behind(Door::default(), size).await
+        Cluster::start_secured(Security::default(), size).await
     }
 
-    /// The same, with a door of its own.
-    pub async fn behind(door: Door, size: usize) -> Cluster {
+    /// Like `start`, with TLS or authentication settings.
+    pub async fn start_secured(security: Security, size: usize) -> Cluster {
         let directory = new_directory();
         let ports: Vec<(u16, u16)> = (0..size).map(|_| (free_port(), free_port())).collect();
-        let members = (0..size).map(|index| Member::start(index, &ports, &directory, &door)).collect();
-        let cluster = Cluster { members, directory, door };
+        let members = (0..size).map(|index| Member::start(index, &ports, &directory, &security)).collect();
+        let cluster = Cluster { members, directory, security };
         cluster.wait_until_writable().await;
         cluster
     }
@@ -59,10 +58,10 @@ impl Cluster {
         Client::new(self.config(members)).expect("a client")
     }
 
-    /// What that client is made from.
+    /// The configuration for a client of these members.
     pub fn config(&self, members: &[usize]) -> Config {
         let endpoints = members.iter().map(|member| self.endpoint(*member).to_string());
-        Config { tls: self.door.tls.clone(), ..Config::new(endpoints) }
+        Config { tls: self.security.tls.clone(), ..Config::new(endpoints) }
     }
 
     /// A client of all members.
@@ -70,7 +69,7 @@ impl Cluster {
         self.client_of(&(0..self.members.len()).collect::<Vec<_>>())
     }
 
-    /// The leader first, then the followers.
+    /// The members' indexes, with the Raft leader first.
     pub async fn by_role(&self) -> Vec<usize> {
         let client = self.client();
         let mut order: Vec<usize> = (0..self.members.len()).collect();
@@ -84,11 +83,12 @@ impl Cluster {
         order
     }
 
-    /// Returns once it stands still: on a busy machine the signal alone leaves it time for an answer.
+    /// Stops a member and waits until it has stopped; on a busy machine it could otherwise still answer a
+    /// request.
     pub fn freeze(&self, member: usize) {
         let pid = self.members[member].pid();
         kill_process(pid, Signal::STOP).expect("freeze a member");
-        waitpid(Some(pid), WaitOptions::UNTRACED).expect("wait until it stands still");
+        waitpid(Some(pid), WaitOptions::UNTRACED).expect("wait until the member has stopped");
     }
 
     pub fn thaw(&self, member: usize) {
@@ -101,23 +101,23 @@ impl Cluster {
 
     /// Kills a cluster's only member and starts an empty cluster at its address.
     pub async fn replace(&mut self, member: usize) {
-        assert_eq!(self.members.len(), 1, "the others would stay what they are");
+        assert_eq!(self.members.len(), 1, "only a single-member cluster can be replaced");
         self.kill(member);
         let port =
             self.endpoint(member).to_string().rsplit_once(':').expect("a port").1.parse().expect("a number");
-        let directory = self.directory.join("anew");
+        let directory = self.directory.join("replacement");
         fs::create_dir_all(&directory).expect("create a directory");
-        // The id of a new cluster comes of the addresses of its members.
-        self.members[member] = Member::start(0, &[(port, free_port())], &directory, &self.door);
+        // etcd derives a new cluster's ID from its peer addresses, so a new peer port gives a new ID.
+        self.members[member] = Member::start(0, &[(port, free_port())], &directory, &self.security);
         self.wait_until_writable().await;
     }
 
     async fn wait_until_writable(&self) {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + STARTUP_TIMEOUT;
         for member in 0..self.members.len() {
             let client = self.client_of(&[member]);
             while let Err(error) = client.put("started", "", None, soon()).await {
-                assert!(Instant::now() < end, "etcd doesn't come up: {error}\n{}", self.log(member));
+                assert!(Instant::now() < end, "etcd did not start: {error}\n{}", self.log(member));
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
@@ -136,9 +136,9 @@ impl Drop for Cluster {
 }
 
 impl Member {
-    fn start(index: usize, ports: &[(u16, u16)], directory: &Path, door: &Door) -> Member {
+    fn start(index: usize, ports: &[(u16, u16)], directory: &Path, security: &Security) -> Member {
         let url = |port: u16| format!("http://127.0.0.1:{port}");
-        let scheme = if door.tls.is_some() { "https" } else { "http" };
+        let scheme = if security.tls.is_some() { "https" } else { "http" };
         let client = format!("{scheme}://127.0.0.1:{}", ports[index].0);
         let peer = url(ports[index].1);
         let all = ports.iter().enumerate().map(|(i, (_, peer))| format!("m{i}={}", url(*peer)));
@@ -149,7 +149,7 @@ impl Member {
             .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
             .args(["--initial-cluster", &all.collect::<Vec<_>>().join(",")])
             .args(["--heartbeat-interval", "50", "--election-timeout", "500"])
-            .args(&door.arguments)
+            .args(&security.arguments)
             .arg("--data-dir")
             .arg(directory.join(index.to_string()))
             .stdout(log.try_clone().expect("a second handle"))
@@ -170,12 +170,12 @@ impl Member {
     }
 }
 
-/// The usual deadline of one call.
+/// The default deadline of one call.
 pub fn soon() -> Instant {
     Instant::now() + Duration::from_secs(5)
 }
 
-/// A port nobody listens on, from below the range of outgoing connections, so that none of those takes it.
+/// An unused port below the ephemeral range, so that no outgoing connection takes it.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let start = (std::process::id() % 600) as u16 * 20;

@@ -1,4 +1,4 @@
-//! Members that are frozen or gone: how a call ends, and where the next one goes.
+//! Frozen and dead members: how a call fails, and which member the next call uses.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use primacy_etcd::{Cause, Client, Config, Error, Instant, Loss, Notice};
 use crate::cluster::{Cluster, free_port, soon};
 
 #[tokio::test]
-async fn a_frozen_member_costs_one_try_of_unknown_outcome_and_ends_its_watches() {
+async fn frozen_member_yields_unknown_outcome_and_ends_watches() {
     let cluster = Cluster::start(3).await;
     let [leader, frozen, other] = cluster.by_role().await[..] else { panic!("three members") };
     let client = cluster.client_of(&[frozen, other, leader]);
@@ -29,7 +29,7 @@ async fn a_frozen_member_costs_one_try_of_unknown_outcome_and_ends_its_watches()
 
     assert_eq!(&client.current_endpoint(), cluster.endpoint(other));
     client.put("/a", "after", None, soon()).await.expect("a put through the next member");
-    assert_eq!(&client.current_endpoint(), cluster.endpoint(other), "and there it stays");
+    assert_eq!(&client.current_endpoint(), cluster.endpoint(other), "the client stays on the healthy member");
 }
 
 #[tokio::test]
@@ -40,21 +40,21 @@ async fn a_client_goes_back_to_its_first_endpoint_once_that_answers() {
     client.read("/a", soon()).await.expect("a read");
     cluster.freeze(first);
     client.read("/a", soon()).await.expect("a read from the next one");
-    client.go_home(Instant::now() + Duration::from_millis(300)).await;
+    client.return_to_first_endpoint(Instant::now() + Duration::from_millis(300)).await;
     assert_eq!(&client.current_endpoint(), cluster.endpoint(other));
     let mut watch = client.watch("/a", 0, soon()).await.expect("a watch");
     cluster.thaw(first);
-    client.go_home(soon()).await;
+    client.return_to_first_endpoint(soon()).await;
     assert_eq!(&client.current_endpoint(), cluster.endpoint(first));
     assert!(matches!(watch.next().await, Notice::Lost(Loss::Retired(_))));
-    client.read("/a", soon()).await.expect("a read at home");
+    client.read("/a", soon()).await.expect("a read from the first endpoint");
 }
 
 #[tokio::test]
 async fn every_call_to_a_frozen_member_ends_at_its_deadline() {
     let cluster = Cluster::start(1).await;
     let endpoint = cluster.endpoint(0).to_string();
-    // One for each call, as the first that isn't answered retires its connection.
+    // Each call needs its own client, because the first timeout retires the connection.
     let mut clients = Vec::new();
     for _ in 0..11 {
         let patient = Config { try_timeout: Duration::from_secs(60), ..Config::new([&endpoint]) };
@@ -80,14 +80,18 @@ async fn every_call_to_a_frozen_member_ends_at_its_deadline() {
         clients[9].watch("/a", 0, deadline()).await.err(),
         clients[10].put("/a", "1", None, deadline()).await.err(),
     ];
-    assert!(started.elapsed() < Duration::from_secs(20), "not the time for a try: {:?}", started.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(20),
+        "the deadline must override try_timeout: {:?}",
+        started.elapsed()
+    );
     for (call, error) in errors.iter().enumerate() {
         assert!(
             matches!(error, Some(Error::Unknown { cause: Cause::Timeout, .. })),
             "call {call}: {error:?}"
         );
     }
-    let error = clients[0].read("/a", deadline()).await.expect_err("it doesn't say who it is");
+    let error = clients[0].read("/a", deadline()).await.expect_err("the cluster ID query times out");
     assert!(matches!(error, Error::NotSent { .. }), "{error}");
 
     cluster.thaw(0);
@@ -111,18 +115,18 @@ async fn a_read_gets_past_a_frozen_leader() {
 #[tokio::test]
 async fn a_refused_connection_is_surely_not_sent_and_the_next_member_takes_over() {
     let cluster = Cluster::start(1).await;
-    let nobody = format!("127.0.0.1:{}", free_port());
-    let endpoints = [nobody.clone(), cluster.endpoint(0).to_string()];
+    let closed = format!("127.0.0.1:{}", free_port());
+    let endpoints = [closed.clone(), cluster.endpoint(0).to_string()];
     let client = Client::new(Config::new(endpoints)).expect("a client");
 
-    let error = client.put("/a", "1", None, soon()).await.expect_err("nobody listens");
+    let error = client.put("/a", "1", None, soon()).await.expect_err("the port is closed");
     let Error::NotSent { endpoint, reason } = &error else { panic!("{error:?}") };
-    assert_eq!(endpoint.to_string(), nobody);
+    assert_eq!(endpoint.to_string(), closed);
     assert!(reason.contains("refused"), "{reason}");
     assert!(!error.may_be_applied());
     client.put("/a", "1", None, soon()).await.expect("the next member takes it");
 
-    client.rotate("back to where nobody listens");
+    client.rotate("back to the closed port");
     client.read("/a", soon()).await.expect("a read tries the next member by itself");
 }
 
@@ -139,7 +143,7 @@ async fn a_killed_member_leaves_no_call_hanging() {
 }
 
 #[tokio::test]
-async fn members_that_were_discovered_stand_in_for_the_only_one_that_is_named() {
+async fn discovered_members_replace_failed_configured_endpoint() {
     let mut cluster = Cluster::start(3).await;
     let named = cluster.by_role().await[1];
     let behind_a_proxy = cluster.client_of(&[named]);
@@ -150,9 +154,13 @@ async fn members_that_were_discovered_stand_in_for_the_only_one_that_is_named() 
     }
     cluster.kill(named);
     client.read("/a", soon()).await.expect("another member answers");
-    Client::new(client.config()).expect("a client").read("/a", soon()).await.expect("it knows them, too");
+    Client::new(client.config())
+        .expect("a client")
+        .read("/a", soon())
+        .await
+        .expect("the new client inherits the discovered members");
     behind_a_proxy
         .read("/a", Instant::now() + Duration::from_secs(1))
         .await
-        .expect_err("it stays with the one");
+        .expect_err("without discovery, the client has only the dead member");
 }

@@ -7,7 +7,7 @@ use primacy_etcd::{Code, Error, Event, LeaseId, Notice, Renewal};
 use crate::cluster::{Cluster, soon};
 
 #[tokio::test]
-async fn a_lease_kept_alive_lives_and_one_left_alone_takes_its_keys_along() {
+async fn lease_survives_keepalives_and_deletes_keys_on_expiry() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
     let lease = client.lease_grant(Duration::from_secs(2), None, soon()).await.expect("a lease");
@@ -21,7 +21,7 @@ async fn a_lease_kept_alive_lives_and_one_left_alone_takes_its_keys_along() {
         assert_eq!(renewal, Renewal::Alive { ttl: lease.ttl });
     }
     let entries = client.range("/leader", soon()).await.expect("a read").entries;
-    assert_eq!(entries[0].lease, Some(lease.id), "kept alive past its first end");
+    assert_eq!(entries[0].lease, Some(lease.id), "the keepalives extend the lease past its original TTL");
 
     let notice = tokio::time::timeout(Duration::from_secs(8), watch.next()).await.expect("it must end");
     let Notice::Events(events) = notice else { panic!("{notice:?}") };
@@ -48,7 +48,7 @@ async fn a_revoked_lease_is_gone_with_its_keys() {
 }
 
 #[tokio::test]
-async fn members_say_who_they_are_and_who_leads() {
+async fn reports_member_list_and_status() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
     let members = client.member_list(soon()).await.expect("the members");

@@ -1,10 +1,10 @@
 //! The client against real etcd members. Needs `etcd` (Debian package etcd-server).
 
 mod cluster;
-mod doors;
 mod failures;
+mod foreign_clusters;
 mod leases;
-mod silence;
-mod strangers;
+mod security;
 mod transactions;
+mod unresponsive;
 mod watches;

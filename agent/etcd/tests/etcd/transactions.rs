@@ -10,7 +10,7 @@ async fn holds(client: &Client, compare: Compare) -> bool {
 }
 
 #[tokio::test]
-async fn every_condition_compares_what_it_says() {
+async fn evaluates_every_kind_of_comparison() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
     let lease =

@@ -1,4 +1,4 @@
-//! Watches: order, resumption, and each way to end.
+//! Watches: event order, resumption, and each way in which a watch can end.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use primacy_etcd::{Client, Event, Events, Keys, Loss, Notice, Watch};
 
 use crate::cluster::{Cluster, soon};
 
-/// The next notice, which must come soon.
+/// The next notice. Panics if none arrives within 20 s.
 async fn next(watch: &mut Watch) -> Notice {
     tokio::time::timeout(Duration::from_secs(20), watch.next()).await.expect("a notice in time")
 }
@@ -30,7 +30,7 @@ fn value(event: &Event) -> &str {
 }
 
 #[tokio::test]
-async fn changes_come_in_order_with_what_was_there_before_and_from_any_revision() {
+async fn delivers_ordered_events_with_previous_values_from_any_revision() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
     let first = put(&client, "/a", "1").await;
@@ -40,24 +40,28 @@ async fn changes_come_in_order_with_what_was_there_before_and_from_any_revision(
     put(&client, "elsewhere", "y").await;
 
     let mut watch = client.watch(Keys::prefix("/"), first, soon()).await.expect("a watch");
-    let mut seen = Vec::new();
-    while seen.len() < 3 {
+    let mut events = Vec::new();
+    while events.len() < 3 {
         let next = next_events(&mut watch).await;
-        assert_eq!(Some(next.revision), next.events.last().map(Event::mod_revision), "not the store's");
-        seen.extend(next.events);
+        assert_eq!(
+            Some(next.revision),
+            next.events.last().map(Event::mod_revision),
+            "the batch has its last event's revision"
+        );
+        events.extend(next.events);
     }
-    assert_eq!(seen.iter().map(value).collect::<Vec<_>>(), ["1", "2", "deleted"]);
-    assert_eq!(seen.iter().map(Event::mod_revision).collect::<Vec<_>>(), [first, first + 1, last]);
-    assert!(matches!(&seen[0], Event::Put { previous: None, .. }), "{seen:?}");
-    assert!(matches!(&seen[2], Event::Delete { previous: Some(p), .. } if p.value == b"2"), "{seen:?}");
+    assert_eq!(events.iter().map(value).collect::<Vec<_>>(), ["1", "2", "deleted"]);
+    assert_eq!(events.iter().map(Event::mod_revision).collect::<Vec<_>>(), [first, first + 1, last]);
+    assert!(matches!(&events[0], Event::Put { previous: None, .. }), "{events:?}");
+    assert!(matches!(&events[2], Event::Delete { previous: Some(p), .. } if p.value == b"2"), "{events:?}");
 
-    // Live events, all of one transaction together.
+    // The events of one transaction arrive in one batch.
     let ops = vec![primacy_etcd::Op::put("/b", "3"), primacy_etcd::Op::put("/c", "4")];
     let revision = client.txn(vec![], ops, vec![], soon()).await.expect("a transaction").header.revision;
     let live = next_events(&mut watch).await;
     assert_eq!((live.revision, live.events.len()), (revision, 2));
 
-    // A second watch takes up where the first one left off before that.
+    // A second watch that starts at an earlier revision replays the same batch.
     let mut resumed = client.watch(Keys::prefix("/"), last + 1, soon()).await.expect("a watch");
     assert_eq!(next_events(&mut resumed).await, live);
 }
@@ -77,7 +81,7 @@ async fn a_watch_below_the_compaction_says_where_to_resume() {
 
     let mut watch = client.watch("/a", kept, soon()).await.expect("a watch");
     assert_eq!(next_events(&mut watch).await.revision, kept);
-    assert_eq!(&client.current_endpoint(), cluster.endpoint(0), "the member is not to blame");
+    assert_eq!(&client.current_endpoint(), cluster.endpoint(0), "a compaction must not cause a rotation");
 }
 
 #[tokio::test]
@@ -103,7 +107,7 @@ async fn a_watch_on_a_killed_member_is_lost_and_can_be_resumed_elsewhere() {
     let notice = next(&mut watch).await;
     assert!(matches!(notice, Notice::Lost(Loss::Failed { .. })), "{notice:?}");
     assert_eq!(next(&mut watch).await, notice, "and it stays lost");
-    assert_eq!(&client.current_endpoint(), cluster.endpoint(1), "the failed watch left the member");
+    assert_eq!(&client.current_endpoint(), cluster.endpoint(1), "a failed watch must cause a rotation");
 
     client.read("/a", soon()).await.expect("the others elect a leader");
     let mut resumed = client.watch("/a", revision + 1, soon()).await.expect("a watch");
@@ -146,10 +150,10 @@ async fn a_quiet_watch_on_a_frozen_member_ends_without_a_request() {
     assert!(matches!(notice, Notice::Lost(Loss::Failed { .. })), "{notice:?}");
 }
 
-/// etcd hangs up on a client that pings too fast.
+/// etcd closes connections that ping too often, so this checks the client's ping interval.
 #[tokio::test]
 #[ignore = "takes 40 s"]
-async fn a_quiet_watch_lives_on_in_spite_of_its_pings() {
+async fn idle_watch_survives_keepalive_pings() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
     let mut watch = client.watch("/a", 0, soon()).await.expect("a watch");

@@ -1,4 +1,4 @@
-//! Clusters that let in only whom they know: by a certificate, or by a name and a password.
+//! Clusters that require a client certificate or a password.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -8,9 +8,9 @@ use std::time::Duration;
 use primacy_etcd::{Client, Config, Error, Notice, User};
 use primacy_tls::{Check, Files, trial};
 
-use crate::cluster::{Cluster, Door, new_directory, soon};
+use crate::cluster::{Cluster, Security, new_directory, soon};
 
-/// As with Patroni, one certificate that has signed itself is authority, server and client.
+/// One self-signed certificate that serves as CA, server and client certificate, as in Patroni's tests.
 fn certificate() -> Files {
     trial::certificate(&new_directory(), "one", &[]).expect("a certificate")
 }
@@ -20,7 +20,7 @@ fn tls(files: &Files) -> primacy_tls::Client {
 }
 
 #[tokio::test]
-async fn with_tls_all_works_as_without_and_a_stranger_gets_nowhere() {
+async fn tls_works_and_rejects_untrusted_clients() {
     let files = certificate();
     let shown = |path: &Option<std::path::PathBuf>| path.as_ref().expect("a path").display().to_string();
     let arguments = vec![
@@ -29,18 +29,18 @@ async fn with_tls_all_works_as_without_and_a_stranger_gets_nowhere() {
         format!("--trusted-ca-file={}", shown(&files.trusted)),
         "--client-cert-auth".to_owned(),
     ];
-    let cluster = Cluster::behind(Door { arguments, tls: Some(tls(&files)) }, 3).await;
+    let cluster = Cluster::start_secured(Security { arguments, tls: Some(tls(&files)) }, 3).await;
     let client = cluster.client();
     let mut watch = client.watch("/a", 0, soon()).await.expect("a watch");
     client.put("/a", "1", None, soon()).await.expect("a put");
     assert!(matches!(watch.next().await, Notice::Events(_)));
-    client.rotate("to see the others");
+    client.rotate("test another member");
     assert_eq!(client.read("/a", soon()).await.expect("a read").entries[0].value, b"1");
 
-    let nobody = Files { certificate: None, key: None, ..files.clone() };
-    for (tls, why) in [(None, ""), (Some(tls(&nobody)), ""), (Some(tls(&certificate())), "certificate")] {
+    let anonymous = Files { certificate: None, key: None, ..files.clone() };
+    for (tls, why) in [(None, ""), (Some(tls(&anonymous)), ""), (Some(tls(&certificate())), "certificate")] {
         let client = Client::new(Config { tls, ..cluster.config(&[0]) }).expect("a client");
-        let error = client.put("/a", "2", None, soon()).await.expect_err("a stranger");
+        let error = client.put("/a", "2", None, soon()).await.expect_err("the client is not trusted");
         assert!(
             matches!(&error, Error::NotSent { reason, .. } if reason.to_lowercase().contains(why)),
             "{error}"
@@ -49,7 +49,7 @@ async fn with_tls_all_works_as_without_and_a_stranger_gets_nowhere() {
     fs::remove_dir_all(files.key.expect("a key").parent().expect("its directory")).expect("clean up");
 }
 
-/// Asks for a change of users, over etcd's JSON interface.
+/// Calls etcd's user management through its JSON gateway.
 fn administer(cluster: &Cluster, path: &str, body: &str) {
     let mut stream = TcpStream::connect(cluster.endpoint(0).to_string()).expect("connect to etcd");
     let length = body.len();
@@ -61,23 +61,23 @@ fn administer(cluster: &Cluster, path: &str, body: &str) {
 }
 
 #[tokio::test]
-async fn with_a_password_all_works_as_without_also_when_its_token_has_expired() {
+async fn password_auth_works_and_renews_expired_tokens() {
     let arguments = vec!["--auth-token-ttl=1".to_owned()];
-    let cluster = Cluster::behind(Door { arguments, tls: None }, 1).await;
+    let cluster = Cluster::start_secured(Security { arguments, tls: None }, 1).await;
     let of = |name: &str, password: &str| {
         let user = Some(User { name: name.to_owned(), password: password.to_owned() });
-        // A password takes its time, and on a busy machine more.
+        // Password checks are slow, especially on a busy machine.
         let try_timeout = Duration::from_secs(5);
         Client::new(Config { user, try_timeout, ..cluster.config(&[0]) }).expect("a client")
     };
     let early = of("root", "secret");
-    early.put("/a", "0", None, soon()).await.expect("nobody is asked for a password yet");
+    early.put("/a", "0", None, soon()).await.expect("authentication is not enabled yet");
 
     administer(&cluster, "user/add", r#"{"name": "root", "password": "secret"}"#);
     administer(&cluster, "user/grant", r#"{"user": "root", "role": "root"}"#);
     administer(&cluster, "user/add", r#"{"name": "guest", "password": "guest"}"#);
     administer(&cluster, "enable", "{}");
-    let mut revision = early.put("/a", "1", None, soon()).await.expect("it has logged in").revision;
+    let mut revision = early.put("/a", "1", None, soon()).await.expect("the client logs in").revision;
     for _ in 0..2 {
         tokio::time::sleep(Duration::from_secs(3)).await;
         let mut watch = early.watch("/a", revision + 1, soon()).await.expect("a new token for a watch");
@@ -86,8 +86,8 @@ async fn with_a_password_all_works_as_without_also_when_its_token_has_expired() 
         assert!(matches!(watch.next().await, Notice::Events(_)), "a watch outlives its token");
     }
 
-    let nobody = cluster.client().put("/a", "3", None, soon()).await.expect_err("without a name");
-    assert!(matches!(&nobody, Error::Refused { .. }), "{nobody}");
+    let anonymous = cluster.client().put("/a", "3", None, soon()).await.expect_err("without a name");
+    assert!(matches!(&anonymous, Error::Refused { .. }), "{anonymous}");
     let wrong = of("root", "wrong").put("/a", "3", None, soon()).await.expect_err("a wrong password");
     assert!(matches!(&wrong, Error::NotSent { reason, .. } if reason.contains("invalid user")), "{wrong}");
     let guest = of("guest", "guest");
