@@ -1,30 +1,29 @@
-//! The one form in which all worlds are written that can't be told apart by anything that can still happen in them.
+//! Rewrites a world into a canonical form, so that states with the same future count as one.
 //!
-//! Each rewriting below keeps everything that a node, the store or an invariant ever asks about the value, so a world
-//! and its canonical form have the same future, step by step (they are bisimilar), and one may stand for the other:
+//! Each rewrite preserves every property of the value that a node, the store or an invariant can observe. A world and
+//! its canonical form are therefore bisimilar, and the search needs to explore only one of them.
 //!
-//! | value | what is asked about it | canonical form |
+//! | Value | Observable property | Canonical form |
 //! |---|---|---|
-//! | times of a host | how far from its "now"; nobody compares times of two hosts | "now" is the same number everywhere |
-//! | a time to act at | only whether it has come, and how late that is up to the bound | no earlier than just too late |
-//! | a time that waits count from | only whether the longest wait is over | no earlier than that |
-//! | when the store was read | whether before or after each moment at which the lease may have lapsed | its distance to "seen", cut at the longest wait |
-//! | revisions of a record | order and equality among those of the same record, and that a new one is higher; of a pledge also whether it is newer than the rule | their rank among those of this record and the answered writes; 0 stays, it means "absent" |
-//! | revisions that a view is current at | whether to take over a whole answer or what is newer in it, which comes to the same in a store that never goes back | constants that choose the second |
-//! | nonces, boots, copies | equality | numbered as they are met; 0 stays, it means "none" |
-//! | numbers of effects and flights | equality, within a host | numbered as they are met |
-//! | the order of what is on its way | nothing, as any may arrive first; save which is lost of more zombies than the bound | sorted |
+//! | A time on a host | Its distance from that host's current time; times of two hosts are never compared | The current time is the same number on every host |
+//! | A deadline | Whether it has passed, and by how much, up to the maximum delay | No earlier than just past the maximum delay |
+//! | The start of a wait | Whether the longest wait is over | No earlier than that wait requires |
+//! | The time of a store read | Whether it is before or after each possible expiry of the lease | Its distance from the last lease change, capped at the longest wait |
+//! | A record's revision | Order and equality within that record, and that a new one is higher; for a WAL seal, also whether it is newer than the quorum record | Its rank among that record's revisions and the answered writes; 0 (absent) is kept |
+//! | A view's revision | Whether a response replaces the view or is merged into it, which is equivalent without store rollbacks | Constants that select merging |
+//! | Nonces, incarnations, data directory IDs | Equality | Numbered in order of appearance; 0 (none) is kept |
+//! | Operation and message IDs | Equality within a host | Numbered in order of appearance |
+//! | The order of messages in flight | Only which timed-out request is dropped beyond the limit; any message may arrive first | Sorted |
 //!
-//! Hosts keep their names, even where they could be exchanged for each other: between equally good candidates the name
-//! decides, so the future of two worlds that differ in the names isn't the same.
+//! There is no symmetry reduction over hosts. A tie between candidates is broken by name, so two worlds that differ
+//! only in names have different futures.
 //!
-//! Views that have come to be equal are one value in memory, and no longer two. That changes neither equality nor
-//! fingerprints: both look at what is in them, and whoever writes into a shared one gets a copy of its own. A walk goes
-//! once through each, which is enough: in a view there is nothing that depends on whose it is, and what was named keeps
-//! its name.
+//! Store views that become equal share one allocation. This affects neither equality nor fingerprints, which use the
+//! contents, and a write to a shared view copies it first. A traversal visits each shared view once, which suffices
+//! because a view's contents do not depend on its owner and a renamed value keeps its new name.
 //!
-//! Fresh random marks are derived from a boot and a count of draws. Both begin anew here, and stay fresh: marks are
-//! 64 bits wide where they are drawn and small numbers afterwards, and agents with different boots draw different ones.
+//! A node derives new nonces from its incarnation and a counter, both of which are reset here. They still cannot
+//! collide: new nonces are 64-bit values, renamed ones are small, and different incarnations produce different ones.
 
 use ahash::RandomState;
 use primacy_core::pause;
@@ -44,11 +43,11 @@ use std::sync::Arc;
 #[cfg(test)]
 mod tests;
 
-/// What every host's clock shows in a canonical world.
+/// The current time on every host's clock in a canonical world.
 const NOW: u64 = 1_000;
-/// Further ahead than any wait in ticks: nothing that lies there ever comes.
+/// A distance in ticks beyond any timeout. A time further ahead than this is never reached.
 const NEVER: u64 = 10_000;
-/// Higher than the rank of any revision.
+/// A revision higher than any rank.
 const NEWEST: u64 = 1_000;
 
 /// Rewrites a world into its canonical form.
@@ -57,26 +56,26 @@ pub fn canonicalise(world: &mut World) {
     walk(world, &mut revisions);
     let mut names = Names::new(world, revisions);
     walk(world, &mut names);
-    rest(world);
+    normalize_rest(world);
 }
 
-/// A number for a canonical world.
+/// The hash that identifies a canonical world.
 pub fn fingerprint(world: &World) -> u64 {
     number(world)
 }
 
-/// The same one in each run: the order of what is on its way comes from such numbers, and decides which of several
-/// requests that nobody waits for is lost.
+/// A hash with fixed keys. It must be the same in every run, because it orders the messages in flight and so
+/// decides which timed-out request is dropped.
 fn number(value: &impl Hash) -> u64 {
     RandomState::with_seeds(1, 2, 3, 4).hash_one(value)
 }
 
-/// What both walks need to know where they are.
+/// A [`StateVisitor`] that can also traverse the parts of the world outside the nodes.
 trait Walker: StateVisitor {
-    /// What follows belongs to this host, whose clock shows `now`.
+    /// Called before the values that belong to this host, whose clock shows `now`.
     fn enter(&mut self, host: HostId, now: Time);
-    /// A time of the guard.
-    fn fence(&mut self, until: &mut Time);
+    /// Visits a kill deadline of the guard.
+    fn kill_deadline(&mut self, until: &mut Time);
 }
 
 fn walk(world: &mut World, t: &mut dyn Walker) {
@@ -86,7 +85,7 @@ fn walk(world: &mut World, t: &mut dyn Walker) {
         walk_host(world, host, t);
     }
     for at in 0..world.flights.len() {
-        // A plea tells a time of whoever sent it.
+        // The timestamp in a failsafe request is on the sender's clock.
         let host =
             if let Message::Plea { by, .. } = world.flights[at].cargo { by } else { world.flights[at].host };
         let counts = world.setup.configs[usize::from(host)].lease_duration();
@@ -101,12 +100,12 @@ fn walk(world: &mut World, t: &mut dyn Walker) {
                 visit_response(response, t);
             }
             Message::News(news) => visit_watch_event(news, t),
-            Message::Done(op, performed) => {
+            Message::Done(op, result) => {
                 t.op(op);
-                performed.found.saved.iter_mut().for_each(|saved| visit_persistent_state(saved, t));
+                result.found.saved.iter_mut().for_each(|saved| visit_persistent_state(saved, t));
             }
-            Message::Arm(_, until) => t.fence(until),
-            Message::Guard(primacy_core::Guard::Armed { until, .. }) => t.fence(until),
+            Message::Arm(_, until) => t.kill_deadline(until),
+            Message::Guard(primacy_core::Guard::Armed { until, .. }) => t.kill_deadline(until),
             Message::Guard(primacy_core::Guard::Idle | primacy_core::Guard::Lost) => {}
             Message::Plea { asked, command, .. } => {
                 t.past(asked, counts);
@@ -114,70 +113,70 @@ fn walk(world: &mut World, t: &mut dyn Walker) {
                     t.nonce(nonce);
                 }
             }
-            Message::Promise(promise) => t.past(&mut promise.asked, counts),
+            Message::Promise(grant) => t.past(&mut grant.asked, counts),
             Message::Pause(_) => {}
         }
     }
 }
 
 fn walk_host(world: &mut World, host: HostId, t: &mut dyn Walker) {
-    let one = world.host(host);
-    for (op, until) in &mut one.waiting {
+    let machine = world.host(host);
+    for (op, until) in &mut machine.waiting {
         t.op(op);
         t.due(until);
     }
-    if let Some((op, order)) = &mut one.order {
+    if let Some((op, operation)) = &mut machine.order {
         t.op(op);
-        t.due(&mut order.start_by);
-        t.due(&mut order.until);
-        visit_persistent_state(&mut order.saved, t);
+        t.due(&mut operation.start_by);
+        t.due(&mut operation.until);
+        visit_persistent_state(&mut operation.saved, t);
     }
-    if let SimGuard::Armed { until, .. } = &mut one.guard {
-        t.fence(until);
+    if let SimGuard::Armed { until, .. } = &mut machine.guard {
+        t.kill_deadline(until);
     }
-    visit_persistent_state(&mut one.saved, t);
-    match &mut one.agent {
+    visit_persistent_state(&mut machine.saved, t);
+    match &mut machine.agent {
         Agent::Up(node) | Agent::Frozen(node) => node.visit(t),
         Agent::Down => {}
     }
 }
 
-/// What is not named anywhere else.
-fn rest(world: &mut World) {
+/// Normalizes the values that the traversal does not visit.
+fn normalize_rest(world: &mut World) {
     world.now = 0;
-    for (host, one) in (1u64..).zip(&mut world.hosts) {
-        one.clock.offset = NOW as i64;
-        one.clock.rests = if one.clock_affects_lease() { one.clock.rests } else { 0 };
-        // The next life's mark is one that nobody has.
-        one.boot = Incarnation(1_000_000 * host);
+    for (host, machine) in (1u64..).zip(&mut world.hosts) {
+        machine.clock.offset = NOW as i64;
+        machine.clock.rests = if machine.clock_affects_lease() { machine.clock.rests } else { 0 };
+        // Ensure that the next agent gets an unused incarnation.
+        machine.boot = Incarnation(1_000_000 * host);
     }
-    world.flights.sort_by_cached_key(|flight| {
-        // What stays on a host keeps its order.
-        let local = matches!(flight.cargo, Message::Done(..) | Message::Guard(_) | Message::Arm(..));
-        (flight.host, !local, if local { 0 } else { number(&flight.cargo) })
+    world.flights.sort_by_cached_key(|envelope| {
+        // Messages within a host keep their order.
+        let local = matches!(envelope.cargo, Message::Done(..) | Message::Guard(_) | Message::Arm(..));
+        (envelope.host, !local, if local { 0 } else { number(&envelope.cargo) })
     });
-    for (id, flight) in (0..).zip(&mut world.flights) {
-        flight.id = id;
+    for (id, envelope) in (0..).zip(&mut world.flights) {
+        envelope.id = id;
     }
     world.next_flight = world.flights.len() as u32;
 }
 
-/// The first walk: which revisions there are of each record.
+/// The first pass: collects the revisions of each record.
 ///
-/// An answered write names one revision for several records, which may have been written again since. So it has a rank
-/// of its own, above all that is older and below all that is newer, whichever record that belongs to. What lies between
-/// two such writes is ranked record by record.
+/// A write's response carries one revision for several records, which may have been overwritten since. That
+/// revision therefore gets its own rank, above all older and below all newer revisions of any record.
+/// Revisions between two such writes are ranked per record.
 #[derive(Default)]
 struct Revisions {
     of: BTreeMap<Key, Vec<u64>>,
     committed: Vec<u64>,
     /// The rank of each answered write, in the same order.
     ranks: Vec<u64>,
-    /// Views that it has been through.
+    /// The views already visited.
     views: Vec<Arc<View>>,
 }
 
-/// The record whose revisions those of this one are compared with.
+/// The record with whose revisions this record's revisions are compared.
 fn compared_with(key: &Key) -> &Key {
     if matches!(key, Key::Pledge(_)) { &Key::Rule } else { key }
 }
@@ -195,13 +194,13 @@ impl Revisions {
         self
     }
 
-    /// From 1; what is absent stays so.
+    /// The rank of a revision, starting at 1. Revision 0 (absent) has rank 0.
     fn rank(&self, key: &Key, revision: u64) -> u64 {
         self.above_last(self.of.get(compared_with(key)).map_or(&[], Vec::as_slice), revision)
     }
 
-    /// The rank of the last answered write up to this revision, and one more for each of the record's after it. Looks
-    /// at those writes only that have a rank by now.
+    /// The rank of the last answered write up to `revision`, plus one for each later revision in `of` up to
+    /// `revision`. Only writes that are already ranked are considered.
     fn above_last(&self, of: &[u64], revision: u64) -> u64 {
         let ranked = self.committed.iter().zip(&self.ranks);
         let (last, rank) = ranked.take_while(|(write, _)| **write <= revision).last().unwrap_or((&0, &0));
@@ -234,7 +233,7 @@ impl StateVisitor for Revisions {
     fn last_op(&self) -> u32 {
         0
     }
-    /// Nothing changes in this walk: what is shared stays so.
+    /// Visits a clone of the view. This pass changes nothing, so shared views must stay shared.
     fn met(&mut self, view: &mut Arc<View>) -> bool {
         if !self.views.iter().any(|other| Arc::ptr_eq(other, view)) {
             self.views.push(Arc::clone(view));
@@ -247,18 +246,18 @@ impl StateVisitor for Revisions {
 
 impl Walker for Revisions {
     fn enter(&mut self, _: HostId, _: Time) {}
-    fn fence(&mut self, _: &mut Time) {}
+    fn kill_deadline(&mut self, _: &mut Time) {}
 }
 
-/// The second walk: everything gets its canonical name.
+/// The second pass: replaces each value with its canonical one.
 struct Names {
     revisions: Revisions,
     nonces: Vec<u64>,
     boots: Vec<u64>,
     copies: Vec<u64>,
-    /// Views as they were, and as they have become.
+    /// The views already rewritten, each before and after.
     views: Vec<(Arc<View>, Arc<View>)>,
-    /// Of each host.
+    /// The operation IDs seen so far on each host.
     ops: Vec<Vec<u32>>,
     host: usize,
     now: u64,
@@ -280,7 +279,7 @@ impl Names {
         }
     }
 
-    /// Moves a time with its host's clock, but not to before `floor`.
+    /// Shifts a time so that the host's current time becomes `NOW`, but not to before `floor`.
     fn moved(&self, time: Time, floor: u64) -> Time {
         if time == pause::NEVER {
             return time;
@@ -289,14 +288,14 @@ impl Names {
         Time(if moved > NOW + NEVER { NOW + 2 * NEVER } else { moved.max(floor) })
     }
 
-    /// The longest that an agent is late, 0 if there is no bound: then nothing depends on how late it is.
+    /// One tick more than the maximum timer delay, or 0 if delays are unbounded and so cannot be observed.
     fn lateness(&self) -> u64 {
         if self.late > NEVER { 0 } else { self.late + 1 }
     }
 }
 
-/// Numbers what it meets, from 1; 0 stays what it is.
-fn named(known: &mut Vec<u64>, value: u64) -> u64 {
+/// Numbers values from 1 in order of first appearance, and maps 0 to 0.
+fn number_in_order(known: &mut Vec<u64>, value: u64) -> u64 {
     if value == 0 {
         return 0;
     }
@@ -359,15 +358,15 @@ impl StateVisitor for Names {
     }
 
     fn nonce(&mut self, nonce: &mut Nonce) {
-        nonce.0 = named(&mut self.nonces, nonce.0);
+        nonce.0 = number_in_order(&mut self.nonces, nonce.0);
     }
 
     fn boot(&mut self, boot: &mut Incarnation) {
-        boot.0 = named(&mut self.boots, boot.0);
+        boot.0 = number_in_order(&mut self.boots, boot.0);
     }
 
     fn copy(&mut self, copy: &mut DataDirId) {
-        copy.0 = named(&mut self.copies, copy.0);
+        copy.0 = number_in_order(&mut self.copies, copy.0);
     }
 
     fn op(&mut self, op: &mut OpId) {
@@ -391,8 +390,8 @@ impl StateVisitor for Names {
         known.map(|(_, after)| *view = Arc::clone(after)).is_some()
     }
 
-    /// What comes to the same is shared from now on, with the world before if it hasn't changed: that saves most of the
-    /// memory, and the next walk its way.
+    /// Shares the rewritten view with an equal one: its original if it is unchanged, or another rewritten
+    /// view. This saves most of the search's memory, and work in the next traversal.
     fn became(&mut self, before: Arc<View>, view: &mut Arc<View>) {
         let same = [&before]
             .into_iter()
@@ -410,7 +409,7 @@ impl Walker for Names {
         (self.host, self.now) = (usize::from(host), now.0);
     }
 
-    fn fence(&mut self, until: &mut Time) {
+    fn kill_deadline(&mut self, until: &mut Time) {
         *until = self.moved(*until, 0);
     }
 }

@@ -1,27 +1,27 @@
-//! Explores worlds and says what was found.
+//! `cargo model check`: explores worlds and reports the results.
 
-use crate::live::{self, End};
-use crate::search::{Broken, Found, explore};
+use crate::liveness::{self, End};
+use crate::scenario;
+use crate::search::{Counterexample, SearchResult, explore};
 use crate::step::{Next, next};
-use crate::story;
-use crate::worlds::{Named, WORLDS};
+use crate::worlds::{WORLDS, WorldSpec};
 use primacy_sim::junit::Case;
 use primacy_sim::report;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-/// A world with more states than this is taken for one that grows without end.
+/// A world with more states than this is assumed to be unbounded.
 const STATES_MAX: usize = 20_000_000;
 
-/// It is looked how it goes on if nothing more goes wrong: from every state of a world that has no more than these ...
+/// Liveness is checked from every state of a world that has at most this many states.
 const SMALL: usize = 30_000;
 
-/// ... and from about so many of a larger one.
-const LOOKED_AT: u64 = 1_000;
+/// In a larger world, liveness is checked from about this many sampled states.
+const LIVENESS_SAMPLES: u64 = 1_000;
 
-/// What the quick worlds must show together: every role, and every kind of effect. Only nobody freezes there: the store
-/// never goes back.
-const SHOWN: [&str; 31] = [
+/// The roles and effects that the default worlds must cover together. The `frozen` role is missing because no
+/// world rolls back the store.
+const REQUIRED_COVERAGE: [&str; 31] = [
     "starting",
     "vacant",
     "bootstrap",
@@ -34,68 +34,68 @@ const SHOWN: [&str; 31] = [
     "stopped",
     "read",
     "write",
-    "look",
+    "probe",
     "initdb",
     "clone",
     "rewind",
-    "set aside",
+    "quarantine",
     "start standby",
     "start in place",
     "follow",
-    "close sources",
+    "stop WAL sources",
     "promote",
-    "settle",
-    "require",
+    "finish promotion",
+    "set synchronous standbys",
     "checkpoint",
     "stop",
     "kill",
     "arm",
     "reply",
-    "tell",
+    "emit event",
     "exit",
 ];
 
-/// A world with more states than this takes about a minute.
+/// A world with more states than this takes about a minute to explore.
 const LARGE: usize = 300_000;
 
-/// The small ones first, then the large ones, from another one on for each lot.
-pub fn rotated(worlds: Vec<&'static Named>, lot: usize) -> Vec<&'static Named> {
-    let (mut large, mut order): (Vec<_>, Vec<_>) =
-        worlds.into_iter().partition(|named| named.states() > LARGE);
-    let first = lot % large.len().max(1);
+/// Orders the worlds with the small ones first. The large ones follow, rotated by `lot`, so that each commit
+/// starts with a different one.
+pub fn rotated(worlds: Vec<&'static WorldSpec>, rotation: usize) -> Vec<&'static WorldSpec> {
+    let (mut large, mut ordered): (Vec<_>, Vec<_>) =
+        worlds.into_iter().partition(|spec| spec.states() > LARGE);
+    let first = rotation % large.len().max(1);
     large.rotate_left(first);
-    order.append(&mut large);
-    order
+    ordered.append(&mut large);
+    ordered
 }
 
-/// Explores these worlds, and says what came of each. None is begun after `end`. With `write`, state counts are
-/// recorded instead of compared.
-pub fn all(worlds: &[&Named], end: Option<Instant>, write: bool) -> Vec<Case> {
-    let mut shown = BTreeSet::new();
-    let in_time = |_: &&&Named| end.is_none_or(|end| Instant::now() < end);
+/// Explores these worlds and returns a result for each. No world is started after `end`. With `write`, state
+/// counts are recorded instead of compared.
+pub fn all(worlds: &[&WorldSpec], end: Option<Instant>, write: bool) -> Vec<Case> {
+    let mut coverage = BTreeSet::new();
+    let in_time = |_: &&&WorldSpec| end.is_none_or(|end| Instant::now() < end);
     let mut cases: Vec<Case> =
-        worlds.iter().take_while(in_time).map(|named| one(named, &mut shown, write)).collect();
+        worlds.iter().take_while(in_time).map(|spec| one(spec, &mut coverage, write)).collect();
     let (worlds, left) = worlds.split_at(cases.len());
     if !left.is_empty() {
-        let names: Vec<_> = left.iter().map(|named| named.name).collect();
-        println!("left for other commits: {}", names.join(", "));
+        let names: Vec<_> = left.iter().map(|spec| spec.name).collect();
+        println!("skipped for lack of time: {}", names.join(", "));
     }
-    if WORLDS.iter().filter(|named| !named.long).all(|named| worlds.iter().any(|one| one.name == named.name))
-    {
-        let never: Vec<_> = SHOWN.into_iter().filter(|what| !shown.contains(what)).collect();
-        let failure = (!never.is_empty()).then(|| format!("never in any world: {}", never.join(", ")));
-        println!("roles and effects: {}", failure.as_deref().unwrap_or("each seen somewhere"));
+    if WORLDS.iter().filter(|spec| !spec.long).all(|spec| worlds.iter().any(|one| one.name == spec.name)) {
+        let never: Vec<_> = REQUIRED_COVERAGE.into_iter().filter(|what| !coverage.contains(what)).collect();
+        let failure = (!never.is_empty()).then(|| format!("not covered by any world: {}", never.join(", ")));
+        println!("roles and effects: {}", failure.as_deref().unwrap_or("all covered"));
         cases.push(Case { name: "roles and effects".to_owned(), seconds: None, failure });
     }
     let failed = cases.iter().filter(|case| case.failure.is_some()).count();
     if let Some(most) = memory() {
-        println!("at most {most} of memory");
+        println!("peak memory: {most}");
     }
     println!("test result: {} passed; {failed} failed", cases.len() - failed);
     cases
 }
 
-/// The most memory that this process has had so far, as Linux tells it.
+/// The peak resident memory of this process, as Linux reports it.
 fn memory() -> Option<String> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let most = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
@@ -103,61 +103,61 @@ fn memory() -> Option<String> {
     Some(format!("{} MiB", kibibytes / 1_024))
 }
 
-/// Explores these worlds up to the first violation, and says whether there was one.
-pub fn first(worlds: &[&Named]) -> bool {
-    // A violation is expected here, and a node's own check may be what finds it.
+/// Explores these worlds up to the first violation, and returns whether there was one.
+pub fn first(worlds: &[&WorldSpec]) -> bool {
+    // Silence panics: a violation is expected here, and a node's assertion may be the check that finds it.
     std::panic::set_hook(Box::new(|_| {}));
-    worlds.iter().any(|named| {
-        let found = explore(named, STATES_MAX, looked_at(named));
-        let broken = found.broken.as_ref();
-        if let Some(broken) = broken {
-            let (states, steps) = (found.states, broken.events.len());
+    worlds.iter().any(|spec| {
+        let result = explore(spec, STATES_MAX, liveness_interval(spec));
+        let counterexample = result.counterexample.as_ref();
+        if let Some(counterexample) = counterexample {
+            let (states, steps) = (result.states, counterexample.events.len());
             println!(
                 "caught by {} after {states} states, {steps} steps in world {}: {}",
-                broken.id, named.name, broken.what
+                counterexample.id, spec.name, counterexample.what
             );
         }
-        broken.is_some()
+        counterexample.is_some()
     })
 }
 
-fn one(named: &Named, shown: &mut BTreeSet<&'static str>, write: bool) -> Case {
-    let mut found = explore(named, STATES_MAX, looked_at(named));
-    shown.append(&mut found.shown);
+fn one(spec: &WorldSpec, coverage: &mut BTreeSet<&'static str>, write: bool) -> Case {
+    let mut result = explore(spec, STATES_MAX, liveness_interval(spec));
+    coverage.append(&mut result.coverage);
     println!(
-        "{:10} {} states, {} steps, depth {}, {:.1} s, {}",
-        named.name,
-        found.states,
-        found.steps,
-        found.depth,
-        found.seconds,
-        if found.exhausted { "exhausted" } else { "not exhausted" }
+        "{}: {} states, {} transitions, depth {}, {:.1} s, {}",
+        spec.name,
+        result.states,
+        result.steps,
+        result.depth,
+        result.seconds,
+        if result.exhausted { "fully explored" } else { "not fully explored" }
     );
-    if let Some(broken) = &found.broken {
-        tell(named, broken);
+    if let Some(counterexample) = &result.counterexample {
+        print_counterexample(spec, counterexample);
     }
-    for (sometimes, depth) in named.sometimes.iter().zip(&found.reached) {
+    for (goals, depth) in spec.goals.iter().zip(&result.reached) {
         match depth {
-            Some(depth) => println!("           {}: after {depth} steps", sometimes.name),
-            None => println!("           {}: NEVER", sometimes.name),
+            Some(depth) => println!("           reached after {depth} steps: {}", goals.name),
+            None => println!("           NOT REACHED: {}", goals.name),
         }
     }
-    if named.heals {
-        tell_ends(&found.ends);
+    if spec.checks_liveness {
+        print_liveness(&result.ends);
     }
-    let wrong = wrong(named, &found, write);
-    let failure = (!wrong.is_empty()).then(|| wrong.join("\n"));
-    Case { name: named.name.to_owned(), seconds: Some(found.seconds), failure }
+    let failures = failures(spec, &result, write);
+    let failure = (!failures.is_empty()).then(|| failures.join("\n"));
+    Case { name: spec.name.to_owned(), seconds: Some(result.seconds), failure }
 }
 
-/// One in so many of its states.
-fn looked_at(named: &Named) -> Option<u64> {
-    let every = if named.states() <= SMALL { 1 } else { named.states() as u64 / LOOKED_AT };
-    named.heals.then_some(every)
+/// The sampling interval of the liveness check, or `None` if the world has no such check.
+fn liveness_interval(spec: &WorldSpec) -> Option<u64> {
+    let every = if spec.states() <= SMALL { 1 } else { spec.states() as u64 / LIVENESS_SAMPLES };
+    spec.checks_liveness.then_some(every)
 }
 
-/// How it goes on if nothing more goes wrong.
-fn tell_ends(ends: &[End]) {
+/// Prints the results of the liveness check.
+fn print_liveness(ends: &[End]) {
     let mut operators: BTreeMap<&str, usize> = BTreeMap::new();
     let mut steps = Vec::new();
     for end in ends {
@@ -168,7 +168,7 @@ fn tell_ends(ends: &[End]) {
     }
     let most = steps.iter().max().copied().unwrap_or_default();
     println!(
-        "           of {} states {} become healthy, after at most {most} steps",
+        "           liveness: of {} sampled states, {} become healthy within {most} steps",
         ends.len(),
         steps.len()
     );
@@ -177,58 +177,63 @@ fn tell_ends(ends: &[End]) {
     }
 }
 
-/// What isn't as it must be, besides what was told.
-fn wrong(named: &Named, found: &Found, write: bool) -> Vec<String> {
-    let broken = found.broken.iter();
-    let mut wrong: Vec<String> = broken
-        .map(|broken| format!("{} {} in {} steps", broken.id, broken.what, broken.events.len()))
+/// Lists the reasons why the world fails: a violation, an unreached goal, or an incomplete or changed state
+/// count.
+fn failures(spec: &WorldSpec, result: &SearchResult, write: bool) -> Vec<String> {
+    let counterexample = result.counterexample.iter();
+    let mut failures: Vec<String> = counterexample
+        .map(|counterexample| {
+            format!("{} {} in {} steps", counterexample.id, counterexample.what, counterexample.events.len())
+        })
         .collect();
-    let reached = named.sometimes.iter().zip(&found.reached);
-    wrong.extend(
-        reached
-            .filter(|(_, depth)| depth.is_none())
-            .map(|(sometimes, _)| format!("never: {}", sometimes.name)),
+    let reached = spec.goals.iter().zip(&result.reached);
+    failures.extend(
+        reached.filter(|(_, depth)| depth.is_none()).map(|(goals, _)| format!("not reached: {}", goals.name)),
     );
-    if !found.exhausted {
-        wrong.push("not exhausted".to_owned());
+    if !result.exhausted {
+        failures.push("not fully explored".to_owned());
     }
-    if write && wrong.is_empty() {
-        wrong.extend(named.write_states(found.states).err().map(|error| format!("{error:#}")));
-    } else if found.states != named.states() {
-        let expected = named.states();
-        println!(
-            "           {expected} states were expected: if the change is meant, run again with --write"
-        );
-        wrong.push(format!("{} states instead of {expected}", found.states));
+    if write && failures.is_empty() {
+        failures.extend(spec.write_states(result.states).err().map(|error| format!("{error:#}")));
+    } else if result.states != spec.states() {
+        let expected = spec.states();
+        println!("           expected {expected} states; if the change is intended, run again with --write");
+        failures.push(format!("{} states instead of {expected}", result.states));
     }
-    wrong
+    failures
 }
 
-/// What happened, event by event, with what was told, and how the hosts stood after the last one but one.
-fn tell(named: &Named, broken: &Broken) {
-    println!("           BROKEN {} {} in {} steps:", broken.id, broken.what, broken.events.len());
-    if broken.events.is_empty() {
+/// Prints a counterexample: each event with the nodes' reactions, the final state of the hosts, and an
+/// equivalent scenario.
+fn print_counterexample(spec: &WorldSpec, counterexample: &Counterexample) {
+    println!(
+        "           VIOLATED {} {} in {} steps:",
+        counterexample.id,
+        counterexample.what,
+        counterexample.events.len()
+    );
+    if counterexample.events.is_empty() {
         return;
     }
-    let mut world = named.begin();
-    for event in &broken.events {
+    let mut world = spec.initial_state();
+    for event in &counterexample.events {
         println!("             {event}");
-        let Next::World(after, trail) = next(&world, event) else { break };
-        for (host, told) in &trail.told {
-            println!("               {}: {told}", named.name_of(*host));
+        let Next::World(after, output) = next(&world, event) else { break };
+        for (host, emitted) in &output.told {
+            println!("               {}: {emitted}", spec.name_of(*host));
         }
         world = *after;
     }
-    if broken.id == "I16" {
-        for line in live::told(named, &world) {
+    if counterexample.id == "I16" {
+        for line in liveness::trace(spec, &world) {
             println!("             {line}");
         }
     }
     for row in report::hosts(&world) {
         println!("           {row}");
     }
-    println!("           as a story for the simulator, tests/scenarios/{}.txt:", named.name);
-    for line in story::of(named, &broken.what, &broken.events).lines() {
+    println!("           as a simulator scenario, for tests/scenarios/{}.txt:", spec.name);
+    for line in scenario::of(spec, &counterexample.what, &counterexample.events).lines() {
         println!("             {line}");
     }
 }
@@ -239,12 +244,12 @@ mod tests {
     use crate::worlds::WORLDS;
 
     #[test]
-    fn each_large_world_has_its_turn_and_the_small_ones_always() {
+    fn rotation_covers_every_large_world() {
         let all = || WORLDS.iter().collect::<Vec<_>>();
-        let small = WORLDS.iter().filter(|named| named.states() <= LARGE).count();
+        let small = WORLDS.iter().filter(|spec| spec.states() <= LARGE).count();
         let mut firsts: Vec<_> =
-            (0..WORLDS.len() - small).map(|lot| rotated(all(), lot)[small].name).collect();
-        assert!(rotated(all(), 7)[..small].iter().all(|named| named.states() <= LARGE));
+            (0..WORLDS.len() - small).map(|rotation| rotated(all(), rotation)[small].name).collect();
+        assert!(rotated(all(), 7)[..small].iter().all(|spec| spec.states() <= LARGE));
         firsts.sort_unstable();
         firsts.dedup();
         assert_eq!(firsts.len(), WORLDS.len() - small);

@@ -1,12 +1,12 @@
 //! The expected number of states of each world, kept in `model/states.txt`.
 
-use crate::worlds::Named;
+use crate::worlds::WorldSpec;
 use anyhow::{Context, Result};
 
 const COUNTS: &str = include_str!("../states.txt");
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/states.txt");
 
-impl Named {
+impl WorldSpec {
     /// The expected number of states; 0 if none is recorded.
     pub fn states(&self) -> usize {
         COUNTS.lines().find_map(|line| count(line, self.name)).unwrap_or(0)
@@ -39,7 +39,7 @@ mod tests {
 
     #[test]
     fn only_the_named_world_is_replaced_or_added() {
-        assert_eq!(with_count("heirs 1\nheir 2\n", "heir", 3), "heirs 1\nheir 3\n");
-        assert_eq!(with_count("heirs 1\n", "heir", 3), "heirs 1\nheir 3\n");
+        assert_eq!(with_count("abc 1\nab 2\n", "ab", 3), "abc 1\nab 3\n");
+        assert_eq!(with_count("abc 1\n", "ab", 3), "abc 1\nab 3\n");
     }
 }

@@ -1,10 +1,10 @@
-//! The worlds in stateright's Explorer: a person walks through one, event by event, in a browser.
+//! Serves a world in stateright's Explorer, to step through it in a browser.
 //!
-//! It walks by the same relation as the search, so a state that can be reached in the one can be reached in the other;
-//! a test compares how many there are.
+//! It uses the same transition relation as the search, and a test checks that both find the same number of
+//! states.
 
 use crate::step::{Next, Step, next};
-use crate::worlds::Named;
+use crate::worlds::WorldSpec;
 use anyhow::Context;
 use primacy_sim::invariants::SAFETY;
 use primacy_sim::report;
@@ -14,114 +14,120 @@ use stateright::{Model, Property};
 use std::fmt;
 use std::net::{Ipv4Addr, TcpListener};
 
-/// Serves a world on this port of the loopback interface until the process is ended.
+/// Serves a world on this loopback port until the process is terminated.
 ///
 /// # Errors
-/// Fails if the port is taken.
-pub fn serve(named: &'static Named, port: u16) -> anyhow::Result<()> {
+/// The port is in use.
+pub fn serve(spec: &'static WorldSpec, port: u16) -> anyhow::Result<()> {
     let address = (Ipv4Addr::LOCALHOST, port);
-    // The Explorer panics where this fails with a reason.
+    // Bind once first: the Explorer would panic instead of returning an error.
     drop(TcpListener::bind(address).with_context(|| format!("listen on port {port}"))?);
-    println!("the world {} is at http://{}:{port}", named.name, address.0);
-    // A node's own check shows as a state of its own.
+    println!("serving world {} at http://{}:{port}", spec.name, address.0);
+    // Silence panics: a failed assertion is shown as a state.
     std::panic::set_hook(Box::new(|_| {}));
-    Explored(named).checker().serve(address);
+    ExplorerModel(spec).checker().serve(address);
     Ok(())
 }
 
-/// A world as stateright wants it.
-struct Explored(&'static Named);
+/// Adapts a world to stateright's `Model` trait.
+struct ExplorerModel(&'static WorldSpec);
 
-/// A state of it.
+/// A state of the stateright model.
 #[derive(Clone, PartialEq, Hash)]
-enum Spot {
+enum State {
     /// A world in canonical form.
     World(Box<World>),
-    /// A node has found itself in a state that must not be; nothing follows.
+    /// A node's assertion failed. This state has no successors.
     Assertion(String),
 }
 
-impl Spot {
+impl State {
     fn world(&self) -> Option<&World> {
         match self {
-            Spot::World(world) => Some(world),
-            Spot::Assertion(_) => None,
+            State::World(world) => Some(world),
+            State::Assertion(_) => None,
         }
     }
 }
 
-/// Without what stays the same.
-impl fmt::Debug for Spot {
+/// Omits the world's constant setup.
+impl fmt::Debug for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Spot::World(world) => {
+            State::World(world) => {
                 for row in report::hosts(world) {
                     writeln!(f, "{row}")?;
                 }
                 write!(f, "{:#?}\n{:#?}\n{:#?}", world.flights, world.store, world.hosts)
             }
-            Spot::Assertion(what) => write!(f, "ASSERTION {what}"),
+            State::Assertion(description) => write!(f, "ASSERTION {description}"),
         }
     }
 }
 
-impl Model for Explored {
-    type State = Spot;
+impl Model for ExplorerModel {
+    type State = State;
     type Action = Event;
 
-    fn init_states(&self) -> Vec<Spot> {
-        vec![Spot::World(Box::new(self.0.begin()))]
+    fn init_states(&self) -> Vec<State> {
+        vec![State::World(Box::new(self.0.initial_state()))]
     }
 
-    fn actions(&self, state: &Spot, actions: &mut Vec<Event>) {
+    fn actions(&self, state: &State, actions: &mut Vec<Event>) {
         actions.extend(state.world().map(World::events).unwrap_or_default());
     }
 
-    fn next_state(&self, state: &Spot, event: Event) -> Option<Spot> {
+    fn next_state(&self, state: &State, event: Event) -> Option<State> {
         match next(state.world()?, &event) {
-            Next::World(after, _) => Some(Spot::World(after)),
+            Next::World(after, _) => Some(State::World(after)),
             Next::Nothing => None,
-            Next::Assertion(what) => Some(Spot::Assertion(what)),
+            Next::Assertion(description) => Some(State::Assertion(description)),
         }
     }
 
-    fn format_step(&self, state: &Spot, event: Event) -> Option<String> {
+    fn format_step(&self, state: &State, event: Event) -> Option<String> {
         let before = state.world()?;
         let arrives = match &event {
-            Event::Deliver(id) => before.flights.iter().find(|flight| flight.id == *id),
+            Event::Deliver(id) => before.flights.iter().find(|envelope| envelope.id == *id),
             _ => None,
         };
-        let mut lines: Vec<_> = arrives.map(|flight| format!("{:?}", flight.cargo)).into_iter().collect();
+        let mut lines: Vec<_> = arrives.map(|envelope| format!("{:?}", envelope.cargo)).into_iter().collect();
         match next(before, &event) {
-            Next::World(after, trail) => {
-                let told = trail.told.iter();
-                lines.extend(told.map(|(host, told)| format!("{}: {told}", self.0.name_of(*host))));
+            Next::World(after, output) => {
+                let emitted = output.told.iter();
+                lines.extend(emitted.map(|(host, emitted)| format!("{}: {emitted}", self.0.name_of(*host))));
                 lines.extend(report::hosts(&after));
             }
             Next::Nothing => return None,
-            Next::Assertion(what) => lines.push(format!("ASSERTION {what}")),
+            Next::Assertion(description) => lines.push(format!("ASSERTION {description}")),
         }
         Some(lines.join("\n"))
     }
 
-    fn properties(&self) -> Vec<Property<Explored>> {
-        let always =
-            SAFETY.iter().zip(HOLDS).map(|(invariant, holds)| Property::always(invariant.name, holds));
-        let shown = self.0.sometimes;
+    fn properties(&self) -> Vec<Property<ExplorerModel>> {
+        let always = SAFETY
+            .iter()
+            .zip(INVARIANT_CONDITIONS)
+            .map(|(invariant, holds)| Property::always(invariant.name, holds));
+        let coverage = self.0.goals;
         assert!(
-            shown.len() <= SHOWS.len(),
-            "the world {} has more to show than SHOWS has room for",
+            coverage.len() <= GOAL_CONDITIONS.len(),
+            "world {} has more goals than GOAL_CONDITIONS has entries",
             self.0.name
         );
-        let sometimes = shown.iter().zip(SHOWS).map(|(seen, shows)| Property::sometimes(seen.name, shows));
-        let asserted = Property::always("no assertion fails", |_, state: &Spot| state.world().is_some());
-        always.chain([asserted]).chain(sometimes).collect()
+        let goals = coverage
+            .iter()
+            .zip(GOAL_CONDITIONS)
+            .map(|(seen, reaches_goal)| Property::sometimes(seen.name, reaches_goal));
+        let asserted = Property::always("no assertion fails", |_, state: &State| state.world().is_some());
+        always.chain([asserted]).chain(goals).collect()
     }
 }
 
-/// A property of stateright is a plain function: one for each place of a list.
-type Condition = fn(&Explored, &Spot) -> bool;
-const HOLDS: [Condition; SAFETY.len()] = [
+/// A stateright property is a function pointer and cannot capture an index, so each index has its own
+/// function.
+type Condition = fn(&ExplorerModel, &State) -> bool;
+const INVARIANT_CONDITIONS: [Condition; SAFETY.len()] = [
     holds::<0>,
     holds::<1>,
     holds::<2>,
@@ -137,18 +143,25 @@ const HOLDS: [Condition; SAFETY.len()] = [
     holds::<12>,
     holds::<13>,
 ];
-const SHOWS: [Condition; 6] = [shows::<0>, shows::<1>, shows::<2>, shows::<3>, shows::<4>, shows::<5>];
+const GOAL_CONDITIONS: [Condition; 6] = [
+    reaches_goal::<0>,
+    reaches_goal::<1>,
+    reaches_goal::<2>,
+    reaches_goal::<3>,
+    reaches_goal::<4>,
+    reaches_goal::<5>,
+];
 
-fn holds<const INVARIANT: usize>(_: &Explored, state: &Spot) -> bool {
+fn holds<const INVARIANT: usize>(_: &ExplorerModel, state: &State) -> bool {
     state.world().is_none_or(|world| (SAFETY[INVARIANT].check)(world).is_none())
 }
 
-/// Whether one of the steps from here shows what the world must be able to show.
-fn shows<const SOMETIMES: usize>(explored: &Explored, state: &Spot) -> bool {
+/// Whether any step from this state reaches the world's goal with this index.
+fn reaches_goal<const GOAL: usize>(model: &ExplorerModel, state: &State) -> bool {
     let Some(before) = state.world() else { return false };
     before.events().iter().any(|event| match next(before, event) {
-        Next::World(after, trail) => {
-            (explored.0.sometimes[SOMETIMES].seen)(&Step { before, event, after: &after, trail: &trail })
+        Next::World(after, output) => {
+            (model.0.goals[GOAL].is_reached)(&Step { before, event, after: &after, output: &output })
         }
         Next::Nothing | Next::Assertion(_) => false,
     })
@@ -160,30 +173,35 @@ mod tests {
     use crate::search;
     use stateright::Checker;
 
-    /// The search ends after the step of breadth in which it has met so many states.
-    const ENOUGH: usize = 10_000;
+    /// The search stops after the breadth-first level in which it exceeds this many states.
+    const STATE_LIMIT: usize = 10_000;
 
     #[test]
     fn stateright_finds_as_many_states_as_the_search() {
-        for named in crate::worlds::WORLDS {
-            let found = search::explore(named, ENOUGH, None);
-            assert!(found.broken.is_none() && found.depth > 3, "{}: depth {}", named.name, found.depth);
-            // It counts the beginning as the first level.
-            let checker = Explored(named).checker().target_max_depth(found.depth + 1).spawn_bfs().join();
+        for spec in crate::worlds::WORLDS {
+            let result = search::explore(spec, STATE_LIMIT, None);
+            assert!(
+                result.counterexample.is_none() && result.depth > 3,
+                "{}: depth {}",
+                spec.name,
+                result.depth
+            );
+            // stateright counts the initial state as depth 1.
+            let checker = ExplorerModel(spec).checker().target_max_depth(result.depth + 1).spawn_bfs().join();
             checker.assert_no_discovery("single writer");
-            assert_eq!(checker.unique_state_count(), found.states, "{}", named.name);
+            assert_eq!(checker.unique_state_count(), result.states, "{}", spec.name);
         }
     }
 
     #[test]
     fn every_world_can_be_opened() {
-        for named in crate::worlds::WORLDS {
-            let explored = Explored(named);
-            let properties = explored.properties();
-            assert_eq!(properties.len(), SAFETY.len() + 1 + named.sometimes.len());
-            let begin = &explored.init_states()[0];
-            assert!((0..SAFETY.len()).all(|at| HOLDS[at](&explored, begin)), "{}", named.name);
-            assert!(explored.next_steps(begin).iter().any(|(_, spot)| spot != begin), "{}", named.name);
+        for spec in crate::worlds::WORLDS {
+            let model = ExplorerModel(spec);
+            let properties = model.properties();
+            assert_eq!(properties.len(), SAFETY.len() + 1 + spec.goals.len());
+            let begin = &model.init_states()[0];
+            assert!((0..SAFETY.len()).all(|at| INVARIANT_CONDITIONS[at](&model, begin)), "{}", spec.name);
+            assert!(model.next_steps(begin).iter().any(|(_, state)| state != begin), "{}", spec.name);
         }
     }
 }

@@ -1,93 +1,100 @@
-//! `cargo model`: the world of Primacy explored exhaustively.
+//! `cargo model`: explores every state of small, bounded Primacy clusters.
 
 mod canon;
 mod check;
 mod counts;
 mod explore;
-mod live;
+mod liveness;
+mod scenario;
 mod search;
 mod step;
-mod story;
 mod worlds;
 
 use anyhow::{Result, bail};
 use clap::{Parser, Subcommand};
-use primacy_sim::{junit, mistakes};
+use primacy_sim::{bugs, junit};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
-use worlds::{Named, WORLDS};
+use worlds::{WORLDS, WorldSpec};
 
-/// As for the simulator: a world is many small values that are made anew all the time.
+/// Each step clones a world of many small allocations, for which mimalloc is faster than the system
+/// allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Every state of small Primacy clusters.
+/// Check every reachable state of small Primacy clusters.
 #[derive(Parser)]
 #[command(name = "cargo model", version)]
 struct Cli {
     #[command(subcommand)]
-    command: Sub,
+    command: Command,
 }
 
 #[derive(Subcommand)]
-enum Sub {
-    /// List the worlds: what each asks, and what is fixed in it.
+enum Command {
+    /// List the worlds, with the question that each one checks and its limits.
     Worlds,
-    /// Explore worlds; all that aren't long if none is named.
+    /// Explore worlds and check the invariants in every state.
     Check {
-        /// The worlds.
+        /// World names; all except the long ones if omitted.
         #[arg(value_parser = world)]
-        worlds: Vec<&'static Named>,
-        /// The long ones, too.
+        worlds: Vec<&'static WorldSpec>,
+        /// Include the long worlds.
         #[arg(long)]
         full: bool,
-        /// Begin with the small ones, go on with one chosen by the commit, and begin no other after this many seconds.
+        /// Start no world after this many seconds. Small worlds go first, then large ones in an order that
+        /// depends on the commit.
         #[arg(long, value_name = "SECONDS", conflicts_with_all = ["worlds", "full", "first"])]
         within: Option<u64>,
-        /// Stop at the first violation and say what was broken, in how many steps; for the planted mistakes.
+        /// Stop at the first violation and print a one-line summary; used to check injected bugs.
         #[arg(long)]
         first: bool,
-        /// Write what came of it into this file, too, as JUnit's XML.
+        /// Also write the results to this file as JUnit XML.
         #[arg(long, value_name = "FILE", conflicts_with = "first")]
         junit: Option<PathBuf>,
         /// Record the state counts of the worlds that pass in model/states.txt instead of comparing them.
         #[arg(long, conflicts_with = "first")]
         write: bool,
     },
-    /// Plant mistakes in copies of the core, and see that the model checker catches them.
-    #[command(alias = "mistakes")] Bugs(mistakes::Choice),
-    /// Walk through a world in a browser, with stateright's Explorer.
+    /// Inject known bugs into a copy of the core and check that the model checker catches them.
+    #[command(alias = "mistakes")]
+    Bugs(bugs::Options),
+    /// Step through a world in a browser, with stateright's Explorer.
     Explore {
-        /// The world.
+        /// The world's name.
         #[arg(value_parser = world)]
-        world: &'static Named,
+        world: &'static WorldSpec,
         /// The port on the loopback interface.
         #[arg(long, default_value_t = 3_000)]
         port: u16,
     },
 }
 
-/// The model checker as a net for planted mistakes.
-const NET: mistakes::Net =
-    mistakes::Net { name: "model", package: "primacy-model", arguments: Some(&["check", "--first"]) };
+/// How `cargo model bugs` runs the model checker against an injected bug.
+const CHECKER: bugs::Checker =
+    bugs::Checker { name: "model", package: "primacy-model", arguments: Some(&["check", "--first"]) };
 
 fn main() -> Result<ExitCode> {
     match Cli::parse().command {
-        Sub::Worlds => {
-            for named in WORLDS {
-                let long = if named.long { " (long: only with --full)" } else { "" };
-                println!("{:10} {}{long}\n           fixed: {}", named.name, named.asks, named.fixes);
+        Command::Worlds => {
+            for spec in WORLDS {
+                let long = if spec.long { " (long: only with --full)" } else { "" };
+                let alias = spec.alias.map(|alias| format!(" (alias: {alias})")).unwrap_or_default();
+                println!(
+                    "{}{alias}{long}\n    checks: {}\n    limits: {}",
+                    spec.name, spec.question, spec.limits
+                );
             }
             Ok(ExitCode::SUCCESS)
         }
-        Sub::Check { worlds, full, within, first, junit, write } => {
-            let quick = || WORLDS.iter().filter(|named| full || !named.long).collect();
+        Command::Check { worlds, full, within, first, junit, write } => {
+            let quick = || WORLDS.iter().filter(|spec| full || !spec.long).collect();
             let chosen = if worlds.is_empty() { quick() } else { worlds };
             if first {
                 Ok(if check::first(&chosen) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
             } else {
-                let chosen = if within.is_some() { check::rotated(chosen, mistakes::lot()) } else { chosen };
+                let chosen = if within.is_some() { check::rotated(chosen, bugs::rotation()) } else { chosen };
                 let end = within.map(|seconds| Instant::now() + Duration::from_secs(seconds));
                 let cases = check::all(&chosen, end, write);
                 if let Some(path) = junit {
@@ -97,13 +104,13 @@ fn main() -> Result<ExitCode> {
                 if failed > 0 { bail!("{failed} worlds failed") } else { Ok(ExitCode::SUCCESS) }
             }
         }
-        Sub::Bugs(choice) => mistakes::command(&[NET], &choice).map(|()| ExitCode::SUCCESS),
-        Sub::Explore { world, port } => explore::serve(world, port).map(|()| ExitCode::SUCCESS),
+        Command::Bugs(options) => bugs::command(&[CHECKER], &options).map(|()| ExitCode::SUCCESS),
+        Command::Explore { world, port } => explore::serve(world, port).map(|()| ExitCode::SUCCESS),
     }
 }
 
-/// A world by its name, as an argument.
-fn world(name: &str) -> Result<&'static Named, String> {
-    let known: Vec<_> = WORLDS.iter().map(|named| named.name).collect();
-    Named::find(name).ok_or_else(|| format!("there are: {}", known.join(", ")))
+/// Parses a world's name or alias on the command line.
+fn world(name: &str) -> Result<&'static WorldSpec, String> {
+    let known: Vec<_> = WORLDS.iter().map(|spec| spec.name).collect();
+    WorldSpec::find(name).ok_or_else(|| format!("unknown world; use one of: {}", known.join(", ")))
 }

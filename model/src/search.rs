@@ -1,13 +1,14 @@
-//! Every state of a world, by breadth: so the first violation found is one of the shortest.
+//! Breadth-first search over all states of a world, so that the first violation found has a shortest trace.
 //!
-//! Kept are a fingerprint of each state and of the state it was first reached from; the states themselves only while
-//! they are at the edge. A path is found again by walking it. Two threads share the work of each slice of the edge, and
-//! what they find is taken in the order of the slice: the numbers are the same however many threads there are.
+//! To save memory, only each state's fingerprint and that of its parent are kept; full states exist only on
+//! the frontier. A trace is rebuilt by walking the fingerprints again. Threads share each slice of the
+//! frontier, and their results are merged in slice order, so the counts do not depend on the number of
+//! threads.
 
 use crate::canon::fingerprint;
-use crate::live::{self, End};
-use crate::step::{Next, Step, guarded, next};
-use crate::worlds::Named;
+use crate::liveness::{self, End};
+use crate::step::{Next, Step, catch_panic, next};
+use crate::worlds::WorldSpec;
 use primacy_sim::invariants::first_violation;
 use primacy_sim::world::World;
 use primacy_sim::world::event::Event;
@@ -15,210 +16,216 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 use std::time::Instant;
 
-/// So many states of the edge are worked on before what they lead to is sorted out.
+/// The number of frontier states that are expanded before their successors are deduplicated.
 const SLICE: usize = 8_192;
 
-/// What was found in a world.
-pub struct Found {
-    /// Different states.
+/// The result of exploring a world.
+pub struct SearchResult {
+    /// The number of distinct states.
     pub states: usize,
-    /// Steps between them.
+    /// The number of transitions.
     pub steps: usize,
-    /// The length of the longest of all shortest paths.
+    /// The length of the longest shortest path.
     pub depth: usize,
-    /// Seconds.
+    /// The duration of the search in seconds.
     pub seconds: f64,
-    /// Whether there is nothing left to explore.
+    /// Whether every reachable state was explored.
     pub exhausted: bool,
-    /// What must not be, and how it came about.
-    pub broken: Option<Broken>,
-    /// For each `sometimes` of the world: after how many steps it was first seen.
+    /// The first violation, with its trace.
+    pub counterexample: Option<Counterexample>,
+    /// For each goal of the world, the depth at which it was first reached.
     pub reached: Vec<Option<usize>>,
-    /// How it goes on from some of the states, if that was asked for.
+    /// The liveness results of the sampled states.
     pub ends: Vec<End>,
-    /// The roles that nodes have had, and the kinds of effects they have asked for.
-    pub shown: BTreeSet<&'static str>,
+    /// The roles and kinds of effect that occurred.
+    pub coverage: BTreeSet<&'static str>,
 }
 
-/// Something that must not be.
-pub struct Broken {
-    /// The invariant, or `assertion` if a node's own check has failed.
+/// A violation and the trace that leads to it.
+pub struct Counterexample {
+    /// The invariant's ID, or `assertion` if a node's assertion failed.
     pub id: String,
-    /// In words.
+    /// A description of the violation.
     pub what: String,
-    /// What happened, from the world's beginning.
+    /// The events from the initial state on.
     pub events: Vec<Event>,
 }
 
-/// What one state leads to.
+/// The result of expanding one part of the frontier.
 #[derive(Default)]
-struct Leads {
+struct Expansion {
     steps: usize,
     fresh: Vec<(u64, u64, Box<World>)>,
-    broken: Option<(u64, Event, String, String)>,
+    counterexample: Option<(u64, Event, String, String)>,
     reached: Vec<bool>,
-    shown: BTreeSet<&'static str>,
+    coverage: BTreeSet<&'static str>,
 }
 
+/// Maps each visited state's fingerprint to that of its parent.
 type Seen = HashMap<u64, u64, ahash::RandomState>;
 
-/// Explores a world until it is exhausted, something is broken, or there are more states than `states_max`. Looks how it
-/// goes on from one in `every` states, if that is a number.
-pub fn explore(named: &Named, states_max: usize, every: Option<u64>) -> Found {
-    let begun = Instant::now();
-    let reached = vec![None; named.sometimes.len()];
-    let mut found = Found {
+/// Explores a world until it is exhausted, an invariant is violated, or it has more than `states_max` states.
+/// With `every`, liveness is checked from one in that many states.
+pub fn explore(spec: &WorldSpec, states_max: usize, every: Option<u64>) -> SearchResult {
+    let started = Instant::now();
+    let reached = vec![None; spec.goals.len()];
+    let mut result = SearchResult {
         states: 1,
         steps: 0,
         depth: 0,
         seconds: 0.0,
         exhausted: false,
-        broken: None,
+        counterexample: None,
         reached,
         ends: Vec::new(),
-        shown: BTreeSet::new(),
+        coverage: BTreeSet::new(),
     };
-    let first = match guarded(|| named.begin()) {
+    let first = match catch_panic(|| spec.initial_state()) {
         Ok(first) => first,
-        Err(what) => {
-            let what = format!("the starting cluster can't be built: {what}");
-            found.broken = Some(Broken { id: "assertion".into(), what, events: Vec::new() });
-            return found;
+        Err(description) => {
+            let description = format!("cannot build the initial cluster: {description}");
+            result.counterexample =
+                Some(Counterexample { id: "assertion".into(), what: description, events: Vec::new() });
+            return result;
         }
     };
     let root = fingerprint(&first);
     let mut seen = Seen::with_hasher(ahash::RandomState::with_seeds(1, 2, 3, 4));
     seen.insert(root, root);
-    let mut edge = vec![(root, Box::new(first.clone()))];
-    while !edge.is_empty() && found.broken.is_none() && seen.len() <= states_max {
-        let mut further = Vec::new();
-        for slice in edge.chunks(SLICE) {
-            let chosen = slice.iter().filter(|(print, _)| every.is_some_and(|every| print % every == 0));
-            for (print, end) in go_on(named, &chosen.collect::<Vec<_>>()) {
+    let mut frontier = vec![(root, Box::new(first.clone()))];
+    while !frontier.is_empty() && result.counterexample.is_none() && seen.len() <= states_max {
+        let mut next_frontier = Vec::new();
+        for slice in frontier.chunks(SLICE) {
+            let chosen = slice.iter().filter(|(hash, _)| every.is_some_and(|every| hash % every == 0));
+            for (hash, end) in check_liveness(spec, &chosen.collect::<Vec<_>>()) {
                 match end {
-                    Ok(end) => found.ends.push(end),
-                    Err(what) if found.broken.is_none() => {
-                        found.broken =
-                            Some(Broken { id: "I16".into(), what, events: path(&first, &seen, print) });
+                    Ok(end) => result.ends.push(end),
+                    Err(description) if result.counterexample.is_none() => {
+                        result.counterexample = Some(Counterexample {
+                            id: "I16".into(),
+                            what: description,
+                            events: path(&first, &seen, hash),
+                        });
                     }
                     Err(_) => {}
                 }
             }
-            for leads in expand(named, slice, &seen) {
-                take(leads, &mut found, &mut seen, &mut further, &first);
+            for expansion in expand(spec, slice, &seen) {
+                take(expansion, &mut result, &mut seen, &mut next_frontier, &first);
             }
-            if found.broken.is_some() {
+            if result.counterexample.is_some() {
                 break;
             }
         }
-        found.depth += usize::from(!further.is_empty());
-        edge = further;
+        result.depth += usize::from(!next_frontier.is_empty());
+        frontier = next_frontier;
     }
-    found.exhausted = edge.is_empty() && found.broken.is_none();
-    found.states = seen.len();
-    found.seconds = begun.elapsed().as_secs_f64();
-    found
+    result.exhausted = frontier.is_empty() && result.counterexample.is_none();
+    result.states = seen.len();
+    result.seconds = started.elapsed().as_secs_f64();
+    result
 }
 
-/// How it goes on from these states, on all processors.
-fn go_on(named: &Named, chosen: &[&(u64, Box<World>)]) -> Vec<(u64, Result<End, String>)> {
+/// Checks liveness from these states, on all cores.
+fn check_liveness(spec: &WorldSpec, chosen: &[&(u64, Box<World>)]) -> Vec<(u64, Result<End, String>)> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         let parts = chosen.chunks(chosen.len().div_ceil(threads).max(1));
         let workers: Vec<_> = parts
             .map(|part| {
-                let ends = part.iter().map(|(print, world)| (*print, live::goes_on(named, world)));
+                let ends = part.iter().map(|(hash, world)| (*hash, liveness::recovers(spec, world)));
                 scope.spawn(move || ends.collect::<Vec<_>>())
             })
             .collect();
-        workers.into_iter().flat_map(|worker| worker.join().expect("a worker of the search")).collect()
+        workers.into_iter().flat_map(|worker| worker.join().expect("a search thread panicked")).collect()
     })
 }
 
 fn take(
-    leads: Leads,
-    found: &mut Found,
+    expansion: Expansion,
+    result: &mut SearchResult,
     seen: &mut Seen,
-    further: &mut Vec<(u64, Box<World>)>,
+    next_frontier: &mut Vec<(u64, Box<World>)>,
     first: &World,
 ) {
-    found.steps += leads.steps;
-    found.shown.extend(leads.shown);
-    for (now, before) in found.reached.iter_mut().zip(leads.reached) {
+    result.steps += expansion.steps;
+    result.coverage.extend(expansion.coverage);
+    for (now, before) in result.reached.iter_mut().zip(expansion.reached) {
         if before {
-            now.get_or_insert(found.depth + 1);
+            now.get_or_insert(result.depth + 1);
         }
     }
-    for (print, parent, world) in leads.fresh {
-        if let Entry::Vacant(entry) = seen.entry(print) {
+    for (hash, parent, world) in expansion.fresh {
+        if let Entry::Vacant(entry) = seen.entry(hash) {
             entry.insert(parent);
-            further.push((print, world));
+            next_frontier.push((hash, world));
         }
     }
-    if let (None, Some((parent, event, id, what))) = (&found.broken, leads.broken) {
+    if let (None, Some((parent, event, id, description))) = (&result.counterexample, expansion.counterexample)
+    {
         let mut events = path(first, seen, parent);
         events.push(event);
-        found.broken = Some(Broken { id, what, events });
+        result.counterexample = Some(Counterexample { id, what: description, events });
     }
 }
 
-/// Takes all steps from these states, in as many parts as there are processors.
-fn expand(named: &Named, slice: &[(u64, Box<World>)], seen: &Seen) -> Vec<Leads> {
+/// Computes all successors of these states, on all cores.
+fn expand(spec: &WorldSpec, slice: &[(u64, Box<World>)], seen: &Seen) -> Vec<Expansion> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(slice.len());
     std::thread::scope(|scope| {
         let parts = slice.chunks(slice.len().div_ceil(threads));
-        let workers: Vec<_> = parts.map(|part| scope.spawn(move || expand_part(named, part, seen))).collect();
-        workers.into_iter().map(|worker| worker.join().expect("a worker of the search")).collect()
+        let workers: Vec<_> = parts.map(|part| scope.spawn(move || expand_part(spec, part, seen))).collect();
+        workers.into_iter().map(|worker| worker.join().expect("a search thread panicked")).collect()
     })
 }
 
-fn expand_part(named: &Named, part: &[(u64, Box<World>)], seen: &Seen) -> Leads {
-    let mut leads = Leads { reached: vec![false; named.sometimes.len()], ..Leads::default() };
-    for (print, world) in part {
+fn expand_part(spec: &WorldSpec, part: &[(u64, Box<World>)], seen: &Seen) -> Expansion {
+    let mut expansion = Expansion { reached: vec![false; spec.goals.len()], ..Expansion::default() };
+    for (hash, world) in part {
         for event in world.events() {
-            leads.steps += 1;
-            let (after, trail) = match next(world, &event) {
-                Next::World(after, trail) => (after, trail),
+            expansion.steps += 1;
+            let (after, output) = match next(world, &event) {
+                Next::World(after, output) => (after, output),
                 Next::Nothing => continue,
-                Next::Assertion(what) => {
-                    leads.broken.get_or_insert((*print, event, "assertion".into(), what));
+                Next::Assertion(description) => {
+                    expansion.counterexample.get_or_insert((*hash, event, "assertion".into(), description));
                     continue;
                 }
             };
-            let step = Step { before: world, event: &event, after: &after, trail: &trail };
-            leads.shown.extend(step.trail.moves.iter().map(|(_, _, role)| *role));
-            leads.shown.extend(&step.trail.effects);
-            for (reached, sometimes) in leads.reached.iter_mut().zip(named.sometimes) {
-                *reached = *reached || (sometimes.seen)(&step);
+            let step = Step { before: world, event: &event, after: &after, output: &output };
+            expansion.coverage.extend(step.output.moves.iter().map(|(_, _, role)| *role));
+            expansion.coverage.extend(&step.output.effects);
+            for (reached, goals) in expansion.reached.iter_mut().zip(spec.goals) {
+                *reached = *reached || (goals.is_reached)(&step);
             }
             let to = fingerprint(&after);
             if seen.contains_key(&to) {
                 continue;
             }
             if let Some(violation) = first_violation(&after) {
-                leads.broken.get_or_insert((*print, event, violation.id.into(), violation.what));
+                expansion.counterexample.get_or_insert((*hash, event, violation.id.into(), violation.what));
             } else {
-                leads.fresh.push((to, *print, after));
+                expansion.fresh.push((to, *hash, after));
             }
         }
     }
-    leads
+    expansion
 }
 
-/// The events by which a state was first reached.
+/// The events by which the state `to` was first reached.
 fn path(first: &World, seen: &Seen, to: u64) -> Vec<Event> {
-    let mut prints = vec![to];
-    while let Some(parent) = seen.get(&prints[prints.len() - 1]).filter(|p| **p != prints[prints.len() - 1]) {
-        prints.push(*parent);
+    let mut hashes = vec![to];
+    while let Some(parent) = seen.get(&hashes[hashes.len() - 1]).filter(|p| **p != hashes[hashes.len() - 1]) {
+        hashes.push(*parent);
     }
-    prints.reverse();
+    hashes.reverse();
     let (mut world, mut events) = (first.clone(), Vec::new());
-    for print in &prints[1..] {
+    for hash in &hashes[1..] {
         let step = world.events().into_iter().find_map(|event| match next(&world, &event) {
-            Next::World(after, _) if fingerprint(&after) == *print => Some((event, after)),
+            Next::World(after, _) if fingerprint(&after) == *hash => Some((event, after)),
             Next::World(..) | Next::Nothing | Next::Assertion(_) => None,
         });
-        let (event, after) = step.expect("a path that was walked before");
+        let (event, after) = step.expect("a recorded path must be repeatable");
         events.push(event);
         world = *after;
     }

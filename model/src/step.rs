@@ -1,52 +1,52 @@
-//! One step of a world: the relation that the search and the explorer share.
+//! The transition relation that the search and the explorer share.
 
 use crate::canon::canonicalise;
 use primacy_sim::world::event::Event;
 use primacy_sim::world::{StepOutput, World};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// A step that was taken.
+/// One transition, as a goal's predicate sees it.
 pub struct Step<'a> {
-    /// The world before it.
+    /// The state before the event.
     pub before: &'a World,
-    /// What happened.
+    /// The event.
     pub event: &'a Event,
-    /// The world after it.
+    /// The state after the event.
     pub after: &'a World,
-    /// What else has come of it.
-    pub trail: &'a StepOutput,
+    /// The step's output.
+    pub output: &'a StepOutput,
 }
 
-/// What came of an event.
+/// The result of applying an event.
 pub enum Next {
-    /// A world.
+    /// The successor state in canonical form, and the step's output.
     World(Box<World>, StepOutput),
-    /// It could not happen.
+    /// The event was not enabled.
     Nothing,
-    /// A node has found itself in a state that must not be, and says so.
+    /// A node's assertion failed with this message.
     Assertion(String),
 }
 
-/// Lets an event happen.
+/// Applies an event to a clone of the world.
 pub fn next(before: &World, event: &Event) -> Next {
     let step = || {
-        let (mut after, mut trail) = (Box::new(before.clone()), StepOutput::default());
-        let happened = after.apply(event, &mut trail);
+        let (mut after, mut output) = (Box::new(before.clone()), StepOutput::default());
+        let happened = after.apply(event, &mut output);
         after.count_event(event);
         canonicalise(&mut after);
-        happened.then_some((after, trail))
+        happened.then_some((after, output))
     };
-    match guarded(step) {
-        Ok(Some((after, trail))) => Next::World(after, trail),
+    match catch_panic(step) {
+        Ok(Some((after, output))) => Next::World(after, output),
         Ok(None) => Next::Nothing,
-        Err(what) => Next::Assertion(what),
+        Err(description) => Next::Assertion(description),
     }
 }
 
-/// Does it; if an assertion fails on the way, says what was asserted.
-pub fn guarded<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+/// Calls `work` and turns a panic into its message.
+pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
-        text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without words").to_owned()
+        text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message").to_owned()
     })
 }

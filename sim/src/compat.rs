@@ -3,8 +3,8 @@
 use crate::engine::Engine;
 use crate::invariants::Violation;
 use crate::journal::ReplayReport;
-use crate::picture::recording::{Lane, Recording, Track};
 use crate::plan::{FaultKind, Plan};
+use crate::recording::{Lane, Recording, Track};
 use crate::rng::Rng;
 use crate::run::Run;
 use crate::schedule::Schedule;
@@ -95,8 +95,8 @@ macro_rules! deprecated_aliases {
         #[doc(hidden)]
         #[deprecated]
         pub mod film {
-            pub use super::recording::{Lane, Span, Track, marker_site as mark};
-            pub use super::recording::{Recording as Film, TraceLine as Told};
+            pub use $crate::recording::{Lane, Span, Track, marker_site as mark};
+            pub use $crate::recording::{Recording as Film, TraceLine as Told};
         }
     };
     (world) => {
@@ -139,9 +139,9 @@ macro_rules! deprecated_aliases {
     };
     (host) => {
         #[doc(hidden)]
-        pub use self::SimGuard as Warden;
-        #[doc(hidden)]
         pub use self::Message as Cargo;
+        #[doc(hidden)]
+        pub use self::SimGuard as Warden;
         #[doc(hidden)]
         #[deprecated(note = "use `Envelope`")]
         pub type Flight = Envelope;

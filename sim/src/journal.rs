@@ -1,8 +1,7 @@
-//! The journal of a real agent, given to the core once more. The core decides from its inputs alone, so it must tell the
-//! same again: if it doesn't, the agent ran another version, or something got past the journal.
+//! Replays the journal of a real agent through the core. The core is deterministic, so it must emit the same
+//! events. If it does not, the agent ran another version or an input bypassed the journal.
 //!
-//! And what was taken in real life is compared with what the seeds have done: an input that no seed has brought into a
-//! role is one that the simulation doesn't know.
+//! The replay also reports role transitions that no seeded run performs, which are gaps in the simulation.
 
 use crate::states;
 use crate::world::Transition;
@@ -14,32 +13,34 @@ use primacy_core::{Event, Input, Node, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 deprecated_aliases!(journal);
-/// A node that lives once more.
-struct Life {
+/// The replay state of one agent process.
+struct AgentReplay {
     node: Node,
-    begun: Option<Time>,
-    /// What it has told, and the journal hasn't yet.
-    told: VecDeque<Event>,
-    /// It was there for the last input, and so knows what was told of it.
-    whole: bool,
+    started: Option<Time>,
+    /// Events that the core has emitted and that are not yet matched with a journal line.
+    emitted: VecDeque<Event>,
+    /// Whether the last input was replayed. If the replay began at a snapshot after it, its events are
+    /// unknown.
+    saw_input: bool,
 }
 
-/// What came of a journal.
+/// The result of replaying journals.
 #[derive(Debug, Default)]
 pub struct ReplayReport {
-    /// Lives of agents.
+    /// The number of agent starts.
     pub lives: u64,
-    /// Inputs that were taken.
+    /// The number of inputs replayed.
     pub inputs: u64,
-    /// What the nodes did, and how often.
+    /// How often each role transition occurred.
     pub moves: BTreeMap<Transition, u64>,
-    /// Where they didn't do what is in the journal, with the number of the line.
+    /// The differences between the core and the journal, with their line numbers.
     pub wrong: Vec<String>,
-    /// All that was told, if that is wanted.
+    /// The trace of the replay, if it was requested.
     pub story: Option<String>,
-    /// Lines that can't be judged: of a life whose beginning isn't there, or after others were lost.
+    /// The number of lines skipped because they follow a gap, or because the agent's start is not in the
+    /// journal.
     pub passed_over: u64,
-    /// How often lines were lost, as the agent's disk was slow.
+    /// The number of gaps, where the agent dropped lines because its disk was slow.
     pub lost: u64,
 }
 
@@ -47,94 +48,110 @@ impl ReplayReport {
     /// Replays the lines of one agent's journal.
     ///
     /// # Errors
-    /// A line that makes no sense, with its number.
+    /// A line is not a journal entry. The message has its number.
     pub fn journal(&mut self, text: &str) -> Result<()> {
-        let (mut life, mut note) = (None, String::new());
+        let (mut agent, mut note) = (None, String::new());
         for (line, number) in text.lines().zip(1..) {
-            // An agent may have been killed in the middle of a line, and the next one goes on behind it.
+            // If an agent was killed while writing a line, the next agent's start entry follows on the same
+            // line.
             let line = line.find("{\"at\":").map_or(line, |start| &line[start..]);
             if let Ok(header) = serde_json::from_str(line) {
                 note = version_note(&header).map(|note| format!(" ({note})")).unwrap_or_default();
             }
             let line = serde_json::from_str(line)
-                .with_context(|| format!("line {number} is of no journal{note}"))?;
+                .with_context(|| format!("line {number} is not a journal entry{note}"))?;
             let before = self.wrong.len();
-            self.line(&mut life, line, number);
+            self.line(&mut agent, line, number);
             self.wrong[before..].iter_mut().for_each(|difference| difference.push_str(&note));
         }
         Ok(())
     }
 
-    /// What the nodes did and no seed has ever done, a line for each; the last line says how much of all that is.
+    /// One line for each replayed transition that no seeded run performs, followed by a summary line.
     pub fn uncovered_transitions(&self) -> Vec<String> {
-        let seen = states::observed_transitions();
-        let inputs: BTreeSet<_> = seen.iter().map(|(role, input, _)| (*role, *input)).collect();
-        let unseen = self.moves.iter().filter(|(step, _)| !seen.contains(*step));
-        let mut lines: Vec<_> = unseen
+        let simulated = states::observed_transitions();
+        let inputs: BTreeSet<_> = simulated.iter().map(|(role, input, _)| (*role, *input)).collect();
+        let uncovered = self.moves.iter().filter(|(step, _)| !simulated.contains(*step));
+        let mut lines: Vec<_> = uncovered
             .map(|((before, input, after), count)| {
-                let how = if inputs.contains(&(*before, *input)) { "with this end" } else { "at all" };
-                format!("never in the seeds {how}: {before} --{input}--> {after}, {count} times")
+                let how = if inputs.contains(&(*before, *input)) { "with this result" } else { "at all" };
+                format!("not simulated {how}: {before} --{input}--> {after}, {count} times")
             })
             .collect();
         let (some, all) = (lines.len(), self.moves.len());
-        lines.push(format!("{some} of {all} kinds of steps were never seen in the seeds"));
+        lines.push(format!("{some} of {all} kinds of transition never occur in the seeded runs"));
         lines
     }
 
-    fn line(&mut self, life: &mut Option<Life>, line: Line, number: u64) {
+    fn line(&mut self, agent: &mut Option<AgentReplay>, line: Line, number: u64) {
         if let Some(start) = line.start {
             self.lives += 1;
-            *life = Some(Life { node: start.node(), begun: None, told: VecDeque::new(), whole: true });
+            *agent = Some(AgentReplay {
+                node: start.node(),
+                started: None,
+                emitted: VecDeque::new(),
+                saw_input: true,
+            });
             return;
         }
         if let Some(node) = line.node {
-            match life {
-                Some(one) if one.node != *node => {
-                    self.wrong.push(format!("line {number}: the node is another one"))
+            match agent {
+                Some(replay) if replay.node != *node => {
+                    self.wrong.push(format!("line {number}: the node's state differs from the snapshot"))
                 }
                 Some(_) => {}
-                None => *life = Some(Life { node: *node, begun: None, told: VecDeque::new(), whole: false }),
+                None => {
+                    *agent = Some(AgentReplay {
+                        node: *node,
+                        started: None,
+                        emitted: VecDeque::new(),
+                        saw_input: false,
+                    })
+                }
             }
             return;
         }
-        let Some(one) = life else {
+        let Some(replay) = agent else {
             self.passed_over += 1;
             return;
         };
         if let Some(input) = line.input {
-            self.input(one, line.t, input, number);
+            self.input(replay, line.t, input, number);
         }
-        if let Some(event) = line.event.filter(|_| one.whole) {
-            let told = one.told.pop_front();
-            if told.as_ref() != Some(&event) {
-                let told = told.map_or("nothing".to_owned(), |told| format!("\"{told}\""));
-                self.wrong.push(format!("line {number}: the agent told \"{event}\", the core {told}"));
+        if let Some(event) = line.event.filter(|_| replay.saw_input) {
+            let emitted = replay.emitted.pop_front();
+            if emitted.as_ref() != Some(&event) {
+                let emitted = emitted.map_or("nothing".to_owned(), |emitted| format!("\"{emitted}\""));
+                self.wrong.push(format!(
+                    "line {number}: the agent emitted \"{event}\", but the core emitted {emitted}"
+                ));
             }
         }
         if line.dropped.is_some() {
             self.lost += 1;
-            *life = None;
+            *agent = None;
         }
     }
 
-    fn input(&mut self, life: &mut Life, now: Time, input: Input, number: u64) {
-        for untold in std::mem::take(&mut life.told) {
-            self.wrong
-                .push(format!("line {number}: the core told \"{untold}\" before, and the agent didn't"));
+    fn input(&mut self, agent: &mut AgentReplay, now: Time, input: Input, number: u64) {
+        for unmatched in std::mem::take(&mut agent.emitted) {
+            self.wrong.push(format!(
+                "line {number}: the core emitted \"{unmatched}\" earlier, but the agent did not"
+            ));
         }
-        life.whole = true;
-        let (before, kind) = (life.node.role().label(), input_label(&input));
-        let effects = life.node.handle(now, input);
+        agent.saw_input = true;
+        let (before, kind) = (agent.node.role().label(), input_label(&input));
+        let effects = agent.node.handle(now, input);
         self.inputs += 1;
-        *self.moves.entry((before, kind, life.node.role().label())).or_default() += 1;
-        let begun = *life.begun.get_or_insert(now);
+        *self.moves.entry((before, kind, agent.node.role().label())).or_default() += 1;
+        let started = *agent.started.get_or_insert(now);
         for effect in effects {
             let Effect::Tell(event) = effect else { continue };
-            if let Some(story) = &mut self.story {
-                let (since, name) = (now.since(begun), &life.node.config().me);
-                story.push_str(&format!("{:>11.6}s {name} {event}\n", since.0 as f64 / 1e6));
+            if let Some(trace) = &mut self.story {
+                let (since, name) = (now.since(started), &agent.node.config().me);
+                trace.push_str(&format!("{:>11.6}s {name} {event}\n", since.0 as f64 / 1e6));
             }
-            life.told.push_back(event);
+            agent.emitted.push_back(event);
         }
     }
 }
@@ -146,52 +163,54 @@ fn version_note(header: &Header) -> Option<String> {
     })
 }
 
-/// Replays these files, those of one folder as the journal of one agent.
+/// Replays journal files. Files in the same directory are concatenated as the journal of one agent.
 ///
 /// # Errors
-/// A file that can't be read, or a line that makes no sense.
-pub fn replay(files: &[PathBuf], story: bool) -> Result<ReplayReport> {
+/// A file is unreadable, or a line is not a journal entry.
+pub fn replay(files: &[PathBuf], trace: bool) -> Result<ReplayReport> {
     let mut journals: BTreeMap<PathBuf, String> = BTreeMap::new();
     for file in files {
         let text = std::fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
         let agent = file.parent().unwrap_or(file).to_owned();
-        // The last line may be half written.
-        let whole = text.rfind('\n').map_or("", |end| &text[..=end]);
-        journals.entry(agent).or_default().push_str(whole);
+        // The last line may be incomplete.
+        let complete = text.rfind('\n').map_or("", |end| &text[..=end]);
+        journals.entry(agent).or_default().push_str(complete);
     }
-    let mut all = ReplayReport { story: story.then(String::new), ..ReplayReport::default() };
+    let mut report = ReplayReport { story: trace.then(String::new), ..ReplayReport::default() };
     for (agent, text) in &journals {
-        let before = all.wrong.len();
-        all.journal(text).with_context(|| agent.display().to_string())?;
-        all.wrong[before..].iter_mut().for_each(|what| *what = format!("{}: {what}", agent.display()));
+        let before = report.wrong.len();
+        report.journal(text).with_context(|| agent.display().to_string())?;
+        report.wrong[before..]
+            .iter_mut()
+            .for_each(|difference| *difference = format!("{}: {difference}", agent.display()));
     }
-    Ok(all)
+    Ok(report)
 }
 
 /// `cargo sim journal`.
 ///
 /// # Errors
-/// As [`replay`], or a journal that the core doesn't agree with.
-pub fn command(files: &[PathBuf], story: bool) -> Result<()> {
-    let all = replay(files, story)?;
+/// Those of [`replay`], or the core emits other events than the journal records.
+pub fn command(files: &[PathBuf], trace: bool) -> Result<()> {
+    let report = replay(files, trace)?;
     for file in files {
         let text = std::fs::read_to_string(file)?;
         if let Some(note) = text.lines().find_map(|line| version_note(&serde_json::from_str(line).ok()?)) {
             println!("{}: {note}", file.display());
         }
     }
-    print!("{}", all.story.as_deref().unwrap_or_default());
+    print!("{}", report.story.as_deref().unwrap_or_default());
     println!(
-        "{} lives, {} inputs; {} lines passed over, lines lost {} times",
-        all.lives, all.inputs, all.passed_over, all.lost
+        "{} agent starts, {} inputs; {} lines skipped, {} gaps",
+        report.lives, report.inputs, report.passed_over, report.lost
     );
-    all.uncovered_transitions().iter().for_each(|unseen| println!("{unseen}"));
-    if all.wrong.is_empty() {
-        println!("the core tells the same again");
+    report.uncovered_transitions().iter().for_each(|uncovered| println!("{uncovered}"));
+    if report.wrong.is_empty() {
+        println!("the replay matches the journal");
         return Ok(());
     }
-    all.wrong.iter().take(20).for_each(|what| println!("{what}"));
-    bail!("{} times the core and a journal don't agree", all.wrong.len())
+    report.wrong.iter().take(20).for_each(|difference| println!("{difference}"));
+    bail!("the replay differs from the journal in {} places", report.wrong.len())
 }
 
 #[cfg(test)]
@@ -203,8 +222,8 @@ mod tests {
     use serde_json::json;
     use std::sync::Arc;
 
-    /// A member of nothing, that has looked once.
-    fn text(told: Option<&str>) -> String {
+    /// The journal of a node that finds a foreign data directory, with `extra` appended.
+    fn text(extra: Option<&str>) -> String {
         let mut config = Config::new("a".into(), Span::secs(5));
         config.priority = 0;
         let mut node = Node::new(Arc::new(config.clone()), Incarnation(1), PersistentState::default())
@@ -225,70 +244,80 @@ mod tests {
             lines.push(json!({"at": "today", "core": CORE_VERSION, "t": t, "node": node}).to_string());
         }
         let mut text: String = lines.iter().map(|line| format!("{line}\n")).collect();
-        if let Some(told) = told {
-            text.push_str(told);
+        if let Some(extra) = extra {
+            text.push_str(extra);
         }
         text
     }
 
-    fn replayed(text: &str) -> ReplayReport {
+    fn replay_text(text: &str) -> ReplayReport {
         let mut replayed = ReplayReport { story: Some(String::new()), ..ReplayReport::default() };
         replayed.journal(text).unwrap();
         replayed
     }
 
     #[test]
-    fn the_same_comes_of_the_same_inputs() {
-        let same = replayed(&text(None));
-        assert_eq!((same.lives, same.inputs, same.passed_over), (1, 3, 1), "{same:?}");
-        assert_eq!(same.wrong, Vec::<String>::new());
-        assert!(same.moves.contains_key(&("starting", "order done", "frozen")), "{:?}", same.moves);
-        assert!(same.story.unwrap().contains("0.000004s a needs an operator"));
+    fn replay_matches_journal() {
+        let report = replay_text(&text(None));
+        assert_eq!((report.lives, report.inputs, report.passed_over), (1, 3, 1), "{report:?}");
+        assert_eq!(report.wrong, Vec::<String>::new());
+        assert!(
+            report.moves.contains_key(&("starting", "operation succeeded", "frozen")),
+            "{:?}",
+            report.moves
+        );
+        let trace = report.story.unwrap();
+        assert!(trace.contains("0.000004s a ") && trace.contains("operator"), "{trace}");
     }
 
     #[test]
-    fn a_life_goes_on_where_all_of_the_node_was_written_down() {
-        let all = text(None);
-        let (first, _) = all.match_indices("\"node\"").next().expect("a line with a node");
-        let late = all[..first].rfind('\n').expect("a line before");
-        let same = replayed(&all[late + 1..]);
-        assert_eq!((same.lives, same.inputs, same.passed_over), (0, 2, 0), "{same:?}");
-        assert_eq!(same.wrong, Vec::<String>::new());
-        let other = all.replacen("\"exiting\":false", "\"exiting\":true", 1);
-        assert_eq!(replayed(&other).wrong.len(), 1, "it isn't the one that lived");
+    fn replay_resumes_from_snapshot() {
+        let journal = text(None);
+        let (first, _) = journal.match_indices("\"node\"").next().expect("a snapshot line");
+        let late = journal[..first].rfind('\n').expect("a line before");
+        let report = replay_text(&journal[late + 1..]);
+        assert_eq!((report.lives, report.inputs, report.passed_over), (0, 2, 0), "{report:?}");
+        assert_eq!(report.wrong, Vec::<String>::new());
+        let other = journal.replacen("\"exiting\":false", "\"exiting\":true", 1);
+        assert_eq!(
+            replay_text(&other).wrong.len(),
+            1,
+            "the changed snapshot must differ from the replayed node"
+        );
     }
 
     #[test]
-    fn what_was_told_otherwise_is_named_with_its_line() {
+    fn reports_differing_events_by_line() {
         let more = text(Some("{\"t\":9,\"event\":\"stopped\"}\n"));
         let expected = format!(
-            "line {}: the agent told \"has stopped in order\", the core nothing",
-            more.lines().count()
+            "line {}: the agent emitted \"{}\", but the core emitted nothing",
+            more.lines().count(),
+            Event::Stopped
         );
-        assert_eq!(replayed(&more).wrong, [expected]);
-        let told = |line: &&str| !line.contains("froze");
+        assert_eq!(replay_text(&more).wrong, [expected]);
+        let keep = |line: &&str| !line.contains("froze");
         let less: String = text(Some("{\"t\":9,\"input\":\"wake\"}\n"))
             .lines()
-            .filter(told)
+            .filter(keep)
             .map(|line| format!("{line}\n"))
             .collect();
-        let wrong = replayed(&less).wrong;
-        assert!(wrong[0].contains("before, and the agent didn't"), "{wrong:?}");
-        let lost = replayed(&text(Some("{\"t\":9,\"dropped\":3}\n{\"t\":10,\"input\":\"wake\"}\n")));
+        let wrong = replay_text(&less).wrong;
+        assert!(wrong[0].contains("earlier, but the agent did not"), "{wrong:?}");
+        let lost = replay_text(&text(Some("{\"t\":9,\"dropped\":3}\n{\"t\":10,\"input\":\"wake\"}\n")));
         assert_eq!((lost.lost, lost.passed_over, lost.wrong.len()), (1, 2, 0), "{lost:?}");
     }
 
     #[test]
-    fn a_difference_names_another_core_version() {
+    fn difference_mentions_core_version() {
         let current = text(Some("{\"t\":9,\"event\":\"stopped\"}\n"));
-        let wrong = replayed(&current.replace(&format!("\"core\":{CORE_VERSION},"), "")).wrong;
+        let wrong = replay_text(&current.replace(&format!("\"core\":{CORE_VERSION},"), "")).wrong;
         assert!(wrong[0].contains("written by core version 1"), "{wrong:?}");
     }
 
     #[test]
-    fn a_line_of_something_else_is_named() {
+    fn rejects_non_journal_line() {
         let error =
             ReplayReport::default().journal("{\"t\":1,\"input\":\"wake\"}\nno\n").unwrap_err().to_string();
-        assert_eq!(error, "line 2 is of no journal");
+        assert_eq!(error, "line 2 is not a journal entry");
     }
 }

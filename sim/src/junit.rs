@@ -1,31 +1,31 @@
-//! What was found, as JUnit's XML, which every CI shows.
+//! Writes results as JUnit XML for CI systems.
 
 use anyhow::{Context, Result};
 use quick_junit::{NonSuccessKind, Report, TestCase, TestCaseStatus, TestSuite};
 use std::path::Path;
 use std::time::Duration;
 
-/// One check, and what came of it.
+/// One check and its result.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Case {
-    /// What was checked.
+    /// The name of the check.
     pub name: String,
-    /// How long that took, in seconds; none if it isn't known for this one alone.
+    /// The duration in seconds, or `None` if this check was not timed separately.
     pub seconds: Option<f64>,
-    /// Why it failed, if it did: a line, and all that is to be told after it.
+    /// The failure, if any: a summary line followed by the details.
     pub failure: Option<String>,
 }
 
-/// Writes all checks of a command into a file.
+/// Writes the checks of a command to a file.
 ///
 /// # Errors
-/// If it can't be written.
+/// The file cannot be written.
 pub fn write(path: &Path, command: &str, cases: &[Case]) -> Result<()> {
     let mut suite = TestSuite::new(command);
     suite.add_test_cases(cases.iter().map(|case| case.to_junit(command)));
     let mut report = Report::new("primacy");
     report.add_test_suite(suite);
-    let text = report.to_string().context("put the report into words")?;
+    let text = report.to_string().context("serialize the JUnit report")?;
     std::fs::write(path, text).with_context(|| format!("write {}", path.display()))
 }
 
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_is_counted_and_told() {
+    fn writes_failures_with_details() {
         let path = std::env::temp_dir().join(format!("primacy-junit-{}.xml", std::process::id()));
         let case = |name: &str, failure: Option<&str>| Case {
             name: name.to_owned(),

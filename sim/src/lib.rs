@@ -1,4 +1,8 @@
-//! The world of Primacy as values, explored at random from seeds.
+//! Deterministic simulation of Primacy clusters.
+//!
+//! [`world`] models hosts, PostgreSQL and etcd around the real core. A [`plan`] of faults is generated from a
+//! seed, [`run`] executes it, and the [`invariants`] are checked after every step. The model checker uses the
+//! same world.
 
 #[cfg(not(madsim))]
 compile_error!(
@@ -23,6 +27,7 @@ pub mod mistakes;
 pub mod picture;
 pub mod plan;
 mod policies;
+pub mod recording;
 pub mod regressions;
 pub mod report;
 mod retention;

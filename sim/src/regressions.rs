@@ -1,5 +1,5 @@
-//! Plans that once failed. Each was made as simple as it still failed and is kept whole, so that it stays the same when
-//! the plans that seeds are drawn from change; all of them are run with the tests.
+//! Saved plans that once failed, which the tests replay. Each file holds the whole shrunk plan, so it is
+//! unaffected by changes to plan generation.
 
 use crate::engine::Engine;
 use crate::invariants::Violation;
@@ -12,35 +12,35 @@ deprecated_aliases!(regressions);
 /// A plan that once failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedPlan {
-    /// What was wrong.
+    /// The violation that the plan caused when it was saved.
     pub why: String,
-    /// Who ran the nodes.
+    /// The engine that ran it.
     pub engine: Engine,
-    /// What decides everything that the plan leaves open.
+    /// The seed for all random choices that the plan leaves open.
     pub seed: u64,
-    /// The plan.
+    /// The shrunk plan.
     pub plan: Plan,
 }
 
 impl SavedPlan {
-    /// What is wrong with it now.
+    /// Replays the plan and returns its violation, if it still has one.
     pub fn run(&self) -> Option<Violation> {
         self.engine.run(self.seed, &self.plan, false).violation
     }
 
-    /// One of a file.
+    /// Reads a saved plan.
     ///
     /// # Errors
-    /// A file that can't be read as one.
+    /// The file is unreadable or is not a saved plan.
     pub fn read(file: &Path) -> Result<SavedPlan> {
         let text = fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
-        serde_json::from_str(&text).with_context(|| format!("{} is not a plan that was kept", file.display()))
+        serde_json::from_str(&text).with_context(|| format!("{} is not a saved plan", file.display()))
     }
 
-    /// Writes it where the tests find it, and says where that is.
+    /// Writes the plan into `directory` and returns the file's path.
     ///
     /// # Errors
-    /// A file that can't be written.
+    /// The file cannot be written.
     pub fn write(&self, directory: &Path) -> Result<PathBuf> {
         let engine = if self.engine == Engine::World { "seed" } else { "driver" };
         let path = directory.join(format!("{engine}-{}.json", self.seed));
@@ -50,19 +50,19 @@ impl SavedPlan {
     }
 }
 
-/// Where they are.
+/// The directory of the plans that the tests replay.
 pub fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions")
 }
 
-/// All of a directory, with their files' names.
+/// Reads all saved plans in a directory, with their file names.
 ///
 /// # Errors
-/// A file that can't be read as one.
+/// A file is unreadable or is not a saved plan.
 pub fn all(directory: &Path) -> Result<Vec<(String, SavedPlan)>> {
-    let inside = fs::read_dir(directory).with_context(|| format!("read {}", directory.display()))?;
-    let mut files: Vec<_> = inside.filter_map(|entry| Some(entry.ok()?.path())).collect();
-    files.retain(|file| file.extension().is_some_and(|ending| ending == "json"));
+    let entries = fs::read_dir(directory).with_context(|| format!("read {}", directory.display()))?;
+    let mut files: Vec<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
     files.sort();
     files.iter().map(|file| Ok((file.display().to_string(), SavedPlan::read(file)?))).collect()
 }
@@ -73,34 +73,34 @@ mod tests {
     use crate::plan::{Knobs, PlannedFault};
 
     #[test]
-    fn what_once_failed_does_not_any_more() {
-        for (file, kept) in all(&directory()).unwrap() {
-            assert_eq!(kept.run(), None, "{file}: {}", kept.why);
+    fn saved_plans_pass() {
+        for (file, saved) in all(&directory()).unwrap() {
+            assert_eq!(saved.run(), None, "{file}: {}", saved.why);
         }
     }
 
-    /// With a clock that is far worse than its node was told, a lease is no protection.
-    fn hopeless() -> SavedPlan {
+    /// A plan that must fail: a lease gives no protection if a clock is far slower than the configured limit.
+    fn failing_plan() -> SavedPlan {
         let mut knobs = Knobs::quiet(5_000);
         knobs.clock_ppm = vec![-600_000, -600_000, 0];
         let cut = |host| PlannedFault {
             at_ms: 9_000,
             for_ms: 20_000,
-            what: format!("host cut off {host}").parse().unwrap(),
+            what: format!("host isolated {host}").parse().unwrap(),
         };
         let plan = Plan { knobs, troubles: vec![cut("a")], length_ms: 30_000, bereaved: false };
         SavedPlan { why: "a clock at half speed".into(), engine: Engine::World, seed: 0, plan }
     }
 
     #[test]
-    fn a_plan_that_is_kept_fails_again() {
-        let kept = hopeless();
-        let violation = kept.run().expect("two writers");
+    fn failing_plan_round_trips() {
+        let saved = failing_plan();
+        let violation = saved.run().expect("two writers");
         assert!(["I1", "I2"].contains(&violation.id), "{violation}");
         let directory = std::env::temp_dir().join(format!("primacy-regressions-{}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();
-        let path = kept.write(&directory).unwrap();
-        assert_eq!(all(&directory).unwrap(), [(path.display().to_string(), kept)]);
+        let path = saved.write(&directory).unwrap();
+        assert_eq!(all(&directory).unwrap(), [(path.display().to_string(), saved)]);
         fs::write(directory.join("x.json"), "{").unwrap();
         assert!(format!("{:#}", all(&directory).unwrap_err()).contains("x.json"));
         fs::remove_dir_all(&directory).unwrap();

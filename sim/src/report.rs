@@ -1,41 +1,43 @@
-//! What a person reads: a failing run with its plan and the command that replays it; a sweep with its counts.
+//! Text reports of failing runs and of sweeps.
 
 use crate::engine::Engine;
 use crate::plan::{Plan, name};
 use crate::run::{Counts, Outcome};
 use crate::world::World;
 use crate::world::host::{Agent, SimGuard};
+use crate::world::postgres::Process;
 use primacy_core::Time;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// So much of the story is shown: its end.
-const STORY_LINES: usize = 40;
+/// The number of lines from the end of the trace that a failure report shows.
+const TRACE_LINES: usize = 40;
 
-/// A failing run: what, in which plan, how the hosts stood, and how to see it again.
+/// Reports a failing run: the violation, the plan, the end of the trace, the hosts' state and the replay
+/// command.
 pub fn failure(engine: Engine, seed: u64, plan: &Plan, shrunk: Option<&Plan>, outcome: &Outcome) -> String {
     let mut text = String::new();
-    let what = outcome.violation.as_ref().map_or(String::from("nothing"), ToString::to_string);
+    let description = outcome.violation.as_ref().map_or(String::from("no violation"), ToString::to_string);
     let at = outcome.world.now as f64 / 1e6;
     let mut line = |line: String| writeln!(text, "{line}").expect("writing to a string");
-    line(format!("FAILED  seed {seed}  {what}  at {at:.3}s, step {}", outcome.counts.steps));
+    line(format!("FAILED  seed {seed}  {description}  at {at:.3}s, step {}", outcome.counts.steps));
     let shown = shrunk.unwrap_or(plan);
     line(format!("plan    {}", shown.knobs));
     line(match shrunk {
         Some(shrunk) => {
-            format!("        {} troubles; these {} are enough:", plan.troubles.len(), shrunk.troubles.len())
+            format!("        {} faults, shrunk to these {}:", plan.troubles.len(), shrunk.troubles.len())
         }
-        None => format!("        {} troubles:", plan.troubles.len()),
+        None => format!("        {} faults:", plan.troubles.len()),
     });
-    let mut troubles: Vec<_> = shown.troubles.iter().collect();
-    troubles.sort_by_key(|trouble| trouble.at_ms);
-    for trouble in troubles {
-        line(format!("        {trouble}"));
+    let mut faults: Vec<_> = shown.troubles.iter().collect();
+    faults.sort_by_key(|fault| fault.at_ms);
+    for fault in faults {
+        line(format!("        {fault}"));
     }
     if shrunk.is_some() {
-        let story: Vec<_> = outcome.story.lines().collect();
-        for told in &story[story.len().saturating_sub(STORY_LINES)..] {
-            line(format!("   {told}"));
+        let trace: Vec<_> = outcome.story.lines().collect();
+        for trace_line in &trace[trace.len().saturating_sub(TRACE_LINES)..] {
+            line(format!("   {trace_line}"));
         }
     }
     for row in hosts(&outcome.world) {
@@ -45,65 +47,70 @@ pub fn failure(engine: Engine, seed: u64, plan: &Plan, shrunk: Option<&Plan>, ou
     text
 }
 
-/// One line for each host.
+/// One line for each host: role, PostgreSQL state, WAL position, lease and guard.
 pub fn hosts(world: &World) -> Vec<String> {
     let row = |host: u8| {
-        let one = &world.hosts[usize::from(host)];
-        let agent = match &one.agent {
+        let machine = &world.hosts[usize::from(host)];
+        let agent = match &machine.agent {
             Agent::Down => "agent down".to_owned(),
             Agent::Up(node) => node.role().label().to_owned(),
             Agent::Frozen(node) => format!("{} (frozen)", node.role().label()),
         };
         let local = world.local(host);
         let left = |end: Time| match i128::from(end.0) - i128::from(local.0) {
-            // Models count in ticks.
+            // Model worlds count time in ticks.
             ticks if world.setup.instant => format!("{ticks} ticks left"),
             us => format!("{:.3}s left", us as f64 / 1e6),
         };
-        let authority = one.node().and_then(|node| node.lease_deadline()).map_or("none".to_owned(), left);
-        let guard = match one.guard {
+        let lease = machine.node().and_then(|node| node.lease_deadline()).map_or("none".to_owned(), left);
+        let guard = match machine.guard {
             SimGuard::Dead => "dead".to_owned(),
             SimGuard::Idle => "idle".to_owned(),
             SimGuard::Armed { epoch, until } => {
-                format!("armed t{epoch} {}", left(until))
+                format!("armed for epoch {epoch}, {}", left(until))
             }
         };
         let data =
-            one.postgres.data.as_ref().map_or("no data".to_owned(), |data| data.position().to_string());
-        let power = if one.up { "" } else { "  no power" };
-        let process = one.postgres.process;
-        format!("{} {agent:22} {process:?}  {data}  authority {authority}  guard {guard}{power}", name(host))
+            machine.postgres.data.as_ref().map_or("no data".to_owned(), |data| data.position().to_string());
+        let power = if machine.up { "" } else { "  no power" };
+        let process = match machine.postgres.process {
+            Process::Down => "stopped".to_owned(),
+            Process::Recovery(None) => "in recovery".to_owned(),
+            Process::Recovery(Some((source, _))) => format!("following {}", name(source)),
+            Process::Primary => "writable".to_owned(),
+        };
+        format!("{} {agent:22} PostgreSQL {process}  {data}  lease {lease}  guard {guard}{power}", name(host))
     };
     (0u8..).zip(&world.hosts).map(|(host, _)| row(host)).collect()
 }
 
 /// Adds one run's counts to a sweep's.
-pub fn add(total: &mut Counts, one: &Counts) {
-    fn sum(total: &mut BTreeMap<&'static str, u64>, one: &BTreeMap<&'static str, u64>) {
-        for (word, count) in one {
-            *total.entry(word).or_default() += count;
+pub fn add(total: &mut Counts, part: &Counts) {
+    fn sum(total: &mut BTreeMap<&'static str, u64>, part: &BTreeMap<&'static str, u64>) {
+        for (label, count) in part {
+            *total.entry(label).or_default() += count;
         }
     }
-    total.virtual_us += one.virtual_us;
-    total.steps += one.steps;
-    total.commits += one.commits;
-    total.lost += one.lost;
-    sum(&mut total.told, &one.told);
-    sum(&mut total.troubles, &one.troubles);
-    sum(&mut total.roles, &one.roles);
-    for (step, count) in &one.moves {
+    total.virtual_us += part.virtual_us;
+    total.steps += part.steps;
+    total.commits += part.commits;
+    total.lost += part.lost;
+    sum(&mut total.told, &part.told);
+    sum(&mut total.troubles, &part.troubles);
+    sum(&mut total.roles, &part.roles);
+    for (step, count) in &part.moves {
         *total.moves.entry(*step).or_default() += count;
     }
 }
 
-/// A sweep in a few lines.
+/// Formats the statistics of a run or sweep.
 pub fn counts(counts: &Counts) -> String {
     let list = |map: &BTreeMap<&'static str, u64>| {
-        map.iter().map(|(word, count)| format!("{word} {count}")).collect::<Vec<_>>().join(", ")
+        map.iter().map(|(label, count)| format!("{label} {count}")).collect::<Vec<_>>().join(", ")
     };
     format!(
-        "virtual   {:.0} s, {} steps\ncommits   {} acknowledged, {} of them lost (asynchronous)\nevents    {}\n\
-         troubles  {}\nroles     {} (at the end of a run)\n",
+        "virtual   {:.0} s, {} steps\ncommits   {} acknowledged, {} of them lost (not synchronously replicated)\n\
+             events    {}\nfaults    {}\nroles     {} (at the end of a run)\n",
         counts.virtual_us as f64 / 1e6,
         counts.steps,
         counts.commits,
@@ -114,18 +121,18 @@ pub fn counts(counts: &Counts) -> String {
     )
 }
 
-/// What a sweep of so many seeds must have reached, or it says nothing: (count, per thousand seeds).
+/// The minimum coverage of a sweep: each event label with its expected count per thousand seeds.
 pub const FLOORS: [(&str, u64); 31] = [
     ("takeover", 4_000),
-    ("fast takeover", 220),
-    ("pledge withdrawn", 25),
-    ("rule changed", 4_000),
-    ("led", 3_500),
-    ("lapse seen", 2_800),
-    ("release seen", 250),
-    ("yielded", 550),
-    ("holder came back", 480),
-    ("lived on promises", 5_000),
+    ("early failover", 220),
+    ("WAL seal withdrawn", 25),
+    ("quorum record changed", 4_000),
+    ("became primary", 3_500),
+    ("lease expiry seen", 2_800),
+    ("lease release seen", 250),
+    ("yielded to a better candidate", 550),
+    ("leader responsive again", 480),
+    ("lease extended by failsafe", 5_000),
     ("election lost", 1_800),
     ("resumed", 120),
     ("restart in place", 180),
@@ -137,31 +144,32 @@ pub const FLOORS: [(&str, u64); 31] = [
     ("rewind begun", 380),
     ("rewound", 250),
     ("rewind failed", 100),
-    ("moved aside", 60),
+    ("data directory quarantined", 60),
     ("WAL gone", 35),
-    ("new copy wanted", 35),
-    ("restart wanted", 700),
-    ("froze", 480),
+    ("reinit begun", 35),
+    ("restart begun", 700),
+    ("operator needed", 480),
     ("guard lost", 430),
     ("stopped", 150),
-    ("left without a fence", 300),
-    ("agent went", 130),
-    ("deserted", 80),
+    ("fencing suspended", 300),
+    ("agent exited in maintenance", 130),
+    ("unfenced leader lost", 80),
 ];
 
-/// The floors that a sweep hasn't reached. Few seeds say little about rare things, so what chance alone explains is let
-/// pass: three times the spread of a count that has the floor for its mean.
+/// Describes each coverage minimum that a sweep missed. Rare events vary a lot in a short sweep, so a count
+/// may be three standard deviations (of a Poisson distribution) below its minimum.
 pub fn below_floor(counts: &Counts, seeds: u64) -> Vec<String> {
-    let missed = FLOORS.iter().filter_map(|(word, per_thousand)| {
-        let (reached, mean) = (counts.told.get(word).copied().unwrap_or(0), per_thousand * seeds / 1_000);
+    let missed = FLOORS.iter().filter_map(|(label, per_thousand)| {
+        let (reached, mean) = (counts.told.get(label).copied().unwrap_or(0), per_thousand * seeds / 1_000);
         let floor = mean.saturating_sub(3 * mean.isqrt());
-        (reached < floor).then(|| format!("{word}: {reached}, at least {floor} expected"))
+        (reached < floor).then(|| format!("{label}: {reached}, at least {floor} expected"))
     });
     let mut missed: Vec<_> = missed.collect();
-    let flagged = counts.roles.get("(needs an operator)").copied().unwrap_or(0);
-    // 38 of 50,000, all of them after a promotion by hand of the only copy that could lead; but two of the first 200.
-    if flagged > seeds / 500 + 2 {
-        missed.push(format!("{flagged} runs ended with a call for an operator, more than one in 500"));
+    let waiting = counts.roles.get("(needs an operator)").copied().unwrap_or(0);
+    // Measured: 38 of 50,000 seeds, all after a manual promotion of the only eligible standby. Two of them
+    // are among the first 200, hence the constant allowance.
+    if waiting > seeds / 500 + 2 {
+        missed.push(format!("{waiting} runs ended waiting for an operator, more than one in 500"));
     }
     missed
 }

@@ -1,7 +1,8 @@
-//! Slots and disk space for seeded runs, and invariant I20: only WAL and data that can be spared are discarded.
+//! Replication slots and disk space for seeded runs, and invariant I20: WAL and data directories are
+//! discarded only if they are not needed.
 //!
-//! This observes the world and adds no states to the model checker. Its faults are restartpoints at arbitrary times,
-//! and volumes that other files fill.
+//! This module only observes the world, so it adds no states to the model checker. Its faults are
+//! restartpoints at arbitrary times, and volumes that other files fill.
 
 use crate::rng::Rng;
 use crate::world::World;
@@ -11,6 +12,7 @@ use primacy_core::rejoin::{WalVolume, is_redundant};
 use primacy_core::{DataDirId, Lsn};
 use std::collections::BTreeMap;
 
+/// Virtual time between two rounds of slot maintenance, in microseconds.
 const INTERVAL_US: u64 = 1_000_000;
 
 /// WAL records in a segment.
@@ -20,13 +22,13 @@ const SEGMENT: u64 = 4;
 #[derive(Clone, Debug)]
 pub struct Retention {
     servers: Vec<Server>,
-    dice: Rng,
+    rng: Rng,
     next_round: u64,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Server {
-    copy: DataDirId,
+    data_dir: DataDirId,
     redo: Lsn,
     /// The position of the slot for each other host.
     slots: BTreeMap<usize, Lsn>,
@@ -37,15 +39,15 @@ impl Retention {
     pub fn new(seed: u64, hosts: usize) -> Retention {
         Retention {
             servers: vec![Server::default(); hosts],
-            dice: Rng::new(seed.rotate_left(32)),
+            rng: Rng::new(seed.rotate_left(32)),
             next_round: 0,
         }
     }
 
-    /// Runs the upkeep that is due by now.
+    /// Runs a round of slot maintenance if one is due.
     ///
     /// # Errors
-    /// If the invariant is violated.
+    /// The invariant is violated.
     pub fn advance(&mut self, world: &World) -> Result<(), String> {
         if world.now < self.next_round {
             return Ok(());
@@ -65,13 +67,13 @@ impl Retention {
         let host = &world.hosts[at];
         let on_leader = source(host).map(|leader| self.servers[leader].slots.clone());
         let server = &mut self.servers[at];
-        if server.copy != host.saved.copy || server.redo > end {
-            *server = Server { copy: host.saved.copy, redo: end, slots: BTreeMap::new() };
-        } else if self.dice.permille(100) {
+        if server.data_dir != host.saved.copy || server.redo > end {
+            *server = Server { data_dir: host.saved.copy, redo: end, slots: BTreeMap::new() };
+        } else if self.rng.permille(100) {
             server.redo = end;
         }
         let (redo, capacity) =
-            (server.redo, if self.dice.permille(20) { self.dice.between(1, 100) } else { 1 << 20 });
+            (server.redo, if self.rng.permille(20) { self.rng.between(1, 100) } else { 1 << 20 });
         let used = end.0 - server.slots.values().copied().fold(redo, Lsn::min).0;
         let wal = WalVolume { redo, end, segment: SEGMENT, free: capacity.saturating_sub(used) };
         for (other, member) in world.hosts.iter().enumerate().filter(|(other, _)| *other != at) {
@@ -109,10 +111,12 @@ fn source(host: &Host) -> Option<usize> {
     }
 }
 
-/// If this data directory were set aside on a full volume now, it may be deleted only if the leader has its WAL.
+/// Checks that this data directory, if it were quarantined on a full volume, would be deleted only if the
+/// leader has all of its WAL.
 fn check_deletion(world: &World, host: &Host, data: &Data) -> Result<(), String> {
     let (view, end) = (&world.store.view, data.position());
-    // The saved lineage of these is not up to date until the agent has examined them.
+    // After a rewind or a manual promotion, the saved lineage is stale until the agent examines the
+    // directory.
     let is_unexamined = host.saved.mending || data.timelines.iter().any(Timeline::is_by_hand);
     if is_unexamined || !world.record.unwarned.is_empty() || end.epoch >= view.epoch() {
         return Ok(());

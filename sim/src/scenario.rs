@@ -1,58 +1,58 @@
-//! Plays the stories of `tests/scenarios` in the pure world.
+//! Runs the scenario files of `tests/scenarios` and compares their traces.
 
 use crate::invariants::progress;
-use crate::plan::{HOSTS, Knobs, Plan, FaultKind, name};
+use crate::plan::{FaultKind, HOSTS, Knobs, Plan, name};
 use crate::run::{Outcome, Run, finish};
 use crate::world::World;
 use crate::world::event::HostId;
 use anyhow::{Context, Result, anyhow, bail};
-use primacy_scenarios::{Expect, Scenario, Step, RejoinMethod};
+use primacy_scenarios::{Expect, RejoinMethod, Scenario, Step};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 deprecated_aliases!(scenario);
-/// The seed of all of them: it decides how long a message takes, and which member is the first primary.
+/// The seed of every scenario. It determines message delays and which member is the first primary.
 pub const SEED: u64 = 0;
 
-/// A story that was played.
+/// The result of running a scenario.
 pub struct ScenarioResult {
-    /// How it ended.
+    /// The outcome of the run.
     pub outcome: Outcome,
-    /// What was told from the first trouble on.
+    /// The trace from the first fault on.
     pub told: String,
-    /// What of it isn't as it should be, besides what was told.
+    /// Violated invariants and unmet expectations. A differing trace is not included.
     pub wrong: Vec<String>,
 }
 
-/// Where the stories are.
+/// The directory of the scenario files.
 pub fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/scenarios")
 }
 
-/// The stories of these names; all if there are none.
+/// Loads the scenarios with these names, or all if `names` is empty.
 ///
 /// # Errors
-/// A story that can't be read, or a name that none has.
+/// A file cannot be parsed, or a name is unknown.
 pub fn load(names: &[String]) -> Result<Vec<Scenario>> {
     let all = primacy_scenarios::all(&directory()).map_err(|e| anyhow!(e))?;
     let known: Vec<_> = all.iter().map(|scenario| scenario.name.clone()).collect();
     if let Some(unknown) = names.iter().find(|name| !known.contains(name)) {
-        bail!("no scenario is called {unknown}; there are: {}", known.join(", "));
+        bail!("unknown scenario {unknown}; use one of: {}", known.join(", "));
     }
     Ok(all.into_iter().filter(|scenario| names.is_empty() || names.contains(&scenario.name)).collect())
 }
 
-/// A name that a story has, as an argument.
+/// Validates a scenario name on the command line.
 ///
 /// # Errors
-/// Says which there are.
+/// The name is unknown. The message lists the valid names.
 pub fn parse_name(text: &str) -> Result<String, String> {
     load(&[text.to_owned()]).map(|_| text.to_owned()).map_err(|error| error.to_string())
 }
 
-/// Plays one story.
+/// Runs one scenario.
 ///
 /// # Errors
-/// A step that can't be read, or that names a role which nobody has at its moment.
+/// A fault is unknown, or names a role that no host has at that time.
 pub fn play(scenario: &Scenario) -> Result<ScenarioResult> {
     let mut run = new_run(scenario, true);
     if let Some(first) = scenario.steps.first() {
@@ -64,29 +64,32 @@ pub fn play(scenario: &Scenario) -> Result<ScenarioResult> {
     }
     let from = scenario.steps.first().map_or(0, |step| step.at_ms * 1_000);
     let outcome = finish(run);
-    let wrong = judge(scenario, primary, &outcome);
-    let told = told(&outcome.story, from);
-    Ok(ScenarioResult { outcome, told, wrong })
+    let failures = check_expectations(scenario, primary, &outcome);
+    let actual = trace_since(&outcome.story, from);
+    Ok(ScenarioResult { outcome, told: actual, wrong: failures })
 }
 
-/// A run of the story that is about to begin, without any of its troubles.
-pub fn new_run(scenario: &Scenario, with_story: bool) -> Run {
+/// Creates a run with the scenario's settings but none of its faults.
+pub fn new_run(scenario: &Scenario, with_trace: bool) -> Run {
     let knobs = Knobs { acks: scenario.acks, failsafe: scenario.failsafe, ..Knobs::quiet(scenario.ttl_ms) };
     let plan = Plan { knobs, troubles: Vec::new(), length_ms: scenario.lasts_ms, bereaved: false };
-    Run::new(SEED, &plan, false, with_story)
+    Run::new(SEED, &plan, false, with_trace)
 }
 
-/// Lets the run go on to the moment of a step, and the trouble begin.
+/// Advances the run to the start time of a step and schedules its fault.
 ///
 /// # Errors
-/// A step that can't be read, or that names a role which nobody has.
+/// The fault is unknown, or names a role that no host has.
 pub fn apply_step(run: &mut Run, step: &Step) -> Result<()> {
     let at = step.at_ms * 1_000;
     run.advance_to(at);
     let place = || format!("at {}s, {}", step.at_ms as f64 / 1e3, step.what);
-    let text = step.resolved(|role| in_role(&run.world, role)).map_err(|e| anyhow!(e)).with_context(place)?;
-    let what: FaultKind = text.parse().map_err(|e: String| anyhow!(e)).with_context(place)?;
-    run.schedule_fault(at, step.for_ms * 1_000, what);
+    // Replace older names first: two of them contain a role word, which must not be resolved to a host.
+    let current = Step { what: step.fault(), ..step.clone() };
+    let text =
+        current.resolved(|role| in_role(&run.world, role)).map_err(|e| anyhow!(e)).with_context(place)?;
+    let kind: FaultKind = text.parse().map_err(|e: String| anyhow!(e)).with_context(place)?;
+    run.schedule_fault(at, step.for_ms * 1_000, kind);
     Ok(())
 }
 
@@ -98,7 +101,7 @@ fn primary(world: &World) -> Option<HostId> {
 }
 
 fn in_role(world: &World, role: &str) -> Result<String, String> {
-    let primary = primary(world).ok_or("nobody is the primary then")?;
+    let primary = primary(world).ok_or("there is no primary at that time")?;
     let mut others = (0..HOSTS).filter(|host| *host != primary);
     let (standby, other) = (others.next(), others.next());
     let host = match role {
@@ -106,88 +109,102 @@ fn in_role(world: &World, role: &str) -> Result<String, String> {
         "standby" => standby,
         _ => other,
     };
-    host.map(|host| name(host).to_string()).ok_or_else(|| format!("nobody is the {role} then"))
+    host.map(|host| name(host).to_string()).ok_or_else(|| format!("no host is the {role} at that time"))
 }
 
-fn judge(scenario: &Scenario, first: Option<HostId>, outcome: &Outcome) -> Vec<String> {
-    let mut wrong: Vec<_> = outcome.violation.iter().map(ToString::to_string).collect();
+fn check_expectations(scenario: &Scenario, first: Option<HostId>, outcome: &Outcome) -> Vec<String> {
+    let mut failures: Vec<_> = outcome.violation.iter().map(ToString::to_string).collect();
     let last = progress::healthy(&outcome.world).ok();
-    let counted = |word| outcome.counts.told.get(word).copied().unwrap_or(0) > 0;
-    let way = match (counted("moved aside"), counted("rewind begun")) {
+    let counted = |label| outcome.counts.told.get(label).copied().unwrap_or(0) > 0;
+    let method = match (counted("data directory quarantined"), counted("rewind begun")) {
         (true, _) => RejoinMethod::Clone,
         (false, true) => RejoinMethod::Rewind,
         (false, false) => RejoinMethod::Stream,
     };
     for expected in &scenario.expects {
-        let holds = match expected {
-            Expect::SamePrimary => last == first,
-            Expect::AnotherPrimary => last.is_some() && last != first,
-            Expect::NoLoss => outcome.counts.lost == 0,
-            Expect::ReturnBy(hardest) => way <= *hardest,
+        let (holds, text) = match expected {
+            Expect::SamePrimary => (last == first, "the same primary".to_owned()),
+            Expect::AnotherPrimary => (last.is_some() && last != first, "another primary".to_owned()),
+            Expect::NoLoss => (outcome.counts.lost == 0, "no loss".to_owned()),
+            Expect::ReturnBy(worst) => (method <= *worst, format!("return by {}", method_name(*worst))),
         };
         if !holds {
-            let primaries = [first, last].map(|host| host.map_or('-', name));
-            wrong.push(format!(
-                "{expected:?} doesn't hold: primary {} and then {}, {} commits lost, return by {way:?}",
-                primaries[0], primaries[1], outcome.counts.lost
+            let [before, after] = [first, last].map(|host| host.map_or('-', name));
+            failures.push(format!(
+                "\"expect {text}\" is not met: primary {before} before and {after} after, {} commits lost, return by {}",
+                outcome.counts.lost,
+                method_name(method)
             ));
         }
     }
-    wrong
+    failures
 }
 
-/// The lines of a story from this moment on, with milliseconds.
-fn told(story: &str, from: u64) -> String {
+fn method_name(method: RejoinMethod) -> &'static str {
+    match method {
+        RejoinMethod::Stream => "stream",
+        RejoinMethod::Rewind => "rewind",
+        RejoinMethod::Clone => "clone",
+    }
+}
+
+/// The lines of a trace from the time `from` (in microseconds) on, with timestamps rounded to milliseconds.
+fn trace_since(trace: &str, from: u64) -> String {
     let mut text = String::new();
-    for line in story.lines() {
-        let Some((at, what)) = line.split_once("s ") else { continue };
+    for line in trace.lines() {
+        let Some((at, rest)) = line.split_once("s ") else { continue };
         let Ok(at) = at.trim().parse::<f64>() else { continue };
         if (at * 1e6).round() as u64 >= from {
-            writeln!(text, "{at:8.3}s {what}").expect("writing to a string");
+            writeln!(text, "{at:8.3}s {rest}").expect("writing to a string");
         }
     }
     text
 }
 
-/// Plays stories, and compares what is told with what their files say, or writes it there.
+/// `cargo sim scenario`: runs scenarios and compares their traces with the files, or with `write` updates the
+/// files.
 ///
 /// # Errors
-/// Stories that can't be read, or that don't go as they should.
+/// A scenario cannot be parsed or fails.
 pub fn command(names: &[String], write: bool) -> Result<()> {
     let scenarios = load(names)?;
     let mut failed = Vec::new();
     for scenario in &scenarios {
-        let played = play(scenario).with_context(|| scenario.name.clone())?;
+        let result = play(scenario).with_context(|| scenario.name.clone())?;
         if write {
             let file = directory().join(format!("{}.txt", scenario.name));
             let text = std::fs::read_to_string(&file)?;
-            std::fs::write(&file, Scenario::with_trace(&text, &played.told))?;
+            std::fs::write(&file, Scenario::with_trace(&text, &result.told))?;
         }
-        let complaints = complaints(scenario, &played, write);
-        let verdict = if complaints.is_empty() { "passed" } else { "FAILED" };
+        let failures = failures(scenario, &result, write);
+        let verdict = if failures.is_empty() { "passed" } else { "FAILED" };
         println!("{verdict}  {:20} {}", scenario.name, scenario.title);
-        complaints.iter().for_each(|complaint| println!("        {complaint}"));
+        failures.iter().for_each(|failure| println!("        {failure}"));
         if names.len() == 1 {
-            print!("{}", played.told);
+            print!("{}", result.told);
         }
-        if !complaints.is_empty() {
+        if !failures.is_empty() {
             failed.push(scenario.name.clone());
         }
     }
-    if failed.is_empty() { Ok(()) } else { bail!("{} fail: {}", failed.len(), failed.join(", ")) }
+    if failed.is_empty() {
+        Ok(())
+    } else {
+        bail!("{} scenario(s) failed: {}", failed.len(), failed.join(", "))
+    }
 }
 
-fn complaints(scenario: &Scenario, played: &ScenarioResult, written: bool) -> Vec<String> {
-    let mut complaints = played.wrong.clone();
-    if !written && played.told != scenario.told {
-        let (told, expected) = (played.told.lines(), scenario.told.lines());
-        let same = told.zip(expected).take_while(|(told, expected)| told == expected).count();
-        let line = |text: &str| text.lines().nth(same).unwrap_or("(the end)").to_owned();
-        complaints.push(format!("line {} of what is told: {:?}", same + 1, line(&played.told)));
-        complaints.push(format!("the file has {:?}", line(&scenario.told)));
-        complaints.push(format!("if that is right: cargo sim scenario --write {}", scenario.name));
+fn failures(scenario: &Scenario, result: &ScenarioResult, written: bool) -> Vec<String> {
+    let mut failures = result.wrong.clone();
+    if !written && result.told != scenario.told {
+        let (actual, expected) = (result.told.lines(), scenario.told.lines());
+        let same = actual.zip(expected).take_while(|(actual, expected)| actual == expected).count();
+        let line = |text: &str| text.lines().nth(same).unwrap_or("(end of trace)").to_owned();
+        failures.push(format!("line {} of the trace is {:?}", same + 1, line(&result.told)));
+        failures.push(format!("the file has {:?}", line(&scenario.told)));
+        failures.push(format!("if the change is intended: cargo sim scenario --write {}", scenario.name));
     }
-    complaints
+    failures
 }
 
 #[cfg(test)]
@@ -195,36 +212,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_stories_go_as_they_say() {
+    fn all_scenarios_pass() {
         let all = load(&[]).unwrap();
-        assert!(all.len() >= 9, "only {} stories", all.len());
+        assert!(all.len() >= 9, "only {} scenarios", all.len());
         for scenario in &all {
-            let complaints = complaints(scenario, &play(scenario).unwrap(), false);
-            assert!(complaints.is_empty(), "{}: {complaints:#?}", scenario.name);
+            let failures = failures(scenario, &play(scenario).unwrap(), false);
+            assert!(failures.is_empty(), "{}: {failures:#?}", scenario.name);
             assert!(
                 !scenario.title.is_empty() && !scenario.expects.is_empty(),
-                "{} says nothing",
+                "{} needs a title and an expectation",
                 scenario.name
             );
         }
     }
 
     #[test]
-    fn a_wrong_expectation_is_found() {
+    fn reports_unmet_expectation() {
         let text =
-            "# x\n8s switchover asked of primary, to standby\nexpect the same primary\nexpect no loss\n";
-        let played = play(&primacy_scenarios::parse("x", text).unwrap()).unwrap();
-        assert_eq!(played.wrong.len(), 1, "{:?}", played.wrong);
-        assert!(played.wrong[0].contains("SamePrimary"), "{:?}", played.wrong);
+            "# x\n8s switchover requested at primary, to standby\nexpect the same primary\nexpect no loss\n";
+        let result = play(&primacy_scenarios::parse("x", text).unwrap()).unwrap();
+        assert_eq!(result.wrong.len(), 1, "{:?}", result.wrong);
+        assert!(result.wrong[0].contains("expect the same primary"), "{:?}", result.wrong);
     }
 
     #[test]
-    fn a_trouble_that_is_none_is_named_with_its_moment() {
+    fn older_fault_names_give_the_same_run() {
+        let fingerprint =
+            |text| play(&primacy_scenarios::parse("x", text).unwrap()).unwrap().outcome.fingerprint;
+        let old =
+            "commits wait for 1\nlasts 12s\n8s primary slow primary for 1s\n10s restart asked standby\n";
+        let new = "synchronous standbys 1\nlasts 12s\n8s SQL times out primary for 1s\n10s restart requested standby\n";
+        assert_eq!(fingerprint(old), fingerprint(new));
+    }
+
+    #[test]
+    fn reports_invalid_fault_with_its_time() {
         let scenario = primacy_scenarios::parse("x", "8s host explodes primary\n").unwrap();
         let error = format!("{:#}", play(&scenario).err().unwrap());
         assert!(error.contains("at 8s, host explodes primary") && error.contains("host dies"), "{error}");
         let early = primacy_scenarios::parse("x", "0.5s host dies primary\n").unwrap();
         let error = format!("{:#}", play(&early).err().unwrap());
-        assert!(error.contains("nobody is the primary then"), "{error}");
+        assert!(error.contains("there is no primary at that time"), "{error}");
     }
 }

@@ -1,6 +1,6 @@
-//! When things happen: draws a moment for everything that becomes possible.
-use crate::rng::Rng;
+//! The event queue of a seeded run. It assigns a random time to each event that a step enables.
 use crate::plan::Knobs;
+use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::{Event, Fault, HostId};
 use crate::world::host::{Agent, Message, SimGuard};
@@ -12,58 +12,32 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 deprecated_aliases!(schedule);
 
+/// The entry of `wakes` for an agent with no timer queued.
+const NO_TIMER: (u64, u64) = (u64::MAX, u64::MAX);
 
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-
-/// Nobody is called.
-const NEVER: (u64, u64) = (u64::MAX, u64::MAX);
-
-/// The future: events with their moments, in true microseconds.
+/// Future events, ordered by their true time in microseconds.
 #[derive(Clone)]
 pub struct Schedule {
-    dice: Rng,
+    rng: Rng,
     knobs: Knobs,
     queue: BinaryHeap<Reverse<(u64, u64, QueuedEvent)>>,
-    order: u64,
-    /// When each host's agent has to wake next, and for when that is queued.
+    /// Counts queued events, to keep those with equal times in insertion order.
+    sequence: u64,
+    /// For each agent, its next deadline and the (possibly later) time for which its timer is queued.
     wakes: Vec<(u64, u64)>,
-    /// When the last news for each host arrives: a watch keeps its order.
-    news: Vec<u64>,
-    /// When the last word to and from each guard arrives: so does their connection.
-    guards: Vec<[u64; 2]>,
-    /// From when until when nothing passes from each host to the store, and back.
-    silent: Vec<[(u64, u64); 2]>,
-    /// Troubles are over: nothing is lost, late or slow any more.
+    /// For each host, the arrival time of its last watch event. A watch delivers in order.
+    watch_arrivals: Vec<u64>,
+    /// For each host, the arrival times of the last messages to and from its guard. Their socket delivers in
+    /// order.
+    guard_arrivals: Vec<[u64; 2]>,
+    /// For each host, the start and end of its store blackout: towards the store, and from the store.
+    blackouts: Vec<[(u64, u64); 2]>,
+    /// Set when the fault phase ends. From then on no message is lost, no timer is late and no operation is
+    /// slow.
     pub calm: bool,
 }
 
-/// Orders by moment and then by when it was queued; the event itself decides nothing.
+/// An event that compares equal to all others, so that the queue is ordered by time and insertion alone.
 #[derive(Clone)]
 struct QueuedEvent(Event);
 
@@ -85,32 +59,33 @@ impl Ord for QueuedEvent {
 }
 
 impl Schedule {
-    /// An empty future.
+    /// Creates an empty queue.
     pub fn new(seed: u64, knobs: Knobs, hosts: usize) -> Schedule {
         Schedule {
-            dice: Rng::new(seed),
+            rng: Rng::new(seed),
             knobs,
             queue: BinaryHeap::new(),
-            order: 0,
-            wakes: vec![NEVER; hosts],
-            news: vec![0; hosts],
-            guards: vec![[0; 2]; hosts],
-            silent: vec![[(0, 0); 2]; hosts],
+            sequence: 0,
+            wakes: vec![NO_TIMER; hosts],
+            watch_arrivals: vec![0; hosts],
+            guard_arrivals: vec![[0; 2]; hosts],
+            blackouts: vec![[(0, 0); 2]; hosts],
             calm: false,
         }
     }
 
-    /// When the last news so far arrives anywhere.
+    /// The arrival time of the last watch event queued so far, in microseconds.
     pub fn last_watch_delivery(&self) -> u64 {
-        self.news.iter().copied().max().unwrap_or(0)
+        self.watch_arrivals.iter().copied().max().unwrap_or(0)
     }
 
-    /// The moment of the next event.
+    /// The time of the next event, in microseconds.
     pub fn next_at(&self) -> Option<u64> {
         self.queue.peek().map(|Reverse((at, _, _))| *at)
     }
 
-    /// The next event; none if it was a call for an agent that had to wake earlier after all.
+    /// Removes the next event. Returns `None` if the queue is empty or the event is a timer that was since
+    /// moved.
     pub fn pop(&mut self) -> Option<(u64, Event)> {
         let Reverse((at, _, QueuedEvent(event))) = self.queue.pop()?;
         if let Event::Wake(host) = event {
@@ -118,42 +93,43 @@ impl Schedule {
             if wake.1 != at {
                 return None;
             }
-            *wake = NEVER;
+            *wake = NO_TIMER;
         }
         Some((at, event))
     }
 
-    /// Queues an event for a given moment.
+    /// Queues an event for the time `at`, in microseconds.
     pub fn at(&mut self, at: u64, event: Event) {
-        self.order += 1;
-        self.queue.push(Reverse((at, self.order, QueuedEvent(event))));
+        self.sequence += 1;
+        self.queue.push(Reverse((at, self.sequence, QueuedEvent(event))));
     }
 
-    /// Draws the moment of something that has become possible.
+    /// Queues an event that a step has enabled, at a random time that suits its kind.
     pub fn draw(&mut self, world: &World, event: Event) {
         let now = world.now;
         match event {
-            Event::Wake(host) => self.draw_wake(world, host),
-            Event::Deliver(id) => self.draw_flight(world, id),
+            Event::Wake(host) => self.schedule_timer(world, host),
+            Event::Deliver(id) => self.schedule_delivery(world, id),
             Event::Expire(host, op) => {
-                let one = &world.hosts[usize::from(host)];
-                if let Some((_, until)) = one.waiting.iter().find(|(id, _)| *id == op) {
-                    // Whoever slept through it may find the answer first.
-                    let late = self.dice.between(0, 2_000);
-                    self.at(one.clock.when(*until).max(now) + late, Event::Expire(host, op));
+                let machine = &world.hosts[usize::from(host)];
+                if let Some((_, until)) = machine.waiting.iter().find(|(id, _)| *id == op) {
+                    // Fire up to 2 ms late, so that an agent that was frozen past the timeout may see the
+                    // response first.
+                    let late = self.rng.between(0, 2_000);
+                    self.at(machine.clock.when(*until).max(now) + late, Event::Expire(host, op));
                 }
             }
-            Event::Perform(host, op) => self.draw_order(world, host, op),
+            Event::Perform(host, op) => self.schedule_operation(world, host, op),
             Event::GuardFires(host) => {
-                let one = &world.hosts[usize::from(host)];
-                if let SimGuard::Armed { until, .. } = one.guard {
+                let machine = &world.hosts[usize::from(host)];
+                if let SimGuard::Armed { until, .. } = machine.guard {
                     let budget = world.setup.configs[usize::from(host)].stop_budget.0;
-                    let late = self.dice.between(0, budget * 9 / 10);
-                    self.at((one.clock.when(until) + late).max(now), Event::GuardFires(host));
+                    let late = self.rng.between(0, budget * 9 / 10);
+                    self.at((machine.clock.when(until) + late).max(now), Event::GuardFires(host));
                 }
             }
             Event::Look(host) => {
-                let at = now + self.dice.between(1_000, 50_000);
+                let at = now + self.rng.between(1_000, 50_000);
                 self.at(at, Event::Look(host));
             }
             Event::Replicate(host) => {
@@ -161,16 +137,16 @@ impl Schedule {
                 self.at(at, Event::Replicate(host));
             }
             Event::Replayed(host) => {
-                let long = self.dice.permille(200) && !self.calm;
-                let most = if long { 400_000 * self.knobs.slowness } else { 200_000 };
-                let at = now + self.dice.between(1_000, most);
+                let long = self.rng.permille(200) && !self.calm;
+                let max = if long { 400_000 * self.knobs.slowness } else { 200_000 };
+                let at = now + self.rng.between(1_000, max);
                 self.at(at, Event::Replayed(host));
             }
             Event::OrphansEnd(host) => {
-                let at = now + self.dice.between(0, 200_000);
+                let at = now + self.rng.between(0, 200_000);
                 self.at(at, Event::OrphansEnd(host));
             }
-            // The client finds its way by itself.
+            // Commits are scheduled periodically by the run.
             Event::Commit(_) => {}
             Event::Advance(_)
             | Event::AdvanceBut(_)
@@ -182,11 +158,11 @@ impl Schedule {
             | Event::LookFails(_)
             | Event::Unheard(..) => {}
             Event::Fault(Fault::StoreRebuilt) => {
-                let at = now + self.dice.between(3_000_000, 30_000_000);
+                let at = now + self.rng.between(3_000_000, 30_000_000);
                 self.at(at, event);
             }
             Event::Fault(Fault::PostgresDiesAgain(_)) => {
-                let at = now + self.dice.between(10_000, 3_000_000);
+                let at = now + self.rng.between(10_000, 3_000_000);
                 self.at(at, event);
             }
             Event::Fault(_) | Event::Operate(..) => self.at(now, event),
@@ -194,16 +170,16 @@ impl Schedule {
     }
 
     fn delay(&mut self) -> u64 {
-        let long = self.dice.permille(100) && !self.calm;
-        let most = if self.calm { 2_000.min(self.knobs.delay_us) } else { self.knobs.delay_us };
-        self.dice.between(200, if long { most.max(300) } else { (most / 4).max(300) })
+        let long = self.rng.permille(100) && !self.calm;
+        let max = if self.calm { 2_000.min(self.knobs.delay_us) } else { self.knobs.delay_us };
+        self.rng.between(200, if long { max.max(300) } else { (max / 4).max(300) })
     }
 
-    fn draw_wake(&mut self, world: &World, host: HostId) {
-        let one = &world.hosts[usize::from(host)];
-        let Agent::Up(node) = &one.agent else { return };
+    fn schedule_timer(&mut self, world: &World, host: HostId) {
+        let machine = &world.hosts[usize::from(host)];
+        let Agent::Up(node) = &machine.agent else { return };
         let Some((deadline, _)) = node.deadline(world.local(host)) else { return };
-        let due = one.clock.when(deadline).max(world.now + 1);
+        let due = machine.clock.when(deadline).max(world.now + 1);
         if self.wakes[usize::from(host)].0 <= due {
             return;
         }
@@ -212,142 +188,144 @@ impl Schedule {
         self.at(at, Event::Wake(host));
     }
 
-    /// The latest an agent ever is with something it wanted to do.
+    /// The maximum delay of an agent's timer, in microseconds.
     pub fn max_lateness(&self) -> u64 {
         100 + self.knobs.late_ms * 1_000
     }
 
-    /// Whether a part of an agent's surroundings hangs this time.
+    /// Decides at random whether a call from the driver to PostgreSQL or the guard hangs.
     pub fn hangs(&mut self) -> bool {
-        !self.calm && self.dice.permille(self.knobs.failing_permille / 10)
+        !self.calm && self.rng.permille(self.knobs.failing_permille / 10)
     }
 
-    /// How long an agent is late with something it wanted to do.
+    /// A random delay for an agent's timer, in microseconds.
     pub fn lateness(&mut self) -> u64 {
-        let late = if self.calm || !self.dice.permille(50) { 0 } else { self.knobs.late_ms * 1_000 };
-        self.dice.between(0, 100 + late)
+        let late = if self.calm || !self.rng.permille(50) { 0 } else { self.knobs.late_ms * 1_000 };
+        self.rng.between(0, 100 + late)
     }
 
-    fn draw_flight(&mut self, world: &World, id: u32) {
-        let Some(flight) = world.flights.iter().rev().find(|flight| flight.id == id) else { return };
-        let (host, now) = (usize::from(flight.host), world.now);
-        match flight.cargo {
+    fn schedule_delivery(&mut self, world: &World, id: u32) {
+        let Some(envelope) = world.flights.iter().rev().find(|envelope| envelope.id == id) else { return };
+        let (host, now) = (usize::from(envelope.host), world.now);
+        match envelope.cargo {
             Message::Ask(..) | Message::Answer(..) => {
-                self.fall_silent(host, now, &flight.cargo);
-                let way = usize::from(matches!(flight.cargo, Message::Answer(..)));
-                let silent = self.store_blackout(flight.host, now)[way];
-                if !self.calm && (silent || self.dice.permille(self.knobs.loss_permille)) {
-                    // Half of the lost ones come after all, when nobody waits for them any more.
-                    let lost = self.dice.permille(500);
-                    let at = now + self.dice.between(1_000, 8_000_000);
+                self.maybe_start_blackout(host, now, &envelope.cargo);
+                let direction = usize::from(matches!(envelope.cargo, Message::Answer(..)));
+                let silent = self.store_blackout(envelope.host, now)[direction];
+                if !self.calm && (silent || self.rng.permille(self.knobs.loss_permille)) {
+                    // Half of the lost messages arrive after all, usually after their timeout.
+                    let lost = self.rng.permille(500);
+                    let at = now + self.rng.between(1_000, 8_000_000);
                     return self.at(at, if lost { Event::Lose(id) } else { Event::Deliver(id) });
                 }
                 let at = now + self.delay();
                 self.at(at, Event::Deliver(id));
             }
             Message::News(_) | Message::Pause(_) => {
-                // They travel in a stream, which makes up for what was lost.
-                let heard = if self.calm { 0 } else { self.silent[host][1].1 };
-                let at = (now + self.delay()).max(self.news[host]).max(heard);
-                self.news[host] = at;
+                // A watch is a TCP stream: a blackout delays its events but loses none.
+                let heard = if self.calm { 0 } else { self.blackouts[host][1].1 };
+                let at = (now + self.delay()).max(self.watch_arrivals[host]).max(heard);
+                self.watch_arrivals[host] = at;
                 self.at(at, Event::Deliver(id));
             }
             Message::Plea { .. } | Message::Promise(_) => {
-                let lost = !self.calm && self.dice.permille(self.knobs.loss_permille);
-                let late = if lost { self.dice.between(1_000, 8_000_000) } else { self.delay() };
+                let lost = !self.calm && self.rng.permille(self.knobs.loss_permille);
+                let late = if lost { self.rng.between(1_000, 8_000_000) } else { self.delay() };
                 self.at(now + late, Event::Deliver(id));
             }
             Message::Arm(..) | Message::Guard(_) => {
-                let last = &mut self.guards[host][usize::from(matches!(flight.cargo, Message::Guard(_)))];
-                *last = (now + self.dice.between(50, 1_000)).max(*last);
+                let last =
+                    &mut self.guard_arrivals[host][usize::from(matches!(envelope.cargo, Message::Guard(_)))];
+                *last = (now + self.rng.between(50, 1_000)).max(*last);
                 let at = *last;
                 self.at(at, Event::Deliver(id));
             }
             Message::Done(..) => {
-                let at = now + self.dice.between(50, 1_000);
+                let at = now + self.rng.between(50, 1_000);
                 self.at(at, Event::Deliver(id));
             }
         }
     }
 
-    /// Whether nothing passes from this host to the store at this moment, and back.
+    /// Whether messages are blocked at time `now`: from this host to the store, and from the store to this
+    /// host.
     pub fn store_blackout(&self, host: HostId, now: u64) -> [bool; 2] {
-        self.silent[usize::from(host)].map(|(from, until)| !self.calm && (from..until).contains(&now))
+        self.blackouts[usize::from(host)].map(|(from, until)| !self.calm && (from..until).contains(&now))
     }
 
-    /// A silence may begin with any message, so that what a node has just sent or heard may be the last for a while;
-    /// the message itself may still pass. It begins more easily where that is worth most: with a message that asks for
-    /// a lease, or just after another silence.
-    fn fall_silent(&mut self, host: usize, now: u64, cargo: &Message) {
+    /// May start a store blackout with this message, so that any message can be a node's last for a while.
+    /// The message itself may still pass. A blackout is more likely where it does most harm: with a lease
+    /// request, or right after another blackout.
+    fn maybe_start_blackout(&mut self, host: usize, now: u64, message: &Message) {
         let ttl = self.knobs.ttl_ms * 1_000;
-        let over = self.silent[host].iter().map(|(_, until)| *until).max().unwrap_or(0);
-        let eager = now < over + ttl / 10 || asks_for_a_lease(cargo);
-        let chance = self.knobs.silence_permille * if eager { 8 } else { 1 };
-        if self.calm || now < over || !self.dice.permille(chance) {
+        let last_end = self.blackouts[host].iter().map(|(_, until)| *until).max().unwrap_or(0);
+        let likelier = now < last_end + ttl / 10 || requests_lease(message);
+        let chance = self.knobs.silence_permille * if likelier { 8 } else { 1 };
+        if self.calm || now < last_end || !self.rng.permille(chance) {
             return;
         }
-        for way in 0..2 {
-            let from = now + self.dice.between(0, 1);
-            let lasts = if self.dice.permille(300) { 0 } else { self.dice.between(ttl / 10, 2 * ttl) };
-            self.silent[host][way] = (from, from + lasts);
+        for direction in 0..2 {
+            let from = now + self.rng.between(0, 1);
+            let lasts = if self.rng.permille(300) { 0 } else { self.rng.between(ttl / 10, 2 * ttl) };
+            self.blackouts[host][direction] = (from, from + lasts);
         }
     }
 
-    fn draw_order(&mut self, world: &World, host: HostId, op: OpId) {
-        let one = &world.hosts[usize::from(host)];
-        let Some((_, order)) = &one.order else { return };
-        let (low, high) = duration(&order.op);
+    fn schedule_operation(&mut self, world: &World, host: HostId, op: OpId) {
+        let machine = &world.hosts[usize::from(host)];
+        let Some((_, operation)) = &machine.order else { return };
+        let (low, high) = duration(&operation.op);
         let slowness = if self.calm { 10 } else { self.knobs.slowness };
-        let takes = self.dice.between(low, high) * slowness / 10;
-        let takes = takes + self.held_up(&one.postgres, &order.op);
+        let takes = self.rng.between(low, high) * slowness / 10;
+        let takes = takes + self.extra_duration(&machine.postgres, &operation.op);
         // Without SQL, closing the WAL sources takes a restart.
-        let restarts = order.op == Op::CloseSources && !world.has_sql(host);
-        let done = world.now + takes + if restarts { self.dice.between(100_000, 3_000_000) } else { 0 };
-        let until = one.clock.when(order.until).max(world.now + 1);
+        let restarts = operation.op == Op::CloseSources && !world.has_sql(host);
+        let done = world.now + takes + if restarts { self.rng.between(100_000, 3_000_000) } else { 0 };
+        let until = machine.clock.when(operation.until).max(world.now + 1);
         let fails = self.fails();
         if done >= until {
             self.at(until, Event::Fail(host, op));
         } else if fails {
-            let unheard = self.dice.permille(500);
-            self.at(done, if unheard { Event::Unheard(host, op) } else { Event::Fail(host, op) });
+            let takes_effect = self.rng.permille(500);
+            self.at(done, if takes_effect { Event::Unheard(host, op) } else { Event::Fail(host, op) });
         } else {
             self.at(done, Event::Perform(host, op));
         }
     }
 
-    /// How much longer something takes: whatever slow storage has to write, and a promotion with all that was left to
-    /// replay.
-    fn held_up(&mut self, postgres: &Postgres, op: &Op) -> u64 {
+    /// Extra time for an operation in microseconds: on slow storage, or for a promotion with a replay
+    /// backlog.
+    fn extra_duration(&mut self, postgres: &Postgres, op: &Op) -> u64 {
         let slow = postgres.slow && !matches!(op, Op::Look | Op::Kill);
-        let much = postgres.paused && *op == Op::Promote;
-        let most = if slow || much { 15_000_000 } else { return 0 };
-        self.dice.between(0, most)
+        let backlog = postgres.paused && *op == Op::Promote;
+        let max = if slow || backlog { 15_000_000 } else { return 0 };
+        self.rng.between(0, max)
     }
 
-    /// Whether something that is done to PostgreSQL fails this time.
+    /// Decides at random whether a PostgreSQL operation or probe fails.
     pub fn fails(&mut self) -> bool {
-        !self.calm && self.dice.permille(self.knobs.failing_permille)
+        !self.calm && self.rng.permille(self.knobs.failing_permille)
     }
 
-    /// The generator, for what else has to be drawn.
+    /// The run's main random number generator.
     pub fn rng(&mut self) -> &mut Rng {
-        &mut self.dice
+        &mut self.rng
     }
 }
 
-fn asks_for_a_lease(cargo: &Message) -> bool {
-    let Message::Ask(_, Request::Transact(txn)) = cargo else { return false };
+fn requests_lease(message: &Message) -> bool {
+    let Message::Ask(_, Request::Transact(txn)) = message else { return false };
     txn.put.iter().any(|record| matches!(record, Record::Reign(_)))
 }
 
-/// How long PostgreSQL takes, in microseconds: as measured on small instances, and longer.
+/// The range of an operation's duration in microseconds, from the time measured on small instances upwards.
 fn duration(op: &Op) -> (u64, u64) {
     match op {
         Op::Look => (1_000, 20_000),
         Op::Initdb => (800_000, 2_000_000),
         Op::Clone(_) => (500_000, 5_000_000),
         Op::Rewind(_) => (200_000, 2_000_000),
-        // All of it is counted first, and what is lost with it.
+        // Includes measuring the directory and the WAL that would be lost with it.
         Op::SetAside => (1_000, 9_500_000),
         Op::StartStandby => (100_000, 500_000),
         Op::StartInPlace => (200_000, 900_000),
@@ -372,7 +350,7 @@ mod tests {
     use primacy_core::{Config, Span};
     use std::sync::Arc;
 
-    /// When the answer to a second read is there, if each message begins a silence.
+    /// Sends two reads while every message starts a blackout, and returns the arrival time of the second.
     fn second_read(seed: u64) -> (Schedule, Option<u64>) {
         let knobs =
             plan::Knobs { silence_permille: 1_000, loss_permille: 0, ..plan::from_seed(0, 15_000).knobs };
@@ -391,12 +369,12 @@ mod tests {
     }
 
     #[test]
-    fn nothing_arrives_in_time_through_a_silence() {
+    fn blackout_delays_or_drops_messages() {
         let (mut silent, mut heard) = (0, 0);
         for seed in 0..200 {
             let (schedule, arrives) = second_read(seed);
             let prompt = arrives.is_some_and(|at| at <= 2_000 + schedule.knobs.delay_us.max(300));
-            let (from, until) = schedule.silent[0][0];
+            let (from, until) = schedule.blackouts[0][0];
             if from <= 2_000 && 2_000 < until {
                 silent += 1;
                 assert!(arrives.is_none_or(|at| at >= 3_000), "seed {seed}: {arrives:?}");
@@ -405,6 +383,6 @@ mod tests {
                 assert!(prompt, "seed {seed}: {arrives:?}");
             }
         }
-        assert!(silent > 50 && heard > 20, "{silent} silent, {heard} heard");
+        assert!(silent > 50 && heard > 20, "{silent} runs with a blackout, {heard} without");
     }
 }

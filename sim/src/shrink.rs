@@ -1,13 +1,13 @@
-//! Makes a failing plan as simple as it still fails.
+//! Shrinks a failing plan to a simpler one that still fails.
 
 use crate::engine::Engine;
 use crate::plan::{self, Plan};
 use crate::run::Outcome;
 
-/// Tries at most this many simpler plans.
+/// The maximum number of simpler plans to try.
 const TRIES: usize = 2_000;
 
-/// The simplest plan found that still breaks the same invariant, with its outcome and story.
+/// Returns the simplest plan found that violates the same invariant, and its outcome with a trace.
 pub fn shrink(engine: Engine, seed: u64, length_ms: u64) -> (Plan, Outcome) {
     let mut tree = plan::tree(seed, length_ms);
     let mut best = tree.current();
@@ -28,13 +28,14 @@ pub fn shrink(engine: Engine, seed: u64, length_ms: u64) -> (Plan, Outcome) {
     }
     let fails =
         |plan: &Plan| engine.run(seed, plan, false).violation.is_some_and(|violation| violation.id == id);
-    let best = fewest(best, fails);
+    let best = remove_unneeded_faults(best, fails);
     let outcome = engine.run(seed, &best, true);
     (best, outcome)
 }
 
-/// Leaves out one trouble after the other for as long as it still fails: the tree gives up at the first that is needed.
-fn fewest(mut plan: Plan, fails: impl Fn(&Plan) -> bool) -> Plan {
+/// Removes faults one at a time while the plan still fails. The value tree alone stops at the first fault it
+/// needs.
+fn remove_unneeded_faults(mut plan: Plan, fails: impl Fn(&Plan) -> bool) -> Plan {
     let without = |plan: &Plan, at| {
         let mut fewer = plan.clone();
         fewer.troubles.remove(at);
@@ -48,15 +49,15 @@ fn fewest(mut plan: Plan, fails: impl Fn(&Plan) -> bool) -> Plan {
 
 #[cfg(test)]
 mod tests {
-    use super::fewest;
+    use super::remove_unneeded_faults;
     use crate::plan::{self, Plan};
 
     #[test]
-    fn only_the_troubles_that_are_needed_are_left() {
+    fn keeps_only_needed_faults() {
         let plans = (1..).map(|seed| plan::from_seed(seed, 300_000));
-        let plan = plans.take(100).find(|plan| plan.troubles.len() > 5).expect("one with many troubles");
+        let plan = plans.take(100).find(|plan| plan.troubles.len() > 5).expect("a plan with many faults");
         let needed = [plan.troubles[2].clone(), plan.troubles[5].clone()];
-        let fails = |plan: &Plan| needed.iter().all(|trouble| plan.troubles.contains(trouble));
-        assert_eq!(fewest(plan, fails).troubles, needed);
+        let fails = |plan: &Plan| needed.iter().all(|fault| plan.troubles.contains(fault));
+        assert_eq!(remove_unneeded_faults(plan, fails).troubles, needed);
     }
 }

@@ -1,68 +1,70 @@
 use super::{Walker, canonicalise, walk};
-use crate::worlds::{Named, WORLDS};
+use crate::worlds::{WORLDS, WorldSpec};
 use primacy_core::pause;
 use primacy_core::store::{Key, View};
 use primacy_core::touch::StateVisitor;
 use primacy_core::{DataDirId, Epoch, Incarnation, Nonce, OpId, Revision, Span, Time};
+use primacy_sim::rng::Rng;
 use primacy_sim::world::event::{Event, HostId};
 use primacy_sim::world::{StepOutput, World};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// Steps of each random walk.
+/// The number of steps in each random walk.
 const STEPS: usize = 300;
 
-/// So much later a host's clock is set.
+/// The amount by which a disguise advances this host's clock, in ticks.
 fn ahead(host: HostId) -> u64 {
     5_000 + 321 * u64::from(host)
 }
 
-/// Gives everything another name that means the same: other clocks, revisions with gaps, other marks and numbers.
+/// Rewrites a world into an equivalent one with shifted clocks, gaps between revisions, and other nonces and
+/// IDs.
 struct Disguise {
-    /// How much the clock of this host is ahead then.
+    /// The clock shift of the host being visited.
     ahead: u64,
 }
 
 impl Disguise {
-    fn put_on(world: &World) -> World {
+    fn apply(world: &World) -> World {
         let mut other = world.clone();
         walk(&mut other, &mut Disguise { ahead: 0 });
-        for (host, one) in (0..).zip(&mut other.hosts) {
-            one.clock.offset += ahead(host) as i64;
-            one.boot.0 += 77;
+        for (host, machine) in (0..).zip(&mut other.hosts) {
+            machine.clock.offset += ahead(host) as i64;
+            machine.boot.0 += 77;
         }
-        for flight in &mut other.flights {
-            flight.id += 40;
+        for envelope in &mut other.flights {
+            envelope.id += 40;
         }
         other.next_flight += 40;
         other
     }
 }
 
-/// Keeps order, equality and 0.
+/// Maps a number to another one, preserving order, equality and 0.
 fn gap(number: u64) -> u64 {
     if number == 0 { 0 } else { 3 * number + 50 }
 }
 
 impl Disguise {
-    fn put_off(&self, time: &mut Time) {
+    fn shift(&self, time: &mut Time) {
         time.0 += if *time == pause::NEVER { 0 } else { self.ahead };
     }
 }
 
 impl StateVisitor for Disguise {
     fn past(&mut self, time: &mut Time, _: Span) {
-        self.put_off(time);
+        self.shift(time);
     }
     fn seen(&mut self, seen: &mut Time, asked: &mut [&mut Time], _: &[Span]) {
-        self.put_off(seen);
-        asked.iter_mut().for_each(|time| self.put_off(time));
+        self.shift(seen);
+        asked.iter_mut().for_each(|time| self.shift(time));
     }
     fn armed(&mut self, _: &mut Epoch, until: &mut Time) {
-        self.put_off(until);
+        self.shift(until);
     }
     fn due(&mut self, time: &mut Time) {
-        self.put_off(time);
+        self.shift(time);
     }
     fn revision(&mut self, _: &Key, revision: &mut Revision) {
         revision.0 = gap(revision.0);
@@ -104,8 +106,8 @@ impl Walker for Disguise {
     fn enter(&mut self, host: HostId, _: Time) {
         self.ahead = ahead(host);
     }
-    fn fence(&mut self, until: &mut Time) {
-        self.put_off(until);
+    fn kill_deadline(&mut self, until: &mut Time) {
+        self.shift(until);
     }
 }
 
@@ -115,7 +117,7 @@ fn canonical(world: &World) -> World {
     canonical
 }
 
-/// What a step leads to, as it is.
+/// The world after an event, not canonicalized.
 fn after(world: &World, event: &Event) -> Option<World> {
     let mut after = world.clone();
     let happened = after.apply(event, &mut StepOutput::default());
@@ -123,37 +125,36 @@ fn after(world: &World, event: &Event) -> Option<World> {
     happened.then_some(after)
 }
 
-/// All that can follow, in canonical form.
+/// All successor states, in canonical form.
 fn future(world: &World) -> HashSet<World> {
     let following = world.events().into_iter().filter_map(|event| after(world, &event));
     following.map(|world| canonical(&world)).collect()
 }
 
-/// Worlds met at random, none of which was ever canonicalised since it began.
-fn walked(named: &Named) -> Vec<World> {
-    let begin = Disguise::put_on(&named.begin());
-    let (mut lot, mut met) = (7u64, vec![begin.clone()]);
+/// The worlds along a random walk, none of which is canonicalized.
+fn walked(spec: &WorldSpec) -> Vec<World> {
+    let begin = Disguise::apply(&spec.initial_state());
+    let (mut rng, mut met) = (Rng::new(7), vec![begin.clone()]);
     while met.len() < STEPS {
         let world = &met[met.len() - 1];
         let mut next: Vec<_> = world.events().iter().filter_map(|event| after(world, event)).collect();
-        lot = lot.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let chosen = (lot >> 33) as usize % next.len().max(1);
+        let chosen = rng.next_u64() as usize % next.len().max(1);
         met.push(if next.is_empty() { begin.clone() } else { next.swap_remove(chosen) });
     }
     met
 }
 
 #[test]
-fn names_and_clocks_don_t_matter() {
+fn ids_and_clock_offsets_are_irrelevant() {
     for world in WORLDS.iter().flat_map(walked) {
-        let disguised = Disguise::put_on(&world);
+        let disguised = Disguise::apply(&world);
         assert_ne!(disguised, world);
         assert_eq!(canonical(&disguised), canonical(&world));
     }
 }
 
 #[test]
-fn what_is_canonical_stays_so() {
+fn canonicalization_is_idempotent() {
     for world in WORLDS.iter().flat_map(walked) {
         let once = canonical(&world);
         assert_eq!(canonical(&once), once);
@@ -163,65 +164,69 @@ fn what_is_canonical_stays_so() {
 #[test]
 fn a_world_and_its_canonical_form_have_the_same_future() {
     let mut different = HashSet::new();
-    // A clock that times no lease is forgotten to have lost a tick just now: its future isn't the same, but has more in it.
-    for named in WORLDS.iter().filter(|named| named.begin().setup.bounds.drift_every == 0) {
-        for world in &walked(named) {
+    // Skip worlds with slow clocks. Canonicalization lets a clock that times no lease lose its next tick at
+    // once, so the canonical form has more successors there.
+    for spec in WORLDS.iter().filter(|spec| spec.initial_state().setup.bounds.drift_every == 0) {
+        for world in &walked(spec) {
             let canonical = canonical(world);
-            assert_eq!(future(&canonical), future(world), "{}", named.name);
+            assert_eq!(future(&canonical), future(world), "{}", spec.name);
             different.insert(canonical);
         }
     }
-    assert!(different.len() > STEPS / 3, "{} states are no walk", different.len());
+    assert!(different.len() > STEPS / 3, "the walks visited only {} states", different.len());
 }
 
 #[test]
 fn equal_views_are_shared() {
-    let begin = Named::find("three").expect("the world").begin();
-    let disguised = Disguise::put_on(&begin);
+    let begin = WorldSpec::find("any-single-fault").expect("the world").initial_state();
+    let disguised = Disguise::apply(&begin);
     let shared = |world: &World| {
-        let nodes = world.hosts.iter().filter_map(|one| one.node());
+        let nodes = world.hosts.iter().filter_map(|machine| machine.node());
         nodes.filter(|node| std::ptr::eq(node.view(), &*world.store.view)).count()
     };
-    assert_eq!(shared(&disguised), 0, "each has got its own");
+    assert_eq!(shared(&disguised), 0, "each node has its own view");
     assert_eq!(shared(&canonical(&disguised)), 3);
     let once = canonical(&begin);
-    assert!(Arc::ptr_eq(&once.store.view, &begin.store.view), "unchanged, it is the one of the world before");
+    assert!(
+        Arc::ptr_eq(&once.store.view, &begin.store.view),
+        "an unchanged view is shared with the original world"
+    );
 }
 
-/// Changes the beginning of a world and says whether that shows in the canonical form.
-fn shows(change: impl Fn(&mut World)) -> bool {
-    let begin = WORLDS[0].begin();
+/// Whether a change to a world's initial state changes its canonical form.
+fn is_visible(change: impl Fn(&mut World)) -> bool {
+    let begin = WORLDS[0].initial_state();
     let mut changed = begin.clone();
     change(&mut changed);
     canonical(&changed) != canonical(&begin)
 }
 
 #[test]
-fn the_rest_of_a_lease_matters() {
-    assert!(shows(|world| world.host(0).clock.offset += 1), "the holder has a tick less");
-    assert!(shows(|world| world.host(1).clock.offset += 1), "the candidate has waited a tick longer");
+fn remaining_lease_time_matters() {
+    assert!(is_visible(|world| world.host(0).clock.offset += 1), "the leader has one tick less");
+    assert!(is_visible(|world| world.host(1).clock.offset += 1), "the candidate has waited a tick longer");
 }
 
 #[test]
-fn who_holds_and_which_reign_it_is_matters() {
+fn leader_and_nonce_matter() {
     let change = |world: &mut World, change: fn(&mut primacy_core::store::LeaseRecord)| {
-        let reign = Arc::make_mut(&mut world.store.view).reign.as_mut().expect("a reign");
-        change(Arc::make_mut(&mut reign.value));
+        let lease = Arc::make_mut(&mut world.store.view).reign.as_mut().expect("a lease record");
+        change(Arc::make_mut(&mut lease.value));
     };
-    assert!(shows(|world| change(world, |reign| reign.holder = "b".into())));
-    assert!(shows(|world| change(world, |reign| reign.nonce.0 += 1_000)), "nobody knows this mark");
+    assert!(is_visible(|world| change(world, |lease| lease.holder = "b".into())));
+    assert!(is_visible(|world| change(world, |lease| lease.nonce.0 += 1_000)), "no node knows this nonce");
 }
 
 #[test]
-fn a_revision_that_not_everybody_knows_matters() {
-    assert!(shows(|world| {
+fn unseen_revision_matters() {
+    assert!(is_visible(|world| {
         let view = Arc::make_mut(&mut world.store.view);
-        view.beat.as_mut().expect("a beat").revision.0 += 1;
+        view.beat.as_mut().expect("a heartbeat").revision.0 += 1;
     }));
 }
 
 #[test]
-fn what_is_on_its_way_matters() {
+fn messages_in_flight_matter() {
     let mut seen = 0;
     for world in walked(&WORLDS[0]) {
         for lost in 0..world.flights.len() {
@@ -231,5 +236,5 @@ fn what_is_on_its_way_matters() {
             seen += 1;
         }
     }
-    assert!(seen > 0, "nothing was on its way");
+    assert!(seen > 0, "no message was in flight");
 }

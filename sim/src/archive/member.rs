@@ -21,7 +21,7 @@ pub struct Member {
     held: BTreeSet<File>,
     /// Segments that were recycled before they reached the archive.
     recycled: BTreeSet<File>,
-    copy: DataDirId,
+    data_dir: DataDirId,
     /// The segment that is being written.
     current: u64,
 }
@@ -32,14 +32,14 @@ impl Member {
         self.held.contains(&file) || self.recycled.contains(&file)
     }
 
-    /// Notes the segments that PostgreSQL has completed. A clone or rewind brings no older WAL.
+    /// Records the segments that PostgreSQL has completed. A clone or rewind brings no older WAL.
     pub fn observe(&mut self, host: &Host) {
         let Some(data) = &host.postgres.data else { return };
         let current = data.end.0 / SEGMENT;
-        if self.copy == host.saved.copy {
+        if self.data_dir == host.saved.copy {
             self.held.extend((self.current..current).filter_map(|segment| File::of(data, segment)));
         }
-        (self.copy, self.current) = (host.saved.copy, current);
+        (self.data_dir, self.current) = (host.saved.copy, current);
     }
 
     /// Updates the pending segments, and lets PostgreSQL recycle those that the agent does not retain.
@@ -70,11 +70,11 @@ impl Member {
         others: &[(Name, Segments)],
         repository: &mut Repository,
     ) -> bool {
-        let Some(rule) = &node.view().rule else { return false };
+        let Some(quorum_record) = &node.view().rule else { return false };
         let due = self.unarchived(history).find(|file| {
             file.timeline.epoch < history.timeline()
                 && file.timeline.epoch <= self.ledger.histories
-                && is_responsible(&node.config().me, &rule.leader, file.segment, others)
+                && is_responsible(&node.config().me, &quorum_record.leader, file.segment, others)
         });
         let Some(file) = due else { return false };
         repository.put_segment(file);

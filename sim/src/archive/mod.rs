@@ -1,6 +1,7 @@
-//! A WAL archive for seeded runs, and invariant I19: a backup restores.
+//! A WAL archive for seeded runs, and invariant I19: a base backup can be restored from the archive.
 //!
-//! Archiving never delays the protocol, so the archive observes the world and adds no states to the model checker.
+//! Archiving never delays the protocol, so this module only observes the world and adds no states to the
+//! model checker.
 
 mod member;
 mod repository;
@@ -16,15 +17,15 @@ use repository::{File, Repository, SEGMENT, history_file};
 /// The interval between two runs of `archive_command` on a host, in microseconds.
 const INTERVAL_US: u64 = 1_000_000;
 
-/// The archive, and each host's part in filling it.
+/// The archive, and the archiving state of each host.
 #[derive(Clone, Debug)]
 pub struct Archive {
     repository: Repository,
     members: Vec<Member>,
-    dice: Rng,
-    /// How many of 1,000 intervals pass without a completed command.
+    rng: Rng,
+    /// The probability, per thousand, that an interval passes without a completed `archive_command`.
     slowness: u32,
-    /// `archive_command` fails on all hosts until this time.
+    /// `archive_command` fails on all hosts until this time, in microseconds.
     fails_until: u64,
     next_round: u64,
 }
@@ -32,10 +33,10 @@ pub struct Archive {
 impl Archive {
     /// An empty archive whose faults are drawn from `seed`.
     pub fn new(seed: u64, hosts: usize) -> Archive {
-        let mut dice = Rng::new(!seed);
-        let slowness = if dice.permille(500) { 700 } else { 0 };
+        let mut rng = Rng::new(!seed);
+        let slowness = if rng.permille(500) { 700 } else { 0 };
         let members = vec![Member::default(); hosts];
-        Archive { repository: Repository::default(), members, dice, slowness, fails_until: 0, next_round: 0 }
+        Archive { repository: Repository::default(), members, rng, slowness, fails_until: 0, next_round: 0 }
     }
 
     /// Archives the files that are due by now.
@@ -47,14 +48,15 @@ impl Archive {
             return Ok(());
         }
         self.next_round = world.now + INTERVAL_US;
-        if self.dice.permille(10) {
-            self.fails_until = world.now + self.dice.between(1, 40) * INTERVAL_US;
+        if self.rng.permille(10) {
+            self.fails_until = world.now + self.rng.between(1, 40) * INTERVAL_US;
         }
         let view = &world.store.view;
-        // Every election after the next heartbeat knows the reservation, unless etcd is restored from a backup.
-        if let (Some(used), Some(beat)) = (view.pledges.get(&Name::from(RESERVATION)), &view.beat)
-            && beat.revision > used.revision
-            && beat.epoch < used.epoch
+        // An election after the next heartbeat sees the reserved timeline number, unless etcd is restored
+        // from a backup.
+        if let (Some(used), Some(heartbeat)) = (view.pledges.get(&Name::from(RESERVATION)), &view.beat)
+            && heartbeat.revision > used.revision
+            && heartbeat.epoch < used.epoch
             && world.backup.is_none()
             && world.record.forgotten.is_none()
         {
@@ -71,7 +73,7 @@ impl Archive {
         let data = world.hosts[usize::from(primary)].postgres.data.as_ref();
         let Some(data) = data.filter(|_| is_covered(world)) else { return Ok(0) };
         let mut drained = Archive { slowness: 0, fails_until: 0, ..self.clone() };
-        // A round without progress may still spread ledgers.
+        // A round that archives nothing may still exchange ledgers, which can unblock the next round.
         while drained.round(world)? || drained.round(world)? {}
         let (repository, timeline) = (&drained.repository, data.position().epoch);
         let latest = repository.latest();
@@ -80,7 +82,9 @@ impl Archive {
         if target != timeline || repository.history(target).unwrap_or_default() != history_file(data) {
             return Err(format!("history file {latest} does not lead to the primary's timeline {timeline}"));
         }
-        let informed = |node: &Node| node.view().rule.as_ref().is_some_and(|rule| rule.epoch == timeline);
+        let informed = |node: &Node| {
+            node.view().rule.as_ref().is_some_and(|quorum_record| quorum_record.epoch == timeline)
+        };
         let end = data.end.0 / SEGMENT;
         let missing =
             (0..end).filter_map(|segment| File::of(data, segment)).filter(|file| !repository.has(*file));
@@ -96,7 +100,7 @@ impl Archive {
         Ok(end)
     }
 
-    /// Gives each host one turn. Returns whether any made progress.
+    /// Lets each host archive one file. Returns whether any did.
     fn round(&mut self, world: &World) -> Result<bool, String> {
         let mut progress = false;
         for host in 0..world.hosts.len() as HostId {
@@ -127,14 +131,14 @@ impl Archive {
         let member = &mut self.members[at];
         member.ledger = ledger;
         member.retain(&history, &self.repository);
-        if world.now < self.fails_until || self.dice.permille(self.slowness) {
+        if world.now < self.fails_until || self.rng.permille(self.slowness) {
             return false;
         }
         member.archive_current(host, &history, &mut self.repository)
             | member.archive_pending(node, &history, &others, &mut self.repository)
     }
 
-    /// The default target must be a real timeline, and no older than any archived WAL.
+    /// Checks that a restore's default target is a real timeline, and no older than any archived WAL.
     fn check_target(&self, world: &World) -> Result<(), String> {
         let (latest, newest) = (self.repository.latest(), self.repository.newest_wal());
         if !is_covered(world) {
@@ -149,7 +153,8 @@ impl Archive {
     }
 }
 
-/// Whether the guarantee applies. An election in a restored etcd can use a timeline number twice.
+/// Whether the invariant applies. It does not after an election in a restored etcd, which can reuse a
+/// timeline number.
 fn is_covered(world: &World) -> bool {
     world.record.unwarned.is_empty()
 }

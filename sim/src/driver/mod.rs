@@ -1,43 +1,46 @@
-//! The agent's async loop, unchanged, under madsim over the same world.
+//! Runs the agent's real async driver loop under madsim, against the simulated world.
 //!
-//! What differs from [`run`](crate::run): there the world holds the nodes and hands them their inputs; here
-//! [`primacy_driver::run`] does, one task for each agent, and the world keeps copies of the nodes for the invariants.
-//! madsim has the clock and the order in which tasks are polled, drawn from the seed. It sleeps at least a millisecond,
-//! so what is due within the same millisecond happens together.
+//! In a [`run`](crate::run), the world owns the nodes and calls them. Here [`primacy_driver::run`] does, in
+//! one task per agent, and the world keeps clones of the nodes for the invariants. madsim provides the clock
+//! and polls the tasks in an order derived from the seed. Its timers have a resolution of one millisecond, so
+//! events within the same millisecond happen together.
 //!
-//! A frozen agent or a suspended host isn't polled; an agent that dies is dropped, wherever it waits.
+//! A frozen agent, or one on a suspended host, is not polled. A killed agent is dropped at its current await
+//! point.
 
-mod life;
-mod promises;
-mod stage;
-mod traits;
+mod checks;
+mod contract;
+mod harness;
+mod io;
+mod process;
+mod task;
 
 use crate::plan::Plan;
 use crate::run::{Outcome, Run};
+use harness::Harness;
 use madsim::runtime::Runtime;
-use stage::Stage;
 
-/// Runs a plan to its end, or to the first violation. An agent that panics is one.
-pub fn run(seed: u64, plan: &Plan, with_story: bool) -> Outcome {
-    finish(seed, Run::new(seed, plan, true, with_story))
+/// Runs a plan to its end, or to the first violation. A panic in an agent counts as a violation.
+pub fn run(seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
+    finish(seed, Run::new(seed, plan, true, with_trace))
 }
 
-/// Lets a run whose agents live outside go on to its end, or to the first violation.
+/// Continues a run with externally driven agents to its end, or to the first violation.
 pub fn finish(seed: u64, run: Run) -> Outcome {
-    // The order of hash maps and other things that hang on a thread are the same only on a fresh one.
+    // Use a new thread: hash map order and other thread-local state are reproducible only there.
     let thread = std::thread::spawn(move || {
         let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
-        runtime.block_on(conduct(run))
+        runtime.block_on(step_world(run))
     });
-    thread.join().expect("only agents panic, and that is noticed")
+    thread.join().expect("only agents panic, and their panics are caught")
 }
 
-async fn conduct(run: Run) -> Outcome {
-    let stage = Stage::new(run);
-    while stage.due().await {
-        stage.next();
+async fn step_world(run: Run) -> Outcome {
+    let harness = Harness::new(run);
+    while harness.due().await {
+        harness.next();
     }
-    stage.end()
+    harness.end()
 }
 
 #[cfg(test)]
@@ -46,11 +49,11 @@ mod tests {
     use crate::plan;
 
     #[test]
-    fn a_seed_run_twice_is_the_same_to_the_last_byte() {
+    fn driver_run_is_deterministic() {
         for seed in [3, 8] {
             let plan = plan::from_seed(seed, 300_000);
             let (one, two) = (run(seed, &plan, true), run(seed, &plan, true));
-            assert!(one.story.contains("leads epoch 1"), "nothing happened: {}", one.story);
+            assert!(one.counts.told.contains_key("became primary"), "no primary in: {}", one.story);
             assert_eq!(one.story, two.story);
             assert_eq!(one.fingerprint, two.fingerprint);
             assert_eq!(one.counts, two.counts);
@@ -58,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn another_seed_is_another_run() {
+    fn different_seeds_give_different_runs() {
         let plan = plan::from_seed(3, 60_000);
         assert_ne!(run(3, &plan, false).fingerprint, run(4, &plan, false).fingerprint);
     }

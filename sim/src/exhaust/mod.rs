@@ -1,73 +1,74 @@
-//! Plays a story of `tests/scenarios` again and again: with every single trouble of the alphabet before every step, and
-//! with pairs of them drawn at random. What a sweep finds by luck, this finds by patience.
+//! Runs a scenario many times, each time with one extra fault: every kind of fault before every step, and
+//! random pairs of faults. This covers systematically the timings that a sweep hits by chance.
 
 mod progress;
 
 use crate::plan::{self, FaultKind};
 use crate::report;
+use crate::rng::Rng;
 use crate::run::{self, Outcome, Run};
 use crate::scenario;
-use crate::rng::Rng;
 use anyhow::{Context, Result, anyhow, bail};
 use primacy_scenarios::{Scenario, Step};
-use progress::{Done, Progress};
+use progress::{Progress, StepResults};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Instant;
 deprecated_aliases!(exhaust);
-/// What is asked for on the command line.
+/// The arguments of `cargo sim exhaust`.
 #[derive(clap::Args)]
 pub struct Options {
-    /// The stories' names; all without.
+    /// Scenario names; all scenarios if omitted.
     #[arg(value_parser = crate::scenario::parse_name)]
     scenarios: Vec<String>,
-    /// So many pairs of troubles, drawn at random, besides the single ones.
+    /// The number of random pairs of faults to try in addition to single faults.
     #[arg(long, default_value_t = 0)]
     pairs: u64,
-    /// Single troubles only before every Nth step.
+    /// Inject single faults only before every Nth step.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     every: u64,
-    /// What decides which pairs, and which steps.
+    /// The seed that selects the pairs and the steps.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Forget what an interrupted call has done.
-    #[arg(long)]
-    anew: bool,
-    /// Play only this, and tell it: a trouble as a failure names it, such as "217: host dies a for 12.5s"; twice for two.
-    #[arg(long, value_name = "STEP: TROUBLE")]
-    only: Vec<Added>,
+    /// Start over instead of resuming an interrupted run.
+    #[arg(long, alias = "anew")]
+    no_resume: bool,
+    /// Inject only this fault and print the trace. Write it as a failure report does, such as "217: host dies
+    /// a for 12.5s". Repeat the option for a pair.
+    #[arg(long, value_name = "STEP: FAULT")]
+    only: Vec<ExtraFault>,
 }
 
-/// How long a trouble that has an end lasts, as a fraction of T: shorter than anybody would act upon, and longer than
-/// any lease.
+/// The durations of an extra fault as fractions of the TTL: one shorter than any timeout, one longer than any
+/// lease.
 const LENGTHS: [(u64, u64); 2] = [(1, 16), (5, 2)];
 
-/// So many failures are printed.
-const SHOWN: usize = 5;
+/// The maximum number of failures printed.
+const FAILURES_SHOWN: usize = 5;
 
-/// A trouble that isn't in the story.
+/// A fault injected in addition to the scenario's own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Added {
-    /// Before which of the story's steps it begins.
+struct ExtraFault {
+    /// The number of the simulation step before which the fault starts.
     step: u64,
-    what: FaultKind,
+    kind: FaultKind,
     for_ms: u64,
 }
 
-/// A story that is being played: a run, and what of the story it hasn't come to yet.
+/// A scenario in progress: its run, and its faults that have not started yet.
 #[derive(Clone)]
-struct Play<'a> {
+struct Playback<'a> {
     run: Run,
     ahead: &'a [Step],
 }
 
-impl Play<'_> {
-    fn of(scenario: &Scenario, with_story: bool) -> Play<'_> {
-        Play { run: scenario::new_run(scenario, with_story), ahead: &scenario.steps }
+impl Playback<'_> {
+    fn of(scenario: &Scenario, with_trace: bool) -> Playback<'_> {
+        Playback { run: scenario::new_run(scenario, with_trace), ahead: &scenario.steps }
     }
 
-    /// When the next step is due, while the story goes on.
+    /// The time of the next step, or `None` after the fault phase.
     fn due(&self) -> Option<u64> {
         let own = self.run.due().filter(|_| self.run.in_fault_phase())?;
         Some(self.ahead.first().map_or(own, |step| own.min(step.at_ms * 1_000)))
@@ -78,29 +79,30 @@ impl Play<'_> {
         match self.ahead.split_first() {
             Some((step, rest)) if due.is_none_or(|due| due >= step.at_ms * 1_000) => {
                 self.ahead = rest;
-                // With other troubles nobody may be in a role at its moment: then it doesn't happen.
+                // After an extra fault, no host may have the role that this step names. The step is then
+                // skipped.
                 drop(scenario::apply_step(&mut self.run, step));
             }
             _ => self.run.next(),
         }
     }
 
-    fn add(&mut self, added: &Added) {
+    fn add(&mut self, extra: &ExtraFault) {
         let now = self.run.world.now;
-        self.run.schedule_fault(now, added.for_ms * 1_000, added.what);
+        self.run.schedule_fault(now, extra.for_ms * 1_000, extra.kind);
     }
 
-    /// Goes on to the end, with more troubles on the way.
-    fn finish(mut self, from: u64, more: &[Added]) -> Outcome {
+    /// Continues from step number `from` to the end, injecting the faults in `more` on the way.
+    fn finish(mut self, from: u64, more: &[ExtraFault]) -> Outcome {
         let mut step = from;
-        for added in more {
-            while step < added.step && self.due().is_some() {
+        for extra in more {
+            while step < extra.step && self.due().is_some() {
                 self.next();
                 step += 1;
             }
-            // Another trouble may have left the story with fewer steps; once all is mended, nothing more goes wrong.
+            // An earlier fault may have shortened the fault phase. Nothing is injected after it.
             if self.due().is_some() {
-                self.add(added);
+                self.add(extra);
             }
         }
         while self.due().is_some() {
@@ -110,55 +112,56 @@ impl Play<'_> {
     }
 }
 
-/// What is played: all steps of a story, with which troubles.
-struct Work<'a> {
+/// All runs to perform for one scenario.
+struct Search<'a> {
     scenario: &'a Scenario,
-    /// The first step before which troubles are added.
+    /// The first step before which faults are injected.
     first: u64,
-    /// The step after the last one.
+    /// The number of steps in the fault phase.
     end: u64,
-    /// All troubles that can be added.
-    letters: Vec<(FaultKind, u64)>,
-    /// Single ones are added before every so many steps, the first time after so many.
+    /// Every fault that can be injected, with its duration in milliseconds.
+    faults: Vec<(FaultKind, u64)>,
+    /// The interval and offset of the steps that get single faults.
     every: (u64, u64),
-    /// Pairs, by the step of the first of them.
-    pairs: BTreeMap<u64, Vec<[Added; 2]>>,
-    /// How the story goes without any.
-    plain: u64,
+    /// The pairs of faults, by the step of the first one.
+    pairs: BTreeMap<u64, Vec<[ExtraFault; 2]>>,
+    /// The fingerprint of the scenario without extra faults.
+    plain_fingerprint: u64,
 }
 
-impl Work<'_> {
-    fn new<'a>(scenario: &'a Scenario, choice: &Options) -> Work<'a> {
-        let mut play = Play::of(scenario, false);
-        let first_trouble = scenario.steps.first().map_or(0, |step| step.at_ms * 1_000);
+impl Search<'_> {
+    fn new<'a>(scenario: &'a Scenario, options: &Options) -> Search<'a> {
+        let mut play = Playback::of(scenario, false);
+        let first_fault = scenario.steps.first().map_or(0, |step| step.at_ms * 1_000);
         let (mut first, mut end) = (0, 0);
         while let Some(due) = play.due() {
-            // Troubles just before those of the story count, too.
-            first += u64::from(due + LEAD_US < first_trouble);
+            // Include the steps shortly before the scenario's first fault.
+            first += u64::from(due + LEAD_US < first_fault);
             end += 1;
             play.next();
         }
-        let plain = play.finish(end, &[]).fingerprint;
-        let mut letters = Vec::new();
-        for what in plan::all_faults() {
+        let plain_fingerprint = play.finish(end, &[]).fingerprint;
+        let mut faults = Vec::new();
+        for kind in plan::all_faults() {
             let lengths = LENGTHS.map(|(times, of)| scenario.ttl_ms * times / of);
-            let lengths = if what.end_faults().is_empty() { &[0][..] } else { &lengths[..] };
-            letters.extend(lengths.iter().map(|for_ms| (what, *for_ms)));
+            let lengths = if kind.end_faults().is_empty() { &[0][..] } else { &lengths[..] };
+            faults.extend(lengths.iter().map(|for_ms| (kind, *for_ms)));
         }
-        let every = (choice.every, choice.seed % choice.every);
-        let mut work = Work { scenario, first, end, letters, every, pairs: BTreeMap::new(), plain };
-        work.draw_pairs(choice.pairs, choice.seed);
-        work
+        let every = (options.every, options.seed % options.every);
+        let mut search =
+            Search { scenario, first, end, faults, every, pairs: BTreeMap::new(), plain_fingerprint };
+        search.draw_pairs(options.pairs, options.seed);
+        search
     }
 
     fn draw_pairs(&mut self, pairs: u64, seed: u64) {
-        let mut dice = Rng::new(seed);
+        let mut rng = Rng::new(seed);
         for _ in 0..pairs {
-            let mut steps = [0, 0].map(|_| dice.between(self.first, self.end - 1));
+            let mut steps = [0, 0].map(|_| rng.between(self.first, self.end - 1));
             steps.sort_unstable();
             let pair = steps.map(|step| {
-                let (what, for_ms) = self.letters[dice.between(0, self.letters.len() as u64 - 1) as usize];
-                Added { step, what, for_ms }
+                let (kind, for_ms) = self.faults[rng.between(0, self.faults.len() as u64 - 1) as usize];
+                ExtraFault { step, kind, for_ms }
             });
             self.pairs.entry(steps[0]).or_default().push(pair);
         }
@@ -166,116 +169,116 @@ impl Work<'_> {
 
     fn runs(&self) -> u64 {
         let pairs: usize = self.pairs.values().map(Vec::len).sum();
-        let steps = (self.first..self.end).filter(|step| self.has_its_turn(*step)).count();
-        (steps * self.letters.len() + pairs) as u64
+        let steps = (self.first..self.end).filter(|step| self.gets_single_faults(*step)).count();
+        (steps * self.faults.len() + pairs) as u64
     }
 
-    fn has_its_turn(&self, step: u64) -> bool {
+    fn gets_single_faults(&self, step: u64) -> bool {
         let (every, after) = self.every;
         (step - self.first) % every == after
     }
 
-    /// Everything that is added before one step.
-    fn do_step(&self, step: u64, play: &Play<'_>) -> Done {
-        let letters = self.letters.iter().filter(|_| self.has_its_turn(step));
-        let singles = letters.map(|(what, for_ms)| vec![Added { step, what: *what, for_ms: *for_ms }]);
+    /// Performs all runs whose first extra fault starts before this step.
+    fn run_step(&self, step: u64, play: &Playback<'_>) -> StepResults {
+        let faults = self.faults.iter().filter(|_| self.gets_single_faults(step));
+        let singles = faults.map(|(kind, for_ms)| vec![ExtraFault { step, kind: *kind, for_ms: *for_ms }]);
         let pairs = self.pairs.get(&step).into_iter().flatten().map(|pair| pair.to_vec());
-        let mut done = Done { step, ..Done::default() };
-        for added in singles.chain(pairs) {
-            let outcome = play.clone().finish(step, &added);
-            done.runs += 1;
-            done.changed += u64::from(outcome.fingerprint != self.plain);
-            done.flagged += outcome.counts.roles.get("(needs an operator)").copied().unwrap_or(0);
+        let mut results = StepResults { step, ..StepResults::default() };
+        for extra in singles.chain(pairs) {
+            let outcome = play.clone().finish(step, &extra);
+            results.runs += 1;
+            results.changed += u64::from(outcome.fingerprint != self.plain_fingerprint);
+            results.flagged += outcome.counts.roles.get("(needs an operator)").copied().unwrap_or(0);
             if let Some(violation) = outcome.violation {
-                let added: Vec<_> = added.iter().map(ToString::to_string).collect();
-                done.failures.push((added.join(" + "), violation.to_string()));
+                let extra: Vec<_> = extra.iter().map(ToString::to_string).collect();
+                results.failures.push((extra.join(" + "), violation.to_string()));
             }
         }
-        done
+        results
     }
 
-    /// One worker's share of the steps.
-    fn do_share(&self, worker: u64, workers: u64, progress: &Progress) {
-        let mut play = Play::of(self.scenario, false);
+    /// Processes one worker's share of the steps.
+    fn run_share(&self, worker: u64, workers: u64, progress: &Progress) {
+        let mut play = Playback::of(self.scenario, false);
         for step in 0..self.end {
             if step >= self.first && step % workers == worker && !progress.has(step) {
-                progress.note(&self.do_step(step, &play));
+                progress.record(&self.run_step(step, &play));
             }
             play.next();
         }
     }
 }
 
-/// How long before the story's first trouble others may begin.
+/// How long before the scenario's first fault extra faults may start, in microseconds.
 const LEAD_US: u64 = 500_000;
 
-/// Does what was asked for.
+/// `cargo sim exhaust`.
 ///
 /// # Errors
-/// A story that doesn't exist, or a trouble that breaks an invariant.
-pub fn command(choice: &Options) -> Result<()> {
-    let scenarios = scenario::load(&choice.scenarios)?;
-    if !choice.only.is_empty() {
-        let [scenario] = &scenarios[..] else { bail!("--only belongs to one scenario: name it") };
-        return replay(scenario, &choice.only);
+/// A scenario is unknown, or a run violates an invariant.
+pub fn command(options: &Options) -> Result<()> {
+    let scenarios = scenario::load(&options.scenarios)?;
+    if !options.only.is_empty() {
+        let [scenario] = &scenarios[..] else { bail!("--only needs exactly one scenario name") };
+        return replay(scenario, &options.only);
     }
-    let failed = scenarios.iter().filter_map(|scenario| exhaust(scenario, choice).err()).collect::<Vec<_>>();
+    let failed = scenarios.iter().filter_map(|scenario| exhaust(scenario, options).err()).collect::<Vec<_>>();
     failed.into_iter().next().map_or(Ok(()), Err)
 }
 
-fn exhaust(scenario: &Scenario, choice: &Options) -> Result<()> {
-    let begun = Instant::now();
-    let work = Work::new(scenario, choice);
-    let of = if choice.every == 1 { String::new() } else { format!(" of {}", choice.every) };
+fn exhaust(scenario: &Scenario, options: &Options) -> Result<()> {
+    let started = Instant::now();
+    let search = Search::new(scenario, options);
+    let of = if options.every == 1 { String::new() } else { format!(" (one step in {})", options.every) };
     println!(
-        "{}: steps {} to {}, {} troubles before each{of}, {} pairs: {} runs",
+        "{}: steps {} to {}, {} faults per step{of}, {} pairs: {} runs",
         scenario.name,
-        work.first,
-        work.end,
-        work.letters.len(),
-        choice.pairs,
-        work.runs()
+        search.first,
+        search.end,
+        search.faults.len(),
+        options.pairs,
+        search.runs()
     );
-    let key = format!("{} {} {} {:x}", choice.pairs, choice.every, choice.seed, work.plain);
-    let progress = Progress::open(&scenario.name, &key, choice.anew, work.runs())?;
+    let key = format!("{} {} {} {:x}", options.pairs, options.every, options.seed, search.plain_fingerprint);
+    let progress = Progress::open(&scenario.name, &key, options.no_resume, search.runs())?;
     let workers = std::thread::available_parallelism().map_or(1, usize::from) as u64;
     std::thread::scope(|scope| {
         for worker in 0..workers {
-            let (work, progress) = (&work, &progress);
-            scope.spawn(move || work.do_share(worker, workers, progress));
+            let (search, progress) = (&search, &progress);
+            scope.spawn(move || search.run_share(worker, workers, progress));
         }
     });
     let total = progress.finish()?;
     println!(
-        "{} runs in {:.1} s; {} of them went otherwise than the story alone, {} ended with a call for an operator",
+        "{} runs in {:.1} s; {} differed from the plain scenario, {} ended waiting for an operator",
         total.runs,
-        begun.elapsed().as_secs_f64(),
+        started.elapsed().as_secs_f64(),
         total.changed,
         total.flagged
     );
-    conclude(scenario, &total)
+    report_failures(scenario, &total)
 }
 
-fn conclude(scenario: &Scenario, total: &Done) -> Result<()> {
-    for (added, violation) in total.failures.iter().take(SHOWN) {
-        let only: Vec<_> = added.split(" + ").map(|one| format!(" --only {one:?}")).collect();
+fn report_failures(scenario: &Scenario, total: &StepResults) -> Result<()> {
+    for (extra, violation) in total.failures.iter().take(FAILURES_SHOWN) {
+        let only: Vec<_> = extra.split(" + ").map(|one| format!(" --only {one:?}")).collect();
         println!(
-            "FAILED  {added}\n        {violation}\nreplay  cargo sim exhaust {}{}",
+            "FAILED  {extra}\n        {violation}\nreplay  cargo sim exhaust {}{}",
             scenario.name,
             only.join("")
         );
     }
     match total.failures.len() {
-        0 if total.changed == 0 => bail!("{}: no trouble has changed anything", scenario.name),
+        0 if total.changed == 0 => bail!("{}: no injected fault had any effect", scenario.name),
         0 => Ok(()),
-        failed => bail!("{}: {failed} of {} runs fail", scenario.name, total.runs),
+        failed => bail!("{}: {failed} of {} runs failed", scenario.name, total.runs),
     }
 }
 
-fn replay(scenario: &Scenario, added: &[Added]) -> Result<()> {
-    let mut added = added.to_vec();
-    added.sort_by_key(|added| added.step);
-    let outcome = Play::of(scenario, true).finish(0, &added);
+fn replay(scenario: &Scenario, extra: &[ExtraFault]) -> Result<()> {
+    let mut extra = extra.to_vec();
+    extra.sort_by_key(|extra| extra.step);
+    let outcome = Playback::of(scenario, true).finish(0, &extra);
     print!("{}", outcome.story);
     report::hosts(&outcome.world).iter().for_each(|row| println!("last    {row}"));
     match outcome.violation {
@@ -284,22 +287,22 @@ fn replay(scenario: &Scenario, added: &[Added]) -> Result<()> {
     }
 }
 
-impl fmt::Display for Added {
+impl fmt::Display for ExtraFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.step, self.what)?;
+        write!(f, "{}: {}", self.step, self.kind)?;
         if self.for_ms == 0 { Ok(()) } else { write!(f, " for {:.3}s", self.for_ms as f64 / 1e3) }
     }
 }
 
-impl FromStr for Added {
+impl FromStr for ExtraFault {
     type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<Added> {
-        let (step, trouble) = text.split_once(": ").context("write it as STEP: TROUBLE")?;
-        let step = step.parse().with_context(|| format!("{step:?} is no step"))?;
-        let read = Step::new(0, trouble).map_err(|e| anyhow!(e))?;
-        let what = read.what.parse().map_err(|e: String| anyhow!(e))?;
-        Ok(Added { step, what, for_ms: read.for_ms })
+    fn from_str(text: &str) -> Result<ExtraFault> {
+        let (step, fault) = text.split_once(": ").context("expected STEP: FAULT")?;
+        let step = step.parse().with_context(|| format!("{step:?} is not a step number"))?;
+        let read = Step::new(0, fault).map_err(|e| anyhow!(e))?;
+        let kind = read.what.parse().map_err(|e: String| anyhow!(e))?;
+        Ok(ExtraFault { step, kind, for_ms: read.for_ms })
     }
 }
 

@@ -1,4 +1,4 @@
-//! What is done of a long work, kept in a file so that an interrupted call can be taken up again.
+//! Saves the progress of `cargo sim exhaust` in a file, so that an interrupted command can resume.
 
 use anyhow::{Context, Result};
 use std::collections::BTreeSet;
@@ -9,115 +9,116 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// What came of one step, or of all.
+/// The results of one step, or the sum over all steps.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Done {
-    /// The step.
+pub struct StepResults {
+    /// The step number.
     pub step: u64,
-    /// Runs.
+    /// The number of runs.
     pub runs: u64,
-    /// Runs that went otherwise than without the trouble.
+    /// The number of runs that differed from the scenario without extra faults.
     pub changed: u64,
-    /// Runs that ended with a call for an operator.
+    /// The number of runs that ended waiting for an operator.
     pub flagged: u64,
-    /// Troubles that broke an invariant, and which.
+    /// The injected faults and the violation of each failed run.
     pub failures: Vec<(String, String)>,
 }
 
-/// A work under way.
+/// The progress of one scenario, shared by the worker threads.
 pub struct Progress {
     path: PathBuf,
-    /// How many runs it is in all.
+    /// The total number of runs.
     expected: u64,
-    /// Steps that an earlier call has done.
+    /// The steps that an earlier invocation completed.
     before: BTreeSet<u64>,
-    begun: Instant,
-    now: Mutex<Now>,
+    started: Instant,
+    shared: Mutex<Shared>,
 }
 
-struct Now {
+struct Shared {
     file: File,
-    total: Done,
-    /// Runs of this call alone.
+    total: StepResults,
+    /// The number of runs in this invocation.
     runs: u64,
-    told: Instant,
+    last_report: Instant,
 }
 
 impl Progress {
-    /// Takes up the work of this name, unless it was another one: with another key, or another program.
+    /// Opens the progress file of a scenario. Saved progress is discarded if it has another key or was
+    /// written by another build of this program.
     ///
     /// # Errors
-    /// A file that can't be written.
-    pub fn open(name: &str, key: &str, anew: bool, expected: u64) -> Result<Progress> {
+    /// The file cannot be written.
+    pub fn open(name: &str, key: &str, no_resume: bool, expected: u64) -> Result<Progress> {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/exhaust");
-        Progress::open_in(&directory, name, &format!("{key} {:x}", program()?), anew, expected)
+        Progress::open_in(&directory, name, &format!("{key} {:x}", executable_hash()?), no_resume, expected)
     }
 
-    fn open_in(directory: &Path, name: &str, key: &str, anew: bool, expected: u64) -> Result<Progress> {
+    fn open_in(directory: &Path, name: &str, key: &str, no_resume: bool, expected: u64) -> Result<Progress> {
         fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;
         let path = directory.join(format!("{name}.jsonl"));
         let old = fs::read_to_string(&path).unwrap_or_default();
         let mut lines = old.lines();
-        let same = lines.next() == Some(key) && !anew;
-        // The last line may be cut short.
-        let done: Vec<Done> =
+        let same = lines.next() == Some(key) && !no_resume;
+        // The last line may be incomplete.
+        let results: Vec<StepResults> =
             lines.filter(|_| same).filter_map(|line| serde_json::from_str(line).ok()).collect();
         let mut file = File::create(&path).with_context(|| format!("write {}", path.display()))?;
         writeln!(file, "{key}")?;
-        let (mut total, mut before) = (Done::default(), BTreeSet::new());
-        for one in done {
+        let (mut total, mut before) = (StepResults::default(), BTreeSet::new());
+        for one in results {
             writeln!(file, "{}", serde_json::to_string(&one)?)?;
             before.insert(one.step);
             total.add(one);
         }
         if !before.is_empty() {
-            println!("{} of {expected} runs were done before", total.runs);
+            println!("resuming: {} of {expected} runs are already done", total.runs);
         }
-        let now = Now { file, total, runs: 0, told: Instant::now() };
-        Ok(Progress { path, expected, before, begun: Instant::now(), now: Mutex::new(now) })
+        let shared = Shared { file, total, runs: 0, last_report: Instant::now() };
+        Ok(Progress { path, expected, before, started: Instant::now(), shared: Mutex::new(shared) })
     }
 
-    /// Whether an earlier call has done this step.
+    /// Whether an earlier invocation completed this step.
     pub fn has(&self, step: u64) -> bool {
         self.before.contains(&step)
     }
 
-    /// A step is done.
+    /// Saves the results of a step, and periodically prints the progress.
     ///
     /// # Panics
-    /// If the file can't be written any more.
-    pub fn note(&self, done: &Done) {
-        let mut now = self.now.lock().expect("nobody panics while holding it");
-        let line = serde_json::to_string(done).expect("numbers and strings");
-        writeln!(now.file, "{line}").expect("write what is done");
-        now.runs += done.runs;
-        now.total.add(done.clone());
+    /// The file cannot be written.
+    pub fn record(&self, results: &StepResults) {
+        let mut shared = self.shared.lock().expect("another worker panicked");
+        let line = serde_json::to_string(results).expect("numbers and strings always serialize");
+        writeln!(shared.file, "{line}").expect("cannot write the progress file");
+        shared.runs += results.runs;
+        shared.total.add(results.clone());
         let pause = Duration::from_secs(if std::io::stderr().is_terminal() { 1 } else { 30 });
-        if now.told.elapsed() >= pause {
-            now.told = Instant::now();
-            eprintln!("{}", self.tell(&now));
+        if shared.last_report.elapsed() >= pause {
+            shared.last_report = Instant::now();
+            eprintln!("{}", self.status_line(&shared));
         }
     }
 
-    fn tell(&self, now: &Now) -> String {
-        let left = self.expected.saturating_sub(now.total.runs);
-        let seconds = self.begun.elapsed().as_secs_f64() * left as f64 / now.runs.max(1) as f64;
-        let (runs, expected, failed) = (now.total.runs, self.expected, now.total.failures.len());
+    fn status_line(&self, shared: &Shared) -> String {
+        let left = self.expected.saturating_sub(shared.total.runs);
+        let seconds = self.started.elapsed().as_secs_f64() * left as f64 / shared.runs.max(1) as f64;
+        let (runs, expected, failed) = (shared.total.runs, self.expected, shared.total.failures.len());
         format!("{runs} of {expected} runs, {failed} failed, about {seconds:.0} s left")
     }
 
-    /// All is done: the file goes, and what came of it is returned.
+    /// Deletes the progress file and returns the total.
     ///
     /// # Errors
-    /// A file that can't be removed.
-    pub fn finish(self) -> Result<Done> {
+    /// The file cannot be deleted.
+    pub fn finish(self) -> Result<StepResults> {
         fs::remove_file(&self.path)?;
-        Ok(self.now.into_inner().expect("nobody panics while holding it").total)
+        Ok(self.shared.into_inner().expect("another worker panicked").total)
     }
 }
 
-impl Done {
-    fn add(&mut self, other: Done) {
+impl StepResults {
+    fn add(&mut self, other: StepResults) {
         self.runs += other.runs;
         self.changed += other.changed;
         self.flagged += other.flagged;
@@ -125,8 +126,8 @@ impl Done {
     }
 }
 
-/// A number that another build of this program hasn't.
-fn program() -> Result<u64> {
+/// A hash of the running executable, which identifies the build.
+fn executable_hash() -> Result<u64> {
     let own = std::env::current_exe().and_then(fs::read).context("read this program")?;
     let mut hasher = DefaultHasher::new();
     own.hash(&mut hasher);
@@ -138,26 +139,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interrupted_work_is_taken_up_and_another_one_is_not() {
+    fn resumes_only_matching_progress() {
         let directory = std::env::temp_dir().join(format!("primacy-exhaust-{}", std::process::id()));
-        let open = |key, anew| Progress::open_in(&directory, "x", key, anew, 9).unwrap();
+        let open = |key, no_resume| Progress::open_in(&directory, "x", key, no_resume, 9).unwrap();
         let failures = vec![("0: store down".into(), "I1".into())];
-        let one = Done { step: 3, runs: 4, changed: 2, flagged: 1, failures };
+        let one = StepResults { step: 3, runs: 4, changed: 2, flagged: 1, failures };
         let progress = open("a", false);
-        progress.note(&one);
+        progress.record(&one);
         drop(progress);
-        // As if the program had been killed while it wrote.
+        // Simulate a kill in the middle of a write.
         let path = directory.join("x.jsonl");
         let cut = fs::read_to_string(&path).unwrap() + "{\"step\":4,\"ru";
         fs::write(&path, cut).unwrap();
         let again = open("a", false);
         assert!(again.has(3) && !again.has(4));
-        assert_eq!(again.now.lock().unwrap().total, Done { step: 0, ..one.clone() });
+        assert_eq!(again.shared.lock().unwrap().total, StepResults { step: 0, ..one.clone() });
         drop(again);
         assert!(!open("b", false).has(3));
-        open("a", false).note(&one);
+        open("a", false).record(&one);
         assert!(!open("a", true).has(3));
-        assert_eq!(open("a", true).finish().unwrap(), Done::default());
+        assert_eq!(open("a", true).finish().unwrap(), StepResults::default());
         fs::remove_dir_all(&directory).unwrap();
     }
 }

@@ -1,74 +1,82 @@
 use super::*;
 
-fn story() -> Scenario {
-    let text = "# x\nlasts 9s\n8s switchover asked of primary, to standby\n";
+fn switchover() -> Scenario {
+    let text = "# x\nlasts 9s\n8s switchover requested at primary, to standby\n";
     primacy_scenarios::parse("x", text).unwrap()
 }
 
-fn asked(pairs: u64, every: u64, seed: u64) -> Options {
-    Options { scenarios: Vec::new(), pairs, every, seed, anew: false, only: Vec::new() }
+fn options(pairs: u64, every: u64, seed: u64) -> Options {
+    Options { scenarios: Vec::new(), pairs, every, seed, no_resume: false, only: Vec::new() }
 }
 
 #[test]
-fn a_trouble_that_is_written_is_read() {
-    let added = Added { step: 217, what: "host dies a".parse().unwrap(), for_ms: 12_500 };
-    assert_eq!(added.to_string(), "217: host dies a for 12.500s");
-    assert_eq!(added.to_string().parse::<Added>().unwrap(), added);
-    assert!(format!("{:#}", "217".parse::<Added>().unwrap_err()).contains("STEP: TROUBLE"));
-    assert!(format!("{:#}", "x: store down".parse::<Added>().unwrap_err()).contains("\"x\" is no step"));
+fn extra_fault_round_trips() {
+    let extra = ExtraFault { step: 217, kind: "host dies a".parse().unwrap(), for_ms: 12_500 };
+    assert_eq!(extra.to_string(), "217: host dies a for 12.500s");
+    assert_eq!(extra.to_string().parse::<ExtraFault>().unwrap(), extra);
+    assert!(format!("{:#}", "217".parse::<ExtraFault>().unwrap_err()).contains("STEP: FAULT"));
+    assert!(
+        format!("{:#}", "x: store down".parse::<ExtraFault>().unwrap_err())
+            .contains("\"x\" is not a step number")
+    );
 }
 
-/// A copy goes on as the original does, and is what the same trouble is in a run of its own.
+/// Injecting a fault into a cloned run gives the same result as running from the start.
 #[test]
-fn a_trouble_at_a_step_is_the_same_from_a_copy_and_from_the_beginning() {
-    let story = story();
-    let work = Work::new(&story, &asked(0, 1, 0));
-    let mut play = Play::of(&story, false);
-    for _ in 0..work.first {
+fn cloned_run_equals_fresh_run() {
+    let scenario = switchover();
+    let search = Search::new(&scenario, &options(0, 1, 0));
+    let mut play = Playback::of(&scenario, false);
+    for _ in 0..search.first {
         play.next();
     }
-    assert_eq!(play.clone().finish(work.first, &[]).fingerprint, work.plain);
-    let added = Added { step: work.first + 9, what: "host dies a".parse().unwrap(), for_ms: 3_000 };
-    let from_a_copy = play.finish(work.first, &[added]);
-    let from_the_beginning = Play::of(&story, true).finish(0, &[added]);
-    assert_eq!(from_a_copy.fingerprint, from_the_beginning.fingerprint);
-    assert_ne!(from_a_copy.fingerprint, work.plain);
+    assert_eq!(play.clone().finish(search.first, &[]).fingerprint, search.plain_fingerprint);
+    let extra = ExtraFault { step: search.first + 9, kind: "host dies a".parse().unwrap(), for_ms: 3_000 };
+    let from_clone = play.finish(search.first, &[extra]);
+    let from_the_beginning = Playback::of(&scenario, true).finish(0, &[extra]);
+    assert_eq!(from_clone.fingerprint, from_the_beginning.fingerprint);
+    assert_ne!(from_clone.fingerprint, search.plain_fingerprint);
     assert!(from_the_beginning.story.contains("host a dies"), "{}", from_the_beginning.story);
 }
 
 #[test]
-fn every_step_has_every_trouble_and_pairs_are_in_order() {
-    let story = story();
-    let work = Work::new(&story, &asked(50, 1, 7));
-    assert!(work.letters.len() > 80 && work.end - work.first > 30, "{} {}", work.letters.len(), work.end);
-    assert_eq!(work.runs(), (work.end - work.first) * work.letters.len() as u64 + 50);
-    let pairs: Vec<_> = work.pairs.values().flatten().collect();
+fn covers_every_fault_at_every_step() {
+    let scenario = switchover();
+    let search = Search::new(&scenario, &options(50, 1, 7));
+    assert!(
+        search.faults.len() > 80 && search.end - search.first > 30,
+        "{} {}",
+        search.faults.len(),
+        search.end
+    );
+    assert_eq!(search.runs(), (search.end - search.first) * search.faults.len() as u64 + 50);
+    let pairs: Vec<_> = search.pairs.values().flatten().collect();
     assert_eq!(pairs.len(), 50);
-    let in_order = |pair: &[Added; 2]| {
-        work.first <= pair[0].step && pair[0].step <= pair[1].step && pair[1].step < work.end
+    let in_order = |pair: &[ExtraFault; 2]| {
+        search.first <= pair[0].step && pair[0].step <= pair[1].step && pair[1].step < search.end
     };
     assert!(pairs.iter().all(|pair| in_order(pair)));
 }
 
 #[test]
-fn different_seeds_take_turns_with_different_steps() {
-    let story = story();
+fn seeds_partition_the_steps() {
+    let scenario = switchover();
     let turns = |seed| {
-        let work = Work::new(&story, &asked(0, 7, seed));
-        (work.first..work.end).filter(|step| work.has_its_turn(*step)).collect::<Vec<_>>()
+        let search = Search::new(&scenario, &options(0, 7, seed));
+        (search.first..search.end).filter(|step| search.gets_single_faults(*step)).collect::<Vec<_>>()
     };
-    let all = Work::new(&story, &asked(0, 1, 0));
+    let all = Search::new(&scenario, &options(0, 1, 0));
     let mut steps = (0..7).flat_map(turns).collect::<Vec<_>>();
     steps.sort_unstable();
     assert_eq!(steps, (all.first..all.end).collect::<Vec<_>>());
 }
 
-/// After the end of the story everything is mended, and what comes then would count as a fault of the cluster.
+/// All faults are repaired when the scenario ends, so a later fault would be reported as a liveness failure.
 #[test]
-fn nothing_is_added_after_the_end_of_the_story() {
-    let story = story();
-    let work = Work::new(&story, &asked(0, 1, 0));
-    let late = Added { step: work.end + 1_000, what: "store down".parse().unwrap(), for_ms: 12_500 };
-    let outcome = Play::of(&story, false).finish(0, &[late]);
-    assert_eq!((outcome.violation, outcome.fingerprint), (None, work.plain));
+fn injects_nothing_after_the_fault_phase() {
+    let scenario = switchover();
+    let search = Search::new(&scenario, &options(0, 1, 0));
+    let late = ExtraFault { step: search.end + 1_000, kind: "store down".parse().unwrap(), for_ms: 12_500 };
+    let outcome = Playback::of(&scenario, false).finish(0, &[late]);
+    assert_eq!((outcome.violation, outcome.fingerprint), (None, search.plain_fingerprint));
 }

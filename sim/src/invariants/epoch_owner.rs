@@ -1,23 +1,25 @@
-//! I3: an epoch has one owner: no two nodes believe to hold the same one, and nobody holds one that the store has
-//! never given. What a node still believes when its authority is over, asleep or waiting for the store, harms nobody; and
-//! one whose reign was given away by a store that went back needs a moment to find out.
+//! I3: no two nodes hold a lease for the same epoch, and no node holds one that the store never granted. A
+//! lease past its deadline is harmless and is ignored. So is, briefly, a lease that a store rollback
+//! reassigned.
 
 use crate::world::World;
 
-/// Says which epoch has two owners, or which was never given.
+/// Reports an epoch that has two owners or was never granted.
 pub fn check(world: &World) -> Option<String> {
-    let given = world.history().epoch();
-    let owners = (0u8..).zip(&world.hosts).filter_map(|(host, one)| {
-        let lease = one.node()?.lease().filter(|lease| world.local(host) < lease.authority)?;
+    let granted = world.history().epoch();
+    let owners = (0u8..).zip(&world.hosts).filter_map(|(host, machine)| {
+        let lease = machine.node()?.lease().filter(|lease| world.local(host) < lease.authority)?;
         let lost = world.is_unknowingly_replaced(world.setup.name(host), lease.epoch);
         (!lost).then_some((host, lease.epoch, lease.nonce))
     });
     for (host, epoch, nonce) in owners.clone() {
-        if epoch > given {
-            return Some(format!("epoch {epoch} was never given"));
+        if epoch > granted {
+            return Some(format!("epoch {epoch} is held, but the store never granted it"));
         }
         if owners.clone().any(|(other, same, _)| other < host && same == epoch) {
-            return Some(format!("epoch {epoch} has two owners, the second is host {host} with {nonce}"));
+            return Some(format!(
+                "epoch {epoch} has two owners; the second is host {host} with nonce {nonce}"
+            ));
         }
     }
     None
@@ -25,11 +27,11 @@ pub fn check(world: &World) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::by_hand::led;
     use super::check;
+    use crate::world::fixtures::with_primary;
 
     #[test]
-    fn nobody_owns_anything_at_first() {
-        assert_eq!(check(&led()), None);
+    fn accepts_world_without_leases() {
+        assert_eq!(check(&with_primary()), None);
     }
 }

@@ -1,19 +1,20 @@
-//! I12: whoever answers "primary" to a health check has the authority at that moment (hazards A35–A38).
+//! I12: a node that answers a health check as primary holds the lease at that moment, so that a load balancer
+//! never routes writes to a replaced leader.
 
 use crate::world::World;
 
-/// Says who calls itself the primary without being it.
+/// Reports a node that claims to be primary without holding the lease.
 pub fn check(world: &World) -> Option<String> {
     let claims = (0u8..)
         .zip(&world.hosts)
-        .filter(|(host, one)| one.running().is_some_and(|node| node.is_primary(world.local(*host))));
-    let reign = world.lease_record();
-    for (host, one) in claims {
+        .filter(|(host, machine)| machine.running().is_some_and(|node| node.is_primary(world.local(*host))));
+    let lease = world.lease_record();
+    for (host, machine) in claims {
         let me = world.setup.name(host);
-        let epoch = one.node().and_then(|node| node.lease()).map(|lease| lease.epoch);
+        let epoch = machine.node().and_then(|node| node.lease()).map(|lease| lease.epoch);
         let lost = epoch.is_some_and(|epoch| world.is_unknowingly_replaced(me, epoch));
-        if !lost && !reign.is_some_and(|reign| reign.holder == *me && Some(reign.epoch) == epoch) {
-            return Some(format!("{me} calls itself the primary, and the store says otherwise"));
+        if !lost && !lease.is_some_and(|lease| lease.holder == *me && Some(lease.epoch) == epoch) {
+            return Some(format!("{me} reports itself as primary but does not hold the store's lease"));
         }
     }
     None
@@ -21,11 +22,11 @@ pub fn check(world: &World) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::by_hand::led;
     use super::check;
+    use crate::world::fixtures::with_primary;
 
     #[test]
-    fn a_world_without_agents_says_nothing() {
-        assert_eq!(check(&led()), None);
+    fn accepts_world_without_agents() {
+        assert_eq!(check(&with_primary()), None);
     }
 }

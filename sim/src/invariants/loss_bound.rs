@@ -1,17 +1,21 @@
-//! I6: asynchronous replication may lose what was not received, but never without saying so; and a reign that was handed
-//! over in order loses nothing. Nobody leads unasked that lacks more than may be lost.
+//! I6: asynchronous replication may lose commits, but every loss is reported, and a switchover loses none. A
+//! node that lags by more than the limit becomes leader only with an operator's consent.
 
-use crate::world::{World, DataViolation};
+use crate::world::{DataViolation, World};
 
-/// Says whose commits are gone in silence.
+/// Reports a loss that was unreported, excessive or not accepted by an operator.
 pub fn check(world: &World) -> Option<String> {
-    let (host, wrong) = world.record.wrong?;
+    let (host, violation) = world.record.wrong?;
     let name = world.setup.name(host);
-    match wrong {
-        DataViolation::Unreported => Some(format!("{name} discarded acknowledged commits and didn't say so")),
-        DataViolation::Short => Some(format!("{name} was handed a reign, and lacks commits of the one before")),
-        DataViolation::TooShort => Some(format!("{name} stands though it lacks more than may be lost")),
-        DataViolation::Unasked => Some(format!("{name} acts at a loss that no operator has accepted")),
+    match violation {
+        DataViolation::Unreported => {
+            Some(format!("{name} discarded acknowledged commits without reporting the loss"))
+        }
+        DataViolation::Short => {
+            Some(format!("{name} lacks commits of the previous primary after a switchover"))
+        }
+        DataViolation::TooShort => Some(format!("{name} is a candidate although its lag exceeds the limit")),
+        DataViolation::Unasked => Some(format!("{name} gives up data without an operator's consent")),
         DataViolation::Forgotten
         | DataViolation::Unelected
         | DataViolation::Destroyed
@@ -24,21 +28,21 @@ pub fn check(world: &World) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::by_hand::led;
     use super::{DataViolation, check};
+    use crate::world::fixtures::with_primary;
 
     #[test]
-    fn losses_in_silence_are_seen() {
-        let mut world = led();
+    fn detects_unreported_loss() {
+        let mut world = with_primary();
         assert_eq!(check(&world), None);
-        for (wrong, seen) in [
+        for (violation, violates) in [
             (DataViolation::Unreported, true),
             (DataViolation::Short, true),
             (DataViolation::TooShort, true),
             (DataViolation::SameMark, false),
         ] {
-            world.record.wrong = Some((1, wrong));
-            assert_eq!(check(&world).is_some(), seen, "{wrong:?}");
+            world.record.wrong = Some((1, violation));
+            assert_eq!(check(&world).is_some(), violates, "{violation:?}");
         }
     }
 }

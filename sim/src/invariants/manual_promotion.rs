@@ -1,35 +1,35 @@
-//! I16: a node that waits for a person since its copy was promoted by one is right. Nobody could tell what to do about it
-//! otherwise, and a cluster whose members all say so stands still.
+//! I16: a node reports a manual promotion only if one happened. An operator could not resolve a false report,
+//! and a cluster whose members all make one has no primary.
 
 use crate::world::World;
 use crate::world::postgres::Timeline;
 use primacy_core::event::NeedsOperator;
 
-/// Says whose copy was promoted in order, and is taken for one that wasn't.
+/// Reports a node that mistakes a regular promotion for a manual one.
 pub fn check(world: &World) -> Option<String> {
-    let accused = (0u8..).zip(&world.hosts).find(|(_, one)| {
-        let Some((node, data)) = one.running().zip(one.postgres.data.as_ref()) else { return false };
-        // It may not have heard yet that there is another copy in its place.
-        let knows = one.order.is_none() && node.persistent_state().copy == one.saved.copy;
-        let says = knows && node.needs_operator() == Some(NeedsOperator::PromotedByHand);
-        says && !data.timelines.iter().any(Timeline::is_by_hand)
+    let mistaken = (0u8..).zip(&world.hosts).find(|(_, machine)| {
+        let Some((node, data)) = machine.running().zip(machine.postgres.data.as_ref()) else { return false };
+        // The node may not have learned yet that its data directory was replaced.
+        let knows = machine.order.is_none() && node.persistent_state().copy == machine.saved.copy;
+        let reports = knows && node.needs_operator() == Some(NeedsOperator::PromotedByHand);
+        reports && !data.timelines.iter().any(Timeline::is_by_hand)
     });
-    let (host, _) = accused.filter(|_| !world.record.forgetful)?;
-    Some(format!("{} says that a person has promoted its copy, and nobody has", world.setup.name(host)))
+    let (host, _) = mistaken.filter(|_| !world.record.forgetful)?;
+    Some(format!("{} reports a manual promotion that never happened", world.setup.name(host)))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::by_hand::led;
     use super::check;
+    use crate::world::fixtures::with_primary;
     use crate::world::host::Agent;
     use crate::world::postgres::BY_HAND;
     use primacy_core::instance::PersistentState;
     use primacy_core::{Epoch, Incarnation, Node, Nonce};
 
     #[test]
-    fn a_promotion_in_order_is_nothing_to_wait_for() {
-        let mut world = led();
+    fn detects_false_manual_promotion() {
+        let mut world = with_primary();
         assert_eq!(check(&world), None);
         let saved = PersistentState { lineage: vec![(Epoch(1), Nonce(0))], ..PersistentState::default() };
         let node = Node::new(world.setup.configs[0].clone(), Incarnation(1), saved);

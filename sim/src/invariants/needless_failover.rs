@@ -15,19 +15,21 @@ const NOTICE_US: u64 = 3_000_000;
 /// The true times at which each host last had a reason to fail over.
 #[derive(Clone, Default)]
 pub(crate) struct History {
-    /// Its server was not working, or its agent could not observe it.
+    /// The last time at which the server was not working or its agent could not observe it.
     unhealthy: [u64; HOSTS as usize],
-    /// It had a possible successor.
+    /// The last time at which the host had a possible successor.
     replaceable: [u64; HOSTS as usize],
 }
 
 impl History {
     /// Records the health of all servers after a step. Crash recovery counts as work.
     pub(crate) fn record_health(&mut self, world: &World) {
-        for (one, unhealthy) in world.hosts.iter().zip(&mut self.unhealthy) {
-            let recovers = one.order.as_ref().is_some_and(|(_, order)| order.op == Op::StartInPlace);
-            let works = (one.postgres.process == Process::Primary || recovers) && !one.postgres.hangs();
-            if !works || !one.listens() {
+        for (machine, unhealthy) in world.hosts.iter().zip(&mut self.unhealthy) {
+            let recovers =
+                machine.order.as_ref().is_some_and(|(_, operation)| operation.op == Op::StartInPlace);
+            let works =
+                (machine.postgres.process == Process::Primary || recovers) && !machine.postgres.hangs();
+            if !works || !machine.listens() {
                 *unhealthy = world.now;
             }
         }
@@ -53,7 +55,7 @@ impl History {
         let Event::PrimaryHangs { unproved } = event else { return None };
         let node = world.hosts[usize::from(host)].node().filter(|node| !node.is_exiting())?;
         let me = &node.config().me;
-        node.view().rule.as_ref().filter(|rule| rule.leader == *me)?;
+        node.view().rule.as_ref().filter(|quorum_record| quorum_record.leader == *me)?;
         let worked = world.now - self.unhealthy[usize::from(host)];
         if worked > NOTICE_US && !probes_fail && *unproved < node.config().start_patience {
             return Some(format!("{me} gives up a server that has been working for {}", Span(worked)));

@@ -1,61 +1,69 @@
-//! I10: if all is mended and stays so, there is exactly one writable primary within a bound, and everybody else
-//! streams from it. Everybody knows its own copy of the data, and whoever wanted a restart has an answer.
+//! I10 (progress): within a bound after all faults are repaired, there is exactly one writable primary and
+//! all other members stream from it. Every node knows its current data directory, and every restart request
+//! has been answered.
 
 use crate::world::World;
 use crate::world::event::HostId;
 use primacy_core::{Node, Role};
 
-/// The primary of a healthy cluster; if it isn't healthy, what is missing.
+/// Returns the primary if the cluster is healthy.
 ///
 /// # Errors
-/// Names the first thing that isn't as it should be.
+/// Describes the first unmet condition.
 pub fn healthy(world: &World) -> Result<HostId, String> {
     let all = || (0u8..).zip(&world.hosts);
-    let mut primaries = all().filter(|(host, one)| {
-        one.running().is_some_and(|node| node.is_primary(world.local(*host)))
-            && one.postgres.can_acknowledge()
+    let mut primaries = all().filter(|(host, machine)| {
+        machine.running().is_some_and(|node| node.is_primary(world.local(*host)))
+            && machine.postgres.can_acknowledge()
     });
     let Some((primary, _)) = primaries.next() else {
-        let roles: Vec<_> =
-            world.hosts.iter().map(|one| one.node().map_or("no agent", |n| n.role().label())).collect();
-        return Err(format!("nobody is a writable primary; roles: {}", roles.join(", ")));
+        let roles: Vec<_> = world
+            .hosts
+            .iter()
+            .map(|machine| machine.node().map_or("no agent", |n| n.role().label()))
+            .collect();
+        return Err(format!("there is no writable primary; roles: {}", roles.join(", ")));
     };
     if primaries.next().is_some() {
         return Err("there is more than one primary".into());
     }
-    for (host, one) in all() {
-        if one.node().is_some_and(|node| node.persistent_state().copy != one.saved.copy) {
+    for (host, machine) in all() {
+        if machine.node().is_some_and(|node| node.persistent_state().copy != machine.saved.copy) {
             let me = world.setup.name(host);
-            return Err(format!("{me} takes its copy of the data for another one"));
+            return Err(format!("{me} has a stale data directory ID"));
         }
     }
-    for (host, one) in all().filter(|(host, _)| *host != primary) {
+    for (host, machine) in all().filter(|(host, _)| *host != primary) {
         let me = world.setup.name(host);
-        if !one.running().is_some_and(|node| matches!(node.role(), Role::Standby)) {
-            let role = one.node().map_or("no agent", |node| node.role().label());
+        if !machine.running().is_some_and(|node| matches!(node.role(), Role::Standby)) {
+            let role = machine.node().map_or("no agent", |node| node.role().label());
             return Err(format!("{me} is {role}, not a standby"));
         }
         if world.streams(host) != Some(primary) {
-            return Err(format!("{me} doesn't stream from the primary"));
+            return Err(format!("{me} does not stream from the primary"));
         }
     }
-    if let Some((host, _)) = all().find(|(_, one)| one.node().is_some_and(Node::is_restarting)) {
-        return Err(format!("{} hasn't said what came of a restart", world.setup.name(host)));
+    if let Some((host, _)) = all().find(|(_, machine)| machine.node().is_some_and(Node::is_restarting)) {
+        return Err(format!("{} has not answered a restart request", world.setup.name(host)));
     }
-    let one = &world.hosts[usize::from(primary)];
-    if one.node().is_some_and(|node| one.postgres.acks.needed != node.config().acks) {
-        return Err(format!("commits at {} wait for {}", world.setup.name(primary), one.postgres.acks));
+    let machine = &world.hosts[usize::from(primary)];
+    if machine.node().is_some_and(|node| machine.postgres.acks.needed != node.config().acks) {
+        return Err(format!(
+            "the synchronous standbys of {} are {}, which differs from its configuration",
+            world.setup.name(primary),
+            machine.postgres.acks
+        ));
     }
     Ok(primary)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::by_hand::led;
     use super::healthy;
+    use crate::world::fixtures::with_primary;
 
     #[test]
-    fn a_writable_instance_without_an_agent_is_not_health() {
-        assert!(healthy(&led()).unwrap_err().contains("nobody"));
+    fn primary_without_agent_is_unhealthy() {
+        assert!(healthy(&with_primary()).unwrap_err().contains("no writable primary"));
     }
 }

@@ -1,8 +1,8 @@
-//! I11: with no fault and no order from an operator, no role changes and nothing is restarted (hazard C23).
+//! I11: without faults or operator requests, no role changes and no server restarts.
 
 use primacy_core::Event;
 
-/// Whether a healthy cluster that is left alone may tell this.
+/// Whether a node in a healthy, undisturbed cluster may emit this event.
 pub fn is_quiet(event: &Event) -> bool {
     matches!(event, Event::Follows { .. } | Event::BeatMissed { .. })
 }

@@ -1,15 +1,15 @@
-//! I1: the times in which two instances can acknowledge commits never overlap (hazards A01–A60).
+//! I1: two instances can never acknowledge commits at the same time.
 
 use crate::world::World;
 
-/// Says who can write, if more than one can.
+/// Reports two instances that are both writable.
 pub fn check(world: &World) -> Option<String> {
-    let mut writers = (0u8..).zip(&world.hosts).filter(|(host, one)| {
+    let mut writers = (0u8..).zip(&world.hosts).filter(|(host, machine)| {
         let epoch =
-            one.postgres.data.as_ref().and_then(|data| data.timeline()).map(|timeline| timeline.epoch);
+            machine.postgres.data.as_ref().and_then(|data| data.timeline()).map(|timeline| timeline.epoch);
         let me = world.setup.name(*host);
         let excused = |epoch| world.is_unknowingly_replaced(me, epoch) || world.is_replaced_early(me, epoch);
-        one.awake() && one.postgres.can_acknowledge() && !epoch.is_some_and(excused)
+        machine.awake() && machine.postgres.can_acknowledge() && !epoch.is_some_and(excused)
     });
     let (first, _) = writers.next()?;
     let (second, _) = writers.next()?;
@@ -19,12 +19,12 @@ pub fn check(world: &World) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::by_hand::{led, writable};
     use super::check;
+    use crate::world::fixtures::{with_primary, writable};
 
     #[test]
-    fn two_writers_are_seen_and_a_suspended_one_is_none() {
-        let mut world = led();
+    fn detects_two_writers_unless_one_is_suspended() {
+        let mut world = with_primary();
         assert_eq!(check(&world), None);
         writable(&mut world, 1, 2);
         assert!(check(&world).is_some());
@@ -34,7 +34,7 @@ mod tests {
 
     #[test]
     fn sessions_that_outlive_their_postmaster_count() {
-        let mut world = led();
+        let mut world = with_primary();
         world.host(1).postgres.orphans = true;
         assert!(check(&world).is_some());
     }

@@ -1,26 +1,26 @@
-//! I4: a commit that was acknowledged by other members is on every later primary that clients are admitted to.
+//! I4: a synchronous commit is present on every later primary that accepts clients.
 
-use crate::world::{World, DataViolation};
+use crate::world::{DataViolation, World};
 
-/// Says who was admitted without such a commit.
+/// Reports a leader that was activated without such a commit.
 pub fn check(world: &World) -> Option<String> {
-    let (host, wrong) = world.record.wrong?;
+    let (host, violation) = world.record.wrong?;
     let name = world.setup.name(host);
-    (wrong == DataViolation::Forgotten)
-        .then(|| format!("{name} was admitted, and lacks commits that others had acknowledged"))
+    (violation == DataViolation::Forgotten)
+        .then(|| format!("synchronous commits are lost in the failover that involves {name}"))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::by_hand::led;
     use super::{DataViolation, check};
+    use crate::world::fixtures::with_primary;
 
     #[test]
-    fn a_forgotten_commit_is_seen() {
-        let mut world = led();
-        for (wrong, seen) in [(DataViolation::Forgotten, true), (DataViolation::Short, false)] {
-            world.record.wrong = Some((1, wrong));
-            assert_eq!(check(&world).is_some(), seen, "{wrong:?}");
+    fn detects_lost_synchronous_commit() {
+        let mut world = with_primary();
+        for (violation, violates) in [(DataViolation::Forgotten, true), (DataViolation::Short, false)] {
+            world.record.wrong = Some((1, violation));
+            assert_eq!(check(&world).is_some(), violates, "{violation:?}");
         }
     }
 }

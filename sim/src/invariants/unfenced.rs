@@ -1,42 +1,44 @@
-//! I17: a PostgreSQL that nothing ends has a reign that never lapses. Else another one would be elected beside it.
+//! I17: a primary without a kill deadline has a lease that never expires. Otherwise a second primary could be
+//! elected.
 
 use crate::world::World;
 use crate::world::host::SimGuard;
 use primacy_core::pause::{FOREVER, NEVER};
 
-/// Says who can write for ever in a reign that lapses.
+/// Reports a primary without a kill deadline whose lease can expire.
 pub fn check(world: &World) -> Option<String> {
-    let reign = world.lease_record()?;
-    (0u8..).zip(&world.hosts).find_map(|(host, one)| {
+    let lease = world.lease_record()?;
+    (0u8..).zip(&world.hosts).find_map(|(host, machine)| {
         let me = world.setup.name(host);
-        let SimGuard::Armed { epoch, until: NEVER } = one.guard else { return None };
-        let writes = one.awake() && one.postgres.can_acknowledge();
-        // Somebody has restored the store beside it: it finds out when it hears of that.
+        let SimGuard::Armed { epoch, until: NEVER } = machine.guard else { return None };
+        let writes = machine.awake() && machine.postgres.can_acknowledge();
+        // After a store rollback, the leader cannot react until it hears from the store.
         let excused = world.record.forgotten.is_some() || world.is_unknowingly_replaced(me, epoch);
-        let lapses = reign.ttl != FOREVER || reign.epoch != epoch;
-        (writes && lapses && !excused)
-            .then(|| format!("nothing ends the PostgreSQL of {me}, and the lease of epoch {epoch} lapses"))
+        let expires = lease.ttl != FOREVER || lease.epoch != epoch;
+        (writes && expires && !excused).then(|| {
+            format!("PostgreSQL on {me} has no kill deadline, but the lease of epoch {epoch} can expire")
+        })
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::by_hand::led;
     use super::check;
+    use crate::world::fixtures::with_primary;
     use crate::world::host::SimGuard;
     use primacy_core::Epoch;
     use primacy_core::pause::{FOREVER, NEVER};
     use std::sync::Arc;
 
     #[test]
-    fn who_has_no_fence_needs_a_reign_without_end() {
-        let mut world = led();
+    fn unfenced_primary_needs_non_expiring_lease() {
+        let mut world = with_primary();
         world.host(0).guard = SimGuard::Armed { epoch: Epoch(1), until: NEVER };
         assert!(check(&world).is_some());
         let view = Arc::make_mut(&mut world.store.view);
         Arc::make_mut(&mut view.reign.as_mut().unwrap().value).ttl = FOREVER;
         assert_eq!(check(&world), None);
         world.host(0).guard = SimGuard::Armed { epoch: Epoch(2), until: NEVER };
-        assert!(check(&world).is_some(), "of another reign");
+        assert!(check(&world).is_some(), "the non-expiring lease is for another epoch");
     }
 }

@@ -1,22 +1,22 @@
-//! I9: a node takes WAL only from a source whose history contains its own. PostgreSQL compares numbers and places; two
-//! forks with equal ones are told apart by the reigns' marks, or not at all.
+//! I9: a standby receives WAL only from an upstream whose history contains its own. PostgreSQL compares only
+//! timeline IDs and switch points, so only the epochs' nonces can distinguish two forks that agree in both.
 
 use crate::world::World;
 
-/// Says who has joined a foreign history.
+/// Reports a standby that followed a diverged upstream.
 pub fn check(world: &World) -> Option<String> {
     let host = world.record.misjoined?;
-    Some(format!("{} took WAL of a history that isn't its own", world.setup.name(host)))
+    Some(format!("{} received WAL from a diverged history", world.setup.name(host)))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::by_hand::led;
     use super::check;
+    use crate::world::fixtures::with_primary;
 
     #[test]
-    fn a_foreign_source_is_seen() {
-        let mut world = led();
+    fn detects_diverged_upstream() {
+        let mut world = with_primary();
         assert_eq!(check(&world), None);
         world.record.misjoined = Some(1);
         assert!(check(&world).is_some());

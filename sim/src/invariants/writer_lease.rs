@@ -1,41 +1,44 @@
-//! I2: whoever can acknowledge commits has the store's present reign behind it. A takeover that is committed before
-//! the old holder's PostgreSQL is surely gone breaks it, even if nobody wrote in between.
+//! I2: an instance that can acknowledge commits holds the store's current lease. A takeover that commits
+//! before the old primary is certainly stopped violates this, even if no client writes in between.
 
 use crate::world::World;
 
-/// Says whose PostgreSQL is writable without its reign standing in the store.
+/// Reports a writable PostgreSQL whose host does not hold the lease.
 pub fn check(world: &World) -> Option<String> {
-    let reign = world.lease_record();
-    (0u8..).zip(&world.hosts).find_map(|(host, one)| {
-        if !one.awake() || !one.postgres.can_acknowledge() {
+    let lease = world.lease_record();
+    (0u8..).zip(&world.hosts).find_map(|(host, machine)| {
+        if !machine.awake() || !machine.postgres.can_acknowledge() {
             return None;
         }
         let me = world.setup.name(host);
-        let epoch = one.postgres.data.as_ref()?.timeline()?.epoch;
-        let backed = reign
-            .is_some_and(|reign| reign.holder == *me && reign.epoch == epoch && reign.released.is_none());
+        let epoch = machine.postgres.data.as_ref()?.timeline()?.epoch;
+        let backed = lease
+            .is_some_and(|lease| lease.holder == *me && lease.epoch == epoch && lease.released.is_none());
         let excused = world.is_unknowingly_replaced(me, epoch) || world.is_replaced_early(me, epoch);
-        (!backed && !excused).then(|| match reign {
-            Some(reign) if reign.released.is_some() => {
-                format!("{me} is writable in epoch {epoch}, and epoch {} was given back", reign.epoch)
+        (!backed && !excused).then(|| match lease {
+            Some(lease) if lease.released.is_some() => {
+                format!(
+                    "{me} is writable in epoch {epoch}, but the lease of epoch {} was released",
+                    lease.epoch
+                )
             }
-            Some(reign) => {
-                format!("{me} is writable in epoch {epoch}, and {} holds epoch {}", reign.holder, reign.epoch)
+            Some(lease) => {
+                format!("{me} is writable in epoch {epoch}, but {} holds epoch {}", lease.holder, lease.epoch)
             }
-            None => format!("{me} is writable in epoch {epoch}, and nobody holds the lease"),
+            None => format!("{me} is writable in epoch {epoch}, but there is no lease"),
         })
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::by_hand::{led, lease_record};
     use super::check;
+    use crate::world::fixtures::{lease_record, with_primary};
     use std::sync::Arc;
 
     #[test]
-    fn a_writer_needs_the_reign_of_its_epoch() {
-        let mut world = led();
+    fn writer_needs_lease_of_its_epoch() {
+        let mut world = with_primary();
         assert_eq!(check(&world), None);
         lease_record(&mut world, 2, "a");
         assert!(check(&world).is_some());
@@ -44,8 +47,8 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_after_the_release_is_seen() {
-        let mut world = led();
+    fn detects_writer_after_release() {
+        let mut world = with_primary();
         let view = Arc::make_mut(&mut world.store.view);
         let at = view.reign.as_mut().unwrap();
         Arc::make_mut(&mut at.value).released = Some(primacy_core::store::Released { end: None, to: None });
@@ -53,19 +56,19 @@ mod tests {
     }
 
     #[test]
-    fn a_reign_that_was_taken_of_a_forgetful_store_is_one() {
-        let mut world = led();
+    fn lease_acquired_after_rollback_counts() {
+        let mut world = with_primary();
         world.record.forgotten = Some(world.store.view.clone());
         let before = Arc::make_mut(world.record.forgotten.as_mut().unwrap());
         let lost = Arc::make_mut(&mut before.reign.as_mut().unwrap().value);
         (lost.epoch, lost.nonce) = (primacy_core::Epoch(109), primacy_core::Nonce(109));
-        assert!(check(&world).is_some(), "the store has forgotten that reign, but nobody has taken another");
+        assert!(check(&world).is_some(), "the store lost that lease, but no other has been acquired");
         world.record.retaken = true;
         assert_eq!(check(&world), None);
         lease_record(&mut world, 2, "b");
         assert!(check(&world).is_some());
         world.record.overruled = Some(("a".into(), primacy_core::Epoch(1), 10));
-        assert_eq!(check(&world), None, "it can't know yet");
+        assert_eq!(check(&world), None, "the old leader cannot know yet");
         world.now = 10;
         assert!(check(&world).is_some());
     }

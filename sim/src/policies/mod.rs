@@ -25,7 +25,7 @@ pub(crate) struct Policies {
     schedule: schedule::Check,
     slots: slots::Check,
     supervision: supervision::Check,
-    dice: Rng,
+    rng: Rng,
     next_round: u64,
 }
 
@@ -39,7 +39,7 @@ impl Policies {
             schedule: schedule::Check::default(),
             slots: slots::Check::default(),
             supervision: supervision::Check::default(),
-            dice: Rng::new(seed.rotate_left(16)),
+            rng: Rng::new(seed.rotate_left(16)),
             next_round: 0,
         }
     }
@@ -50,13 +50,13 @@ impl Policies {
             return Ok(());
         }
         self.next_round = world.now + INTERVAL_US;
-        let violated = |id, name| move |what| Violation { id, what: format!("{name}: {what}") };
-        let dice = &mut self.dice;
-        self.adopt.advance(world, dice).map_err(violated("I21", "adoption"))?;
-        self.clone_source.advance(world, dice).map_err(violated("I22", "clone source"))?;
-        self.slots.advance(world, dice).map_err(violated("I23", "replication slots"))?;
-        self.supervision.advance(world, dice).map_err(violated("I24", "supervision"))?;
-        self.schedule.advance(world, dice).map_err(violated("I25", "schedule"))?;
-        self.retry.advance(world, dice).map_err(violated("I26", "peer requests"))
+        let violated = |id, name| move |description| Violation { id, what: format!("{name}: {description}") };
+        let rng = &mut self.rng;
+        self.adopt.advance(world, rng).map_err(violated("I21", "adoption"))?;
+        self.clone_source.advance(world, rng).map_err(violated("I22", "clone source"))?;
+        self.slots.advance(world, rng).map_err(violated("I23", "replication slots"))?;
+        self.supervision.advance(world, rng).map_err(violated("I24", "supervision"))?;
+        self.schedule.advance(world, rng).map_err(violated("I25", "schedule"))?;
+        self.retry.advance(world, rng).map_err(violated("I26", "peer requests"))
     }
 }

@@ -1,16 +1,19 @@
-//! Which commits clients were told of, and whether a new leader has them.
+//! Tracks which commits were acknowledged to clients, and checks that a new leader has them.
 
 use super::event::HostId;
+use super::ghost::DataViolation;
+use super::output::StepOutput;
 use super::postgres::Process;
-use super::{StepOutput, World, DataViolation};
+use super::state::World;
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{QuorumRecord, Record};
 use primacy_core::{Epoch, Lsn};
 use std::collections::BTreeMap;
 
 impl World {
-    /// What commits wait for in an instance that has just started: where they wait for others, nothing is acknowledged yet.
-    pub(crate) fn acks_at_first(&self, host: HostId) -> SyncStandbys {
+    /// The synchronous standby setting of a newly started instance. In synchronous mode it blocks all
+    /// commits.
+    pub(crate) fn initial_sync_standbys(&self, host: HostId) -> SyncStandbys {
         if self.hosts[usize::from(host)].closed {
             SyncStandbys::block_commits()
         } else {
@@ -18,24 +21,29 @@ impl World {
         }
     }
 
-    pub(crate) fn require(&mut self, host: HostId, acks: &SyncStandbys, trail: &mut StepOutput) -> bool {
-        let one = self.host(host);
-        if one.postgres.process != Process::Primary {
+    pub(crate) fn set_sync_standbys(
+        &mut self,
+        host: HostId,
+        acks: &SyncStandbys,
+        output: &mut StepOutput,
+    ) -> bool {
+        let machine = self.host(host);
+        if machine.postgres.process != Process::Primary {
             return false;
         }
-        let before = std::mem::replace(&mut one.postgres.acks, acks.clone());
+        let before = std::mem::replace(&mut machine.postgres.acks, acks.clone());
         if before == SyncStandbys::block_commits() && acks.needed > 0 && *acks != before {
-            self.show(host);
+            self.expose_to_clients(host);
         }
         self.acknowledge_mixed(host, &before, acks);
         self.acknowledge(host);
-        trail.possible.push(super::event::Event::Look(host));
+        output.possible.push(super::event::Event::Look(host));
         true
     }
 
-    /// Clients are let in, and see all that the server began with. None of it may be lost from then on, whether or not it was ever
-    /// acknowledged.
-    fn show(&mut self, host: HostId) {
+    /// Records that clients can connect and read all WAL that the server started with. From then on that WAL
+    /// must not be lost, even if it was never acknowledged.
+    fn expose_to_clients(&mut self, host: HostId) {
         let postgres = &self.hosts[usize::from(host)].postgres;
         let began = postgres.began;
         let seen =
@@ -46,8 +54,9 @@ impl World {
         }
     }
 
-    /// Each process that sends WAL takes a new setting by itself, and goes by its own one, but counts all standbys that
-    /// count for another one. So for a moment the fewer have to be there, of all that are named.
+    /// Models the moment after a change of `synchronous_standby_names`. Each walsender reloads the setting
+    /// separately and applies its own, but counts the standbys of the others too. So for a moment the smaller
+    /// required count applies to the union of both sets.
     fn acknowledge_mixed(&mut self, host: HostId, before: &SyncStandbys, after: &SyncStandbys) {
         let nothing = SyncStandbys::block_commits();
         if *before != nothing && *after != nothing && before.needed > 0 {
@@ -59,19 +68,19 @@ impl World {
         }
     }
 
-    /// Tells clients of all commits that enough members have by now.
+    /// Acknowledges to clients all commits that enough standbys have received.
     pub(crate) fn acknowledge(&mut self, host: HostId) {
         let acks = self.hosts[usize::from(host)].postgres.acks.clone();
         self.acknowledge_by(host, &acks);
     }
 
     fn acknowledge_by(&mut self, host: HostId, acks: &SyncStandbys) {
-        let one = &self.hosts[usize::from(host)];
-        if !one.awake() || !one.postgres.can_acknowledge() || one.postgres.hangs() {
+        let machine = &self.hosts[usize::from(host)];
+        if !machine.awake() || !machine.postgres.can_acknowledge() || machine.postgres.hangs() {
             return;
         }
         let Some((data, timeline)) =
-            one.postgres.data.as_ref().and_then(|data| Some((data, data.timeline()?)))
+            machine.postgres.data.as_ref().and_then(|data| Some((data, data.timeline()?)))
         else {
             return;
         };
@@ -82,10 +91,10 @@ impl World {
                 let streaming =
                     (0..self.hosts.len() as HostId).filter(|other| self.streams(*other) == Some(host));
                 let counted = streaming.filter(|other| acks.members.contains(self.setup.name(*other)));
-                let copies =
+                let data_dirs =
                     counted.filter_map(|other| self.hosts[usize::from(other)].postgres.data.as_ref());
-                let mut durable: Vec<Lsn> = copies.map(|copy| copy.end).collect();
-                durable.sort_unstable_by(|one, other| other.cmp(one));
+                let mut durable: Vec<Lsn> = data_dirs.map(|data_dir| data_dir.end).collect();
+                durable.sort_unstable_by(|a, b| b.cmp(a));
                 durable.get(last).copied().unwrap_or_default()
             }
         };
@@ -95,49 +104,53 @@ impl World {
                 *known = end.max(*known);
             }
         };
-        // Whose wait was cancelled is told that standbys may lack it: it is promised to nobody, and is lost like a commit
-        // that waited for none.
-        let told = if one.postgres.hasty && *acks != SyncStandbys::block_commits() { data.end } else { end };
-        raise(&mut self.record.acknowledged, told);
+        // A session whose wait was cancelled is warned that standbys may lack its commit. Such a commit
+        // counts as acknowledged but not as synchronous, so a failover may lose it.
+        let acknowledged =
+            if machine.postgres.hasty && *acks != SyncStandbys::block_commits() { data.end } else { end };
+        raise(&mut self.record.acknowledged, acknowledged);
         if acks.needed > 0 {
             raise(&mut self.record.promised, end);
         }
         if end > start {
-            self.watch_late(host, key, end);
+            self.audit_replaced_leader(host, key, end);
         }
     }
 
-    /// Who was replaced before its lease had lapsed can have nothing acknowledged any more that its successor lacks.
-    fn watch_late(&mut self, host: HostId, (epoch, by): (Epoch, HostId), end: Lsn) {
+    /// Checks that a leader replaced before its lease expired acknowledges no commit that its successor
+    /// lacks.
+    fn audit_replaced_leader(&mut self, host: HostId, (epoch, by): (Epoch, HostId), end: Lsn) {
         if self.record.outvoted != Some((host, epoch)) || self.record.loss_is_excused() {
             return;
         }
-        let successor = self.store.view.reign.as_ref().and_then(|reign| self.setup.host(&reign.holder));
+        let successor = self.store.view.reign.as_ref().and_then(|lease| self.setup.host(&lease.holder));
         let data = successor.and_then(|successor| self.hosts[usize::from(successor)].postgres.data.as_ref());
         if data.is_some_and(|data| !data.holds(epoch, by, end)) {
             self.record.wrong = Some((host, DataViolation::Forgotten));
         }
     }
 
-    /// Somebody is admitted: it has all that others had to have before it was acknowledged.
-    pub(crate) fn watch_admission(&mut self, records: &[Record]) {
-        let rule = records.iter().find_map(|record| match record {
-            Record::Rule(rule) => Some(rule),
+    /// Checks that a leader activated by these records has all synchronous commits of earlier epochs.
+    pub(crate) fn audit_activation(&mut self, records: &[Record]) {
+        let quorum_record = records.iter().find_map(|record| match record {
+            Record::Rule(quorum_record) => Some(quorum_record),
             _ => None,
         });
-        let Some((rule, host)) = rule.and_then(|rule| Some((rule, self.setup.host(&rule.leader)?))) else {
+        let Some((quorum_record, host)) = quorum_record
+            .and_then(|quorum_record| Some((quorum_record, self.setup.host(&quorum_record.leader)?)))
+        else {
             return;
         };
-        let broken = self.broken(rule, host);
+        let broken = self.missing_sync_commits(quorum_record, host);
         if !broken.is_empty() && !self.record.loss_is_excused() {
             self.record.wrong = Some((host, DataViolation::Forgotten));
         }
         self.record.promised.retain(|key, _| !broken.contains(key));
     }
 
-    fn broken(&self, rule: &QuorumRecord, host: HostId) -> Vec<(Epoch, HostId)> {
+    fn missing_sync_commits(&self, quorum_record: &QuorumRecord, host: HostId) -> Vec<(Epoch, HostId)> {
         let Some(data) = &self.hosts[usize::from(host)].postgres.data else { return Vec::new() };
-        let before = self.record.promised.iter().filter(|((epoch, _), _)| *epoch < rule.epoch);
+        let before = self.record.promised.iter().filter(|((epoch, _), _)| *epoch < quorum_record.epoch);
         before.filter(|((epoch, by), end)| !data.holds(*epoch, *by, **end)).map(|(key, _)| *key).collect()
     }
 }

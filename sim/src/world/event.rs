@@ -1,4 +1,4 @@
-//! Everything that can happen in a world.
+//! The events and faults of a simulated world.
 
 use primacy_core::{Command, OpId};
 use serde::{Deserialize, Serialize};
@@ -7,131 +7,135 @@ deprecated_aliases!(event);
 /// The number of a host, from 0. Its node is named `a`, `b`, `c`, …
 pub type HostId = u8;
 
-/// The number of something on its way.
+/// Identifies a message in flight.
 pub type MessageId = u32;
 
-/// An end of a link.
+/// One end of a network link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Site {
-    /// A host: its agent towards the store, its PostgreSQL towards its peers.
+    /// A host, including its agent and its PostgreSQL.
     Host(HostId),
     /// The store.
     Store,
 }
 
-/// One thing that happens. [`World::apply`](super::World::apply) does it; [`World::events`](super::World::events)
-/// lists those that can happen next.
+/// One step of a world. [`World::apply`](super::World::apply) performs it, and
+/// [`World::events`](super::World::events) lists the enabled ones.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Event {
     /// Time passes: microseconds in the simulator, ticks in the model.
     Advance(u64),
-    /// One tick passes, but not on this host's slow clock.
+    /// One tick passes on all clocks except this host's.
     AdvanceBut(HostId),
-    /// The agent wakes at its deadline, or later.
+    /// The agent's timer fires, at or after its deadline.
     Wake(HostId),
-    /// What is on its way arrives.
+    /// A message arrives.
     Deliver(MessageId),
-    /// What is on its way is lost.
+    /// A message is lost.
     Lose(MessageId),
-    /// This request, and its answer, may take any time from now on, or get lost (models where others don't).
+    /// This store request and its response may be delayed arbitrarily or lost. Only for models that otherwise
+    /// answer requests at once.
     Stall(MessageId),
-    /// A request to the store gets no answer in time.
+    /// A store request times out.
     Expire(HostId, OpId),
-    /// This order, if it is still under way, is carried out.
+    /// The PostgreSQL operation completes, if it is still running.
     Perform(HostId, OpId),
-    /// This order, if it is still under way, fails.
+    /// The PostgreSQL operation fails, if it is still running.
     Fail(HostId, OpId),
-    /// This order, if it is still under way, is carried out, and counts as failed all the same: its answer came too
-    /// late, or not at all.
+    /// The PostgreSQL operation takes effect but is reported as failed, because its result was late or lost.
     Unheard(HostId, OpId),
-    /// The guard kills the instance at its deadline.
+    /// The guard's kill deadline expires and it kills PostgreSQL.
     GuardFires(HostId),
-    /// The agent takes its regular look at the instance.
+    /// The agent probes its PostgreSQL.
     Look(HostId),
-    /// The agent's regular look at the instance finds nothing out in time.
+    /// The agent's probe of its PostgreSQL times out.
     LookFails(HostId),
-    /// A standby receives all the WAL its source has.
+    /// A standby receives all WAL that its upstream has.
     Replicate(HostId),
-    /// A standby has replayed its own WAL, and takes connections.
+    /// A standby finishes replaying its local WAL and accepts connections.
     Replayed(HostId),
-    /// This agent has asked the holder for a sign of life that its node doubts, and has got one, or not. The latter may well be wrong.
-    /// An agent that does not doubt the leader looks for a successor instead, if its node needs one.
+    /// The agent probed a leader that its node suspects, and got an answer (`true`) or none, possibly a false
+    /// alarm. An agent that suspects no leader looks for a successor instead, if its node needs one.
     Contact(HostId, bool),
-    /// This agent asks others for the promises that its node needs.
+    /// The agent sends the failsafe requests that its node needs.
     Plead(HostId),
     /// A client commits a row at this host.
     Commit(HostId),
-    /// Sessions left behind by a dead postmaster end.
+    /// Sessions that outlived their postmaster exit.
     OrphansEnd(HostId),
-    /// A fault, or its end.
+    /// A fault or a repair.
     Fault(Fault),
-    /// An operator asks something of this host's agent.
+    /// An operator sends a command to this host's agent.
     Operate(HostId, Command),
 }
 
-/// Something that goes wrong, or is mended.
+/// An instantaneous fault, repair or manual intervention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fault {
     /// The agent's process is killed.
     AgentDies(HostId),
-    /// The agent is killed just after the order under way was carried out.
+    /// The agent is killed right after its running operation has taken effect.
     AgentDiesAfterOrder(HostId),
-    /// The agent is killed in the middle of its next rewind, and started again at once.
+    /// The agent will be killed during its next rewind and restarted at once.
     AgentDiesRewinding(HostId),
-    /// An operator asks for a new copy, at no loss, once a rewind has failed there.
+    /// An operator will request a reinit, without accepting data loss, when a rewind fails on this host.
     OperatorImpatient(HostId),
     /// The service manager starts the agent.
     AgentStarts(HostId),
-    /// A person doubles T in this host's file, or takes that back; the next agent reads it.
+    /// An operator doubles the TTL in this host's configuration file, or reverts that. The next agent reads
+    /// it.
     TtlChanged(HostId),
-    /// A person switches the synchronous mode off in this host's file, or on again; the next agent reads it.
+    /// An operator turns synchronous mode off in this host's configuration file, or on again. The next agent
+    /// reads it.
     ModeChanged(HostId),
     /// The agent is stopped (SIGSTOP).
     AgentFreezes(HostId),
-    /// The agent is stopped just after its next request to the store: it finds the answer when it goes on.
+    /// The agent will be stopped right after its next store request, and finds the response when it resumes.
     AgentFreezesAsking(HostId),
-    /// The agent goes on.
+    /// The agent resumes (SIGCONT).
     AgentThaws(HostId),
     /// All processes of the instance die.
     PostgresDies(HostId),
     /// All processes of the instance are stopped (SIGSTOP).
     PostgresHangs(HostId),
-    /// They go on.
+    /// The instance's processes resume (SIGCONT).
     PostgresGoesOn(HostId),
-    /// What reads or writes on this host waits.
+    /// Disk I/O on this host blocks.
     StorageHangs(HostId),
-    /// The storage answers again.
+    /// Disk I/O completes again.
     StorageGoesOn(HostId),
-    /// A person pauses replay: a standby's stream lasts as long as nothing breaks it, and here it breaks at once.
+    /// An operator pauses WAL replay. A real standby streams until its connection breaks; here it breaks at
+    /// once.
     ReplayPaused(HostId),
-    /// Replay goes on.
+    /// WAL replay resumes.
     ReplayResumed(HostId),
-    /// A standby receives no more WAL, though its connection lasts.
+    /// A standby stays connected but receives no WAL.
     WalStalls(HostId),
-    /// It receives WAL again.
+    /// The standby receives WAL again.
     WalFlows(HostId),
-    /// Sessions on this host don't wait for standbys: they lowered `synchronous_commit`, or their waits are cancelled.
+    /// Sessions on this host do not wait for standbys: they lowered `synchronous_commit`, or their waits are
+    /// cancelled.
     WaitsCancelled(HostId),
-    /// They wait again.
+    /// Sessions wait for synchronous standbys again.
     WaitsKept(HostId),
-    /// What reads or writes on this host takes long.
+    /// Disk I/O on this host becomes slow.
     StorageSlow(HostId),
-    /// It is as quick as before.
+    /// Disk I/O returns to normal speed.
     StorageQuick(HostId),
-    /// Nothing can be written on this host.
+    /// The host's disk becomes full.
     StorageFull(HostId),
-    /// There is room again.
+    /// The host's disk has free space again.
     StorageFreed(HostId),
     /// From now on PostgreSQL refuses to start: a setting, a library or a certificate is wrong.
     PostgresRefuses(HostId),
     /// From now on PostgreSQL dies soon after each start.
     PostgresKeepsDying(HostId),
-    /// One of these deaths.
+    /// One of the crashes that [`Fault::PostgresKeepsDying`] causes.
     PostgresDiesAgain(HostId),
-    /// Somebody has mended what kept it from starting, or from staying.
+    /// An operator fixes the cause of PostgreSQL's failed starts or repeated crashes.
     PostgresMended(HostId),
     /// The guard is killed; the postmaster dies with it, its sessions a moment later.
     GuardDies(HostId),
@@ -141,45 +145,47 @@ pub enum Fault {
     HostStarts(HostId),
     /// The storage of a host without power loses the last writes it had confirmed.
     WritesLost(HostId),
-    /// The host is suspended: its clock goes on, nothing else does.
+    /// The host is suspended. Its clock keeps counting, but no process runs.
     HostSuspends(HostId),
     /// The host wakes up.
     HostWakes(HostId),
-    /// Nothing passes in this direction any more.
+    /// The link from the first site to the second drops all messages.
     Cut(Site, Site),
-    /// It passes again.
+    /// The link from the first site to the second works again.
     Heal(Site, Site),
-    /// The store has no majority.
+    /// The store loses its quorum.
     StoreDown,
-    /// The store answers again.
+    /// The store regains its quorum.
     StoreUp,
-    /// The agent's watch ends without its knowing what it missed.
+    /// The agent's watch is interrupted, and the events in flight are lost.
     WatchBreaks(HostId),
-    /// The mirrored leader key is deleted by a person, or its lease expires, or the store revokes a live one.
+    /// The Patroni-compatible leader key disappears: an operator deletes it, or its etcd lease expires or is
+    /// revoked.
     LeaderKeyGone,
     /// The `pg_control` of a stopped instance is lost.
     ControlLost(HostId),
-    /// A person puts it back, and restarts the agent.
+    /// An operator restores `pg_control` and restarts the agent.
     ControlPutBack(HostId),
     /// All keys are deleted.
     StoreWiped,
-    /// Somebody makes a backup of the store.
+    /// An operator takes a backup of the store.
     StoreBackedUp,
-    /// The store is what it was at its last backup.
+    /// The store is restored from its last backup.
     StoreRestored,
-    /// A person makes the store anew from the copy that goes furthest, if a node says that it went back.
+    /// If a node reports a store rollback, an operator rebuilds the store from the most advanced data
+    /// directory.
     StoreRebuilt,
-    /// Every primary drops the WAL that it doesn't need itself.
+    /// Every primary recycles the WAL that it does not need itself.
     WalRecycled,
-    /// A person promotes the instance without an order.
+    /// An operator promotes the instance with `pg_ctl`, bypassing the agent.
     PromotedByHand(HostId),
-    /// People want everybody to keep their hands off.
+    /// An operator turns maintenance mode on.
     Paused,
-    /// The pause is over.
+    /// An operator turns maintenance mode off.
     Resumed,
-    /// In a pause, a person stops the instance.
+    /// In maintenance mode, an operator stops the instance.
     StoppedByHand(HostId),
-    /// And starts it again, if it had no fence.
+    /// In maintenance mode, an operator starts the instance again, unless its guard has a kill deadline.
     StartedByHand(HostId),
     /// The primary keeps working, but the agent's statements time out.
     PrimarySlows(HostId),
@@ -208,29 +214,50 @@ impl fmt::Display for Site {
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Event::Advance(by) => write!(f, "time passes: {by}"),
-            Event::AdvanceBut(host) => write!(f, "a tick passes, but not on {}", name(*host)),
-            Event::Wake(host) => write!(f, "{} wakes", name(*host)),
+            Event::Advance(by) => write!(f, "time advances by {by}"),
+            Event::AdvanceBut(host) => {
+                write!(f, "time advances by 1, except on the clock of {}", name(*host))
+            }
+            Event::Wake(host) => write!(f, "the timer of {} fires", name(*host)),
             Event::Deliver(id) => write!(f, "message {id} arrives"),
             Event::Lose(id) => write!(f, "message {id} is lost"),
-            Event::Stall(id) => write!(f, "message {id} is held up"),
-            Event::Expire(host, op) => write!(f, "{} waits no longer for {op:?}", name(*host)),
-            Event::Perform(host, op) => write!(f, "{} has done {op:?}", name(*host)),
-            Event::Fail(host, op) => write!(f, "{op:?} of {} fails", name(*host)),
-            Event::Unheard(host, op) => write!(f, "{op:?} of {} is done, and counts as failed", name(*host)),
-            Event::GuardFires(host) => write!(f, "the guard of {} ends its instance", name(*host)),
-            Event::Look(host) => write!(f, "{} looks at its instance", name(*host)),
-            Event::LookFails(host) => write!(f, "{} can't look at its instance", name(*host)),
+            Event::Stall(id) => write!(f, "message {id} is delayed"),
+            Event::Expire(host, op) => write!(f, "store request {} of {} times out", op.0, name(*host)),
+            Event::Perform(host, op) => write!(f, "operation {} of {} completes", op.0, name(*host)),
+            Event::Fail(host, op) => write!(f, "operation {} of {} fails", op.0, name(*host)),
+            Event::Unheard(host, op) => {
+                write!(f, "operation {} of {} takes effect but is reported as failed", op.0, name(*host))
+            }
+            Event::GuardFires(host) => write!(f, "the guard of {} kills PostgreSQL", name(*host)),
+            Event::Look(host) => write!(f, "{} probes its PostgreSQL", name(*host)),
+            Event::LookFails(host) => write!(f, "the PostgreSQL probe of {} times out", name(*host)),
             Event::Replicate(host) => write!(f, "{} receives WAL", name(*host)),
             Event::Replayed(host) => write!(f, "{} has replayed its own WAL", name(*host)),
-            Event::Contact(host, true) => write!(f, "{} reaches the holder", name(*host)),
-            Event::Contact(host, false) => write!(f, "{} doesn't reach the holder", name(*host)),
-            Event::Plead(host) => write!(f, "{} asks others for promises", name(*host)),
-            Event::Commit(host) => write!(f, "a commit at {}", name(*host)),
-            Event::OrphansEnd(host) => write!(f, "what was left of the sessions at {} ends", name(*host)),
+            Event::Contact(host, true) => write!(f, "{} reaches the leader", name(*host)),
+            Event::Contact(host, false) => write!(f, "{} cannot reach the leader", name(*host)),
+            Event::Plead(host) => write!(f, "{} sends failsafe requests", name(*host)),
+            Event::Commit(host) => write!(f, "a client commits on {}", name(*host)),
+            Event::OrphansEnd(host) => write!(f, "the orphaned sessions on {} exit", name(*host)),
             Event::Fault(fault) => write!(f, "{fault}"),
-            Event::Operate(host, command) => write!(f, "{} is asked: {command:?}", name(*host)),
+            Event::Operate(host, command) => {
+                write!(f, "an operator asks {} to {}", name(*host), command_text(command))
+            }
         }
+    }
+}
+
+fn command_text(command: &Command) -> String {
+    let loss = |consent: bool| if consent { ", accepting data loss" } else { "" };
+    match command {
+        Command::Switchover { to: Some(target) } => format!("switch over to {target}"),
+        Command::Switchover { to: None } => "switch over".into(),
+        Command::Failover { consent } => format!("become primary{}", loss(*consent)),
+        Command::Reinit { consent } => format!("re-clone{}", loss(*consent)),
+        Command::Restart => "restart PostgreSQL".into(),
+        Command::Promise { epoch, .. } => format!("grant failsafe mode for epoch {epoch}"),
+        Command::Pause(true) => "enter maintenance mode".into(),
+        Command::Pause(false) => "leave maintenance mode".into(),
+        Command::Shutdown => "shut down".into(),
     }
 }
 
@@ -239,73 +266,83 @@ impl fmt::Display for Fault {
         match self {
             Fault::AgentDies(host) => write!(f, "the agent of {} dies", name(*host)),
             Fault::AgentDiesAfterOrder(host) => {
-                write!(f, "the agent of {} dies after its order", name(*host))
+                write!(f, "the agent of {} dies after its operation", name(*host))
             }
-            Fault::AgentDiesRewinding(host) => write!(f, "the agent of {} will die in a rewind", name(*host)),
+            Fault::AgentDiesRewinding(host) => {
+                write!(f, "the agent of {} will die during pg_rewind", name(*host))
+            }
             Fault::OperatorImpatient(host) => {
-                write!(f, "an operator will ask {} for a new copy if a rewind fails", name(*host))
+                write!(f, "an operator will request a reinit of {} if a rewind fails", name(*host))
             }
-            Fault::TtlChanged(host) => write!(f, "a person changes the ttl of {}", name(*host)),
+            Fault::TtlChanged(host) => write!(f, "an operator changes the ttl of {}", name(*host)),
             Fault::ModeChanged(host) => {
-                write!(f, "a person changes the synchronous mode of {}", name(*host))
+                write!(f, "an operator changes the synchronous mode of {}", name(*host))
             }
             Fault::AgentStarts(host) => write!(f, "the agent of {} starts", name(*host)),
             Fault::AgentFreezes(host) => write!(f, "the agent of {} freezes", name(*host)),
             Fault::AgentFreezesAsking(host) => {
-                write!(f, "the agent of {} will freeze when it asks", name(*host))
+                write!(f, "the agent of {} will freeze after its next store request", name(*host))
             }
-            Fault::AgentThaws(host) => write!(f, "the agent of {} goes on", name(*host)),
-            Fault::PostgresDies(host) => write!(f, "the PostgreSQL of {} dies", name(*host)),
-            Fault::PostgresHangs(host) => write!(f, "the PostgreSQL of {} hangs", name(*host)),
-            Fault::PostgresGoesOn(host) => write!(f, "the PostgreSQL of {} goes on", name(*host)),
+            Fault::AgentThaws(host) => write!(f, "the agent of {} resumes", name(*host)),
+            Fault::PostgresDies(host) => write!(f, "PostgreSQL on {} dies", name(*host)),
+            Fault::PostgresHangs(host) => write!(f, "PostgreSQL on {} hangs", name(*host)),
+            Fault::PostgresGoesOn(host) => write!(f, "PostgreSQL on {} resumes", name(*host)),
             Fault::StorageHangs(host) => write!(f, "the storage of {} hangs", name(*host)),
-            Fault::StorageGoesOn(host) => write!(f, "the storage of {} goes on", name(*host)),
-            Fault::ReplayPaused(host) => write!(f, "a person pauses replay on {}", name(*host)),
-            Fault::ReplayResumed(host) => write!(f, "replay on {} goes on", name(*host)),
-            Fault::WalStalls(host) => write!(f, "{} receives no WAL, though it is connected", name(*host)),
-            Fault::WalFlows(host) => write!(f, "WAL flows to {} again", name(*host)),
-            Fault::WaitsCancelled(host) => write!(f, "commits at {} wait for nobody", name(*host)),
-            Fault::WaitsKept(host) => write!(f, "commits at {} wait again", name(*host)),
+            Fault::StorageGoesOn(host) => write!(f, "the storage of {} responds again", name(*host)),
+            Fault::ReplayPaused(host) => write!(f, "an operator pauses replay on {}", name(*host)),
+            Fault::ReplayResumed(host) => write!(f, "replay on {} resumes", name(*host)),
+            Fault::WalStalls(host) => write!(f, "{} stays connected but receives no WAL", name(*host)),
+            Fault::WalFlows(host) => write!(f, "{} receives WAL again", name(*host)),
+            Fault::WaitsCancelled(host) => {
+                write!(f, "commits on {} stop waiting for synchronous standbys", name(*host))
+            }
+            Fault::WaitsKept(host) => {
+                write!(f, "commits on {} wait for synchronous standbys again", name(*host))
+            }
             Fault::StorageSlow(host) => write!(f, "the storage of {} is slow", name(*host)),
-            Fault::StorageQuick(host) => write!(f, "the storage of {} is quick again", name(*host)),
+            Fault::StorageQuick(host) => write!(f, "the storage of {} is fast again", name(*host)),
             Fault::StorageFull(host) => write!(f, "the storage of {} is full", name(*host)),
-            Fault::StorageFreed(host) => write!(f, "the storage of {} has room again", name(*host)),
+            Fault::StorageFreed(host) => write!(f, "the storage of {} has free space again", name(*host)),
             Fault::PostgresRefuses(host) => {
-                write!(f, "the PostgreSQL of {} will refuse to start", name(*host))
+                write!(f, "PostgreSQL on {} will fail to start", name(*host))
             }
             Fault::PostgresKeepsDying(host) => {
-                write!(f, "the PostgreSQL of {} will die after each start", name(*host))
+                write!(f, "PostgreSQL on {} will die after each start", name(*host))
             }
-            Fault::PostgresDiesAgain(host) => write!(f, "the PostgreSQL of {} dies again", name(*host)),
-            Fault::PostgresMended(host) => write!(f, "the PostgreSQL of {} is mended", name(*host)),
+            Fault::PostgresDiesAgain(host) => write!(f, "PostgreSQL on {} dies again", name(*host)),
+            Fault::PostgresMended(host) => write!(f, "PostgreSQL on {} is repaired", name(*host)),
             Fault::GuardDies(host) => write!(f, "the guard of {} dies", name(*host)),
             Fault::HostDies(host) => write!(f, "host {} dies", name(*host)),
             Fault::WritesLost(host) => write!(f, "the storage of {} has lost confirmed writes", name(*host)),
             Fault::HostStarts(host) => write!(f, "host {} starts", name(*host)),
             Fault::HostSuspends(host) => write!(f, "host {} is suspended", name(*host)),
             Fault::HostWakes(host) => write!(f, "host {} wakes up", name(*host)),
-            Fault::Cut(from, to) => write!(f, "{from} -> {to} is cut"),
-            Fault::Heal(from, to) => write!(f, "{from} -> {to} passes again"),
-            Fault::PrimarySlows(host) => write!(f, "the primary on {} is slow", name(*host)),
+            Fault::Cut(from, to) => write!(f, "link {from} -> {to} is cut"),
+            Fault::Heal(from, to) => write!(f, "link {from} -> {to} is restored"),
+            Fault::PrimarySlows(host) => write!(f, "SQL times out on the primary {}", name(*host)),
             Fault::StandbyLosesSql(host) => write!(f, "the standby on {} accepts no SQL", name(*host)),
             Fault::SqlReturns(host) => write!(f, "SQL works again on {}", name(*host)),
             Fault::StoreDown => f.write_str("the store is down"),
             Fault::StoreUp => f.write_str("the store is up again"),
             Fault::WatchBreaks(host) => write!(f, "the watch of {} breaks", name(*host)),
             Fault::RestoreDrill => f.write_str("a restored backup archives the next timeline"),
-            Fault::LeaderKeyGone => f.write_str("the leader key is gone"),
+            Fault::LeaderKeyGone => f.write_str("the leader key is deleted"),
             Fault::ControlLost(host) => write!(f, "the pg_control of {} is lost", name(*host)),
-            Fault::ControlPutBack(host) => write!(f, "a person puts back the pg_control of {}", name(*host)),
+            Fault::ControlPutBack(host) => {
+                write!(f, "an operator restores the pg_control of {}", name(*host))
+            }
             Fault::StoreWiped => f.write_str("all keys of the store are deleted"),
-            Fault::StoreBackedUp => f.write_str("somebody makes a backup of the store"),
+            Fault::StoreBackedUp => f.write_str("an operator backs up the store"),
             Fault::StoreRestored => f.write_str("the store is restored from its last backup"),
-            Fault::StoreRebuilt => f.write_str("a person makes the store anew from the best copy"),
-            Fault::WalRecycled => f.write_str("every primary drops old WAL"),
-            Fault::PromotedByHand(host) => write!(f, "a person promotes {}", name(*host)),
-            Fault::Paused => f.write_str("people want a pause"),
-            Fault::Resumed => f.write_str("the pause is over"),
-            Fault::StoppedByHand(host) => write!(f, "a person stops the PostgreSQL of {}", name(*host)),
-            Fault::StartedByHand(host) => write!(f, "a person starts the PostgreSQL of {}", name(*host)),
+            Fault::StoreRebuilt => {
+                f.write_str("an operator rebuilds the store from the most advanced data directory")
+            }
+            Fault::WalRecycled => f.write_str("every primary recycles old WAL"),
+            Fault::PromotedByHand(host) => write!(f, "an operator promotes {} manually", name(*host)),
+            Fault::Paused => f.write_str("an operator turns maintenance mode on"),
+            Fault::Resumed => f.write_str("an operator turns maintenance mode off"),
+            Fault::StoppedByHand(host) => write!(f, "an operator stops PostgreSQL on {}", name(*host)),
+            Fault::StartedByHand(host) => write!(f, "an operator starts PostgreSQL on {}", name(*host)),
         }
     }
 }

@@ -1,86 +1,87 @@
-//! What goes wrong, and how it is mended.
+//! Applies faults and repairs to the world.
 
 use super::event::{Event, Fault, HostId, Site};
-use super::host::{Agent, Message, Envelope, SimGuard};
+use super::host::{Agent, Envelope, Message, SimGuard};
+use super::output::StepOutput;
 use super::postgres::{BY_HAND, Process, Timeline};
-use super::{StepOutput, World};
+use super::state::World;
 use primacy_core::Epoch;
 use primacy_core::store::WatchEvent;
 
 impl World {
-    /// Lets it happen. False if it can't, or changes nothing.
-    pub(crate) fn fault(&mut self, fault: Fault, trail: &mut StepOutput) -> bool {
+    /// Applies a fault. Returns false if it is not possible in this state or changes nothing.
+    pub(crate) fn fault(&mut self, fault: Fault, output: &mut StepOutput) -> bool {
         match fault {
             Fault::AgentDies(host) => self.agent_dies(host),
-            Fault::AgentDiesAfterOrder(host) => self.agent_dies_after_order(host, trail),
+            Fault::AgentDiesAfterOrder(host) => self.agent_dies_after_operation(host, output),
             Fault::AgentDiesRewinding(host) => !std::mem::replace(&mut self.host(host).dies_rewinding, true),
             Fault::OperatorImpatient(host) => !std::mem::replace(&mut self.host(host).impatient, true),
-            Fault::AgentStarts(host) => self.agent_starts(host, trail),
+            Fault::AgentStarts(host) => self.agent_starts(host, output),
             Fault::TtlChanged(host) => {
-                let one = self.host(host);
-                one.patient = !one.patient;
+                let machine = self.host(host);
+                machine.patient = !machine.patient;
                 true
             }
             Fault::ModeChanged(host) => {
-                let one = self.host(host);
-                one.trusting = !one.trusting;
+                let machine = self.host(host);
+                machine.trusting = !machine.trusting;
                 true
             }
             Fault::AgentFreezes(host) => self.agent_freezes(host),
             Fault::AgentFreezesAsking(host) => !std::mem::replace(&mut self.host(host).freezes_asking, true),
-            Fault::AgentThaws(host) => self.agent_thaws(host, trail),
-            Fault::PostgresDies(host) => self.postgres_dies(host, trail),
+            Fault::AgentThaws(host) => self.agent_thaws(host, output),
+            Fault::PostgresDies(host) => self.postgres_dies(host, output),
             Fault::PostgresHangs(host) => self.postgres_hangs(host),
-            Fault::PostgresGoesOn(host) => self.postgres_goes_on(host, trail),
+            Fault::PostgresGoesOn(host) => self.postgres_resumes(host, output),
             Fault::StorageHangs(host) => self.storage_hangs(host),
-            Fault::StorageGoesOn(host) => self.storage_goes_on(host, trail),
+            Fault::StorageGoesOn(host) => self.storage_resumes(host, output),
             Fault::ReplayPaused(host) => self.replay_paused(host),
-            Fault::ReplayResumed(host) => self.replay_resumed(host, trail),
+            Fault::ReplayResumed(host) => self.replay_resumed(host, output),
             Fault::WalStalls(host) => !std::mem::replace(&mut self.host(host).postgres.stalls, true),
             Fault::WalFlows(host) => {
-                trail.possible.push(Event::Replicate(host));
+                output.possible.push(Event::Replicate(host));
                 std::mem::take(&mut self.host(host).postgres.stalls)
             }
             Fault::WaitsCancelled(host) => self.waits_cancelled(host),
             Fault::WaitsKept(host) => std::mem::take(&mut self.host(host).postgres.hasty),
             Fault::StorageSlow(host) => !std::mem::replace(&mut self.host(host).postgres.slow, true),
-            Fault::StorageQuick(host) => self.storage_quick(host, trail),
+            Fault::StorageQuick(host) => self.storage_quick(host, output),
             Fault::StorageFull(host) => !std::mem::replace(&mut self.host(host).postgres.full, true),
-            Fault::StorageFreed(host) => self.storage_freed(host, trail),
+            Fault::StorageFreed(host) => self.storage_freed(host, output),
             Fault::PostgresRefuses(host) => !std::mem::replace(&mut self.host(host).postgres.refuses, true),
-            Fault::PostgresKeepsDying(host) => self.postgres_keeps_dying(host, trail),
+            Fault::PostgresKeepsDying(host) => self.postgres_keeps_dying(host, output),
             Fault::PostgresDiesAgain(host) => {
-                self.hosts[usize::from(host)].postgres.keeps_dying && self.postgres_dies(host, trail)
+                self.hosts[usize::from(host)].postgres.keeps_dying && self.postgres_dies(host, output)
             }
-            Fault::PostgresMended(host) => self.postgres_mended(host),
+            Fault::PostgresMended(host) => self.postgres_repaired(host),
             Fault::PrimarySlows(host) => self.primary_slows(host),
             Fault::StandbyLosesSql(host) => self.standby_loses_sql(host),
             Fault::SqlReturns(host) => self.sql_returns(host),
-            Fault::GuardDies(host) => self.guard_dies(host, trail),
+            Fault::GuardDies(host) => self.guard_dies(host, output),
             Fault::HostDies(host) => self.host_dies(host),
             Fault::WritesLost(host) => self.writes_lost(host),
-            Fault::HostStarts(host) => self.host_starts(host, trail),
+            Fault::HostStarts(host) => self.host_starts(host, output),
             Fault::HostSuspends(host) => self.host_suspends(host),
-            Fault::HostWakes(host) => self.host_wakes(host, trail),
+            Fault::HostWakes(host) => self.host_wakes(host, output),
             Fault::Cut(from, to) => from != to && self.cuts.insert((from, to)),
-            Fault::Heal(from, to) => self.heal(from, to, trail),
+            Fault::Heal(from, to) => self.heal(from, to, output),
             Fault::StoreDown => std::mem::take(&mut self.store.up),
-            Fault::StoreUp => self.store_up(trail),
-            Fault::WatchBreaks(host) => self.watch_breaks(host, trail) && self.fall_silent(host),
-            Fault::RestoreDrill => self.restore_drill(trail),
-            Fault::LeaderKeyGone => self.leader_key_gone(trail),
-            Fault::ControlLost(host) => self.control_lost(host, trail),
-            Fault::ControlPutBack(host) => self.control_put_back(host, trail),
-            Fault::StoreWiped => self.store_wiped(trail),
+            Fault::StoreUp => self.store_up(output),
+            Fault::WatchBreaks(host) => self.watch_breaks(host, output) && self.delay_watch_notice(host),
+            Fault::RestoreDrill => self.restore_drill(output),
+            Fault::LeaderKeyGone => self.leader_key_gone(output),
+            Fault::ControlLost(host) => self.control_lost(host, output),
+            Fault::ControlPutBack(host) => self.control_put_back(host, output),
+            Fault::StoreWiped => self.store_wiped(output),
             Fault::StoreBackedUp => self.store_backed_up(),
-            Fault::StoreRestored => self.store_restored(trail),
-            Fault::StoreRebuilt => self.store_rebuilt(trail),
+            Fault::StoreRestored => self.store_restored(output),
+            Fault::StoreRebuilt => self.store_rebuilt(output),
             Fault::WalRecycled => self.wal_recycled(),
-            Fault::PromotedByHand(host) => self.promoted_by_hand(host, trail),
-            Fault::Paused => self.set_pause(true, trail),
-            Fault::Resumed => self.set_pause(false, trail),
-            Fault::StoppedByHand(host) => self.stopped_by_hand(host, trail),
-            Fault::StartedByHand(host) => self.started_by_hand(host, trail),
+            Fault::PromotedByHand(host) => self.manual_promotion(host, output),
+            Fault::Paused => self.set_pause(true, output),
+            Fault::Resumed => self.set_pause(false, output),
+            Fault::StoppedByHand(host) => self.manual_stop(host, output),
+            Fault::StartedByHand(host) => self.manual_start(host, output),
         }
     }
 
@@ -89,7 +90,7 @@ impl World {
             return false;
         }
         self.host(host).agent = Agent::Down;
-        self.forget(host);
+        self.drop_agent_state(host);
         true
     }
 
@@ -99,266 +100,270 @@ impl World {
         began
     }
 
-    fn control_lost(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
-        let one = self.host(host);
-        let stopped = one.postgres.process == Process::Down && one.order.is_none();
-        let Some(data) = one.postgres.data.as_mut().filter(|data| stopped && !data.torn) else {
+    fn control_lost(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        let machine = self.host(host);
+        let stopped = machine.postgres.process == Process::Down && machine.order.is_none();
+        let Some(data) = machine.postgres.data.as_mut().filter(|data| stopped && !data.torn) else {
             return false;
         };
         data.damaged = true;
-        trail.possible.push(Event::Look(host));
+        output.possible.push(Event::Look(host));
         true
     }
 
-    fn control_put_back(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
+    fn control_put_back(&mut self, host: HostId, output: &mut StepOutput) -> bool {
         let data = self.host(host).postgres.data.as_mut();
         if !data.is_some_and(|data| std::mem::take(&mut data.damaged)) {
             return false;
         }
         self.agent_dies(host);
-        self.agent_starts(host, trail);
+        self.agent_starts(host, output);
         true
     }
 
     fn wal_recycled(&mut self) -> bool {
         let mut any = false;
-        for one in self.hosts.iter_mut().filter(|one| one.postgres.process == Process::Primary) {
-            if let Some(data) = &mut one.postgres.data {
+        for machine in self.hosts.iter_mut().filter(|machine| machine.postgres.process == Process::Primary) {
+            if let Some(data) = &mut machine.postgres.data {
                 any |= std::mem::replace(&mut data.kept_from, data.end) < data.end;
             }
         }
         any
     }
 
-    fn agent_dies_after_order(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
-        let one = self.host(host);
-        let Some((_, order)) = one.order.take() else { return false };
-        if !one.awake() {
+    fn agent_dies_after_operation(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        let machine = self.host(host);
+        let Some((_, operation)) = machine.order.take() else { return false };
+        if !machine.awake() {
             return false;
         }
-        // The outcome doesn't matter: nobody is left to hear it.
-        drop(self.carry(host, &order, trail));
+        // The agent dies before it could read the result.
+        drop(self.execute(host, &operation, output));
         self.agent_dies(host)
     }
 
-    fn agent_starts(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
-        let one = &self.hosts[usize::from(host)];
-        if !matches!(one.agent, Agent::Down) || !one.awake() {
+    fn agent_starts(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        let machine = &self.hosts[usize::from(host)];
+        if !matches!(machine.agent, Agent::Down) || !machine.awake() {
             return false;
         }
-        self.start_agent(host, trail);
+        self.start_agent(host, output);
         true
     }
 
     pub(crate) fn agent_freezes(&mut self, host: HostId) -> bool {
-        let one = self.host(host);
-        one.freezes_asking = false;
-        match std::mem::replace(&mut one.agent, Agent::Down) {
+        let machine = self.host(host);
+        machine.freezes_asking = false;
+        match std::mem::replace(&mut machine.agent, Agent::Down) {
             Agent::Up(node) => {
-                one.agent = Agent::Frozen(node);
+                machine.agent = Agent::Frozen(node);
                 true
             }
             other => {
-                one.agent = other;
+                machine.agent = other;
                 false
             }
         }
     }
 
-    fn agent_thaws(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
-        let one = self.host(host);
-        one.freezes_asking = false;
-        match std::mem::replace(&mut one.agent, Agent::Down) {
+    fn agent_thaws(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        let machine = self.host(host);
+        machine.freezes_asking = false;
+        match std::mem::replace(&mut machine.agent, Agent::Down) {
             Agent::Frozen(node) => {
-                one.agent = Agent::Up(node);
-                self.revive(host, trail);
+                machine.agent = Agent::Up(node);
+                self.resume_host(host, output);
                 true
             }
             other => {
-                one.agent = other;
+                machine.agent = other;
                 false
             }
         }
     }
 
-    /// Everything on this host goes on where it was, and an agent that could not listen finds what has come meanwhile.
-    fn revive(&mut self, host: HostId, trail: &mut StepOutput) {
-        self.count_from_now(host);
-        let flights = self.flights.iter().filter(|flight| flight.host == host);
-        trail.possible.extend(flights.map(|flight| Event::Deliver(flight.id)));
-        let one = &self.hosts[usize::from(host)];
-        trail.possible.extend(one.waiting.iter().map(|(op, _)| Event::Expire(host, *op)));
-        // Agents outside have their own timers.
-        trail.possible.extend((!self.setup.outside).then_some(Event::Wake(host)));
-        trail.possible.extend([Event::Look(host), Event::Replicate(host)]);
-        trail.possible.extend(one.order.as_ref().map(|(op, _)| Event::Perform(host, *op)));
-        self.offer(host, trail);
-        if matches!(one.guard, SimGuard::Armed { .. }) {
-            trail.possible.push(Event::GuardFires(host));
+    /// Re-enables a host's pending events after a freeze or suspend, including the messages that arrived
+    /// meanwhile.
+    fn resume_host(&mut self, host: HostId, output: &mut StepOutput) {
+        self.restart_hang_timer(host);
+        let flights = self.flights.iter().filter(|envelope| envelope.host == host);
+        output.possible.extend(flights.map(|envelope| Event::Deliver(envelope.id)));
+        let machine = &self.hosts[usize::from(host)];
+        output.possible.extend(machine.waiting.iter().map(|(op, _)| Event::Expire(host, *op)));
+        // An externally driven agent has its own timers.
+        output.possible.extend((!self.setup.outside).then_some(Event::Wake(host)));
+        output.possible.extend([Event::Look(host), Event::Replicate(host)]);
+        output.possible.extend(machine.order.as_ref().map(|(op, _)| Event::Perform(host, *op)));
+        self.enable_replication(host, output);
+        if matches!(machine.guard, SimGuard::Armed { .. }) {
+            output.possible.push(Event::GuardFires(host));
         }
     }
 
-    /// The guard sees the postmaster's end at once, kills what is left and tells the agent.
-    pub(crate) fn postgres_dies(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
-        let one = self.host(host);
-        if one.postgres.process == Process::Down || one.postgres.stuck || !one.awake() {
+    /// Crashes PostgreSQL. The guard notices the postmaster's exit at once, kills the remaining processes and
+    /// notifies the agent.
+    pub(crate) fn postgres_dies(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        let machine = self.host(host);
+        if machine.postgres.process == Process::Down || machine.postgres.stuck || !machine.awake() {
             return false;
         }
-        one.postgres.die();
-        self.abandon_order(host, trail);
-        trail.possible.push(Event::Look(host));
+        machine.postgres.die();
+        self.abort_operation(host, output);
+        output.possible.push(Event::Look(host));
         true
     }
 
-    /// The kernel kills the postmaster with its parent, the guard; a session in the middle of something goes on for a
-    /// moment. The agent, if it runs, sees the guard's end at once.
-    fn guard_dies(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
-        let one = self.host(host);
-        if one.guard == SimGuard::Dead || !one.awake() {
+    /// Kills the guard. The kernel kills the postmaster with its parent, but a busy session continues for a
+    /// moment. A running agent notices the guard's exit at once.
+    fn guard_dies(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        let machine = self.host(host);
+        if machine.guard == SimGuard::Dead || !machine.awake() {
             return false;
         }
-        one.guard = SimGuard::Dead;
-        if one.postgres.process != Process::Down {
-            // Those that were killed already only wait for the storage to answer.
-            let sessions = one.postgres.process == Process::Primary && !one.postgres.doomed;
-            one.postgres.die();
-            one.postgres.orphans = sessions;
-            trail.possible.push(Event::OrphansEnd(host));
+        machine.guard = SimGuard::Dead;
+        if machine.postgres.process != Process::Down {
+            // Sessions that were already killed cannot commit; they are only blocked in disk I/O.
+            let sessions = machine.postgres.process == Process::Primary && !machine.postgres.doomed;
+            machine.postgres.die();
+            machine.postgres.orphans = sessions;
+            output.possible.push(Event::OrphansEnd(host));
         }
-        self.abandon_order(host, trail);
-        self.tell_guard(host, trail);
+        self.abort_operation(host, output);
+        self.send_guard_status(host, output);
         true
     }
 
-    /// An order that was under way on an instance that died under it fails.
-    fn abandon_order(&mut self, host: HostId, trail: &mut StepOutput) {
-        let order = self.hosts[usize::from(host)].order.as_ref();
-        trail.possible.extend(order.map(|(op, _)| Event::Perform(host, *op)));
+    /// Schedules the end of an operation whose instance has died, so that it fails.
+    fn abort_operation(&mut self, host: HostId, output: &mut StepOutput) {
+        let operation = self.hosts[usize::from(host)].order.as_ref();
+        output.possible.extend(operation.map(|(op, _)| Event::Perform(host, *op)));
     }
 
     fn host_dies(&mut self, host: HostId) -> bool {
-        let one = self.host(host);
-        if !std::mem::take(&mut one.up) {
+        let machine = self.host(host);
+        if !std::mem::take(&mut machine.up) {
             return false;
         }
-        one.suspended = false;
-        one.agent = Agent::Down;
-        one.guard = SimGuard::Idle;
-        one.postgres.die();
-        one.postgres.stuck = false;
-        self.forget(host);
+        machine.suspended = false;
+        machine.agent = Agent::Down;
+        machine.guard = SimGuard::Idle;
+        machine.postgres.die();
+        machine.postgres.stuck = false;
+        self.drop_agent_state(host);
         true
     }
 
-    fn host_starts(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
+    fn host_starts(&mut self, host: HostId, output: &mut StepOutput) -> bool {
         if std::mem::replace(&mut self.host(host).up, true) {
             return false;
         }
         self.host(host).starts += 1;
-        self.start_agent(host, trail);
+        self.start_agent(host, output);
         true
     }
 
     fn host_suspends(&mut self, host: HostId) -> bool {
-        let one = self.host(host);
-        one.up && !std::mem::replace(&mut one.suspended, true)
+        let machine = self.host(host);
+        machine.up && !std::mem::replace(&mut machine.suspended, true)
     }
 
-    /// The guard wakes with a deadline that has passed and acts first. (On a real host sessions may run for some
-    /// milliseconds before it: a stated limit.)
-    fn host_wakes(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
+    /// Resumes a suspended host. The guard acts first if its deadline has passed. On a real host, sessions
+    /// may run for a few milliseconds before the guard does; this is a documented limit.
+    fn host_wakes(&mut self, host: HostId, output: &mut StepOutput) -> bool {
         if !std::mem::take(&mut self.host(host).suspended) {
             return false;
         }
-        self.guard_fires(host, trail);
-        self.watch_breaks(host, trail);
-        self.revive(host, trail);
-        trail.possible.push(Event::Replayed(host));
+        self.guard_fires(host, output);
+        self.watch_breaks(host, output);
+        self.resume_host(host, output);
+        output.possible.push(Event::Replayed(host));
         true
     }
 
-    fn heal(&mut self, from: Site, to: Site, trail: &mut StepOutput) -> bool {
+    fn heal(&mut self, from: Site, to: Site, output: &mut StepOutput) -> bool {
         if from == to || !self.cuts.remove(&(from, to)) {
             return false;
         }
         if let (Site::Host(from), Site::Host(to)) = (from, to) {
-            trail.possible.extend([Event::Replicate(to), Event::Replicate(from)]);
+            output.possible.extend([Event::Replicate(to), Event::Replicate(from)]);
         }
-        // What was written meanwhile never reaches a watch over a cut link; the client notices and reads anew.
+        // A watch misses the writes made while the link was cut. The client notices and reads the store
+        // again.
         if let (Site::Store, Site::Host(host)) | (Site::Host(host), Site::Store) = (from, to) {
-            self.watch_breaks(host, trail);
+            self.watch_breaks(host, output);
         }
         true
     }
 
-    fn store_up(&mut self, trail: &mut StepOutput) -> bool {
+    fn store_up(&mut self, output: &mut StepOutput) -> bool {
         if std::mem::replace(&mut self.store.up, true) {
             return false;
         }
-        let asks = self.flights.iter().filter(|flight| matches!(flight.cargo, Message::Ask(..)));
-        trail.possible.extend(asks.map(|flight| Event::Deliver(flight.id)));
+        let requests = self.flights.iter().filter(|envelope| matches!(envelope.cargo, Message::Ask(..)));
+        output.possible.extend(requests.map(|envelope| Event::Deliver(envelope.id)));
         for host in 0..self.hosts.len() as HostId {
-            self.watch_breaks(host, trail);
+            self.watch_breaks(host, output);
         }
         true
     }
 
-    pub(crate) fn watch_breaks(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
+    pub(crate) fn watch_breaks(&mut self, host: HostId, output: &mut StepOutput) -> bool {
         if matches!(self.hosts[usize::from(host)].agent, Agent::Down) {
             return false;
         }
-        self.flights.retain(|flight| flight.host != host || !matches!(flight.cargo, Message::News(_)));
-        self.send(host, Message::News(WatchEvent::Interrupted), trail);
-        self.tell_pause(host, trail);
+        self.flights.retain(|envelope| envelope.host != host || !matches!(envelope.cargo, Message::News(_)));
+        self.send(host, Message::News(WatchEvent::Interrupted), output);
+        self.send_maintenance_setting(host, output);
         true
     }
 
-    /// In models it takes any time until an agent notices that its watch has broken by itself.
-    fn fall_silent(&mut self, host: HostId) -> bool {
-        let silent = |flight: &&mut Envelope| {
-            flight.host == host && matches!(flight.cargo, Message::News(WatchEvent::Interrupted))
+    /// In a model, lets the agent notice a spontaneously broken watch arbitrarily late.
+    fn delay_watch_notice(&mut self, host: HostId) -> bool {
+        let silent = |envelope: &&mut Envelope| {
+            envelope.host == host && matches!(envelope.cargo, Message::News(WatchEvent::Interrupted))
         };
         let broken = self.flights.iter_mut().filter(silent);
-        broken.for_each(|flight| flight.stalled = self.setup.bounds.prompt);
+        broken.for_each(|envelope| envelope.stalled = self.setup.bounds.prompt);
         true
     }
 
-    fn restore_drill(&mut self, trail: &mut StepOutput) -> bool {
+    fn restore_drill(&mut self, output: &mut StepOutput) -> bool {
         if !self.store.up || self.store.view.rule.is_none() || self.record.forgotten.is_some() {
             return false;
         }
         let reservation = primacy_core::archive::reservation(self.store.view.epoch().next());
         let records = [primacy_core::store::Record::Pledge(reservation)];
         let revision = self.store.write(&records);
-        self.spread(revision, &records, trail);
+        self.notify_watches(revision, &records, output);
         true
     }
 
-    fn leader_key_gone(&mut self, trail: &mut StepOutput) -> bool {
+    fn leader_key_gone(&mut self, output: &mut StepOutput) -> bool {
         let Some((revision, records)) = self.store.drop_leader() else { return false };
-        self.spread(revision, &records, trail);
+        self.notify_watches(revision, &records, output);
         true
     }
 
-    /// Somebody runs `pg_ctl promote`. The guard watches for it; while it isn't armed it kills at once.
-    fn promoted_by_hand(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
-        let one = &self.hosts[usize::from(host)];
-        let recovering = matches!(one.postgres.process, Process::Recovery(_)) && one.awake();
-        let recovering = recovering && !one.postgres.hangs();
-        if !recovering || one.guard != SimGuard::Idle {
+    /// An operator runs `pg_ctl promote`. An unarmed guard detects the promotion and kills PostgreSQL at
+    /// once.
+    fn manual_promotion(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        let machine = &self.hosts[usize::from(host)];
+        let recovering = matches!(machine.postgres.process, Process::Recovery(_)) && machine.awake();
+        let recovering = recovering && !machine.postgres.hangs();
+        if !recovering || machine.guard != SimGuard::Idle {
             return false;
         }
-        let one = self.host(host);
-        if let Some(data) = &mut one.postgres.data {
+        let machine = self.host(host);
+        if let Some(data) = &mut machine.postgres.data {
             let next = data.position().epoch.next();
             let start = data.end;
             data.timelines.push(Timeline { epoch: Epoch(next.0), by: BY_HAND + host, start });
             data.end.0 += 1;
             data.signal = false;
         }
-        one.postgres.die();
-        self.abandon_order(host, trail);
-        trail.possible.push(Event::Look(host));
+        machine.postgres.die();
+        self.abort_operation(host, output);
+        output.possible.push(Event::Look(host));
         true
     }
 }

@@ -1,4 +1,4 @@
-//! One host: its clock, its agent, its guard, its PostgreSQL. Each fails by itself.
+//! A simulated host: its clock, agent, guard and PostgreSQL, each of which can fail independently.
 
 use super::event::MessageId;
 use super::postgres::Postgres;
@@ -7,84 +7,93 @@ use primacy_core::store::{Request, Response, WatchEvent};
 use primacy_core::{
     Command, DataDirId, Epoch, FailsafeGrant, Guard, Incarnation, Node, OpId, RequestId, Role, Time,
 };
+
 deprecated_aliases!(host);
-/// A host as a value.
+
+/// The ID of a request whose sender no longer waits for the response. Nodes number their requests from 1.
+pub(crate) const UNAWAITED: OpId = OpId(0);
+
+/// The state of one host.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Host {
-    /// It has power.
+    /// Whether the host has power.
     pub up: bool,
-    /// It is suspended.
+    /// Whether the host is suspended.
     pub suspended: bool,
-    /// Its clock.
+    /// The host's monotonic clock.
     pub clock: Clock,
     /// The agent's process.
     pub agent: Agent,
-    /// The agent is going to be stopped just after its next request to the store.
+    /// Armed fault: the agent freezes right after its next store request.
     pub freezes_asking: bool,
-    /// The agent is going to be killed in the middle of its next rewind.
+    /// Armed fault: the agent is killed during its next rewind.
     pub dies_rewinding: bool,
-    /// An operator is going to ask for a new copy, at no loss, once a rewind fails.
+    /// Armed fault: an operator requests a reinit, without accepting data loss, when a rewind fails.
     pub impatient: bool,
-    /// The operator who asked something of it last accepts a loss.
+    /// Whether the last failover or reinit request to this host accepted data loss.
     pub consents: bool,
-    /// The copy that an operator wants replaced.
+    /// The data directory that an operator has asked to replace.
     pub given_up: Option<DataDirId>,
-    /// When the store last told it of a reign or a beat, in true time: these may have been of long ago.
+    /// The true time at which the agent last received a lease record or heartbeat, which may have been
+    /// delayed.
     pub heard_of_lease: u64,
-    /// So many looks in a row found its agent with a reign that the store has forgotten, and no word of it there.
+    /// The number of consecutive probes during which the agent knew of an epoch lost in a store rollback and
+    /// had not written it to the store.
     pub quiet: u8,
-    /// Its file has twice the T of the others.
+    /// Whether the host's configuration file has twice the usual TTL.
     pub patient: bool,
-    /// Its file lets commits wait for nobody, where those of the others don't.
+    /// Whether the host's configuration file turns synchronous mode off.
     pub trusting: bool,
-    /// Its agent has last heard, and written down, that people want a pause.
+    /// Whether maintenance mode is on, as the agent last received and persisted it.
     pub paused: bool,
-    /// Its agent starts PostgreSQL such that nothing is acknowledged until somebody says for whom to wait.
+    /// Whether the agent starts PostgreSQL with commits blocked until the synchronous standbys are set.
     pub closed: bool,
-    /// The reign whose holder it has stood against for its silence.
+    /// The epoch whose leader this node found unresponsive and tries to replace early.
     pub doubts: Epoch,
-    /// The reign that it asks for by what others have pledged.
+    /// The epoch that this node claims on the strength of WAL seals.
     pub elected: Epoch,
-    /// How often it has started.
+    /// The number of reboots.
     pub starts: u32,
-    /// The random mark of the agent's next life.
+    /// The incarnation of the latest agent process. Each start increments it.
     pub boot: Incarnation,
     /// The guard's process.
     pub guard: SimGuard,
-    /// The instance.
+    /// The PostgreSQL instance.
     pub postgres: Postgres,
-    /// What is durable beside the data.
+    /// The agent's persistent state, stored with the data directory.
     pub saved: PersistentState,
-    /// The order under way.
+    /// The running PostgreSQL operation.
     pub order: Option<(OpId, Operation)>,
-    /// It is a rewind that could begin: its source was the primary that is meant.
+    /// Whether the running operation is a rewind that has begun to write, because its source was the intended
+    /// primary.
     pub rewinds: bool,
-    /// Requests to the store that were not answered yet, and until when the agent waits for each.
+    /// The unanswered store requests, each with its timeout.
     pub waiting: Vec<(OpId, Time)>,
-    /// Promises that others have asked for, and who.
+    /// The failsafe requests that the node has yet to answer, each with the requesting host and the grant to
+    /// send.
     pub asked: Vec<(RequestId, u8, FailsafeGrant)>,
 }
 
-/// A clock that counts suspended time, at a rate of its own.
+/// A monotonic clock with its own rate. It keeps counting while the host is suspended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Clock {
-    /// What it shows at the world's time 0, or is ahead or behind by in a model.
+    /// The reading at true time 0. In a model, lost ticks are subtracted from it.
     pub offset: i64,
     /// How much faster than true time it runs, in parts per million.
     pub ppm: i64,
-    /// Ticks until it may lose another one (models only).
+    /// The number of ticks until the clock may lose another tick (models only).
     pub rests: u8,
 }
 
 impl Clock {
-    /// What the clock shows at true time `now`.
+    /// The reading at true time `now`.
     pub fn at(&self, now: u64) -> Time {
         let now = now.cast_signed();
-        let shown = now + now * self.ppm / 1_000_000 + self.offset;
-        Time(u64::try_from(shown).unwrap_or(0))
+        let observed = now + now * self.ppm / 1_000_000 + self.offset;
+        Time(u64::try_from(observed).unwrap_or(0))
     }
 
-    /// The first true time at which it shows at least `time`.
+    /// The first true time at which the reading is at least `time`.
     pub fn when(&self, time: Time) -> u64 {
         let wanted = i64::try_from(time.0).unwrap_or(i64::MAX).saturating_sub(self.offset);
         if self.ppm == 0 {
@@ -102,7 +111,7 @@ pub enum Agent {
     Down,
     /// Running.
     Up(Box<Node>),
-    /// Stopped by a signal, or starved.
+    /// Stopped by a signal, or starved of CPU.
     Frozen(Box<Node>),
 }
 
@@ -111,19 +120,19 @@ pub enum Agent {
 pub enum SimGuard {
     /// Not running.
     Dead,
-    /// Lets PostgreSQL run in recovery only.
+    /// Unarmed: PostgreSQL may run only in recovery.
     Idle,
-    /// Kills it at `until`.
+    /// Armed: PostgreSQL may be writable and is killed at `until`.
     Armed {
-        /// The reign.
+        /// The epoch of the lease.
         epoch: Epoch,
-        /// The fence, on the host's clock.
+        /// The kill deadline, on the host's clock.
         until: Time,
     },
 }
 
 impl SimGuard {
-    /// As the agent hears of it.
+    /// The state as the guard reports it to the agent.
     pub fn status(self) -> Guard {
         match self {
             SimGuard::Dead => Guard::Lost,
@@ -133,46 +142,46 @@ impl SimGuard {
     }
 }
 
-/// Something on its way.
+/// A message in flight.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Envelope {
-    /// Its number.
+    /// The message's ID.
     pub id: MessageId,
-    /// The host it comes from or goes to.
+    /// The sender of a store request, or the recipient of any other message.
     pub host: u8,
-    /// What it is.
+    /// The message.
     pub cargo: Message,
-    /// A request, or its answer, that takes its time or gets lost, where the others don't (models only).
+    /// Whether this request or response may be delayed or lost, in a model that otherwise delivers at once.
     pub stalled: bool,
 }
 
-/// What can be on its way.
+/// A message between an agent and the store, its guard, its PostgreSQL adapter or a peer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
     /// A request to the store.
     Ask(OpId, Request),
-    /// Its answer.
+    /// The store's response.
     Answer(OpId, Response),
-    /// News from the watch.
+    /// An event from the store watch.
     News(WatchEvent),
-    /// The outcome of an order.
+    /// The result of a PostgreSQL operation.
     Done(OpId, OperationResult),
-    /// A fence for the guard.
+    /// A kill deadline for the guard.
     Arm(Epoch, Time),
-    /// News from the guard.
+    /// A status message from the guard.
     Guard(Guard),
-    /// Whether people want a pause, as the settings in the store say.
+    /// Whether maintenance mode is on, according to the settings in the store.
     Pause(bool),
-    /// A holder asks for a promise.
+    /// A failsafe request from the leader.
     Plea {
-        /// Who.
+        /// The requesting host.
         by: u8,
-        /// When, on its clock.
+        /// The time of the request on the requester's clock.
         asked: Time,
-        /// Just what.
+        /// The request as the receiving node sees it.
         command: Command,
     },
-    /// It was given.
+    /// A failsafe grant for the leader.
     Promise(FailsafeGrant),
 }
 
@@ -193,13 +202,14 @@ impl Host {
         }
     }
 
-    /// Whether its clock times a lease of its own: one that its agent holds or asks for, or that its guard watches.
+    /// Whether this host's clock times a lease of its own: one that its node holds or claims, or that its
+    /// guard enforces.
     pub fn clock_affects_lease(&self) -> bool {
         let held = |node: &Node| node.lease().is_some() || matches!(node.role(), Role::Claiming(_));
         self.up && (matches!(self.guard, SimGuard::Armed { .. }) || self.node().is_some_and(held))
     }
 
-    /// Whether anything can happen on this host.
+    /// Whether the host has power and is not suspended.
     pub fn awake(&self) -> bool {
         self.up && !self.suspended
     }

@@ -1,73 +1,142 @@
-//! An agent asks the other members whether one of them can lead in its place.
+//! Requests between agents: leader probes, failsafe requests, and the query for a successor.
 
 use super::event::{HostId, Site};
+use super::host::Message;
+use super::output::StepOutput;
 use super::postgres::Process;
-use super::{StepOutput, World};
+use super::state::World;
 use primacy_core::successor::BACKLOG_MARGIN;
-use primacy_core::{Input, Lsn, Node, Role};
+use primacy_core::{Command, FailsafeRequest, Input, Lsn, Node, ProbeResult, ProbeTarget, RequestId, Role};
 
 impl World {
+    /// Delivers the result of a leader probe. If the node suspects no leader, runs its successor query
+    /// instead.
+    pub(super) fn deliver_leader_probe(
+        &mut self,
+        host: HostId,
+        answered: bool,
+        output: &mut StepOutput,
+    ) -> bool {
+        let asked = self.local(host);
+        let target = self.hosts[usize::from(host)].running().and_then(|node| node.probe_target(asked));
+        let Some(ProbeTarget { epoch, .. }) = target else { return self.query_peers(host, output) };
+        self.feed_input(host, Input::Contact(ProbeResult { epoch, asked, answered }), output)
+    }
+
+    /// Whether the leader that this node suspects would answer a probe now, or `None` if the node suspects no
+    /// leader.
+    pub fn can_reach_leader(&self, host: HostId) -> Option<bool> {
+        let target = self.hosts[usize::from(host)].running()?.probe_target(self.local(host))?;
+        Some(self.setup.host(&target.holder).is_some_and(|leader| self.answers_probe(leader, host)))
+    }
+
+    /// Whether the agent or the PostgreSQL on `asked` would answer a probe from `by`.
+    fn answers_probe(&self, asked: HostId, by: HostId) -> bool {
+        let (here, there) = (Site::Host(by), Site::Host(asked));
+        let machine = &self.hosts[usize::from(asked)];
+        let postgres =
+            machine.postgres.process != Process::Down && !machine.postgres.hangs() && machine.awake();
+        self.passes(here, there) && self.passes(there, here) && (machine.listens() || postgres)
+    }
+
+    /// Sends the failsafe requests that the node needs, and abandons its earlier ones.
+    pub(crate) fn send_failsafe_requests(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        let asked = self.local(host);
+        let request = self.hosts[usize::from(host)].running().and_then(|node| node.failsafe_request(asked));
+        let Some(FailsafeRequest { epoch, nonce, ttl, end, members }) = request else { return false };
+        self.flights.retain(|envelope| match envelope.cargo {
+            Message::Plea { by, .. } => by != host,
+            Message::Promise(_) => envelope.host != host,
+            _ => true,
+        });
+        let members: Vec<_> = members.iter().filter_map(|name| self.setup.host(name)).collect();
+        for member in members {
+            let command = Command::Promise { epoch, nonce, ttl, end };
+            self.send(member, Message::Plea { by: host, asked, command }, output);
+        }
+        true
+    }
+
+    /// Sends a member's answer to a failsafe request back to the leader.
+    pub(super) fn answer_failsafe_request(
+        &mut self,
+        host: HostId,
+        request: RequestId,
+        granted: bool,
+        output: &mut StepOutput,
+    ) {
+        let asked = &mut self.host(host).asked;
+        let Some(at) = asked.iter().position(|(id, ..)| *id == request) else { return };
+        let (_, by, grant) = asked.remove(at);
+        if granted {
+            self.note_lease_activity(host);
+        }
+        if granted && self.passes(Site::Host(host), Site::Host(by)) {
+            self.send(by, Message::Promise(grant), output);
+        }
+    }
+
     /// Runs the query that this host's node needs, if any.
-    pub(crate) fn query_peers(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
-        let one = &self.hosts[usize::from(host)];
-        let Some(node) = one.running() else { return false };
+    pub(crate) fn query_peers(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        let machine = &self.hosts[usize::from(host)];
+        let Some(node) = machine.running() else { return false };
         let (asked, backlog) = (self.local(host), self.backlog(host));
         let answers = node.peers_to_query(asked, backlog).into_iter().filter_map(|name| {
             let peer = self.setup.host(&name)?;
             Some((name, self.live_standby(peer, host)?.candidacy(self.backlog(peer))?))
         });
         if let Some(contact) = node.find_successor(asked, backlog, &answers.collect()) {
-            return self.hand(host, Input::Contact(contact), trail);
+            return self.feed_input(host, Input::Contact(contact), output);
         }
-        // I10 counts a hang only while the leader can be replaced.
+        // The hung-primary invariant counts a hang only while the leader can be replaced.
         let irreplaceable =
-            one.postgres.hangs() && node.lease().is_some() && !self.has_certain_successor(host);
+            machine.postgres.hangs() && node.lease().is_some() && !self.has_certain_successor(host);
         if irreplaceable {
-            self.count_from_now(host);
+            self.restart_hang_timer(host);
         }
         irreplaceable
     }
 
-    /// Replay falls behind on slow storage.
+    /// The host's replay backlog in bytes. Replay falls behind only on slow storage.
     fn backlog(&self, host: HostId) -> u64 {
         if self.hosts[usize::from(host)].postgres.slow { 2 * BACKLOG_MARGIN } else { 0 }
     }
 
     /// The node of a standby whose agent and PostgreSQL both answer `by`.
     fn live_standby(&self, peer: HostId, by: HostId) -> Option<&Node> {
-        let (one, here, there) = (&self.hosts[usize::from(peer)], Site::Host(by), Site::Host(peer));
-        let runs = matches!(one.postgres.process, Process::Recovery(_)) && !one.postgres.hangs();
-        one.running().filter(|_| runs && self.passes(here, there) && self.passes(there, here))
+        let (machine, here, there) = (&self.hosts[usize::from(peer)], Site::Host(by), Site::Host(peer));
+        let runs = matches!(machine.postgres.process, Process::Recovery(_)) && !machine.postgres.hangs();
+        machine.running().filter(|_| runs && self.passes(here, there) && self.passes(there, here))
     }
 
     /// Whether enough listed, live standbys satisfy `fit` to elect a successor to a leader whose WAL ends at `end`.
     fn has_electorate(&self, leader: HostId, end: Lsn, fit: impl Fn(&Node) -> bool) -> bool {
         let Some(node) = self.hosts[usize::from(leader)].node() else { return false };
-        let Some(rule) = &node.view().rule else { return false };
-        let listed = rule.quorum.members.keys().filter_map(|name| self.setup.host(name));
+        let Some(quorum_record) = &node.view().rule else { return false };
+        let listed = quorum_record.quorum.members.keys().filter_map(|name| self.setup.host(name));
         let voters = listed.filter_map(|peer| self.live_standby(peer, leader)).filter(|peer| {
             let lag = end.0.saturating_sub(peer.instance().data().map_or(0, |data| data.position.lsn.0));
-            fit(peer) && (rule.quorum.acks > 0 || lag <= node.config().lag_bytes_max)
+            fit(peer) && (quorum_record.quorum.acks > 0 || lag <= node.config().lag_bytes_max)
         });
-        voters.count() >= rule.quorum.seals_needed()
+        voters.count() >= quorum_record.quorum.seals_needed()
     }
 
-    /// The necessary condition for giving up a primary (I18).
+    /// Whether a successor might exist. Without one, giving up the primary is a needless failover.
     pub(crate) fn has_possible_successor(&self, leader: HostId) -> bool {
         let published = self.hosts[usize::from(leader)].node().map_or(Lsn(0), Node::published_wal_end);
         let forced = (0..)
             .zip(&self.hosts)
-            .any(|(peer, one)| one.consents && self.live_standby(peer, leader).is_some());
+            .any(|(peer, machine)| machine.consents && self.live_standby(peer, leader).is_some());
         forced || self.has_electorate(leader, published, |_| true)
     }
 
-    /// The sufficient condition for giving up a hung primary (I10).
+    /// Whether a successor certainly exists, so that a hung primary must be given up.
     fn has_certain_successor(&self, leader: HostId) -> bool {
-        let one = &self.hosts[usize::from(leader)];
-        let (Some(node), Some(data)) = (one.node(), &one.postgres.data) else { return false };
+        let machine = &self.hosts[usize::from(leader)];
+        let (Some(node), Some(data)) = (machine.node(), &machine.postgres.data) else { return false };
         self.has_electorate(leader, data.end.max(node.published_wal_end()), |peer| {
             let (view, name) = (node.view(), &peer.config().me);
-            let listed = view.rule.as_ref().and_then(|rule| rule.quorum.members.get(name));
+            let listed = view.rule.as_ref().and_then(|quorum_record| quorum_record.quorum.members.get(name));
             let able = view
                 .members
                 .get(name)

@@ -1,5 +1,5 @@
-//! A fake PostgreSQL: timelines, flushed WAL, processes. A WAL record is a number; what matters is which timeline it
-//! is on and how far the log goes.
+//! A simulated PostgreSQL: timelines, flushed WAL and processes. WAL records have no content, only a timeline
+//! and a position.
 
 use super::event::HostId;
 use primacy_core::quorum::SyncStandbys;
@@ -10,54 +10,57 @@ use std::sync::Arc;
 /// The instance on one host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Postgres {
-    /// The data directory; none if absent.
+    /// The data directory, or `None` if it is absent.
     pub data: Option<Data>,
     /// The processes.
     pub process: Process,
     /// Sessions that outlived their postmaster may still commit.
     pub orphans: bool,
-    /// What commits wait for.
+    /// The synchronous standbys that commits wait for.
     pub acks: SyncStandbys,
-    /// How far its WAL went when it became writable. Clients see all of that as soon as they are let in.
+    /// The end of WAL when the server became writable. Clients can read all of it as soon as they can
+    /// connect.
     pub began: Lsn,
-    /// Copies moved aside so far.
+    /// The number of quarantined data directories, capped at 1.
     pub aside: u8,
-    /// In recovery: its own WAL is not replayed yet, and it takes no connections.
+    /// Whether the standby is still replaying its local WAL and accepts no connections.
     pub replays: bool,
-    /// In recovery: a person has paused replay.
+    /// Whether an operator has paused WAL replay.
     pub paused: bool,
-    /// It receives no WAL, though its connection lasts.
+    /// Whether the standby receives no WAL although it is connected.
     pub stalls: bool,
-    /// Sessions don't wait for standbys, whatever their commits were to wait for.
+    /// Whether sessions skip the wait for synchronous standbys.
     pub hasty: bool,
-    /// Its processes are stopped.
+    /// Whether the processes are stopped by SIGSTOP.
     pub stopped: bool,
-    /// Its storage hangs.
+    /// Whether disk I/O is blocked.
     pub stuck: bool,
-    /// Its processes were killed, and go when the storage answers.
+    /// Whether the processes were killed while blocked in disk I/O. They exit when it completes.
     pub doomed: bool,
-    /// Its storage takes long.
+    /// Whether disk I/O is slow.
     pub slow: bool,
-    /// Nothing can be written.
+    /// Whether the disk is full.
     pub full: bool,
-    /// So many looks in a row found it so and its agent leading, though another member could lead.
+    /// The number of consecutive probes at which this primary had a full disk and kept the lease although a
+    /// standby could take over.
     pub clung: u8,
-    /// It refuses to start.
+    /// Whether every start fails.
     pub refuses: bool,
-    /// It dies soon after each start.
+    /// Whether the server crashes soon after each start.
     pub keeps_dying: bool,
-    /// When it last began to hang, its agent to run or to hold the lease, or a member to have room again that could take its
-    /// place, in true time; of no meaning while it doesn't hang.
+    /// The true time from which the current hang counts: the latest of the start of the hang, of the agent
+    /// and of its lease, and the time a successor became available. Meaningless while the server does not
+    /// hang.
     pub hangs_since: u64,
 }
 
 /// The processes of an instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Process {
-    /// None.
+    /// No process is running.
     #[default]
     Down,
-    /// In recovery, with the member and epoch its walreceiver was told to follow.
+    /// In recovery, with the upstream host and epoch that its walreceiver is configured to follow.
     Recovery(Option<(HostId, Epoch)>),
     /// Writable.
     Primary,
@@ -68,47 +71,48 @@ pub enum Process {
 pub struct Data {
     /// The cluster it belongs to.
     pub system: SystemId,
-    /// The timelines its WAL passes through, oldest first.
+    /// The timelines in its WAL history, oldest first.
     pub timelines: Vec<Timeline>,
-    /// The end of the WAL held durably.
+    /// The end of the flushed WAL.
     pub end: Lsn,
-    /// Shut down in order.
+    /// Whether the server was shut down cleanly.
     pub clean: bool,
-    /// `standby.signal` is there.
+    /// Whether `standby.signal` exists.
     pub signal: bool,
-    /// The timeline of the latest checkpoint, as `pg_control` says.
+    /// The timeline of the latest checkpoint, according to `pg_control`.
     pub checkpoint: Epoch,
-    /// WAL before this is gone.
+    /// The oldest WAL position that has not been recycled.
     pub kept_from: Lsn,
-    /// Its `pg_control` is missing.
+    /// Whether `pg_control` is missing.
     pub damaged: bool,
-    /// It has pages of two histories, and can't be recovered: what an interrupted or misled rewind leaves.
+    /// Whether it mixes pages of two histories and is unrecoverable, after an interrupted or incorrect
+    /// rewind.
     pub torn: bool,
 }
 
-/// A stretch of WAL written by one primary.
+/// A range of WAL written by one primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timeline {
-    /// Its number, as PostgreSQL sees it.
+    /// The PostgreSQL timeline ID.
     pub epoch: Epoch,
-    /// Who promoted: what PostgreSQL can't see, but the invariants can.
+    /// The host that was promoted. Only the invariants can see this; PostgreSQL cannot.
     pub by: HostId,
-    /// Where it left the one before.
+    /// The switch point from the previous timeline.
     pub start: Lsn,
 }
 
-/// Added to the number of a host whose copy a person has promoted.
+/// Added to the host number in [`Timeline::by`] to mark a manual promotion.
 pub const BY_HAND: HostId = 100;
 
 impl Timeline {
-    /// Whether a person began it.
+    /// Whether a manual promotion created this timeline.
     pub fn is_by_hand(&self) -> bool {
         self.by >= BY_HAND
     }
 }
 
 impl Data {
-    /// What initdb makes.
+    /// The data directory that `initdb` creates on host `by`.
     pub fn new(by: HostId) -> Data {
         let first = Timeline { epoch: Epoch(1), by, start: Lsn(0) };
         Data {
@@ -124,18 +128,18 @@ impl Data {
         }
     }
 
-    /// The timeline that holds its last record. A timeline that was switched to but has no record yet doesn't count.
+    /// The end of WAL, with the timeline of its last record. A timeline without records does not count.
     pub fn position(&self) -> Position {
         let last = self.timelines.iter().rev().find(|t| t.start < self.end || t.start == Lsn(0));
         Position { epoch: last.map_or(Epoch(0), |t| t.epoch), lsn: self.end }
     }
 
-    /// The timeline a promotion or start would write.
+    /// The newest timeline, on which the server would write if it were started as a primary.
     pub fn timeline(&self) -> Option<&Timeline> {
         self.timelines.last()
     }
 
-    /// What its history file says.
+    /// The switch point of each timeline, as the history file lists them.
     pub fn forks(&self) -> Arc<BTreeMap<Epoch, Position>> {
         let mut before = Epoch(0);
         let forks = self.timelines.iter().map(|timeline| {
@@ -146,8 +150,9 @@ impl Data {
         Arc::new(forks.collect())
     }
 
-    /// Whether a standby with this data can stream from `source`, as PostgreSQL judges: the source's history names the
-    /// standby's timeline and doesn't leave it before the standby's end. PostgreSQL compares numbers only.
+    /// Whether PostgreSQL would let a standby with this data stream from `source`: the source's history must
+    /// contain the standby's timeline and not leave it before the standby's end of WAL. PostgreSQL compares
+    /// only timeline IDs.
     pub fn can_stream_from(&self, source: &Data) -> bool {
         let own = self.position().epoch;
         let Some(at) = source.timelines.iter().position(|t| t.epoch == own) else { return false };
@@ -160,14 +165,15 @@ impl Data {
         }
     }
 
-    /// What `pg_rewind` makes of this copy with that source. It knows timelines by their numbers and where they began,
-    /// and the source's by what its `pg_control` says (hazards C01, C03, C04).
+    /// The result of running `pg_rewind` against `source`. The tool identifies timelines only by ID and
+    /// switch point, and reads the source's timeline from `pg_control`. So it corrupts the directory if an ID
+    /// was reused, and can be misled if the source has not checkpointed since its promotion.
     pub fn rewound(&self, source: &Data) -> Data {
         let stopped = |data: &Data| Data { clean: false, signal: true, ..data.clone() };
         let seen = source.timelines.iter().position(|t| t.epoch == source.checkpoint);
         let theirs = &source.timelines[..=seen.unwrap_or(0)];
         if self.timeline().map(|t| t.epoch) == theirs.last().map(|t| t.epoch) {
-            // "No rewind required."
+            // pg_rewind sees equal timelines, reports "no rewind required" and changes nothing.
             return Data { clean: self.clean, ..stopped(self) };
         }
         let alike = |(ours, theirs): &(&Timeline, &Timeline)| {
@@ -178,13 +184,13 @@ impl Data {
         Data { torn: self.torn || mistaken || theirs.len() < source.timelines.len(), ..stopped(source) }
     }
 
-    /// How far a timeline goes in this copy; none if it isn't in it.
+    /// The end of a timeline in this data directory, or `None` if its history lacks that timeline.
     pub fn reaches(&self, epoch: Epoch, by: HostId) -> Option<Lsn> {
         let at = self.timelines.iter().position(|t| t.epoch == epoch && t.by == by)?;
         Some(self.timelines.get(at + 1).map_or(self.end, |next| next.start.min(self.end)))
     }
 
-    /// Whether a record of timeline (`epoch`, `by`) at `lsn` is part of this copy.
+    /// Whether this data directory contains the record at `lsn` of the timeline (`epoch`, `by`).
     pub fn holds(&self, epoch: Epoch, by: HostId, lsn: Lsn) -> bool {
         self.reaches(epoch, by).is_some_and(|end| lsn <= end)
     }
@@ -196,12 +202,13 @@ impl Postgres {
         (self.process == Process::Primary && !self.doomed) || self.orphans
     }
 
-    /// Whether it was a primary last whose commits wait for others, as its file says: they may still count on that.
+    /// Whether the server last ran as a synchronous primary, according to its configuration files. Standbys
+    /// may still rely on that.
     pub fn was_sync_primary(&self) -> bool {
         self.acks.needed > 0 && self.data.as_ref().is_some_and(|data| !data.signal)
     }
 
-    /// All processes are gone, not in order.
+    /// Ends all processes without a clean shutdown.
     pub fn die(&mut self) {
         if self.process != Process::Down
             && let Some(data) = &mut self.data

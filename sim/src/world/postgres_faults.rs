@@ -1,48 +1,50 @@
-//! Instances that are ill: their processes are there and do nothing, or they don't start, don't stay, can't write.
+//! Faults of PostgreSQL and its storage: hangs, failed starts, crash loops, full disks and lost writes.
 
 use super::event::{Event, Fault, HostId};
+use super::output::StepOutput;
 use super::postgres::{Postgres, Process};
-use super::{StepOutput, World};
+use super::state::World;
 use primacy_core::instance::Failure;
 use primacy_core::{Lsn, Role};
 
-/// So many records are lost at most when the storage had confirmed what it hadn't written.
+/// The maximum number of WAL records lost when storage confirmed writes that were not durable.
 const LOST_WRITES: u64 = 200;
 
 impl World {
     /// All processes of the instance are stopped (SIGSTOP).
     pub(crate) fn postgres_hangs(&mut self, host: HostId) -> bool {
-        let one = self.host(host);
-        let changes = one.awake() && one.postgres.process != Process::Down && !one.postgres.hangs();
+        let machine = self.host(host);
+        let changes =
+            machine.awake() && machine.postgres.process != Process::Down && !machine.postgres.hangs();
         if changes {
-            one.postgres.stopped = true;
-            self.count_from_now(host);
+            machine.postgres.stopped = true;
+            self.restart_hang_timer(host);
         }
         changes
     }
 
-    /// They go on.
-    pub(crate) fn postgres_goes_on(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
-        std::mem::take(&mut self.host(host).postgres.stopped) && self.go_on(host, trail)
+    /// Resumes the instance's processes (SIGCONT).
+    pub(crate) fn postgres_resumes(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        std::mem::take(&mut self.host(host).postgres.stopped) && self.resume_instance(host, output)
     }
 
-    /// Whoever reads or writes waits, and can't even be killed as long as that lasts.
+    /// Blocks disk I/O. A process that waits for I/O cannot even be killed until it completes.
     pub(crate) fn storage_hangs(&mut self, host: HostId) -> bool {
-        let one = self.host(host);
-        if !one.awake() || std::mem::replace(&mut one.postgres.stuck, true) {
+        let machine = self.host(host);
+        if !machine.awake() || std::mem::replace(&mut machine.postgres.stuck, true) {
             return false;
         }
-        self.count_from_now(host);
+        self.restart_hang_timer(host);
         true
     }
 
-    /// From now on somebody could notice that the instance hangs.
-    pub(crate) fn count_from_now(&mut self, host: HostId) {
+    /// Restarts the timer of the hung-primary invariant, because a hang can be acted on only from now on.
+    pub(crate) fn restart_hang_timer(&mut self, host: HostId) {
         self.host(host).postgres.hangs_since = if self.setup.instant { 0 } else { self.now };
     }
 
-    /// The storage answers again. What was killed meanwhile is gone now, and has told nobody anything.
-    pub(crate) fn storage_goes_on(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
+    /// Unblocks disk I/O. Processes that were killed meanwhile exit without acknowledging anything.
+    pub(crate) fn storage_resumes(&mut self, host: HostId, output: &mut StepOutput) -> bool {
         let postgres = &mut self.host(host).postgres;
         if !std::mem::take(&mut postgres.stuck) {
             return false;
@@ -50,40 +52,40 @@ impl World {
         if std::mem::take(&mut postgres.doomed) {
             postgres.die();
         }
-        self.go_on(host, trail)
+        self.resume_instance(host, output)
     }
 
-    /// PostgreSQL begins no stream while replay is paused, and forgets about it at its next start.
+    /// Pauses replay. PostgreSQL starts no WAL stream while paused, and a restart clears the pause.
     pub(crate) fn replay_paused(&mut self, host: HostId) -> bool {
-        let one = self.host(host);
-        let answers = one.awake() && !one.postgres.hangs() && !one.postgres.replays;
-        let recovers = matches!(one.postgres.process, Process::Recovery(_));
-        answers && recovers && !std::mem::replace(&mut one.postgres.paused, true)
+        let machine = self.host(host);
+        let answers = machine.awake() && !machine.postgres.hangs() && !machine.postgres.replays;
+        let recovers = matches!(machine.postgres.process, Process::Recovery(_));
+        answers && recovers && !std::mem::replace(&mut machine.postgres.paused, true)
     }
 
-    pub(crate) fn replay_resumed(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
-        trail.possible.push(Event::Replicate(host));
-        self.quicken(host, trail);
+    pub(crate) fn replay_resumed(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        output.possible.push(Event::Replicate(host));
+        self.reschedule_operation(host, output);
         std::mem::take(&mut self.host(host).postgres.paused)
     }
 
-    pub(crate) fn storage_quick(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
-        self.quicken(host, trail);
-        self.count_from_now(host);
+    pub(crate) fn storage_quick(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        self.reschedule_operation(host, output);
+        self.restart_hang_timer(host);
         std::mem::take(&mut self.host(host).postgres.slow)
     }
 
-    /// What was held up is soon done.
-    fn quicken(&self, host: HostId, trail: &mut StepOutput) {
-        let order = self.hosts[usize::from(host)].order.as_ref();
-        trail.possible.extend(order.map(|(op, _)| Event::Perform(host, *op)));
+    /// Reschedules the running operation, which a fault had slowed down.
+    fn reschedule_operation(&self, host: HostId, output: &mut StepOutput) {
+        let operation = self.hosts[usize::from(host)].order.as_ref();
+        output.possible.extend(operation.map(|(op, _)| Event::Perform(host, *op)));
     }
 
-    /// It had said that they were durable: a cache without a battery, a disk that lies, or an older copy of all of it. That
-    /// a timeline has begun isn't forgotten: its history file is synced by itself, and more than once.
+    /// Loses WAL that the storage had confirmed as durable, as a volatile cache or a restored snapshot would.
+    /// The start of a timeline is never lost: its history file is synced separately, and more than once.
     pub(crate) fn writes_lost(&mut self, host: HostId) -> bool {
-        let one = self.host(host);
-        let Some(data) = one.postgres.data.as_mut().filter(|_| !one.up) else { return false };
+        let machine = self.host(host);
+        let Some(data) = machine.postgres.data.as_mut().filter(|_| !machine.up) else { return false };
         let first = data.timeline().map_or(Lsn(0), |timeline| Lsn(timeline.start.0 + 1));
         let left = Lsn(data.end.0.saturating_sub(LOST_WRITES)).max(first).min(data.end);
         let lost = std::mem::replace(&mut data.end, left) != left;
@@ -92,86 +94,92 @@ impl World {
         lost
     }
 
-    /// Standbys go on receiving. A primary that hangs may have had nobody to hand over to until now.
-    pub(crate) fn storage_freed(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
-        trail.possible.push(Event::Replicate(host));
+    /// Frees disk space, so that the standby receives WAL again. A hung primary may have had no successor
+    /// until now, so its timer restarts.
+    pub(crate) fn storage_freed(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        output.possible.push(Event::Replicate(host));
         let freed = std::mem::take(&mut self.host(host).postgres.full);
         let others = (0..self.hosts.len() as HostId).filter(|other| freed && *other != host);
         for other in others.collect::<Vec<_>>() {
             if self.hosts[usize::from(other)].postgres.hangs() {
-                self.count_from_now(other);
+                self.restart_hang_timer(other);
             }
         }
         freed
     }
 
-    /// Counts the looks after which a primary without room still leads, though another member could.
-    pub(crate) fn count_clinging(&mut self, host: HostId) {
-        let one = &self.hosts[usize::from(host)];
-        // Without the store it can't be handed to anybody.
-        let leads = one
+    /// Counts the consecutive probes at which a primary with a full disk still leads although a standby could
+    /// take over.
+    pub(crate) fn count_full_disk_probes(&mut self, host: HostId) {
+        let machine = &self.hosts[usize::from(host)];
+        // In failsafe mode the store is unreachable, so a switchover is impossible.
+        let leads = machine
             .running()
             .is_some_and(|node| matches!(node.role(), Role::Primary(_)) && !node.is_in_failsafe());
-        let leads = leads && !one.paused && self.has_sql(host);
-        let clings = one.postgres.full
+        let leads = leads && !machine.paused && self.has_sql(host);
+        let keeps_lease = machine.postgres.full
             && leads
             && (0..self.hosts.len() as HostId).any(|other| self.could_lead(other, host));
-        let clung = &mut self.host(host).postgres.clung;
-        *clung = if clings { clung.saturating_add(1) } else { 0 };
+        let probes = &mut self.host(host).postgres.clung;
+        *probes = if keeps_lease { probes.saturating_add(1) } else { 0 };
     }
 
     fn could_lead(&self, other: HostId, primary: HostId) -> bool {
-        let (config, copy) =
+        let (config, data_dir) =
             (&self.setup.configs[usize::from(other)], self.hosts[usize::from(other)].saved.copy);
         let end =
             |host: HostId| self.hosts[usize::from(host)].postgres.data.as_ref().map_or(0, |data| data.end.0);
         let view = &self.store.view;
-        let listed =
-            view.rule.as_ref().is_some_and(|rule| rule.quorum.members.get(&config.me) == Some(&copy));
+        let listed = view
+            .rule
+            .as_ref()
+            .is_some_and(|quorum_record| quorum_record.quorum.members.get(&config.me) == Some(&data_dir));
         let able = view.members.get(&config.me).is_some_and(|member| member.priority > 0);
         let near = end(primary).saturating_sub(end(other)) <= config.lag_bytes_max;
         listed && able && near && self.streams(other) == Some(primary)
     }
 
-    pub(crate) fn postgres_keeps_dying(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
+    pub(crate) fn postgres_keeps_dying(&mut self, host: HostId, output: &mut StepOutput) -> bool {
         let changes = !std::mem::replace(&mut self.host(host).postgres.keeps_dying, true);
-        self.may_die_again(host, trail);
+        self.may_die_again(host, output);
         changes
     }
 
-    /// It has started, been promoted, or become ill.
-    pub(crate) fn may_die_again(&mut self, host: HostId, trail: &mut StepOutput) {
+    /// Schedules the next crash of a crash loop. Called after each start and promotion, and when the fault
+    /// begins.
+    pub(crate) fn may_die_again(&mut self, host: HostId, output: &mut StepOutput) {
         if self.hosts[usize::from(host)].postgres.keeps_dying {
-            trail.possible.push(Event::Fault(Fault::PostgresDiesAgain(host)));
+            output.possible.push(Event::Fault(Fault::PostgresDiesAgain(host)));
         }
     }
 
-    pub(crate) fn postgres_mended(&mut self, host: HostId) -> bool {
+    pub(crate) fn postgres_repaired(&mut self, host: HostId) -> bool {
         let postgres = &mut self.host(host).postgres;
         let refuses = std::mem::take(&mut postgres.refuses);
         std::mem::take(&mut postgres.keeps_dying) || refuses
     }
 
-    fn go_on(&mut self, host: HostId, trail: &mut StepOutput) -> bool {
-        trail.possible.extend([Event::Look(host), Event::Replicate(host), Event::Replayed(host)]);
-        self.offer(host, trail);
+    fn resume_instance(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        output.possible.extend([Event::Look(host), Event::Replicate(host), Event::Replayed(host)]);
+        self.enable_replication(host, output);
         true
     }
 }
 
 impl Postgres {
-    /// Whether its processes do nothing: no statement is answered, no WAL sent or received.
+    /// Whether the processes are blocked: no statement is answered and no WAL is sent or received.
     pub fn hangs(&self) -> bool {
         self.stopped || self.stuck
     }
 
-    /// Why it doesn't start now, if so.
+    /// The reason why a start would fail now, if any.
     pub fn start_failure(&self) -> Option<Failure> {
-        let why = [(self.full, "there is no room"), (self.refuses, "PostgreSQL refuses its settings")];
+        let why = [(self.full, "the disk is full"), (self.refuses, "PostgreSQL refuses its settings")];
         why.into_iter().find_map(|(holds, why)| holds.then(|| Failure::Other(why.into())))
     }
 
-    /// Every process is killed. Says whether all are gone: those that wait for the storage only go when it answers.
+    /// Kills all processes and returns whether they are gone. Processes blocked in disk I/O exit only when it
+    /// completes.
     pub fn kill(&mut self) -> bool {
         if self.stuck && self.process != Process::Down {
             self.doomed = true;

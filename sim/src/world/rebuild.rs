@@ -1,63 +1,64 @@
-//! A store that forgets, and the person who makes it anew.
+//! Store rollbacks (a wipe, or a restore from backup) and the operator's rebuild of the store.
 
 use super::event::{Event, Fault, HostId};
 use super::host::{Message, SimGuard};
+use super::output::StepOutput;
 use super::postgres::Timeline;
-use super::{StepOutput, World};
+use super::state::World;
 use primacy_core::event::NeedsOperator;
 use primacy_core::store::{Record, View};
 use primacy_core::{Epoch, Node, Nonce, Revision, instance, rebuild};
 use std::sync::Arc;
 
 impl World {
-    /// All keys are deleted. A host that has never been part of the cluster would found another one: that can't be
-    /// helped, and isn't looked at here.
-    pub(crate) fn store_wiped(&mut self, trail: &mut StepOutput) -> bool {
-        if !self.all_belong() {
+    /// Deletes all keys. This is skipped until every host has joined the cluster, because a new host would
+    /// unavoidably bootstrap a second cluster.
+    pub(crate) fn store_wiped(&mut self, output: &mut StepOutput) -> bool {
+        if !self.all_have_joined() {
             return false;
         }
         let as_of = Revision(self.store.view.as_of.0 + 1);
-        self.exchange_store(View { as_of, ..View::default() }, trail);
+        self.replace_store(View { as_of, ..View::default() }, output);
         true
     }
 
-    /// Somebody makes a backup of the store.
+    /// Takes a backup of the store.
     pub(crate) fn store_backed_up(&mut self) -> bool {
         self.backup = Some(self.store.view.clone());
         true
     }
 
-    /// The store is what it was at the time of its last backup. No request to the one before reaches it.
-    pub(crate) fn store_restored(&mut self, trail: &mut StepOutput) -> bool {
-        let Some(backup) = self.backup.take().filter(|_| self.all_belong()) else { return false };
-        self.flights.retain(|flight| !matches!(flight.cargo, Message::Ask(..)));
-        self.exchange_store(View::clone(&backup), trail);
+    /// Restores the store from its last backup. Requests in flight to the old store are lost.
+    pub(crate) fn store_restored(&mut self, output: &mut StepOutput) -> bool {
+        let Some(backup) = self.backup.take().filter(|_| self.all_have_joined()) else { return false };
+        self.flights.retain(|envelope| !matches!(envelope.cargo, Message::Ask(..)));
+        self.replace_store(View::clone(&backup), output);
         true
     }
 
-    fn all_belong(&self) -> bool {
-        self.hosts.iter().all(|one| one.saved.highest > Epoch(0))
+    fn all_have_joined(&self) -> bool {
+        self.hosts.iter().all(|machine| machine.saved.highest > Epoch(0))
     }
 
-    fn exchange_store(&mut self, view: View, trail: &mut StepOutput) {
+    fn replace_store(&mut self, view: View, output: &mut StepOutput) {
         self.record.forgotten = Some(Arc::new(self.history().clone()));
         self.record.retaken = false;
         self.store.view = Arc::new(view);
         for host in 0..self.hosts.len() as HostId {
-            self.watch_breaks(host, trail);
+            self.watch_breaks(host, output);
         }
-        trail.possible.push(Event::Fault(Fault::StoreRebuilt));
+        output.possible.push(Event::Fault(Fault::StoreRebuilt));
     }
 
-    /// Whether a node says that the store went back.
+    /// Whether a running node reports that the store was rolled back.
     pub fn store_rollback_detected(&self) -> bool {
         let why = |node: &Node| matches!(node.needs_operator(), Some(NeedsOperator::StoreWentBack { .. }));
-        self.hosts.iter().any(|one| one.running().is_some_and(why))
+        self.hosts.iter().any(|machine| machine.running().is_some_and(why))
     }
 
-    /// Somebody has read what the nodes say: stops all agents, wherever they are, writes the store anew from the copy
-    /// that goes furthest, and starts them again.
-    pub(crate) fn store_rebuilt(&mut self, trail: &mut StepOutput) -> bool {
+    /// Performs the operator's recovery procedure: stop all agents, rebuild the store from the most advanced
+    /// data directory, and start the agents again.
+    pub(crate) fn store_rebuilt(&mut self, output: &mut StepOutput) -> bool {
         if !self.store_rollback_detected() || !self.store.up {
             return false;
         }
@@ -66,21 +67,21 @@ impl World {
         }
         for host in 0..self.hosts.len() as HostId {
             if self.hosts[usize::from(host)].suspended {
-                self.fault(Fault::HostDies(host), trail);
+                self.fault(Fault::HostDies(host), output);
             }
             self.agent_dies(host);
-            let one = self.host(host);
-            one.guard = SimGuard::Idle;
-            one.postgres.die();
-            one.postgres.orphans = false;
+            let machine = self.host(host);
+            machine.guard = SimGuard::Idle;
+            machine.postgres.die();
+            machine.postgres.orphans = false;
         }
-        // One that was being rewound is in pieces now.
+        // Choose again: stopping an agent during a rewind has corrupted that data directory.
         if let Some(records) = self.best_rebuilt() {
             self.store.write(&records);
             self.record.forgotten = None;
         }
         for host in 0..self.hosts.len() as HostId {
-            self.fault(Fault::AgentStarts(host), trail);
+            self.fault(Fault::AgentStarts(host), output);
         }
         true
     }
@@ -90,30 +91,30 @@ impl World {
         candidates.max_by_key(|(position, _)| *position).map(|(_, records)| records)
     }
 
-    /// Whether the store went back and no copy is left of which anybody could say where it belongs, as people have promoted
-    /// by hand meanwhile.
+    /// Whether the store was rolled back and manual promotions have left no data directory with a known
+    /// lineage to rebuild it from.
     pub fn is_beyond_rebuilding(&self) -> bool {
-        let by_hand = |one: &super::host::Host| {
-            let data = one.postgres.data.as_ref();
+        let is_manual = |machine: &super::host::Host| {
+            let data = machine.postgres.data.as_ref();
             data.is_some_and(|data| data.timelines.iter().any(Timeline::is_by_hand))
         };
         let hosts = 0..self.hosts.len() as HostId;
         self.store_rollback_detected()
-            && self.hosts.iter().any(by_hand)
+            && self.hosts.iter().any(is_manual)
             && !hosts.into_iter().any(|host| self.rebuilt_from(host).is_some())
     }
 
-    /// What the store would be with this host's copy, and how far that goes.
+    /// The end of WAL of this host's data directory, and the records that a rebuild from it would write.
     fn rebuilt_from(&self, host: HostId) -> Option<(primacy_core::Position, Vec<Record>)> {
-        let one = &self.hosts[usize::from(host)];
-        let data = one.postgres.data.as_ref().filter(|data| one.up && !data.torn)?;
-        let shown = instance::Data { system: data.system, position: data.position(), forks: data.forks() };
-        let (config, mark) = (&self.setup.configs[usize::from(host)], Nonce(u64::MAX - self.now));
-        let mut saved = one.saved.clone();
+        let machine = &self.hosts[usize::from(host)];
+        let data = machine.postgres.data.as_ref().filter(|data| machine.up && !data.torn)?;
+        let observed = instance::Data { system: data.system, position: data.position(), forks: data.forks() };
+        let (config, nonce) = (&self.setup.configs[usize::from(host)], Nonce(u64::MAX - self.now));
+        let mut saved = machine.saved.clone();
         saved.detect_manual_promotion(&self.instance(host));
         Some((
-            shown.position,
-            rebuild::records(&self.store.view, &config.me, &saved, &shown, config.ttl, mark)?,
+            observed.position,
+            rebuild::records(&self.store.view, &config.me, &saved, &observed, config.ttl, nonce)?,
         ))
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! The agent's SQL connection is the link from a host to itself, so these faults are stored as a cut of that link.
 
-use super::World;
 use super::event::{HostId, Site};
 use super::postgres::Process;
+use super::state::World;
 use primacy_core::Node;
 use primacy_core::instance::Instance;
 use primacy_core::signals::Signals;

@@ -1,15 +1,16 @@
-//! A fake etcd: records with revisions, transactions over them. What the network does to requests is not its affair.
+//! A simulated etcd: records with revisions, and transactions over them. Network faults are modelled
+//! elsewhere.
 
 use primacy_core::Revision;
 use primacy_core::store::{Leader, Record, Request, Response, Txn, TxnResult, View};
 use std::sync::Arc;
 
-/// The store as a value.
+/// The state of the store.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Store {
     /// All records, at their revisions.
     pub view: Arc<View>,
-    /// It has a majority.
+    /// Whether the store has a quorum.
     pub up: bool,
 }
 
@@ -21,8 +22,8 @@ impl Default for Store {
 }
 
 impl Store {
-    /// Answers a request, and says which records were written.
-    pub fn answer(&mut self, request: &Request) -> (Response, Option<(Revision, Vec<Record>)>) {
+    /// Applies a request. Returns the response, and the revision and records of a committed write.
+    pub fn apply_store_request(&mut self, request: &Request) -> (Response, Option<(Revision, Vec<Record>)>) {
         match request {
             Request::Read => (Response::Read(Some(View::clone(&self.view))), None),
             Request::Transact(txn) => {
@@ -41,24 +42,25 @@ impl Store {
         (self.write(&records), records)
     }
 
-    /// The mirrored leader key: written with each reign and each beat that finds it missing, deleted on release. It
-    /// hangs on a lease of the store, so it may vanish at any other time as well.
+    /// Maintains the Patroni-compatible leader key: it is written with each lease record and each heartbeat
+    /// that finds it missing, and deleted on release. It is attached to an etcd lease, so it may also vanish
+    /// at any time.
     fn mirror(&self, records: &[Record]) -> Option<Record> {
         let known = self.view.leader.as_ref().and_then(|leader| leader.name.clone());
-        let reign = records.iter().find_map(|record| match record {
-            Record::Reign(reign) => Some(reign),
+        let lease = records.iter().find_map(|record| match record {
+            Record::Reign(lease) => Some(lease),
             _ => None,
         });
-        let beats = records.iter().any(|record| matches!(record, Record::Beat(_)));
-        let name = match (reign, &self.view.reign) {
-            (Some(reign), _) => reign.released.is_none().then(|| reign.holder.clone()),
-            (None, Some(reign)) if beats => reign.released.is_none().then(|| reign.holder.clone()),
+        let has_heartbeat = records.iter().any(|record| matches!(record, Record::Beat(_)));
+        let name = match (lease, &self.view.reign) {
+            (Some(lease), _) => lease.released.is_none().then(|| lease.holder.clone()),
+            (None, Some(lease)) if has_heartbeat => lease.released.is_none().then(|| lease.holder.clone()),
             (None, _) => return None,
         };
         (name != known).then_some(Record::Leader(Leader { name }))
     }
 
-    /// Deletes the mirrored leader key, whoever did that.
+    /// Deletes the Patroni-compatible leader key. Returns the write, or `None` if the key was absent.
     pub fn drop_leader(&mut self) -> Option<(Revision, Vec<Record>)> {
         self.view.leader.as_ref().and_then(|leader| leader.name.as_ref())?;
         let records = vec![Record::Leader(Leader { name: None })];

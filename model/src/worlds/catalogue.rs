@@ -1,0 +1,573 @@
+//! The list of all worlds.
+
+use super::goals::{
+    ELECTED, FAILSAFE_EXTENDED, FENCED, FIRST, JOINED, KEY_GONE, LEFT_RUNNING, MISSED, QUARANTINED, REFENCED,
+    REJOINED, REPLACED_EARLY, RESTARTED, REWOUND, SECOND, SHUT_DOWN, SWITCHED_OVER, SYNC_COMMIT, TAKEOVER,
+    THIRD, TOO_SHORT, TORN, UNFENCED, WRITABLE,
+};
+use super::initial::{cloned, diverged, healthy, isolated_from_store};
+use super::spec::{NAMES, WorldSpec};
+use primacy_core::{MachineId, Span};
+use primacy_sim::world::enumerate::{ANY, Bounds};
+
+/// Allows two faults of any of these kinds: a store request or response that is late, lost or applied after
+/// its timeout; a frozen or killed agent; a power loss.
+fn two_faults() -> Bounds {
+    Bounds {
+        prompt: true,
+        troubles: Some(2),
+        loss: true,
+        zombies: 1,
+        agent_dies: ANY,
+        agent_freezes: ANY,
+        host_dies: ANY,
+        slow_stops: true,
+        ..Bounds::default()
+    }
+}
+
+/// All worlds, the quick ones first.
+pub const WORLDS: &[WorldSpec] = &[
+    WorldSpec {
+        name: "leader-key-loss",
+        alias: Some("key"),
+        question: "does any decision depend on the Patroni-compatible leader key?",
+        limits: "no message loss, exact clocks, punctual timers, no crashes; stops at the first failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |_| {},
+        prepare: healthy,
+        bounds: || Bounds { epoch_max: 1, leader_key_goes: true, slow_stops: true, ..Bounds::default() },
+        goals: &[KEY_GONE],
+    },
+    WorldSpec {
+        name: "switchover-lease-release",
+        alias: Some("handover"),
+        question: "is the lease released only after PostgreSQL has stopped?",
+        limits: "one switchover, no message loss, exact clocks, no crashes; stops at the first failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |_| {},
+        prepare: healthy,
+        bounds: || Bounds { epoch_max: 1, switchovers: 1, slow_orders: true, ..Bounds::default() },
+        goals: &[ELECTED],
+    },
+    WorldSpec {
+        name: "switchover-durability",
+        alias: Some("heir"),
+        question: "does the new primary have every commit after a switchover?",
+        limits: "one switchover, one commit, one power loss or stalled request, exact clocks; only stops take time; one failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |_| {},
+        prepare: healthy,
+        bounds: || Bounds {
+            epoch_max: 2,
+            switchovers: 1,
+            commits: 1,
+            prompt: true,
+            troubles: Some(1),
+            host_dies: ANY,
+            replicate: true,
+            slow_stops: true,
+            ..Bounds::default()
+        },
+        goals: &[SWITCHED_OVER, TOO_SHORT],
+    },
+    WorldSpec {
+        name: "agent-shutdown",
+        alias: Some("stop"),
+        question: "does an agent shut down cleanly on request, and rejoin afterwards?",
+        limits: "one shutdown, one fault, exact clocks, no commits; only stops take time; one failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |_| {},
+        prepare: healthy,
+        bounds: || Bounds {
+            epoch_max: 2,
+            shutdowns: 1,
+            prompt: true,
+            troubles: Some(1),
+            agent_dies: ANY,
+            host_dies: ANY,
+            slow_stops: true,
+            ..Bounds::default()
+        },
+        goals: &[SHUT_DOWN, SWITCHED_OVER, REJOINED],
+    },
+    WorldSpec {
+        name: "maintenance-mode",
+        alias: Some("pause"),
+        question: "can a second primary be elected while one runs unfenced in maintenance mode?",
+        limits: "two hosts, one maintenance period, one shutdown, one fault, exact clocks; only stops take time; stops at \
+             the first failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |_| {},
+        prepare: healthy,
+        bounds: || Bounds {
+            epoch_max: 1,
+            pauses: 1,
+            shutdowns: 1,
+            prompt: true,
+            troubles: Some(1),
+            agent_dies: ANY,
+            agent_freezes: ANY,
+            host_dies: ANY,
+            slow_stops: true,
+            ..Bounds::default()
+        },
+        goals: &[ELECTED, FENCED, UNFENCED, REFENCED, LEFT_RUNNING],
+    },
+    WorldSpec {
+        name: "postgres-restart",
+        alias: Some("renewal"),
+        question: "can a requested restart cost the primary its lease or create two leaders, also in maintenance mode?",
+        limits: "two hosts, one maintenance period, one restart, one fault, exact clocks; only stops take time; stops at \
+             the first failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |_| {},
+        prepare: healthy,
+        bounds: || Bounds {
+            epoch_max: 1,
+            pauses: 1,
+            restarts: 1,
+            prompt: true,
+            troubles: Some(1),
+            agent_dies: ANY,
+            agent_freezes: ANY,
+            host_dies: ANY,
+            slow_stops: true,
+            ..Bounds::default()
+        },
+        goals: &[ELECTED, UNFENCED, REFENCED, RESTARTED],
+    },
+    WorldSpec {
+        name: "bootstrap",
+        alias: Some("first"),
+        question: "is exactly one cluster bootstrapped, whichever host starts first and whichever step is interrupted?",
+        limits: "two hosts, one fault, exact clocks; only stops take time; stops at the second epoch",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |_| {},
+        prepare: |_| {},
+        bounds: || Bounds {
+            epoch_max: 1,
+            prompt: true,
+            troubles: Some(1),
+            agent_dies: ANY,
+            host_dies: ANY,
+            slow_stops: true,
+            ..Bounds::default()
+        },
+        goals: &[FIRST, SECOND, JOINED],
+    },
+    WorldSpec {
+        name: "sync-failover",
+        alias: Some("waits"),
+        question: "is a synchronous commit on every later primary?",
+        limits: "three hosts, one commit, one fault, exact clocks; only stops take time; one failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 3,
+        configure: |config| config.acks = 1,
+        prepare: healthy,
+        bounds: || Bounds {
+            epoch_max: 2,
+            commits: 1,
+            prompt: true,
+            troubles: Some(1),
+            agent_dies: ANY,
+            agent_freezes: ANY,
+            host_dies: ANY,
+            replicate: true,
+            slow_stops: true,
+            ..Bounds::default()
+        },
+        goals: &[WRITABLE, SYNC_COMMIT],
+    },
+    WorldSpec {
+        name: "early-failover",
+        alias: Some("doubts"),
+        question: "does a synchronous commit survive when a leader that seems unresponsive is replaced before its lease expires?",
+        limits: "three hosts, one commit, one fault, exact clocks; only stops take time; one failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 3,
+        configure: |config| (config.acks, config.ttl, config.suspect_after) = (1, Span(6), Span(3)),
+        prepare: healthy,
+        bounds: || Bounds {
+            epoch_max: 2,
+            commits: 1,
+            doubts: true,
+            agent_dies: ANY,
+            agent_freezes: ANY,
+            host_dies: ANY,
+            prompt: true,
+            troubles: Some(1),
+            replicate: true,
+            slow_stops: true,
+            ..Bounds::default()
+        },
+        goals: &[WRITABLE, SYNC_COMMIT, REPLACED_EARLY],
+    },
+    WorldSpec {
+        name: "flapping-leader-probe",
+        alias: Some("wavers"),
+        question: "is early failover safe when the leader answers only some probes and the store is slow?",
+        limits: "two hosts, three stalled requests (or two and one agent freeze), exact clocks; operations take no time; \
+             stops at the first failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |config| (config.acks, config.ttl, config.suspect_after) = (1, Span(6), Span(3)),
+        prepare: healthy,
+        bounds: || Bounds {
+            epoch_max: 1,
+            doubts: true,
+            wavers: true,
+            prompt: true,
+            troubles: Some(3),
+            agent_freezes: 1,
+            ..Bounds::default()
+        },
+        goals: &[WRITABLE, REPLACED_EARLY],
+    },
+    WorldSpec {
+        name: "sync-double-failover",
+        alias: Some("heirs"),
+        question: "does a synchronous commit survive two failovers in a row?",
+        limits: "three hosts, one commit, two power losses or stalled requests, exact clocks; only stops take time; two \
+             failovers",
+        long: false,
+        checks_liveness: true,
+        hosts: 3,
+        configure: |config| config.acks = 1,
+        prepare: healthy,
+        bounds: || Bounds {
+            epoch_max: 3,
+            commits: 1,
+            prompt: true,
+            troubles: Some(2),
+            host_dies: ANY,
+            replicate: true,
+            slow_stops: true,
+            ..Bounds::default()
+        },
+        goals: &[WRITABLE, SYNC_COMMIT, THIRD],
+    },
+    WorldSpec {
+        name: "heartbeat-loss",
+        alias: Some("silence"),
+        question: "does a leader stop in time when heartbeats and their responses are late or lost?",
+        limits: "exact clocks, punctual timers, no crashes; stops at the first failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |_| {},
+        prepare: healthy,
+        bounds: || Bounds { epoch_max: 1, loss: true, slow_stops: true, ..Bounds::default() },
+        goals: &[ELECTED, FENCED],
+    },
+    WorldSpec {
+        name: "failsafe",
+        alias: Some("promises"),
+        question: "can a leader without the store safely stay primary on a failsafe grant from the only candidate?",
+        limits: "two hosts, the first isolated from the store for any length of time, one fault, exact clocks; operations \
+             take no time; stops at the first failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |config| (config.failsafe, config.ttl) = (true, Span(4)),
+        prepare: isolated_from_store,
+        bounds: || Bounds {
+            epoch_max: 1,
+            prompt: true,
+            troubles: Some(1),
+            agent_dies: ANY,
+            ..Bounds::default()
+        },
+        goals: &[ELECTED, FAILSAFE_EXTENDED],
+    },
+    WorldSpec {
+        name: "agent-freeze",
+        alias: Some("freeze"),
+        question: "does PostgreSQL stop in time if its agent freezes at any moment?",
+        limits: "one freeze, no message loss, exact clocks, no crashes; stops at the first failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |_| {},
+        prepare: healthy,
+        bounds: || Bounds { epoch_max: 1, agent_freezes: 1, slow_stops: true, ..Bounds::default() },
+        goals: &[ELECTED, FENCED],
+    },
+    WorldSpec {
+        name: "heartbeat-loss-long-ttl",
+        alias: Some("unsettled"),
+        question: "with up to three unanswered heartbeats per lease, is the lease extended from the right one?",
+        limits: "exact clocks, punctual timers, no crashes; stops at the first failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |config| config.ttl = Span(8),
+        prepare: healthy,
+        bounds: || Bounds { epoch_max: 1, loss: true, slow_stops: true, ..Bounds::default() },
+        goals: &[ELECTED, FENCED],
+    },
+    WorldSpec {
+        name: "slow-clock",
+        alias: Some("clocks"),
+        question: "does PostgreSQL stop in time on a host with a slow clock?",
+        limits: "one freeze, no message loss, no crashes; stops at the first failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |config| config.drift = Span(2),
+        prepare: healthy,
+        bounds: || Bounds {
+            epoch_max: 1,
+            drift_every: 5,
+            agent_freezes: 1,
+            slow_stops: true,
+            ..Bounds::default()
+        },
+        goals: &[ELECTED, FENCED],
+    },
+    WorldSpec {
+        name: "cloned-machine",
+        alias: Some("twin"),
+        question: "does an agent on a cloned machine mistake the original's lease for its own?",
+        limits: "one host and its clone, two faults, exact clocks, punctual timers; stops at the first failover",
+        long: false,
+        checks_liveness: false,
+        hosts: 2,
+        configure: |config| {
+            if config.me.as_str() == NAMES[1] {
+                (config.me, config.machine) = (NAMES[0].into(), MachineId(1));
+            }
+        },
+        prepare: cloned,
+        bounds: || Bounds { epoch_max: 1, ..two_faults() },
+        goals: &[TAKEOVER],
+    },
+    WorldSpec {
+        name: "old-primary-rejoin",
+        alias: Some("rejoin"),
+        question: "is a diverged old primary ever started half-rewound, or discarded while its data is needed?",
+        limits: "two hosts, one fault after the old primary's power loss, one commit, exact clocks, no freezes; stops at \
+             the next failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |_| {},
+        prepare: diverged,
+        bounds: || Bounds {
+            epoch_max: 2,
+            prompt: true,
+            troubles: Some(1),
+            agent_dies: ANY,
+            host_dies: ANY,
+            fails: ANY,
+            commits: 1,
+            slow_orders: true,
+            late_checkpoints: true,
+            ..Bounds::default()
+        },
+        goals: &[TORN, QUARANTINED, REWOUND, REJOINED],
+    },
+    WorldSpec {
+        name: "watch-interruption",
+        alias: Some("watch"),
+        question: "is an election safe when a candidate's watch has missed events?",
+        limits: "no other message loss, exact clocks, punctual timers, no crashes; stops at the first failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |_| {},
+        prepare: healthy,
+        bounds: || Bounds { epoch_max: 1, watch_breaks: true, slow_stops: true, ..Bounds::default() },
+        goals: &[MISSED],
+    },
+    WorldSpec {
+        name: "agent-restart",
+        alias: Some("restart"),
+        question: "does an agent act safely after it was killed and restarted?",
+        limits: "one crash, exact clocks, punctual timers; stops at the first failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |_| {},
+        prepare: healthy,
+        bounds: || Bounds { epoch_max: 1, loss: true, agent_dies: 1, slow_stops: true, ..Bounds::default() },
+        goals: &[ELECTED, FENCED],
+    },
+    WorldSpec {
+        name: "frozen-successor",
+        alias: Some("successor"),
+        question: "is a failover safe when the winner freezes during it?",
+        limits: "one switchover, one freeze, no message loss, exact clocks, no crashes, one failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |_| {},
+        prepare: healthy,
+        bounds: || Bounds {
+            epoch_max: 2,
+            switchovers: 1,
+            agent_freezes: 1,
+            slow_stops: true,
+            ..Bounds::default()
+        },
+        goals: &[TAKEOVER],
+    },
+    WorldSpec {
+        name: "message-loss-failover",
+        alias: Some("lease"),
+        question: "can two hosts be writable at once when any requests and responses are late or lost?",
+        limits: "two hosts, one failover, exact clocks, punctual timers, no crashes, no commits; only stops take time",
+        long: false,
+        checks_liveness: true,
+        hosts: 2,
+        configure: |_| {},
+        prepare: healthy,
+        bounds: || Bounds { epoch_max: 2, loss: true, slow_stops: true, ..Bounds::default() },
+        goals: &[TAKEOVER, FENCED],
+    },
+    WorldSpec {
+        name: "any-single-fault",
+        alias: Some("three"),
+        question: "can two of three hosts be writable at once after any single fault?",
+        limits: "one fault of any kind, exact clocks; only stops take time; one failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 3,
+        configure: |_| {},
+        prepare: healthy,
+        bounds: || Bounds {
+            epoch_max: 2,
+            troubles: Some(1),
+            store_down: ANY,
+            watch_breaks: true,
+            ..two_faults()
+        },
+        goals: &[TAKEOVER, WRITABLE, FENCED],
+    },
+    WorldSpec {
+        name: "slow-clock-two-faults",
+        alias: Some("drift"),
+        question: "is a tick lost by a slow clock harmless in combination with any two faults?",
+        limits: "three hosts, no store outage or broken watch; only stops take time; stops at the first failover",
+        long: false,
+        checks_liveness: true,
+        hosts: 3,
+        configure: |config| config.drift = Span(2),
+        prepare: healthy,
+        bounds: || Bounds { epoch_max: 1, drift_every: 5, slips: Some(1), ..two_faults() },
+        goals: &[ELECTED, FENCED],
+    },
+    WorldSpec {
+        name: "any-two-faults",
+        alias: Some("pairs"),
+        question: "can two of three hosts be writable at once after any two faults?",
+        limits: "two faults of any kind, exact clocks; only stops take time; one failover",
+        long: true,
+        checks_liveness: true,
+        hosts: 3,
+        configure: |_| {},
+        prepare: healthy,
+        bounds: || Bounds { epoch_max: 2, store_down: ANY, watch_breaks: true, ..two_faults() },
+        goals: &[TAKEOVER, WRITABLE, FENCED],
+    },
+];
+
+impl WorldSpec {
+    /// The world with this name or alias.
+    pub fn find(name: &str) -> Option<&'static WorldSpec> {
+        WORLDS.iter().find(|spec| spec.name == name || spec.alias == Some(name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::WorldSpec;
+    use crate::step::{Next, next};
+    use primacy_sim::world::World;
+    use primacy_sim::world::event::{Event, Fault};
+
+    fn after(world: &World, event: &Event) -> World {
+        match next(world, event) {
+            Next::World(after, _) => *after,
+            Next::Nothing | Next::Assertion(_) => panic!("event is not enabled: {event}"),
+        }
+    }
+
+    /// A world in which the leader has just sent a heartbeat.
+    fn after_heartbeat() -> World {
+        let begin = WorldSpec::find("any-single-fault").expect("the world").initial_state();
+        after(&after(&begin, &Event::Advance(1)), &Event::Wake(0))
+    }
+
+    fn allows_fault(world: &World) -> bool {
+        world.events().iter().any(|event| matches!(event, Event::Stall(_) | Event::Fault(_)))
+    }
+
+    #[test]
+    fn older_world_names_still_resolve() {
+        let older = "key handover heir stop pause renewal first waits doubts wavers heirs silence promises freeze \
+                     unsettled clocks twin rejoin watch restart successor lease three drift pairs";
+        for name in older.split(' ') {
+            assert_eq!(WorldSpec::find(name).and_then(|spec| spec.alias), Some(name));
+        }
+    }
+
+    #[test]
+    fn prompt_request_is_answered_first() {
+        let world = after_heartbeat();
+        let sent = world.flights[0].id;
+        let may = [
+            Event::Deliver(sent),
+            Event::Stall(sent),
+            Event::Fault(Fault::AgentDies(0)),
+            Event::Fault(Fault::AgentFreezes(0)),
+            Event::Fault(Fault::HostDies(0)),
+        ];
+        assert_eq!(world.events(), may);
+        assert!(after(&world, &may[0]).flights.is_empty(), "the response arrives in the same step");
+    }
+
+    #[test]
+    fn stalled_request_times_out_and_may_still_arrive() {
+        let world = after_heartbeat();
+        let stalled = after(&world, &Event::Stall(world.flights[0].id));
+        assert!(stalled.events().contains(&Event::Deliver(stalled.flights[0].id)));
+        let later = after(&stalled, &Event::Advance(1));
+        let gives_up = |event: &&Event| matches!(event, Event::Expire(0, _));
+        let events = later.events();
+        assert!(!events.contains(&Event::Advance(1)), "the request is due to time out");
+        let zombie = after(&later, events.iter().find(gives_up).expect("a timeout is enabled"));
+        let revision = |world: &World| world.store.view.beat.as_ref().map(|heartbeat| heartbeat.revision);
+        let old =
+            zombie.flights.iter().find(|envelope| envelope.stalled).expect("the request may still arrive");
+        assert!(zombie.events().contains(&Event::Deliver(old.id)));
+        assert!(revision(&after(&zombie, &Event::Deliver(old.id))) > revision(&zombie));
+    }
+
+    #[test]
+    fn fault_limit_is_enforced() {
+        let world = after_heartbeat();
+        assert!(allows_fault(&world));
+        assert!(
+            !allows_fault(&after(&world, &Event::Stall(world.flights[0].id))),
+            "only one fault is allowed"
+        );
+    }
+}

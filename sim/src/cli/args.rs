@@ -1,0 +1,138 @@
+//! The subcommands and their options.
+
+use clap::{Parser, Subcommand};
+use primacy_sim::{bugs, exhaust, scenario};
+use std::ops::Range;
+use std::path::PathBuf;
+
+/// Run deterministic, seeded simulations of Primacy clusters.
+#[derive(Parser)]
+#[command(name = "cargo sim", version)]
+pub struct Cli {
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Run one seed. If it fails, shrink its plan, save it and print the command that replays it.
+    Run {
+        /// The seed, which determines the settings, the faults and all timing.
+        #[arg(long)]
+        seed: u64,
+        /// Print every fault and node event.
+        #[arg(long, alias = "story")]
+        trace: bool,
+        /// The length of the fault phase, in virtual seconds.
+        #[arg(long, default_value_t = 300)]
+        seconds: u64,
+        /// Draw the run into this HTML file. A failing run is shrunk first.
+        #[arg(long, value_name = "FILE")]
+        picture: Option<PathBuf>,
+    },
+    /// Replay a saved plan and print its trace.
+    #[command(alias = "kept")]
+    Replay {
+        /// The plan's file, for example from sim/regressions.
+        file: PathBuf,
+        /// Draw the run into this HTML file.
+        #[arg(long, value_name = "FILE")]
+        picture: Option<PathBuf>,
+    },
+    /// Run many seeds. Fails on a violation, or if the runs cover too few events.
+    Sweep {
+        /// The seeds, as A..B (B excluded).
+        #[arg(long, value_parser = seed_range)]
+        seeds: Range<u64>,
+        /// The length of each seed's fault phase, in virtual seconds.
+        #[arg(long, default_value_t = 300)]
+        seconds: u64,
+        /// Print only a one-line summary of the first violation; used to check injected bugs.
+        #[arg(long)]
+        first: bool,
+        /// Also write the results to this file as JUnit XML.
+        #[arg(long, value_name = "FILE", conflicts_with = "first")]
+        junit: Option<PathBuf>,
+    },
+    /// Run one seed or many with the agent's real async loop, under madsim.
+    Driver {
+        /// Run only this seed. If it fails, shrink its plan, save it and print the command that replays it.
+        #[arg(long, conflicts_with = "seeds")]
+        seed: Option<u64>,
+        /// Print every fault and node event of --seed.
+        #[arg(long, alias = "story", requires = "seed")]
+        trace: bool,
+        /// The seeds, as A..B (B excluded).
+        #[arg(long, value_parser = seed_range, default_value = "0..200")]
+        seeds: Range<u64>,
+        /// The length of each seed's fault phase, in virtual seconds.
+        #[arg(long, default_value_t = 300)]
+        seconds: u64,
+        /// Also write the results to this file as JUnit XML.
+        #[arg(long, value_name = "FILE", conflicts_with = "seed")]
+        junit: Option<PathBuf>,
+        /// Draw the run of --seed into this HTML file. A failing run is shrunk first.
+        #[arg(long, value_name = "FILE", requires = "seed")]
+        picture: Option<PathBuf>,
+    },
+    /// Run the scenarios in tests/scenarios and compare their traces with the files.
+    Scenario {
+        /// Scenario names; all if omitted. With a single name, the trace is printed.
+        #[arg(value_parser = scenario::parse_name)]
+        names: Vec<String>,
+        /// Write the traces into the files instead of comparing them.
+        #[arg(long)]
+        write: bool,
+    },
+    /// Run a scenario many times, injecting every kind of fault before every step.
+    Exhaust(exhaust::Options),
+    /// Print the role transitions that seeded runs perform.
+    States {
+        /// Write them to docs/internals/state-machine.md instead.
+        #[arg(long)]
+        write: bool,
+    },
+    /// Replay a real agent's journal through the core and check that it emits the same events.
+    ///
+    /// Also lists the journal's role transitions that no seeded run performs.
+    Journal {
+        /// The journal files, oldest first for each agent.
+        #[arg(required = true)]
+        files: Vec<PathBuf>,
+        /// Print every event.
+        #[arg(long, alias = "story")]
+        trace: bool,
+    },
+    /// Inject known bugs into a copy of the core and check that the simulator or the core's tests catch them.
+    #[command(alias = "mistakes")]
+    Bugs(bugs::Options),
+    /// Measure the simulator's speed on one core.
+    Bench {
+        /// The number of seeds to run.
+        #[arg(long, default_value_t = 20)]
+        seeds: u64,
+    },
+}
+
+fn seed_range(text: &str) -> Result<Range<u64>, String> {
+    let (from, to) = text.split_once("..").ok_or("write the seeds as A..B")?;
+    let number = |text: &str| text.parse::<u64>().map_err(|e| format!("{text:?}: {e}"));
+    let (from, to) = (number(from)?, number(to)?);
+    if from < to { Ok(from..to) } else { Err(format!("the range {from}..{to} is empty")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepts_older_commands_and_options() {
+        let parse = |line: &str| Cli::try_parse_from(line.split(' ')).expect(line).command;
+        assert!(matches!(parse("sim run --seed 1 --story"), Command::Run { trace: true, .. }));
+        assert!(matches!(parse("sim driver --seed 1 --story"), Command::Driver { trace: true, .. }));
+        assert!(matches!(parse("sim journal --story x"), Command::Journal { trace: true, .. }));
+        assert!(matches!(parse("sim kept x"), Command::Replay { .. }));
+        assert!(matches!(parse("sim mistakes"), Command::Bugs(_)));
+        assert!(matches!(parse("sim exhaust --anew"), Command::Exhaust(_)));
+    }
+}

@@ -1,0 +1,6 @@
+//! The command line of `cargo sim`. These modules belong to the binary, not to the library.
+
+pub mod args;
+pub mod bench;
+pub mod single;
+pub mod sweep;

@@ -1,0 +1,45 @@
+//! Bookkeeping for the checks of the driver's guarantees.
+
+use primacy_core::{Epoch, Guard, OpId, Time};
+use std::collections::BTreeMap;
+
+#[derive(Default)]
+pub(super) struct Contract {
+    /// The pending requests and operations, with the time by which the driver must end each.
+    pub(super) waits: BTreeMap<OpId, Time>,
+    /// The number of operations started so far.
+    pub(super) operations: u32,
+    /// The latest kill deadline that a guard has acknowledged.
+    pub(super) kill_deadline: Option<(Epoch, Time)>,
+    /// The node's next timer deadline.
+    pub(super) deadline: Option<Time>,
+}
+
+impl Contract {
+    /// Records that the driver waits for `id`, at most until `until`.
+    pub fn wait(&mut self, id: OpId, until: Time) {
+        self.waits.insert(id, until);
+    }
+
+    /// Records that the driver has stopped waiting for `id`.
+    pub fn end(&mut self, id: OpId) {
+        self.waits.remove(&id);
+    }
+
+    /// Counts the start of an operation.
+    pub fn count_operation(&mut self) {
+        self.operations += 1;
+    }
+
+    /// The number of operations started so far.
+    pub fn operations(&self) -> u32 {
+        self.operations
+    }
+
+    /// Records a status message from the guard.
+    pub fn record_guard_status(&mut self, guard: Guard) {
+        if let Guard::Armed { epoch, until } = guard {
+            self.kill_deadline = self.kill_deadline.max(Some((epoch, until)));
+        }
+    }
+}

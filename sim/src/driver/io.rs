@@ -1,0 +1,149 @@
+//! Implements the driver's I/O traits on the simulated world.
+
+use super::process::Inbox;
+use super::task::AgentTask;
+use crate::run::Run;
+use primacy_core::effect::Reply;
+use primacy_core::instance::{Observation, Operation, OperationResult};
+use primacy_core::store::{Request, Response, WatchEvent};
+use primacy_core::{
+    Command, Effect, Epoch, Event, FailsafeGrant, Guard, Input, Node, OpId, ProbeResult, RequestId, Time,
+};
+use primacy_driver::{ARM_TIMEOUT, Clock, ExternalIo, OPERATION_GRACE, Postgres, Store};
+use std::future::Future;
+
+/// Calls a closure on drop, so that cleanup also runs when a future is cancelled.
+struct OnDrop<F: FnMut()>(F);
+
+impl<F: FnMut()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        (self.0)();
+    }
+}
+
+impl Clock for AgentTask {
+    fn now(&self) -> Time {
+        self.harness.local(self.host)
+    }
+
+    fn sleep_until(&self, time: Time) -> impl Future<Output = ()> {
+        self.harness.sleep_until(self.host, time)
+    }
+}
+
+impl Store for AgentTask {
+    /// Never times out by itself, so that the driver's own timeout is tested. A cancelled request stays in
+    /// flight and may still be applied.
+    async fn ask(&self, request: Request, until: Time) -> Response {
+        let id = self.harness.next_op();
+        self.process.inbox.borrow_mut().answers.insert(id, None);
+        self.process.contract.borrow_mut().wait(id, until);
+        let _forget = OnDrop(|| {
+            self.process.inbox.borrow_mut().answers.remove(&id);
+            self.process.contract.borrow_mut().end(id);
+        });
+        self.harness.execute_effect(self.host, Effect::Store { id, until, request });
+        let response = self.when(|inbox| inbox.answers.get_mut(&id)?.take()).await;
+        self.check_in_time(until);
+        response
+    }
+
+    fn news(&self) -> impl Future<Output = WatchEvent> {
+        self.when(|inbox| inbox.watch_events.pop_front())
+    }
+}
+
+impl Postgres for AgentTask {
+    async fn perform(&self, operation: Operation) -> OperationResult {
+        self.check_no_running_operation(&operation);
+        let id = self.harness.next_op();
+        self.process.contract.borrow_mut().count_operation();
+        self.process.contract.borrow_mut().wait(id, operation.until + OPERATION_GRACE);
+        let _cancel = OnDrop(|| self.cancel(id));
+        self.harness.execute_effect(self.host, Effect::Postgres(id, operation));
+        let (_, result) = self.when(|inbox| inbox.done.take_if(|(done, _)| *done == id)).await;
+        self.may_hang().await;
+        OperationResult { found: self.harness.with_run(|run| run.world.observe(self.host)), ..result }
+    }
+
+    /// A probe takes 1 to 20 ms, so its result may be slightly stale. Only the newest result is returned.
+    async fn report(&self) -> Observation {
+        let operations = self.process.contract.borrow().operations();
+        self.process.inbox.borrow_mut().probing = true;
+        let _probe_ended = OnDrop(|| {
+            let mut inbox = self.process.inbox.borrow_mut();
+            (inbox.probing, inbox.observation) = (false, None);
+        });
+        self.when(|inbox| inbox.observation.is_some().then_some(())).await;
+        self.harness.sleep_between(1_000, 20_000).await;
+        let observation = self.when(|inbox| inbox.observation.take()).await;
+        self.check_fresh_probe(operations);
+        observation
+    }
+
+    async fn arm(&self, epoch: Epoch, until: Time) -> Guard {
+        let id = self.harness.next_op();
+        self.process.contract.borrow_mut().wait(id, self.harness.local(self.host) + ARM_TIMEOUT);
+        self.process.inbox.borrow_mut().arming = Some((epoch, until));
+        let _end = OnDrop(|| {
+            let Inbox { arming, acknowledged, .. } = &mut *self.process.inbox.borrow_mut();
+            (*arming, *acknowledged) = (None, None);
+            self.process.contract.borrow_mut().end(id);
+        });
+        self.may_hang().await;
+        self.harness.execute_effect(self.host, Effect::Arm { epoch, until });
+        self.when(|inbox| inbox.acknowledged.take()).await
+    }
+
+    fn guard(&self) -> impl Future<Output = Guard> {
+        self.when(|inbox| inbox.guard.pop_front())
+    }
+}
+
+impl ExternalIo for AgentTask {
+    fn tell(&self, _: Time, event: &Event) {
+        self.harness.execute_effect(self.host, Effect::Tell(event.clone()));
+    }
+
+    fn reply(&self, request: RequestId, reply: Reply) {
+        self.harness.execute_effect(self.host, Effect::Reply(request, reply));
+    }
+
+    fn next_command(&self) -> impl Future<Output = (RequestId, Command)> {
+        self.when(|inbox| inbox.commands.pop_front())
+    }
+
+    fn contact(&self) -> impl Future<Output = ProbeResult> {
+        self.when(|inbox| inbox.probe_results.pop_front())
+    }
+
+    fn promised(&self) -> impl Future<Output = FailsafeGrant> {
+        self.when(|inbox| inbox.grants.pop_front())
+    }
+
+    fn handled(&self, now: Time, input: &Input, node: &Node) {
+        self.check_input(now, input, node);
+        self.harness.change_world(|world, output| world.handled(self.host, input, node, output));
+    }
+}
+
+impl AgentTask {
+    /// Sometimes blocks until the fault phase ends, to test the driver's timeouts. It also returns when
+    /// PostgreSQL hangs, because the real agent detects that and aborts the call.
+    async fn may_hang(&self) {
+        if self.harness.with_run(|run| run.schedule.hangs()) {
+            let host = usize::from(self.host);
+            let waits = |run: &Run| !run.schedule.calm && !run.world.hosts[host].postgres.hangs();
+            while self.harness.with_run(|run| waits(run)) {
+                self.harness.sleep_between(1_000_000, 1_000_000).await;
+            }
+        }
+    }
+
+    fn cancel(&self, id: OpId) {
+        self.process.contract.borrow_mut().end(id);
+        let host = usize::from(self.host);
+        self.harness
+            .with_run(|run| drop(run.world.hosts[host].order.take_if(|(operation, _)| *operation == id)));
+    }
+}

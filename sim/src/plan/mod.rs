@@ -1,0 +1,13 @@
+//! The plan of a run: its parameters and its list of faults, generated from a seed.
+
+mod definition;
+mod fault;
+mod generate;
+mod names;
+
+pub use crate::world::event::name;
+pub use definition::{Knobs, Plan};
+pub use fault::{FaultKind, HOSTS, PlannedFault, all_faults, links};
+pub use generate::{from_seed, tree};
+
+deprecated_aliases!(plan);

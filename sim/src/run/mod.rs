@@ -1,0 +1,20 @@
+//! Executes a plan. Safety invariants are checked after every step. When the fault phase ends, all faults are
+//! repaired and the cluster must become healthy.
+//!
+//! A [`Run`] knows when its next step is due, and the caller decides what happens in between: [`finish`]
+//! skips ahead, while the madsim engine runs the agents' driver loops.
+
+mod labels;
+mod outcome;
+mod phases;
+mod setup;
+mod state;
+mod step;
+
+pub use labels::event_label;
+pub use outcome::{Counts, Outcome};
+pub(crate) use phases::panic_message;
+pub use phases::{finish, run};
+pub use state::Run;
+
+deprecated_aliases!(run);

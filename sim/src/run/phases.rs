@@ -1,0 +1,236 @@
+//! Moves a run through its phases, and checks the liveness condition that ends each.
+
+use super::outcome::Outcome;
+use super::state::{Phase, Run};
+use crate::invariants::{Violation, progress, succession};
+use crate::plan::{HOSTS, Plan};
+use crate::recording::Recording;
+use crate::world::event::{Event, Fault, HostId};
+use crate::world::host::Host;
+use crate::world::postgres::Process;
+use primacy_core::event::NeedsOperator;
+use primacy_core::{Node, Role};
+use std::any::Any;
+use std::panic::{self, AssertUnwindSafe};
+
+/// The time a repaired cluster has to become healthy, in microseconds.
+const HEAL_US: u64 = 60_000_000;
+
+/// The time the other members have to replace a lost leader, in microseconds. It is long because a member
+/// whose promotion failed several times backs off for 30 s.
+const SUCCESSION_US: u64 = 120_000_000;
+
+/// The time for newly attached standbys to be listed in the quorum record, in microseconds.
+const SETTLE_US: u64 = 3_000_000;
+
+/// The time for which a settled cluster must then stay quiet, in microseconds.
+const QUIET_US: u64 = 20_000_000;
+
+/// The interval between checks of whether the cluster is healthy yet, in microseconds.
+const HEALTH_CHECK_US: u64 = 100_000;
+
+/// Runs a plan to its end, or to the first violation.
+pub fn run(seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
+    finish(Run::new(seed, plan, false, with_trace))
+}
+
+/// Continues a run to its end, or to the first violation. A panic, such as a failed assertion in a node,
+/// counts as a violation.
+///
+/// If the plan takes the last leader down, the run is also finished a second time with that host kept alive.
+/// Otherwise a leader that is stuck would go unnoticed.
+pub fn finish(mut run: Run) -> Outcome {
+    let mut with_leader = None;
+    let result = panic::catch_unwind(AssertUnwindSafe(|| {
+        while run.due().is_some() {
+            if run.plan.bereaved
+                && run.in_fault_phase()
+                && run.schedule.next_at().is_none_or(|at| at > run.until)
+            {
+                with_leader.insert(run.clone()).plan.bereaved = false;
+            }
+            run.next();
+        }
+    }));
+    if let Err(panic) = result {
+        run.record_violation(Violation { id: "assertion", what: panic_message(panic.as_ref()) });
+    }
+    let with_leader = with_leader.filter(|_| run.violation.is_none()).map(finish);
+    with_leader.filter(|outcome| outcome.violation.is_some()).unwrap_or_else(|| run.end())
+}
+
+/// The message of a caught panic.
+pub(crate) fn panic_message(panic: &dyn Any) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("panic without a message").to_owned()
+}
+
+impl Run {
+    /// The time of the next step in microseconds, or `None` if the run is over.
+    pub fn due(&self) -> Option<u64> {
+        let continues = |recording: &Recording| recording.continues_at(self.world.now);
+        if self.phase == Phase::Over
+            || (self.violation.is_some() && !self.film.as_ref().is_some_and(continues))
+        {
+            return None;
+        }
+        Some(self.schedule.next_at().map_or(self.until, |at| at.min(self.until)))
+    }
+
+    /// Whether the run is still in the phase in which faults are injected.
+    pub fn in_fault_phase(&self) -> bool {
+        self.phase == Phase::Faults
+    }
+
+    /// Takes all steps that are due before `moment`, in microseconds.
+    pub fn advance_to(&mut self, moment: u64) {
+        while self.due().is_some_and(|due| due < moment) {
+            self.next();
+        }
+    }
+
+    /// Applies the next event, or enters the next phase.
+    pub fn next(&mut self) {
+        if self.phase == Phase::Healing && self.world.now >= self.health_check_at {
+            self.health_check_at = self.world.now + HEALTH_CHECK_US;
+            if self.world.store_rollback_detected() {
+                self.step(&Event::Fault(Fault::StoreRebuilt));
+            }
+            // Watch events sent before the repair may still be in flight.
+            let arrived = self.schedule.last_watch_delivery() <= self.world.now;
+            if arrived && progress::healthy(&self.world).is_ok() {
+                return self.enter(Phase::Settling, SETTLE_US);
+            }
+        }
+        if self.phase == Phase::Succession && self.world.now >= self.health_check_at {
+            self.health_check_at = self.world.now + HEALTH_CHECK_US;
+            if succession::has_primary(&self.world) || self.world.store_rollback_detected() {
+                self.require_restore();
+                return self.heal();
+            }
+        }
+        match self.schedule.next_at() {
+            Some(at) if at <= self.until => self.apply_next_event(),
+            Some(_) | None => self.next_phase(),
+        }
+    }
+
+    fn enter(&mut self, phase: Phase, length_us: u64) {
+        self.phase = phase;
+        self.until = self.world.now + length_us;
+    }
+
+    fn next_phase(&mut self) {
+        self.world.now = self.world.now.max(self.until);
+        match self.phase {
+            Phase::Faults => match succession::last_leader(&self.world).filter(|_| self.plan.bereaved) {
+                // A leader that runs unfenced in maintenance mode is replaced only on an operator's request.
+                Some(down) if !self.world.has_non_expiring_lease() => {
+                    self.step(&Event::Fault(Fault::HostDies(down)));
+                    self.repair(Some(down));
+                    self.enter(Phase::Succession, SUCCESSION_US);
+                }
+                Some(_) | None => self.heal(),
+            },
+            Phase::Succession => {
+                self.require_successor();
+                self.heal();
+            }
+            Phase::Healing => {
+                self.require_health();
+                self.enter(Phase::Settling, SETTLE_US);
+            }
+            Phase::Settling => {
+                self.quiet = progress::healthy(&self.world).is_ok();
+                self.enter(Phase::Quiet, QUIET_US);
+            }
+            Phase::Quiet | Phase::Over => {
+                self.require_restore();
+                self.phase = Phase::Over;
+            }
+        }
+    }
+
+    fn heal(&mut self) {
+        self.repair(None);
+        self.enter(Phase::Healing, HEAL_US);
+    }
+
+    /// Repairs all faults, except on the host `gone`.
+    fn repair(&mut self, down: Option<HostId>) {
+        self.schedule.calm = true;
+        // Drop the store's backup, so that a pending restore does nothing.
+        self.world.backup = None;
+        let mut faults = vec![Fault::StoreUp, Fault::Resumed];
+        for host in (0..HOSTS).filter(|host| Some(*host) != down) {
+            faults.extend([Fault::HostWakes(host), Fault::HostStarts(host)]);
+            faults.extend([Fault::StorageGoesOn(host), Fault::PostgresGoesOn(host)]);
+            faults.extend([Fault::ReplayResumed(host), Fault::WalFlows(host), Fault::StorageQuick(host)]);
+            faults.extend([Fault::StorageFreed(host), Fault::PostgresMended(host), Fault::SqlReturns(host)]);
+            faults.extend([Fault::AgentThaws(host), Fault::AgentStarts(host), Fault::ControlPutBack(host)]);
+        }
+        faults.extend(self.world.cuts.clone().into_iter().map(|(from, to)| Fault::Heal(from, to)));
+        for fault in faults {
+            self.step(&Event::Fault(fault));
+        }
+    }
+
+    fn require_successor(&mut self) {
+        // The write that makes the lease non-expiring may have been applied after its sender died.
+        let pauses = self.world.has_non_expiring_lease();
+        if let Some(successor) = succession::eligible_successor(&self.world).filter(|_| !pauses) {
+            let successor = self.world.setup.name(successor);
+            let description = format!(
+                "progress: the last leader is down and {successor} is eligible, but no member was promoted"
+            );
+            self.record_violation(Violation { id: "I10", what: description });
+        }
+    }
+
+    fn require_health(&mut self) {
+        if let Err(description) = progress::healthy(&self.world)
+            && !self.needs_operator()
+        {
+            let description = format!("progress: {description} 60 s after all faults were repaired");
+            self.record_violation(Violation { id: "I10", what: description });
+        }
+    }
+
+    fn require_restore(&mut self) {
+        let world = &self.world;
+        let leads = |host: &HostId| {
+            let machine = &world.hosts[usize::from(*host)];
+            machine.postgres.process == Process::Primary
+                && machine.running().is_some_and(|node| node.is_primary(world.local(*host)))
+        };
+        let Some(primary) = succession::last_leader(world).filter(leads) else { return };
+        match self.archive.restore(&self.world, primary) {
+            Ok(segments) => *self.counts.told.entry("segment restored").or_default() += segments,
+            Err(description) => self.record_archive_violation(&description),
+        }
+    }
+
+    /// Whether the cluster has a legitimate reason to stay without a primary. There are two: a manual
+    /// promotion left no primary to re-clone from, or storage lost writes so that every candidate lags by
+    /// more than the limit. Such runs are counted, so that a sweep notices if this excuse becomes common.
+    fn needs_operator(&mut self) -> bool {
+        let why = |machine: &Host| machine.node().and_then(Node::needs_operator);
+        let leads = |(host, machine): (HostId, &Host)| {
+            machine.running().is_some_and(|node| node.is_primary(self.world.local(host)))
+        };
+        let manual_promotion =
+            self.world.hosts.iter().any(|machine| why(machine) == Some(NeedsOperator::PromotedByHand))
+                || self.world.is_beyond_rebuilding();
+        let is_candidate =
+            |machine: &Host| machine.node().is_some_and(|node| matches!(node.role(), Role::Candidate(_)));
+        let no_candidate =
+            || succession::is_deposed(&self.world) && succession::eligible_successor(&self.world).is_none();
+        let short =
+            self.world.record.forgetful && (self.world.hosts.iter().any(is_candidate) || no_candidate());
+        let flagged = (manual_promotion || short) && !(0..).zip(&self.world.hosts).any(leads);
+        if flagged {
+            *self.counts.roles.entry("(needs an operator)").or_default() += 1;
+        }
+        flagged
+    }
+}

@@ -1,0 +1,185 @@
+//! The state of a run, from its creation to its outcome.
+
+use super::outcome::{Counts, Outcome};
+use super::setup::setup;
+use crate::archive::Archive;
+use crate::invariants::{Violation, needless_failover, progress};
+use crate::plan::{FaultKind, HOSTS, Plan, PlannedFault};
+use crate::recording::Recording;
+use crate::schedule::Schedule;
+use crate::world::event::{Event, Fault, HostId};
+use crate::world::{StepOutput, Transition, World};
+use ahash::AHashMap;
+use primacy_core::Input;
+
+/// A run in progress. A clone continues exactly like the original.
+#[derive(Clone)]
+pub struct Run {
+    /// The simulated cluster.
+    pub world: World,
+    /// The queue of future events.
+    pub schedule: Schedule,
+    /// Inputs for externally driven agents that have not been delivered yet.
+    pub inputs: Vec<(HostId, Input)>,
+    /// The recording for a picture; `None` unless one was requested.
+    pub film: Option<Recording>,
+    pub(super) plan: Plan,
+    pub(super) archive: Archive,
+    pub(super) retention: crate::retention::Retention,
+    pub(super) policies: crate::policies::Policies,
+    pub(super) counts: Counts,
+    pub(super) violation: Option<Violation>,
+    pub(super) fingerprint: u64,
+    pub(super) trace: Option<String>,
+    pub(super) phase: Phase,
+    /// The time at which the current phase ends, in microseconds.
+    pub(super) until: u64,
+    /// The time of the next check of whether the cluster is healthy, in microseconds.
+    pub(super) health_check_at: u64,
+    /// Whether the cluster was healthy after settling, so that it must now stay quiet.
+    pub(super) quiet: bool,
+    pub(super) failover_history: needless_failover::History,
+    /// An empty output buffer, reused across steps to avoid allocations.
+    pub(super) output: StepOutput,
+    /// For each agent, the number of consecutive probes that the leader did not answer.
+    pub(super) unanswered_probes: [u8; HOSTS as usize],
+    /// Transition counts. A hash map is faster than the ordered map in `counts`, which is filled at the end.
+    pub(super) moves: AHashMap<Transition, u64>,
+}
+
+/// The phases of a run, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The plan's faults are injected.
+    Faults,
+    /// All faults are repaired, but the last leader's host is down. Another member must become primary.
+    Succession,
+    /// All faults are repaired, and the cluster must become healthy.
+    Healing,
+    /// The cluster is healthy and finishes its bookkeeping.
+    Settling,
+    /// No role may change and nothing may restart.
+    Quiet,
+    /// The run has ended.
+    Over,
+}
+
+impl Run {
+    /// Creates a run at time 0. With `outside`, the caller drives the nodes instead of the world.
+    pub fn new(seed: u64, plan: &Plan, outside: bool, with_trace: bool) -> Run {
+        let mut world = World::new(setup(plan, outside));
+        for (machine, ppm) in world.hosts.iter_mut().zip(&plan.knobs.clock_ppm) {
+            machine.clock.ppm = *ppm;
+            // Give each host a different uptime, longer than any timeout of the protocol.
+            machine.clock.offset = 3_600_000_000 + ppm * 50_000;
+        }
+        let mut run = Run {
+            world,
+            schedule: Schedule::new(seed, plan.knobs.clone(), usize::from(HOSTS)),
+            inputs: Vec::new(),
+            film: None,
+            plan: plan.clone(),
+            archive: Archive::new(seed, usize::from(HOSTS)),
+            retention: crate::retention::Retention::new(seed, usize::from(HOSTS)),
+            policies: crate::policies::Policies::new(seed),
+            counts: Counts::default(),
+            violation: None,
+            fingerprint: 0xcbf2_9ce4_8422_2325,
+            trace: with_trace.then(String::new),
+            phase: Phase::Faults,
+            until: plan.length_ms * 1_000,
+            health_check_at: 0,
+            quiet: false,
+            failover_history: needless_failover::History::default(),
+            output: StepOutput::default(),
+            unanswered_probes: [0; HOSTS as usize],
+            moves: AHashMap::default(),
+        };
+        run.schedule_plan();
+        run
+    }
+
+    fn schedule_plan(&mut self) {
+        for host in 0..HOSTS {
+            let at = self.schedule.rng().between(0, 1_000_000);
+            self.schedule.at(at, Event::Fault(Fault::AgentStarts(host)));
+        }
+        self.schedule_periodic();
+        for PlannedFault { at_ms, for_ms, what: kind } in self.plan.troubles.clone() {
+            self.schedule_fault(at_ms * 1_000, for_ms * 1_000, kind);
+        }
+    }
+
+    /// Schedules a fault and its repair. `begin` must not be in the past; both times are in microseconds.
+    pub fn schedule_fault(&mut self, start_us: u64, duration_us: u64, kind: FaultKind) {
+        for fault in kind.start_faults() {
+            self.schedule.at(start_us, Event::Fault(fault));
+        }
+        for fault in kind.end_faults() {
+            self.schedule.at(start_us + duration_us, Event::Fault(fault));
+        }
+        if let Some((host, command)) = kind.command() {
+            self.schedule.at(start_us, Event::Operate(host, command));
+        }
+        *self.counts.troubles.entry(kind.label()).or_default() += 1;
+    }
+
+    /// Schedules the first of each periodic event: PostgreSQL probes, peer requests and client commits.
+    fn schedule_periodic(&mut self) {
+        for host in 0..HOSTS {
+            self.schedule.at(u64::from(host) * 300_000, Event::Look(host));
+            self.schedule.at(u64::from(host) * 70_000, Event::Contact(host, false));
+        }
+        self.schedule.at(0, Event::Commit(HostId::MAX));
+    }
+
+    /// Records a violation, unless an earlier one is recorded already.
+    pub fn record_violation(&mut self, violation: Violation) {
+        let first = self.violation.get_or_insert(violation);
+        if let Some(recording) = &mut self.film {
+            recording.violation.get_or_insert_with(|| (self.world.now, first.clone()));
+        }
+    }
+
+    pub(super) fn record_archive_violation(&mut self, description: &str) {
+        self.record_violation(Violation { id: "I19", what: format!("backup restores: {description}") });
+    }
+
+    /// Ends the run and returns its outcome.
+    pub fn end(&mut self) -> Outcome {
+        self.counts.virtual_us = self.world.now;
+        if let Some(recording) = &mut self.film {
+            recording.end = self.world.now;
+        }
+        if let Ok(primary) = progress::healthy(&self.world) {
+            self.counts.lost = lost_commits(&self.world, primary);
+        }
+        for machine in &self.world.hosts {
+            if let Some(node) = machine.node() {
+                *self.counts.roles.entry(node.role().label()).or_default() += 1;
+            }
+        }
+        self.counts.moves.extend(self.moves.drain());
+        Outcome {
+            counts: std::mem::take(&mut self.counts),
+            violation: self.violation.take(),
+            world: self.world.clone(),
+            fingerprint: self.fingerprint,
+            story: self.trace.take().unwrap_or_default(),
+            film: self.film.take(),
+        }
+    }
+}
+
+/// The number of acknowledged commits that are missing from the primary's data directory.
+fn lost_commits(world: &World, primary: HostId) -> u64 {
+    let Some(data) = &world.hosts[usize::from(primary)].postgres.data else { return 0 };
+    let lost = world.record.acknowledged.iter().map(|((epoch, by), end)| {
+        let Some(at) = data.timelines.iter().position(|t| t.epoch == *epoch && t.by == *by) else {
+            return u64::from(!data.holds(*epoch, *by, *end));
+        };
+        let kept = data.timelines.get(at + 1).map_or(data.end, |next| next.start);
+        end.0.saturating_sub(kept.0)
+    });
+    lost.sum()
+}

@@ -1,0 +1,439 @@
+//! Audits the nodes' actions on data directories and leases, and records violations for the invariants.
+//!
+//! The ground truth comes from the timelines and the hosts that wrote them, never from the nodes' own
+//! beliefs.
+
+use super::event::{HostId, Site};
+use super::ghost::DataViolation;
+use super::host::Host;
+use super::postgres::{Data, Timeline};
+use super::state::World;
+use primacy_core::event::{Eligibility, NeedsOperator};
+use primacy_core::instance::{Op, Operation};
+use primacy_core::pause::FOREVER;
+use primacy_core::store::{QuorumRecord, Record, Request};
+use primacy_core::{DataDirId, Epoch, Event, Lsn, Name, Node, Role, lineage};
+
+/// The allowance for a delayed watch event and a late timer, in microseconds.
+const NOTICE_US: u64 = 1_000_000;
+
+impl World {
+    /// Audits a data directory that is about to be rewound or quarantined. Its commits in the elected history
+    /// must exist elsewhere, its other acknowledged commits must be reported as lost, and it must really have
+    /// diverged. A directory whose history or lineage includes an epoch that a store rollback reused is
+    /// exempt.
+    pub(crate) fn audit_discard(&mut self, host: HostId, operation: &Operation) {
+        let machine = &self.hosts[usize::from(host)];
+        let Some(data) = &machine.postgres.data else { return };
+        let timelines = data.timelines.iter().map(|at| at.epoch);
+        let mut epochs = timelines.chain(machine.saved.lineage.iter().map(|(epoch, _)| *epoch));
+        if data.torn || epochs.any(|epoch| self.record.unwarned.contains(&epoch)) {
+            return;
+        }
+        for ((epoch, by), end) in &self.record.acknowledged {
+            let Some(reached) = data.reaches(*epoch, *by) else { continue };
+            let (held, elected) = (reached.min(*end), self.elected_end(*epoch, *by));
+            let start = self.record.promotions.get(epoch).map_or(Lsn(0), |timeline| timeline.start);
+            let needed = held.min(elected);
+            let elsewhere = (0..).zip(&self.hosts).any(|(other, machine)| {
+                let data_dir =
+                    machine.postgres.data.as_ref().filter(|data_dir| other != host && !data_dir.torn);
+                data_dir.is_some_and(|data_dir| data_dir.holds(*epoch, *by, needed))
+            });
+            // A node cannot foresee that other hosts' storage loses writes. The quarantined directory still
+            // has the commits.
+            if needed > start && !elsewhere && !self.record.forgetful {
+                self.record.wrong = Some((host, DataViolation::Destroyed));
+            }
+            let reported = operation.left.is_some_and(|left| left.lsn <= needed.max(start));
+            if held > needed.max(start) && !reported {
+                self.record.wrong = Some((host, DataViolation::Unreported));
+            }
+        }
+        // In synchronous mode, a leader needs standbys with its WAL before it can be activated. A diverged
+        // member may therefore rejoin it early: by quarantine and clone at once, or by rewind if no other
+        // standby has attached. If the newest epoch has no timeline yet, the previous one counts.
+        let waits = self.setup.configs[usize::from(host)].acks > 0;
+        let last =
+            if waits && self.may_precede_activation(operation) { self.newest_timeline() } else { None }
+                .unwrap_or_else(|| self.activated_epoch());
+        let elected = |at: &Timeline| {
+            data.reaches(at.epoch, at.by)
+                .is_some_and(|end| end <= self.end_in_history_of(last, at.epoch, at.by))
+        };
+        // A standby cannot follow if WAL that it needs has been recycled.
+        let follows = self
+            .hosts
+            .iter()
+            .all(|machine| machine.postgres.data.as_ref().is_none_or(|source| source.kept_from <= data.end));
+        let machine = &self.hosts[usize::from(host)];
+        let wanted = machine.given_up == Some(machine.saved.copy);
+        // In synchronous mode, a leader that is never activated may still send WAL. A standby that received
+        // some and was then pointed at another leader does not know that timeline's origin.
+        let followed = |at: &Timeline| machine.saved.lineage.iter().any(|(epoch, _)| *epoch == at.epoch);
+        let unknown = waits && !data.timelines.iter().all(followed);
+        if data.end > Lsn(0) && !wanted && !unknown && follows && data.timelines.iter().all(elected) {
+            self.record.wrong = Some((host, DataViolation::Needless));
+        }
+    }
+
+    /// Whether this operation may rely on a leader that is not activated yet. A rewind overwrites data, so it
+    /// may do so only after the standbys that need no rewind have had time to attach.
+    fn may_precede_activation(&self, operation: &Operation) -> bool {
+        let Op::Rewind(from) = &operation.op else { return true };
+        let timeout =
+            self.setup.host(from).map(|from| &self.setup.configs[usize::from(from)].handover_patience);
+        let late = |opened: &u64| timeout.is_some_and(|timeout| self.now >= opened + timeout.0 * 9 / 10);
+        self.activated_epoch() < operation.epoch
+            && (self.setup.instant || self.record.opened.get(&operation.epoch).is_some_and(late))
+    }
+
+    /// Checks that an intact data directory is not quarantined once the node could know that there is no
+    /// primary to clone from.
+    pub(crate) fn audit_quarantine(&mut self, host: HostId) {
+        let machine = &self.hosts[usize::from(host)];
+        let intact = machine.postgres.data.as_ref().is_some_and(|data| !data.torn);
+        let unused = machine.saved.lineage.is_empty();
+        let set = self.setup.configs[usize::from(host)].ttl;
+        let usual = machine.node().map_or(set, |node| node.config().ttl);
+        let lease = self.store.view.reign.as_ref().filter(|lease| lease.ttl != FOREVER);
+        let ttl = lease.map_or(usual, |lease| lease.ttl.max(usual)).0;
+        // An agent that has just started or resumed waits a full TTL before it treats the lease as expired.
+        let since = self.record.beaten.max(machine.postgres.hangs_since).max(machine.heard_of_lease);
+        if intact && !unused && !self.setup.instant && self.now > since + ttl * 6 / 5 + NOTICE_US {
+            self.record.wrong = Some((host, DataViolation::Abandoned));
+        }
+    }
+
+    /// The end of this timeline within the history of the last activated leader, or 0 if it is not part of
+    /// it. In asynchronous mode the newest leader's history counts, activated or not, since it may
+    /// legitimately lack commits.
+    fn elected_end(&self, epoch: Epoch, by: HostId) -> Lsn {
+        // A quorum record without members allows no other leader, so it also guarantees that nothing is lost.
+        let promises = |quorum_record: &QuorumRecord| {
+            quorum_record.quorum.acks > 0 || quorum_record.quorum.members.is_empty()
+        };
+        // Rebuilding the store from one data directory gives up the WAL that others have beyond it.
+        let is_rebuilt = |quorum_record: &QuorumRecord| {
+            let led = self.record.promotions.get(&quorum_record.epoch);
+            led.is_some_and(|timeline| self.setup.host(&quorum_record.leader) != Some(timeline.by))
+        };
+        let promised = self
+            .history()
+            .rule
+            .as_ref()
+            .is_some_and(|quorum_record| promises(quorum_record) && !is_rebuilt(quorum_record));
+        let newest = self.end_in_history_of(
+            self.newest_timeline().unwrap_or_else(|| self.activated_epoch()),
+            epoch,
+            by,
+        );
+        // An agent configured for asynchronous mode acknowledges commits before its epoch is activated.
+        if !promised || epoch > self.activated_epoch() {
+            return newest;
+        }
+        // Commits that skipped the synchronous wait came with a warning that standbys may lack them.
+        let waited = self.record.promised.get(&(epoch, by)).copied().unwrap_or_default();
+        self.end_in_history_of(self.activated_epoch(), epoch, by).min(newest.max(waited))
+    }
+
+    /// The newest epoch whose timeline has been created.
+    fn newest_timeline(&self) -> Option<Epoch> {
+        let leads = |epoch: &Epoch| lineage::path(self.history(), *epoch).is_some();
+        (self.activated_epoch().0..=self.history().epoch().0).rev().map(Epoch).find(leads)
+    }
+
+    fn activated_epoch(&self) -> Epoch {
+        self.history().rule.as_ref().map_or(Epoch(0), |quorum_record| quorum_record.epoch)
+    }
+
+    /// The end of the timeline (`epoch`, `by`) within the history of the epoch `last`, or 0 if it is not part
+    /// of it.
+    fn end_in_history_of(&self, last: Epoch, epoch: Epoch, by: HostId) -> Lsn {
+        let view = self.history();
+        let path = lineage::path(view, last).unwrap_or_default();
+        let Some(at) = path.iter().position(|(step, _)| *step == epoch) else { return Lsn(0) };
+        if self.record.promotions.get(&epoch).is_none_or(|timeline| timeline.by != by) {
+            return Lsn(0);
+        }
+        let next = path.get(at + 1).and_then(|(next, _)| view.epochs.get(next)?.fork);
+        next.map_or(Lsn(u64::MAX), |fork| fork.lsn)
+    }
+
+    /// Checks that a new data directory's ID differs from all others, including that of the directory it
+    /// replaces.
+    pub(crate) fn audit_data_dir_id(&mut self, host: HostId, operation: &Operation) {
+        let (new_id, view) = (operation.saved.copy, &self.store.view);
+        let me = self.setup.name(host);
+        let known = view.members.get(me).is_some_and(|member| member.copy == new_id);
+        let listed = view.rule.as_ref().is_some_and(|quorum_record| {
+            quorum_record.leader_copy == new_id
+                || quorum_record.quorum.members.values().any(|data_dir| *data_dir == new_id)
+        });
+        if known || listed || self.hosts.iter().any(|machine| machine.saved.copy == new_id) {
+            self.record.wrong = Some((host, DataViolation::SameMark));
+        }
+    }
+
+    /// Audits an event that a node emits.
+    pub(crate) fn audit_event(&mut self, host: HostId, event: &Event) {
+        match event {
+            Event::Stands { epoch, right: eligibility, .. } => {
+                let (machine, sealed) = (self.host(host), *eligibility == Eligibility::Pledged);
+                machine.elected = if sealed { *epoch } else { Epoch(0) };
+                machine.doubts = if sealed { machine.doubts } else { Epoch(0) };
+                self.audit_candidate(host, *epoch, *eligibility);
+            }
+            Event::HolderIsBack { .. } | Event::Lapsed { .. } => self.host(host).doubts = Epoch(0),
+            Event::Reinitializes { .. } => self.audit_reinit(host),
+            Event::HolderIsSilent { .. } => {
+                let known = self.hosts[usize::from(host)].node().map(|node| node.view().epoch());
+                self.host(host).doubts = known.unwrap_or_default();
+            }
+            Event::Took { epoch, .. } | Event::Resumed { epoch } => {
+                self.restart_hang_timer(host);
+                let (me, boot) = (self.setup.name(host), self.hosts[usize::from(host)].boot);
+                let named = self.store.view.reign.as_ref();
+                let is_named = named.is_some_and(|lease| {
+                    lease.holder == *me
+                        && lease.boot == boot
+                        && lease.epoch == *epoch
+                        && lease.released.is_none()
+                });
+                // If the store names another lease, this is a delayed response from before the rollback.
+                if is_named && self.is_unwarned() {
+                    self.record.unwarned.insert(*epoch);
+                    self.record.retaken = true;
+                }
+            }
+            Event::Consented { .. } if self.hosts[usize::from(host)].consents => self.record.consented = true,
+            Event::Consented { .. } if !self.hosts[usize::from(host)].consents => {
+                self.record.wrong = Some((host, DataViolation::Unasked));
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether the current lease was acquired from a rolled-back store before any node reported the rollback
+    /// or could have done so.
+    fn is_unwarned(&self) -> bool {
+        let view = &self.store.view;
+        let Some(lease) = view.reign.as_ref().filter(|_| self.record.forgotten.is_some()) else {
+            return false;
+        };
+        let mut warnings = view.epochs.range(lease.epoch.next()..).map(|(_, revision)| revision.revision);
+        let warned = warnings.clone().any(|revision| revision < lease.revision);
+        !warned && (warnings.next().is_some() || !self.record.kept_quiet)
+    }
+
+    /// Audits the grant of a lease. A node that knows of a later, lost epoch must have reported it or be
+    /// about to.
+    pub(crate) fn audit_lease_grant(&mut self) {
+        let silent = |machine: &Host| {
+            // A node that only saw revisions decrease knows of no lost epoch to report.
+            let frozen = |node: &Node| matches!(node.role(), Role::Frozen(NeedsOperator::StoreWentBack { seen, found: observation }) if seen > observation);
+            machine.running().is_some_and(|node| frozen(node) && !node.awaits_store())
+        };
+        self.record.kept_quiet = self.record.forgotten.is_some() && self.hosts.iter().any(silent);
+        let before = self.record.forgotten.as_ref().and_then(|before| before.reign.as_ref());
+        if let Some(before) = before.filter(|_| self.is_unwarned()) {
+            let known = self.record.overruled.as_ref().filter(|(_, epoch, _)| *epoch == before.epoch);
+            let until = known.map_or(self.now + before.ttl.0 * 6 / 5, |(_, _, until)| *until);
+            self.record.overruled = Some((before.holder.clone(), before.epoch, until));
+        }
+    }
+
+    /// Whether this request claims an epoch by WAL seals while the store has too few valid ones. A seal is
+    /// valid if it is newer than the quorum record, comes from a listed data directory, and is not ahead of
+    /// the claimant.
+    pub(crate) fn lacks_seals(&self, host: HostId, request: &Request) -> bool {
+        let (view, elected) = (&self.store.view, self.hosts[usize::from(host)].elected);
+        let takes = |record: &Record| matches!(record, Record::Reign(lease) if lease.epoch == elected);
+        let Request::Transact(txn) = request else { return false };
+        let (Some(quorum_record), Some(lease)) = (&view.rule, &view.reign) else { return false };
+        if lease.epoch >= elected || !txn.put.iter().any(takes) {
+            return false;
+        }
+        let ours = view.pledges.get(self.setup.name(host)).map(|seal| seal.position);
+        let backs = |(name, data_dir): &(&Name, &DataDirId)| {
+            let same = view.members.get(*name).is_none_or(|member| member.copy == **data_dir);
+            same && view.pledges.get(*name).is_some_and(|seal| {
+                let present =
+                    seal.held && seal.epoch == lease.epoch && seal.revision > quorum_record.revision;
+                present && seal.copy == **data_dir && Some(seal.position) <= ours
+            })
+        };
+        let (members, acks) = (&quorum_record.quorum.members, quorum_record.quorum.acks);
+        acks > 0 && members.iter().filter(backs).count() + acks <= members.len()
+    }
+
+    /// Counts the consecutive probes at which an agent could have reported an epoch lost in a rollback and
+    /// did not. An agent with a pending store request is exempt, because the store may be unreachable for it.
+    pub(crate) fn count_unreported_rollback(&mut self, host: HostId) {
+        let idle = self.hosts[usize::from(host)].running().filter(|node| !node.awaits_store());
+        let known = idle.and_then(|node| match node.role() {
+            // Only the persisted epoch counts. Epochs known only from the store were lost with it.
+            Role::Frozen(NeedsOperator::StoreWentBack { seen, found: observation }) if seen > observation => {
+                Some(node.persistent_state().highest)
+            }
+            _ => None,
+        });
+        let (here, store) = (Site::Host(host), Site::Store);
+        let reached = self.store.up && self.passes(here, store) && self.passes(store, here);
+        let written = self.store.view.epochs.last_key_value().map(|(epoch, _)| *epoch);
+        let quiet = &mut self.host(host).quiet;
+        *quiet = if reached && known > written { quiet.saturating_add(1) } else { 0 };
+    }
+
+    /// Audits a reinit. Unless the operator accepted data loss, another host must have all WAL of this data
+    /// directory.
+    fn audit_reinit(&mut self, host: HostId) {
+        let machine = self.host(host);
+        machine.given_up = Some(machine.saved.copy);
+        let machine = &self.hosts[usize::from(host)];
+        let Some(data) = machine.postgres.data.as_ref().filter(|data| !data.torn && !machine.consents) else {
+            return;
+        };
+        let Some(last) = data.timeline() else { return };
+        // The node cannot know of a manual promotion since its last probe.
+        let seen = machine.node().and_then(|node| node.instance().data()).map(|data| data.position.epoch);
+        if seen < Some(last.epoch) {
+            return;
+        }
+        let elsewhere = (0..).zip(&self.hosts).any(|(other, machine)| {
+            let data_dir = machine.postgres.data.as_ref().filter(|data_dir| other != host && !data_dir.torn);
+            data_dir.is_some_and(|data_dir| data_dir.holds(last.epoch, last.by, data.end))
+        });
+        // Nor can it know that another host's storage has just lost writes.
+        if !elsewhere && !self.record.forgetful {
+            self.record.wrong = Some((host, DataViolation::Unasked));
+        }
+    }
+
+    /// Audits a node that becomes a candidate.
+    pub(crate) fn audit_candidate(&mut self, host: HostId, epoch: Epoch, eligibility: Eligibility) {
+        self.record.handed = (eligibility == Eligibility::HandedOver).then_some((epoch, host));
+        if self.hosts[usize::from(host)].postgres.replays {
+            self.record.wrong = Some((host, DataViolation::Unready));
+        }
+        if matches!(eligibility, Eligibility::Listed | Eligibility::Leader) && self.exceeds_lag_limit(host) {
+            self.record.wrong = Some((host, DataViolation::TooShort));
+        }
+    }
+
+    /// Whether this host lags the published WAL position by more than its limit, while an eligible data
+    /// directory has the missing WAL. The directory of a successor that was never activated does not count.
+    fn exceeds_lag_limit(&self, host: HostId) -> bool {
+        let machine = &self.hosts[usize::from(host)];
+        let (Some(node), Some(data)) = (machine.node(), &machine.postgres.data) else { return false };
+        let (Some(heartbeat), Some(quorum_record), Some(lease)) =
+            (&node.view().beat, &node.view().rule, &node.view().reign)
+        else {
+            return false;
+        };
+        let may_lead = |name: &Name, machine: &Host| {
+            let listed = quorum_record.quorum.members.get(name).filter(|_| lease.holder != *name);
+            Some(&machine.saved.copy) == listed
+                || (quorum_record.leader == *name && quorum_record.leader_copy == machine.saved.copy)
+        };
+        let data_dirs = self
+            .setup
+            .configs
+            .iter()
+            .zip(&self.hosts)
+            .filter(|(config, machine)| may_lead(&config.me, machine));
+        let intact =
+            data_dirs.filter_map(|(_, machine)| machine.postgres.data.as_ref().filter(|data| !data.torn));
+        // WAL written by successors that were never activated does not count as lag.
+        let leader = self.setup.host(&quorum_record.leader);
+        let end =
+            |data: &Data| leader.and_then(|by| data.reaches(quorum_record.epoch, by)).unwrap_or(data.end);
+        let there = intact.map(|data| end(data).min(heartbeat.end)).max();
+        there.is_some_and(|there| there.0.saturating_sub(data.end.0) > node.config().lag_bytes_max)
+    }
+
+    /// Checks that the target of a switchover has all commits that the previous primary acknowledged.
+    pub(crate) fn audit_switchover(&mut self, host: HostId, epoch: Epoch) {
+        if self.record.handed.take_if(|handed| *handed == (epoch, host)).is_none() {
+            return;
+        }
+        let before = self.record.promotions.range(..epoch).next_back().map(|(_, timeline)| *timeline);
+        let data = &self.hosts[usize::from(host)].postgres.data;
+        let short = before.is_some_and(|before| {
+            let end = self.record.acknowledged.get(&(before.epoch, before.by)).copied();
+            let held = data.as_ref().and_then(|data| data.reaches(before.epoch, before.by));
+            end.is_some_and(|end| held.is_none_or(|held| held < end))
+        });
+        if short {
+            self.record.wrong = Some((host, DataViolation::Short));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::world::fixtures::{epoch, lease_record, with_primary};
+    use primacy_core::quorum::Quorum;
+    use primacy_core::store::{LeaseRecord, QuorumRecord, Record, Request, Txn, WalSeal};
+    use primacy_core::{DataDirId, Epoch, Event, Incarnation, Lsn, Position, Revision, Span};
+    use std::sync::Arc;
+
+    /// The response to a claim from before a store rollback may arrive after it.
+    #[test]
+    fn exempts_only_the_current_lease_after_rollback() {
+        let mut world = with_primary();
+        world.record.forgotten = Some(world.store.view.clone());
+        let took = Event::Took { epoch: Epoch(2), fence_in: Span::secs(4) };
+        world.audit_event(1, &took);
+        assert!(world.record.unwarned.is_empty() && !world.record.retaken);
+        lease_record(&mut world, 2, "b");
+        world.host(1).boot = Incarnation(world.lease_record().unwrap().boot.0 + 1);
+        world.audit_event(1, &took);
+        assert!(!world.record.retaken, "the lease belongs to another incarnation of the agent");
+        world.host(1).boot = world.lease_record().unwrap().boot;
+        world.audit_event(1, &took);
+        assert!(world.record.unwarned.contains(&Epoch(2)) && world.record.retaken);
+    }
+
+    /// A claim is not exempt if the store already had a record of a later epoch.
+    #[test]
+    fn warned_claim_is_not_exempt() {
+        let mut world = with_primary();
+        world.record.forgotten = Some(world.store.view.clone());
+        world.host(1).boot = world.lease_record().unwrap().boot;
+        epoch(&mut world, 9, None);
+        lease_record(&mut world, 2, "b");
+        world.audit_event(1, &Event::Resumed { epoch: Epoch(2) });
+        assert!(!world.record.retaken);
+        epoch(&mut world, 9, None);
+        world.audit_event(1, &Event::Resumed { epoch: Epoch(2) });
+        assert!(world.record.retaken, "the warning was written after the claim");
+    }
+
+    #[test]
+    fn claim_needs_enough_valid_seals() {
+        let mut world = with_primary();
+        epoch(&mut world, 1, None);
+        let mut quorum_record = QuorumRecord::clone(&world.store.view.rule.as_ref().unwrap().value);
+        quorum_record.quorum =
+            Quorum { members: [("b".into(), DataDirId(2)), ("c".into(), DataDirId(3))].into(), acks: 1 };
+        Arc::make_mut(&mut world.store.view).put(Record::Rule(quorum_record), Revision(9));
+        let lease = LeaseRecord { epoch: Epoch(2), ..world.lease_record().unwrap().clone() };
+        let request = Request::Transact(Txn { compare: vec![], put: vec![Record::Reign(lease)] });
+        world.host(1).elected = Epoch(2);
+        let mut lacks = |name: &str, data_dir, lsn, revision| {
+            let position = Position { epoch: Epoch(1), lsn: Lsn(lsn) };
+            let (member, data_dir) = (name.into(), DataDirId(data_dir));
+            let seal = WalSeal { member, epoch: Epoch(1), held: true, position, copy: data_dir };
+            Arc::make_mut(&mut world.store.view).put(Record::Pledge(seal), Revision(revision));
+            world.lacks_seals(1, &request)
+        };
+        assert!(lacks("b", 2, 5, 10), "both members must seal");
+        assert!(lacks("c", 4, 5, 11), "the seal is from another data directory");
+        assert!(lacks("c", 3, 6, 12), "the seal is ahead of the claimant");
+        assert!(!lacks("c", 3, 5, 13));
+        world.host(1).elected = Epoch(0);
+        Arc::make_mut(&mut world.store.view).pledges.clear();
+        assert!(!world.lacks_seals(1, &request), "the claim does not rely on seals");
+    }
+}

@@ -1,0 +1,85 @@
+//! Ghost state: history that is recorded only for the invariants.
+
+use super::event::HostId;
+use super::postgres::Timeline;
+use primacy_core::store::View;
+use primacy_core::{Epoch, Lsn, Name};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// History that no node can see, recorded only for the invariants.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct GhostState {
+    /// Every promotion so far: the timeline that it created, by number.
+    pub promotions: BTreeMap<Epoch, Timeline>,
+    /// The true time of each promotion. Empty in a model.
+    pub opened: BTreeMap<Epoch, u64>,
+    /// A timeline number that was used twice.
+    pub reused: Option<Epoch>,
+    /// The last acknowledged commit of each timeline.
+    pub acknowledged: BTreeMap<(Epoch, HostId), Lsn>,
+    /// The last synchronous commit of each timeline, which must never be lost.
+    pub promised: BTreeMap<(Epoch, HostId), Lsn>,
+    /// An operator has accepted a loss.
+    pub consented: bool,
+    /// A host that received WAL from an upstream with a diverged history.
+    pub misjoined: Option<HostId>,
+    /// The epoch and host of a candidate to which the leader is switching over.
+    pub handed: Option<(Epoch, HostId)>,
+    /// The store's contents before it was wiped or restored, until an operator rebuilds it.
+    pub forgotten: Option<Arc<View>>,
+    /// Epochs acquired from a rolled-back store before any node that knew of the rollback could report it. No
+    /// protocol can prevent this, so the invariants exempt them.
+    pub unwarned: BTreeSet<Epoch>,
+    /// Whether such an epoch was acquired since the last rollback.
+    pub retaken: bool,
+    /// A leader whose lease was reassigned without its knowledge, its epoch, and the true time until which it
+    /// may remain unaware.
+    pub overruled: Option<(Name, Epoch, u64)>,
+    /// The host and epoch of a leader that was replaced before its lease expired.
+    pub outvoted: Option<(HostId, Epoch)>,
+    /// Whether, when the store last granted a lease, a node knew of a later, lost epoch and had not reported
+    /// it.
+    pub kept_quiet: bool,
+    /// The true time at which the store last committed a lease record or heartbeat.
+    pub beaten: u64,
+    /// Storage has lost writes that it had confirmed.
+    pub forgetful: bool,
+    /// The last violation detected during a step, and the host that caused it.
+    pub wrong: Option<(HostId, DataViolation)>,
+}
+
+impl GhostState {
+    /// Whether synchronous commits may legitimately be lost: storage lost writes, the store was rolled back,
+    /// or an operator accepted data loss.
+    pub fn loss_is_excused(&self) -> bool {
+        self.forgetful || self.consented || self.forgotten.is_some() || !self.unwarned.is_empty()
+    }
+}
+
+/// A violation that is detected during a step and reported by an invariant afterwards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum DataViolation {
+    /// The last copy of commits in the elected history was discarded.
+    Destroyed,
+    /// An intact data directory was discarded although there was no primary to clone from.
+    Abandoned,
+    /// A data directory was discarded although it had not diverged from the elected history.
+    Needless,
+    /// Acknowledged commits were discarded without a loss report.
+    Unreported,
+    /// A leader was activated without all synchronous commits.
+    Forgotten,
+    /// A candidate acquired the lease with too few WAL seals.
+    Unelected,
+    /// A new data directory has the ID of another one.
+    SameMark,
+    /// After a switchover, the new primary lacks commits of the old one.
+    Short,
+    /// A node became a candidate while it was still replaying its local WAL.
+    Unready,
+    /// A node accepted data loss without an operator's consent.
+    Unasked,
+    /// A node became a candidate, without consent, although it lags by more than its configured limit.
+    TooShort,
+}

@@ -1,0 +1,81 @@
+//! Which lease the invariants treat as valid, and when two leaders may legitimately overlap.
+
+use super::event::HostId;
+use super::host::SimGuard;
+use super::state::World;
+use primacy_core::event::Eligibility;
+use primacy_core::role::claiming::ClaimKind;
+use primacy_core::store::{LeaseRecord, View};
+use primacy_core::{Epoch, Name, Node, Role};
+
+impl World {
+    /// The store contents that the invariants treat as the truth: normally the current ones, but after a
+    /// rollback that lost the last epoch, those from before. The current contents count again once an epoch
+    /// is acquired from them without warning (however low its number, the previous leader must be gone by
+    /// then), or if they still hold the same lease.
+    pub fn history(&self) -> &View {
+        let now = &self.store.view;
+        let before = self.record.forgotten.as_ref().filter(|_| !self.record.retaken);
+        let nonce = |view: &View| view.reign.as_ref().map(|lease| lease.nonce);
+        let activated_epoch = |view: &View| view.rule.as_ref().map(|quorum_record| quorum_record.epoch);
+        let goes_on =
+            |before: &View| nonce(before) == nonce(now) && activated_epoch(before) <= activated_epoch(now);
+        before.filter(|before| before.epoch() >= now.epoch() && !goes_on(before)).unwrap_or(now)
+    }
+
+    /// The last lease record that the store granted, even if a rollback has removed it.
+    pub fn lease_record(&self) -> Option<&LeaseRecord> {
+        self.history().reign.as_ref().map(|lease| &*lease.value)
+    }
+
+    /// Whether this leader's lease was reassigned by a store rollback or a forced failover, and the leader
+    /// cannot know yet. It finds out when it next hears from the store or when its lease expires. No protocol
+    /// can close this window, so the invariants exempt it.
+    pub fn is_unknowingly_replaced(&self, me: &Name, epoch: Epoch) -> bool {
+        let overruled = self.record.overruled.as_ref();
+        overruled.is_some_and(|(leader, lost, until)| leader == me && *lost == epoch && self.now < *until)
+    }
+
+    /// Whether this leader was replaced before its lease expired and may be writable until its kill deadline.
+    /// That is safe only in synchronous mode: its commits block, because the standbys have sealed their WAL.
+    pub fn is_replaced_early(&self, me: &Name, epoch: Epoch) -> bool {
+        let Some((host, _)) = self.record.outvoted.filter(|(_, lost)| *lost == epoch) else { return false };
+        let machine = &self.hosts[usize::from(host)];
+        let budget = self.setup.configs[usize::from(host)].stop_budget;
+        let fenced =
+            matches!(machine.guard, SimGuard::Armed { until, .. } if self.local(host) <= until + budget);
+        // Sessions that outlive their guard exit by themselves.
+        self.setup.name(host) == me
+            && (fenced || machine.postgres.orphans)
+            && machine.postgres.acks.needed > 0
+    }
+
+    /// Records a forced failover against a leader in failsafe mode. The operator asserted that the old leader
+    /// was stopped, so the invariants exempt the overlap.
+    pub(crate) fn audit_forced_failover(&mut self, before: Option<&LeaseRecord>, by: HostId) {
+        let Some(before) = before else { return };
+        let consented = |role: &Role| matches!(role, Role::Claiming(claim) if claim.kind == ClaimKind::Takeover(Eligibility::Consented));
+        let forced = self.hosts[usize::from(by)].node().is_some_and(|node| consented(node.role()));
+        let leader =
+            self.setup.host(&before.holder).and_then(|leader| self.hosts[usize::from(leader)].node());
+        if forced && leader.is_some_and(Node::is_in_failsafe) {
+            self.record.overruled =
+                Some((before.holder.clone(), before.epoch, self.now + before.ttl.0 * 6 / 5));
+        }
+    }
+
+    /// Records an early failover: the new leader replaced an unresponsive one whose lease had not expired.
+    /// `beaten` is the true time of the last heartbeat.
+    pub(crate) fn audit_early_failover(&mut self, before: Option<&LeaseRecord>, last_heartbeat: u64) {
+        let (Some(before), Some(now)) = (before, self.store.view.reign.as_ref()) else { return };
+        let Some(by) = self.setup.host(&now.holder) else { return };
+        let lapsed = !self.setup.instant && self.now >= last_heartbeat + before.ttl.0;
+        if now.epoch > before.epoch
+            && !lapsed
+            && before.released.is_none()
+            && self.hosts[usize::from(by)].doubts == before.epoch
+        {
+            self.record.outvoted = self.setup.host(&before.holder).map(|host| (host, before.epoch));
+        }
+    }
+}

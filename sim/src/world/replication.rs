@@ -1,0 +1,81 @@
+//! Client commits and WAL streaming.
+
+use super::event::{Event, HostId, Site};
+use super::output::StepOutput;
+use super::postgres::Process;
+use super::state::World;
+use primacy_core::Lsn;
+
+impl World {
+    /// A client's commit appends one WAL record.
+    pub(super) fn commit(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        let machine = &mut self.hosts[usize::from(host)];
+        if !machine.awake() || !machine.postgres.can_acknowledge() || machine.postgres.hangs() {
+            return false;
+        }
+        if machine.postgres.full {
+            return false;
+        }
+        let Some(data) = &mut machine.postgres.data else { return false };
+        data.end = Lsn(data.end.0 + 1);
+        self.acknowledge(host);
+        self.enable_replication(host, output);
+        true
+    }
+
+    pub(super) fn replayed(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        let machine = self.host(host);
+        let replays =
+            machine.awake() && !machine.postgres.hangs() && std::mem::take(&mut machine.postgres.replays);
+        if replays {
+            output.possible.push(Event::Look(host));
+        }
+        replays
+    }
+
+    /// Enables replication on all standbys that follow `source`.
+    pub(crate) fn enable_replication(&self, source: HostId, output: &mut StepOutput) {
+        for (host, machine) in (0..).zip(&self.hosts) {
+            if matches!(machine.postgres.process, Process::Recovery(Some((from, _))) if from == source) {
+                output.possible.push(Event::Replicate(host));
+            }
+        }
+    }
+
+    /// The host from which this host's walreceiver is streaming, if any.
+    pub fn streams(&self, host: HostId) -> Option<HostId> {
+        let machine = &self.hosts[usize::from(host)];
+        let Process::Recovery(Some((source, _))) = machine.postgres.process else { return None };
+        let from = self.hosts.get(usize::from(source))?;
+        if machine.postgres.full || machine.postgres.paused {
+            return None;
+        }
+        let linked = self.passes(Site::Host(source), Site::Host(host))
+            && self.passes(Site::Host(host), Site::Host(source));
+        let sends =
+            from.postgres.process != Process::Down && !from.postgres.hangs() && !machine.postgres.hangs();
+        let (own, theirs) = (machine.postgres.data.as_ref()?, from.postgres.data.as_ref()?);
+        (linked && sends && own.can_stream_from(theirs)).then_some(source)
+    }
+
+    pub(super) fn replicate(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        let Some(source) = self.streams(host).filter(|_| !self.hosts[usize::from(host)].postgres.stalls)
+        else {
+            return false;
+        };
+        let theirs = self.hosts[usize::from(source)].postgres.data.clone();
+        let (Some(theirs), Some(own)) = (theirs, &mut self.host(host).postgres.data) else { return false };
+        if own.end == theirs.end && own.timelines.len() == theirs.timelines.len() {
+            return false;
+        }
+        let joins = own.timelines.iter().all(|t| theirs.timelines.contains(t) || t.start >= own.end);
+        own.timelines = theirs.timelines;
+        own.end = theirs.end;
+        if !joins {
+            self.record.misjoined = Some(host);
+        }
+        self.acknowledge(source);
+        self.enable_replication(host, output);
+        true
+    }
+}
