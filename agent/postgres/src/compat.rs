@@ -98,6 +98,23 @@ pub mod modes {
     }
 }
 
+/// Re-exported by [`crate::files`].
+pub(crate) mod old_files {
+    use crate::util::files;
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `persist`")]
+    pub async fn keep(path: std::path::PathBuf, content: Vec<u8>) -> Result<(), crate::Error> {
+        files::persist(path, content).await
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `wait_for_writes`")]
+    pub async fn settled() {
+        files::wait_for_writes().await;
+    }
+}
+
 impl Error {
     #[doc(hidden)]
     #[deprecated(note = "use `is_too_many_connections`")]

@@ -1,10 +1,12 @@
-//! Whatever PostgreSQL's programs and files say, reading it neither panics nor takes long.
+//! Fuzz tests: parsing arbitrary output and files of PostgreSQL must not panic or hang.
 
 #[path = "../../fuzz/mutate.rs"]
 mod mutate;
 
-use crate::control::{SAID, parse, parse_lsn, shown};
-use crate::wal::{begin_of, history, record, segment_name};
+use crate::datadir::control::{SAMPLE_OUTPUT, parse};
+use crate::datadir::timelines::history;
+use crate::datadir::wal_end::record;
+use crate::lsn::{format_lsn, parse_lsn, segment_name, segment_start_lsn};
 use mutate::fuzz;
 
 const HISTORY: &str = "1\t0/3000000\tno recovery target specified\n\n2\t0/5000060\treason\n";
@@ -15,8 +17,8 @@ const LINES: [&str; 2] = [
 ];
 
 #[test]
-fn what_pg_controldata_says_is_understood_or_refused() {
-    fuzz(&[SAID], |bytes| {
+fn pg_controldata_output_is_parsed_or_rejected() {
+    fuzz(&[SAMPLE_OUTPUT], |bytes| {
         if let Some(control) = parse(&String::from_utf8_lossy(bytes)) {
             assert!(control.segment.is_power_of_two() && (1 << 20..=1 << 30).contains(&control.segment));
         }
@@ -32,7 +34,7 @@ fn a_history_has_no_more_timelines_than_lines() {
 }
 
 #[test]
-fn a_line_of_pg_waldump_ends_behind_where_it_begins() {
+fn pg_waldump_record_ends_after_its_start() {
     fuzz(&LINES, |bytes| {
         let line = String::from_utf8_lossy(bytes);
         let at = line.split_once("lsn: ").and_then(|(_, at)| parse_lsn(at.split(',').next()?.trim()));
@@ -43,16 +45,16 @@ fn a_line_of_pg_waldump_ends_behind_where_it_begins() {
 }
 
 #[test]
-fn places_and_names_of_segments_come_back_as_they_were_written() {
+fn lsns_and_segment_names_round_trip() {
     fuzz(&["FFFFFFFF/FFFFFFFF", "0/3000028", "0000000200000001000000FF"], |bytes| {
         let text = String::from_utf8_lossy(bytes);
         if let Some(lsn) = parse_lsn(&text) {
-            assert_eq!(parse_lsn(&shown(lsn)), Some(lsn));
+            assert_eq!(parse_lsn(&format_lsn(lsn)), Some(lsn));
             let begin = lsn & !((1 << 24) - 1);
-            assert_eq!(begin_of(&segment_name(1, lsn, 1 << 24), 1 << 24), Some(begin));
+            assert_eq!(segment_start_lsn(&segment_name(1, lsn, 1 << 24), 1 << 24), Some(begin));
         }
         for segment in [1 << 20, 1 << 24, 1 << 30] {
-            let _ = begin_of(&text, segment);
+            let _ = segment_start_lsn(&text, segment);
         }
     });
 }

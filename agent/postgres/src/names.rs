@@ -95,3 +95,8 @@ pub const PREVIOUS_WAL_DIR: &str = "waldir";
 pub const REQUESTED_WAL: &str = "requested.wal";
 /// A temporary file for a segment that is restored from the archive to see whether it exists.
 pub const RESTORED_WAL: &str = "restored.wal";
+
+// In `pg_replslot`.
+
+/// The physical replication slot that retains unarchived WAL on every member.
+pub const ARCHIVE_SLOT: &str = "primacy_wal_archive";

@@ -1,7 +1,11 @@
 //! Replaces the [`Settings`] of an instance without restarting the agent. All clones of the handle see the change.
 
-use crate::{Error, Instant, Postgres, Settings, User, files};
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::settings::{Settings, User};
+use crate::util::files;
 use std::time::Duration;
+use tokio::time::Instant;
 
 impl Postgres {
     /// Takes over the reloadable fields of `new`: the passwords and connection options of the three roles,
@@ -49,7 +53,7 @@ impl Postgres {
     ///
     /// # Errors
     /// As [`Postgres::adopt_sync_mode`]. The fields are replaced nevertheless; repeat the call to update the server.
-    pub async fn switch_sync_mode(&self, new: &Settings, by: Instant) -> Result<(), Error> {
+    pub async fn switch_sync_mode(&self, new: &Settings, deadline: Instant) -> Result<(), Error> {
         self.edit_settings(|settings| {
             settings.synchronous = new.synchronous;
             settings.chosen = new.chosen;
@@ -58,7 +62,7 @@ impl Postgres {
         if self.postmaster_pid().is_none() || self.identity().is_none() {
             return Ok(());
         }
-        self.adopt_sync_mode(by).await
+        self.adopt_sync_mode(deadline).await
     }
 }
 

@@ -1,9 +1,11 @@
 //! The supported major versions of PostgreSQL and the differences between them.
 
-use crate::{Error, Instant, Settings};
+use crate::error::Error;
+use crate::settings::Settings;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::{fmt, fs};
+use tokio::time::Instant;
 
 const OLDEST: u32 = 14;
 const NEWEST: u32 = 18;
@@ -60,7 +62,7 @@ impl Version {
         match text.split(|c: char| !c.is_ascii_digit()).next().and_then(|major| major.parse().ok()) {
             Some(major @ OLDEST..=NEWEST) => Ok(Version(major)),
             _ => Err(Error::Unfit(format!(
-                "PostgreSQL version {text:?} is not supported: use a major version from {OLDEST} to {NEWEST}"
+                "PostgreSQL version \"{text}\" is not supported: use a major version from {OLDEST} to {NEWEST}"
             ))),
         }
     }
@@ -69,9 +71,9 @@ impl Version {
     ///
     /// # Errors
     /// If `postgres --version` fails or reports an unsupported version.
-    pub async fn of_binaries(bin_dir: &Path, by: Instant) -> Result<Version, Error> {
+    pub async fn of_binaries(bin_dir: &Path, deadline: Instant) -> Result<Version, Error> {
         let settings = Settings { bin_dir: bin_dir.to_owned(), ..Settings::default() };
-        let output = settings.program("postgres").arg("--version").run(by).await?;
+        let output = settings.program("postgres").arg("--version").run(deadline).await?;
         let number = output.split_whitespace().find(|word| word.starts_with(|c: char| c.is_ascii_digit()));
         Version::parse(number.unwrap_or(&output))
     }

@@ -1,4 +1,4 @@
-//! The end that connects.
+//! The TLS client.
 
 use std::io;
 use std::sync::Arc;
@@ -9,40 +9,34 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::files::roots;
-use crate::fresh::Fresh;
-use crate::verify::OfServers;
-use crate::{ClientStream, Error, Files};
+use crate::files::{Error, Files};
+use crate::files::{roots, trust_error};
+use crate::reloading::Reloading;
+use crate::verify::{ServerVerification, ServerVerifier};
 
-/// What is looked at in the certificate of a server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ServerVerification {
-    /// Who has signed it, and whether it has the name that the server was asked for by.
-    Names,
-    /// Only who has signed it.
-    Authority,
-    /// Nothing: nobody can read along, but anybody can be at the other end.
-    Nothing,
-}
+/// A client connection after the handshake.
+pub type ClientStream = tokio_rustls::client::TlsStream<TcpStream>;
 
-/// How to connect with TLS. Clones share the certificates.
+/// A TLS client configuration. Clones share the certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Client(Fresh<(Files, ServerVerification, &'static str), ClientConfig>);
+pub struct Client(Reloading<(Files, ServerVerification, &'static str), ClientConfig>);
 
 impl Client {
-    /// Reads the files. `protocol` is what is spoken over the connection, as ALPN has it: `h2`, `http/1.1`.
+    /// Loads the files. `protocol` is the ALPN name of the application protocol, such as `h2` or `http/1.1`.
     ///
     /// # Errors
-    /// If a file can't be read or makes no sense, or certificate and key don't fit together.
+    /// If a file is unreadable or invalid, or the key does not match the certificate.
     pub fn new(files: Files, check: ServerVerification, protocol: &'static str) -> Result<Client, Error> {
-        let from = (files, check, protocol);
-        Ok(Client(Fresh::new(config(&from)?, from, |from| from.0.check_dates().and_then(|()| config(from)))))
+        let source = (files, check, protocol);
+        Ok(Client(Reloading::new(config(&source)?, source, |source| {
+            source.0.check_dates().and_then(|()| config(source))
+        })))
     }
 
-    /// Shakes hands with the server over a connection, which was made to `host`: a name or an address.
+    /// Performs the TLS handshake on a connection to `host`, which is a DNS name or an IP address.
     ///
     /// # Errors
-    /// If the two don't agree, most often on a certificate, or the connection breaks.
+    /// If the handshake fails, usually because a certificate is rejected, or the connection breaks.
     pub async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<ClientStream> {
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
@@ -53,37 +47,31 @@ impl Client {
 fn config(
     (files, check, protocol): &(Files, ServerVerification, &'static str),
 ) -> Result<ClientConfig, Error> {
-    let (provider, identity) = (crate::algorithms(), files.identity()?);
+    let (provider, identity) = (crate::verify::crypto_provider(), files.identity()?);
     let algorithms = provider.signature_verification_algorithms;
     let mut trusted = if *check == ServerVerification::Nothing { Vec::new() } else { files.trusted()? };
     let webpki = match roots(&trusted) {
-        // Slim systems trust nobody.
-        nobody if nobody.is_empty() && (*check == ServerVerification::Nothing || identity.is_some()) => None,
+        // Minimal systems have no CA certificates.
+        empty if empty.is_empty() && (*check == ServerVerification::Nothing || identity.is_some()) => None,
         roots => {
             let webpki = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
-            Some(webpki.map_err(|error| wrong_trust(files, error))?)
+            Some(webpki.map_err(|error| trust_error(files, error))?)
         }
     };
-    // A server with the very certificate of this end is one of us; whom that would sign is not.
+    // Trust a server that presents this client's own certificate, but not other certificates signed with it.
     trusted.extend(identity.iter().filter_map(|(chain, _)| chain.first().cloned()));
-    let verifier = Arc::new(OfServers { trusted, check: *check, webpki, algorithms });
+    let verifier = Arc::new(ServerVerifier { trusted, check: *check, webpki, algorithms });
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(|error| wrong_trust(files, error))?
+        .map_err(|error| trust_error(files, error))?
         .dangerous()
         .with_custom_certificate_verifier(verifier);
     let mut config = match identity {
         Some((chain, key)) => builder
             .with_client_auth_cert(chain, key)
-            .map_err(|error| Error::new(files.of_identity(), error))?,
+            .map_err(|error| Error::new(files.identity_path(), error))?,
         None => builder.with_no_client_auth(),
     };
     config.alpn_protocols = vec![(*protocol).into()];
     Ok(config)
-}
-
-pub(crate) fn wrong_trust(files: &Files, error: impl ToString) -> Error {
-    let file =
-        files.trusted.as_ref().map_or("the system's certificates".into(), |file| file.display().to_string());
-    Error { file, reason: error.to_string() }
 }

@@ -1,4 +1,4 @@
-//! What is in the files.
+//! Loads certificates and keys from PEM files.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, fs};
@@ -8,22 +8,23 @@ use rustls::Error::InvalidCertificate;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::{CertificateError, RootCertStore};
+use x509_cert::der::Decode;
 
-/// The files of one end, all in PEM.
+/// The PEM files of a TLS client or server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
-    /// Whom to trust: certificates of authorities, or of the other end itself. A client without any trusts whom the
-    /// system trusts.
+    /// The trusted certificates: those of certificate authorities, or the peer's own. A client without this
+    /// file uses the system's trust store.
     pub trusted: Option<PathBuf>,
-    /// The certificate of this end, followed by those that lead to its authority.
+    /// This endpoint's certificate, followed by any intermediate certificates.
     pub certificate: Option<PathBuf>,
-    /// Its key, if that isn't in the same file.
+    /// The private key, unless it is in the certificate file.
     pub key: Option<PathBuf>,
-    /// What the key is encrypted with, if it is.
+    /// The password of an encrypted private key.
     pub password: Option<Secret>,
 }
 
-/// Nobody sees it by accident.
+/// A password that is hidden in debug output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(pub String);
 
@@ -33,13 +34,13 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// What is wrong with the files.
+/// A certificate or key file cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}: {reason}")]
 pub struct Error {
-    /// Which one.
+    /// The path of the file.
     pub file: String,
-    /// Why it can't be used.
+    /// Why the file cannot be used.
     pub reason: String,
 }
 
@@ -52,18 +53,19 @@ impl Error {
 pub(crate) type Certificates = Vec<CertificateDer<'static>>;
 
 impl Files {
-    /// Whether the certificate of this end is valid just now, if there is one. An end begins with one that isn't, as it has no other.
+    /// Checks that this endpoint's certificate, if any, is within its validity period. Clients and servers
+    /// apply this check only when they reload: at startup they have no other certificate to use.
     ///
     /// # Errors
-    /// If it isn't, or can't be read.
+    /// If the certificate has expired, is not valid yet, or cannot be read.
     pub fn check_dates(&self) -> Result<(), Error> {
         let Some(file) = &self.certificate else { return Ok(()) };
-        match crate::verify::valid(&certificates(file)?[0], UnixTime::now()) {
+        match check_validity(&certificates(file)?[0], UnixTime::now()) {
             Err(InvalidCertificate(CertificateError::Expired)) => {
-                Err(Error::new(file, "it has expired: renew it"))
+                Err(Error::new(file, "the certificate has expired; renew it"))
             }
             Err(InvalidCertificate(CertificateError::NotValidYet)) => {
-                Err(Error::new(file, "it isn't valid yet, by this host's clock"))
+                Err(Error::new(file, "the certificate is not valid yet; check this host's clock"))
             }
             Ok(()) | Err(_) => Ok(()),
         }
@@ -85,20 +87,21 @@ impl Files {
         }
     }
 
-    /// The certificate of this end with its key, if it has one.
+    /// This endpoint's certificate chain and private key, if it has a certificate.
     pub(crate) fn identity(&self) -> Result<Option<(Certificates, PrivateKeyDer<'static>)>, Error> {
         let Some(certificate) = &self.certificate else { return Ok(None) };
         let key = key(self.key.as_ref().unwrap_or(certificate), self.password.as_ref())?;
         Ok(Some((certificates(certificate)?, key)))
     }
 
-    /// The file that a mistake of certificate and key together is told of.
-    pub(crate) fn of_identity(&self) -> &Path {
+    /// The file to name in an error that concerns both the certificate and the key.
+    pub(crate) fn identity_path(&self) -> &Path {
         self.key.as_ref().or(self.certificate.as_ref()).map_or(Path::new("no certificate"), PathBuf::as_path)
     }
 }
 
-/// A store of these; one that makes no sense is left out, as there is one in many a system.
+/// Builds a root store. Certificates that cannot be parsed are skipped, because many system stores contain
+/// one.
 pub(crate) fn roots(certificates: &Certificates) -> RootCertStore {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates.iter().cloned());
@@ -109,7 +112,7 @@ fn certificates(file: &Path) -> Result<Certificates, Error> {
     let text = read(file)?;
     let found = CertificateDer::pem_slice_iter(&text).collect::<Result<Certificates, _>>();
     match found.map_err(|error| Error::new(file, error))? {
-        none if none.is_empty() => Err(Error::new(file, "there is no certificate in it (PEM is expected)")),
+        none if none.is_empty() => Err(Error::new(file, "the file contains no PEM certificate")),
         found => Ok(found),
     }
 }
@@ -120,28 +123,47 @@ fn key(file: &Path, password: Option<&Secret>) -> Result<PrivateKeyDer<'static>,
         Ok(key) => Ok(key),
         Err(_) if text.windows(9).any(|word| word == b"ENCRYPTED") => match password {
             Some(Secret(password)) => decrypted(&text, password).map_err(|why| Error::new(file, why)),
-            None => Err(Error::new(file, "its key is encrypted: its password is missing (keyfile_password)")),
+            None => Err(Error::new(file, "the key is encrypted; set keyfile_password")),
         },
-        Err(pem::Error::NoItemsFound) => Err(Error::new(file, "there is no key in it (PEM is expected)")),
+        Err(pem::Error::NoItemsFound) => Err(Error::new(file, "the file contains no PEM private key")),
         Err(error) => Err(Error::new(file, error)),
     }
 }
 
-/// A key as `openssl pkey -aes256` and `openssl req` write it.
+/// Decrypts a PKCS #8 key, as `openssl pkey -aes256` and `openssl req` write it.
 fn decrypted(text: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, String> {
     const BEGIN: &str = "-----BEGIN ENCRYPTED PRIVATE KEY-----";
     const END: &str = "-----END ENCRYPTED PRIVATE KEY-----";
     let text = String::from_utf8_lossy(text);
     let key = text.split_once(BEGIN).and_then(|(_, rest)| rest.split_once(END));
     let (key, _) =
-        key.ok_or("its key is encrypted in an old way: write it anew, openssl pkcs8 -topk8 -in FILE")?;
+        key.ok_or("the key uses legacy PEM encryption; convert it with: openssl pkcs8 -topk8 -in FILE")?;
     let key = format!("{BEGIN}{key}{END}");
     let (_, document) = SecretDocument::from_pem(&key).map_err(|why| why.to_string())?;
     let info = EncryptedPrivateKeyInfo::try_from(document.as_bytes()).map_err(|why| {
-        format!("its key is encrypted in a way that isn't known here: write it anew, openssl pkey -aes256 -in FILE ({why})")
+        format!("the key uses an unsupported cipher ({why}); convert it with: openssl pkey -aes256 -in FILE")
     })?;
-    let key = info.decrypt(password).map_err(|_| "the password isn't that of its key (keyfile_password)")?;
+    let key = info.decrypt(password).map_err(|_| "keyfile_password does not decrypt the key")?;
     Ok(PrivateKeyDer::Pkcs8(key.as_bytes().to_vec().into()))
+}
+
+/// An error that concerns the trusted certificates.
+pub(crate) fn trust_error(files: &Files, error: impl ToString) -> Error {
+    let file =
+        files.trusted.as_ref().map_or("the system's certificates".into(), |file| file.display().to_string());
+    Error { file, reason: error.to_string() }
+}
+
+/// Checks a certificate's validity period. webpki checks it only for certificates that a trusted authority has signed.
+pub(crate) fn check_validity(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), rustls::Error> {
+    let certificate =
+        x509_cert::Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    let validity = certificate.tbs_certificate.validity;
+    match now.as_secs() {
+        now if now < validity.not_before.to_unix_duration().as_secs() => Err(CertificateError::NotValidYet)?,
+        now if now > validity.not_after.to_unix_duration().as_secs() => Err(CertificateError::Expired)?,
+        _ => Ok(()),
+    }
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, Error> {

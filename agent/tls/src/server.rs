@@ -1,4 +1,4 @@
-//! The end that is connected to.
+//! The TLS server.
 
 use std::io;
 use std::sync::Arc;
@@ -8,84 +8,88 @@ use rustls::server::WebPkiClientVerifier;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-use crate::client::wrong_trust;
-use crate::files::roots;
-use crate::fresh::Fresh;
-use crate::verify::OfClients;
-use crate::{Error, Files, ServerStream};
+use crate::files::{Error, Files, roots, trust_error};
+use crate::reloading::Reloading;
+use crate::verify::ClientVerifier;
 
-/// What is asked of clients.
+/// A server connection after the handshake.
+pub type ServerStream = tokio_rustls::server::TlsStream<TcpStream>;
+
+/// Whether a server requests client certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
-    /// Nothing.
+    /// No client certificate is requested.
     Anybody,
-    /// A certificate if they have one; a wrong one is refused.
+    /// A client certificate is optional, but an invalid one is rejected.
     MayProve,
-    /// A certificate.
+    /// A valid client certificate is required.
     MustProve,
 }
 
-/// How to answer with TLS. Clones share the certificates.
+/// A TLS server configuration. Clones share the certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Server(Fresh<(Files, ClientAuth), ServerConfig>);
+pub struct Server(Reloading<(Files, ClientAuth), ServerConfig>);
 
 impl Server {
-    /// Reads the files.
+    /// Loads the files.
     ///
     /// # Errors
-    /// If there is no certificate, clients are asked for theirs and there is none to trust, a file can't be read or
-    /// makes no sense, or certificate and key don't fit together.
+    /// If there is no certificate, client certificates are requested without a trusted file, a file is
+    /// unreadable or invalid, or the key does not match the certificate.
     pub fn new(files: Files, clients: ClientAuth) -> Result<Server, Error> {
-        let from = (files, clients);
-        Ok(Server(Fresh::new(config(&from)?, from, |from| from.0.check_dates().and_then(|()| config(from)))))
+        let source = (files, clients);
+        Ok(Server(Reloading::new(config(&source)?, source, |source| {
+            source.0.check_dates().and_then(|()| config(source))
+        })))
     }
 
-    /// Reads the files again, and waits for that. What is wrong with them is logged, and changes nothing.
+    /// Reloads the files on the calling thread. An error is logged, and the previous certificates stay in
+    /// use.
     pub fn reload(&self) {
         self.0.reload();
     }
 
-    /// Shakes hands with a client. It may take as long as it likes.
+    /// Performs the TLS handshake with a client. It has no timeout.
     ///
     /// # Errors
-    /// If the two don't agree, or the connection breaks.
+    /// If the handshake fails or the connection breaks.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<ServerStream> {
         TlsAcceptor::from(self.0.current()).accept(stream).await
     }
 }
 
-/// Whether the client has shown a certificate, which then is a good one.
+/// Whether the client presented a certificate. The handshake has already verified it.
 pub fn has_client_certificate(stream: &ServerStream) -> bool {
     stream.get_ref().1.peer_certificates().is_some()
 }
 
 fn config((files, clients): &(Files, ClientAuth)) -> Result<ServerConfig, Error> {
     let Some((chain, key)) = files.identity()? else {
-        return Err(Error::new(files.of_identity(), "a server needs one"));
+        return Err(Error::new(files.identity_path(), "a TLS server requires a certificate file"));
     };
-    let provider = crate::algorithms();
+    let provider = crate::verify::crypto_provider();
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
-        .map_err(|error| Error::new(files.of_identity(), error))?;
+        .map_err(|error| Error::new(files.identity_path(), error))?;
     let builder = if *clients == ClientAuth::Anybody {
         builder.with_no_client_auth()
     } else {
-        // Whom the system trusts is the whole world.
+        // The system's trust store would admit any client with a publicly issued certificate.
         if files.trusted.is_none() {
             return Err(Error::new(
-                files.of_identity(),
-                "clients are to show certificates, and no file says whose",
+                files.identity_path(),
+                "verifying client certificates requires a CA file (cafile)",
             ));
         }
         let trusted = files.trusted()?;
         let algorithms = provider.signature_verification_algorithms;
         let webpki = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(&trusted)), provider);
         let webpki = if *clients == ClientAuth::MayProve { webpki.allow_unauthenticated() } else { webpki };
-        let webpki = webpki.build().map_err(|error| wrong_trust(files, error))?;
-        builder.with_client_cert_verifier(Arc::new(OfClients { trusted, webpki, algorithms }))
+        let webpki = webpki.build().map_err(|error| trust_error(files, error))?;
+        builder.with_client_cert_verifier(Arc::new(ClientVerifier { trusted, webpki, algorithms }))
     };
     let mut config =
-        builder.with_single_cert(chain, key).map_err(|error| Error::new(files.of_identity(), error))?;
+        builder.with_single_cert(chain, key).map_err(|error| Error::new(files.identity_path(), error))?;
     config.alpn_protocols = vec!["http/1.1".into()];
     Ok(config)
 }

@@ -1,4 +1,4 @@
-//! Both ends against each other, with certificates as openssl makes them.
+//! Tests of client and server against each other, with certificates from `openssl`.
 
 use std::fs;
 use std::io;
@@ -11,18 +11,17 @@ use rustls::pki_types::UnixTime;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::{
-    Client, ClientAuth, Files, Secret, Server, ServerVerification, has_client_certificate, testing, verify,
-};
+use crate::files::check_validity;
+use crate::{Client, ClientAuth, Files, Secret, Server, ServerVerification, has_client_certificate, testing};
 
-/// A directory that is gone after the test.
-struct Place(PathBuf);
+/// A temporary directory that is removed when it is dropped.
+struct TempDir(PathBuf);
 
-impl Place {
-    fn new(name: &str) -> Place {
+impl TempDir {
+    fn new(name: &str) -> TempDir {
         let path = std::env::temp_dir().join(format!("primacy-tls-{}-{name}", std::process::id()));
         fs::create_dir_all(&path).expect("a directory");
-        Place(path)
+        TempDir(path)
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -58,14 +57,15 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-/// Says one word each way over a new connection. Whether the client has proved who it is, or what went wrong first.
-async fn talk(server: &Server, client: &Client, host: &str) -> io::Result<bool> {
+/// Exchanges one byte in each direction over a new connection. Returns whether the client presented a
+/// certificate.
+async fn exchange(server: &Server, client: &Client, host: &str) -> io::Result<bool> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let stream = TcpStream::connect(listener.local_addr()?).await?;
     let serve = async {
@@ -93,78 +93,88 @@ fn server(files: &Files, clients: ClientAuth) -> Server {
 }
 
 #[tokio::test]
-async fn one_certificate_that_signed_itself_serves_for_everything() {
-    let place = Place::new("one");
-    let files = place.own("one");
+async fn one_self_signed_certificate_serves_as_authority_server_and_client() {
+    let dir = TempDir::new("one");
+    let files = dir.own("one");
     let server = server(&files, ClientAuth::MustProve);
     for host in ["localhost", "127.0.0.1"] {
         assert!(
-            talk(&server, &client(&files, ServerVerification::Names), host).await.expect("a word each way")
+            exchange(&server, &client(&files, ServerVerification::Names), host)
+                .await
+                .expect("a byte in each direction")
         );
     }
     let error =
-        talk(&server, &client(&files, ServerVerification::Names), "::1").await.expect_err("another name");
+        exchange(&server, &client(&files, ServerVerification::Names), "::1").await.expect_err("another name");
     assert!(error.to_string().contains("not valid for name"), "{error}");
     assert!(
-        talk(&server, &client(&files, ServerVerification::Authority), "[::1]")
+        exchange(&server, &client(&files, ServerVerification::Authority), "[::1]")
             .await
-            .expect("any name will do")
+            .expect("the name is not checked")
     );
 }
 
 #[tokio::test]
-async fn who_an_authority_has_signed_is_believed_and_nobody_else() {
-    let place = Place::new("authority");
-    let (_, _) = (place.own("authority"), place.own("stranger"));
-    let (a, b) = (place.signed("a", "authority"), place.signed("b", "authority"));
-    let foreign = place.signed("foreign", "stranger");
-    let nobody = Files { certificate: None, key: None, ..b.clone() };
-    let strict = server(&a, ClientAuth::MustProve);
-    let polite = server(&a, ClientAuth::MayProve);
-    assert!(talk(&strict, &client(&b, ServerVerification::Names), "localhost").await.expect("one of them"));
+async fn accepts_only_certificates_of_the_trusted_authority() {
+    let dir = TempDir::new("authority");
+    let (_, _) = (dir.own("authority"), dir.own("stranger"));
+    let (a, b) = (dir.signed("a", "authority"), dir.signed("b", "authority"));
+    let foreign = dir.signed("foreign", "stranger");
+    let anonymous = Files { certificate: None, key: None, ..b.clone() };
+    let required = server(&a, ClientAuth::MustProve);
+    let optional = server(&a, ClientAuth::MayProve);
     assert!(
-        talk(&strict, &client(&nobody, ServerVerification::Names), "localhost").await.is_err(),
-        "it has to prove it"
+        exchange(&required, &client(&b, ServerVerification::Names), "localhost")
+            .await
+            .expect("a client of the same authority")
     );
-    assert!(!talk(&polite, &client(&nobody, ServerVerification::Names), "localhost").await.expect("it may"));
+    assert!(
+        exchange(&required, &client(&anonymous, ServerVerification::Names), "localhost").await.is_err(),
+        "a certificate is required"
+    );
+    assert!(
+        !exchange(&optional, &client(&anonymous, ServerVerification::Names), "localhost")
+            .await
+            .expect("a certificate is optional")
+    );
     let disguised = Files { trusted: b.trusted.clone(), ..foreign.clone() };
-    assert!(talk(&polite, &client(&disguised, ServerVerification::Names), "localhost").await.is_err());
+    assert!(exchange(&optional, &client(&disguised, ServerVerification::Names), "localhost").await.is_err());
     for check in [ServerVerification::Names, ServerVerification::Authority] {
         let error =
-            talk(&polite, &client(&foreign, check), "localhost").await.expect_err("not its authority");
+            exchange(&optional, &client(&foreign, check), "localhost").await.expect_err("not its authority");
         assert!(error.to_string().contains("UnknownIssuer"), "{error}");
     }
-    let error = talk(&polite, &client(&b, ServerVerification::Names), "other.example")
+    let error = exchange(&optional, &client(&b, ServerVerification::Names), "other.example")
         .await
         .expect_err("another name");
     assert!(error.to_string().contains("not valid for name"), "{error}");
     assert!(
-        !talk(&polite, &client(&nobody, ServerVerification::Authority), "other.example")
+        !exchange(&optional, &client(&anonymous, ServerVerification::Authority), "other.example")
             .await
-            .expect("any name will do")
+            .expect("the name is not checked")
     );
 }
 
 #[test]
-fn a_certificate_that_is_trusted_itself_has_its_time_too() {
-    let place = Place::new("time");
-    let certificate = &place.own("one").trusted().expect("a certificate")[0];
+fn directly_trusted_certificate_must_be_within_its_validity_period() {
+    let dir = TempDir::new("time");
+    let certificate = &dir.own("one").trusted().expect("a certificate")[0];
     let (now, days) = (UnixTime::now().as_secs(), 24 * 3600);
-    let at = |seconds| verify::valid(certificate, UnixTime::since_unix_epoch(Duration::from_secs(seconds)));
+    let at = |seconds| check_validity(certificate, UnixTime::since_unix_epoch(Duration::from_secs(seconds)));
     assert_eq!(at(now + 29 * days), Ok(()));
     assert_eq!(at(now + 31 * days), Err(CertificateError::Expired.into()));
     assert_eq!(at(now - days), Err(CertificateError::NotValidYet.into()));
 }
 
 #[test]
-fn keys_are_opened_however_openssl_has_closed_them() {
-    let place = Place::new("closed");
-    let good = place.own("good");
+fn decrypts_keys_with_each_openssl_cipher() {
+    let dir = TempDir::new("closed");
+    let good = dir.own("good");
     for (number, cipher) in ["-v2 aes-256-cbc", "-v2 des3", "-scrypt"].iter().enumerate() {
         let name = format!("{number}.key");
-        place.openssl(&format!("pkcs8 -topk8 -in good.key {cipher} -passout pass:x -out {name}"));
+        dir.openssl(&format!("pkcs8 -topk8 -in good.key {cipher} -passout pass:x -out {name}"));
         let files = |word: &str| Files {
-            key: Some(place.file(&name)),
+            key: Some(dir.file(&name)),
             password: Some(Secret(word.into())),
             ..good.clone()
         };
@@ -174,12 +184,12 @@ fn keys_are_opened_however_openssl_has_closed_them() {
 }
 
 #[test]
-fn what_is_wrong_with_the_files_is_told() {
-    let place = Place::new("wrong");
-    let (good, other) = (place.own("good"), place.own("other"));
-    place.openssl("pkey -in good.key -aes256 -passout pass:x -out closed.key");
-    fs::write(place.file("empty"), "").expect("a file");
-    let file = |name: &str| Some(place.file(name));
+fn errors_name_the_file_and_the_reason() {
+    let dir = TempDir::new("wrong");
+    let (good, other) = (dir.own("good"), dir.own("other"));
+    dir.openssl("pkey -in good.key -aes256 -passout pass:x -out closed.key");
+    fs::write(dir.file("empty"), "").expect("a file");
+    let file = |name: &str| Some(dir.file(name));
     let closed = |password: &str| Files {
         key: file("closed.key"),
         password: Some(Secret(password.into())),
@@ -187,44 +197,44 @@ fn what_is_wrong_with_the_files_is_told() {
     };
     let wrong = [
         (Files { key: other.key, ..good.clone() }, "other.key", "keys may not be consistent"),
-        (Files { key: file("closed.key"), ..good.clone() }, "closed.key", "its key is encrypted"),
-        (closed("y"), "closed.key", "the password isn't"),
-        (Files { key: file("empty"), ..good.clone() }, "empty", "there is no key in it"),
-        (Files { key: None, ..good.clone() }, "good.crt", "there is no key in it"),
-        (Files { certificate: file("empty"), ..good.clone() }, "empty", "there is no certificate in it"),
+        (Files { key: file("closed.key"), ..good.clone() }, "closed.key", "the key is encrypted"),
+        (closed("y"), "closed.key", "does not decrypt"),
+        (Files { key: file("empty"), ..good.clone() }, "empty", "contains no PEM private key"),
+        (Files { key: None, ..good.clone() }, "good.crt", "contains no PEM private key"),
+        (Files { certificate: file("empty"), ..good.clone() }, "empty", "contains no PEM certificate"),
         (Files { trusted: file("none"), ..good.clone() }, "none", "No such file"),
     ];
     for (files, name, reason) in wrong {
-        let told = |error: crate::Error| {
+        let check_error = |error: crate::Error| {
             assert_eq!(Path::new(&error.file).file_name(), Some(name.as_ref()), "{error}");
             assert!(error.reason.contains(reason), "{error}");
         };
-        told(Client::new(files.clone(), ServerVerification::Authority, "h2").expect_err(reason));
-        told(Server::new(files, ClientAuth::MustProve).expect_err(reason));
+        check_error(Client::new(files.clone(), ServerVerification::Authority, "h2").expect_err(reason));
+        check_error(Server::new(files, ClientAuth::MustProve).expect_err(reason));
     }
     assert!(format!("{:?}", closed("x")).contains("(a password)"));
     Server::new(closed("x"), ClientAuth::Anybody).expect("its password");
     let anyone =
-        Server::new(Files { trusted: None, ..good }, ClientAuth::MayProve).expect_err("the whole world");
-    assert!(anyone.reason.contains("no file says whose"), "{anyone}");
+        Server::new(Files { trusted: None, ..good }, ClientAuth::MayProve).expect_err("no trusted file");
+    assert!(anyone.reason.contains("requires a CA file"), "{anyone}");
     Server::new(Files::default(), ClientAuth::Anybody).expect_err("no certificate");
 }
 
 #[tokio::test]
-async fn a_renewed_certificate_counts_at_once_unless_it_has_expired() {
-    let place = Place::new("renewed");
-    let files = place.own("one");
+async fn reload_applies_a_renewed_certificate_unless_it_has_expired() {
+    let dir = TempDir::new("renewed");
+    let files = dir.own("one");
     let server = Server::new(files.clone(), ClientAuth::Anybody).expect("a server");
     let trusting = || client(&files, ServerVerification::Names);
     let old = trusting();
-    place.openssl("x509 -in one.crt -signkey one.key -days -1 -out expired.crt");
-    fs::rename(place.file("expired.crt"), place.file("one.crt")).expect("renamed");
-    assert_eq!(files.check_dates().expect_err("expired").reason, "it has expired: renew it");
+    dir.openssl("x509 -in one.crt -signkey one.key -days -1 -out expired.crt");
+    fs::rename(dir.file("expired.crt"), dir.file("one.crt")).expect("renamed");
+    assert_eq!(files.check_dates().expect_err("expired").reason, "the certificate has expired; renew it");
     server.reload();
-    talk(&server, &old, "localhost").await.expect("it goes on with the one before");
-    place.own("one");
+    exchange(&server, &old, "localhost").await.expect("the previous certificate stays in use");
+    dir.own("one");
     server.reload();
-    talk(&server, &trusting(), "localhost").await.expect("it shows the new one");
-    let why = talk(&server, &old, "localhost").await.expect_err("a stranger").to_string();
+    exchange(&server, &trusting(), "localhost").await.expect("the new certificate is in use");
+    let why = exchange(&server, &old, "localhost").await.expect_err("an unknown issuer").to_string();
     assert!(why.contains("UnknownIssuer"), "{why}");
 }

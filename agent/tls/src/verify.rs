@@ -1,4 +1,4 @@
-//! Whom to believe. What webpki says counts, but for a certificate that is itself in the trusted file.
+//! Certificate verification. webpki decides, except for a certificate that is itself in the trusted file.
 
 use std::sync::Arc;
 
@@ -9,12 +9,28 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
-use x509_cert::der::Decode;
 
-use crate::ServerVerification;
-use crate::files::Certificates;
+use crate::files::{Certificates, check_validity};
 
-/// A signature is good or not, whoever has made it.
+/// How a client verifies the server's certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServerVerification {
+    /// Verify the issuer and the host name, like `sslmode=verify-full`.
+    Names,
+    /// Verify only the issuer, like `sslmode=verify-ca`.
+    Authority,
+    /// Verify nothing: the connection is encrypted, but the server is not authenticated.
+    Nothing,
+}
+
+/// The cryptography provider for all connections. The alternative, aws-lc-rs, has much more code to build, and a private network
+/// can do without its additional algorithms (post-quantum key exchange and the curve P-521).
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange; see above")]
+pub(crate) fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
+    rustls::crypto::ring::default_provider().into()
+}
+
+/// The handshake signature checks, which are the same for both verifiers.
 macro_rules! signatures {
     () => {
         fn verify_tls12_signature(
@@ -41,21 +57,21 @@ macro_rules! signatures {
     };
 }
 
-/// What a client thinks of a server.
+/// Verifies server certificates for a client.
 #[derive(Debug)]
-pub(crate) struct OfServers {
+pub(crate) struct ServerVerifier {
     pub(crate) trusted: Certificates,
     pub(crate) check: ServerVerification,
-    /// None if nobody is trusted but who is in `trusted` itself.
+    /// `None` if there is no authority, so that only the certificates in `trusted` themselves are accepted.
     pub(crate) webpki: Option<Arc<WebPkiServerVerifier>>,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for OfServers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
@@ -64,19 +80,19 @@ impl ServerCertVerifier for OfServers {
             return Ok(ServerCertVerified::assertion());
         }
         if self.trusted.contains(leaf) {
-            valid(leaf, now)?;
+            check_validity(leaf, now)?;
             if self.check == ServerVerification::Names {
                 rustls::client::verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
             }
             return Ok(ServerCertVerified::assertion());
         }
-        // The name is the last thing that is looked at.
+        // webpki checks the name last, so a name error implies that the chain is valid.
         let Some(webpki) = &self.webpki else { return Err(CertificateError::UnknownIssuer.into()) };
-        match webpki.verify_server_cert(leaf, between, name, ocsp, now) {
+        match webpki.verify_server_cert(leaf, intermediates, name, ocsp, now) {
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) if self.check == ServerVerification::Authority => Ok(ServerCertVerified::assertion()),
-            // One that signs itself, and isn't trusted.
+            // Report an untrusted self-signed certificate as having an unknown issuer.
             Err(rustls::Error::InvalidCertificate(CertificateError::Other(why)))
                 if why.to_string() == "CaUsedAsEndEntity" =>
             {
@@ -89,15 +105,15 @@ impl ServerCertVerifier for OfServers {
     signatures!();
 }
 
-/// What a server thinks of a client.
+/// Verifies client certificates for a server.
 #[derive(Debug)]
-pub(crate) struct OfClients {
+pub(crate) struct ClientVerifier {
     pub(crate) trusted: Certificates,
     pub(crate) webpki: Arc<dyn ClientCertVerifier>,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ClientCertVerifier for OfClients {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.webpki.root_hint_subjects()
     }
@@ -109,26 +125,14 @@ impl ClientCertVerifier for OfClients {
     fn verify_client_cert(
         &self,
         leaf: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
         match self.trusted.contains(leaf) {
-            true => valid(leaf, now).map(|()| ClientCertVerified::assertion()),
-            false => self.webpki.verify_client_cert(leaf, between, now),
+            true => check_validity(leaf, now).map(|()| ClientCertVerified::assertion()),
+            false => self.webpki.verify_client_cert(leaf, intermediates, now),
         }
     }
 
     signatures!();
-}
-
-/// Whether a certificate is valid at this time; webpki looks at it only for those that others have signed.
-pub(crate) fn valid(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), rustls::Error> {
-    let certificate =
-        x509_cert::Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    let validity = certificate.tbs_certificate.validity;
-    match now.as_secs() {
-        now if now < validity.not_before.to_unix_duration().as_secs() => Err(CertificateError::NotValidYet)?,
-        now if now > validity.not_after.to_unix_duration().as_secs() => Err(CertificateError::Expired)?,
-        _ => Ok(()),
-    }
 }

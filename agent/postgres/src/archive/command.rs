@@ -1,20 +1,24 @@
 //! Runs `archive_command` for one file, as PostgreSQL's archiver would.
 
-use super::spool::create_directory;
-use super::{Archive, blocking, history_name};
-use crate::absence::filled;
-use crate::control::shown;
-use crate::data::beside;
-use crate::{Error, Instant, Position, files};
+use crate::archive::config::{Archive, blocking, history_name};
+use crate::archive::restore::expand_placeholders;
+use crate::archive::spool::create_directory;
+use crate::datadir::timelines::history;
+use crate::error::Error;
+use crate::lsn::{Position, format_lsn};
+use crate::names::ARCHIVING_SUFFIX;
+use crate::util::dirs::sibling_name;
+use crate::util::files;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::time::Instant;
 
 /// A private directory for one run of a command, below `DATA_DIR.archiving`. Tools that look for further `.ready`
 /// files beside `%p` find none there.
-pub(super) struct Stage {
+pub(crate) struct Stage {
     pub directory: PathBuf,
-    /// The same, relative to the data directory. It needs no quoting, as commands do not quote `%p`.
+    /// That directory, relative to the data directory. It needs no quoting, as commands do not quote `%p`.
     pub relative: String,
 }
 
@@ -30,42 +34,54 @@ impl Archive {
     ///
     /// # Errors
     /// If the command fails, or is killed at the deadline.
-    pub async fn push(&self, name: &str, by: Instant) -> Result<(), Error> {
+    pub async fn push(&self, name: &str, deadline: Instant) -> Result<(), Error> {
         let stage = self.stage().await?;
         let (spooled, staged) = (self.postgres.unarchived_dir()?.join(name), stage.directory.join(name));
         let is_staged = blocking(move || {
-            let exists = files::is_there(&spooled)?;
+            let exists = files::exists(&spooled)?;
             if exists && fs::hard_link(&spooled, &staged).is_err() {
                 fs::copy(&spooled, &staged).map_err(Error::io(format!("create {}", staged.display())))?;
             }
             Ok(exists)
         });
         let directory = if is_staged.await? { &stage.relative } else { "pg_wal" };
-        self.push_from(&stage, directory, name, by).await
+        self.push_from(&stage, directory, name, deadline).await
     }
 
     /// Archives a history file with these switch points. The local file is used if it has the same ones.
     ///
     /// # Errors
     /// As [`Archive::push`].
-    pub async fn push_history(&self, timeline: u32, switches: &[Position], by: Instant) -> Result<(), Error> {
+    pub async fn push_history(
+        &self,
+        timeline: u32,
+        switches: &[Position],
+        deadline: Instant,
+    ) -> Result<(), Error> {
         let (stage, name, switches) = (self.stage().await?, history_name(timeline), switches.to_vec());
         let (local, staged) = (self.postgres.setup().wal_dir().join(&name), stage.directory.join(&name));
         blocking(move || {
-            let agrees = |text: &String| crate::wal::history(timeline, text).values().skip(1).eq(&switches);
-            let line =
-                |at: &Position| format!("{}\t{}\tno recovery target specified\n", at.timeline, shown(at.lsn));
+            let agrees = |text: &String| history(timeline, text).values().skip(1).eq(&switches);
+            let line = |at: &Position| {
+                format!("{}\t{}\tno recovery target specified\n", at.timeline, format_lsn(at.lsn))
+            };
             let generated = || switches.iter().map(line).collect::<Vec<_>>().join("\n");
             let text = files::read(&local)?.filter(agrees).unwrap_or_else(generated);
             fs::write(&staged, text).map_err(Error::io(format!("write {}", staged.display())))
         })
         .await?;
-        self.push_from(&stage, &stage.relative, &name, by).await
+        self.push_from(&stage, &stage.relative, &name, deadline).await
     }
 
-    async fn push_from(&self, stage: &Stage, directory: &str, name: &str, by: Instant) -> Result<(), Error> {
+    async fn push_from(
+        &self,
+        stage: &Stage,
+        directory: &str,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         if self.library {
-            return self.push_through_server(stage.directory.join(name), name, by).await;
+            return self.push_through_server(stage.directory.join(name), name, deadline).await;
         }
         if self.command.is_empty() {
             return Err(Error::Unfit("archive_command is not set on this member".to_owned()));
@@ -73,8 +89,8 @@ impl Archive {
         // In asynchronous mode pgBackRest archives only files that have this marker.
         let ready = stage.directory.join(format!("archive_status/{name}.ready"));
         blocking(move || File::create(ready).map_err(Error::io("create a status file"))).await?;
-        let line = filled(&self.command, name, &format!("{directory}/{name}"));
-        let words = match self.run("archive_command", &line, by).await? {
+        let line = expand_placeholders(&self.command, name, &format!("{directory}/{name}"));
+        let words = match self.run("archive_command", &line, deadline).await? {
             Some(0) => return Ok(()),
             Some(code) => format!("exit code {code}"),
             None => "terminated by a signal".to_owned(),
@@ -82,12 +98,13 @@ impl Archive {
         Err(Error::Program { program: "archive_command", words })
     }
 
-    /// Returns the exit code. Messages of `archive_command` may contain secrets, so they go to PostgreSQL's log.
-    pub(super) async fn run(
+    /// Runs a shell command and returns its exit code. Messages of `archive_command` may contain secrets, so
+    /// they go to PostgreSQL's log.
+    pub(crate) async fn run(
         &self,
         what: &'static str,
         line: &str,
-        by: Instant,
+        deadline: Instant,
     ) -> Result<Option<i32>, Error> {
         let line = without_async_options(line);
         let mut program = self.postgres.setup().command(what, &line).environment(&self.environment);
@@ -97,12 +114,12 @@ impl Archive {
         }
         let log = (what == "archive_command").then(|| self.postgres.log_path());
         match blocking(move || Ok(log.and_then(|log| File::options().append(true).open(log).ok()))).await? {
-            Some(log) => program.code_logged(log, by).await,
-            None => program.code(by).await,
+            Some(log) => program.code_logged(log, deadline).await,
+            None => program.code(deadline).await,
         }
     }
 
-    pub(super) async fn stage(&self) -> Result<Stage, Error> {
+    pub(crate) async fn stage(&self) -> Result<Stage, Error> {
         static STAGES: AtomicU64 = AtomicU64::new(0);
         let (parent, name) = self.stages()?;
         let path = format!("{name}/{}-{}", std::process::id(), STAGES.fetch_add(1, Ordering::Relaxed));
@@ -120,7 +137,7 @@ impl Archive {
     }
 
     fn stages(&self) -> Result<(PathBuf, String), Error> {
-        let (parent, name) = beside(&self.postgres.setup().data_dir, ".archiving")?;
+        let (parent, name) = sibling_name(&self.postgres.setup().data_dir, ARCHIVING_SUFFIX)?;
         let escaped = name.bytes().map(|byte| match byte.is_ascii_alphanumeric() || b"._-".contains(&byte) {
             true => char::from(byte).to_string(),
             false => format!("+{byte:02X}"),

@@ -1,8 +1,9 @@
 //! Lists the files in `pg_wal` and in the spool, with their archive status.
 
-use super::Archive;
-use crate::wal::begin_of;
-use crate::{Error, files};
+use crate::archive::config::{Archive, blocking};
+use crate::error::Error;
+use crate::lsn::segment_start_lsn;
+use crate::util::files;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _};
@@ -23,7 +24,7 @@ pub enum Kind {
 /// A file's entry in `pg_wal/archive_status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Marker {
-    /// There is none.
+    /// The file has no status entry.
     None,
     /// Queued for PostgreSQL's archiver.
     Ready,
@@ -39,11 +40,11 @@ pub struct WalFile {
     pub name: String,
     /// The timeline in the name.
     pub timeline: u32,
-    /// See [`Kind`].
+    /// The kind of file.
     pub kind: Kind,
-    /// See [`Marker`].
+    /// The file's archive status.
     pub marker: Marker,
-    /// The spool has a copy.
+    /// The spool has a copy of the file.
     pub spooled: bool,
     /// When the file was last written, if it was examined and is valid.
     pub written: Option<SystemTime>,
@@ -76,7 +77,8 @@ impl Archive {
     fn list(&self, examine: impl Fn(u64) -> bool) -> Result<Inventory, Error> {
         let (wal, spool) = (self.postgres.setup().wal_dir(), self.postgres.unarchived_dir()?);
         // A file is spooled before it is marked as done, so the spool is read last.
-        let (present, status, spooled) = (names(&wal)?, names(&wal.join("archive_status"))?, names(&spool)?);
+        let (present, status, spooled) =
+            (file_names(&wal)?, file_names(&wal.join("archive_status"))?, file_names(&spool)?);
         let mut files = Vec::new();
         for name in present.union(&spooled) {
             let Some((timeline, kind)) = parse(name, self.segment) else { continue };
@@ -122,7 +124,7 @@ impl Archive {
     /// If its status file cannot be renamed.
     pub async fn dequeue(&self, name: &str) -> Result<(), Error> {
         let (ready, done) = (self.marker(name, "ready"), self.marker(name, "done"));
-        super::blocking(move || match fs::rename(&ready, &done) {
+        blocking(move || match fs::rename(&ready, &done) {
             Ok(()) => files::sync_parent(&done),
             Err(why) if why.kind() == ErrorKind::NotFound => Ok(()),
             Err(why) => Err(Error::Io { what: format!("rename {}", ready.display()), why }),
@@ -130,13 +132,13 @@ impl Archive {
         .await
     }
 
-    pub(super) fn marker(&self, name: &str, suffix: &str) -> PathBuf {
+    pub(crate) fn marker(&self, name: &str, suffix: &str) -> PathBuf {
         self.postgres.setup().wal_dir().join(format!("archive_status/{name}.{suffix}"))
     }
 }
 
-/// The names in a directory; none if it does not exist.
-pub(super) fn names(directory: &Path) -> Result<BTreeSet<String>, Error> {
+/// The file names in a directory; empty if the directory does not exist.
+pub(crate) fn file_names(directory: &Path) -> Result<BTreeSet<String>, Error> {
     match fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
         Ok(entries) => Ok(entries.iter().filter_map(|entry| entry.file_name().into_string().ok()).collect()),
         Err(why) if why.kind() == ErrorKind::NotFound => Ok(BTreeSet::new()),
@@ -148,7 +150,7 @@ pub(super) fn names(directory: &Path) -> Result<BTreeSet<String>, Error> {
 fn parse(name: &str, segment: u64) -> Option<(u32, Kind)> {
     let hex = |text: &str, length| text.len() == length && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let kind = match name.split('.').collect::<Vec<_>>()[..] {
-        [stem] if hex(stem, 24) => Kind::Segment(begin_of(stem, segment)? / segment),
+        [stem] if hex(stem, 24) => Kind::Segment(segment_start_lsn(stem, segment)? / segment),
         [stem, "history"] if hex(stem, 8) => Kind::History,
         [stem, "partial"] if hex(stem, 24) => Kind::Auxiliary,
         [stem, offset, "backup"] if hex(stem, 24) && hex(offset, 8) => Kind::Auxiliary,

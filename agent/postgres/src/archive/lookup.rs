@@ -1,11 +1,12 @@
 //! Finds out whether the archive has a file.
 
-use super::{Archive, blocking};
-use crate::absence::filled;
-use crate::{Error, Instant};
+use crate::archive::config::{Archive, blocking};
+use crate::archive::restore::expand_placeholders;
+use crate::error::Error;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
+use tokio::time::Instant;
 
 /// The archiving subcommands of pgBackRest and WAL-G, and their counterparts.
 const COUNTERPARTS: [(&str, &str); 2] = [("archive-push", "archive-get"), ("wal-push", "wal-fetch")];
@@ -19,11 +20,11 @@ const ABANDONED: std::time::Duration = std::time::Duration::from_secs(10);
 /// The state of a file in the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lookup {
-    /// It exists and equals the local file.
+    /// The archived file equals the local file.
     Identical,
-    /// It exists, and the local file differs or does not exist.
+    /// The archived file exists, and the local file differs or does not exist.
     Different,
-    /// It does not exist. Some commands report an unreachable archive in the same way.
+    /// The archive has no such file. Some commands report an unreachable archive in the same way.
     Absent,
     /// The archive cannot be read.
     Unknown,
@@ -50,8 +51,8 @@ impl Archive {
     }
 
     /// Fetches a file from the archive and compares it with the one in the spool or in `pg_wal`.
-    pub async fn look_up(&self, name: &str, by: Instant) -> Lookup {
-        self.fetch(name, by).await.unwrap_or_else(|error| {
+    pub async fn look_up(&self, name: &str, deadline: Instant) -> Lookup {
+        self.fetch(name, deadline).await.unwrap_or_else(|error| {
             tracing::debug!(%error, name, "could not read from the WAL archive");
             Lookup::Unknown
         })
@@ -59,7 +60,7 @@ impl Archive {
 
     /// Renames the remains of an interrupted `cp`, which a command that refuses to overwrite would never replace.
     /// The archived file must be a proper prefix of the spooled one, and must have stopped growing.
-    pub async fn rename_truncated(&self, name: &str, by: Instant) {
+    pub async fn rename_truncated(&self, name: &str, deadline: Instant) {
         let (Some(Reader::Directory(directory)), Ok(spool)) =
             (derived(&self.command), self.postgres.unarchived_dir())
         else {
@@ -77,21 +78,21 @@ impl Archive {
             io::Result::Ok(())
         });
         // The caller reports the file for as long as it differs.
-        drop(tokio::time::timeout_at(by, rename).await);
+        drop(tokio::time::timeout_at(deadline, rename).await);
     }
 
     fn reader(&self) -> Option<Reader> {
         self.postgres.setup().restore_command.clone().map(Reader::Command).or_else(|| derived(&self.command))
     }
 
-    async fn fetch(&self, name: &str, by: Instant) -> Result<Lookup, Error> {
+    async fn fetch(&self, name: &str, deadline: Instant) -> Result<Lookup, Error> {
         let Some(reader) = self.reader() else { return Ok(Lookup::Unknown) };
         let stage = self.stage().await?;
         let directory = match &reader {
             Reader::Directory(directory) => directory.clone(),
             Reader::Command(command) => {
-                let line = filled(command, name, &format!("{}/{name}", stage.relative));
-                match self.run("restore_command", &line, by).await? {
+                let line = expand_placeholders(command, name, &format!("{}/{name}", stage.relative));
+                match self.run("restore_command", &line, deadline).await? {
                     Some(0) => stage.directory.clone(),
                     Some(code) if NOT_FOUND.contains(&code) => return Ok(Lookup::Absent),
                     Some(_) | None => return Ok(Lookup::Unknown),
@@ -113,7 +114,9 @@ impl Archive {
                 Ok(_) => Lookup::Different,
             })
         });
-        tokio::time::timeout_at(by, compared).await.map_err(|_| Error::TimedOut("read from the archive"))?
+        tokio::time::timeout_at(deadline, compared)
+            .await
+            .map_err(|_| Error::TimedOut("read from the archive"))?
     }
 }
 

@@ -3,17 +3,19 @@
 //! Statements and connection attempts run in their own tasks, so a caller that gives up loses no session. An attempt is never
 //! abandoned, and there is at most one per database: a backend that waits for a lock does not notice that its client has left.
 
-use super::databases::TEMPLATE;
-use super::session::{Libraries, Session, SqlError};
-use crate::{Error, Instant, Postgres};
+use crate::error::Error;
+use crate::sql::session::{Libraries, Session, SqlError};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout, timeout_at};
-use tokio_postgres::SimpleQueryMessage;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_postgres::{Config, SimpleQueryMessage};
 
-/// Sessions kept open: probes continue while one runs `CHECKPOINT`.
+/// The default template of `CREATE DATABASE`.
+pub(crate) const TEMPLATE: &str = "template1";
+
+/// The number of sessions kept open, so that probes continue while one session runs `CHECKPOINT`.
 const KEPT: usize = 2;
 /// The limit on sessions and pending connection attempts together.
 const OPEN_MAX: usize = 4;
@@ -29,6 +31,16 @@ const ANSWER_GRACE: Duration = Duration::from_secs(30);
 const REFILL_PAUSE: Duration = Duration::from_secs(60);
 /// How long a session on the template database is kept. It blocks `CREATE DATABASE`.
 const TEMPLATE_TIME: Duration = Duration::from_millis(300);
+
+/// The server that a [`Pool`] connects to.
+pub(crate) trait Target {
+    /// The preferred database.
+    fn configured_database(&self) -> &str;
+    /// The databases to try, in order.
+    fn databases(&self) -> Vec<String>;
+    /// The parameters of a connection to `database`.
+    fn session_config(&self, database: &str, libraries: Libraries) -> Config;
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
@@ -116,31 +128,30 @@ impl Pool {
     pub(crate) fn is_empty(&self) -> bool {
         self.state().sessions() == 0
     }
-}
 
-impl Postgres {
-    /// The deadline for SQL that has an alternative. It has already passed if connection attempts are known to be blocked.
-    pub fn brief_deadline(&self, by: Instant) -> Instant {
-        let state = self.pool.state();
+    /// Shortens `deadline` to [`BRIEF`], or to the present if connection attempts are known to be blocked.
+    pub(crate) fn brief_deadline(&self, deadline: Instant) -> Instant {
+        let state = self.state();
         let blocked = state.connecting.values().filter(|began| began.elapsed() >= BRIEF).count();
         let wait = if state.sessions() == 0 && blocked > 1 { Duration::ZERO } else { BRIEF };
-        by.min(Instant::now() + wait)
+        deadline.min(Instant::now() + wait)
     }
 
     /// Runs a script in one of the sessions. The server cancels it shortly after the deadline.
-    pub(super) async fn ask(
-        &self,
+    pub(crate) async fn run(
+        self: &Arc<Self>,
+        target: &impl Target,
         what: &'static str,
         script: &str,
-        by: Instant,
+        deadline: Instant,
     ) -> Result<Vec<SimpleQueryMessage>, Error> {
-        let acquire_by = by.min(Instant::now() + ACQUIRE_TIMEOUT);
-        while Instant::now() < acquire_by {
-            let Ok(acquired) = timeout_at(acquire_by, self.acquire()).await else { break };
+        let acquire_deadline = deadline.min(Instant::now() + ACQUIRE_TIMEOUT);
+        while Instant::now() < acquire_deadline {
+            let Ok(acquired) = timeout_at(acquire_deadline, self.acquire(target)).await else { break };
             let pooled = acquired.map_err(|error| error.during(what))?;
-            let (pool, script) = (Arc::clone(&self.pool), script.to_owned());
+            let (pool, script) = (Arc::clone(self), script.to_owned());
             let statement = tokio::spawn(async move {
-                let answer = timeout_at(by + ANSWER_GRACE, pooled.session.run(&script, by)).await;
+                let answer = timeout_at(deadline + ANSWER_GRACE, pooled.session.run(&script, deadline)).await;
                 let answer = answer.ok().flatten();
                 pool.update(|state| {
                     state.busy -= 1;
@@ -148,53 +159,57 @@ impl Postgres {
                 });
                 answer
             });
-            if let Ok(Ok(Some(answer))) = timeout_at(by, statement).await {
+            if let Ok(Ok(Some(answer))) = timeout_at(deadline, statement).await {
                 return answer.map_err(|error| error.during(what));
             }
         }
         Err(Error::TimedOut(what))
     }
 
-    async fn acquire(&self) -> Result<Pooled, SqlError> {
+    async fn acquire(self: &Arc<Self>, target: &impl Target) -> Result<Pooled, SqlError> {
         let since = Instant::now();
         loop {
-            let changed = self.pool.changed.notified();
-            if let Some(pooled) = self.try_acquire(since)? {
+            let changed = self.changed.notified();
+            if let Some(pooled) = self.try_acquire(target, since)? {
                 return Ok(pooled);
             }
             timeout(QUEUE_TIME, changed).await.unwrap_or_default();
         }
     }
 
-    fn try_acquire(&self, since: Instant) -> Result<Option<Pooled>, SqlError> {
-        let mut state = self.pool.state();
+    fn try_acquire(
+        self: &Arc<Self>,
+        target: &impl Target,
+        since: Instant,
+    ) -> Result<Option<Pooled>, SqlError> {
+        let mut state = self.state();
         state.prune();
         if let Some(pooled) = state.idle.pop_front() {
             state.busy += 1;
             let second = (state.sessions() < KEPT).then_some(pooled.database.as_str());
-            for database in second.into_iter().chain(pooled.fallback.then(|| self.configured_database())) {
+            for database in second.into_iter().chain(pooled.fallback.then(|| target.configured_database())) {
                 let due = state.failed.get(database).is_none_or(|(at, _)| at.elapsed() >= REFILL_PAUSE);
                 if due && database != TEMPLATE {
-                    self.connect(&mut state, database.to_owned());
+                    self.connect(target, &mut state, database.to_owned());
                 }
             }
             return Ok(Some(pooled));
         }
         if (state.busy < KEPT || since.elapsed() >= QUEUE_TIME)
-            && let Some(database) = state.choose(self.databases(), since)?
+            && let Some(database) = state.choose(target.databases(), since)?
         {
-            self.connect(&mut state, database);
+            self.connect(target, &mut state, database);
         }
         Ok(None)
     }
 
-    fn connect(&self, state: &mut State, database: String) {
+    fn connect(self: &Arc<Self>, target: &impl Target, state: &mut State, database: String) {
         if state.connecting.contains_key(&database) || state.sessions() + state.connecting.len() >= OPEN_MAX {
             return;
         }
         state.connecting.insert(database.clone(), Instant::now());
-        let (pool, config) = (Arc::clone(&self.pool), self.session_config(&database, Libraries::Skip));
-        let fallback = database != self.configured_database();
+        let (pool, config) = (Arc::clone(self), target.session_config(&database, Libraries::Skip));
+        let fallback = database != target.configured_database();
         tokio::spawn(async move {
             let connected = Session::connect(&config).await;
             pool.update(|state| {

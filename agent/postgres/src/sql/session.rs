@@ -1,8 +1,11 @@
 //! One connection to the local server, with settings that no default of the user's can override.
 
-use crate::{Error, Feature, Instant, Postgres};
+use crate::error::Error;
+use crate::settings::Settings;
+use crate::version::Feature;
 use std::time::Duration;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 /// Options in the startup packet take precedence over `ALTER SYSTEM`, `ALTER ROLE` and `ALTER DATABASE`.
@@ -36,7 +39,7 @@ const PINNED: &[&str] = &[
     "max_parallel_workers_per_gather=0",
 ];
 
-/// A missing library would end the session.
+/// Disables preloaded libraries, because a missing one would end the session.
 const NO_LIBRARIES: &[&str] = &["session_preload_libraries=", "local_preload_libraries="];
 
 const VERSION_DEPENDENT: [(Feature, &str); 2] =
@@ -50,32 +53,30 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether a session loads the libraries that client sessions load.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Libraries {
+pub(crate) enum Libraries {
     Load,
     Skip,
 }
 
-impl Postgres {
-    pub(super) fn session_config(&self, database: &str, libraries: Libraries) -> Config {
-        let settings = self.setup();
-        let mut options = PINNED.to_vec();
-        options.extend(NO_LIBRARIES.iter().filter(|_| libraries == Libraries::Skip));
-        let supported = VERSION_DEPENDENT.into_iter().filter(|(feature, _)| settings.has(*feature));
-        options.extend(supported.map(|(_, option)| option));
-        let mut config = Config::new();
-        config.host_path(&settings.run_dir).port(settings.port).dbname(database);
-        config.user(&settings.superuser.name).application_name("primacy");
-        config.options(format!("-c {}", options.join(" -c ")));
-        if let Some(password) = &settings.superuser.password {
-            config.password(password);
-        }
-        config
+/// The parameters of a superuser connection through the socket in the run directory.
+pub(crate) fn session_config(settings: &Settings, database: &str, libraries: Libraries) -> Config {
+    let mut options = PINNED.to_vec();
+    options.extend(NO_LIBRARIES.iter().filter(|_| libraries == Libraries::Skip));
+    let supported = VERSION_DEPENDENT.into_iter().filter(|(feature, _)| settings.has(*feature));
+    options.extend(supported.map(|(_, option)| option));
+    let mut config = Config::new();
+    config.host_path(&settings.run_dir).port(settings.port).dbname(database);
+    config.user(&settings.superuser.name).application_name("primacy");
+    config.options(format!("-c {}", options.join(" -c ")));
+    if let Some(password) = &settings.superuser.password {
+        config.password(password);
     }
+    config
 }
 
 /// An error of the server or the driver.
 #[derive(Clone, Debug)]
-pub(super) struct SqlError {
+pub(crate) struct SqlError {
     message: String,
     state: Option<String>,
 }
@@ -102,7 +103,7 @@ impl SqlError {
 
 /// A connection, closed when dropped.
 #[derive(Debug)]
-pub(super) struct Session {
+pub(crate) struct Session {
     client: Client,
     task: JoinHandle<()>,
 }
@@ -123,8 +124,12 @@ impl Session {
     }
 
     /// Runs the script. Returns `None` if the session turns out to be unusable before the script is sent.
-    pub async fn run(&self, script: &str, by: Instant) -> Option<Result<Vec<SimpleQueryMessage>, SqlError>> {
-        let left = by.saturating_duration_since(Instant::now()) + CANCEL_DELAY;
+    pub async fn run(
+        &self,
+        script: &str,
+        deadline: Instant,
+    ) -> Option<Result<Vec<SimpleQueryMessage>, SqlError>> {
+        let left = deadline.saturating_duration_since(Instant::now()) + CANCEL_DELAY;
         let statement = i32::try_from(left.as_millis()).unwrap_or(i32::MAX);
         let lock = (left / 8).min(LOCK_TIMEOUT).as_millis();
         let reset = format!("RESET ALL; SET statement_timeout = {statement}; SET lock_timeout = {lock}");

@@ -1,6 +1,6 @@
 //! Roles and `pg_hba.conf`.
 
-use crate::common::{Node, as_postgres, begun, primary, runtime, soon};
+use crate::common::{Node, as_postgres, primary, runtime, soon, start_new_primary};
 use primacy_postgres::{DesiredConfig, Feature, Options, Postgres};
 use std::fs;
 use std::time::Duration;
@@ -28,7 +28,7 @@ fn an_edited_file_is_kept_until_lines_are_configured() {
             a.postgres.start_primary(&a.runner, soon()).await.unwrap();
             a.postgres.reconfigure(lines(&a, &["local al"]), soon()).await.unwrap_err();
             assert!(fs::read(&path).unwrap().windows(own.len()).any(|part| part == own));
-            assert_eq!(a.ask(LOCAL), "ann");
+            assert_eq!(a.query(LOCAL), "ann");
             if a.postgres.current_settings().has(Feature::HbaIncludes) {
                 fs::write(a.root.join("data/more.conf"), "local al\n").unwrap();
                 let why =
@@ -38,9 +38,9 @@ fn an_edited_file_is_kept_until_lines_are_configured() {
             let bob = lines(&a, &["local all bob peer"]);
             let none = lines(&a, &[]);
             let for_primary = DesiredConfig { primary: Some(bob.clone().into()), ..none.clone() };
-            for (wishes, roles) in [(for_primary, "bob"), (none.clone(), "ann"), (bob, "bob"), (none, "")] {
-                while !a.postgres.reconfigure(wishes.clone(), soon()).await.unwrap() {}
-                assert_eq!(a.ask(LOCAL), roles);
+            for (config, roles) in [(for_primary, "bob"), (none.clone(), "ann"), (bob, "bob"), (none, "")] {
+                while !a.postgres.reconfigure(config.clone(), soon()).await.unwrap() {}
+                assert_eq!(a.query(LOCAL), roles);
             }
         });
     }
@@ -50,7 +50,7 @@ fn an_edited_file_is_kept_until_lines_are_configured() {
 fn generated_lines_name_only_members_also_while_clients_are_rejected() {
     if as_postgres("access::generated_lines_name_only_members_also_while_clients_are_rejected") {
         runtime().block_on(async {
-            let a = begun(Node::new("a").but(|settings| {
+            let a = start_new_primary(Node::new("a").reconfigured(|settings| {
                 settings.synchronous = true;
                 settings.wishes.pg_hba = vec!["local all ann peer".into()];
             }))
@@ -58,7 +58,7 @@ fn generated_lines_name_only_members_also_while_clients_are_rejected() {
             for address in ["127.0.0.2", "::1"] {
                 a.postgres.set_member_addresses([address.parse().unwrap()].into());
                 assert!(a.postgres.refresh_hba().await.unwrap());
-                assert_eq!((a.ask(ADDRESSES), a.ask(LOCAL)), (address.into(), "all\nann".into()));
+                assert_eq!((a.query(ADDRESSES), a.query(LOCAL)), (address.into(), "all\nann".into()));
             }
         });
     }
@@ -82,7 +82,7 @@ fn an_unmarked_file_keeps_its_bootstrap_lines_and_loses_its_open_ones() {
                 upgraded.refresh_hba().await.unwrap();
                 for (dynamic, role) in [(dynamic, "ann"), (&["local all eve peer"], "eve")] {
                     while !upgraded.reconfigure(lines(&a, dynamic), soon()).await.unwrap() {}
-                    assert_eq!((a.ask(LOCAL), a.ask(ADDRESSES)), (role.into(), "samehost".into()));
+                    assert_eq!((a.query(LOCAL), a.query(ADDRESSES)), (role.into(), "samehost".into()));
                 }
             }
         });
@@ -94,8 +94,8 @@ fn roles_are_written_once_despite_odd_names_triggers_and_locks() {
     const VERSIONS: &str = "SELECT xmin::text FROM pg_authid UNION SELECT xmin::text FROM pg_proc ORDER BY 1";
     if as_postgres("access::roles_are_written_once_despite_odd_names_triggers_and_locks") {
         runtime().block_on(async {
-            let a = begun(Node::with("a", &[], &[("max_prepared_transactions", "1")])).await;
-            a.ask(
+            let a = start_new_primary(Node::with("a", &[], &[("max_prepared_transactions", "1")])).await;
+            a.query(
                 "CREATE FUNCTION deny() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''no''; END'; \
                    CREATE EVENT TRIGGER deny ON ddl_command_start EXECUTE FUNCTION deny()",
             );
@@ -104,16 +104,17 @@ fn roles_are_written_once_despite_odd_names_triggers_and_locks() {
                 settings.rewind.password = Some("soft\u{ad}hyphen".into());
             });
             next.prepare_roles(soon()).await.unwrap();
-            let before = a.ask(VERSIONS);
+            let before = a.query(VERSIONS);
             next.prepare_roles(soon()).await.unwrap();
-            assert_eq!(a.ask(VERSIONS), before);
+            assert_eq!(a.query(VERSIONS), before);
 
-            a.ask("ALTER ROLE replicator NOLOGIN");
-            a.ask("BEGIN; LOCK pg_authid IN EXCLUSIVE MODE; PREPARE TRANSACTION 'lock'");
+            a.query("ALTER ROLE replicator NOLOGIN");
+            a.query("BEGIN; LOCK pg_authid IN EXCLUSIVE MODE; PREPARE TRANSACTION 'lock'");
             next.ensure_roles(Duration::from_secs(2)).await;
-            let can_log_in = || a.ask("SELECT rolcanlogin FROM pg_roles WHERE rolname = 'replicator'") == "t";
+            let can_log_in =
+                || a.query("SELECT rolcanlogin FROM pg_roles WHERE rolname = 'replicator'") == "t";
             assert!(!can_log_in());
-            a.ask("ROLLBACK PREPARED 'lock'");
+            a.query("ROLLBACK PREPARED 'lock'");
             let deadline = soon();
             while !can_log_in() {
                 assert!(deadline.elapsed().is_zero(), "the role is not repaired");

@@ -1,20 +1,20 @@
-//! Clients and a primary that has just begun, over a real PostgreSQL 15.
+//! Rejecting clients on a new primary until synchronous standbys have caught up.
 
-use crate::common::{BIN, Node, as_postgres, begun, joined, runtime, soon};
+use crate::common::{BIN, Node, as_postgres, join_as_standby, runtime, soon, start_new_primary};
 use primacy_postgres::{Runner, SyncStandbys, TimelineHistory};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// One that clients may connect to by a line of the user's.
+/// A node in synchronous mode whose `pg_hba` admits the role `client`.
 fn node(name: &str) -> Node {
-    Node::new(name).but(|settings| {
+    Node::new(name).reconfigured(|settings| {
         settings.synchronous = true;
         settings.wishes.pg_hba = vec!["host all client 127.0.0.1/32 trust".to_owned()];
     })
 }
 
-/// A session of a client.
+/// A `psql` command that connects as `client` over TCP.
 fn client(node: &Node, sql: &str) -> Command {
     let mut psql = Command::new(format!("{BIN}/psql"));
     psql.args(["-X", "-q", "-A", "-t", "-h", "127.0.0.1", "-U", "client", "-d", "postgres"]);
@@ -22,10 +22,10 @@ fn client(node: &Node, sql: &str) -> Command {
     psql
 }
 
-/// What it is told if it isn't let in.
+/// The error that a client gets when it connects; `None` if it is admitted.
 fn refusal(node: &Node) -> Option<String> {
-    let said = client(node, "SELECT 1").output().unwrap();
-    (!said.status.success()).then(|| String::from_utf8(said.stderr).unwrap())
+    let output = client(node, "SELECT 1").output().unwrap();
+    (!output.status.success()).then(|| String::from_utf8(output.stderr).unwrap())
 }
 
 fn is_rejected(node: &Node) -> bool {
@@ -33,41 +33,41 @@ fn is_rejected(node: &Node) -> bool {
 }
 
 #[test]
-fn no_client_sees_what_perhaps_nobody_else_has() {
-    if as_postgres("admission::no_client_sees_what_perhaps_nobody_else_has") {
+fn clients_are_rejected_until_synchronous_standbys_are_set() {
+    if as_postgres("admission::clients_are_rejected_until_synchronous_standbys_are_set") {
         runtime().block_on(async {
-            let a = begun(node("ha")).await;
-            a.ask("SET synchronous_commit = local; CREATE ROLE client LOGIN");
-            assert!(is_rejected(&a), "its first start");
-            let b = joined(node("hb"), &a, &TimelineHistory::new()).await;
-            assert_eq!(refusal(&b), None, "a standby");
+            let a = start_new_primary(node("ha")).await;
+            a.query("SET synchronous_commit = local; CREATE ROLE client LOGIN");
+            assert!(is_rejected(&a), "after the first start");
+            let b = join_as_standby(node("hb"), &a, &TimelineHistory::new()).await;
+            assert_eq!(refusal(&b), None, "a standby admits clients");
             let one = SyncStandbys { members: ["hb".to_owned()].into(), needed: 1 };
             a.postgres.set_sync_standbys(&one, soon()).await.unwrap();
             assert_eq!(refusal(&a), None);
 
             a.runner.kill_all().await.unwrap();
             a.postgres.start_primary(&a.runner, soon()).await.unwrap();
-            assert!(is_rejected(&a), "it was started again");
+            assert!(is_rejected(&a), "after a restart");
             a.postgres.set_sync_standbys(&SyncStandbys::block_all(), soon()).await.unwrap();
             assert!(is_rejected(&a), "nothing is acknowledged yet");
-            // Another agent takes it over.
+            // A new agent takes over the running server.
             let next = a.with_settings(|_| ());
             next.adopt_sync_mode(soon()).await.unwrap();
             next.reconfigure(next.current_settings().wishes.clone(), soon()).await.unwrap();
-            assert!(is_rejected(&a), "still not");
+            assert!(is_rejected(&a), "after a new agent took over");
             let next = a.with_settings(|settings| settings.rewind.name = "another".to_owned());
             next.adopt_sync_mode(soon()).await.unwrap();
             next.set_sync_standbys(&SyncStandbys::default(), soon()).await.unwrap();
-            assert_eq!(refusal(&a), None, "commits wait for nobody");
+            assert_eq!(refusal(&a), None, "no standby is required");
 
             let mut reader = client(&b, "SELECT pg_sleep(60)").stderr(Stdio::null()).spawn().unwrap();
-            while b.ask("SELECT count(*) FROM pg_stat_activity WHERE usename = 'client'") == "0" {
+            while b.query("SELECT count(*) FROM pg_stat_activity WHERE usename = 'client'") == "0" {
                 sleep(Duration::from_millis(10)).await;
             }
             a.runner.kill_all().await.unwrap();
             b.postgres.promote(2, soon()).await.unwrap();
-            assert!(!reader.wait().unwrap().success(), "it began while that was a standby");
-            assert!(is_rejected(&b), "it was promoted");
+            assert!(!reader.wait().unwrap().success(), "a session from before the promotion is terminated");
+            assert!(is_rejected(&b), "after the promotion");
             b.postgres.set_sync_standbys(&SyncStandbys::default(), soon()).await.unwrap();
             assert_eq!(refusal(&b), None);
         });
@@ -75,16 +75,16 @@ fn no_client_sees_what_perhaps_nobody_else_has() {
 }
 
 #[test]
-fn where_commits_wait_for_nobody_clients_stay() {
-    if as_postgres("admission::where_commits_wait_for_nobody_clients_stay") {
+fn asynchronous_promotion_keeps_client_sessions() {
+    if as_postgres("admission::asynchronous_promotion_keeps_client_sessions") {
         runtime().block_on(async {
-            let asynchronous = |name| node(name).but(|settings| settings.synchronous = false);
-            let a = begun(asynchronous("ia")).await;
-            a.ask("CREATE ROLE client LOGIN");
+            let asynchronous = |name| node(name).reconfigured(|settings| settings.synchronous = false);
+            let a = start_new_primary(asynchronous("ia")).await;
+            a.query("CREATE ROLE client LOGIN");
             assert_eq!(refusal(&a), None);
-            let b = joined(asynchronous("ib"), &a, &TimelineHistory::new()).await;
+            let b = join_as_standby(asynchronous("ib"), &a, &TimelineHistory::new()).await;
             let mut reader = client(&b, "SELECT pg_sleep(3)").stdout(Stdio::null()).spawn().unwrap();
-            while b.ask("SELECT count(*) FROM pg_stat_activity WHERE usename = 'client'") == "0" {
+            while b.query("SELECT count(*) FROM pg_stat_activity WHERE usename = 'client'") == "0" {
                 sleep(Duration::from_millis(10)).await;
             }
             b.postgres.promote(2, soon()).await.unwrap();
@@ -95,20 +95,20 @@ fn where_commits_wait_for_nobody_clients_stay() {
 }
 
 #[test]
-fn whoever_takes_over_a_promotion_ends_the_sessions_that_a_standby_had() {
-    if as_postgres("admission::whoever_takes_over_a_promotion_ends_the_sessions_that_a_standby_had") {
+fn agent_that_resumes_a_promotion_terminates_read_only_sessions() {
+    if as_postgres("admission::agent_that_resumes_a_promotion_terminates_read_only_sessions") {
         runtime().block_on(async {
-            let a = begun(node("ja")).await;
-            a.ask("SET synchronous_commit = local; CREATE ROLE client LOGIN");
-            let b = joined(node("jb"), &a, &TimelineHistory::new()).await;
+            let a = start_new_primary(node("ja")).await;
+            a.query("SET synchronous_commit = local; CREATE ROLE client LOGIN");
+            let b = join_as_standby(node("jb"), &a, &TimelineHistory::new()).await;
             let mut reader = client(&b, "SELECT pg_sleep(60)").stderr(Stdio::null()).spawn().unwrap();
-            while b.ask("SELECT count(*) FROM pg_stat_activity WHERE usename = 'client'") == "0" {
+            while b.query("SELECT count(*) FROM pg_stat_activity WHERE usename = 'client'") == "0" {
                 sleep(Duration::from_millis(10)).await;
             }
             a.runner.kill_all().await.unwrap();
             b.postgres.adopt_sync_mode(soon()).await.unwrap();
-            b.ask("SELECT pg_promote()");
-            assert!(reader.try_wait().unwrap().is_none(), "it goes on");
+            b.query("SELECT pg_promote()");
+            assert!(reader.try_wait().unwrap().is_none(), "the process is still running");
             b.postgres.set_sync_standbys(&SyncStandbys::block_all(), soon()).await.unwrap();
             assert!(!reader.wait().unwrap().success());
             assert!(is_rejected(&b));

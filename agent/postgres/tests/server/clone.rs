@@ -1,7 +1,7 @@
 //! Clones that take long, and clones with a separate WAL directory.
 
-use crate::common::{Node, as_postgres, begun, joined, process, runtime, soon};
-use crate::rewind::{frugal, switch_segments, until};
+use crate::common::{Node, as_postgres, join_as_standby, process, runtime, soon, start_new_primary};
+use crate::rewind::{switch_segments, until, without_spare_wal};
 use primacy_postgres::{QuarantineInfo, TimelineHistory};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
@@ -23,16 +23,16 @@ async fn suspend(pid: Pid, seconds: u64) {
 fn a_clone_holds_a_slot_until_it_streams() {
     if as_postgres("clone::a_clone_holds_a_slot_until_it_streams") {
         runtime().block_on(async {
-            let (a, b) = (begun(frugal("a")).await, frugal("b"));
+            let (a, b) = (start_new_primary(without_spare_wal("a")).await, without_spare_wal("b"));
             clone(&b, &a).await;
             let next = a.segment(a.position().await.lsn);
             switch_segments(&a, 12);
-            a.ask("CHECKPOINT");
+            a.query("CHECKPOINT");
             assert!(next.exists());
             b.postgres.start_standby(&b.runner, soon()).await.unwrap();
             b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
-            b.reaches(a.position().await).await;
-            assert!(b.ask("SHOW primary_conninfo").contains("dbname='postgres'"));
+            b.wait_for_wal(a.position().await).await;
+            assert!(b.query("SHOW primary_conninfo").contains("dbname='postgres'"));
         });
     }
 }
@@ -41,10 +41,10 @@ fn a_clone_holds_a_slot_until_it_streams() {
 fn a_clone_needs_no_free_slot() {
     if as_postgres("clone::a_clone_needs_no_free_slot") {
         runtime().block_on(async {
-            let a = begun(Node::with("a", &[], &[("max_replication_slots", "1")])).await;
-            a.ask("SELECT pg_create_physical_replication_slot('mine')");
-            joined(Node::new("b"), &a, &TimelineHistory::new()).await;
-            assert_eq!(a.ask("SELECT slot_name FROM pg_replication_slots"), "mine");
+            let a = start_new_primary(Node::with("a", &[], &[("max_replication_slots", "1")])).await;
+            a.query("SELECT pg_create_physical_replication_slot('mine')");
+            join_as_standby(Node::new("b"), &a, &TimelineHistory::new()).await;
+            assert_eq!(a.query("SELECT slot_name FROM pg_replication_slots"), "mine");
         });
     }
 }
@@ -53,10 +53,10 @@ fn a_clone_needs_no_free_slot() {
 fn a_clone_waits_for_a_long_checkpoint() {
     if as_postgres("clone::a_clone_waits_for_a_long_checkpoint") {
         runtime().block_on(async {
-            let a = begun(frugal("a")).await;
-            let b = frugal("b").but(|settings| settings.stall = Duration::from_secs(4));
+            let a = start_new_primary(without_spare_wal("a")).await;
+            let b = without_spare_wal("b").reconfigured(|settings| settings.stall = Duration::from_secs(4));
             tokio::join!(suspend(process(&a, "checkpointer"), 9), clone(&b, &a));
-            assert!(b.found().await.signal);
+            assert!(b.inspected().await.signal);
         });
     }
 }
@@ -75,13 +75,14 @@ fn wal_streamer(node: &Node) -> Option<Pid> {
 fn a_clone_survives_a_suspended_wal_streamer() {
     if as_postgres("clone::a_clone_survives_a_suspended_wal_streamer") {
         runtime().block_on(async {
-            let a = begun(Node::with("a", &[], &[("wal_sender_timeout", "2s")])).await;
-            let b = Node::new("b").but(|settings| settings.basebackup = vec!["--max-rate=4M".into()]);
+            let a = start_new_primary(Node::with("a", &[], &[("wal_sender_timeout", "2s")])).await;
+            let b =
+                Node::new("b").reconfigured(|settings| settings.basebackup = vec!["--max-rate=4M".into()]);
             tokio::join!(clone(&b, &a), async {
                 until("WAL is streamed", || wal_streamer(&b).is_some()).await;
                 suspend(wal_streamer(&b).unwrap(), 4).await;
             });
-            assert!(b.found().await.signal);
+            assert!(b.inspected().await.signal);
         });
     }
 }
@@ -90,7 +91,7 @@ fn a_clone_survives_a_suspended_wal_streamer() {
 fn an_adopted_wal_directory_is_kept_across_re_clones() {
     if as_postgres("clone::an_adopted_wal_directory_is_kept_across_re_clones") {
         runtime().block_on(async {
-            let (a, b) = (begun(frugal("a")).await, frugal("b"));
+            let (a, b) = (start_new_primary(without_spare_wal("a")).await, without_spare_wal("b"));
             clone(&b, &a).await;
             let (link, volume, wal) =
                 (b.root.join("data/pg_wal"), b.root.join("volume"), b.root.join("volume/wal"));
@@ -117,11 +118,11 @@ fn an_adopted_wal_directory_is_kept_across_re_clones() {
 fn a_configured_wal_directory_is_used_and_never_overwritten() {
     if as_postgres("clone::a_configured_wal_directory_is_used_and_never_overwritten") {
         runtime().block_on(async {
-            let [a, b] = ["a", "b"].map(frugal).map(|node| {
+            let [a, b] = ["a", "b"].map(without_spare_wal).map(|node| {
                 let option = format!("--waldir={}/wal", node.root.display());
-                node.but(|settings| settings.basebackup = vec![option])
+                node.reconfigured(|settings| settings.basebackup = vec![option])
             });
-            let a = begun(a).await;
+            let a = start_new_primary(a).await;
             assert_eq!(fs::read_link(a.root.join("data/pg_wal")).unwrap(), a.root.join("wal"));
             fs::create_dir_all(b.root.join("wal/precious")).unwrap();
             let error = b.postgres.clone_from(&a.upstream(), &json!({}), soon()).await.unwrap_err();

@@ -1,5 +1,5 @@
-//! Instances for the tests over a real PostgreSQL. PostgreSQL doesn't run as root, so each test starts itself once
-//! more as the user `postgres` where it was started as root.
+//! Helpers for the tests against a real PostgreSQL. PostgreSQL refuses to run as root, so a test that is
+//! started as root runs itself again as the user `postgres`.
 
 use primacy_postgres::{
     DataDirState, DesiredConfig, Instant, Position, Postgres, Runner, Settings, TimelineHistory, Upstream,
@@ -20,7 +20,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// With all that has a meaning somewhere.
+/// A password with characters that are special in SQL, connection strings and password files.
 pub const SECRET: &str = r"it's:a\secret";
 
 /// The directory of the PostgreSQL programs under test; use it as `{BIN}` in a format string.
@@ -43,10 +43,11 @@ pub fn soon() -> Instant {
     Instant::now() + Duration::from_secs(60)
 }
 
-/// Held while a copy of this program is written and a child started.
+/// Held while the test binary is copied and the child is started.
 static COPYING: Mutex<()> = Mutex::new(());
 
-/// Starts the test of this name, with its modules, again as `postgres`, if this is root.
+/// Returns true if the caller should run the test itself. As root, it runs the named test as `postgres` and
+/// returns false.
 pub fn as_postgres(test: &str) -> bool {
     assert!(
         Path::new(&BIN.to_string()).join("postgres").exists(),
@@ -55,12 +56,13 @@ pub fn as_postgres(test: &str) -> bool {
     if !rustix::process::geteuid().is_root() {
         return true;
     }
-    // The build may lie where only root can read.
+    // The build directory may be readable only by root.
     let copy = std::env::temp_dir().join(format!("primacy-postgres-test-{}-{test}", std::process::id()));
     let mut again = Command::new("setpriv");
     again.args(["--reuid=postgres", "--regid=postgres", "--init-groups"]).arg(&copy);
     again.args(["--exact", test, "--nocapture"]).current_dir("/");
-    // A child that is made while a copy is being written holds it open, and then it can't be run ("text file busy").
+    // A child forked while another copy is being written inherits its descriptor, and that copy then fails
+    // with "text file busy".
     let copying = COPYING.lock().unwrap();
     fs::copy(std::env::current_exe().unwrap(), &copy).unwrap();
     fs::set_permissions(&copy, fs::Permissions::from_mode(0o755)).unwrap();
@@ -68,31 +70,31 @@ pub fn as_postgres(test: &str) -> bool {
     drop(copying);
     let done = child.wait_with_output().unwrap();
     fs::remove_file(&copy).unwrap();
-    let said = String::from_utf8_lossy(&done.stdout);
-    assert!(done.status.success(), "{test} failed as user postgres: {said}");
-    assert!(said.contains("1 passed"), "there is no {test}: {said}");
+    let output = String::from_utf8_lossy(&done.stdout);
+    assert!(done.status.success(), "{test} failed as user postgres: {output}");
+    assert!(output.contains("1 passed"), "no test is named {test}: {output}");
     false
 }
 
-/// Starts and kills directly; the guard has tests of its own.
-pub struct Direct {
+/// A [`Runner`] that starts and kills the postmaster without a guard, which has its own tests.
+pub struct DirectRunner {
     data_dir: PathBuf,
     child: Mutex<Option<Child>>,
 }
 
-impl Direct {
-    pub fn lives(&self) -> bool {
+impl DirectRunner {
+    pub fn is_running(&self) -> bool {
         let mut child = self.child.lock().unwrap();
         child.as_mut().is_some_and(|child| child.try_wait().unwrap().is_none())
     }
 }
 
-impl Runner for Direct {
+impl Runner for DirectRunner {
     async fn start(&self, argv: Vec<OsString>, log: PathBuf, _: bool) -> Result<(), String> {
         let log = fs::File::options().create(true).append(true).open(log).unwrap();
         let mut command = Command::new(&argv[0]);
         command.args(&argv[1..]).current_dir(&self.data_dir).process_group(0);
-        // That of root has certificates that nobody else can read.
+        // libpq would look for certificates in root's home directory, which this user cannot read.
         command.env_remove("HOME");
         let child = command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn();
         *self.child.lock().unwrap() = Some(child.map_err(|e| e.to_string())?);
@@ -101,7 +103,7 @@ impl Runner for Direct {
 
     async fn kill_all(&self) -> Result<(), String> {
         if let Some(child) = self.child.lock().unwrap().as_mut() {
-            // The processes of a killed postmaster end by themselves at once: they are idle.
+            // The idle children of a killed postmaster exit by themselves immediately.
             child.kill().map_err(|e| e.to_string())?;
             child.wait().map_err(|e| e.to_string())?;
             std::thread::sleep(Duration::from_millis(300));
@@ -110,18 +112,18 @@ impl Runner for Direct {
     }
 
     async fn any_left(&self) -> Result<bool, String> {
-        Ok(self.lives())
+        Ok(self.is_running())
     }
 }
 
-/// Others may be running these tests, too.
+/// An unused port. Fixed ports would collide with concurrent test runs.
 pub fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 pub struct Node {
     pub postgres: Postgres,
-    pub runner: Direct,
+    pub runner: DirectRunner,
     pub root: PathBuf,
     pub port: u16,
 }
@@ -131,9 +133,9 @@ impl Node {
         Node::with(name, &[], &[])
     }
 
-    /// One with further options of initdb and further parameters.
+    /// A node with additional `initdb` options and parameters.
     pub fn with(name: &str, initdb: &[&str], parameters: &[(&str, &str)]) -> Node {
-        // Nothing here loses its power.
+        // These tests simulate no power failure, so they need no fsync.
         let parameters = [("shared_buffers", "16MB"), ("fsync", "off")].iter().chain(parameters);
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
@@ -171,18 +173,18 @@ impl Node {
             basebackup: vec!["--max-rate=1000M".into(), "--verbose".into()],
             stall: primacy_postgres::STALL_TIMEOUT,
         });
-        Node { postgres, runner: Direct { data_dir, child: Mutex::default() }, root, port }
+        Node { postgres, runner: DirectRunner { data_dir, child: Mutex::default() }, root, port }
     }
 
-    /// The same instance, with other settings.
+    /// A new handle to the same instance with changed settings, as a restarted agent would have.
     pub fn with_settings(&self, change: impl FnOnce(&mut Settings)) -> Postgres {
         let mut settings = self.postgres.current_settings().as_ref().clone();
         change(&mut settings);
         Postgres::new(settings)
     }
 
-    /// One whose settings are not quite these.
-    pub fn but(mut self, change: impl FnOnce(&mut Settings)) -> Node {
+    /// Replaces this node's handle with one that has changed settings.
+    pub fn reconfigured(mut self, change: impl FnOnce(&mut Settings)) -> Node {
         self.postgres = self.with_settings(change);
         self
     }
@@ -191,14 +193,14 @@ impl Node {
         Upstream { host: "127.0.0.1".into(), port: self.port }
     }
 
-    pub async fn found(&self) -> primacy_postgres::DataDirInfo {
+    pub async fn inspected(&self) -> primacy_postgres::DataDirInfo {
         match self.postgres.inspect(soon()).await.unwrap() {
             DataDirState::Present(present) => present,
             other => panic!("{other:?}"),
         }
     }
 
-    /// The segment of the first timeline with this byte, where segments have 1 MB.
+    /// The path of the segment on timeline 1 that contains `lsn`, for a segment size of 1 MB.
     pub fn segment(&self, lsn: u64) -> PathBuf {
         self.root.join(format!("data/pg_wal/00000001{:08X}{:08X}", lsn >> 32, (lsn & 0xffff_ffff) >> 20))
     }
@@ -212,14 +214,14 @@ impl Node {
         paths
     }
 
-    /// Closes its sources of WAL, and says how far it has come.
-    pub async fn closed(&self, by: Instant) -> Position {
-        self.postgres.stop_wal_sources(by).await.unwrap();
+    /// Stops streaming and archive restore, and returns the final WAL position.
+    pub async fn sealed_position(&self, deadline: Instant) -> Position {
+        self.postgres.stop_wal_sources(deadline).await.unwrap();
         self.position().await
     }
 
-    /// Waits until this standby has everything.
-    pub async fn reaches(&self, position: Position) {
+    /// Waits until this standby is streaming and has received the WAL up to `position`.
+    pub async fn wait_for_wal(&self, position: Position) {
         let until = soon();
         loop {
             let probe = self.postgres.probe(soon()).await.unwrap();
@@ -232,8 +234,8 @@ impl Node {
         }
     }
 
-    /// Waits until just these stream from it.
-    pub async fn followed_by(&self, names: &[&str]) {
+    /// Waits until exactly these standbys stream from this node.
+    pub async fn wait_for_standbys(&self, names: &[&str]) {
         let until = soon();
         while !self.postgres.probe(soon()).await.unwrap().followers.keys().eq(names) {
             assert!(Instant::now() < until, "not followed by {names:?}");
@@ -246,17 +248,17 @@ impl Node {
     }
 
     pub async fn run_sql(&self, sql: &str) {
-        self.ask(sql);
+        self.query(sql);
     }
 
-    /// What it answers, a line for each row.
-    pub fn ask(&self, sql: &str) -> String {
-        let said = self.psql(sql).stderr(Stdio::inherit()).output().unwrap();
-        assert!(said.status.success(), "{sql}");
-        String::from_utf8(said.stdout).unwrap().trim().to_owned()
+    /// Runs SQL and returns its output, one line per row.
+    pub fn query(&self, sql: &str) -> String {
+        let output = self.psql(sql).stderr(Stdio::inherit()).output().unwrap();
+        assert!(output.status.success(), "{sql}");
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
-    /// A session that goes on by itself.
+    /// Runs SQL in a background session.
     pub fn session(&self, sql: &str) -> Child {
         self.psql(sql).stdout(Stdio::null()).spawn().unwrap()
     }
@@ -279,8 +281,8 @@ impl Drop for Node {
     }
 }
 
-/// A way to a source that is cut off without a word after so many bytes of each connection.
-pub fn ends_after(source: &Node, bytes_max: u64) -> Upstream {
+/// A proxy to `source` that silently stops forwarding replies after `bytes_max` bytes on each connection.
+pub fn stalling_proxy(source: &Node, bytes_max: u64) -> Upstream {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (port, source) = (listener.local_addr().unwrap().port(), source.port);
     std::thread::spawn(move || {
@@ -297,27 +299,27 @@ pub fn ends_after(source: &Node, bytes_max: u64) -> Upstream {
                 {
                     drop(near.shutdown(Shutdown::Both));
                 }
-                // The other direction goes on, and holds both open.
+                // Otherwise the thread for the other direction keeps both sockets open.
             });
         }
     });
     Upstream { host: "127.0.0.1".into(), port }
 }
 
-/// Its process of this kind.
+/// The node's server process with this `backend_type`.
 pub fn process(node: &Node, kind: &str) -> Pid {
-    let pid = node.ask(&format!("SELECT pid FROM pg_stat_activity WHERE backend_type = '{kind}'"));
+    let pid = node.query(&format!("SELECT pid FROM pg_stat_activity WHERE backend_type = '{kind}'"));
     Pid::from_raw(pid.parse().unwrap()).unwrap()
 }
 
 pub async fn primary(name: &str) -> Node {
-    begun(Node::new(name)).await
+    start_new_primary(Node::new(name)).await
 }
 
-pub async fn begun(node: Node) -> Node {
+pub async fn start_new_primary(node: Node) -> Node {
     assert_eq!(node.postgres.inspect(soon()).await.unwrap(), DataDirState::Absent);
     node.postgres.initdb(&json!({"copy": 1}), soon()).await.unwrap();
-    assert_eq!(node.found().await.position.timeline, 1);
+    assert_eq!(node.inspected().await.position.timeline, 1);
     node.postgres.start_primary(&node.runner, soon()).await.unwrap();
     node.postgres.prepare_roles(soon()).await.unwrap();
     node.postgres.prepare_roles(soon()).await.unwrap();
@@ -325,14 +327,14 @@ pub async fn begun(node: Node) -> Node {
 }
 
 pub async fn standby(name: &str, source: &Node) -> Node {
-    joined(Node::new(name), source, &TimelineHistory::new()).await
+    join_as_standby(Node::new(name), source, &TimelineHistory::new()).await
 }
 
-pub async fn joined(node: Node, source: &Node, history: &TimelineHistory) -> Node {
+pub async fn join_as_standby(node: Node, source: &Node, history: &TimelineHistory) -> Node {
     node.postgres.clone_from(&source.upstream(), &json!({"copy": 2}), soon()).await.unwrap();
     node.postgres.start_standby(&node.runner, soon()).await.unwrap();
     node.postgres.follow(&source.upstream(), history, soon()).await.unwrap();
-    node.reaches(source.position().await).await;
+    node.wait_for_wal(source.position().await).await;
     node
 }
 

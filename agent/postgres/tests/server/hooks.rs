@@ -1,41 +1,45 @@
-//! The user's own settings and commands, with a real PostgreSQL 15.
+//! Hook scripts and `custom_conf`.
 
-use crate::common::{Node, as_postgres, begun, runtime, soon};
+use crate::common::{Node, as_postgres, runtime, soon, start_new_primary};
 
 fn words(script: &str) -> [String; 3] {
     ["sh", "-c", script].map(str::to_owned)
 }
 
 #[test]
-fn a_command_that_fails_says_why_and_one_may_connect() {
-    if as_postgres("hooks::a_command_that_fails_says_why_and_one_may_connect") {
+fn hooks_report_failures_and_can_connect() {
+    if as_postgres("hooks::hooks_report_failures_and_can_connect") {
         runtime().block_on(async {
-            let a = begun(Node::new("ka").but(|settings| settings.synchronous = true)).await;
+            let a =
+                start_new_primary(Node::new("ka").reconfigured(|settings| settings.synchronous = true)).await;
             a.postgres.run_hook("pre_promote", &words("exit 0"), soon()).await.unwrap();
             let failed = a.postgres.run_hook("pre_promote", &words("sleep 60 & exit 3"), soon()).await;
             assert_eq!(failed.unwrap_err().to_string(), "pre_promote failed: exit status: 3");
-            // No standby is there to confirm it.
+            // There is no standby to confirm the commit, so the hook's session must not wait for one.
             let fill = words("psql -q -d \"$0\" -c 'CREATE TABLE filled ()'");
             a.postgres.run_hook_with_dsn("post_bootstrap", &fill, soon()).await.unwrap();
-            assert_eq!(a.ask("SELECT count(*) FROM filled"), "0");
+            assert_eq!(a.query("SELECT count(*) FROM filled"), "0");
         });
     }
 }
 
 #[test]
-fn settings_of_the_users_own_stand_in_for_those_that_came_with_the_data() {
-    if as_postgres("hooks::settings_of_the_users_own_stand_in_for_those_that_came_with_the_data") {
+fn custom_conf_replaces_the_base_configuration() {
+    if as_postgres("hooks::custom_conf_replaces_the_base_configuration") {
         runtime().block_on(async {
-            let a = begun(Node::new("la")).await;
+            let a = start_new_primary(Node::new("la")).await;
             let path = a.root.join("custom.conf");
             std::fs::write(&path, "work_mem = '7MB'\n").unwrap();
             let custom = a.with_settings(|settings| settings.custom_conf = Some(path.clone()));
             custom.validate_config(soon()).await.unwrap();
             custom.reconfigure(custom.current_settings().wishes.clone(), soon()).await.unwrap();
-            assert_eq!(a.ask("SHOW work_mem"), "7MB");
+            assert_eq!(a.query("SHOW work_mem"), "7MB");
             std::fs::write(&path, "data_directory = '/tmp'\n").unwrap();
             let why = custom.validate_config(soon()).await.unwrap_err().to_string();
-            assert_eq!(why, "data_directory is set to /tmp: remove that line");
+            assert_eq!(
+                why,
+                "data_directory is set to /tmp; remove that line from PostgreSQL's configuration"
+            );
             let missing = a.with_settings(|settings| settings.custom_conf = Some("/no/where".into()));
             let why = missing.validate_config(soon()).await.unwrap_err().to_string();
             assert!(why.contains("/no/where"), "{why}");

@@ -1,17 +1,18 @@
-//! What is lost with a copy, read from the WAL of a server.
+//! Loss reports, read from the WAL of a real server.
 
-use crate::common::{Node, as_postgres, begun, runtime, soon, standby};
+use crate::common::{Node, as_postgres, runtime, soon, standby, start_new_primary};
 use primacy_postgres::{Position, Runner};
 use std::fs;
 
-/// A primary with a table for these transactions.
+/// A primary with the table that [`commits`] writes to.
 async fn with_table(node: Node) -> Node {
-    let node = begun(node).await;
+    let node = start_new_primary(node).await;
     node.run_sql("CREATE TABLE k AS SELECT 1 AS n").await;
     node
 }
 
-/// Transactions that are committed each on its own, by their numbers. One that writes nothing would not be waited for.
+/// Commits `count` transactions and returns their IDs. Each inserts a row, because an empty commit would not
+/// be flushed.
 async fn commits(node: &Node, count: usize) -> Vec<u32> {
     let file = node.root.join("xids");
     for _ in 0..count {
@@ -27,8 +28,8 @@ async fn commits(node: &Node, count: usize) -> Vec<u32> {
 }
 
 #[test]
-fn each_commit_after_the_fork_is_counted_and_nothing_else() {
-    if as_postgres("loss::each_commit_after_the_fork_is_counted_and_nothing_else") {
+fn counts_exactly_the_commits_after_the_divergence_point() {
+    if as_postgres("loss::counts_exactly_the_commits_after_the_divergence_point") {
         runtime().block_on(async {
             let a = with_table(Node::with("la", &[], &[("max_prepared_transactions", "5")])).await;
             a.run_sql("CREATE TABLE t (n int)").await;
@@ -45,7 +46,7 @@ fn each_commit_after_the_fork_is_counted_and_nothing_else() {
             lost.extend(commits(&a, 2).await);
             a.runner.kill_all().await.unwrap();
 
-            let end = a.found().await.position;
+            let end = a.inspected().await.position;
             let loss = a.postgres.measure_loss(fork, end, soon()).await.unwrap();
             let plain: Vec<u32> = loss
                 .listed
@@ -62,7 +63,7 @@ fn each_commit_after_the_fork_is_counted_and_nothing_else() {
             let counts: Vec<u64> = relations.values().copied().collect();
             assert_eq!(counts, [5, 4], "the rows of k, and those of t: {relations:?}");
 
-            // What was prepared before is committed behind the fork all the same.
+            // A transaction prepared before the divergence point counts if it commits after it.
             let loss = a.postgres.measure_loss(after, end, soon()).await.unwrap();
             assert_eq!((loss.transactions, loss.prepared), (3, 0), "{loss:?}");
             assert!(loss.missing.is_empty());
@@ -73,19 +74,19 @@ fn each_commit_after_the_fork_is_counted_and_nothing_else() {
 }
 
 #[test]
-fn a_loss_goes_over_the_copy_s_own_timelines() {
-    if as_postgres("loss::a_loss_goes_over_the_copy_s_own_timelines") {
+fn loss_spans_several_local_timelines() {
+    if as_postgres("loss::loss_spans_several_local_timelines") {
         runtime().block_on(async {
             let a = with_table(Node::new("lb")).await;
             let b = standby("lc", &a).await;
             let fork = a.position().await;
             let mut lost = commits(&a, 2).await;
-            b.reaches(a.position().await).await;
+            b.wait_for_wal(a.position().await).await;
             b.postgres.stop_wal_sources(soon()).await.unwrap();
             b.postgres.promote(4, soon()).await.unwrap();
             lost.extend(commits(&b, 3).await);
             b.runner.kill_all().await.unwrap();
-            let end = b.found().await.position;
+            let end = b.inspected().await.position;
             assert_eq!(end.timeline, 4);
             let loss = b.postgres.measure_loss(fork, end, soon()).await.unwrap();
             assert_eq!(loss.listed.iter().map(|commit| commit.xid).collect::<Vec<_>>(), lost, "{loss:?}");
@@ -93,14 +94,14 @@ fn a_loss_goes_over_the_copy_s_own_timelines() {
 
             let elsewhere = Position { timeline: 3, ..fork };
             let why = b.postgres.measure_loss(elsewhere, end, soon()).await.unwrap_err().to_string();
-            assert!(why.contains("is not in the history of the copy at t4 "), "{why}");
+            assert!(why.contains("is not in the history of the data directory, which ends at t4 "), "{why}");
         });
     }
 }
 
 #[test]
-fn wal_that_is_gone_is_named_and_a_record_that_is_not_whole_is_not_counted() {
-    if as_postgres("loss::wal_that_is_gone_is_named_and_a_record_that_is_not_whole_is_not_counted") {
+fn reports_missing_wal_and_ignores_an_incomplete_record() {
+    if as_postgres("loss::reports_missing_wal_and_ignores_an_incomplete_record") {
         runtime().block_on(async {
             let a = with_table(Node::with("ld", &["--wal-segsize=1"], &[])).await;
             let fork = a.position().await;
@@ -111,7 +112,7 @@ fn wal_that_is_gone_is_named_and_a_record_that_is_not_whole_is_not_counted() {
             a.run_sql("SELECT pg_switch_wal()").await;
             let last = commits(&a, 2).await;
             a.runner.kill_all().await.unwrap();
-            let end = a.found().await.position;
+            let end = a.inspected().await.position;
             fs::remove_file(a.segment(gone.lsn)).unwrap();
 
             let loss = a.postgres.measure_loss(fork, end, soon()).await.unwrap();
@@ -119,9 +120,9 @@ fn wal_that_is_gone_is_named_and_a_record_that_is_not_whole_is_not_counted() {
             assert_eq!(xids, [first, last.clone()].concat(), "{loss:?}");
             assert_eq!(loss.missing.len(), 1);
             assert_eq!((loss.missing[0].from.lsn, loss.missing[0].to), (gone.lsn, gone.lsn + (1 << 20)));
-            assert!(loss.to_string().contains("is no longer there"), "{loss}");
+            assert!(loss.to_string().contains("is missing and may contain more"), "{loss}");
 
-            // The last commit record lost its end.
+            // Cut the range in the middle of the last commit record.
             let cut = Position { lsn: loss.listed.last().unwrap().lsn + 16, ..end };
             let loss = a.postgres.measure_loss(fork, cut, soon()).await.unwrap();
             assert_eq!(loss.transactions, 2, "{loss:?}");

@@ -1,26 +1,27 @@
-//! The adapter over a real PostgreSQL. One program, so that one test works while another waits.
+//! Tests of the adapter against a real PostgreSQL. They form one binary, so that one test can run while
+//! another waits.
 
-mod absence;
 mod access;
-mod acks;
 mod admission;
 mod archive;
-mod aside;
-mod basics;
 mod clone;
 mod common;
 mod defaults;
 mod hooks;
+mod lifecycle;
 mod loss;
+mod missing_wal;
 mod progress;
+mod quarantine;
+mod reconfigure;
 mod rejoin;
-mod reload;
 mod replay;
 mod rewind;
 mod sessions;
 mod slots;
 mod sockets;
 mod stop;
+mod sync_mode;
 mod tablespaces;
 mod tls;
 mod update;

@@ -1,20 +1,20 @@
 //! Rewinds with spread checkpoints, recycled WAL, hostile session defaults and abandoned attempts.
 
-use crate::common::{BIN, Node, as_postgres, begun, joined, runtime, soon};
-use crate::rejoin::{comes_back, elect, parted};
+use crate::common::{BIN, Node, as_postgres, join_as_standby, runtime, soon, start_new_primary};
+use crate::rejoin::{assert_rejoins, diverged_pair, elect};
 use primacy_postgres::{Error, Instant, Runner, TimelineHistory};
 use std::fs;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// A server with 1 MB segments that keeps no WAL beyond its own needs.
-pub fn frugal(name: &str) -> Node {
+pub fn without_spare_wal(name: &str) -> Node {
     let parameters = [("wal_keep_size", "0"), ("checkpoint_timeout", "1h"), ("log_checkpoints", "on")];
     Node::with(name, &["--wal-segsize=1"], &parameters)
 }
 
 pub fn switch_segments(node: &Node, count: usize) {
-    node.ask(&format!(
+    node.query(&format!(
         "SELECT pg_logical_emit_message(false, 'x', 'x'), pg_switch_wal() FROM generate_series(1, {count})"
     ));
 }
@@ -28,14 +28,14 @@ pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 async fn follower(name: &str, source: &Node) -> Node {
-    joined(frugal(name), source, &TimelineHistory::new()).await
+    join_as_standby(without_spare_wal(name), source, &TimelineHistory::new()).await
 }
 
 /// A diverged primary and its standby. Their last checkpoint spans 3 segments, and 12 more follow it.
 async fn diverged_after_spread_checkpoint() -> (Node, Node) {
-    let a = begun(frugal("a")).await;
+    let a = start_new_primary(without_spare_wal("a")).await;
     let b = follower("b", &a).await;
-    a.ask("CREATE TABLE t AS SELECT n, 'both' AS held FROM generate_series(1, 200000) AS n");
+    a.query("CREATE TABLE t AS SELECT n, 'both' AS held FROM generate_series(1, 200000) AS n");
     let mut backup = Command::new(format!("{BIN}/pg_basebackup"));
     backup.args([
         "--checkpoint=spread",
@@ -51,26 +51,26 @@ async fn diverged_after_spread_checkpoint() -> (Node, Node) {
     let log = || fs::read_to_string(a.postgres.log_path()).unwrap();
     until("the checkpoint starts", || log().contains("checkpoint starting: force wait")).await;
     switch_segments(&a, 3);
-    a.ask("ALTER SYSTEM SET checkpoint_completion_target = 0");
-    a.ask("SELECT pg_reload_conf()");
+    a.query("ALTER SYSTEM SET checkpoint_completion_target = 0");
+    a.query("SELECT pg_reload_conf()");
     assert!(backup.wait().unwrap().success());
-    assert_eq!(a.ask("SELECT checkpoint_lsn - redo_lsn > 2 ^ 21 FROM pg_control_checkpoint()"), "t");
+    assert_eq!(a.query("SELECT checkpoint_lsn - redo_lsn > 2 ^ 21 FROM pg_control_checkpoint()"), "t");
     switch_segments(&a, 12);
-    a.ask("UPDATE t SET held = 'both' WHERE n = 1");
+    a.query("UPDATE t SET held = 'both' WHERE n = 1");
     let end = a.position().await;
-    b.reaches(end).await;
+    b.wait_for_wal(end).await;
     let confirmed =
         format!("SELECT restart_lsn - '0/0' >= {} FROM pg_replication_slots WHERE slot_name = 'b'", end.lsn);
-    until("the slot has advanced", || a.ask(&confirmed) == "t").await;
+    until("the slot has advanced", || a.query(&confirmed) == "t").await;
     b.postgres.stop_wal_sources(soon()).await.unwrap();
-    a.ask("UPDATE t SET held = 'lost' WHERE n < 100");
+    a.query("UPDATE t SET held = 'lost' WHERE n < 100");
     (a, b)
 }
 
 async fn rewinds(target: &Node, source: &Node) {
     target.postgres.rewind(&source.upstream(), 2, || Ok(()), soon()).await.unwrap();
     assert!(!target.root.join("data.rewind-wal").exists());
-    comes_back(target, source).await;
+    assert_rejoins(target, source).await;
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn recycled_wal_is_fetched_from_the_source() {
         runtime().block_on(async {
             let (a, b) = diverged_after_spread_checkpoint().await;
             a.postgres.stop(&a.runner, soon()).await.unwrap();
-            b.ask("SELECT pg_create_physical_replication_slot('a', true)");
+            b.query("SELECT pg_create_physical_replication_slot('a', true)");
             elect(&b).await;
             rewinds(&a, &b).await;
         });
@@ -113,8 +113,9 @@ fn recycled_wal_is_fetched_from_the_archive() {
             elect(&b).await;
             let without = a.postgres.rewind(&b.upstream(), 2, || Ok(()), soon()).await;
             assert!(matches!(without, Err(Error::Unrewindable(_))), "{without:?}");
-            let a =
-                a.but(|settings| settings.restore_command = Some(format!("cp {}/%f %p", archive.display())));
+            let a = a.reconfigured(|settings| {
+                settings.restore_command = Some(format!("cp {}/%f %p", archive.display()))
+            });
             rewinds(&a, &b).await;
         });
     }
@@ -124,8 +125,10 @@ fn recycled_wal_is_fetched_from_the_archive() {
 fn session_defaults_and_a_missing_template_do_not_block_a_rewind() {
     if as_postgres("rewind::session_defaults_and_a_missing_template_do_not_block_a_rewind") {
         runtime().block_on(async {
-            let a = begun(frugal("a")).await;
-            a.ask("ALTER DATABASE template1 RENAME TO renamed; CREATE ROLE nobody; GRANT nobody TO rewinder");
+            let a = start_new_primary(without_spare_wal("a")).await;
+            a.query(
+                "ALTER DATABASE template1 RENAME TO renamed; CREATE ROLE nobody; GRANT nobody TO rewinder",
+            );
             for default in [
                 "role = nobody",
                 "statement_timeout = 1",
@@ -133,9 +136,9 @@ fn session_defaults_and_a_missing_template_do_not_block_a_rewind() {
                 "default_transaction_read_only = on",
                 "local_preload_libraries = missing",
             ] {
-                a.ask(&format!("ALTER ROLE rewinder SET {default}"));
+                a.query(&format!("ALTER ROLE rewinder SET {default}"));
             }
-            let (a, b) = parted(a, "b").await;
+            let (a, b) = diverged_pair(a, "b").await;
             a.runner.kill_all().await.unwrap();
             elect(&b).await;
             rewinds(&a, &b).await;
@@ -146,28 +149,28 @@ fn session_defaults_and_a_missing_template_do_not_block_a_rewind() {
 /// Returns a standby that was recovered for a rewind that did not begin, and its former primary, which leads timeline 3
 /// with other records at the positions of that recovery's checkpoints.
 async fn abandoned_rewind() -> (Node, Node) {
-    let a = begun(frugal("a")).await;
+    let a = start_new_primary(without_spare_wal("a")).await;
     let c = follower("c", &a).await;
-    let (a, b) = parted(a, "b").await;
-    c.reaches(a.position().await).await;
+    let (a, b) = diverged_pair(a, "b").await;
+    c.wait_for_wal(a.position().await).await;
     c.runner.kill_all().await.unwrap();
-    let received = c.found().await.position;
-    a.ask("UPDATE t SET held = 'acknowledged'");
+    let received = c.inspected().await.position;
+    a.query("UPDATE t SET held = 'acknowledged'");
     elect(&b).await;
     let abandon = || Err(std::io::Error::other("abandoned"));
     let error = c.postgres.rewind(&b.upstream(), 2, abandon, soon()).await.unwrap_err();
     assert!(error.to_string().ends_with("abandoned"), "{error}");
-    let recovered = c.found().await.position;
+    let recovered = c.inspected().await.position;
     assert!(
         received < recovered && recovered < a.position().await,
-        "its position passes for one of a's history"
+        "the recovered position appears to lie within a's history"
     );
     a.postgres.stop(&a.runner, soon()).await.unwrap();
     a.postgres.start_standby(&a.runner, soon()).await.unwrap();
     a.postgres.promote(3, soon()).await.unwrap();
     a.postgres.checkpoint(soon()).await.unwrap();
     // Nothing is remembered in memory, as after a crash of the agent.
-    (c.but(|_| ()), a)
+    (c.reconfigured(|_| ()), a)
 }
 
 #[test]
@@ -177,7 +180,7 @@ fn local_wal_of_an_abandoned_rewind_never_starts_as_a_standby() {
             let (c, _a) = abandoned_rewind().await;
             let error = c.postgres.start_standby(&c.runner, soon()).await.unwrap_err();
             assert!(error.to_string().contains("abandoned rewind"), "{error}");
-            assert!(!c.runner.lives() && !c.found().await.signal);
+            assert!(!c.runner.is_running() && !c.inspected().await.signal);
         });
     }
 }

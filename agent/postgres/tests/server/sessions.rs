@@ -1,6 +1,6 @@
 //! The agent's persistent sessions.
 
-use crate::common::{Node, as_postgres, begun, primary, runtime, soon};
+use crate::common::{Node, as_postgres, primary, runtime, soon, start_new_primary};
 use primacy_postgres::Instant;
 use std::fs;
 use std::process::Child;
@@ -82,7 +82,7 @@ fn triggers_do_not_fire_and_terminated_sessions_are_replaced() {
 let a = primary("e").await;
 let login = a.postgres.current_settings().has(primacy_postgres::Feature::LoginTriggers);
 let event = if login { "login" } else { "ddl_command_start" };
-a.ask(&format!(
+a.query(&format!(
                 "CREATE FUNCTION fail() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE division_by_zero; END'; \
                  CREATE EVENT TRIGGER fail ON {event} EXECUTE FUNCTION fail(); \
                  SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE application_name = 'primacy'"
@@ -95,11 +95,11 @@ renamed.prepare_roles(soon()).await.unwrap();
 }
 
 #[test]
-fn what_takes_long_by_its_nature_has_the_time_of_its_order() {
-    if as_postgres("sessions::what_takes_long_by_its_nature_has_the_time_of_its_order") {
+fn statements_use_the_deadline_of_their_operation() {
+    if as_postgres("sessions::statements_use_the_deadline_of_their_operation") {
         runtime().block_on(async {
             let a = primary("t").await;
-            // The user's own bound is not for the agent.
+            // The user's statement timeout must not apply to the agent.
             a.run_sql("ALTER ROLE postgres SET statement_timeout = 1").await;
             a.postgres.checkpoint(soon()).await.unwrap();
             a.postgres.probe(Instant::now() + Duration::from_secs(90 * 86_400)).await.unwrap();
@@ -108,17 +108,17 @@ fn what_takes_long_by_its_nature_has_the_time_of_its_order() {
 }
 
 #[test]
-fn a_server_without_room_for_another_session_says_so() {
-    if as_postgres("sessions::a_server_without_room_for_another_session_says_so") {
+fn reports_too_many_connections() {
+    if as_postgres("sessions::reports_too_many_connections") {
         runtime().block_on(async {
-            let a = begun(Node::with("u", &[], &[("max_connections", "4")])).await;
+            let a = start_new_primary(Node::with("u", &[], &[("max_connections", "4")])).await;
             let (mut sessions, end) = (Vec::new(), soon());
             loop {
                 match a.with_settings(|_| ()).probe(soon()).await {
                     Err(error) if error.is_too_many_connections() => break,
-                    looked => assert!(Instant::now() < end, "{looked:?}"),
+                    result => assert!(Instant::now() < end, "{result:?}"),
                 }
-                // There is room for one more, once the session of this look has ended.
+                // A connection slot becomes free once the session of this probe has ended.
                 sleep(8 * PAUSE).await;
                 sessions.push(a.session("SELECT pg_sleep(3600)"));
                 sleep(Duration::from_millis(100)).await;

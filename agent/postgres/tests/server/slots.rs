@@ -1,6 +1,6 @@
-//! Slots of members.
+//! Replication slots for members, and permanent slots.
 
-use crate::common::{Node, as_postgres, begun, joined, primary, runtime, soon, standby};
+use crate::common::{Node, as_postgres, join_as_standby, primary, runtime, soon, standby, start_new_primary};
 use primacy_postgres::{Instant, Runner, TimelineHistory};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,15 +9,16 @@ fn members(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(ToString::to_string).collect()
 }
 
-/// Name, kind, whether it is in use, and whether WAL is kept for it.
+/// A line for each slot: its name, its type, whether it is active, and whether it retains WAL.
 fn slots(node: &Node) -> Vec<String> {
-    let question = "SELECT slot_name, slot_type, active, restart_lsn IS NOT NULL \
+    let sql = "SELECT slot_name, slot_type, active, restart_lsn IS NOT NULL \
                     FROM pg_replication_slots ORDER BY 1";
-    node.ask(question).lines().map(str::to_owned).collect()
+    node.query(sql).lines().map(str::to_owned).collect()
 }
 
-/// Waits until it has just these. A slot that its standby has made keeps WAL from the first word of its stream on.
-async fn comes_to(node: &Node, expected: &[&str]) {
+/// Waits until the node has exactly these slots. A slot may retain WAL only once its standby has begun to
+/// stream.
+async fn wait_for_slots(node: &Node, expected: &[&str]) {
     let until = soon();
     while slots(node) != expected {
         assert!(Instant::now() < until, "{:?}", slots(node));
@@ -26,13 +27,13 @@ async fn comes_to(node: &Node, expected: &[&str]) {
 }
 
 #[test]
-fn each_member_has_a_slot_and_nobody_elses_is_touched() {
-    if as_postgres("slots::each_member_has_a_slot_and_nobody_elses_is_touched") {
+fn each_member_has_a_slot_and_user_slots_are_untouched() {
+    if as_postgres("slots::each_member_has_a_slot_and_user_slots_are_untouched") {
         runtime().block_on(async {
-            let a = begun(Node::with("a", &[], &[("wal_level", "logical")])).await;
+            let a = start_new_primary(Node::with("a", &[], &[("wal_level", "logical")])).await;
             a.run_sql("SELECT pg_create_physical_replication_slot('mine')").await;
             a.run_sql("SELECT pg_create_logical_replication_slot('theirs', 'pgoutput')").await;
-            // Somebody has made it without reserving WAL.
+            // This slot exists already, but reserves no WAL.
             a.run_sql("SELECT pg_create_physical_replication_slot('c')").await;
             a.postgres.ensure_primary_slots(&members(&["a", "B-1", "c"]), soon()).await.unwrap();
             assert_eq!(
@@ -42,17 +43,17 @@ fn each_member_has_a_slot_and_nobody_elses_is_touched() {
             let users = ["mine|physical|f|f", "theirs|logical|f|t"];
             assert_eq!(slots(&a), ["b_1|physical|f|t", "c|physical|f|t", users[0], users[1]]);
 
-            // One that is in use stays, whoever its member is.
+            // An active slot stays, even if its member is not listed.
             let d = standby("d", &a).await;
             a.postgres.ensure_primary_slots(&members(&["c"]), soon()).await.unwrap();
-            comes_to(&a, &["c|physical|f|t", "d|physical|t|t", users[0], users[1]]).await;
+            wait_for_slots(&a, &["c|physical|f|t", "d|physical|t|t", users[0], users[1]]).await;
             a.postgres.ensure_primary_slots(&members(&["d"]), soon()).await.unwrap();
             a.postgres.ensure_primary_slots(&members(&[]), soon()).await.unwrap();
             assert_eq!(slots(&a), ["d|physical|t|t", users[0], users[1]]);
             let refused = d.postgres.ensure_primary_slots(&members(&["a"]), soon()).await.unwrap_err();
-            assert_eq!(refused.to_string(), "a standby keeps no slots for others");
+            assert_eq!(refused.to_string(), "cannot maintain the primary's slots: the server is a standby");
             d.postgres.stop(&d.runner, soon()).await.unwrap();
-            a.followed_by(&[]).await;
+            a.wait_for_standbys(&[]).await;
             a.postgres.ensure_primary_slots(&members(&[]), soon()).await.unwrap();
             assert_eq!(slots(&a), users);
         });
@@ -60,27 +61,28 @@ fn each_member_has_a_slot_and_nobody_elses_is_touched() {
 }
 
 #[test]
-fn a_permanent_slot_is_on_every_member_and_moves_with_the_primarys() {
-    if as_postgres("slots::a_permanent_slot_is_on_every_member_and_moves_with_the_primarys") {
+fn permanent_slot_exists_on_every_member_and_follows_the_primary() {
+    if as_postgres("slots::permanent_slot_exists_on_every_member_and_follows_the_primary") {
         runtime().block_on(async {
-            let permanent =
-                |node: Node| node.but(|settings| settings.permanent_slots = members(&["backup", "q"]));
-            let a = begun(permanent(Node::new("p"))).await;
-            let b = joined(permanent(Node::new("q")), &a, &TimelineHistory::new()).await;
+            let permanent = |node: Node| {
+                node.reconfigured(|settings| settings.permanent_slots = members(&["backup", "q"]))
+            };
+            let a = start_new_primary(permanent(Node::new("p"))).await;
+            let b = join_as_standby(permanent(Node::new("q")), &a, &TimelineHistory::new()).await;
             a.postgres.ensure_primary_slots(&members(&["p", "q"]), soon()).await.unwrap();
             b.postgres.sync_permanent_slots(&a.upstream(), soon()).await.unwrap();
-            assert_eq!(slots(&b), ["backup|physical|f|t"], "not the one for itself");
+            assert_eq!(slots(&b), ["backup|physical|f|t"], "a member has no slot for itself");
 
             let at = "SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = 'backup'";
             let moved = "SELECT pg_replication_slot_advance('backup', pg_current_wal_flush_lsn())";
             a.run_sql("CREATE TABLE t AS SELECT generate_series(1, 1000)").await;
-            b.reaches(a.position().await).await;
-            a.ask(moved);
-            assert_ne!(a.ask(at), b.ask(at));
+            b.wait_for_wal(a.position().await).await;
+            a.query(moved);
+            assert_ne!(a.query(at), b.query(at));
             b.postgres.sync_permanent_slots(&a.upstream(), soon()).await.unwrap();
-            assert_eq!(a.ask(at), b.ask(at));
+            assert_eq!(a.query(at), b.query(at));
 
-            // It stays when the standby is told to follow, and goes when nobody wants it any more.
+            // The slot survives `follow`, and is dropped once it is no longer configured.
             b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             assert_eq!(slots(&b), ["backup|physical|f|t"]);
             let unwanted = b.with_settings(|settings| settings.permanent_slots.clear());
@@ -91,13 +93,13 @@ fn a_permanent_slot_is_on_every_member_and_moves_with_the_primarys() {
 }
 
 #[test]
-fn a_slot_that_has_lost_its_wal_is_made_anew() {
-    if as_postgres("slots::a_slot_that_has_lost_its_wal_is_made_anew") {
+fn invalidated_slot_is_recreated() {
+    if as_postgres("slots::invalidated_slot_is_recreated") {
         runtime().block_on(async {
             let parameters = [("wal_keep_size", "0"), ("max_slot_wal_keep_size", "1MB")];
-            let a = begun(Node::with("e", &["--wal-segsize=1"], &parameters)).await;
+            let a = start_new_primary(Node::with("e", &["--wal-segsize=1"], &parameters)).await;
             a.postgres.ensure_primary_slots(&members(&["x"]), soon()).await.unwrap();
-            let status = || a.ask("SELECT wal_status FROM pg_replication_slots");
+            let status = || a.query("SELECT wal_status FROM pg_replication_slots");
             let until = soon();
             while status() != "lost" {
                 assert!(Instant::now() < until, "{}", status());
@@ -112,40 +114,40 @@ fn a_slot_that_has_lost_its_wal_is_made_anew() {
 }
 
 #[test]
-fn a_standby_without_a_slot_streams_all_the_same() {
-    if as_postgres("slots::a_standby_without_a_slot_streams_all_the_same") {
+fn standby_streams_without_a_slot() {
+    if as_postgres("slots::standby_streams_without_a_slot") {
         runtime().block_on(async {
-            let a = begun(Node::with("f", &[], &[("max_replication_slots", "1")])).await;
+            let a = start_new_primary(Node::with("f", &[], &[("max_replication_slots", "1")])).await;
             let b = standby("g", &a).await;
             a.postgres.ensure_primary_slots(&members(&["g"]), soon()).await.unwrap();
             b.postgres.stop(&b.runner, soon()).await.unwrap();
-            a.followed_by(&[]).await;
+            a.wait_for_standbys(&[]).await;
             let full = a.postgres.ensure_primary_slots(&members(&["x", "y"]), soon()).await.unwrap_err();
             assert!(full.to_string().contains("all replication slots are in use"), "{full}");
             b.postgres.start_standby(&b.runner, soon()).await.unwrap();
             b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
-            a.followed_by(&["g"]).await;
+            a.wait_for_standbys(&["g"]).await;
             assert_eq!(
-                (slots(&a), b.ask("SHOW primary_slot_name").as_str()),
+                (slots(&a), b.query("SHOW primary_slot_name").as_str()),
                 (vec!["x|physical|f|t".into()], "")
             );
 
-            // As soon as there is room, it has one when it is told again.
+            // Once a slot is free, the next `follow` uses it.
             a.postgres.ensure_primary_slots(&members(&["g"]), soon()).await.unwrap();
             b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
-            comes_to(&a, &["g|physical|t|t"]).await;
+            wait_for_slots(&a, &["g|physical|t|t"]).await;
         });
     }
 }
 
 #[test]
-fn a_slot_keeps_what_a_member_misses_and_ends_with_the_reign() {
-    if as_postgres("slots::a_slot_keeps_what_a_member_misses_and_ends_with_the_reign") {
+fn slot_retains_wal_for_an_absent_member_until_the_primary_is_demoted() {
+    if as_postgres("slots::slot_retains_wal_for_an_absent_member_until_the_primary_is_demoted") {
         runtime().block_on(async {
-            let a = begun(Node::with("h", &["--wal-segsize=1"], &[("wal_keep_size", "0")])).await;
+            let a = start_new_primary(Node::with("h", &["--wal-segsize=1"], &[("wal_keep_size", "0")])).await;
             let b = standby("i", &a).await;
-            // It has all from its copy; what a slot keeps begins with its first stream.
-            comes_to(&a, &["i|physical|t|t"]).await;
+            // Wait for the first stream through the slot; the clone has brought all earlier WAL.
+            wait_for_slots(&a, &["i|physical|t|t"]).await;
             b.runner.kill_all().await.unwrap();
             let needed = a.segment(a.position().await.lsn);
             for _ in 0..4 {
@@ -155,10 +157,10 @@ fn a_slot_keeps_what_a_member_misses_and_ends_with_the_reign() {
             assert!(needed.exists());
             b.postgres.start_standby(&b.runner, soon()).await.unwrap();
             b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
-            b.reaches(a.position().await).await;
+            b.wait_for_wal(a.position().await).await;
 
             a.postgres.ensure_primary_slots(&members(&["h", "i", "gone"]), soon()).await.unwrap();
-            comes_to(&a, &["gone|physical|f|t", "i|physical|t|t"]).await;
+            wait_for_slots(&a, &["gone|physical|f|t", "i|physical|t|t"]).await;
             a.postgres.stop(&a.runner, soon()).await.unwrap();
             b.postgres.stop_wal_sources(soon()).await.unwrap();
             b.postgres.promote(2, soon()).await.unwrap();
@@ -168,15 +170,15 @@ fn a_slot_keeps_what_a_member_misses_and_ends_with_the_reign() {
             assert_eq!(slots(&a).len(), 2);
             a.postgres.follow(&b.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             assert!(slots(&a).is_empty(), "{:?}", slots(&a));
-            a.reaches(b.position().await).await;
-            comes_to(&b, &["gone|physical|f|t", "h|physical|t|t"]).await;
+            a.wait_for_wal(b.position().await).await;
+            wait_for_slots(&b, &["gone|physical|f|t", "h|physical|t|t"]).await;
         });
     }
 }
 
 #[test]
-fn a_silent_source_does_not_hold_up_who_is_to_follow_it() {
-    if as_postgres("slots::a_silent_source_does_not_hold_up_who_is_to_follow_it") {
+fn unresponsive_source_does_not_block_follow() {
+    if as_postgres("slots::unresponsive_source_does_not_block_follow") {
         runtime().block_on(async {
             let a = primary("j").await;
             let b = standby("k", &a).await;
@@ -184,8 +186,8 @@ fn a_silent_source_does_not_hold_up_who_is_to_follow_it() {
             let port = silent.local_addr().unwrap().port();
             let source = primacy_postgres::Upstream { host: "127.0.0.1".into(), port };
             b.postgres.follow(&source, &TimelineHistory::new(), soon()).await.unwrap();
-            assert!(b.ask("SHOW primary_conninfo").contains(&port.to_string()));
-            assert_eq!(b.ask("SHOW primary_slot_name"), "");
+            assert!(b.query("SHOW primary_conninfo").contains(&port.to_string()));
+            assert_eq!(b.query("SHOW primary_slot_name"), "");
         });
     }
 }

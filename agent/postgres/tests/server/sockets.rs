@@ -1,22 +1,22 @@
-//! Sockets for local programs, and who gets in by them.
+//! Unix socket directories, and authentication on them.
 
-use crate::common::{Node, as_postgres, begun, runtime, soon};
+use crate::common::{Node, as_postgres, runtime, soon, start_new_primary};
 use primacy_postgres::{Runner, runs_as};
 use std::fs;
 use std::process::Command;
 
 #[test]
-fn sockets_are_where_the_user_wants_them_and_nobody_is_trusted_there() {
-    if as_postgres("sockets::sockets_are_where_the_user_wants_them_and_nobody_is_trusted_there") {
+fn configured_sockets_exist_and_use_no_trust_authentication() {
+    if as_postgres("sockets::configured_sockets_exist_and_use_no_trust_authentication") {
         runtime().block_on(async {
             let user = String::from_utf8(Command::new("id").arg("-un").output().unwrap().stdout).unwrap();
             assert!(runs_as(user.trim()) && !runs_as("root"));
             let a = Node::with("a", &[], &[("unix_socket_directories", "/nowhere, .., ., /, ../taken")]);
             let others = a.root.join(format!("taken/.s.PGSQL.{}.lock", a.port));
             fs::create_dir(a.root.join("taken")).and_then(|()| fs::write(&others, "1\n/other\n")).unwrap();
-            let a = begun(
-                a.but(|settings| (settings.superuser.name, settings.peer) = (user.trim().into(), true)),
-            )
+            let a = start_new_primary(a.reconfigured(|settings| {
+                (settings.superuser.name, settings.peer) = (user.trim().into(), true)
+            }))
             .await;
             let socket = a.root.join(format!(".s.PGSQL.{}", a.port));
             let trusts = || {
@@ -28,13 +28,13 @@ fn sockets_are_where_the_user_wants_them_and_nobody_is_trusted_there() {
             assert!(socket.exists() && !trusts());
             assert_eq!(fs::read_to_string(others).unwrap(), "1\n/other\n");
 
-            // As after a power cut: the number in the lock is a stranger's by now.
+            // Simulate a reboot: the process ID in the lock file belongs to an unrelated process.
             a.runner.kill_all().await.unwrap();
-            let mut stranger = Command::new("sleep").arg("60").spawn().unwrap();
-            let lock = format!("{}\n{}\n", stranger.id(), a.root.join("data").display());
+            let mut unrelated = Command::new("sleep").arg("60").spawn().unwrap();
+            let lock = format!("{}\n{}\n", unrelated.id(), a.root.join("data").display());
             fs::write(format!("{}.lock", socket.display()), lock).unwrap();
             let started = a.postgres.start_primary(&a.runner, soon()).await;
-            stranger.kill().and_then(|()| stranger.wait()).unwrap();
+            unrelated.kill().and_then(|()| unrelated.wait()).unwrap();
             started.unwrap();
 
             let other = a.with_settings(|settings| settings.peer = false);

@@ -1,4 +1,4 @@
-//! Copies with a tablespace.
+//! Clones of a cluster with a tablespace.
 
 use crate::common::{Node, as_postgres, primary, runtime, soon};
 use primacy_postgres::{Position, QuarantineInfo, Runner, TimelineHistory};
@@ -7,20 +7,22 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-/// A place that is another one for each process. Two members on one host could have no tablespace else.
+/// A path that resolves differently for each server. Two members on one host could not otherwise share a
+/// tablespace location.
 const PLACE: &str = "/proc/self/cwd/../space";
 
-/// The names in a folder that begin so.
-fn names(folder: &Path, prefix: &str) -> Vec<String> {
-    let names = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+/// The sorted names in a directory that start with `prefix`.
+fn names(directory: &Path, prefix: &str) -> Vec<String> {
+    let names =
+        fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let mut names: Vec<String> = names.filter(|name| name.starts_with(prefix)).collect();
     names.sort();
     names
 }
 
 #[test]
-fn a_copy_with_a_tablespace_is_made_anew_as_often_as_need_be() {
-    if as_postgres("tablespaces::a_copy_with_a_tablespace_is_made_anew_as_often_as_need_be") {
+fn data_with_a_tablespace_can_be_re_cloned_repeatedly() {
+    if as_postgres("tablespaces::data_with_a_tablespace_can_be_re_cloned_repeatedly") {
         runtime().block_on(async {
             let a = primary("a").await;
             fs::create_dir(a.root.join("space")).unwrap();
@@ -37,7 +39,7 @@ fn a_copy_with_a_tablespace_is_made_anew_as_often_as_need_be() {
             std::env::set_current_dir(b.root.join("run")).unwrap();
             let history = TimelineHistory::from([(1, Position::default())]);
             for round in 1..=3 {
-                // The second of three fails half way, and its agent dies.
+                // Before the second round, simulate the remains of a clone whose agent crashed.
                 if round == 2 {
                     let left = b.root.join("data.new-7");
                     fs::create_dir(&left).unwrap();
@@ -47,19 +49,19 @@ fn a_copy_with_a_tablespace_is_made_anew_as_often_as_need_be() {
                 b.postgres.clone_from(&a.upstream(), &json!({"copy": round}), soon()).await.unwrap();
                 b.postgres.start_standby(&b.runner, soon()).await.unwrap();
                 b.postgres.follow(&a.upstream(), &history, soon()).await.unwrap();
-                b.reaches(a.position().await).await;
-                assert_eq!(b.ask("SELECT n FROM t"), "7");
+                b.wait_for_wal(a.position().await).await;
+                assert_eq!(b.query("SELECT n FROM t"), "7");
                 b.runner.kill_all().await.unwrap();
                 b.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
                 let aside = names(&b.root, "space");
                 assert_eq!(aside.len(), round, "{aside:?}");
             }
 
-            // What nobody of ours has put there is named, and stays.
+            // Files that the agent did not create are reported and kept.
             fs::create_dir_all(b.root.join("space/precious")).unwrap();
             let cloned = b.postgres.clone_from(&a.upstream(), &json!({}), soon()).await;
             let why = cloned.unwrap_err().to_string();
-            assert!(why.contains("/space is not empty here: move away what is there"), "{why}");
+            assert!(why.contains("/space is not empty on this host; move its contents away"), "{why}");
             assert!(b.root.join("space/precious").exists());
         });
     }

@@ -1,12 +1,12 @@
-//! Members that reach each other by TLS.
+//! TLS connections between members.
 
-use crate::common::{Node, as_postgres, begun, joined, runtime, soon};
+use crate::common::{Node, as_postgres, join_as_standby, runtime, soon, start_new_primary};
 use primacy_postgres::{Settings, TimelineHistory};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Makes a certificate that trusts itself, for 127.0.0.1, and its key.
+/// Creates a self-signed certificate for 127.0.0.1 and its key.
 fn certificate(dir: &Path) -> [PathBuf; 2] {
     let files = ["server.crt", "server.key"].map(|name| dir.join(name));
     let mut openssl = Command::new("openssl");
@@ -22,7 +22,7 @@ fn certificate(dir: &Path) -> [PathBuf; 2] {
     files
 }
 
-/// Connects to others only if their certificate is this one.
+/// Makes a node connect to other members only if they present this certificate.
 fn trusts(certificate: &Path) -> impl FnOnce(&mut Settings) {
     let file = certificate.to_string_lossy().into_owned();
     move |settings| {
@@ -33,30 +33,30 @@ fn trusts(certificate: &Path) -> impl FnOnce(&mut Settings) {
 }
 
 #[test]
-fn members_that_want_tls_take_nothing_from_who_has_another_certificate() {
-    if as_postgres("tls::members_that_want_tls_take_nothing_from_who_has_another_certificate") {
+fn tls_member_rejects_a_source_with_another_certificate() {
+    if as_postgres("tls::tls_member_rejects_a_source_with_another_certificate") {
         runtime().block_on(async {
             let (a, b) = (Node::new("a"), Node::new("b"));
             let [own, key] = certificate(&a.root);
             let [other, _] = certificate(&b.root);
-            let a = begun(a.but(|settings| {
+            let a = start_new_primary(a.reconfigured(|settings| {
                 let text = |path: &Path| path.to_string_lossy().into_owned();
                 let files =
                     [("ssl", "on".into()), ("ssl_cert_file", text(&own)), ("ssl_key_file", text(&key))];
-                let wishes = &mut settings.wishes;
-                wishes.parameters.extend(files.map(|(name, value)| (name.to_owned(), value)));
-                wishes.pg_hba =
+                let config = &mut settings.wishes;
+                config.parameters.extend(files.map(|(name, value)| (name.to_owned(), value)));
+                config.pg_hba =
                     ["all", "replication"].map(|what| format!("hostnossl {what} all all reject")).into();
             }));
             let a = a.await;
 
-            let b = b.but(trusts(&other));
+            let b = b.reconfigured(trusts(&other));
             let refused = b.postgres.clone_from(&a.upstream(), &json!({}), soon()).await.unwrap_err();
             assert!(refused.to_string().contains("certificate verify failed"), "{refused}");
 
-            let b = joined(b.but(trusts(&own)), &a, &TimelineHistory::new()).await;
+            let b = join_as_standby(b.reconfigured(trusts(&own)), &a, &TimelineHistory::new()).await;
             let secured = "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_replication USING (pid)";
-            assert_eq!(a.ask(secured), "t");
+            assert_eq!(a.query(secured), "t");
             assert!(
                 !b.postgres.source_lacks_wal(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap()
             );

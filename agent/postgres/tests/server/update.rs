@@ -12,7 +12,7 @@ fn edited(node: &Node, edit: impl FnOnce(&mut Settings)) -> Settings {
 
 async fn wait_for(node: &Node, condition: &str) {
     let deadline = soon();
-    while node.ask(&format!("SELECT {condition}")) != "t" {
+    while node.query(&format!("SELECT {condition}")) != "t" {
         assert!(Instant::now() < deadline, "timed out waiting for {condition}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -34,7 +34,7 @@ fn new_credentials_reach_a_running_cluster_through_a_cloned_handle() {
             };
             let secret = "(SELECT rolpassword FROM pg_authid WHERE rolname = 'replicator')";
             let (before, rewind) =
-                (a.ask(&format!("SELECT {secret}")), a.postgres.current_settings().rewind.clone());
+                (a.query(&format!("SELECT {secret}")), a.postgres.current_settings().rewind.clone());
             a.postgres.clone().update_settings(&edited(&a, rotate)).await.unwrap();
             let current = a.postgres.current_settings();
             assert_eq!((current.port, &current.rewind), (a.port, &rewind), "these need a restart");
@@ -43,11 +43,11 @@ fn new_credentials_reach_a_running_cluster_through_a_cloned_handle() {
 
             // The WAL receiver reconnects with the new password file, without any further call.
             b.postgres.clone().update_settings(&edited(&b, rotate)).await.unwrap();
-            let sender = a.ask("SELECT pid FROM pg_stat_replication");
-            a.ask(&format!("SELECT pg_terminate_backend({sender})"));
+            let sender = a.query("SELECT pid FROM pg_stat_replication");
+            a.query(&format!("SELECT pg_terminate_backend({sender})"));
             wait_for(&a, &format!("EXISTS (SELECT FROM pg_stat_replication WHERE pid <> {sender})")).await;
 
-            assert!(b.ask("SHOW primary_conninfo").contains("wal_sender_timeout"));
+            assert!(b.query("SHOW primary_conninfo").contains("wal_sender_timeout"));
             let mut desired = b.postgres.desired_config();
             desired.parameters.insert("wal_sender_timeout".into(), "2min".into());
             if b.postgres.current_settings().has(Feature::ArchiveLibrary) {
@@ -62,7 +62,7 @@ fn new_credentials_reach_a_running_cluster_through_a_cloned_handle() {
             let require_tls = edited(&a, |settings| settings.replication.connection[0].1 = "require".into());
             a.postgres.clone().update_settings(&require_tls).await.unwrap();
             assert_eq!(
-                a.ask("SELECT type FROM pg_hba_file_rules WHERE user_name = '{replicator}'"),
+                a.query("SELECT type FROM pg_hba_file_rules WHERE user_name = '{replicator}'"),
                 "hostssl"
             );
         });
@@ -82,13 +82,13 @@ fn synchronous_mode_is_switched_on_and_off_without_a_restart() {
             a.postgres.clone().switch_sync_mode(&on, soon()).await.unwrap();
             let standbys = SyncStandbys { members: ["b".to_owned()].into(), needed: 1 };
             a.postgres.set_sync_standbys(&standbys, soon()).await.unwrap();
-            assert_eq!(a.ask("SHOW synchronous_standby_names"), "ANY 1 (b)");
+            assert_eq!(a.query("SHOW synchronous_standby_names"), "ANY 1 (b)");
 
             let off = edited(&a, |settings| settings.ends_synchronous = true);
             a.postgres.clone().switch_sync_mode(&off, soon()).await.unwrap();
-            assert_eq!(a.ask("SHOW synchronous_standby_names"), "ANY 1 (b)", "commits wait until released");
+            assert_eq!(a.query("SHOW synchronous_standby_names"), "ANY 1 (b)", "commits wait until released");
             a.postgres.set_sync_standbys(&SyncStandbys::default(), soon()).await.unwrap();
-            assert_eq!(a.ask("SHOW synchronous_standby_names"), "");
+            assert_eq!(a.query("SHOW synchronous_standby_names"), "");
         });
     }
 }

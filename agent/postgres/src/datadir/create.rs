@@ -1,0 +1,128 @@
+//! Creates a data directory in a staging directory beside its final path, so that it appears complete or not at all.
+//!
+//! Only staging directories that the agent has marked as its own are ever deleted.
+
+use crate::datadir::external::clear_external;
+use crate::datadir::orphans::kill_creators;
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::names::{IDENTITY, INITDB_PASSWORD, STAGING_MARKER, STAGING_SUFFIX};
+use crate::util::dirs::{is_empty, sibling_name};
+use crate::util::files;
+use serde_json::Value;
+use std::fs::{self, DirBuilder};
+use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+impl Postgres {
+    /// Creates the data directory of a new cluster with `initdb`.
+    ///
+    /// # Errors
+    /// If the path is not empty, or `initdb` fails. No data directory is created then.
+    pub async fn initdb(&self, identity: &Value, deadline: Instant) -> Result<(), Error> {
+        let new = self.create_staging_dir(deadline).await?;
+        let options = self.setup().with_wal_dir(&self.setup().initdb, &self.setup().basebackup)?;
+        let password = self.setup().run_dir.join(INITDB_PASSWORD);
+        let superuser = &self.setup().superuser;
+        let mut initdb = self.setup().program("initdb").arg("-D").arg(&new);
+        initdb = initdb
+            .arg("--username")
+            .arg(&superuser.name)
+            .args(["--auth-local=peer", "--auth-host=scram-sha-256"]);
+        if let Some(secret) = &superuser.password {
+            files::replace(&password, secret.as_bytes())?;
+            initdb = initdb.arg("--pwfile").arg(&password);
+        }
+        let result = initdb.args(options).run(deadline).await;
+        files::remove(&password)?;
+        result?;
+        self.write_bootstrap_hba(&new)?;
+        self.install_data_dir(&new, identity)
+    }
+
+    /// Puts the bootstrap lines into a data directory that `initdb` has just created.
+    fn write_bootstrap_hba(&self, dir: &Path) -> Result<(), Error> {
+        match self.options.bootstrap_hba.as_slice() {
+            [] => Ok(()),
+            lines => files::replace(&dir.join("pg_hba.conf"), (lines.join("\n") + "\n").as_bytes()),
+        }
+    }
+
+    /// Creates a staging directory and returns the path in it at which to build the data directory. Staging
+    /// directories of interrupted operations are removed first.
+    pub(crate) async fn create_staging_dir(&self, deadline: Instant) -> Result<PathBuf, Error> {
+        let dir = &self.setup().data_dir;
+        if !is_empty(dir)? {
+            return Err(Error::Unfit(format!(
+                "cannot create the data directory: {} is not empty",
+                dir.display()
+            )));
+        }
+        let (parent, prefix) = sibling_name(dir, STAGING_SUFFIX)?;
+        fs::create_dir_all(&parent).map_err(Error::io(format!("create {}", parent.display())))?;
+        self.finish_quarantine_moves()?;
+        self.vacate_wal_dir().await?;
+        remove_staging_dirs(&parent, &prefix, deadline).await?;
+        for number in std::process::id().. {
+            let directory = parent.join(format!("{prefix}{number}"));
+            match DirBuilder::new().mode(0o700).create(&directory) {
+                Ok(()) => {
+                    files::replace(&directory.join(STAGING_MARKER), b"")?;
+                    return Ok(directory.join("data"));
+                }
+                Err(taken) if taken.kind() == ErrorKind::AlreadyExists => {}
+                Err(why) => {
+                    return Err(Error::Io { what: format!("create {}", directory.display()), why });
+                }
+            }
+        }
+        Err(Error::Unfit(format!("found no unused directory name beside {}", dir.display())))
+    }
+
+    /// Writes the identity file and atomically renames the finished data directory to its final path.
+    pub(crate) fn install_data_dir(&self, new: &Path, identity: &Value) -> Result<(), Error> {
+        files::replace(&new.join(IDENTITY), identity.to_string().as_bytes())?;
+        let dir = &self.setup().data_dir;
+        // Clear the tablespace list first, so that no cleanup empties tablespaces that are in use after the
+        // rename.
+        files::replace(&new.with_file_name(STAGING_MARKER), b"")?;
+        fs::rename(new, dir).map_err(Error::io(format!("rename {} to the data directory", new.display())))?;
+        files::sync_parent(dir)?;
+        // Only the marker is left. If it cannot be removed, the next clone removes it.
+        drop(new.parent().map(fs::remove_dir_all));
+        self.setup().forget_wal_dir()
+    }
+}
+
+/// Removes the staging directories of interrupted operations, after killing the processes that still write to
+/// them.
+async fn remove_staging_dirs(parent: &Path, prefix: &str, deadline: Instant) -> Result<(), Error> {
+    let entries = fs::read_dir(parent).map_err(Error::io(format!("read {}", parent.display())))?;
+    for entry in entries.flatten() {
+        let (name, directory) = (entry.file_name(), entry.path());
+        let Some(number) = name.to_str().and_then(|name| name.strip_prefix(prefix)) else { continue };
+        let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
+        if !is_directory || number.parse::<u32>().is_err() || !directory.join(STAGING_MARKER).is_file() {
+            tracing::warn!(path = %directory.display(), "not removing a staging directory that the agent did not create");
+            continue;
+        }
+        kill_creators(&directory.join("data"), deadline).await?;
+        let recorded =
+            files::read(&directory.join(STAGING_MARKER))?.and_then(|text| serde_json::from_str(&text).ok());
+        let recorded: Vec<PathBuf> = recorded.unwrap_or_default();
+        let removed = spawn_blocking(move || {
+            clear_external(&directory.join("data"), &recorded)?;
+            // Remove the marker last, so that an interrupted cleanup can be repeated.
+            match fs::remove_dir_all(directory.join("data")) {
+                Err(why) if why.kind() != ErrorKind::NotFound => Err(why),
+                Ok(()) | Err(_) => fs::remove_dir_all(&directory),
+            }
+        });
+        let removed = removed.await.unwrap_or_else(|panic| Err(panic.into()));
+        removed.map_err(Error::io("remove an unfinished data directory"))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,152 @@
+//! Inspects a data directory while PostgreSQL is not running, and reads and writes its identity file.
+
+use crate::datadir::timelines::TimelineHistory;
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::lsn::Position;
+use crate::names::{IDENTITY, STANDBY_SIGNAL, SUSPENDED_SIGNAL};
+use crate::settings::Settings;
+use crate::util::dirs::is_empty;
+use crate::util::files;
+use crate::version::Version;
+use serde_json::Value;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::{fmt, fs};
+use tokio::time::Instant;
+
+/// The state of the path of the data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DataDirState {
+    /// The path does not exist, or is an empty directory.
+    Absent,
+    /// Files that the agent must not touch.
+    Foreign(ForeignData),
+    /// A data directory whose `pg_control` is missing or damaged, with a description of the problem.
+    Incomplete(String),
+    /// A complete data directory.
+    Present(DataDirInfo),
+}
+
+/// Why the agent must not touch the files at the path of the data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ForeignData {
+    /// They are not a PostgreSQL data directory.
+    NotPostgres,
+    /// They belong to another major version of PostgreSQL.
+    OtherVersion,
+}
+
+impl fmt::Display for ForeignData {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            ForeignData::NotPostgres => {
+                "the directory is not empty and is not a PostgreSQL data directory: move the files away, or change \
+                 postgresql.data_dir. Nothing was modified"
+            }
+            ForeignData::OtherVersion => {
+                "the data directory is from another major version than the binaries in postgresql.bin_dir: point \
+                 bin_dir at the matching version, or upgrade the data. Nothing was modified"
+            }
+        })
+    }
+}
+
+/// The state of a complete data directory on which no server runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DataDirInfo {
+    /// The system identifier.
+    pub system_id: u64,
+    /// The end of the last complete WAL record.
+    pub position: Position,
+    /// The server was shut down cleanly.
+    pub clean: bool,
+    /// The directory is a standby's: it has `standby.signal`, or the marker that temporarily replaces that
+    /// file.
+    pub signal: bool,
+    /// The history of the position's timeline.
+    pub forks: TimelineHistory,
+}
+
+impl Postgres {
+    /// Inspects the data directory. PostgreSQL must not be running.
+    ///
+    /// # Errors
+    /// If the directory cannot be read.
+    pub async fn inspect(&self, deadline: Instant) -> Result<DataDirState, Error> {
+        let dir = &self.setup().data_dir;
+        if is_empty(dir)? {
+            return Ok(DataDirState::Absent);
+        }
+        let Some(version) = version_of(dir)? else {
+            return Ok(DataDirState::Foreign(ForeignData::NotPostgres));
+        };
+        if !files::exists(&self.setup().control_path())? {
+            return Ok(DataDirState::Incomplete("global/pg_control is missing".to_owned()));
+        }
+        if version != self.major(deadline).await? {
+            return Ok(DataDirState::Foreign(ForeignData::OtherVersion));
+        }
+        let control = match self.setup().intact_control(deadline).await? {
+            Ok(control) => control,
+            Err(damage) => return Ok(DataDirState::Incomplete(format!("pg_control is damaged: {damage}"))),
+        };
+        let position = self.setup().wal_end(&control, deadline).await?;
+        Ok(DataDirState::Present(DataDirInfo {
+            system_id: control.system_id,
+            position,
+            clean: control.clean,
+            signal: self.setup().is_standby()?,
+            forks: self.setup().timeline_history(position.timeline)?,
+        }))
+    }
+
+    /// The major version of the binaries, cached until they change. Running `postgres --version` takes longer
+    /// than the rest of an inspection, and would delay the restart of a crashed primary.
+    async fn major(&self, deadline: Instant) -> Result<String, Error> {
+        let program = fs::metadata(self.setup().bin_dir.join("postgres"));
+        let changed = program.and_then(|file| file.modified()).ok();
+        let known = self.state().binaries.clone();
+        if let Some((_, major)) = known.filter(|(at, _)| Some(*at) == changed) {
+            return Ok(major);
+        }
+        let major = Version::of_binaries(&self.setup().bin_dir, deadline).await?.to_string();
+        self.state().binaries = changed.map(|at| (at, major.clone()));
+        Ok(major)
+    }
+
+    /// The contents of the identity file; `None` if it is missing or unreadable.
+    pub fn identity(&self) -> Option<Value> {
+        let text = fs::read_to_string(self.setup().data_dir.join(IDENTITY)).ok()?;
+        serde_json::from_str(&text).ok()
+    }
+
+    /// Writes the identity file durably.
+    ///
+    /// # Errors
+    /// As [`files::replace`].
+    pub async fn set_identity(&self, identity: &Value) -> Result<(), Error> {
+        files::persist(self.setup().data_dir.join(IDENTITY), identity.to_string().into_bytes()).await
+    }
+}
+
+impl Settings {
+    /// Whether the data directory is marked as a standby's.
+    pub(crate) fn is_standby(&self) -> Result<bool, Error> {
+        Ok(files::exists(&self.data_dir.join(STANDBY_SIGNAL))?
+            || files::exists(&self.data_dir.join(SUSPENDED_SIGNAL))?)
+    }
+}
+
+/// The contents of `PG_VERSION`; `None` if the file is missing or empty, which means that `dir` is no data
+/// directory.
+fn version_of(dir: &Path) -> Result<Option<String>, Error> {
+    let path = dir.join("PG_VERSION");
+    match fs::read(&path) {
+        Ok(bytes) => {
+            Ok(Some(String::from_utf8_lossy(&bytes).trim().to_owned()).filter(|output| !output.is_empty()))
+        }
+        Err(why) if matches!(why.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        Err(why) => Err(Error::Io { what: format!("read {}", path.display()), why }),
+    }
+}

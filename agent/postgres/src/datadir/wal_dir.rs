@@ -1,0 +1,94 @@
+//! A separate WAL directory (`waldir`): choosing it for a new data directory, and vacating it for a re-clone.
+
+use crate::error::Error;
+use crate::names::PREVIOUS_WAL_DIR;
+use crate::settings::Settings;
+use crate::util::dirs::{entry_names, is_empty};
+use crate::util::files;
+use rustix::fs::{Access, access};
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+const OPTION: &str = "--waldir=";
+
+const LOST_AND_FOUND: &str = "lost+found";
+
+impl Settings {
+    /// The options of `initdb` or `pg_basebackup` with the WAL directory to use: the program's `own`, else that of the
+    /// replaced data directory, else that of the `other` program if it is usable on this host.
+    pub(crate) fn with_wal_dir(&self, own: &[String], other: &[String]) -> Result<Vec<String>, Error> {
+        let named = |options: &[String]| {
+            options.iter().rev().find_map(|it| it.strip_prefix(OPTION).map(PathBuf::from))
+        };
+        let previous = files::read(&self.run_dir.join(PREVIOUS_WAL_DIR))?.map(PathBuf::from);
+        let chosen = named(own).or(previous).map(resolve);
+        let chosen = chosen.or_else(|| named(other).map(resolve).filter(|dir| is_usable(dir)));
+        let mut options: Vec<String> = own.iter().filter(|it| !it.starts_with(OPTION)).cloned().collect();
+        if let Some(dir) = chosen {
+            if !is_empty(&dir)? {
+                return Err(Error::Unfit(format!(
+                    "the WAL directory {} is not empty: move its contents away, or set another waldir in \
+                     postgresql.basebackup and bootstrap.initdb",
+                    dir.display()
+                )));
+            }
+            options.push(format!("{OPTION}{}", dir.display()));
+        }
+        Ok(options)
+    }
+
+    /// Records the target of `pg_wal` if it is outside the data directory, so that the replacement can use
+    /// it.
+    pub(crate) fn remember_wal_dir(&self) -> Result<(), Error> {
+        match (self.wal_dir().canonicalize(), self.data_dir.canonicalize()) {
+            (Ok(wal), Ok(data)) if !wal.starts_with(&data) && self.run_dir.is_dir() => {
+                files::replace(&self.run_dir.join(PREVIOUS_WAL_DIR), wal.to_string_lossy().as_bytes())
+            }
+            (_, _) => Ok(()),
+        }
+    }
+
+    pub(crate) fn forget_wal_dir(&self) -> Result<(), Error> {
+        files::remove(&self.run_dir.join(PREVIOUS_WAL_DIR))
+    }
+}
+
+/// Follows a link whose target was renamed. PostgreSQL refuses a directory with `lost+found`, so a subdirectory is used.
+fn resolve(dir: PathBuf) -> PathBuf {
+    match fs::read_link(&dir) {
+        Ok(target) if !dir.exists() => dir.with_file_name(target),
+        _ if dir.join(LOST_AND_FOUND).is_dir() => dir.join("pg_wal"),
+        _ => dir,
+    }
+}
+
+fn is_usable(dir: &Path) -> bool {
+    let existing = dir.ancestors().find(|path| path.exists());
+    is_empty(dir).unwrap_or(false) && existing.is_some_and(|path| access(path, Access::WRITE_OK).is_ok())
+}
+
+/// Moves all entries of a directory, possibly across file systems. Each file is durable at its destination
+/// before the original is removed.
+pub(crate) fn move_contents(from: &Path, to: &Path, cancelled: &impl Fn() -> bool) -> Result<(), Error> {
+    fs::create_dir_all(to).map_err(Error::io(format!("create {}", to.display())))?;
+    files::sync_parent(to)?;
+    for name in entry_names(from)?.into_iter().filter(|name| name != LOST_AND_FOUND) {
+        let (from, to) = (from.join(&name), to.join(&name));
+        let failed = || Error::io(format!("move {} to {}", from.display(), to.display()));
+        if cancelled() {
+            return Err(failed()(io::ErrorKind::Interrupted.into()));
+        }
+        if from.is_dir() && !from.is_symlink() {
+            move_contents(&from, &to, cancelled)?;
+            fs::remove_dir(&from).map_err(failed())?;
+            continue;
+        }
+        if fs::rename(&from, &to).is_err() {
+            fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all()).map_err(failed())?;
+        }
+        files::sync_parent(&to)?;
+        files::remove(&from)?;
+    }
+    Ok(())
+}

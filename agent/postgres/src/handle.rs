@@ -1,0 +1,130 @@
+//! The handle to an instance, and the state that its clones share.
+
+use crate::settings::{DesiredConfig, Options, Settings, Setup};
+use crate::sql::pool::Pool;
+use crate::util::progress::{Progress, ProgressTracker, SharedProgress};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
+
+/// A handle to a PostgreSQL instance, which need not exist or be running. Clones share their state.
+#[derive(Clone, Debug)]
+pub struct Postgres {
+    /// Replaced as a whole, so that a reader has a consistent snapshot.
+    settings: Arc<Mutex<Arc<Settings>>>,
+    pub(crate) initial_settings: Arc<Settings>,
+    pub(crate) options: Arc<Options>,
+    state: Arc<Mutex<SharedState>>,
+    /// Held while a configuration is being applied, because two concurrent changes would undo each other.
+    pub(crate) reconfigure_lock: Arc<tokio::sync::Mutex<()>>,
+    progress: SharedProgress,
+    pub(crate) pool: Arc<Pool>,
+}
+
+impl Postgres {
+    /// Creates a handle. `clients_rejected` tells whether `pg_hba.conf` currently rejects clients.
+    pub(crate) fn from_parts(settings: Settings, options: Options, clients_rejected: bool) -> Postgres {
+        let desired = Arc::new(settings.wishes.clone());
+        let state = SharedState {
+            accepted: Arc::clone(&desired),
+            desired,
+            clients_rejected,
+            ..SharedState::default()
+        };
+        let settings = Arc::new(settings);
+        Postgres {
+            settings: Arc::new(Mutex::new(Arc::clone(&settings))),
+            initial_settings: settings,
+            options: Arc::new(options),
+            state: Arc::new(Mutex::new(state)),
+            reconfigure_lock: Arc::default(),
+            progress: SharedProgress::default(),
+            pool: Arc::default(),
+        }
+    }
+
+    /// A snapshot of the settings, including changes made by [`Postgres::update_settings`].
+    pub fn current_settings(&self) -> Arc<Settings> {
+        Arc::clone(&self.settings.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The options that the handle was created with.
+    pub fn options(&self) -> &Options {
+        &self.options
+    }
+
+    pub(crate) fn edit_settings(&self, edit: impl FnOnce(&mut Settings)) {
+        edit(Arc::make_mut(&mut self.settings.lock().unwrap_or_else(PoisonError::into_inner)));
+    }
+
+    /// A snapshot of the settings together with the options.
+    pub(crate) fn setup(&self) -> Setup {
+        Setup { settings: self.current_settings(), options: Arc::clone(&self.options) }
+    }
+
+    /// The progress of the running operation; `None` unless a long one is running.
+    pub fn progress(&self) -> Option<Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Starts tracking a long operation. Its name appears in the agent's JSON output, and must not change.
+    pub(crate) fn track(&self, what: &'static str) -> ProgressTracker {
+        ProgressTracker::new(&self.progress, what, self.setup().stall)
+    }
+}
+
+/// The mutable state that all clones of a [`Postgres`] share.
+#[derive(Debug, Default)]
+pub(crate) struct SharedState {
+    /// The most recently requested configuration, which the next start uses.
+    pub desired: Arc<DesiredConfig>,
+    /// The configuration that a server last accepted. It is restored when a change is rejected.
+    pub accepted: Arc<DesiredConfig>,
+    /// The `pg_hba` lines with which the last start failed.
+    pub rejected_hba: Option<Vec<String>>,
+    /// The server is a primary, or is starting as one.
+    pub primary: bool,
+    /// `pg_hba.conf` rejects clients until synchronous standbys have caught up.
+    pub clients_rejected: bool,
+    /// The requested configuration is not known to be completely in effect.
+    pub deferred: bool,
+    /// The addresses of the other members, once they are known.
+    pub members: Option<BTreeSet<IpAddr>>,
+    /// The background task that sets up the roles.
+    pub role_task: Option<tokio::task::AbortHandle>,
+    /// The modification time of the `postgres` binary, and its major version.
+    pub binaries: Option<(SystemTime, String)>,
+    /// The cached value that `unix_socket_directories` has if the agent's configuration does not set it.
+    pub default_sockets: Option<String>,
+    /// The unusable socket directories that a warning has been logged for.
+    pub warned_socket_dirs: BTreeSet<String>,
+}
+
+impl Postgres {
+    pub(crate) fn state(&self) -> MutexGuard<'_, SharedState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The requested configuration for the server's current role.
+    pub(crate) fn role_config(&self) -> Arc<DesiredConfig> {
+        let state = self.state();
+        let primary = state.desired.primary.as_ref().filter(|_| state.primary);
+        Arc::clone(primary.unwrap_or(&state.desired))
+    }
+
+    /// Whether the configuration of a primary applies.
+    pub(crate) fn is_primary_role(&self) -> bool {
+        self.state().primary
+    }
+
+    /// Whether `pg_hba.conf` rejects clients.
+    pub(crate) fn rejects_clients(&self) -> bool {
+        self.state().clients_rejected
+    }
+
+    /// The most recently requested configuration, for both roles.
+    pub fn desired_config(&self) -> DesiredConfig {
+        DesiredConfig::clone(&self.state().desired)
+    }
+}

@@ -1,0 +1,60 @@
+//! Crash recovery in single-user mode, which a rewind needs first.
+
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::names::{STANDBY_SIGNAL, SUSPENDED_SIGNAL};
+use crate::util::files;
+use std::fs;
+use std::path::Path;
+use tokio::time::Instant;
+
+impl Postgres {
+    /// Recovers to the end of the local WAL and shuts down cleanly.
+    pub(crate) async fn recover(&self, deadline: Instant) -> Result<(), Error> {
+        let (settings, dir) = (&self.setup(), &self.setup().data_dir);
+        let is_standby = settings.is_standby()?;
+        if is_standby && self.end_before_recovery()?.is_none() {
+            self.record_received_end(deadline).await?;
+        }
+        // No server runs, and PostgreSQL would refuse to start if the process ID had been reused.
+        files::remove(&dir.join("postmaster.pid"))?;
+        let _signal = SuspendedSignal::suspend(dir)?;
+        // The final checkpoints must not remove WAL. A prepared transaction may hold a lock on a catalog.
+        let options = ["--single", "-c", "wal_keep_size=1000TB", "-c", "lock_timeout=1s"];
+        // The shutdown would queue the segment with the local WAL for the archive, under the name of the real one.
+        let no_archive = is_standby.then_some("--archive_mode=off");
+        let single =
+            settings.program("postgres").args(options).args(no_archive).arg("-D").arg(dir).arg("template1");
+        let mut tracker = self.track("recover to the end of the WAL");
+        let ended = single.watch(&mut tracker, deadline, |_, _| false).await?;
+        // The session starts after recovery. If it fails, as without template1, the shutdown is still clean.
+        if ended.succeeded || settings.control(deadline).await?.clean_primary {
+            return Ok(());
+        }
+        Err(Error::Unrecovered(ended.into_error().to_string()))
+    }
+}
+
+/// Removes `standby.signal` until it is dropped, because single-user mode refuses to start with that file.
+/// Without the file, the directory would look like a cleanly stopped primary or a manually promoted standby.
+/// A marker therefore replaces it meanwhile, in case the agent dies before it can restore the file.
+struct SuspendedSignal<'a>(&'a Path);
+
+impl SuspendedSignal<'_> {
+    fn suspend(data_dir: &Path) -> Result<SuspendedSignal<'_>, Error> {
+        files::replace(&data_dir.join(SUSPENDED_SIGNAL), b"")?;
+        files::remove(&data_dir.join(STANDBY_SIGNAL))?;
+        Ok(SuspendedSignal(data_dir))
+    }
+}
+
+impl Drop for SuspendedSignal<'_> {
+    fn drop(&mut self) {
+        let signal = self.0.join(STANDBY_SIGNAL);
+        let back =
+            fs::rename(self.0.join(SUSPENDED_SIGNAL), &signal).map_err(Error::io("restore standby.signal"));
+        if let Err(error) = back.and_then(|()| files::sync_parent(&signal)) {
+            tracing::warn!(%error, "could not restore standby.signal after recovery; the next start restores it");
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Brings a member back into the cluster: clones, rewinds, and the check for missing WAL.
+
+pub(crate) mod clone;
+pub(crate) mod crash_recovery;
+pub(crate) mod missing_wal;
+pub(crate) mod rewind;
+pub(crate) mod rewind_wal;

@@ -1,0 +1,83 @@
+//! Stops streaming and archive restore on a standby, and verifies that no more WAL can arrive.
+
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::server::config::sources::Sources;
+use crate::server::process::children::{Kind, Process, children_of};
+use crate::server::process::postmaster::{BLOCKED_AFTER, SCAN_INTERVAL, wait};
+use crate::server::process::restore_command::{interrupt_shell, is_interruptible};
+use rustix::process::Signal;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// After this time a `restore_command` is ended even if that shuts the server down. The next start has no sources.
+const RESTORE_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// A process that adds WAL to a standby.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum WalSource {
+    Receiver(Process),
+    /// The shell of a `restore_command`.
+    Restore(Process),
+}
+
+impl Postgres {
+    /// Stops streaming and archive restore, and suspends archiving. It works without SQL. A later probe
+    /// reports the final WAL position.
+    ///
+    /// It returns once the postmaster has reloaded, both settings are empty, and the process table has shown
+    /// neither a WAL receiver nor a `restore_command` for a short time.
+    ///
+    /// # Errors
+    /// If that is not verified by the deadline. WAL may still arrive then.
+    pub async fn stop_wal_sources(&self, deadline: Instant) -> Result<(), Error> {
+        let deadline = self.step_deadline(deadline);
+        self.clean_auto_conf().await?;
+        self.setup().write_sources(&Sources::Closed).await?;
+        self.reload_and_wait(deadline).await?;
+        if !self.setting("primary_conninfo", deadline).await?.is_empty()
+            || !self.setting("restore_command", deadline).await?.is_empty()
+        {
+            let log = self.log_path();
+            let why = format!("PostgreSQL did not apply its configuration files; see {}", log.display());
+            return Err(Error::Unfit(why));
+        }
+        let closed = Instant::now();
+        let mut current = (self.wal_source()?, Instant::now());
+        loop {
+            let lasted = current.1.elapsed();
+            let source = self.wal_source()?;
+            match source {
+                _ if source != current.0 => current = (source, Instant::now()),
+                // Promotion reads the last record again, and panics if it finds a partly streamed copy of that segment.
+                None if lasted >= SCAN_INTERVAL => {
+                    return self.setup().remove_partial_segments(deadline).await;
+                }
+                _ if closed.elapsed() < BLOCKED_AFTER => {}
+                // The startup process does not stop the receiver while replay is paused or waits for a query. When it continues, it
+                // reads its settings before it requests another one.
+                Some(WalSource::Receiver(receiver)) => receiver.signal(Signal::TERM),
+                Some(WalSource::Restore(shell)) if is_interruptible(shell) || lasted >= RESTORE_TIMEOUT => {
+                    tracing::warn!("interrupting restore_command, which delays the election");
+                    interrupt_shell(shell);
+                }
+                Some(WalSource::Restore(_)) | None => {}
+            }
+            wait(deadline, "stop streaming and archive restore").await?;
+        }
+    }
+
+    fn wal_source(&self) -> Result<Option<WalSource>, Error> {
+        for child in self.children()? {
+            if child.kind == Kind::WalReceiver {
+                return Ok(Some(WalSource::Receiver(child.process)));
+            }
+            if child.kind == Kind::Startup
+                && let Some(shell) = children_of(child.process.pid)?.unwrap_or_default().pop()
+            {
+                return Ok(Some(WalSource::Restore(shell)));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,10 @@
+//! Controls replication: following a primary, promotion, synchronous standbys and replication slots.
+
+pub(crate) mod detach;
+pub(crate) mod follow;
+pub(crate) mod promote;
+pub(crate) mod remote;
+pub(crate) mod slot_retention;
+pub(crate) mod slot_xmin;
+pub(crate) mod slots;
+pub(crate) mod sync_mode;

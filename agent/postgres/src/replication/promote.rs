@@ -1,0 +1,167 @@
+//! Promoting a standby.
+
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::names::STANDBY_SIGNAL;
+use crate::server::config::sources::Sources;
+use crate::server::process::children::{Kind, field, state};
+use crate::server::process::postmaster::{BLOCKED_AFTER, wait};
+use crate::util::files;
+use rustix::process::Signal;
+use std::convert::Infallible;
+use std::fs;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The file that `pg_ctl promote` creates. The server removes it, also at each start.
+const PROMOTE_FILE: &str = "promote";
+
+/// Without SQL, replay that sleeps this long is taken to wait for a query. A pause ends by itself within a second.
+const BLOCKED: Duration = Duration::from_millis(1200);
+
+/// The maximum number of timelines that a promotion may skip. Each one needs a file, and a corrupt record
+/// could ask for billions.
+const SKIPPED_MAX: u32 = 10_000;
+
+impl Postgres {
+    /// Promotes the standby to exactly this timeline. Archiving stays suspended until
+    /// [`Postgres::enable_archiving`]. In synchronous mode, client sessions are terminated and rejected until
+    /// [`Postgres::set_sync_standbys`].
+    ///
+    /// PostgreSQL chooses the number after the highest history file that it finds, so empty history files are
+    /// created for the numbers in between. They are also created for lower numbers that were skipped before
+    /// this member was cloned: a standby on an older timeline requests every intermediate history file, and
+    /// cannot follow without them.
+    ///
+    /// # Errors
+    /// If the server is not writable by the deadline, its replay stalls, or it reaches another timeline; it
+    /// may be writable nevertheless. If the timeline is too far ahead; nothing is changed then.
+    pub async fn promote(&self, timeline: u32, deadline: Instant) -> Result<(), Error> {
+        let (own, archives, paused) = match self.probe(self.brief_deadline(deadline)).await {
+            Ok(status) if !status.in_recovery => return Err(not_a_standby()),
+            Ok(status) => (status.position.timeline, status.archives, status.paused),
+            Err(_) => match self.observe(self.step_deadline(deadline)).await? {
+                observed if observed.consistent => (observed.position.timeline, true, false),
+                _ => return Err(not_a_standby()),
+            },
+        };
+        if timeline.saturating_sub(own) > SKIPPED_MAX {
+            return Err(Error::Unfit(format!(
+                "cannot promote: timeline {timeline} is more than {SKIPPED_MAX} above the current timeline {own}"
+            )));
+        }
+        // A history file in the archive must not influence the timeline number, and the new timeline must not
+        // be archived yet. Without an archive this step is unnecessary: PostgreSQL stops its WAL receiver
+        // itself.
+        let archive = archives || self.setup().restore_command.is_some();
+        if archive && !self.setup().has_sources(&Sources::Closed)? {
+            self.stop_wal_sources(deadline).await?;
+        }
+        let lowest = own.saturating_sub(SKIPPED_MAX).max(2);
+        let others = (lowest..timeline).filter(|other| *other != own);
+        let names = others.map(|other| format!("{other:08X}.history")).collect();
+        files::create_empty(self.setup().data_dir.join("pg_wal"), names).await?;
+        if self.setup().synchronous {
+            self.allow_clients(false).await?;
+            self.reload()?;
+        }
+        fs::write(self.setup().data_dir.join(PROMOTE_FILE), b"")
+            .map_err(Error::io("request the promotion"))?;
+        self.signal(Signal::USR1)?;
+        if paused {
+            // Promotion ends the pause by itself, but up to a second later. The statement fails if that has
+            // already happened.
+            let resume = "SELECT pg_wal_replay_resume()";
+            self.execute("resume replay", resume, self.brief_deadline(deadline)).await.unwrap_or_default();
+        }
+        let reached = tokio::select! {
+            biased;
+            reached = self.end_of_recovery(deadline) => reached?,
+            stalled = self.stalled("replay what is left of the WAL") => return Err(stalled),
+            never = self.end_conflicts(deadline) => match never {},
+        };
+        if reached != timeline {
+            return Err(Error::Unfit(format!("promoted to timeline {reached} instead of {timeline}")));
+        }
+        if self.setup().synchronous { self.terminate_clients(deadline).await } else { Ok(()) }
+    }
+
+    /// Waits until the server is writable, and returns its timeline.
+    async fn end_of_recovery(&self, deadline: Instant) -> Result<u32, Error> {
+        while self.postmaster_pid().is_some() {
+            if !files::exists(&self.setup().data_dir.join(STANDBY_SIGNAL))?
+                && self.is_ready()
+                && let Ok(Some(timeline)) = self.written_timeline(deadline).await
+            {
+                return Ok(timeline);
+            }
+            wait(deadline, "promote").await?;
+        }
+        Err(Error::Unfit(format!(
+            "PostgreSQL exited during promotion: {}",
+            self.last_failure().unwrap_or_default()
+        )))
+    }
+
+    /// Terminates the sessions that replay waits for; without SQL, all client sessions.
+    async fn end_conflicts(&self, deadline: Instant) -> Infallible {
+        let mut waited = false;
+        let mut read = (None, Instant::now());
+        loop {
+            sleep(BLOCKED_AFTER).await;
+            let sleeping = self.startup().filter(|(pid, _)| state(*pid) == Some('S'));
+            let bytes = sleeping.and_then(|(pid, _)| field(pid, "io", "rchar"));
+            if bytes.is_none() || bytes != read.0 {
+                read = (bytes, Instant::now());
+            }
+            match self.has_recovery_conflict(self.brief_deadline(deadline)).await {
+                Ok(true) if waited => {
+                    self.terminate_readers(self.brief_deadline(deadline)).await.unwrap_or_default()
+                }
+                Ok(waits) => waited = waits,
+                Err(_) if read.1.elapsed() >= BLOCKED => {
+                    self.children_of_kind(Kind::Client)
+                        .for_each(|client| client.process.signal(Signal::TERM));
+                }
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+fn not_a_standby() -> Error {
+    Error::Unfit("cannot promote: the server is not a consistent standby".to_owned())
+}
+
+impl Postgres {
+    /// Whether replay is blocked by a conflicting query. With `max_standby_streaming_delay = -1` that can
+    /// last forever.
+    pub(crate) async fn has_recovery_conflict(&self, deadline: Instant) -> Result<bool, Error> {
+        let query = "SELECT count(*) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup' \
+                        AND (wait_event LIKE 'RecoveryConflict%' OR wait_event_type IN ('Lock', 'BufferPin'))";
+        let row = self.row("check for recovery conflicts", query, deadline).await?;
+        Ok(row.first().and_then(Option::as_deref) == Some("1"))
+    }
+
+    /// Terminates all client sessions that are in a transaction. PostgreSQL does not reveal which one blocks
+    /// replay.
+    pub(crate) async fn terminate_readers(&self, deadline: Instant) -> Result<(), Error> {
+        let statement = "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'client backend' \
+                     AND pid <> pg_backend_pid() AND xact_start IS NOT NULL";
+        self.execute("terminate sessions that block the promotion", statement, deadline).await
+    }
+
+    /// Writes the epoch and its nonce to the WAL, and to a role setting that is replicated and visible from
+    /// every database.
+    ///
+    /// # Errors
+    /// If the statements fail.
+    pub async fn write_epoch_marker(&self, epoch: u32, nonce: u64, deadline: Instant) -> Result<(), Error> {
+        let (name, mark) = (self.setup().superuser.name.replace('"', "\"\""), format!("{epoch}:{nonce}"));
+        let script = format!(
+            "SELECT pg_logical_emit_message(false, 'primacy', '{mark}'); \
+             ALTER ROLE \"{name}\" SET primacy.epoch = '{mark}'"
+        );
+        self.execute("write the epoch marker", &script, deadline).await
+    }
+}

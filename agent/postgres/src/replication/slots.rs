@@ -1,0 +1,261 @@
+//! Manages the physical replication slots that retain WAL for disconnected members.
+//!
+//! A standby creates its own slot on its source before it streams. Naming a missing slot would block
+//! streaming and fill the source's log until the slot exists. If the slot cannot be created, the standby
+//! streams without one, except in synchronous mode, where it always names the slot. Every server has a slot
+//! for each other member, so that a new primary has retained their WAL before its promotion.
+//!
+//! Users can also configure permanent slots, for example for `pg_receivewal`. Every member has them, and
+//! standbys advance theirs to the primary's positions, so that a consumer can continue after a failover.
+//!
+//! The agent records the names of the slots that it manages in the data directory, and never touches any
+//! other slot. The names are the same as Patroni's, so a migrated cluster keeps its slots.
+
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::names::MANAGED_SLOTS;
+use crate::server::config::sources::slot_name;
+use crate::settings::Upstream;
+use crate::util::dirs::entry_names;
+use crate::util::files;
+use crate::util::quoting::literal;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a standby waits for its slot to be created before it streams without one. A healthy source needs
+/// about 10 ms.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(1);
+
+const SLOTS_QUERY: &str = "\
+SELECT string_agg(slot_name || ' ' || active || ' ' || coalesce(wal_status, 'none'), E'\\n')
+  FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary";
+
+/// The state of a physical slot.
+struct Slot {
+    /// A consumer is connected.
+    active: bool,
+    /// The slot was invalidated, or has never reserved WAL.
+    broken: bool,
+}
+
+impl Postgres {
+    /// Makes the slots of a primary match the permanent slots plus one for each other member, and drops those
+    /// of former members. A slot that retains no WAL is recreated: it has exceeded `max_slot_wal_keep_size`,
+    /// or was created without reserving WAL. Active slots are not changed.
+    ///
+    /// # Errors
+    /// If the server is not a primary. If a slot cannot be created or dropped; the others are still handled.
+    pub async fn ensure_primary_slots(
+        &self,
+        members: &BTreeSet<String>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        if self.written_timeline(deadline).await?.is_none() {
+            return Err(Error::Unfit(
+                "cannot maintain the primary's slots: the server is a standby".to_owned(),
+            ));
+        }
+        self.ensure_slots(members, deadline).await
+    }
+
+    /// Like [`Postgres::ensure_primary_slots`], on a server of either role. On a standby, the caller has to
+    /// [advance](Postgres::advance_slot) the slots.
+    ///
+    /// # Errors
+    /// If a slot cannot be created or dropped; the others are still handled.
+    pub async fn ensure_slots(&self, members: &BTreeSet<String>, deadline: Instant) -> Result<(), Error> {
+        let others = members.iter().filter(|name| **name != self.setup().name);
+        let mut wanted: BTreeSet<String> = others.map(|name| slot_name(name)).collect();
+        wanted.extend(self.permanent_slots());
+        let mut existing = self.slots(deadline).await?;
+        let mut managed = self.managed_slots()?;
+        managed.extend(wanted.iter().cloned());
+        let mut failed = self.drop_slots(&managed, &wanted, &mut existing, deadline).await.err();
+        managed.retain(|name| wanted.contains(name) || existing.contains_key(name));
+        // Record the names before creating the slots, because an unrecorded slot would never be dropped.
+        self.set_managed_slots(&managed).await?;
+        for name in wanted.iter().filter(|name| !existing.contains_key(*name)) {
+            let statement = format!("SELECT pg_create_physical_replication_slot({}, true)", literal(name));
+            let created = self.execute("create a slot", &statement, deadline).await;
+            failed = failed.or(created.err());
+        }
+        failed.map_or(Ok(()), Err)
+    }
+
+    /// The subset of `members` that have a slot on this server.
+    ///
+    /// # Errors
+    /// If the server does not answer by the deadline.
+    pub async fn members_with_slot(
+        &self,
+        mut members: BTreeSet<String>,
+        deadline: Instant,
+    ) -> Result<BTreeSet<String>, Error> {
+        if !members.is_empty() {
+            let existing = self.slots(deadline).await?;
+            members.retain(|name| existing.contains_key(&slot_name(name)));
+        }
+        Ok(members)
+    }
+
+    /// Creates a standby's missing permanent slots, and advances them to their positions on the source.
+    /// Inactive slots that are no longer configured are dropped.
+    ///
+    /// # Errors
+    /// If the source or this server cannot be queried, or a slot cannot be created or advanced.
+    pub async fn sync_permanent_slots(&self, source: &Upstream, deadline: Instant) -> Result<(), Error> {
+        self.drop_leftover_slots(deadline).await?;
+        let wanted = self.permanent_slots();
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        let positions = self.source_slots(source, deadline).await?;
+        // Invalidated slots have just been dropped, and are recreated below.
+        let existing = self.slots(deadline).await?;
+        let mut managed = self.managed_slots()?;
+        managed.extend(wanted.iter().cloned());
+        self.set_managed_slots(&managed).await?;
+        for (name, lsn) in positions.iter().filter(|(name, _)| wanted.contains(*name)) {
+            if !existing.contains_key(name) {
+                let statement =
+                    format!("SELECT pg_create_physical_replication_slot({}, true)", literal(name));
+                self.execute("create a slot", &statement, deadline).await?;
+            }
+            self.advance_slot(name, *lsn, deadline).await?;
+        }
+        Ok(())
+    }
+
+    /// The user's permanent slots, without the one named after this member: that slot belongs on the other
+    /// members.
+    fn permanent_slots(&self) -> BTreeSet<String> {
+        let mut slots = self.setup().permanent_slots.clone();
+        slots.remove(&slot_name(&self.setup().name));
+        slots
+    }
+
+    /// Drops the member slots that a standby has left over, for example from its time as a primary. Nothing
+    /// advances them, so they would retain WAL forever.
+    pub(crate) async fn drop_leftover_slots(&self, deadline: Instant) -> Result<(), Error> {
+        let mut managed = self.managed_slots()?;
+        if managed.is_empty() || self.options.standby_slots {
+            return Ok(());
+        }
+        let mut existing = self.slots(deadline).await?;
+        let permanent = self.permanent_slots();
+        let dropped = self.drop_slots(&managed, &permanent, &mut existing, deadline).await;
+        managed.retain(|name| existing.contains_key(name) || permanent.contains(name));
+        self.set_managed_slots(&managed).await?;
+        dropped
+    }
+
+    /// Drops the managed slots that are inactive and either unwanted or invalidated.
+    async fn drop_slots(
+        &self,
+        managed: &BTreeSet<String>,
+        wanted: &BTreeSet<String>,
+        existing: &mut BTreeMap<String, Slot>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let is_due = |name: &String, slot: &Slot| {
+            !slot.active && managed.contains(name) && (slot.broken || !wanted.contains(name))
+        };
+        let due = existing.iter().filter(|(name, slot)| is_due(name, slot)).map(|(name, _)| name.clone());
+        let mut failed = None;
+        for name in due.collect::<Vec<_>>() {
+            let statement = format!("SELECT pg_drop_replication_slot({})", literal(&name));
+            match self.execute("drop a slot", &statement, deadline).await {
+                Ok(()) => drop(existing.remove(&name)),
+                Err(error) => failed = failed.or(Some(error)),
+            }
+        }
+        failed.map_or(Ok(()), Err)
+    }
+
+    async fn slots(&self, deadline: Instant) -> Result<BTreeMap<String, Slot>, Error> {
+        let row = self.row("read the slots", SLOTS_QUERY, deadline).await?;
+        let text = row.into_iter().next().flatten().unwrap_or_default();
+        let slots = text.lines().filter_map(|line| {
+            let mut fields = line.split(' ');
+            let (name, active, status) = (fields.next()?, fields.next()?, fields.next()?);
+            let slot = Slot { active: active == "true", broken: matches!(status, "lost" | "none") };
+            Some((name.to_owned(), slot))
+        });
+        Ok(slots.collect())
+    }
+
+    /// Creates this member's slot on a source before streaming. Returns whether it exists.
+    pub(crate) async fn try_create_slot(&self, source: &Upstream, deadline: Instant) -> bool {
+        let created = self.create_slot(source, deadline.min(Instant::now() + CREATE_TIMEOUT)).await;
+        created
+            .inspect_err(|error| tracing::debug!(%error, "could not create this member's slot on the source"))
+            .is_ok()
+    }
+
+    /// Makes a source retain WAL for this member from now on, before a clone or a rewind. Returns whether it does.
+    pub async fn reserve_slot(&self, source: &Upstream, deadline: Instant) -> bool {
+        let created = async {
+            self.setup().write_passfile()?;
+            self.create_slot(source, deadline).await
+        };
+        let warn = |error: &Error| {
+            tracing::warn!(
+                %error,
+                "could not create this member's slot on the source, which may remove WAL that is still needed"
+            )
+        };
+        created.await.inspect_err(warn).is_ok()
+    }
+
+    async fn create_slot(&self, source: &Upstream, deadline: Instant) -> Result<(), Error> {
+        const DUPLICATE_OBJECT: &str = " 42710:";
+        let command =
+            format!("CREATE_REPLICATION_SLOT \"{}\" PHYSICAL RESERVE_WAL", slot_name(&self.setup().name));
+        match self.setup().replication_command(source, &command, deadline).await {
+            Err(Error::Program { words, .. }) if words.contains(DUPLICATE_OBJECT) => Ok(()),
+            result => result.map(drop),
+        }
+    }
+
+    /// Warns that `pg_rewind` will remove the user's slots. It removes all slots, because their positions may
+    /// lie on the abandoned timeline.
+    pub(crate) fn warn_of_user_slots(&self) {
+        let managed = self.managed_slots().unwrap_or_default();
+        for name in entry_names(&self.setup().data_dir.join("pg_replslot")).unwrap_or_default() {
+            let slot = name.to_string_lossy();
+            if !managed.contains(&*slot) && !slot.starts_with("primacy_") {
+                tracing::warn!(%slot, "pg_rewind removes this replication slot; create it on the leader if it is needed");
+            }
+        }
+    }
+
+    fn managed_slots(&self) -> Result<BTreeSet<String>, Error> {
+        let text = files::read(&self.setup().data_dir.join(MANAGED_SLOTS))?;
+        // The agent writes this file atomically, so a malformed one is not its own. No slot counts as managed
+        // then, and none is dropped.
+        Ok(text.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default())
+    }
+
+    async fn set_managed_slots(&self, names: &BTreeSet<String>) -> Result<(), Error> {
+        if self.managed_slots()? == *names {
+            return Ok(());
+        }
+        let text = serde_json::json!(names).to_string();
+        files::write(self.setup().data_dir.join(MANAGED_SLOTS), text.into_bytes()).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::slot_name;
+
+    #[test]
+    fn a_slot_is_named_as_patroni_names_it() {
+        let cases = [("postgres-0", "postgres_0"), ("Pg.Example", "pg_example"), ("a b", "au0032b")];
+        for (member, slot) in cases {
+            assert_eq!(slot_name(member), slot);
+        }
+        assert_eq!(slot_name(&"X".repeat(70)), "x".repeat(63));
+    }
+}

@@ -1,0 +1,159 @@
+//! Changes the synchronous standbys of a running primary, and verifies that the change is in effect.
+//!
+//! A new value of `synchronous_standby_names` is not yet in effect when a session shows it. Each WAL sender
+//! releases waiting commits according to the value that it read last, and the checkpointer tells the backends
+//! whether commits wait at all. Each of these processes reloads at its own pace.
+
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::server::config::sync_standbys::{Form, SyncStandbys, requires_sync_standbys, senders_agree};
+use crate::server::process::postmaster::wait;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The interval between checks that the required standbys are still connected.
+const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Lists the roles, databases and files that set `synchronous_commit` to a level that does not wait for a
+/// standby to flush.
+const ASYNC_COMMIT_OVERRIDES: &str = "\
+SELECT string_agg(place || ': ' || level, E'\\n' ORDER BY place) FROM (
+  SELECT 'server' AS place, setting AS level FROM pg_file_settings WHERE name = 'synchronous_commit' AND applied
+  UNION ALL
+  SELECT concat_ws(' in ', coalesce('role ' || rolname, 'all roles'), 'database ' || datname), split_part(said, '=', 2)
+    FROM pg_db_role_setting CROSS JOIN unnest(setconfig) AS said
+    LEFT JOIN pg_roles ON pg_roles.oid = setrole LEFT JOIN pg_database ON pg_database.oid = setdatabase
+   WHERE said LIKE 'synchronous_commit=%') AS places
+ WHERE lower(level) NOT IN ('on', 'true', 'yes', '1', 'remote_apply')";
+
+impl Postgres {
+    /// Sets the synchronous standbys, and returns once every server process uses the new setting.
+    ///
+    /// # Errors
+    /// If that is not verified by the deadline, as when two standbys have the same name, or if a required
+    /// standby disconnects meanwhile. Some processes may use the old setting and some the new one then.
+    pub async fn set_sync_standbys(&self, required: &SyncStandbys, deadline: Instant) -> Result<(), Error> {
+        if *required != SyncStandbys::block_all() {
+            self.allow_clients(true).await?;
+        } else if SyncStandbys::read(&self.current_standby_names(deadline).await?).as_ref() == Some(required)
+        {
+            // The agent that promoted this server may have died before it terminated the read-only sessions.
+            self.allow_clients(false).await?;
+            self.terminate_clients(deadline).await?;
+        } else {
+            self.allow_clients(false).await?;
+        }
+        tokio::select! {
+            done = self.apply_and_verify(required, deadline) => done,
+            () = self.standbys_lost(required, deadline) => {
+                Err(Error::Unfit("a synchronous standby disconnected while it was being enabled".to_owned()))
+            }
+        }
+    }
+
+    /// Returns when the number of connected standbys falls below the required one. Commits would otherwise
+    /// stay blocked until the verification times out.
+    async fn standbys_lost(&self, required: &SyncStandbys, deadline: Instant) {
+        let mut had_enough = false;
+        loop {
+            if let Ok(status) = self.probe(self.step_deadline(deadline)).await {
+                let counted = |name: &&String| required.members.contains(*name);
+                let enough = status.followers.keys().filter(counted).count() >= required.needed;
+                if had_enough && !enough {
+                    return;
+                }
+                had_enough |= enough;
+            }
+            tokio::time::sleep(STANDBY_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn apply_and_verify(&self, required: &SyncStandbys, deadline: Instant) -> Result<(), Error> {
+        let current = self.current_standby_names(deadline).await?;
+        // Only the shifted form is written until all backends know that commits wait.
+        let before = SyncStandbys::read(&current).filter(|before| before.text(Form::Shifted) != current);
+        let waited = before.is_some() && requires_sync_standbys(&self.setup().data_dir);
+        // If the old and new members are disjoint, every priority changes, so no intermediate step is needed.
+        let priorities_change = before.is_some_and(|before| before.members.is_disjoint(&required.members));
+        if required.needed > 0 && !(waited && priorities_change) {
+            self.apply_form(required, Form::Shifted, deadline).await?;
+            if !waited {
+                // The checkpointer reloads its configuration before it starts a checkpoint.
+                self.checkpoint(deadline).await?;
+            }
+        }
+        self.apply_form(required, required.form(self.setup().chosen), deadline).await?;
+        if required.needed == 0 && self.setup().ends_synchronous {
+            self.setup().clear_sync_conf().await?;
+            self.reload()?;
+        }
+        Ok(())
+    }
+
+    /// Applies the replication mode to a running server that may have been configured for another mode. The
+    /// synchronous standbys of a primary that stays in synchronous mode are not changed.
+    ///
+    /// # Errors
+    /// If the server does not answer by the deadline, or a file cannot be written.
+    pub async fn adopt_sync_mode(&self, deadline: Instant) -> Result<(), Error> {
+        let in_recovery = self.written_timeline(deadline).await?.is_none();
+        let current = self.current_standby_names(deadline).await?;
+        let blocks_all = SyncStandbys::read(&current) == Some(SyncStandbys::block_all());
+        self.allow_clients(in_recovery || !self.setup().synchronous || !blocks_all).await?;
+        if !self.setup().synchronous {
+            self.setup().write_sync_conf("", "").await?;
+        } else if in_recovery && !current.starts_with("ANY ") {
+            self.setup().write_sync_conf(&SyncStandbys::block_all().text(Form::Shifted), "").await?;
+        }
+        self.reload()
+    }
+
+    /// The roles and databases whose default `synchronous_commit` does not wait for standbys, in the form
+    /// `role bob in database app: off`.
+    ///
+    /// # Errors
+    /// If the server does not answer by the deadline.
+    pub async fn async_commit_overrides(&self, deadline: Instant) -> Result<Vec<String>, Error> {
+        let row = self.row("read the synchronous_commit defaults", ASYNC_COMMIT_OVERRIDES, deadline).await?;
+        let locations = row.into_iter().next().flatten().unwrap_or_default();
+        Ok(locations.lines().map(str::to_owned).collect())
+    }
+
+    async fn current_standby_names(&self, deadline: Instant) -> Result<String, Error> {
+        self.setting("synchronous_standby_names", self.step_deadline(deadline)).await
+    }
+
+    async fn apply_form(&self, required: &SyncStandbys, form: Form, deadline: Instant) -> Result<(), Error> {
+        let deadline = self.step_deadline(deadline);
+        // A value from `ALTER SYSTEM` would override the agent's file.
+        self.clean_auto_conf().await?;
+        // After an automatic restart, clients would see commits that no standby has confirmed.
+        self.setup().write_sync_conf(&required.text(form), "restart_after_crash = off\n").await?;
+        self.reload_and_wait(deadline).await?;
+        while !self.is_in_effect(required, form, deadline).await? {
+            wait(deadline, "apply synchronous_standby_names").await?;
+        }
+        Ok(())
+    }
+
+    async fn is_in_effect(
+        &self,
+        required: &SyncStandbys,
+        form: Form,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        let query = "SELECT current_setting('synchronous_standby_names'), \
+                        (SELECT string_agg(sync_priority || '=' || application_name, E'\\n') \
+                         FROM pg_stat_get_wal_senders() JOIN pg_stat_get_activity(NULL) USING (pid))";
+        let sql_deadline = if required.needed == 0 { self.brief_deadline(deadline) } else { deadline };
+        match self.row("check synchronous_standby_names", query, sql_deadline).await {
+            Ok(row) => {
+                let column = |at: usize| row.get(at).and_then(Option::as_deref).unwrap_or_default();
+                Ok(column(0) == required.text(form) && senders_agree(required, form, column(1)))
+            }
+            // No guarantee depends on when the WAL senders read an empty list.
+            Err(_) if required.needed == 0 => Ok(self.current_standby_names(deadline).await?.is_empty()),
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Keeps clients off a new primary until its WAL is replicated.
+//!
+//! In synchronous mode, a primary that has just started may be the only server that has some of its visible
+//! data: a restart ends the wait of commits that no standby has confirmed. Until enough standbys have caught
+//! up, `pg_hba.conf` therefore rejects all connections except those of agents and standbys.
+
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::server::process::children::Kind;
+use crate::util::quoting::literal;
+use rustix::process::Signal;
+use tokio::time::Instant;
+
+impl Postgres {
+    /// Terminates the sessions of clients, after `pg_hba.conf` was written to reject them.
+    pub(crate) async fn terminate_clients(&self, deadline: Instant) -> Result<(), Error> {
+        self.reload_and_wait(deadline).await?;
+        let roles = [&self.setup().superuser.name, &self.setup().rewind.name];
+        let statement = format!(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) \
+             WHERE backend_type = 'client backend' AND pg_get_userbyid(usesysid) NOT IN ({})",
+            roles.map(|role| literal(role)).join(", ")
+        );
+        let ended =
+            self.execute("terminate client sessions", &statement, self.brief_deadline(deadline)).await;
+        // The agent needs a connection slot to admit synchronous standbys.
+        let crowded = ended.is_err_and(|error| error.is_too_many_connections());
+        // Titles need no SQL, and also show the clients that are still logging in.
+        for client in self.children()?.into_iter().filter(|child| child.kind == Kind::Client) {
+            if crowded || !roles.iter().any(|role| client.has_role(role)) {
+                client.process.signal(Signal::TERM);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,52 @@
+//! Checkpoints that may take as long as they make progress.
+
+use crate::error::Error;
+use crate::handle::Postgres;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+const WHAT: &str = "checkpoint";
+
+/// After a checkpoint this short, the shutdown checkpoint has little to write.
+const SHORT: Duration = Duration::from_secs(2);
+
+impl Postgres {
+    /// Writes a checkpoint.
+    ///
+    /// # Errors
+    /// If it stalls or is not done by the deadline; the server continues it then.
+    pub async fn checkpoint(&self, deadline: Instant) -> Result<(), Error> {
+        let written = async {
+            let turn = timeout_at(deadline, Arc::clone(&self.pool.checkpoint).lock_owned()).await;
+            let (turn, postgres) = (turn.map_err(|_| Error::TimedOut(WHAT))?, self.clone());
+            let statement = tokio::spawn(async move {
+                let _turn = turn;
+                postgres.execute(WHAT, "CHECKPOINT", deadline).await
+            });
+            statement.await.unwrap_or_else(|why| Err(Error::io(WHAT)(why.into())))
+        };
+        tokio::select! {
+            biased;
+            written = written => written,
+            stalled = self.stalled("write a checkpoint") => Err(stalled),
+        }
+    }
+
+    /// Repeats checkpoints until one is short, or is not a quarter shorter than the previous one.
+    ///
+    /// # Errors
+    /// As for [`Postgres::checkpoint`].
+    pub async fn checkpoint_until_short(&self, deadline: Instant) -> Result<(), Error> {
+        let mut previous = Duration::MAX;
+        loop {
+            let began = Instant::now();
+            self.checkpoint(deadline).await?;
+            let took = began.elapsed();
+            if took <= SHORT || took > previous / 4 * 3 {
+                return Ok(());
+            }
+            previous = took;
+        }
+    }
+}

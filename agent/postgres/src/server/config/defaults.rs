@@ -1,0 +1,81 @@
+//! The parameters that the agent supplies. Tuning defaults yield to every source of the user's; only what replication
+//! cannot work without overrides the base configuration.
+
+use crate::datadir::volume::is_mount_point;
+use crate::names::BASE_CONF;
+use crate::server::config::parser::parameters_in;
+use crate::settings::{DesiredConfig, Settings};
+use crate::util::syncfs::syncfs_is_reliable;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+
+/// Defaults of a standby: detect a dead stream and reconnect quickly. On a primary they would apply to logical
+/// subscriptions, so they are removed after a promotion.
+pub(crate) const STANDBY_DEFAULTS: &str = "wal_receiver_timeout = '5s' # standby default\nwal_retrieve_retry_interval = '100ms' # standby default\n";
+
+/// Needed to monitor a standby, follow a new leader and rewind.
+const REQUIRED: [(&str, &str); 3] =
+    [("hot_standby", "on"), ("recovery_target_timeline", "latest"), ("wal_log_hints", "on")];
+
+/// The WAL senders and slots needed for one standby and a concurrent clone.
+const REPLICATION_MIN: usize = 3;
+/// PostgreSQL's default for `max_wal_senders` and `max_replication_slots`.
+const REPLICATION_DEFAULT: usize = 10;
+
+impl Settings {
+    /// The user's own configuration file, which the generated `postgresql.conf` includes.
+    pub(crate) fn base_conf(&self) -> PathBuf {
+        self.custom_conf.clone().unwrap_or_else(|| self.data_dir.join(BASE_CONF))
+    }
+
+    /// The lines that precede the base configuration.
+    pub(crate) fn tuning_defaults(&self, primary: bool) -> String {
+        let mut text = String::from("wal_keep_size = '128MB'\n");
+        // Syncing file by file can take longer than recovery. But syncfs misses a file system mounted at pg_wal.
+        let wal = self.wal_dir();
+        let mounted = !wal.is_symlink() && is_mount_point(&wal).unwrap_or(false);
+        if !mounted && syncfs_is_reliable() {
+            text += "recovery_init_sync_method = 'syncfs'\n";
+        }
+        if primary { text } else { text + STANDBY_DEFAULTS }
+    }
+
+    /// The parameters that follow the base configuration.
+    pub(crate) fn required_parameters(&self) -> BTreeMap<&'static str, String> {
+        let base = parameters_in(&self.base_conf());
+        let mut required = BTreeMap::from(REQUIRED.map(|(name, value)| (name, value.to_owned())));
+        if base.get("wal_level").is_some_and(|level| level.eq_ignore_ascii_case("minimal")) {
+            required.insert("wal_level", "replica".to_owned());
+        }
+        // PostgreSQL does not start with more slots on disk than it allows.
+        let slots = fs::read_dir(self.data_dir.join("pg_replslot")).map_or(0, Iterator::count);
+        for (name, least) in
+            [("max_wal_senders", REPLICATION_MIN), ("max_replication_slots", REPLICATION_MIN.max(slots))]
+        {
+            if base.get(name).and_then(|value| value.parse::<usize>().ok()).is_some_and(|value| value < least)
+            {
+                required.insert(name, REPLICATION_DEFAULT.max(least).to_string());
+            }
+        }
+        required
+    }
+
+    /// The end of `primary_conninfo`: short timeouts for this member's walsender alone, so that a dead connection soon
+    /// releases the member's slot. A parameter that the user has set is left alone.
+    pub(crate) fn walsender_options(&self, desired: &DesiredConfig) -> String {
+        let files =
+            [self.base_conf(), self.data_dir.join("postgresql.auto.conf")].map(|path| parameters_in(&path));
+        let on_primary = &desired.primary.as_deref().unwrap_or(desired).parameters;
+        let options: Vec<_> = WALSENDER_DEFAULTS
+            .iter()
+            .filter(|(name, _)| !files.iter().chain([on_primary]).any(|set| set.contains_key(*name)))
+            .map(|(name, value)| format!("-c {name}={value}"))
+            .collect();
+        format!(" options='{}'", options.join(" "))
+    }
+}
+
+/// The defaults that a standby requests for its own replication connection.
+pub const WALSENDER_DEFAULTS: &[(&str, &str)] =
+    &[("wal_sender_timeout", "5s"), ("tcp_keepalives_idle", "5"), ("tcp_keepalives_interval", "1")];

@@ -1,0 +1,12 @@
+//! Generates and reads PostgreSQL's configuration files.
+
+pub(crate) mod conninfo;
+pub(crate) mod defaults;
+pub(crate) mod hba;
+pub(crate) mod hba_fallback;
+pub(crate) mod hba_file;
+pub(crate) mod parser;
+pub(crate) mod sockets;
+pub(crate) mod sources;
+pub(crate) mod sync_standbys;
+pub(crate) mod writer;

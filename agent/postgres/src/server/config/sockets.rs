@@ -1,0 +1,136 @@
+//! Chooses the directories for Unix sockets: the user's `unix_socket_directories`, plus the agent's run
+//! directory.
+//!
+//! `pg_hba.conf` cannot distinguish between sockets, and the agent must connect without a password. If other
+//! users can reach a socket, the agent therefore uses `peer` authentication. If its operating system user is
+//! not named like the superuser, it uses `trust`, and the only socket is the private one in the run
+//! directory.
+
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::server::process::postmaster::find_postmaster;
+use crate::settings::{DesiredConfig, Settings};
+use crate::util::files;
+use rustix::fs::{Access, access};
+use rustix::process::geteuid;
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::Instant;
+
+const SETTING: &str = "unix_socket_directories";
+
+/// The timeout for reading the default socket directories with `postgres -C`.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Whether this process runs as the operating system user of this name, according to `/etc/passwd`. Users
+/// from a directory service do not count, because an outage of that service would lock the agent out.
+pub fn runs_as(name: &str) -> bool {
+    let (users, own) = (fs::read_to_string("/etc/passwd"), geteuid().as_raw().to_string());
+    let entry =
+        users.iter().flat_map(|users| users.lines()).find(|line| line.split(':').nth(2) == Some(&own));
+    entry.is_some_and(|entry| entry.split(':').next() == Some(name))
+}
+
+impl Postgres {
+    /// The socket directories, with the agent's run directory last. A directory that would prevent a start is
+    /// left out.
+    pub(crate) async fn sockets(&self, config: &DesiredConfig) -> Vec<PathBuf> {
+        let settings = self.setup();
+        let named = match config.parameters.get(SETTING) {
+            Some(named) => named.clone(),
+            None => self.default_sockets().await,
+        };
+        let mut directories = Vec::new();
+        for name in named.split(',').map(|name| name.trim().trim_matches('"')).filter(|name| !name.is_empty())
+        {
+            match settings.socket_dir(name) {
+                Ok(directory) if directory == settings.run_dir || directories.contains(&directory) => {}
+                Ok(directory) => directories.push(directory),
+                Err(why) if self.state().warned_socket_dirs.insert(name.to_owned()) => {
+                    tracing::warn!(directory = name, reason = %why, "skipping an entry of unix_socket_directories");
+                }
+                Err(_) => {}
+            }
+        }
+        directories.push(settings.run_dir.clone());
+        directories
+    }
+
+    /// The value of `unix_socket_directories` in the user's own configuration file, or else PostgreSQL's
+    /// built-in default.
+    async fn default_sockets(&self) -> String {
+        if let Some(cached) = self.state().default_sockets.clone() {
+            return cached;
+        }
+        let file = format!("config_file={}", self.setup().base_conf().display());
+        let reader = self.setup().program("postgres").args(["-C", SETTING, "-c", &file, "-D"]);
+        // An error in that file is ignored here, because the start reports it.
+        let output = reader.arg(&self.setup().data_dir).run(Instant::now() + READ_TIMEOUT).await.ok();
+        self.state().default_sockets.clone_from(&output);
+        output.unwrap_or_default()
+    }
+
+    /// Removes stale socket lock files. No process of this instance may be running.
+    pub(crate) async fn remove_socket_locks(&self) -> Result<(), Error> {
+        let directories = self.sockets(&self.role_config()).await;
+        directories
+            .iter()
+            .filter(|directory| directory.is_absolute())
+            .try_for_each(|directory| files::remove(&self.setup().socket_lock(directory)))
+    }
+}
+
+impl Settings {
+    /// The authentication method for the agent's own connections. It stays `peer` while a running server has
+    /// a public socket from an earlier configuration.
+    pub(crate) fn local_method(&self) -> &'static str {
+        let is_open = || {
+            let text = fs::read_to_string(self.data_dir.join("postmaster.pid")).unwrap_or_default();
+            let first = text.lines().nth(4).filter(|directory| !directory.is_empty());
+            first.is_some_and(|directory| Path::new(directory) != self.run_dir)
+                && find_postmaster(&self.data_dir).is_some()
+        };
+        if self.peer || is_open() { "peer" } else { "trust" }
+    }
+
+    fn socket_dir(&self, name: &str) -> Result<PathBuf, String> {
+        if !self.peer {
+            return Err("a shared socket requires the agent to run as a user in \
+                 /etc/passwd with the superuser's name"
+                .to_owned());
+        }
+        // An abstract socket has no directory to check.
+        if name.starts_with('@') {
+            return Ok(name.into());
+        }
+        let directory = self.data_dir.join(name).canonicalize().map_err(|error| error.to_string())?;
+        if directory.starts_with(&self.data_dir) {
+            return Err(
+                "it is inside the data directory, which clones and rewinds copy; choose another directory"
+                    .to_owned(),
+            );
+        }
+        access(&directory, Access::WRITE_OK | Access::EXEC_OK).map_err(|error| error.to_string())?;
+        let lock = self.socket_lock(&directory);
+        // A lock file can be empty after a power failure.
+        let names_data_dir =
+            |text: String| text.lines().nth(1).is_none_or(|dir| Path::new(dir) == self.data_dir);
+        let is_own_lock = |found: fs::Metadata| {
+            found.is_file()
+                && found.uid() == geteuid().as_raw()
+                && fs::read_to_string(&lock).is_ok_and(names_data_dir)
+        };
+        match lock.symlink_metadata().map(is_own_lock) {
+            Ok(false) => Err(format!("{} belongs to another server or user", lock.display())),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error.to_string()),
+            Ok(true) | Err(_) => Ok(directory),
+        }
+    }
+
+    fn socket_lock(&self, directory: &Path) -> PathBuf {
+        directory.join(format!(".s.PGSQL.{}.lock", self.port))
+    }
+}

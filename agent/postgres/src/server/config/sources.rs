@@ -1,0 +1,197 @@
+//! Writes the configuration file that controls where WAL comes from and whether it is archived. A change
+//! needs only a reload.
+//!
+//! An archive can contain WAL that is not part of the cluster's history, from an interrupted promotion or
+//! from another cluster. Only files on the cluster's timelines are therefore restored, and a timeline is
+//! archived only after it has been recorded as part of the history.
+
+use crate::datadir::timelines::TimelineHistory;
+use crate::error::Error;
+use crate::lsn::segment_name;
+use crate::names::SOURCES_CONF;
+use crate::server::process::restore_command::interruptible;
+use crate::settings::{Setup, Upstream};
+use crate::util::files;
+use crate::util::quoting::quoted;
+use crate::version::Feature;
+use std::fmt::Write as _;
+use tokio::time::Instant;
+
+/// The number of most recent timelines that the `restore_command` filter lists. A longer command could exceed
+/// the size limit for arguments, and would not run at all.
+const TIMELINES_MAX: usize = 500;
+
+/// The states that the file can describe.
+pub(crate) enum Sources<'a> {
+    /// No streaming, no archive restore and no archiving.
+    Closed,
+    /// No streaming and no archive restore. The user's archiving settings apply.
+    Archiving,
+    /// Streaming from another member. The user's archiving settings apply, which matters with `archive_mode =
+    /// always`.
+    Open {
+        /// The upstream server.
+        source: &'a Upstream,
+        /// Whether to stream through this member's slot.
+        slot: bool,
+        /// The `restore_command`; empty if there is none.
+        restore: String,
+        /// The end of `primary_conninfo`, with parameters for this member's WAL sender.
+        walsender_options: String,
+    },
+}
+
+impl Setup {
+    /// Writes the file. It takes effect at the next reload.
+    pub(crate) async fn write_sources(&self, sources: &Sources<'_>) -> Result<(), Error> {
+        if self.has_sources(sources)? {
+            return Ok(());
+        }
+        files::write(self.data_dir.join(SOURCES_CONF), self.text(sources).into_bytes()).await
+    }
+
+    /// Whether the file already describes this state.
+    pub(crate) fn has_sources(&self, sources: &Sources<'_>) -> Result<bool, Error> {
+        Ok(files::read(&self.data_dir.join(SOURCES_CONF))? == Some(self.text(sources)))
+    }
+
+    fn text(&self, sources: &Sources<'_>) -> String {
+        let (conninfo, slot, restore) = match sources {
+            Sources::Closed | Sources::Archiving => (String::new(), String::new(), ""),
+            Sources::Open { source, slot, restore, walsender_options } => {
+                let slot = if *slot { slot_name(&self.name) } else { String::new() };
+                (self.conninfo(source) + walsender_options, slot, restore.as_str())
+            }
+        };
+        let mut text = String::new();
+        let settings = [
+            ("primary_conninfo", conninfo.as_str()),
+            ("primary_slot_name", &slot),
+            ("restore_command", restore),
+        ];
+        let suspended = ["archive_command", "archive_library"].map(|name| (name, ""));
+        let suspended = suspended.into_iter().filter(|(name, _)| self.is_suspended(name, sources));
+        for (name, value) in settings.into_iter().chain(suspended) {
+            writeln!(text, "{name} = {}", quoted(value)).expect("writing to a string");
+        }
+        text
+    }
+
+    /// Whether this parameter is set to an empty value to suspend archiving. The archiver then just waits,
+    /// whereas a failing command would make it retry, log errors and sleep for a minute.
+    fn is_suspended(&self, name: &str, sources: &Sources<'_>) -> bool {
+        // PostgreSQL 14 has no `archive_library`.
+        let known = name == "archive_command" || self.has(Feature::ArchiveLibrary);
+        known && matches!(sources, Sources::Closed)
+    }
+
+    /// The user's `restore_command`, wrapped in a filter for the files of `history`. Its placeholders and
+    /// exit status are preserved.
+    pub(crate) async fn restore(
+        &self,
+        history: &TimelineHistory,
+        deadline: Instant,
+    ) -> Result<String, Error> {
+        match &self.restore_command {
+            Some(command) => Ok(with_history_filter(
+                &interruptible(command),
+                history,
+                self.control(deadline).await?.segment,
+            )),
+            None => Ok(String::new()),
+        }
+    }
+}
+
+/// Wraps a `restore_command` so that it fetches only files of these timelines: all files of the newest, and
+/// of each older one the segments before the one in which the next timeline begins. Later segments contain
+/// diverged WAL, which PostgreSQL would replay if the archive lacked the right file.
+fn with_history_filter(command: &str, history: &TimelineHistory, segment: u64) -> String {
+    let mut cases = String::new();
+    let mut next: Option<u64> = None;
+    for (timeline, fork) in history.iter().rev().take(TIMELINES_MAX) {
+        let case = match next {
+            None => format!("{timeline:08X}*) ;; "),
+            Some(lsn) => {
+                let end = segment_name(*timeline, lsn, segment);
+                format!("{timeline:08X}.history) ;; {timeline:08X}*) [ %f \\< {end} ] || exit 1 ;; ")
+            }
+        };
+        cases.push_str(&case);
+        next = Some(fork.lsn);
+    }
+    format!("case %f in {cases}*) exit 1 ;; esac; {command}")
+}
+
+/// PostgreSQL's maximum length of a name, in bytes.
+const NAME_MAX: usize = 63;
+
+/// The name of a member's slot. Members whose names differ only in case, or in `-`, `.` and `_`, share one, and then
+/// only one of them streams.
+pub fn slot_name(member: &str) -> String {
+    let mut name = String::new();
+    for character in member.chars().flat_map(char::to_lowercase) {
+        match character {
+            'a'..='z' | '0'..='9' | '_' => name.push(character),
+            '-' | '.' => name.push('_'),
+            other => name.push_str(&format!("u{:04}", u32::from(other))),
+        }
+    }
+    name.truncate(NAME_MAX);
+    name
+}
+
+#[cfg(test)]
+mod tests {
+    use super::with_history_filter;
+    use crate::Position;
+    use crate::TimelineHistory;
+    use std::process::Command;
+
+    /// The exit code of the wrapped command for this file.
+    fn exit_code(command: &str, history: &TimelineHistory, file: &str) -> Option<i32> {
+        let line = with_history_filter(command, history, 1 << 24).replace("%f", file);
+        Command::new("sh").args(["-c", &line]).status().unwrap().code()
+    }
+
+    #[test]
+    fn restores_only_files_of_the_history() {
+        let at = |timeline, lsn| Position { timeline, lsn };
+        let history =
+            TimelineHistory::from([(1, at(0, 0)), (3, at(1, 0x0a12_3456)), (0x1f, at(3, 0x1_0b00_0000))]);
+        let wanted = [
+            "00000001.history",
+            "00000003.history",
+            "0000001F.history",
+            "000000010000000000000009",
+            "00000003000000000000000A",
+            "00000003000000010000000A",
+            "0000001F000000010000000B",
+            "0000001F0000000500000000",
+        ];
+        let refused = [
+            "00000002.history",
+            "00000020.history",
+            "000000020000000000000009",
+            "00000001000000000000000A",
+            "000000010000000100000000",
+            "00000003000000010000000B",
+            "000000200000000500000000",
+        ];
+        for (files, code) in [(wanted.as_slice(), 7), (&refused, 1)] {
+            for file in files {
+                assert_eq!(exit_code("true && exit 7", &history, file), Some(code), "{file}");
+            }
+        }
+        assert_eq!(exit_code("true", &TimelineHistory::new(), "00000001.history"), Some(1));
+    }
+
+    #[test]
+    fn a_long_history_is_short_enough_for_the_shell() {
+        let history: TimelineHistory =
+            (1..5_000).map(|n| (n, Position { timeline: n - 1, lsn: u64::from(n) << 24 })).collect();
+        assert_eq!(exit_code("true", &history, "00001387.history"), Some(0));
+        assert_eq!(exit_code("true", &history, "00001388.history"), Some(1));
+        assert!(with_history_filter("", &history, 1 << 24).len() < 60_000);
+    }
+}

@@ -1,0 +1,227 @@
+//! Writes `postgresql.conf` and `pg_ident.conf`, and removes conflicting lines from `postgresql.auto.conf`.
+
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::names::{BASE_CONF, BASE_IDENT, PATHS_CONF, SOURCES_CONF, SYNC_CONF};
+use crate::server::config::parser::assignment;
+use crate::server::config::sources::Sources;
+use crate::server::config::sync_standbys::SYNC_PARAMETERS;
+use crate::settings::{DesiredConfig, Settings};
+use crate::util::quoting::quoted;
+use crate::util::{files, permissions};
+use crate::version::Feature;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fmt::Write as _;
+use std::fs;
+use std::path::PathBuf;
+
+/// The first line of a generated `pg_ident.conf`. It is compared when the file is read back.
+const IDENT_HEADER: &str = "# Written by primacy.\n";
+
+/// Parameters that the agent manages. A value set by the user would break its operation.
+const MANAGED_PARAMETERS: [&str; 8] = [
+    "hba_file",
+    "listen_addresses",
+    "port",
+    "primary_conninfo",
+    "primary_slot_name",
+    "promote_trigger_file",
+    "restore_command",
+    "unix_socket_directories",
+];
+
+impl Postgres {
+    /// Writes all configuration files. They name no WAL source and suspend archiving.
+    ///
+    /// # Errors
+    /// If a file cannot be written.
+    pub async fn write_config(&self) -> Result<(), Error> {
+        let dir = &self.setup().data_dir;
+        let base = dir.join(BASE_CONF);
+        let main = dir.join("postgresql.conf");
+        match (files::exists(&base)?, files::exists(&main)?) {
+            (true, _) => {}
+            (false, true) => {
+                fs::rename(main, base).map_err(Error::io("rename postgresql.conf to postgresql.base.conf"))?
+            }
+            // Debian keeps `postgresql.conf` outside the data directory.
+            (false, false) => files::write(base, Vec::new()).await?,
+        }
+        permissions::repair(dir);
+        self.write_desired_config(&self.startup_config()).await?;
+        self.clean_auto_conf().await?;
+        self.setup().write_initial_sync_conf().await?;
+        self.setup().write_sources(&Sources::Closed).await
+    }
+
+    /// Writes the user's parameters, `pg_ident.conf` and `pg_hba.conf`. A start and a reload may call this
+    /// concurrently; the later writer has also read the more recent configuration.
+    pub(crate) async fn write_desired_config(&self, config: &DesiredConfig) -> Result<(), Error> {
+        self.write_parameters(config).await?;
+        self.write_ident(&config.pg_ident).await?;
+        self.write_hba(&config.pg_hba).await
+    }
+
+    /// Writes `postgresql.conf`.
+    pub(crate) async fn write_parameters(&self, config: &DesiredConfig) -> Result<(), Error> {
+        let sockets = self.sockets(config).await;
+        let (path, text) = (self.setup().run_dir.join(PATHS_CONF), self.setup().paths_conf(config, &sockets));
+        if !files::has_content(&path, &text) {
+            files::write(path, text.into_bytes()).await?;
+        }
+        let main = self.setup().main_conf(config, &sockets, "", self.is_primary_role());
+        files::write(self.setup().data_dir.join("postgresql.conf"), main.into_bytes()).await
+    }
+
+    /// Writes the configured lines of `pg_ident.conf`. Without any, the user's own file is kept or restored.
+    async fn write_ident(&self, lines: &[String]) -> Result<(), Error> {
+        if !lines.is_empty() {
+            return self.write_generated_ident(IDENT_HEADER.to_owned() + &lines.join("\n") + "\n").await;
+        }
+        let (path, base_ident) = (self.setup().ident_path(), self.setup().data_dir.join(BASE_IDENT));
+        let generated = self.generated_ident().is_some();
+        if files::exists(&base_ident)? && (generated || !files::exists(&path)?) {
+            files::rename(base_ident, path).await
+        } else if generated {
+            files::write(path, IDENT_HEADER.into()).await
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The contents of `pg_ident.conf`, if the agent generated it.
+    pub(crate) fn generated_ident(&self) -> Option<String> {
+        let text = files::read(&self.setup().ident_path()).ok().flatten();
+        text.filter(|text| text.starts_with(IDENT_HEADER))
+    }
+
+    async fn write_generated_ident(&self, text: String) -> Result<(), Error> {
+        let path = self.setup().ident_path();
+        if files::exists(&path)? && self.generated_ident().is_none() {
+            files::rename(path.clone(), self.setup().data_dir.join(BASE_IDENT)).await?;
+        }
+        files::write(path, text.into_bytes()).await
+    }
+
+    /// Restores `pg_ident.conf` to a state that [`Postgres::generated_ident`] returned earlier.
+    pub(crate) async fn restore_ident(&self, generated: Option<String>) -> Result<(), Error> {
+        match generated {
+            Some(text) => self.write_generated_ident(text).await,
+            None => self.write_ident(&[]).await,
+        }
+    }
+
+    /// Removes the parameters that the agent manages from `postgresql.auto.conf`. All other lines stay.
+    pub(crate) async fn clean_auto_conf(&self) -> Result<(), Error> {
+        let path = self.setup().data_dir.join("postgresql.auto.conf");
+        let text = files::read_bytes(&path)?;
+        let mut kept = Vec::new();
+        for line in text.split_inclusive(|byte| *byte == b'\n') {
+            let readable = String::from_utf8_lossy(line);
+            let name = name_in(&readable);
+            if is_managed(&readable) || self.setup().synchronous && SYNC_PARAMETERS.contains(&name.as_str()) {
+                tracing::warn!(
+                    parameter = %name,
+                    "removing a parameter from postgresql.auto.conf, because the agent manages it"
+                );
+            } else {
+                kept.extend_from_slice(line);
+            }
+        }
+        if kept == text { Ok(()) } else { files::write(path, kept).await }
+    }
+
+    /// The command line of the postmaster.
+    pub(crate) fn argv(&self) -> Vec<OsString> {
+        let settings = self.setup();
+        let program = settings.bin_dir.join("postgres").into_os_string();
+        vec![program, "-D".into(), settings.data_dir.clone().into_os_string()]
+    }
+}
+
+impl Settings {
+    fn paths_conf(&self, config: &DesiredConfig, sockets: &[PathBuf]) -> String {
+        let sockets: Vec<_> = sockets.iter().map(|directory| directory.to_string_lossy()).collect();
+        let hba = quoted(&self.data_dir.join("pg_hba.conf").to_string_lossy());
+        let mut text =
+            format!("unix_socket_directories = {}\nhba_file = {hba}\n", quoted(&sockets.join(",")));
+        if !config.pg_ident.is_empty() {
+            writeln!(text, "ident_file = {}", quoted(&self.ident_path().to_string_lossy()))
+                .expect("writing to a string");
+        }
+        text
+    }
+
+    /// The path of `pg_ident.conf`.
+    pub(crate) fn ident_path(&self) -> PathBuf {
+        self.data_dir.join("pg_ident.conf")
+    }
+
+    /// The text of `postgresql.conf`. `dir` is the prefix of included files, for a copy outside the data
+    /// directory.
+    pub(crate) fn main_conf(
+        &self,
+        config: &DesiredConfig,
+        sockets: &[PathBuf],
+        dir: &str,
+        primary: bool,
+    ) -> String {
+        let required = self.required_parameters();
+        let mut parameters: BTreeMap<&str, &str> =
+            required.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        parameters.extend(config.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        parameters.retain(|name, _| !MANAGED_PARAMETERS.contains(&name.to_ascii_lowercase().as_str()));
+        if self.has(Feature::PromoteTriggerFile) {
+            parameters.insert("promote_trigger_file", "");
+        }
+        let sockets = sockets.iter().filter(|directory| **directory != self.run_dir);
+        let sockets: Vec<_> = sockets.map(|directory| directory.to_string_lossy()).collect();
+        let (port, sockets) = (self.port.to_string(), sockets.join(","));
+        parameters.insert("port", &port);
+        parameters.insert("listen_addresses", &self.listen_addresses);
+        parameters.insert("unix_socket_directories", &sockets);
+        parameters.entry("cluster_name").or_insert(&self.scope);
+        let base = match &self.custom_conf {
+            Some(path) => path.to_string_lossy().into_owned(),
+            None => format!("{dir}{BASE_CONF}"),
+        };
+        let mut text = format!(
+            "# Written by primacy at start and reload; your own settings are in {base}.\n{}include {}\n",
+            self.tuning_defaults(primary),
+            quoted(&base)
+        );
+        for (name, value) in parameters {
+            writeln!(text, "{name} = {}", quoted(value)).expect("writing to a string");
+        }
+        let paths = quoted(&self.run_dir.join(PATHS_CONF).to_string_lossy());
+        writeln!(text, "include_if_exists {paths}").expect("writing to a string");
+        for generated in [SOURCES_CONF, SYNC_CONF] {
+            writeln!(text, "include {}", quoted(&format!("{dir}{generated}"))).expect("writing to a string");
+        }
+        text
+    }
+}
+
+/// The lowercase name of the parameter that a configuration line sets; empty for other lines.
+fn name_in(line: &str) -> String {
+    assignment(line).unwrap_or_default().0
+}
+
+fn is_managed(line: &str) -> bool {
+    let name = name_in(line);
+    name.starts_with("recovery_target") || MANAGED_PARAMETERS.contains(&name.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_managed;
+
+    #[test]
+    fn recognizes_only_managed_parameters() {
+        assert!(is_managed("primary_conninfo = 'host=x'"));
+        assert!(is_managed("Recovery_Target_Time='now'"));
+        assert!(!is_managed("work_mem = '64MB'"));
+        assert!(!is_managed("# primary_conninfo"));
+    }
+}

@@ -1,0 +1,17 @@
+//! Operates the local server: start, stop, status, roles and configuration changes.
+
+pub(crate) mod admission;
+pub(crate) mod checkpoint;
+pub(crate) mod config;
+pub(crate) mod databases;
+pub(crate) mod hooks;
+pub(crate) mod limits;
+pub(crate) mod observe;
+pub(crate) mod process;
+pub(crate) mod query;
+pub(crate) mod reconfigure;
+pub(crate) mod roles;
+pub(crate) mod senders;
+pub(crate) mod start;
+pub(crate) mod status;
+pub(crate) mod stop;

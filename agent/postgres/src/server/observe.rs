@@ -1,0 +1,122 @@
+//! The state of a running server, read from its files and processes when SQL is unavailable.
+
+use crate::datadir::control::{ControlData, State};
+use crate::datadir::timelines::TimelineHistory;
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::lsn::{Position, segment_name, segment_start_lsn};
+use crate::names::STANDBY_SIGNAL;
+use crate::server::config::sync_standbys::SyncStandbys;
+use crate::server::process::children::{Child, Kind};
+use crate::util::files;
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use tokio::time::Instant;
+
+/// The part of a running server's status that can be read without SQL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Observation {
+    /// The system identifier.
+    pub system_id: u64,
+    /// The server is a standby.
+    pub in_recovery: bool,
+    /// The end of the last complete WAL record. It is durable on a standby without a WAL receiver.
+    pub position: Position,
+    /// The history of the position's timeline.
+    pub forks: TimelineHistory,
+    /// The timeline of the latest checkpoint.
+    pub checkpoint: u32,
+    /// A standby has all the WAL that it needs to be promoted.
+    pub consistent: bool,
+    /// The start of the segment that is being replayed, if the process title shows it.
+    pub replaying: Option<u64>,
+    /// A WAL receiver has received WAL.
+    pub streaming: bool,
+    /// A WAL sender is running.
+    pub has_senders: bool,
+    /// The synchronous standbys that the agent has configured.
+    pub acks: Option<SyncStandbys>,
+}
+
+impl Postgres {
+    /// Reads the state of the running server without SQL.
+    ///
+    /// # Errors
+    /// If no postmaster runs, the files cannot be read, or the server is neither a standby nor out of recovery.
+    pub async fn observe(&self, deadline: Instant) -> Result<Observation, Error> {
+        let children = self.children()?;
+        let child = |kind| children.iter().find(|child| child.kind == kind);
+        let (control, position) = self.live_wal_end(deadline).await?;
+        let in_recovery = !(control.state == State::Production && self.is_ready());
+        if in_recovery && !files::exists(&self.setup().data_dir.join(STANDBY_SIGNAL))? {
+            return Err(Error::Unfit("PostgreSQL is starting up or shutting down".to_owned()));
+        }
+        if in_recovery && child(Kind::WalReceiver).is_none() {
+            self.sync_segment(position, control.segment).await?;
+        }
+        let complete = !control.in_backup && position.lsn >= control.recovery_end.lsn;
+        let position = position.max(control.recovery_end);
+        let segment = |startup: &Child| {
+            startup.title.split(' ').find_map(|word| segment_start_lsn(word, control.segment))
+        };
+        Ok(Observation {
+            system_id: control.system_id,
+            in_recovery,
+            position,
+            forks: self.setup().timeline_history(position.timeline)?,
+            checkpoint: control.checkpoint.timeline,
+            consistent: control.state == State::ArchiveRecovery
+                && (complete || self.is_ready())
+                && !self.is_stopping()
+                && !files::exists(&self.setup().data_dir.join("backup_label"))?,
+            replaying: child(Kind::Startup).and_then(segment),
+            streaming: child(Kind::WalReceiver)
+                .is_some_and(|receiver| has_received(receiver, control.segment)),
+            has_senders: child(Kind::WalSender).is_some(),
+            acks: self.setup().written_sync_standbys()?,
+        })
+    }
+
+    /// A checkpoint that completes during the scan may remove the segment where it began, so the scan is then repeated.
+    async fn live_wal_end(&self, deadline: Instant) -> Result<(ControlData, Position), Error> {
+        let mut control = self.live_control(deadline).await?;
+        loop {
+            let end = self.setup().wal_end_from(control.redo, control.segment, deadline).await;
+            let after = self.live_control(deadline).await?;
+            if after.redo == control.redo {
+                return Ok((control, end?));
+            }
+            control = after;
+        }
+    }
+
+    /// A read that overlaps a write by the server fails the checksum.
+    async fn live_control(&self, deadline: Instant) -> Result<ControlData, Error> {
+        match self.setup().intact_control(deadline).await? {
+            Ok(control) => Ok(control),
+            Err(_) => self.setup().control(deadline).await,
+        }
+    }
+
+    /// A WAL receiver that crashed has not flushed its last segment.
+    async fn sync_segment(&self, end: Position, segment: u64) -> Result<(), Error> {
+        let path =
+            self.setup().wal_dir().join(segment_name(end.timeline, end.lsn.saturating_sub(1), segment));
+        let failed = Error::io(format!("sync {}", path.display()));
+        let synced = tokio::task::spawn_blocking(move || match File::open(path) {
+            // The position is a timeline switch or a redo point whose WAL has yet to arrive.
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            file => file?.sync_data(),
+        });
+        synced.await.unwrap_or_else(|why| Err(why.into())).map_err(failed)
+    }
+}
+
+/// The title changes only when new WAL is flushed, but a segment is open from the first write on.
+fn has_received(receiver: &Child, segment: u64) -> bool {
+    let open = fs::read_dir(format!("/proc/{}/fd", receiver.process.pid)).into_iter().flatten().flatten();
+    let mut segments = open
+        .filter_map(|fd| segment_start_lsn(fs::read_link(fd.path()).ok()?.file_name()?.to_str()?, segment));
+    receiver.title.starts_with("walreceiver streaming") || segments.next().is_some()
+}

@@ -1,0 +1,56 @@
+//! Contacting the postmaster without a session. No lock, role or connection limit affects this.
+
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::server::process::children::state;
+use std::io::ErrorKind;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+/// The protocol's `SSLRequest`. The reply is one byte, or an error message if the postmaster cannot fork.
+const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
+
+/// How long the postmaster may take to read its configuration.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Postgres {
+    /// Waits until the postmaster accepts a connection and replies in any way.
+    ///
+    /// # Errors
+    /// [`Error::TimedOut`] if it listens but does not reply, [`Error::Io`] if it does not listen.
+    pub async fn ping(&self, deadline: Instant) -> Result<(), Error> {
+        const WHAT: &str = "contact the postmaster";
+        let path = self.setup().run_dir.join(format!(".s.PGSQL.{}", self.setup().port));
+        let mut socket = match UnixStream::connect(path).await {
+            // The listen queue is full.
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                sleep_until(deadline).await;
+                return Err(Error::TimedOut(WHAT));
+            }
+            connected => connected.map_err(Error::io(WHAT))?,
+        };
+        let exchange = async {
+            socket.write_all(&SSL_REQUEST).await?;
+            socket.read_u8().await
+        };
+        // Closing the connection is also a reply.
+        timeout_at(deadline, exchange).await.map(drop).map_err(|_| Error::TimedOut(WHAT))
+    }
+
+    /// Whether the kernel shows the postmaster as stopped or in an uninterruptible wait.
+    pub fn postmaster_is_blocked(&self) -> bool {
+        matches!(self.postmaster_pid().and_then(|pid| state(pid.unsigned_abs())), Some('T' | 't' | 'D'))
+    }
+
+    /// Returns once the postmaster has read its configuration files and has signalled its children to do so.
+    ///
+    /// The postmaster handles pending signals between two connections on a socket, so the second reply follows the reload.
+    pub(crate) async fn reload_and_wait(&self, deadline: Instant) -> Result<(), Error> {
+        let deadline = deadline.min(Instant::now() + RELOAD_TIMEOUT);
+        self.reload()?;
+        self.ping(deadline).await?;
+        self.ping(deadline).await
+    }
+}

@@ -1,0 +1,131 @@
+//! Starting the server.
+
+use crate::datadir::control::ControlData;
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::lsn::segment_start_lsn;
+use crate::names::{SPOOL_PENDING, STANDBY_SIGNAL, SUSPENDED_SIGNAL};
+use crate::runner::Runner;
+use crate::server::process::children::state;
+use crate::server::process::log::CURRENT_LOGFILES;
+use crate::server::process::postmaster::wait;
+use crate::util::files;
+use crate::util::progress::{ProgressTracker, process_counters};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// At a start, PostgreSQL's log is rotated if it has more bytes than this.
+const LOG_BYTES_MAX: u64 = 64 << 20;
+/// A consistent standby whose replay has been idle this long is not going to accept connections by itself.
+const IDLE: Duration = Duration::from_secs(1);
+/// A starting standby that stays on one segment this long may need WAL that only its upstream server has.
+const SOURCE_NEEDED_AFTER: Duration = Duration::from_secs(5);
+
+impl Postgres {
+    /// Starts the server as a standby without a WAL source. It waits until the server accepts connections, or
+    /// appears unable to do so without a source. That can happen because streaming resumes at the start of a
+    /// segment: a standby killed at that moment has a partial segment on the new timeline and the complete
+    /// one on the old timeline, and reads the partial one.
+    ///
+    /// # Errors
+    /// If the server does not start by the deadline.
+    pub async fn start_standby(&self, runner: &impl Runner, deadline: Instant) -> Result<(), Error> {
+        self.refuse_local_wal(deadline).await?;
+        if !files::exists(&self.setup().data_dir.join(STANDBY_SIGNAL))? {
+            files::write(self.setup().data_dir.join(SPOOL_PENDING), Vec::new()).await?;
+        }
+        (self.state().clients_rejected, self.state().primary) = (false, false);
+        self.write_config().await?;
+        self.setup().remove_placeholders()?;
+        self.setup().remove_partial_segments(deadline).await?;
+        files::write(self.setup().data_dir.join(STANDBY_SIGNAL), Vec::new()).await?;
+        files::remove(&self.setup().data_dir.join(SUSPENDED_SIGNAL))?;
+        self.start(runner, false, deadline).await
+    }
+
+    /// Starts the server as a primary on its current timeline, and waits until it accepts connections.
+    /// Archiving stays suspended until [`Postgres::enable_archiving`]. In synchronous mode, clients are rejected
+    /// until [`Postgres::set_sync_standbys`].
+    ///
+    /// # Errors
+    /// If the server does not start by the deadline.
+    pub async fn start_primary(&self, runner: &impl Runner, deadline: Instant) -> Result<(), Error> {
+        (self.state().clients_rejected, self.state().primary) = (self.setup().synchronous, true);
+        self.write_config().await?;
+        files::remove(&self.setup().data_dir.join(SUSPENDED_SIGNAL))?;
+        files::remove(&self.setup().data_dir.join(STANDBY_SIGNAL))?;
+        self.start(runner, true, deadline).await
+    }
+
+    async fn start(&self, runner: &impl Runner, primary: bool, deadline: Instant) -> Result<(), Error> {
+        // No server is running, so these files are stale. PostgreSQL would refuse to start if another process
+        // of this user had reused the process ID, as can happen after a reboot.
+        files::remove(&self.setup().data_dir.join("postmaster.pid"))?;
+        files::remove(&self.setup().data_dir.join(CURRENT_LOGFILES))?;
+        self.pool.clear();
+        self.remove_socket_locks().await?;
+        let log = self.log_path();
+        if let Err(error) = files::rotate(&log, LOG_BYTES_MAX) {
+            tracing::warn!(%error, "could not rotate PostgreSQL's log; it keeps growing");
+        }
+        let control = self.setup().control(deadline).await?;
+        let mut tracker = self.track("start PostgreSQL");
+        let mut argv = self.argv();
+        if !primary {
+            argv.extend(self.setup().raised_limits(&control.limits, deadline).await?);
+        }
+        runner.start(argv, log, primary).await.map_err(Error::runner("start PostgreSQL"))?;
+        let mut title = (None, Instant::now());
+        loop {
+            if self.is_ready() {
+                // Opens the persistent sessions before clients can take all slots.
+                if let Err(error) = self.check_connection(self.brief_deadline(deadline)).await {
+                    tracing::debug!(%error, "PostgreSQL has started, but SQL is unavailable");
+                }
+                self.save_accepted_hba().await;
+                return Ok(());
+            }
+            if !runner.any_left().await.map_err(Error::runner("check for PostgreSQL processes"))? {
+                let why = self.detect_hba_rejection().unwrap_or_else(|| self.startup_error());
+                return Err(Error::Unfit(format!("PostgreSQL exited during startup: {why}")));
+            }
+            let recovers = self.watch_start(&control, &mut tracker);
+            tracker.check()?;
+            if recovers != title.0 {
+                title = (recovers, Instant::now());
+            } else if !primary && recovers.is_some() && self.needs_source(title.1.elapsed(), deadline).await {
+                return Ok(());
+            }
+            wait(deadline, "start PostgreSQL").await?;
+        }
+    }
+
+    /// Whether a standby that has shown the same segment for this long has done all that it can without a source.
+    async fn needs_source(&self, unchanged: Duration, deadline: Instant) -> bool {
+        let idle = unchanged >= IDLE && self.startup().is_some_and(|(pid, _)| state(pid) == Some('S'));
+        unchanged >= SOURCE_NEEDED_AFTER
+            || idle && self.observe(deadline).await.is_ok_and(|observed| observed.consistent)
+    }
+
+    /// Records the progress of recovery in `tracker`, and returns the title of the startup process if there is
+    /// one.
+    ///
+    /// The checkpointer's work at the end of recovery counts as progress. Polling for missing WAL does not.
+    fn watch_start(&self, control: &ControlData, tracker: &mut ProgressTracker) -> Option<String> {
+        let postmaster = self.postmaster_pid()?;
+        let Some((_, title)) = self.startup() else {
+            tracker.record_sample(process_counters(postmaster.unsigned_abs()));
+            return None;
+        };
+        if let Some(lsn) =
+            title.split_whitespace().next_back().and_then(|name| segment_start_lsn(name, control.segment))
+        {
+            tracker.update(|progress| {
+                progress.position = Some(lsn);
+                progress.done_bytes = lsn.saturating_sub(control.redo.lsn);
+            });
+        }
+        self.record_activity(tracker);
+        Some(title)
+    }
+}

@@ -1,0 +1,94 @@
+//! Shutting the server down.
+
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::runner::Runner;
+use crate::server::process::postmaster::{POLL_INTERVAL, SCAN_INTERVAL};
+use rustix::process::Signal;
+use std::fs;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// How long WAL senders and the archiver may continue after the shutdown checkpoint. Healthy ones exit within
+/// this time; a slow standby or archive must not delay a switchover.
+const GRACE: Duration = Duration::from_secs(1);
+
+impl Postgres {
+    /// Requests a fast shutdown without waiting for it.
+    ///
+    /// # Errors
+    /// If the signal cannot be sent.
+    pub fn request_shutdown(&self) -> Result<(), Error> {
+        self.signal(Signal::INT).map(drop)
+    }
+
+    /// Performs a fast shutdown and waits until no process is left.
+    ///
+    /// Processes that remain after the shutdown checkpoint, such as an archive command or the WAL sender of
+    /// an unresponsive standby, are killed after a grace period. All processes are killed at the deadline, or
+    /// when the shutdown stalls.
+    ///
+    /// # Errors
+    /// If the processes cannot be signaled or killed.
+    pub async fn stop(&self, runner: &impl Runner, deadline: Instant) -> Result<(), Error> {
+        let logical = self.logical_senders(deadline).await;
+        // If the postmaster is already gone, its children exit by themselves or are killed below.
+        self.request_shutdown()?;
+        let gone = async {
+            while self.postmaster_pid().is_some() || !matches!(runner.any_left().await, Ok(false)) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let lingering = async {
+            loop {
+                self.wait_for_clean_shutdown().await;
+                self.await_senders(GRACE).await;
+                // `pg_control` also shows a clean shutdown while a server is just starting, so check again.
+                if self.is_shut_down().await {
+                    break;
+                }
+            }
+            tracing::warn!(
+                "PostgreSQL has written its shutdown checkpoint, but some processes have not exited; killing them"
+            );
+        };
+        let ended = timeout_at(deadline, async {
+            tokio::select! {
+                biased;
+                () = gone => true,
+                () = lingering => false,
+                never = self.end_slow_senders(&logical) => match never {},
+                error = self.stalled("shut down") => {
+                    tracing::warn!(%error, "killing PostgreSQL; its next start will need crash recovery");
+                    false
+                }
+            }
+        });
+        if !matches!(ended.await, Ok(true)) {
+            runner.kill_all().await.map_err(Error::runner("kill PostgreSQL"))?;
+        }
+        Ok(())
+    }
+
+    /// Waits until `pg_control` shows a clean shutdown: the shutdown checkpoint is written, and no session is
+    /// left.
+    async fn wait_for_clean_shutdown(&self) {
+        let control = self.setup().data_dir.join("global/pg_control");
+        let mut last_modified = None;
+        loop {
+            let written = fs::metadata(&control).and_then(|file| file.modified()).ok();
+            if written.is_none() || written != last_modified {
+                last_modified = written;
+                if self.is_shut_down().await {
+                    return;
+                }
+            }
+            sleep(SCAN_INTERVAL).await;
+        }
+    }
+
+    async fn is_shut_down(&self) -> bool {
+        let output = self.setup().control(Instant::now() + GRACE).await;
+        output.is_ok_and(|control| control.clean)
+    }
+}

@@ -1,0 +1,4 @@
+//! Connections to the local server.
+
+pub(crate) mod pool;
+pub(crate) mod session;

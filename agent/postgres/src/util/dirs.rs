@@ -1,0 +1,128 @@
+//! Listing, measuring, renaming and removing directories.
+
+use crate::error::Error;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
+use std::ffi::{OsStr, OsString};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+pub(crate) fn entry_names(directory: &Path) -> Result<Vec<OsString>, Error> {
+    let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    let entries = entries.map_err(Error::io(format!("read {}", directory.display())))?;
+    Ok(entries.iter().map(fs::DirEntry::file_name).collect())
+}
+
+/// Renames `from`, and fails if `to` exists.
+pub(crate) fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
+    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+        // Some file systems lack `RENAME_NOREPLACE`. Checking first is safe because only one agent runs.
+        Err(Errno::INVAL | Errno::NOSYS) if !to.exists() => fs::rename(from, to),
+        done => done.map_err(io::Error::from),
+    }
+}
+
+/// The disk usage of a directory in bytes; `None` if it cannot be measured by the deadline.
+pub(crate) async fn disk_usage(directory: PathBuf, deadline: Instant) -> Option<u64> {
+    let stop = CancelOnDrop::default();
+    let stopped = stop.flag();
+    spawn_blocking(move || bytes_in(&directory, &|| stopped() || Instant::now() >= deadline)).await.ok()?
+}
+
+fn bytes_in(directory: &Path, is_cancelled: &impl Fn() -> bool) -> Option<u64> {
+    let mut bytes = 0;
+    for entry in fs::read_dir(directory).ok()? {
+        let entry = entry.ok()?;
+        if is_cancelled() {
+            return None;
+        }
+        // Symbolic links are not followed: their targets are not moved with the directory.
+        let found = entry.metadata().ok()?;
+        bytes += found.blocks() * 512;
+        if found.is_dir() {
+            bytes += bytes_in(&entry.path(), is_cancelled)?;
+        }
+    }
+    Some(bytes)
+}
+
+/// The parent of the data directory, and the data directory's name with a suffix appended.
+pub(crate) fn sibling_name(dir: &Path, what: &str) -> Result<(PathBuf, String), Error> {
+    let name = dir.file_name().map(OsStr::to_string_lossy);
+    match (dir.parent(), name) {
+        (Some(parent), Some(name)) => Ok((parent.to_owned(), format!("{name}{what}"))),
+        (_, _) => Err(Error::Unfit(format!(
+            "{} cannot be a data directory: it has no parent directory",
+            dir.display()
+        ))),
+    }
+}
+
+/// Whether the directory is empty or does not exist.
+pub(crate) fn is_empty(dir: &Path) -> Result<bool, Error> {
+    match fs::read_dir(dir) {
+        Ok(mut entries) => Ok(entries.next().is_none()),
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(true),
+        // A regular file occupies the path.
+        Err(e) if e.kind() == ErrorKind::NotADirectory => Ok(false),
+        Err(e) => Err(Error::Io { what: format!("read {}", dir.display()), why: e }),
+    }
+}
+
+/// Deletes a directory tree on a blocking thread. It stops between two files at the deadline, or when the
+/// future is dropped.
+pub(crate) async fn remove_all(directory: PathBuf, deadline: Instant) -> Result<(), Error> {
+    let stop = CancelOnDrop::default();
+    let stopped = stop.flag();
+    let shown = directory.display().to_string();
+    let removed = spawn_blocking(move || match fs::symlink_metadata(&directory) {
+        Err(gone) if gone.kind() == io::ErrorKind::NotFound => Ok(true),
+        Err(why) => Err(why),
+        Ok(_) => remove_in(&directory, &|| stopped() || Instant::now() >= deadline),
+    });
+    match removed.await.unwrap_or_else(|panic| Err(panic.into())) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Error::TimedOut("remove a directory")),
+        Err(why) => Err(Error::Io { what: format!("remove {shown}"), why }),
+    }
+}
+
+/// Deletes a directory tree without following symbolic links. Returns false if it was cancelled.
+fn remove_in(directory: &Path, is_cancelled: &impl Fn() -> bool) -> io::Result<bool> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if is_cancelled() {
+            return Ok(false);
+        }
+        if !entry.file_type()?.is_dir() {
+            fs::remove_file(entry.path())?;
+        } else if !remove_in(&entry.path(), is_cancelled)? {
+            return Ok(false);
+        }
+    }
+    fs::remove_dir(directory)?;
+    Ok(true)
+}
+
+/// Cancels work on a blocking thread when it is dropped.
+#[derive(Default)]
+pub(crate) struct CancelOnDrop(Arc<AtomicBool>);
+
+impl CancelOnDrop {
+    pub(crate) fn flag(&self) -> impl Fn() -> bool + Send + 'static {
+        let flag = self.0.clone();
+        move || flag.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,11 @@
+//! Utilities that know nothing about the state of an instance.
+
+pub(crate) mod bytes;
+pub(crate) mod child_process;
+pub(crate) mod dirs;
+pub(crate) mod files;
+pub(crate) mod password;
+pub mod permissions;
+pub(crate) mod progress;
+pub(crate) mod quoting;
+pub(crate) mod syncfs;
