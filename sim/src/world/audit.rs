@@ -53,9 +53,9 @@ impl World {
         // In synchronous mode, a leader needs standbys with its WAL before it can be activated. A diverged
         // member may therefore rejoin it early: by quarantine and clone at once, or by rewind if no other
         // standby has attached. If the newest epoch has no timeline yet, the previous one counts.
-        let waits = self.setup.configs[usize::from(host)].acks > 0;
+        let is_synchronous = self.setup.configs[usize::from(host)].acks > 0;
         let last =
-            if waits && self.may_precede_activation(operation) { self.newest_timeline() } else { None }
+            if is_synchronous && self.may_precede_activation(operation) { self.newest_timeline() } else { None }
                 .unwrap_or_else(|| self.activated_epoch());
         let elected = |at: &Timeline| {
             data.reaches(at.epoch, at.by)
@@ -71,7 +71,7 @@ impl World {
         // In synchronous mode, a leader that is never activated may still send WAL. A standby that received
         // some and was then pointed at another leader does not know that timeline's origin.
         let followed = |at: &Timeline| machine.saved.lineage.iter().any(|(epoch, _)| *epoch == at.epoch);
-        let unknown = waits && !data.timelines.iter().all(followed);
+        let unknown = is_synchronous && !data.timelines.iter().all(followed);
         if data.end > Lsn(0) && !wanted && !unknown && follows && data.timelines.iter().all(elected) {
             self.record.wrong = Some((host, DataViolation::Needless));
         }
@@ -94,10 +94,10 @@ impl World {
         let machine = &self.hosts[usize::from(host)];
         let intact = machine.postgres.data.as_ref().is_some_and(|data| !data.torn);
         let unused = machine.saved.lineage.is_empty();
-        let set = self.setup.configs[usize::from(host)].ttl;
-        let usual = machine.node().map_or(set, |node| node.config().ttl);
+        let configured = self.setup.configs[usize::from(host)].ttl;
+        let effective = machine.node().map_or(configured, |node| node.config().ttl);
         let lease = self.store.view.reign.as_ref().filter(|lease| lease.ttl != FOREVER);
-        let ttl = lease.map_or(usual, |lease| lease.ttl.max(usual)).0;
+        let ttl = lease.map_or(effective, |lease| lease.ttl.max(effective)).0;
         // An agent that has just started or resumed waits a full TTL before it treats the lease as expired.
         let since = self.record.beaten.max(machine.postgres.hangs_since).max(machine.heard_of_lease);
         if intact && !unused && !self.setup.instant && self.now > since + ttl * 6 / 5 + NOTICE_US {
@@ -110,19 +110,19 @@ impl World {
     /// legitimately lack commits.
     fn elected_end(&self, epoch: Epoch, by: HostId) -> Lsn {
         // A quorum record without members allows no other leader, so it also guarantees that nothing is lost.
-        let promises = |quorum_record: &QuorumRecord| {
+        let guarantees_no_loss = |quorum_record: &QuorumRecord| {
             quorum_record.quorum.acks > 0 || quorum_record.quorum.members.is_empty()
         };
         // Rebuilding the store from one data directory gives up the WAL that others have beyond it.
         let is_rebuilt = |quorum_record: &QuorumRecord| {
-            let led = self.record.promotions.get(&quorum_record.epoch);
-            led.is_some_and(|timeline| self.setup.host(&quorum_record.leader) != Some(timeline.by))
+            let timeline = self.record.promotions.get(&quorum_record.epoch);
+            timeline.is_some_and(|timeline| self.setup.host(&quorum_record.leader) != Some(timeline.by))
         };
         let promised = self
             .history()
             .rule
             .as_ref()
-            .is_some_and(|quorum_record| promises(quorum_record) && !is_rebuilt(quorum_record));
+            .is_some_and(|quorum_record| guarantees_no_loss(quorum_record) && !is_rebuilt(quorum_record));
         let newest = self.end_in_history_of(
             self.newest_timeline().unwrap_or_else(|| self.activated_epoch()),
             epoch,
@@ -193,15 +193,15 @@ impl World {
             Event::Took { epoch, .. } | Event::Resumed { epoch } => {
                 self.restart_hang_timer(host);
                 let (me, boot) = (self.setup.name(host), self.hosts[usize::from(host)].boot);
-                let named = self.store.view.reign.as_ref();
-                let is_named = named.is_some_and(|lease| {
+                let lease = self.store.view.reign.as_ref();
+                let is_current = lease.is_some_and(|lease| {
                     lease.holder == *me
                         && lease.boot == boot
                         && lease.epoch == *epoch
                         && lease.released.is_none()
                 });
                 // If the store names another lease, this is a delayed response from before the rollback.
-                if is_named && self.is_unwarned() {
+                if is_current && self.is_unwarned() {
                     self.record.unwarned.insert(*epoch);
                     self.record.retaken = true;
                 }
@@ -221,7 +221,7 @@ impl World {
         let Some(lease) = view.reign.as_ref().filter(|_| self.record.forgotten.is_some()) else {
             return false;
         };
-        let mut warnings = view.epochs.range(lease.epoch.next()..).map(|(_, revision)| revision.revision);
+        let mut warnings = view.epochs.range(lease.epoch.next()..).map(|(_, record)| record.revision);
         let warned = warnings.clone().any(|revision| revision < lease.revision);
         !warned && (warnings.next().is_some() || !self.record.kept_quiet)
     }
@@ -229,12 +229,12 @@ impl World {
     /// Audits the grant of a lease. A node that knows of a later, lost epoch must have reported it or be
     /// about to.
     pub(crate) fn audit_lease_grant(&mut self) {
-        let silent = |machine: &Host| {
+        let has_not_reported = |machine: &Host| {
             // A node that only saw revisions decrease knows of no lost epoch to report.
-            let frozen = |node: &Node| matches!(node.role(), Role::Frozen(NeedsOperator::StoreWentBack { seen, found: observation }) if seen > observation);
+            let frozen = |node: &Node| matches!(node.role(), Role::Frozen(NeedsOperator::StoreWentBack { seen, found }) if seen > found);
             machine.running().is_some_and(|node| frozen(node) && !node.awaits_store())
         };
-        self.record.kept_quiet = self.record.forgotten.is_some() && self.hosts.iter().any(silent);
+        self.record.kept_quiet = self.record.forgotten.is_some() && self.hosts.iter().any(has_not_reported);
         let before = self.record.forgotten.as_ref().and_then(|before| before.reign.as_ref());
         if let Some(before) = before.filter(|_| self.is_unwarned()) {
             let known = self.record.overruled.as_ref().filter(|(_, epoch, _)| *epoch == before.epoch);
@@ -248,10 +248,10 @@ impl World {
     /// the claimant.
     pub(crate) fn lacks_seals(&self, host: HostId, request: &Request) -> bool {
         let (view, elected) = (&self.store.view, self.hosts[usize::from(host)].elected);
-        let takes = |record: &Record| matches!(record, Record::Reign(lease) if lease.epoch == elected);
+        let claims = |record: &Record| matches!(record, Record::Reign(lease) if lease.epoch == elected);
         let Request::Transact(txn) = request else { return false };
         let (Some(quorum_record), Some(lease)) = (&view.rule, &view.reign) else { return false };
-        if lease.epoch >= elected || !txn.put.iter().any(takes) {
+        if lease.epoch >= elected || !txn.put.iter().any(claims) {
             return false;
         }
         let ours = view.pledges.get(self.setup.name(host)).map(|seal| seal.position);
@@ -273,7 +273,7 @@ impl World {
         let idle = self.hosts[usize::from(host)].running().filter(|node| !node.awaits_store());
         let known = idle.and_then(|node| match node.role() {
             // Only the persisted epoch counts. Epochs known only from the store were lost with it.
-            Role::Frozen(NeedsOperator::StoreWentBack { seen, found: observation }) if seen > observation => {
+            Role::Frozen(NeedsOperator::StoreWentBack { seen, found }) if seen > found => {
                 Some(node.persistent_state().highest)
             }
             _ => None,
@@ -281,8 +281,8 @@ impl World {
         let (here, store) = (Site::Host(host), Site::Store);
         let reached = self.store.up && self.passes(here, store) && self.passes(store, here);
         let written = self.store.view.epochs.last_key_value().map(|(epoch, _)| *epoch);
-        let quiet = &mut self.host(host).quiet;
-        *quiet = if reached && known > written { quiet.saturating_add(1) } else { 0 };
+        let probes = &mut self.host(host).quiet;
+        *probes = if reached && known > written { probes.saturating_add(1) } else { 0 };
     }
 
     /// Audits a reinit. Unless the operator accepted data loss, another host must have all WAL of this data
@@ -348,8 +348,8 @@ impl World {
         let leader = self.setup.host(&quorum_record.leader);
         let end =
             |data: &Data| leader.and_then(|by| data.reaches(quorum_record.epoch, by)).unwrap_or(data.end);
-        let there = intact.map(|data| end(data).min(heartbeat.end)).max();
-        there.is_some_and(|there| there.0.saturating_sub(data.end.0) > node.config().lag_bytes_max)
+        let available = intact.map(|data| end(data).min(heartbeat.end)).max();
+        available.is_some_and(|available| available.0.saturating_sub(data.end.0) > node.config().lag_bytes_max)
     }
 
     /// Checks that the target of a switchover has all commits that the previous primary acknowledged.

@@ -18,9 +18,9 @@ impl World {
         let before = self.record.forgotten.as_ref().filter(|_| !self.record.retaken);
         let nonce = |view: &View| view.reign.as_ref().map(|lease| lease.nonce);
         let activated_epoch = |view: &View| view.rule.as_ref().map(|quorum_record| quorum_record.epoch);
-        let goes_on =
+        let is_unchanged =
             |before: &View| nonce(before) == nonce(now) && activated_epoch(before) <= activated_epoch(now);
-        before.filter(|before| before.epoch() >= now.epoch() && !goes_on(before)).unwrap_or(now)
+        before.filter(|before| before.epoch() >= now.epoch() && !is_unchanged(before)).unwrap_or(now)
     }
 
     /// The last lease record that the store granted, even if a rollback has removed it.
@@ -65,13 +65,13 @@ impl World {
     }
 
     /// Records an early failover: the new leader replaced an unresponsive one whose lease had not expired.
-    /// `beaten` is the true time of the last heartbeat.
+    /// `last_heartbeat` is the true time of the last heartbeat.
     pub(crate) fn audit_early_failover(&mut self, before: Option<&LeaseRecord>, last_heartbeat: u64) {
         let (Some(before), Some(now)) = (before, self.store.view.reign.as_ref()) else { return };
         let Some(by) = self.setup.host(&now.holder) else { return };
-        let lapsed = !self.setup.instant && self.now >= last_heartbeat + before.ttl.0;
+        let expired = !self.setup.instant && self.now >= last_heartbeat + before.ttl.0;
         if now.epoch > before.epoch
-            && !lapsed
+            && !expired
             && before.released.is_none()
             && self.hosts[usize::from(by)].doubts == before.epoch
         {

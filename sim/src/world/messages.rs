@@ -147,7 +147,7 @@ impl World {
         let (before, last_heartbeat) = (self.store.view.reign.clone(), self.record.beaten);
         let lacks_seals = self.lacks_seals(host, request);
         let kind = self.write_label(request);
-        let (response, written) = self.store.apply_store_request(request);
+        let (response, written) = self.store.answer(request);
         output.written.extend(kind.filter(|_| written.is_some()));
         if lacks_seals && written.is_some() && !self.record.loss_is_excused() {
             self.record.wrong = Some((host, DataViolation::Unelected));

@@ -23,7 +23,7 @@ impl Default for Store {
 
 impl Store {
     /// Applies a request. Returns the response, and the revision and records of a committed write.
-    pub fn apply_store_request(&mut self, request: &Request) -> (Response, Option<(Revision, Vec<Record>)>) {
+    pub fn answer(&mut self, request: &Request) -> (Response, Option<(Revision, Vec<Record>)>) {
         match request {
             Request::Read => (Response::Read(Some(View::clone(&self.view))), None),
             Request::Transact(txn) => {
