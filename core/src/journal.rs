@@ -1,34 +1,46 @@
-//! What an agent keeps of its node's life, so that it can live once more: since a node decides from its inputs alone, the same comes
-//! of them again.
+//! The format of the agent's journal. A node is deterministic, so replaying the recorded inputs reproduces
+//! its decisions.
 
-use crate::instance::PersistentState;
-use crate::{Config, Event, Incarnation, Input, Node, Time};
+use crate::node::Node;
+use crate::protocol::event::Event;
+use crate::protocol::input::Input;
+use crate::protocol::instance::PersistentState;
+use crate::types::{Config, Incarnation, Time};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
 
-/// A line of a journal. Apart from the times it has one of these.
+/// One line of a journal. Besides the times, at most one field is set. A [`ConfigChange`] line sets none.
 #[derive(serde::Deserialize)]
 pub struct Line {
-    /// When, on the clock of the node.
+    /// The time on the node's clock.
     #[serde(default)]
     pub t: Time,
-    /// When, by the calendar: as RFC 3339 has it, with the two that follow.
+    /// The wall-clock time in RFC 3339 format. Only `start` and `node` lines have it.
     #[serde(default)]
     pub at: Option<String>,
-    /// An agent's life begins.
+    /// The agent started.
     pub start: Option<Start>,
-    /// How the node is in the middle of it, after the input before. The events that follow until the next one may be of that.
+    /// A snapshot taken after the previous input. Events of that input may still follow.
     pub node: Option<Box<Node>>,
-    /// The node learns something.
+    /// An input that the node handled.
     pub input: Option<Input>,
-    /// It has told something.
+    /// An event that the node reported.
     pub event: Option<Event>,
-    /// So many lines have been lost so far.
+    /// The number of lines dropped so far because the disk was slow.
     pub dropped: Option<u64>,
 }
 
-/// The beginning of an agent's life.
+/// A journal line that records a call of [`Node::reconfigure`].
+#[derive(serde::Deserialize)]
+pub struct ConfigChange {
+    /// The time on the node's clock.
+    pub t: Time,
+    /// The new configuration.
+    pub config: Config,
+}
+
+/// The arguments with which an agent created its node.
 #[derive(serde::Deserialize)]
 pub struct Start {
     /// See [`Incarnation`].
@@ -40,7 +52,7 @@ pub struct Start {
 }
 
 impl Start {
-    /// The node that has just begun.
+    /// The node in its initial state.
     pub fn node(self) -> Node {
         Node::new(Arc::new(self.config), self.boot, self.saved).with_peer_queries(true)
     }

@@ -1,21 +1,49 @@
-//! The deciding state machine of Primacy.
+//! The state machine behind Primacy's failover decisions.
 //!
-//! [`Node`] decides what one member of a cluster does. It has no clock, does no I/O and draws nothing at random:
-//! [`Node::handle`] takes the time and an [`Input`] and returns the [`Effect`]s to carry out; every effect that can be
-//! answered has an [`OpId`], and its answer is an input again. The same code runs in the agent, in the simulator and
-//! in the model checker.
+//! A [`Node`] decides what one member of a PostgreSQL cluster does. It has no clock, performs no I/O and uses no source of
+//! randomness: [`Node::handle`] takes the time and an [`Input`] and returns [`Effect`]s, whose results come back as inputs. The
+//! agent, the simulator and the model checker all run this code.
 //!
-//! Where to read on:
+//! ```
+//! use primacy_core::instance::{Instance, Observation, OperationResult};
+//! use primacy_core::store::{Request, Response, View};
+//! use primacy_core::{Config, Effect, Incarnation, Input, Node, Span, Time};
 //!
-//! | question | module |
-//! |---|---|
-//! | what can a node learn, what can it ask for? | [`input`], [`effect`], [`store`], [`instance`] |
-//! | until when may PostgreSQL be writable? | [`lease`] |
-//! | who may stand for election, and from when? | [`election`] |
-//! | is a copy of the data part of the elected history? | [`lineage`] |
-//! | what does a node do in each role? | [`role`] |
-//! | what does a pause do? | [`pause`] |
-//! | why was something done? | [`event`] |
+//! let config = Config::new("db1".into(), Span::secs(5));
+//! let mut node = Node::new(config.into(), Incarnation(42), Default::default());
+//!
+//! // A new node probes PostgreSQL and reads the store. Here both turn out to be empty.
+//! let mut next = Vec::new();
+//! for effect in node.handle(Time(0), Input::Wake) {
+//!     let found = Observation { instance: Instance::Absent, ..Observation::NOTHING };
+//!     let result = match effect {
+//!         Effect::Postgres(id, _) => Input::Performed(id, OperationResult { failure: None, found }),
+//!         Effect::Store { id, .. } => Input::Answered(id, Response::Read(Some(View::default()))),
+//!         _ => continue,
+//!     };
+//!     next.extend(node.handle(Time(1_000), result));
+//! }
+//!
+//! // It therefore tries to claim the bootstrap, and is not a primary yet.
+//! assert!(matches!(next[..], [Effect::Store { request: Request::Transact(_), .. }]));
+//! assert!(!node.status(Time(1_000)).is_primary);
+//! ```
+//!
+//! # Why it is safe
+//!
+//! 1. **One leader per epoch.** A member becomes leader by a compare-and-swap on the store's lease record. Each election takes a
+//!    new epoch, which is also the new PostgreSQL timeline.
+//! 2. **One writer.** A heartbeat extends the [lease] from the time it was sent. Candidates wait a full TTL from the time they saw
+//!    it, so the leader's deadline comes first. A separate guard process kills PostgreSQL before that deadline, even if the agent
+//!    hangs, and PostgreSQL only becomes writable under an armed guard.
+//! 3. **No acknowledged commit is lost in synchronous mode.** A candidate needs WAL seals from enough standbys that one of them has
+//!    each acknowledged commit, and it must have the most WAL among them ([`policy::quorum`]). Sealed standbys acknowledge nothing
+//!    more, so such an [election] is safe even before the lease expires.
+//! 4. **Histories never mix.** A standby follows a leader only if its [lineage] is an ancestor of the leader's. Otherwise it is
+//!    rewound, or quarantined and re-cloned.
+//!
+//! This assumes a linearizable store, clock rates within [`Config::drift`], and a kill that takes at most
+//! [`Config::stop_budget`]. An unreachable store or a lost message can stop progress but cannot break these guarantees.
 
 #![no_std]
 #![forbid(unsafe_code)]
@@ -24,50 +52,30 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-pub mod archive;
-mod asking;
-mod config;
-mod durability;
-pub mod effect;
-pub mod election;
-pub mod event;
-mod failsafe;
-mod health;
-mod ids;
-pub mod input;
-pub mod instance;
+// Each layer imports only the layers after it.
+mod exports;
+
+mod compat;
+
 #[cfg(feature = "serde")]
 pub mod journal;
-pub mod lease;
-pub mod lineage;
-mod node;
-mod obstacle;
-mod orders;
-pub mod pause;
-pub mod policy;
-pub mod quorum;
-pub mod rebuild;
-pub mod rejoin;
-mod requests;
-mod restart;
-pub mod role;
-pub mod signals;
-pub mod store;
-pub mod successor;
-mod suspicion;
-mod time;
-pub mod touch;
 
-pub use config::{Config, ConfigError};
-pub use effect::Effect;
-pub use event::Event;
-pub use failsafe::{FailsafeGrant, FailsafeRequest};
-pub use ids::{
-    DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, OpId, Position, RequestId, Revision, SystemId,
-};
-pub use input::{Command, Guard, Input, ProbeResult};
-pub use node::{Node, Timer};
-pub use obstacle::Obstacle;
-pub use role::Role;
-pub use suspicion::ProbeTarget;
-pub use time::{Span, Time};
+mod node;
+
+mod machine;
+
+mod steps;
+
+mod action;
+
+mod query;
+
+mod state;
+
+pub mod policy;
+
+mod protocol;
+
+mod types;
+
+pub use exports::*;

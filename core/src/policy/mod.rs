@@ -1,8 +1,14 @@
 //! Decisions as pure functions of their arguments.
 
 pub mod adopt;
+pub mod archive;
 pub mod clone_source;
+pub mod lineage;
+pub mod quorum;
+pub mod rebuild;
+pub mod rejoin;
 pub mod retry;
 pub mod schedule;
+pub mod signals;
 pub mod slots;
 pub mod supervision;

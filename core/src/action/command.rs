@@ -1,0 +1,174 @@
+//! Handles commands from operators and other members.
+//!
+//! Any member accepts a switchover and writes it to the store for the current epoch. The leader performs or refuses it, and the
+//! accepting member replies with the outcome that it observes.
+
+use super::output::Output;
+use super::{restart, store};
+use crate::protocol::effect::Reply;
+use crate::protocol::event::Event;
+use crate::protocol::input::Command;
+use crate::protocol::instance::Instance;
+use crate::protocol::operation::Op;
+use crate::protocol::records::{Key, Record, Refusal, Switchover};
+use crate::query::{failsafe, lease, operator, rejoin};
+use crate::state::State;
+use crate::state::election::GivenGrant;
+use crate::state::requests::{AcceptedLoss, LeaderChange};
+use crate::state::role::Role;
+use crate::types::{Name, Position, RequestId, Span, Time};
+use alloc::vec;
+
+/// How long a switchover or failover waits for its outcome. Patroni's clients wait as long.
+const REPLY_TIMEOUT: Span = Span::secs(20);
+
+pub(crate) fn on_command(state: &mut State, out: &mut Output, request: RequestId, command: Command) {
+    match command {
+        Command::Shutdown => {
+            state.requests.begin_exit();
+            restart::cancel_for_exit(state, out);
+        }
+        Command::Pause(requested) => {
+            let interrupted = state.operations.running().is_some_and(Op::involves_downtime)
+                || state.role.is_demoting()
+                || state.requests.is_down_for_restart();
+            state.maintenance.set_requested(requested, interrupted);
+        }
+        Command::Switchover { to } => request_switchover(state, out, request, to),
+        Command::Failover { consent } => request_failover(state, out, request, consent),
+        Command::Restart => restart::on_request(state, out, request),
+        Command::Promise { epoch, nonce, ttl, end } => {
+            let granted = failsafe::may_grant(state, epoch, nonce, ttl);
+            if granted {
+                state.election.add_grant(GivenGrant { epoch, until: out.now + ttl, end });
+            }
+            out.reply(request, Reply::Promises(granted));
+        }
+        Command::Reinit { consent } => {
+            let reply = request_reclone(state, out, consent);
+            out.reply(request, reply);
+        }
+    }
+}
+
+/// A data directory that is part of a live primary's history holds nothing unique, so it is replaced without confirmation.
+fn request_reclone(state: &mut State, out: &mut Output, accept_loss: bool) -> Reply {
+    if state.lease.is_held() {
+        return Reply::AlreadyPrimary;
+    }
+    if state.role.halted().is_some() {
+        return Reply::Refused(Refusal::NotEligible);
+    }
+    let Some((source, epoch)) = rejoin::live_upstream(state, out.now) else { return Reply::NoPrimary };
+    let idle = matches!(state.role.get(), Role::Standby | Role::Vacant) && !state.requests.is_exiting();
+    let replacing = state.operations.running().is_some_and(Op::replaces_data);
+    let data = match state.instance() {
+        _ if !idle || replacing || state.requests.leader_change().is_some() => return Reply::Busy,
+        Instance::Unknown | Instance::Primary { .. } => return Reply::Busy,
+        Instance::Absent | Instance::Incomplete | Instance::Foreign(_) => {
+            state.maintenance.require_recovery();
+            return Reply::Reinitializes;
+        }
+        Instance::Stopped { data, .. } | Instance::Standby { data, .. } => data.clone(),
+    };
+    if rejoin::can_follow(state, &data) != Some(true) && !accept_loss {
+        let published = Position { epoch, lsn: lease::published_wal_end(state) };
+        return Reply::MayLose { ours: data.position, published };
+    }
+    state.local.request_reclone(epoch);
+    state.maintenance.require_recovery();
+    out.emit(Event::Reinitializes { source, position: data.position });
+    Reply::Reinitializes
+}
+
+fn request_failover(state: &mut State, out: &mut Output, request: RequestId, accept_loss: bool) {
+    let (record, ours) = match (state.store.lease_record(), state.local.data()) {
+        (None, _) => return out.reply(request, Reply::NoPrimary),
+        (Some(_), _) if state.requests.leader_change().is_some() => return out.reply(request, Reply::Busy),
+        (Some(_), _) if state.lease.is_held() => return out.reply(request, Reply::AlreadyPrimary),
+        (Some(record), Some(data)) if operator::failover_obstacle(state).is_none() => (record, data.position),
+        (Some(_), _) => return out.reply(request, Reply::Refused(Refusal::NotEligible)),
+    };
+    let published = Position { epoch: record.epoch, lsn: lease::published_wal_end(state) };
+    if !accept_loss {
+        return out.reply(request, Reply::MayLose { ours, published });
+    }
+    let (data_dir, heartbeat) = (state.local.data_dir(), state.store.revision(&Key::Beat));
+    let change = LeaderChange {
+        request,
+        epoch: record.epoch,
+        to: Some(state.me().clone()),
+        written: true,
+        accepted_loss: Some(AcceptedLoss { data_dir, published: published.lsn, heartbeat }),
+        until: out.now + REPLY_TIMEOUT.max(lease::leader_timeout(state, record).times(2)),
+    };
+    state.requests.begin_leader_change(change);
+    out.emit(Event::Consented { ours, published });
+}
+
+fn request_switchover(state: &mut State, out: &mut Output, request: RequestId, to: Option<Name>) {
+    let refusal = match (state.store.lease_record(), state.store.quorum_record()) {
+        (Some(_), _) if state.requests.leader_change().is_some() => Some(Reply::Busy),
+        (Some(record), Some(active)) if active.epoch == record.epoch && record.released.is_none() => {
+            (to.as_ref() == Some(&record.holder)).then_some(Reply::AlreadyPrimary)
+        }
+        (_, _) => Some(Reply::NoPrimary),
+    };
+    if let Some(reply) = refusal {
+        return out.reply(request, reply);
+    }
+    let (epoch, until) = (state.store.epoch(), out.now + REPLY_TIMEOUT);
+    state.requests.begin_leader_change(LeaderChange {
+        request,
+        epoch,
+        to,
+        written: false,
+        accepted_loss: None,
+        until,
+    });
+}
+
+/// Writes a switchover request to the store, and replies to a switchover or failover once its outcome is known.
+pub(crate) fn advance_leader_change(state: &mut State, out: &mut Output) {
+    if state.store.view().switchover.as_ref().is_none_or(|request| request.refused.is_some()) {
+        state.role.clear_switchover();
+    }
+    let Some(change) = state.requests.leader_change().cloned() else { return };
+    if let Some(reply) = outcome(state, out.now, &change) {
+        state.requests.end_leader_change();
+        return out.reply(change.request, reply);
+    }
+    if change.written || state.store.is_stale() {
+        return;
+    }
+    let request = Switchover { epoch: change.epoch, to: change.to, refused: None };
+    if state.store.view().switchover.as_ref().is_some_and(|stored| *stored.value == request) {
+        state.requests.note_switchover_written();
+    } else {
+        store::write(state, out, &[Key::Reign], vec![Record::Switchover(request)]);
+    }
+}
+
+fn outcome(state: &State, now: Time, change: &LeaderChange) -> Option<Reply> {
+    let record = state.store.lease_record()?;
+    if record.epoch > change.epoch && state.store.active_epoch() == record.epoch {
+        return Some(Reply::SwitchedTo(record.holder.clone()));
+    }
+    // Closing the WAL sources can take a restart and a long replay. The accepted loss must outlast that.
+    let electing = state.role.is_candidate() && (!state.operations.is_idle() || state.store.is_busy());
+    if electing && !state.store.is_stale() && operator::is_loss_accepted(state, record.epoch) {
+        return None;
+    }
+    let is_failover = change.accepted_loss.is_some();
+    if operator::has_leader_advanced(state, change) || (is_failover && now >= change.until) {
+        let alive = !state.lease.is_held() && record.released.is_none() && now < lease::expiry(state, record);
+        return Some(if alive { Reply::HolderLives } else { Reply::Unknown });
+    }
+    // A failover writes no request, so a stored refusal belongs to a different command.
+    let stored = state.store.view().switchover.as_ref();
+    let stored = stored.filter(|stored| change.written && !is_failover && stored.epoch == change.epoch);
+    if let Some(reason) = stored.and_then(|stored| stored.refused) {
+        return Some(Reply::Refused(reason));
+    }
+    (now >= change.until).then_some(Reply::Unknown)
+}

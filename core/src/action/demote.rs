@@ -1,0 +1,72 @@
+//! Begins a demotion: stops the leader's PostgreSQL.
+
+use super::output::Output;
+use super::{operation, restart};
+use crate::protocol::event::Event;
+use crate::protocol::operation::{Failure, Op};
+use crate::query::{health, maintenance, replication};
+use crate::state::State;
+use crate::state::role::{DemotionReason, Role};
+use crate::types::Name;
+
+pub(crate) fn begin(state: &mut State, out: &mut Output, reason: DemotionReason) {
+    if reason == DemotionReason::GivenUp && state.role.is_promoting() {
+        state.election.note_promotion_failed(out.now, state.settings.config());
+    }
+    state.role.begin_demotion(reason);
+    stop_postgres(state, out);
+}
+
+/// Demotes a leader whose PostgreSQL cannot run as the primary.
+pub(crate) fn give_up(state: &mut State, out: &mut Output) {
+    out.emit(Event::PrimaryGivenUp);
+    begin(state, out, DemotionReason::GivenUp);
+}
+
+/// Shuts PostgreSQL down cleanly if that is safe and there is time, and kills it otherwise.
+pub(crate) fn stop_postgres(state: &mut State, out: &mut Output) {
+    let Some(reason) = state.role.demotion_reason() else { return };
+    let clean = match reason {
+        // A shutdown cancels the waits for standbys, which would show clients commits that were never replicated.
+        DemotionReason::LeaseEnds if replication::is_synchronous(state) => false,
+        DemotionReason::LeaseEnds | DemotionReason::HandOver(_) | DemotionReason::Exit => {
+            state.local.is_writable() && !health::is_hung(state, out.now)
+        }
+        DemotionReason::Lost | DemotionReason::GivenUp => false,
+    };
+    operation::preempt(state, out, if clean && state.lease.is_held() { Op::Stop } else { Op::Kill });
+}
+
+/// Drops the lease and kills PostgreSQL, unless maintenance mode lets it run unfenced. `to` is the new leader, if known.
+pub(crate) fn on_lease_lost(state: &mut State, out: &mut Output, to: Option<Name>) {
+    state.lease.end();
+    if maintenance::may_run_unfenced(state) {
+        out.emit(Event::LeftAlone);
+        return state.role.enter(Role::Standby);
+    }
+    out.emit(Event::LostLease { to });
+    // A server that an operator stopped in maintenance mode stays down.
+    let stays_down = maintenance::is_passive(state) && maintenance::is_stopped_and_idle(state);
+    begin(state, out, DemotionReason::Lost);
+    if stays_down {
+        state.maintenance.end_recovery();
+    }
+}
+
+/// Demotes a hung primary if another member can replace it or the agent is exiting. Returns whether it did.
+pub(crate) fn if_hung(state: &mut State, out: &mut Output) -> bool {
+    // A promotion that hangs before activation has failed; it does not wait for a successor.
+    let inactive = state.store.quorum_record().is_some_and(|record| record.leader != *state.me());
+    let replaceable = inactive || health::has_live_successor(state, out.now);
+    let hung = health::is_hung(state, out.now)
+        && (state.requests.is_exiting() || replaceable)
+        && !state.maintenance.is_requested();
+    if hung {
+        out.emit(Event::PrimaryHangs { unproved: out.now.since(state.health.last_healthy()) });
+        if state.requests.is_down_for_restart() {
+            restart::on_start_result(state, out, Some(&Failure::TimedOut));
+        }
+        begin(state, out, DemotionReason::GivenUp);
+    }
+    hung
+}

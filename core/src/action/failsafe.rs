@@ -1,0 +1,58 @@
+//! Gives and receives failsafe grants, and records the results of direct probes.
+
+use super::fencing;
+use super::output::Output;
+use crate::protocol::event::Event;
+use crate::protocol::peer::{FailsafeGrant, ProbeResult};
+use crate::query::{early_failover, failsafe, lease};
+use crate::state::State;
+use crate::types::{Span, Time};
+
+pub(crate) fn on_grant(state: &mut State, out: &mut Output, grant: FailsafeGrant) {
+    // A grant for an earlier, shorter TTL would end before this leader expects it to.
+    if state.lease.epoch() == Some(grant.epoch) && state.settings.had_current_ttl(grant.asked) {
+        state.lease.add_grant(grant.member, grant.asked);
+        extend_lease(state, out);
+    }
+}
+
+/// Extends the lease as far as the grants allow. A demotion that has begun is not reversed.
+pub(crate) fn extend_lease(state: &mut State, out: &mut Output) {
+    let was_active = failsafe::is_active(state);
+    // An agent that was suspended can see a grant after its kill deadline, when another member may already lead.
+    let valid = lease::kill_deadline(state).is_some_and(|deadline| out.now < deadline);
+    let allowed = state.config().failsafe && valid && state.role.is_primary();
+    let Some(since) = failsafe::covered_since(state, out.now).filter(|_| allowed) else { return };
+    if state.lease.extend_by_grants(since, state.settings.config().lease_duration()) {
+        if !was_active {
+            out.emit(Event::LivesOnPromises);
+        }
+        fencing::arm(state, out);
+    }
+}
+
+/// Handles the result of a leader probe or of a successor query.
+pub(crate) fn on_probe_result(state: &mut State, result: ProbeResult) {
+    if result.epoch == state.store.epoch().next() {
+        return state.election.note_successor(result);
+    }
+    let outdated = !result.answered && result.asked < state.store.changed_at();
+    if result.epoch != state.store.epoch() || outdated {
+        return;
+    }
+    state.election.set_leader_unresponsive(!result.answered);
+    // A replaced leader answers probes too, so once a failover is possible only a heartbeat confirms the leader.
+    if result.answered && early_failover::is_leader_current(state, result.asked) {
+        state.election.note_leader_reached(result.asked);
+    }
+}
+
+/// Restarts the standbys' grace period while heartbeats are overdue. Standbys may have stopped streaming for an early failover,
+/// and need time to reconnect before they are dropped from the synchronous set.
+pub(crate) fn extend_standby_grace(state: &mut State, now: Time) {
+    let timeout = state.config().suspect_after;
+    if timeout > Span::ZERO && lease::confirmed_at(state).is_some_and(|confirmed| now >= confirmed + timeout)
+    {
+        state.replication.restart_grace_period(now);
+    }
+}

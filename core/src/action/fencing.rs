@@ -1,0 +1,75 @@
+//! Sets the guard's kill deadline, and removes and restores it around maintenance mode.
+
+use super::operation;
+use super::output::Output;
+use crate::protocol::effect::Effect;
+use crate::protocol::event::Event;
+use crate::protocol::input::Guard;
+use crate::protocol::operation::Op;
+use crate::query::{lease, maintenance};
+use crate::state::State;
+use crate::state::lease::FencingMode;
+use crate::types::NEVER;
+
+/// Sends the current kill deadline to the guard.
+pub(crate) fn arm(state: &mut State, out: &mut Output) {
+    if let (Some(epoch), Some(until)) = (state.lease.epoch(), lease::kill_deadline(state)) {
+        out.push(Effect::Arm { epoch, until });
+        state.fencing.note_request(out.now + state.config().retry_after);
+    }
+}
+
+pub(crate) fn on_guard_report(state: &mut State, out: &mut Output, report: Guard) {
+    match report {
+        Guard::Idle => state.fencing.note_idle(),
+        Guard::Armed { epoch, until } => state.fencing.note_armed(epoch, until),
+        Guard::Lost => {
+            if state.fencing.note_lost() {
+                out.emit(Event::GuardLost);
+            }
+        }
+    }
+}
+
+/// Starts an operation that makes PostgreSQL writable, once the guard is armed for this lease.
+pub(crate) fn start_writable(state: &mut State, out: &mut Output, op: Op) {
+    if !state.lease.is_fenced() || lease::is_kill_deadline_near(state, out.now) {
+        // A manual failover may have replaced this leader, so the store must confirm the lease first.
+        return;
+    }
+    if lease::is_guard_armed(state, out.now) && !state.fencing.is_guard_lost() {
+        operation::start(state, out, op);
+    } else if state.fencing.should_retry(out.now) {
+        arm(state, out);
+    }
+}
+
+/// Disables fencing once the lease no longer expires, and restores it before the lease may expire again.
+pub(crate) fn update_mode(state: &mut State, out: &mut Output) {
+    let (Some(mode), Some(deadline)) = (state.lease.mode(), state.lease.deadline()) else { return };
+    let (never_expires, wanted) = (state.store.lease_never_expires(), maintenance::wants_unfenced(state));
+    let (duration, budget) = (state.config().lease_duration(), state.config().stop_budget);
+    match (mode, never_expires, wanted) {
+        (FencingMode::Enabled, true, true) => {
+            state.lease.set_mode(FencingMode::Disabled);
+            state.lease.reset_deadline(NEVER);
+            out.emit(Event::LetGoOfFence);
+        }
+        (FencingMode::Enabled, true, false) => state.lease.set_mode(FencingMode::Enabling(deadline - budget)),
+        (FencingMode::Disabled, true, true) => return,
+        (FencingMode::Disabled, _, _) => {
+            let deadline = out.now + duration;
+            state.lease.limit(deadline);
+            // If the store was restored from a backup, the lease expires already.
+            let mode =
+                if never_expires { FencingMode::Enabling(deadline - budget) } else { FencingMode::Enabled };
+            state.lease.set_mode(mode);
+        }
+        (FencingMode::Enabling(_), false, _) => {
+            state.lease.set_mode(FencingMode::Enabled);
+            out.emit(Event::FencedAgain);
+        }
+        (FencingMode::Enabled, false, _) | (FencingMode::Enabling(_), true, _) => return,
+    }
+    arm(state, out);
+}

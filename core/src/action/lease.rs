@@ -1,0 +1,150 @@
+//! Begins the lease, renews it with heartbeats, and detects its loss.
+
+use super::output::Output;
+use super::{demote, failsafe, fencing, observe, reconfigure, store};
+use crate::protocol::effect::Effect;
+use crate::protocol::event::Event;
+use crate::protocol::records::{Heartbeat, Key, Record};
+use crate::protocol::transaction::{Request, Txn, TxnResult};
+use crate::protocol::view::View;
+use crate::query::{self, early_failover, heartbeat, lease, maintenance};
+use crate::state::State;
+use crate::state::lease::{Lease, SentHeartbeat};
+use crate::state::role::DemotionReason;
+use crate::types::{Epoch, NEVER, Name, Nonce, Revision, Span, Time};
+use alloc::vec;
+
+/// Begins a lease whose claim was first sent at `sent` and is known to have committed.
+pub(crate) fn begin(state: &mut State, out: &mut Output, epoch: Epoch, nonce: Nonce, sent: Time) {
+    let paused = state.store.lease_never_expires() && maintenance::is_passive(state);
+    let deadline = if paused { NEVER } else { sent + state.config().lease_duration() };
+    let next_heartbeat = sent + early_failover::heartbeat_interval(state);
+    state.lease.begin(Lease::new(epoch, nonce, deadline, next_heartbeat, state.store.view()));
+    inherit_kill_deadline(state, epoch, deadline);
+    observe::track_synchronous_end(state);
+    state.health.note_healthy(out.now, state.settings.config());
+    state.replication.restart_grace_period(out.now);
+    fencing::arm(state, out);
+}
+
+/// Accepts a kill deadline that the previous agent of a resumed lease computed with a smaller `stop_budget`.
+fn inherit_kill_deadline(state: &mut State, epoch: Epoch, deadline: Time) {
+    let longer = state.store.lease_record().map_or(Span::ZERO, |record| record.ttl - state.config().ttl);
+    let (latest, budget) = (deadline + longer, state.config().stop_budget);
+    let inherited =
+        state.fencing.deadline_for(epoch).filter(|until| latest - budget < *until && *until <= latest);
+    inherited.into_iter().for_each(|until| state.settings.note_previous_kill_deadline(until));
+}
+
+/// Demotes the leader if its lease is lost or about to end.
+pub(crate) fn check(state: &mut State, out: &mut Output) {
+    let Some(kill_deadline) = lease::kill_deadline(state) else { return };
+    if state.role.halted().is_some() && !state.role.is_demoting() {
+        return demote::on_lease_lost(state, out, None);
+    }
+    if !lease::owns_record(state) {
+        let leader = state.store.lease_record().map(|record| record.holder.clone());
+        return demote::on_lease_lost(state, out, leader);
+    }
+    if out.now >= kill_deadline || lease::may_predate_rollback(state) {
+        return demote::on_lease_lost(state, out, None);
+    }
+    // Stopping the primary in maintenance mode must not release the lease.
+    let stopped_by_operator = state.maintenance.is_requested() && maintenance::is_stopped_and_idle(state);
+    if lease::is_kill_deadline_near(state, out.now) && !stopped_by_operator && !state.role.is_demoting() {
+        out.emit(Event::LeaseEnds { fence_in: kill_deadline.since(out.now) });
+        demote::begin(state, out, DemotionReason::LeaseEnds);
+    }
+}
+
+/// Sends a heartbeat if one is due or there are records to write.
+pub(crate) fn send_heartbeat(state: &mut State, out: &mut Output) {
+    let Some(lease) = state.lease.get().filter(|_| state.lease.in_flight().is_none()) else { return };
+    let due = lease.is_heartbeat_due(out.now);
+    // A heartbeat after the release would only delay the next leader.
+    if state.store.is_lease_released() || (!due && state.store.is_backing_off(out.now)) {
+        return;
+    }
+    let records = heartbeat::due_records(state, out.now);
+    if records.is_empty() && (!due || heartbeat::is_suspended(state)) {
+        return;
+    }
+    let written = records.iter().map(Record::key).filter(|key| *key != Key::Reign);
+    let relied_on = records.iter().flat_map(synchronous_members).map(|name| Key::Member(name.clone()));
+    // A member that reports a rollback rewrites the quorum record, which must fail the release of an outdated lease.
+    let releasing = (records.iter().any(is_release) || lease::may_have_released(state)).then_some(Key::Rule);
+    let others =
+        written.chain(relied_on).chain(releasing).map(|key| (key.clone(), state.store.revision(&key)));
+    let compare = lease.expected_revisions().into_iter().chain(others).collect();
+    let (epoch, active) = (lease.epoch, state.store.active_epoch());
+    let activating =
+        records.iter().any(|record| matches!(record, Record::Rule(record) if record.epoch > active));
+    let end = lease::wal_end_to_publish(state, epoch, activating);
+    let mut put = vec![Record::Beat(Heartbeat { epoch, end, mark: Nonce(state.ids.random()) })];
+    put.extend(records);
+    let id = state.ids.next_op();
+    state.lease.send(SentHeartbeat { id, sent: out.now, floor: state.store.view().as_of, put: put.clone() });
+    let until = out.now + state.config().store_patience;
+    out.push(Effect::Store { id, until, request: Request::Transact(Txn { compare, put }) });
+}
+
+/// The members of a synchronous quorum record. The write must fail if one was re-cloned, which loses its acknowledged commits.
+fn synchronous_members(record: &Record) -> impl Iterator<Item = &Name> {
+    let quorum = match record {
+        Record::Rule(record) if record.quorum.acks > 0 => Some(&record.quorum),
+        _ => None,
+    };
+    quorum.into_iter().flat_map(|quorum| quorum.members.keys())
+}
+
+fn is_release(record: &Record) -> bool {
+    matches!(record, Record::Reign(record) if record.released.is_some())
+}
+
+pub(crate) fn on_heartbeat_result(
+    state: &mut State,
+    out: &mut Output,
+    heartbeat: SentHeartbeat,
+    result: TxnResult,
+) {
+    match result {
+        TxnResult::Committed(revision) => on_committed(state, out, heartbeat, revision),
+        TxnResult::Refused(view) => on_refused(state, out, heartbeat.floor, view),
+        TxnResult::Unknown => on_timeout(state, out, &heartbeat),
+    }
+}
+
+fn on_committed(state: &mut State, out: &mut Output, heartbeat: SentHeartbeat, revision: Revision) {
+    store::apply_records(state, out.now, heartbeat.put, revision);
+    let deadline = heartbeat.sent + state.config().lease_duration();
+    state.lease.confirm(deadline, state.store.revision(&Key::Reign), revision);
+    reconfigure::on_heartbeat_committed(state, out.now, heartbeat.sent);
+    state.lease.schedule_heartbeat(heartbeat.sent + early_failover::heartbeat_interval(state));
+    fencing::arm(state, out);
+}
+
+fn on_refused(state: &mut State, out: &mut Output, floor: Revision, view: View) {
+    store::apply_view(state, out.now, view, floor);
+    if !lease::owns_record(state) {
+        return;
+    }
+    if lease::may_predate_rollback(state) {
+        return demote::on_lease_lost(state, out, None);
+    }
+    state.lease.resynchronize(state.store.view(), state.settings.config().lease_duration());
+    state.lease.schedule_heartbeat(out.now);
+    fencing::arm(state, out);
+}
+
+fn on_timeout(state: &mut State, out: &mut Output, heartbeat: &SentHeartbeat) {
+    let retry_at = out.now + state.config().retry_after;
+    state.store.back_off(retry_at);
+    state.lease.note_timeout(heartbeat);
+    state.lease.schedule_heartbeat(retry_at);
+    if !query::failsafe::is_active(state) && !state.lease.is_unfenced() {
+        out.emit(Event::BeatMissed {
+            authority_left: state.lease.deadline().unwrap_or_default().since(out.now),
+        });
+    }
+    failsafe::extend_lease(state, out);
+}

@@ -1,0 +1,18 @@
+//! State changes that involve several components, and the effects that go with them.
+//!
+//! Roles and input handlers are built from these functions.
+
+pub(crate) mod command;
+pub(crate) mod demote;
+pub(crate) mod exit;
+pub(crate) mod failsafe;
+pub(crate) mod fencing;
+pub(crate) mod lease;
+pub(crate) mod maintenance;
+pub(crate) mod observe;
+pub(crate) mod operation;
+pub(crate) mod output;
+pub(crate) mod reconfigure;
+pub(crate) mod restart;
+pub(crate) mod store;
+pub(crate) mod switchover;

@@ -1,0 +1,139 @@
+//! Applies probe results and the results of PostgreSQL operations.
+
+use super::output::Output;
+use super::{demote, restart, switchover};
+use crate::protocol::event::Event;
+use crate::protocol::instance::{Instance, Observation};
+use crate::protocol::operation::{Failure, Op, OperationResult};
+use crate::query::{lease, maintenance, replication, startup};
+use crate::state::State;
+use crate::state::operations::Escalation;
+use crate::types::{OpId, Span, Time};
+
+/// Applies a periodic probe. During an operation it is ignored, because it may show a state that is being changed.
+pub(crate) fn on_probe(state: &mut State, now: Time, observation: Observation) {
+    if state.operations.is_idle() {
+        apply(state, now, observation);
+    }
+}
+
+fn apply(state: &mut State, now: Time, observation: Observation) {
+    // WAL of an unknown epoch means a stale view or a manual promotion. Only a new read can tell which.
+    if let Some(data) = observation.instance.data().filter(|data| data.position.epoch > state.store.epoch()) {
+        state.store.mark_stale(data.position.epoch);
+    }
+    if observation.instance != Instance::Unknown {
+        state.operations.note_state_known();
+        if !observation.full {
+            state.health.note_disk_has_space();
+        }
+    }
+    if let Instance::Primary { followers, .. } = &observation.instance {
+        state.health.note_healthy(now, state.settings.config());
+        if state.config().forget_after > Span::ZERO {
+            state.replication.note_streaming(followers.keys(), now);
+        }
+    }
+    state.local.observe(observation);
+    track_synchronous_end(state);
+}
+
+/// Records the WAL position at which the primary is first seen to commit asynchronously.
+pub(crate) fn track_synchronous_end(state: &mut State) {
+    let Instance::Primary { data, acks, .. } = state.local.instance() else { return };
+    let asynchronous = acks.needed == 0 && state.config().acks == 0;
+    state.lease.note_asynchronous_at(asynchronous.then_some(data.position.lsn));
+}
+
+/// Handles the result of an operation. Results of cancelled operations are ignored.
+pub(crate) fn on_result(state: &mut State, out: &mut Output, id: OpId, result: OperationResult) {
+    let Some(op) = state.operations.finish(id) else { return };
+    let succeeded = result.failure.is_none();
+    if succeeded && op != Op::Look {
+        state.health.note_healthy(out.now, state.settings.config());
+    }
+    apply(state, out.now, result.found);
+    let unknown = *state.instance() == Instance::Unknown;
+    if unknown {
+        state.operations.escalate(if op == Op::Kill && succeeded {
+            Escalation::Killed
+        } else {
+            Escalation::Probed
+        });
+    }
+    if unknown || !succeeded {
+        state.operations.delay_until(out.now + state.config().retry_after);
+    }
+    match result.failure {
+        None => on_success(state, out, &op),
+        Some(failure) => {
+            on_failure(state, out, &op, &failure);
+            out.emit(Event::Failed { op, why: failure });
+        }
+    }
+}
+
+fn on_success(state: &mut State, out: &mut Output, op: &Op) {
+    state.operations.note_success(op);
+    match op {
+        Op::Kill => state.fencing.note_postgres_killed(),
+        Op::CloseSources => state.role.note_wal_closed(),
+        Op::Checkpoint if state.role.is_primary() => switchover::on_checkpoint(state, out),
+        Op::Settle => state.role.set_promotion_finished(true),
+        Op::Promote | Op::StartInPlace => {
+            restart::on_start_result(state, out, None);
+            state.maintenance.end_recovery();
+            state.replication.restart_grace_period(out.now);
+            finish_sync_change(state);
+        }
+        Op::Require(_) => finish_sync_change(state),
+        Op::Rewind(_) => out.emit(Event::Rewound { epoch: state.local.highest_epoch() }),
+        Op::Follow(_) => state.maintenance.end_recovery(),
+        Op::StartStandby => {
+            restart::on_start_result(state, out, None);
+            state.local.note_started_as_standby();
+            // A member that the store still names as leader has not recovered until it is promoted again.
+            if !lease::is_recorded_leader(state) && !maintenance::is_paused_leader(state) {
+                state.maintenance.end_recovery();
+            }
+        }
+        Op::Look | Op::Initdb | Op::Clone(_) | Op::SetAside | Op::Checkpoint | Op::Stop => {}
+    }
+}
+
+fn finish_sync_change(state: &mut State) {
+    let applied = match state.instance() {
+        Instance::Primary { data, acks, .. } if replication::is_synchronous(state) => {
+            Some((acks.clone(), data.position.lsn))
+        }
+        _ => None,
+    };
+    state.replication.finish_change(applied);
+}
+
+fn on_failure(state: &mut State, out: &mut Output, op: &Op, failure: &Failure) {
+    // The first primary's start backs off too, because no other member can replace it. Other operations that start or stop a
+    // leader's server are always retried promptly.
+    if op.is_deferrable() || (*op == Op::StartInPlace && state.role.is_promoting()) {
+        state.operations.back_off(op, state.store.epoch(), state.settings.config(), out.now);
+    }
+    match op {
+        Op::Kill => state.role.note_kill_failed(),
+        Op::Checkpoint if state.role.is_primary() => switchover::on_checkpoint(state, out),
+        Op::Promote | Op::StartInPlace if state.role.is_promoting() => {
+            let retry = *failure == Failure::TooLate || startup::is_bootstrapping(state);
+            if !retry {
+                demote::give_up(state, out);
+            }
+        }
+        Op::StartInPlace | Op::StartStandby => {
+            if *op == Op::StartInPlace && *failure == Failure::TimedOut {
+                // The start timeout covers all attempts.
+                state.role.set_crash_restarts(state.config().restarts_max);
+            }
+            restart::on_start_result(state, out, Some(failure));
+        }
+        Op::Rewind(_) if *failure == Failure::Hopeless => state.local.mark_unrewindable(),
+        _ => {}
+    }
+}

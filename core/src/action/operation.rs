@@ -1,0 +1,141 @@
+//! Starts PostgreSQL operations, one at a time.
+
+use super::output::Output;
+use crate::policy::lineage;
+use crate::protocol::effect::Effect;
+use crate::protocol::instance::PersistentState;
+use crate::protocol::operation::{Op, Operation};
+use crate::protocol::quorum::SyncStandbys;
+use crate::query::{health, lease, maintenance, rejoin, replication};
+use crate::state::State;
+use crate::types::{DataDirId, Epoch, Span, Time};
+
+pub(crate) fn can_start(state: &State, now: Time, op: &Op) -> bool {
+    state.operations.can_start(op, state.store.epoch(), now)
+}
+
+/// Starts an operation, unless another one is running or this one is backing off.
+pub(crate) fn start(state: &mut State, out: &mut Output, op: Op) {
+    if can_start(state, out.now, &op) {
+        dispatch(state, out, op);
+    }
+}
+
+/// Starts an operation, cancelling the running one.
+pub(crate) fn preempt(state: &mut State, out: &mut Output, op: Op) {
+    if state.operations.can_preempt(&op, out.now) {
+        dispatch(state, out, op);
+    }
+}
+
+pub(crate) fn kill(state: &mut State, out: &mut Output) {
+    preempt(state, out, Op::Kill);
+}
+
+/// Kills PostgreSQL after the loss of its guard. In maintenance mode, a server that was already down stays down.
+pub(crate) fn kill_unguarded(state: &mut State, out: &mut Output) {
+    let stays_down = maintenance::is_stopped_and_idle(state) && !state.maintenance.must_recover();
+    kill(state, out);
+    if stays_down {
+        state.maintenance.end_recovery();
+    }
+}
+
+fn dispatch(state: &mut State, out: &mut Output, op: Op) {
+    let until = out.now + timeout(state, &op);
+    let start_by = if op.enables_writes() { lease::kill_deadline(state).unwrap_or(out.now) } else { until };
+    let saved = state_to_persist(state, &op);
+    let epoch = state.lease.epoch().unwrap_or(state.local.highest_epoch());
+    let left = if op.replaces_data() { rejoin::divergence(state) } else { None };
+    begin_sync_change(state, &op);
+    if op.involves_downtime() {
+        state.maintenance.require_recovery();
+    }
+    let id = state.ids.next_op();
+    state.operations.start(id, op.clone());
+    out.push(Effect::Postgres(id, Operation { op, epoch, start_by, until, saved, left }));
+}
+
+fn timeout(state: &State, op: &Op) -> Span {
+    let config = state.config();
+    match op {
+        // The adapter ends these when they stop making progress.
+        Op::Clone(_)
+        | Op::Rewind(_)
+        | Op::Initdb
+        | Op::StartStandby
+        | Op::CloseSources
+        | Op::Promote
+        | Op::Settle
+        | Op::Require(_)
+        | Op::Checkpoint => config.clone_patience,
+        Op::Kill => config.stop_budget.times(2),
+        // Without a successor, a timeout would only restart crash recovery from the beginning.
+        Op::StartInPlace if !health::has_listed_successor(state) => config.clone_patience,
+        // The health check applies the start timeout, once it has found a live successor.
+        Op::StartInPlace if config.health_age > Span::ZERO => config.clone_patience,
+        Op::StartInPlace => config.start_patience,
+        Op::Stop => config.stop_patience,
+        Op::Look | Op::SetAside | Op::Follow(_) => config.instance_patience,
+    }
+}
+
+/// The persistent state of the data directory that `op` works on or creates. The lineage is extended first, so that it lists
+/// every epoch whose WAL the directory may hold.
+fn state_to_persist(state: &mut State, op: &Op) -> PersistentState {
+    let (epoch, highest) = (state.store.epoch(), state.local.highest_epoch());
+    match op {
+        Op::Initdb => {
+            return PersistentState {
+                copy: DataDirId(state.ids.random()),
+                highest,
+                ..PersistentState::default()
+            };
+        }
+        Op::Clone(_) => return replacement_state(state, false),
+        Op::Rewind(_) => return replacement_state(state, true),
+        Op::SetAside => return PersistentState { highest, ..PersistentState::default() },
+        Op::Follow(_) => state.local.prepare_to_follow(state.store.view()),
+        Op::Promote | Op::StartInPlace => {
+            if let Some(lease) = state.lease.get() {
+                state.local.prepare_to_lead(lease.epoch, lease.nonce);
+            }
+        }
+        Op::CloseSources => state.local.prepare_to_seal(epoch),
+        Op::Look | Op::StartStandby | Op::Require(_) | Op::Settle | Op::Checkpoint | Op::Stop | Op::Kill => {}
+    }
+    state.local.persistent().clone()
+}
+
+/// The persistent state of a data directory after a clone or rewind from the current leader.
+fn replacement_state(state: &mut State, rewinding: bool) -> PersistentState {
+    let epoch = state.store.epoch();
+    state.local.note_epoch(epoch);
+    // The store may hold a seal from the previous data directory. In synchronous mode other members rely on it, so the clone must
+    // withdraw it before streaming.
+    let possible_seal = if replication::is_synchronous(state) { epoch } else { Epoch(0) };
+    PersistentState {
+        copy: DataDirId(state.ids.random()),
+        lineage: lineage::path(state.store.view(), epoch).unwrap_or_default(),
+        highest: state.local.highest_epoch(),
+        led: Epoch(0),
+        pledged: if rewinding { state.local.persistent().pledged } else { possible_seal },
+        mending: rewinding,
+    }
+}
+
+/// Invalidates the verified synchronous setting if `op` changes it.
+fn begin_sync_change(state: &mut State, op: &Op) {
+    let none = SyncStandbys::default();
+    let standbys = match op {
+        Op::Require(standbys) => standbys,
+        Op::Promote | Op::StartInPlace => &none,
+        _ => return,
+    };
+    state.replication.invalidate();
+    if replication::is_synchronous(state) {
+        let data_dirs =
+            replication::data_dirs(state, standbys).map(|(name, id)| (name.clone(), *id)).collect();
+        state.replication.begin_change(data_dirs);
+    }
+}

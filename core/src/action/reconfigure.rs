@@ -1,0 +1,52 @@
+//! Applies a new configuration to a running node. The safe order for lease timings is explained in [`crate::query::timing`].
+
+use crate::query::{lease, timing};
+use crate::state::State;
+use crate::types::{Config, NEVER, Time};
+
+/// Applies all settings except the lease timings, which become pending.
+pub(crate) fn apply(state: &mut State, now: Time, config: &Config) {
+    let old = state.config().clone();
+    let new = Config { me: old.me.clone(), machine: old.machine, paused: old.paused, ..config.clone() };
+    if new == *state.settings.pending().unwrap_or(&old) {
+        return;
+    }
+    if (new.acks, new.chosen, new.strict) != (old.acks, old.chosen, old.strict) {
+        // The verified position was not maintained under the old mode, and synchronous commits may begin before the next probe.
+        state.replication.invalidate();
+        state.lease.note_asynchronous_at(None);
+    }
+    if (new.acks, new.forget_after) != (old.acks, old.forget_after) {
+        state.replication.restart_grace_period(now);
+    }
+    if new.health_age != old.health_age {
+        // The primary's health is not tracked while the check is off, and a shorter timeout must not apply retroactively.
+        state.health.note_healthy(now, &new);
+        state.health.note_input(now);
+    }
+    state.settings.change(new);
+    if state.settings.pending().is_some() && !state.store.is_backing_off(now) {
+        state.lease.schedule_heartbeat(now);
+    }
+}
+
+/// Switches a leader to the pending timings if the heartbeat sent at `sent`, which has just committed, permits it.
+pub(crate) fn on_heartbeat_committed(state: &mut State, now: Time, sent: Time) {
+    if timing::may_switch(state, sent, now) {
+        let previous = lease::kill_deadline(state).filter(|deadline| *deadline < NEVER);
+        state.settings.apply_pending(now);
+        if let Some(previous) = previous {
+            state.settings.note_previous_kill_deadline(previous);
+            state.lease.reset_deadline(sent + state.config().lease_duration());
+        }
+    } else if timing::has_guard_caught_up(state) && timing::is_record_current(state) {
+        state.settings.forget_previous_kill_deadline();
+    }
+}
+
+/// Applies pending timings on a member that neither holds the lease nor may be about to receive it.
+pub(crate) fn apply_pending_without_lease(state: &mut State, now: Time) {
+    if !state.lease.is_held() && !state.role.is_claiming() {
+        state.settings.apply_pending(now);
+    }
+}

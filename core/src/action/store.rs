@@ -1,0 +1,133 @@
+//! Sends requests to the store, and applies its responses and watch events.
+
+use super::output::Output;
+use crate::protocol::effect::Effect;
+use crate::protocol::event::NeedsOperator;
+use crate::protocol::instance::Instance;
+use crate::protocol::records::{Key, LeaseRecord, Member, Record};
+use crate::protocol::transaction::{Request, Response, Txn, TxnResult};
+use crate::protocol::view::View;
+use crate::state::State;
+use crate::state::election::GivenGrant;
+use crate::state::version::LeaseVersion;
+use crate::types::{DataDirId, Epoch, FOREVER, Lsn, OpId, Revision, Span, Time};
+use alloc::vec;
+use alloc::vec::Vec;
+
+/// Sends a request, unless one is in flight or the last one has just failed.
+pub(crate) fn send(state: &mut State, out: &mut Output, request: Request) {
+    if !state.store.can_send(out.now) {
+        return;
+    }
+    let id = state.ids.next_op();
+    let put = match &request {
+        Request::Read => Vec::new(),
+        Request::Transact(txn) => txn.put.clone(),
+    };
+    state.store.begin_request(id, out.now, put);
+    out.push(Effect::Store { id, until: out.now + state.config().store_patience, request });
+}
+
+/// Writes records on the condition that they and the keys in `also` still have their cached revisions.
+pub(crate) fn write(state: &mut State, out: &mut Output, also: &[Key], put: Vec<Record>) {
+    let keys = put.iter().map(Record::key).chain(also.iter().cloned());
+    let compare = keys.map(|key| (key.clone(), state.store.revision(&key))).collect();
+    send(state, out, Request::Transact(Txn { compare, put }));
+}
+
+/// Reads all records if the view may be stale.
+pub(crate) fn refresh(state: &mut State, out: &mut Output) {
+    if state.store.is_stale() {
+        send(state, out, Request::Read);
+    }
+}
+
+/// Publishes this member's data directory and priorities, so that the leader can list it in the quorum.
+pub(crate) fn publish_member(state: &mut State, out: &mut Output) {
+    let steady = (state.role.is_standby() || state.role.is_primary()) && !state.store.is_stale();
+    if !steady || state.local.data_dir() == DataDirId(0) || state.local.data().is_none() {
+        return;
+    }
+    let config = state.config();
+    let priority = if state.local.is_disk_full() { 0 } else { config.priority };
+    let (name, sync_priority) = (config.me.clone(), config.sync_priority);
+    let member = Member { name, copy: state.local.data_dir(), priority, sync_priority };
+    if state.store.member(state.me()).is_none_or(|stored| *stored.value != member) {
+        write(state, out, &[], vec![Record::Member(member)]);
+    }
+}
+
+/// Handles the response to a request other than a heartbeat. Responses to abandoned requests are ignored.
+pub(crate) fn on_response(state: &mut State, now: Time, id: OpId, response: Response) {
+    let Some(request) = state.store.take_request(id) else { return };
+    match response {
+        Response::Read(Some(view)) => {
+            let first = state.store.last_read().is_none();
+            apply_view(state, now, view, request.floor);
+            state.store.finish_read(&request, now);
+            if first {
+                assume_earlier_grant(state, now);
+            }
+        }
+        Response::Transact(TxnResult::Committed(revision)) => {
+            let withdraws = |record: &Record| matches!(record, Record::Pledge(seal) if !seal.held);
+            // A member that has become a candidate again is about to publish a new seal.
+            if !state.role.is_candidate() && request.put.iter().any(withdraws) {
+                state.local.note_seal_withdrawn();
+            }
+            apply_records(state, now, request.put, revision);
+        }
+        Response::Transact(TxnResult::Refused(view)) => apply_view(state, now, view, request.floor),
+        Response::Read(None) | Response::Transact(TxnResult::Unknown) => {
+            state.store.mark_stale(Epoch(0));
+            state.store.back_off(now + state.config().retry_after);
+        }
+    }
+}
+
+/// Honors a failsafe grant that an earlier agent of this member may have given. Without early failover, the wait for lease
+/// expiry already does.
+fn assume_earlier_grant(state: &mut State, now: Time) {
+    if let Some(record) = state.store.lease_record().filter(|record| record.suspect_after > Span::ZERO) {
+        let grant = GivenGrant { epoch: record.epoch, until: now + record.ttl, end: Lsn(0) };
+        state.election.add_grant(grant);
+    }
+}
+
+/// Applies records that were written at `revision`.
+pub(crate) fn apply_records(state: &mut State, now: Time, records: Vec<Record>, revision: Revision) {
+    let before = state.store.lease_version();
+    state.store.apply_records(records, revision);
+    react_to_change(state, now, &before);
+}
+
+/// Applies a complete view, and halts if it reveals a rollback. `floor` is the revision known when it was requested.
+pub(crate) fn apply_view(state: &mut State, now: Time, view: View, floor: Revision) {
+    let known = state.local.highest_epoch().max(state.store.epoch());
+    if view.as_of < floor || (view.as_of >= state.store.view().as_of && view.epoch() < known) {
+        state.role.halt(NeedsOperator::StoreWentBack { seen: known, found: view.epoch() });
+    }
+    let before = state.store.lease_version();
+    state.store.apply_view(view, floor);
+    react_to_change(state, now, &before);
+}
+
+fn react_to_change(state: &mut State, now: Time, before: &LeaseVersion) {
+    let known = before.record().map_or(state.local.highest_epoch(), |record| record.epoch);
+    let may_run = state.instance().is_running() || *state.instance() == Instance::Unknown;
+    if state.store.epoch() > known && may_run {
+        // In maintenance mode only an operator starts a new epoch, and running members must then rejoin it.
+        state.maintenance.require_recovery();
+    }
+    if state.store.note_changes(now, before) {
+        state.election.set_leader_unresponsive(false);
+        state.local.set_needs_probe(state.store.is_lease_released());
+    }
+    let epoch = state.store.epoch();
+    let had_no_early_failover = |record: &LeaseRecord| {
+        record.epoch == epoch && record.suspect_after == Span::ZERO && record.ttl != FOREVER
+    };
+    if before.record().is_some_and(|record| had_no_early_failover(record)) {
+        assume_earlier_grant(state, now);
+    }
+}

@@ -1,0 +1,105 @@
+//! The leader's part of a switchover: check the target, write a checkpoint, then demote.
+
+use super::output::Output;
+use super::{demote, operation, restart};
+use crate::protocol::event::Event;
+use crate::protocol::operation::Op;
+use crate::protocol::records::{Refusal, Switchover};
+use crate::query::{maintenance, replication, switchover};
+use crate::state::State;
+use crate::state::role::DemotionReason;
+use crate::types::{Name, Span, Time};
+
+/// How long the target of a switchover may take to receive the WAL that existed when the switchover was requested.
+const CATCH_UP_TIMEOUT: Span = Span::secs(5);
+
+/// Takes the next step of a requested switchover, or refuses it.
+pub(crate) fn advance(state: &mut State, out: &mut Output, request: &Switchover) {
+    if state.role.switching_to().is_some() {
+        return checkpoint_before_stop(state, out);
+    }
+    if state.role.refused_switchover().is_some_and(|refused| refused.to == request.to) {
+        return;
+    }
+    match switchover::target(state, request.to.as_ref()) {
+        // A write with an unknown outcome may remove the target from the quorum.
+        Ok(_) if !replication::may_hand_over(state) => {}
+        Ok(target) => {
+            state.role.set_switching_to(Some(target));
+            checkpoint_before_stop(state, out);
+        }
+        Err(_) if is_quorum_changing(state, out.now, request) => {}
+        Err(reason) => {
+            if !wait_for_catch_up(state, out.now, request) {
+                refuse(state, out, request, reason);
+            }
+        }
+    }
+}
+
+/// Whether a standby that has just connected may be about to join the quorum.
+fn is_quorum_changing(state: &State, now: Time, request: &Switchover) -> bool {
+    (replication::is_synchronous(state) && now < replication::grace_period_end(state))
+        || state.operations.is_setting_sync_standbys()
+        || replication::due_quorum_record(state, request.epoch, now).is_some()
+}
+
+/// Begins or continues the wait for a lagging target. Under heavy writes a healthy standby is always beyond the lag limit, so it
+/// is measured against a fixed position. The shutdown sends it the rest.
+fn wait_for_catch_up(state: &mut State, now: Time, request: &Switchover) -> bool {
+    let lags = !state.requests.is_exiting() && switchover::has_streaming_target(state, request.to.as_ref());
+    let Some(data) = state.local.data().filter(|_| lags) else { return false };
+    state.role.begin_catch_up(data.position.lsn, now + CATCH_UP_TIMEOUT);
+    state.role.catch_up().is_some_and(|(_, until)| now < until)
+}
+
+fn refuse(state: &mut State, out: &mut Output, request: &Switchover, reason: Refusal) {
+    out.emit(Event::SwitchoverRefused { why: reason });
+    state.role.refuse_switchover(Switchover { refused: Some(reason), ..request.clone() });
+}
+
+/// Writes a checkpoint to shorten the shutdown. On a full disk it is skipped, because it would crash the server before the
+/// standbys have all WAL.
+pub(crate) fn checkpoint_before_stop(state: &mut State, out: &mut Output) {
+    if state.local.is_disk_full() {
+        on_checkpoint(state, out);
+    } else if state.operations.is_setting_sync_standbys() {
+        // That operation never finishes if the setting is overridden outside Primacy.
+        operation::preempt(state, out, Op::Checkpoint);
+    } else {
+        operation::start(state, out, Op::Checkpoint);
+    }
+}
+
+/// Continues a switchover, restart or shutdown after its checkpoint. A failed checkpoint only makes the shutdown slower.
+pub(crate) fn on_checkpoint(state: &mut State, out: &mut Output) {
+    let target = state.role.switching_to().cloned();
+    state.role.set_switching_to(None);
+    restart::on_checkpoint(state, out);
+    let exiting = state.requests.is_exiting();
+    // After a crash the target may lack WAL, and without the store it could not be elected.
+    if !state.local.is_writable() || (!exiting && !replication::may_hand_over(state)) {
+        return;
+    }
+    let Some(target) = target else {
+        // In maintenance mode PostgreSQL keeps running without its agent.
+        if exiting && !maintenance::will_be_unfenced(state) {
+            demote::begin(state, out, DemotionReason::Exit);
+        }
+        return;
+    };
+    match switchover::target(state, Some(&target)) {
+        Err(reason @ (Refusal::NotStreaming | Refusal::NotEligible)) if !exiting => {
+            // A newer request for another member is not refused.
+            let request = switchover::request(state)
+                .filter(|request| request.to.as_ref().is_none_or(|to| *to == target));
+            request.iter().for_each(|request| refuse(state, out, request, reason));
+        }
+        _ => hand_over(state, out, target),
+    }
+}
+
+pub(crate) fn hand_over(state: &mut State, out: &mut Output, target: Name) {
+    out.emit(Event::HandsOver { to: Some(target.clone()) });
+    demote::begin(state, out, DemotionReason::HandOver(Some(target)));
+}

@@ -1,0 +1,125 @@
+//! Runs one input through the state machine: apply it, step the role until it is stable, send what is due, check invariants.
+
+mod check;
+mod visit;
+
+pub(crate) use visit::visit;
+
+use crate::action::output::Output;
+use crate::action::{self, command, failsafe, fencing, observe, operation, reconfigure, restart, store};
+use crate::protocol::effect::Effect;
+use crate::protocol::input::Input;
+use crate::protocol::timer::{Timer, Timers};
+use crate::protocol::transaction::{Response, WatchEvent};
+use crate::query::{lease, maintenance};
+use crate::state::State;
+use crate::steps;
+use crate::types::{Config, Epoch, OpId, Span, Time};
+use alloc::vec::Vec;
+
+/// More role changes than this for one input indicate a loop.
+const STEPS_MAX: usize = 16;
+
+/// A wake-up that is later than this shows that the agent or its host was suspended.
+const SUSPEND_THRESHOLD: Span = Span::millis(500);
+
+pub(crate) fn handle(state: &mut State, now: Time, input: Input) -> Vec<Effect> {
+    run(state, now, |state, out| apply(state, out, input))
+}
+
+pub(crate) fn reconfigure(state: &mut State, now: Time, config: &Config) -> Vec<Effect> {
+    run(state, now, |state, _| reconfigure::apply(state, now, config))
+}
+
+fn run(state: &mut State, now: Time, input: impl FnOnce(&mut State, &mut Output)) -> Vec<Effect> {
+    let mut out = Output::new(now);
+    allow_for_suspension(state, now);
+    failsafe::extend_standby_grace(state, now);
+    input(state, &mut out);
+    advance(state, &mut out);
+    check::invariants(state, now);
+    out.into_effects()
+}
+
+/// Allows one more probe after the agent was suspended, because PostgreSQL may have been working all the time. This happens once
+/// per sign of health, so that a host that keeps stalling still fails over.
+fn allow_for_suspension(state: &mut State, now: Time) {
+    if state.config().health_age == Span::ZERO {
+        return;
+    }
+    let previous = state.health.note_input(now);
+    let leads = state.role.is_promoting() || state.role.is_primary();
+    let overslept = || deadline(state, previous).is_some_and(|(due, _)| now > due + SUSPEND_THRESHOLD);
+    if leads && state.health.can_extend() && overslept() {
+        state.health.extend(now, state.settings.config());
+    }
+}
+
+fn apply(state: &mut State, out: &mut Output, input: Input) {
+    match input {
+        Input::Wake => {}
+        Input::News(WatchEvent::Changed(revision, records)) => {
+            store::apply_records(state, out.now, records, revision)
+        }
+        Input::News(WatchEvent::Interrupted) => state.store.mark_stale(Epoch(u32::MAX)),
+        Input::Answered(id, response) => on_store_response(state, out, id, response),
+        Input::Performed(id, result) => observe::on_result(state, out, id, result),
+        Input::Instance(observation) => observe::on_probe(state, out.now, observation),
+        Input::Guard(report) => fencing::on_guard_report(state, out, report),
+        Input::Contact(result) => failsafe::on_probe_result(state, result),
+        Input::Promised(grant) => failsafe::on_grant(state, out, grant),
+        Input::Operator(request, command) => command::on_command(state, out, request, command),
+    }
+}
+
+fn on_store_response(state: &mut State, out: &mut Output, id: OpId, response: Response) {
+    match response {
+        Response::Transact(result) => match state.lease.take_in_flight(id) {
+            Some(heartbeat) => action::lease::on_heartbeat_result(state, out, heartbeat, result),
+            None => store::on_response(state, out.now, id, Response::Transact(result)),
+        },
+        Response::Read(_) => store::on_response(state, out.now, id, response),
+    }
+}
+
+fn advance(state: &mut State, out: &mut Output) {
+    action::lease::check(state, out);
+    reconfigure::apply_pending_without_lease(state, out.now);
+    fencing::update_mode(state, out);
+    if state.fencing.is_guard_lost() {
+        operation::kill_unguarded(state, out);
+    }
+    state.local.detect_manual_promotion();
+    if !state.store.is_stale() {
+        state.local.learn_lineage(state.store.view());
+    }
+    let stable = (0..STEPS_MAX).any(|_| !steps::step(state, out));
+    assert!(stable, "the roles do not converge; the last one is {:?}", state.role.get());
+    action::lease::check(state, out);
+    reconfigure::apply_pending_without_lease(state, out.now);
+    action::maintenance::detect_missing_leader(state, out);
+    action::lease::send_heartbeat(state, out);
+    command::advance_leader_change(state, out);
+    restart::expire(state, out);
+    store::refresh(state, out);
+    store::publish_member(state, out);
+}
+
+pub(crate) fn deadline(state: &State, now: Time) -> Option<(Time, Timer)> {
+    let mut timers = Timers::after(now);
+    if state.store.last_read().is_none() && state.store.can_send(now) && state.operations.is_idle() {
+        timers.add(now + Span(1), Timer::Begin);
+    }
+    state.store.timers(&mut timers);
+    state.operations.timers(&mut timers);
+    state.fencing.timers(&mut timers);
+    state.lease.timers(&mut timers, state.config());
+    state.requests.timers(&mut timers);
+    if let Some(record) =
+        state.store.lease_record().filter(|record| maintenance::awaits_unfenced_leader(state, record))
+    {
+        timers.add(lease::expiry(state, record), Timer::Election);
+    }
+    steps::timers(state, &mut timers);
+    timers.earliest()
+}

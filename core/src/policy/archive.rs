@@ -1,0 +1,214 @@
+//! Decisions about the WAL archive: which files a restore needs, which member archives them, and in which order.
+//!
+//! Segments are identified by number, which is their first LSN divided by the segment size. Each number belongs to
+//! exactly one timeline of a [`History`], so a set of numbers and a timeline describe a set of files.
+
+mod segments;
+#[cfg(test)]
+mod tests;
+
+pub use segments::Segments;
+
+use super::lineage;
+use crate::protocol::records::WalSeal;
+use crate::protocol::view::View;
+use crate::types::{DataDirId, Epoch, Lsn, Name, Nonce, Position};
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+/// The most history files that are archived concurrently.
+pub const BATCH_MAX: usize = 16;
+
+/// The most timeline numbers that a [`reservation`] makes an election skip.
+pub const RESERVED_MAX: u32 = 1_000;
+
+/// The name under which a [`reservation`] is stored.
+pub const RESERVATION: &str = "@archive";
+
+/// A timeline and its ancestors.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct History {
+    /// Each timeline with the switch point on its parent, oldest first.
+    steps: Vec<(Epoch, Position)>,
+    timeline: Epoch,
+    nonce: Nonce,
+}
+
+impl History {
+    /// The history of the last activated leader. A promotion that is not activated yet may still be abandoned.
+    pub fn elected(view: &View) -> Option<History> {
+        History::of(view, view.rule.as_ref()?.epoch)
+    }
+
+    /// The history of `timeline`; `None` unless the store has all its switch points.
+    pub fn of(view: &View, timeline: Epoch) -> Option<History> {
+        let path = lineage::path(view, timeline)?;
+        let steps = path.iter().map(|(epoch, _)| Some((*epoch, view.epochs.get(epoch)?.fork?)));
+        Some(History { steps: steps.collect::<Option<_>>()?, timeline, nonce: path.last()?.1 })
+    }
+
+    /// The newest timeline.
+    pub fn timeline(&self) -> Epoch {
+        self.timeline
+    }
+
+    /// Where `timeline` begins; `None` if it is not part of this history.
+    pub fn begin(&self, timeline: Epoch) -> Option<Lsn> {
+        self.steps.iter().find(|(epoch, _)| *epoch == timeline).map(|(_, fork)| fork.lsn)
+    }
+
+    /// The timeline from which a restore reads this segment. Only that file may be archived.
+    ///
+    /// The segment that contains a switch point belongs to the new timeline. The old timeline's file may continue with
+    /// diverged WAL, which PostgreSQL would replay while the archive lacks the new one.
+    pub fn owner(&self, segment: u64, size: u64) -> Epoch {
+        let owner = self.steps.iter().rfind(|(_, fork)| fork.lsn.0 / size <= segment);
+        owner.map_or(Epoch(0), |(epoch, _)| *epoch)
+    }
+
+    /// The first segment that is not the same file in both histories.
+    fn shared(&self, other: &History, size: u64) -> u64 {
+        let common = self.steps.iter().zip(&other.steps).take_while(|(ours, theirs)| ours == theirs).count();
+        let rest = self.steps[common..].iter().chain(&other.steps[common..]);
+        rest.map(|(_, fork)| fork.lsn.0 / size).min().unwrap_or(u64::MAX)
+    }
+
+    /// The lines of the history file for `number`: each ancestor and where it ends.
+    ///
+    /// A timeline that the store knows gets its true history, even if it was abandoned. A skipped number gets a
+    /// placeholder with the lines of the next elected timeline, because backup tools parse every history file.
+    pub fn file(&self, view: &View, number: Epoch) -> Vec<Position> {
+        let real = History::of(view, number);
+        let forks = real.as_ref().unwrap_or(self).steps.iter().map(|(_, fork)| *fork);
+        forks.filter(|fork| Epoch(0) < fork.epoch && fork.epoch < number).collect()
+    }
+
+    /// The history files to archive next, in any order. All must be archived before the following batch begins.
+    ///
+    /// PostgreSQL resolves `latest` by counting up to the first missing file. Files are therefore archived from the
+    /// top down, and a number that may already be reachable waits for all higher ones.
+    pub fn next_files(&self, view: &View, missing: &BTreeSet<Epoch>) -> Vec<Epoch> {
+        if missing.contains(&self.timeline) {
+            return alloc::vec![self.timeline];
+        }
+        let unreachable = |number: &Epoch| {
+            let below = Epoch(number.0.saturating_sub(1));
+            missing.contains(&below) && view.epochs.get(&below).is_none_or(|record| record.fork.is_none())
+        };
+        let descending = missing.range(..self.timeline).rev().copied();
+        let batch: Vec<_> = descending.clone().take_while(unreachable).take(BATCH_MAX).collect();
+        if batch.is_empty() { descending.take(1).collect() } else { batch }
+    }
+}
+
+/// The files of one history that are known to be archived. Members publish their ledgers and merge all they see.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
+#[non_exhaustive]
+pub struct Ledger {
+    /// The newest timeline of the history.
+    pub timeline: Epoch,
+    /// The nonce of that timeline's epoch.
+    pub nonce: Nonce,
+    /// The archived segments.
+    pub segments: Segments,
+    /// Every number up to this one has a history file in the archive.
+    pub histories: Epoch,
+    /// The first segment that a leader has accounted for. Earlier ones may be archived without being listed.
+    pub since: Option<u64>,
+}
+
+impl Ledger {
+    /// Combines ledgers into one for `history`. Entries for files outside that history are dropped.
+    pub fn merged<'a>(
+        view: &View,
+        history: &History,
+        size: u64,
+        ledgers: impl IntoIterator<Item = &'a Ledger>,
+    ) -> Ledger {
+        let (timeline, nonce) = (history.timeline, history.nonce);
+        let mut merged = Ledger { timeline, nonce, histories: Epoch(1), ..Ledger::default() };
+        for ledger in ledgers {
+            let theirs = History::of(view, ledger.timeline).filter(|theirs| theirs.nonce == ledger.nonce);
+            let Some(shared) = theirs.map(|theirs| history.shared(&theirs, size)) else { continue };
+            for range in ledger.segments.ranges() {
+                merged.segments.insert(range.start..range.end.min(shared));
+            }
+            merged.histories = merged.histories.max(ledger.histories.min(timeline));
+            merged.since = merged.since.into_iter().chain(ledger.since).min();
+        }
+        merged
+    }
+
+    /// Records the progress of the archiver that ran on the primary of `timeline`. It works in order, so it has
+    /// archived everything up to segment `last` except the `skipped` segments.
+    pub fn record(
+        &mut self,
+        history: &History,
+        size: u64,
+        timeline: Epoch,
+        last: u64,
+        skipped: &BTreeSet<u64>,
+    ) {
+        let begin = history.begin(timeline).filter(|_| history.owner(last, size) == timeline);
+        let Some(mut from) = begin.map(|begin| begin.0 / size) else { return };
+        self.since = Some(self.since.map_or(from, |since| since.min(from)));
+        for segment in skipped.range(from..=last) {
+            self.segments.insert(from..*segment);
+            from = segment + 1;
+        }
+        self.segments.insert(from..last + 1);
+    }
+
+    /// The numbers whose history files may be missing from the archive.
+    pub fn missing_histories(&self) -> BTreeSet<Epoch> {
+        (self.histories.0.max(1)..self.timeline.0).map(|below| Epoch(below + 1)).collect()
+    }
+
+    /// Whether PostgreSQL may archive `timeline`. It archives that timeline's history file first, so `latest`
+    /// resolves to it if all lower numbers have theirs.
+    pub fn may_open(&self, timeline: Epoch) -> bool {
+        self.histories.0.max(1).saturating_add(1) >= timeline.0
+    }
+
+    /// The segments before the last archived one that are neither archived nor `held` by a member.
+    pub fn gaps(&self, held: &Segments) -> Segments {
+        let end = self.segments.last().unwrap_or(0);
+        let mut known = self.segments.clone();
+        held.ranges().for_each(|range| known.insert(range));
+        let (mut gaps, mut from) = (Segments::default(), self.since.unwrap_or(end));
+        for range in known.ranges() {
+            gaps.insert(from..range.start.min(end));
+            from = from.max(range.end);
+        }
+        gaps
+    }
+}
+
+/// Whether member `me` archives a pending segment of an ended timeline. `others` lists the pending segments of the
+/// members that can archive. The leader goes first, then the lowest name, so that members rarely write the same file.
+pub fn is_responsible(me: &Name, leader: &Name, segment: u64, others: &[(Name, Segments)]) -> bool {
+    let precedes = |name: &Name| (name != leader, name) < (me != leader, me);
+    !others.iter().any(|(name, held)| precedes(name) && held.contains(segment))
+}
+
+/// The first segment that a member keeps in `pg_wal` for the archive, given its oldest pending segment, the segment
+/// it is writing, and its free disk space in segments. Retention never takes more space than it leaves free.
+pub fn retain_from(oldest: Option<u64>, current: u64, free: u64) -> u64 {
+    let retained = current.saturating_sub(oldest.unwrap_or(current));
+    current - retained.min(retained.midpoint(free))
+}
+
+/// The record that makes elections skip the timeline numbers up to `used`, which another server has archived.
+///
+/// It has the form of a withdrawn pledge, which agents of every version can read and no election counts.
+pub fn reservation(used: Epoch) -> WalSeal {
+    let (member, position) = (RESERVATION.into(), Position::default());
+    WalSeal { member, epoch: used, held: false, position, copy: DataDirId(0) }
+}
+
+/// The highest timeline number that a [`reservation`] excludes from elections; 0 without one.
+pub fn reserved(view: &View) -> Epoch {
+    let used = view.pledges.get(&Name::from(RESERVATION)).map(|record| record.epoch);
+    used.filter(|used| used.0.saturating_sub(view.epoch().0) <= RESERVED_MAX).unwrap_or_default()
+}

@@ -1,0 +1,370 @@
+//! Decides whether a data directory belongs to the elected history.
+//!
+//! The decision follows the ancestry of timelines, identified by epoch and nonce. LSNs alone cannot tell two
+//! histories apart.
+
+use crate::protocol::instance::{Data, PersistentState};
+use crate::protocol::view::View;
+use crate::types::{Epoch, Lsn, Nonce, Position};
+use alloc::vec::Vec;
+
+/// The chain of timelines from the first one to `epoch`, oldest first. `None` if an epoch record on the way
+/// is missing or has no switch point yet.
+pub fn path(view: &View, epoch: Epoch) -> Option<Vec<(Epoch, Nonce)>> {
+    let mut steps = Vec::new();
+    let mut at = epoch;
+    while at != Epoch(0) {
+        let record = view.epochs.get(&at)?;
+        let fork = record.fork?;
+        if fork.epoch >= at {
+            return None;
+        }
+        steps.push((at, record.nonce));
+        at = fork.epoch;
+    }
+    steps.reverse();
+    Some(steps)
+}
+
+/// Whether a data directory can follow `epoch` by streaming alone; `None` if the history of `epoch` is not
+/// known yet.
+///
+/// Every timeline in its WAL must be an ancestor of `epoch` with a matching nonce, and its WAL must not
+/// extend past the switch point. Nonces are needed because two promotions at the same position write
+/// identical history files. The lineage alone is not enough, because it can list an epoch from which no WAL
+/// has arrived.
+pub fn contains(view: &View, epoch: Epoch, saved: &PersistentState, data: &Data) -> Option<bool> {
+    let (path, position) = (path(view, epoch)?, data.position);
+    let through = data.forks.keys().filter(|timeline| **timeline <= position.epoch);
+    let followed = through.map(|timeline| saved.lineage.iter().find(|(e, _)| e == timeline).copied());
+    let Some(own) = followed.collect::<Option<Vec<_>>>() else { return Some(false) };
+    if own.last().map(|(e, _)| *e) != Some(position.epoch) || !path.starts_with(&own) {
+        return Some(false);
+    }
+    // WAL of any epoch in the lineage may have arrived since the last probe, so each nonce must match the
+    // elected epoch of that number.
+    let mistaken =
+        |(e, nonce): &(Epoch, Nonce)| path.iter().any(|(other, elected)| e == other && nonce != elected);
+    if saved.lineage.iter().any(mistaken) {
+        return Some(false);
+    }
+    // Every later switch point must be at or after the end of this WAL. A standby promoted while waiting for
+    // a newer timeline names that timeline as its parent, even if it never reached the start of it.
+    let forks =
+        path[own.len()..].iter().map(|(next, _)| view.epochs.get(next).and_then(|record| record.fork));
+    let forks = forks.collect::<Option<Vec<_>>>()?;
+    let here = forks.first().is_none_or(|fork| fork.epoch == position.epoch);
+    Some(here && forks.iter().all(|fork| position.lsn <= fork.lsn))
+}
+
+/// Whether the lineage identifies every timeline of a data directory. If not, the member must not lead: no
+/// standby could verify its history.
+pub fn is_known(saved: &PersistentState, data: &Data) -> bool {
+    let known = |timeline: &Epoch| saved.lineage.iter().any(|(epoch, _)| epoch == timeline);
+    known(&data.position.epoch)
+        && data.forks.range(..=data.position.epoch).all(|(timeline, _)| known(timeline))
+}
+
+/// Adds the epochs of `path` to a lineage before following a leader, which sends the WAL of all of them,
+/// including epochs that this member missed.
+pub fn extend(lineage: &mut Vec<(Epoch, Nonce)>, path: &[(Epoch, Nonce)]) {
+    let missing = path.iter().filter(|(epoch, _)| !lineage.iter().any(|(known, _)| known == epoch));
+    let missing: Vec<_> = missing.copied().collect();
+    lineage.extend(missing);
+    lineage.sort_unstable_by_key(|(epoch, _)| *epoch);
+}
+
+/// The last position that a data directory shares with the history of `epoch`. `None` if they share no
+/// timeline or that history is not known yet.
+pub fn divergence_point(view: &View, epoch: Epoch, saved: &PersistentState, data: &Data) -> Option<Position> {
+    let path = path(view, epoch)?;
+    let common = common(&path, saved, data);
+    let (last, _) = path.get(common.checked_sub(1)?)?;
+    let ours = data.forks.values().nth(common).map(|fork| fork.lsn);
+    let lsn = forks(view, &path[common..]).chain(ours).fold(data.position.lsn, Lsn::min);
+    Some(Position { epoch: *last, lsn })
+}
+
+/// Whether `pg_rewind` would find the true divergence point. It only considers the first switch point after
+/// the common timelines, but a later leader may have switched at an earlier LSN.
+pub fn rewind_finds_divergence(view: &View, epoch: Epoch, saved: &PersistentState, data: &Data) -> bool {
+    let path = path(view, epoch).unwrap_or_default();
+    let common = common(&path, saved, data);
+    let ours = data.forks.values().nth(common).map(|fork| fork.lsn);
+    let mut theirs = forks(view, &path[common..]);
+    let found = theirs.next().into_iter().chain(ours).min();
+    found.is_none_or(|found| theirs.all(|later| found <= later))
+}
+
+/// The number of timelines that a data directory shares with `path`. The history file is checked too, because
+/// the lineage can list an epoch from which no WAL has arrived.
+fn common(path: &[(Epoch, Nonce)], saved: &PersistentState, data: &Data) -> usize {
+    let steps = data.forks.keys().zip(path);
+    steps.take_while(|(epoch, step)| **epoch == step.0 && saved.lineage.contains(step)).count()
+}
+
+/// The LSNs at which the timelines of `path` begin.
+fn forks<'a>(view: &'a View, path: &'a [(Epoch, Nonce)]) -> impl Iterator<Item = Lsn> + 'a {
+    path.iter().filter_map(|(epoch, _)| Some(view.epochs.get(epoch)?.fork?.lsn))
+}
+
+/// Whether `pg_rewind` can tell this data directory's timelines from the elected ones. It compares timeline
+/// numbers only, so every number in the lineage must denote the epoch that was elected under it.
+pub fn rewind_distinguishes(view: &View, saved: &PersistentState) -> bool {
+    saved
+        .lineage
+        .iter()
+        .all(|(epoch, nonce)| view.epochs.get(epoch).is_some_and(|known| known.nonce == *nonce))
+}
+
+/// The epochs to add to the lineage when PostgreSQL has moved to newer timelines on its own.
+///
+/// A standby follows its upstream onto a new timeline without an operation, and may be elected before the
+/// agent notices. Such a timeline is accepted if its switch point matches the store's record or, while that
+/// is unpublished, if the same member leads both epochs. Anything else, such as a manual promotion, stays
+/// unknown, and the data directory counts as diverged.
+pub fn followed(view: &View, saved: &PersistentState, data: &Data) -> Vec<(Epoch, Nonce)> {
+    let own = data.forks.range(..=data.position.epoch);
+    let unknown: Vec<_> =
+        own.filter(|(epoch, _)| !saved.lineage.iter().any(|(known, _)| known == *epoch)).collect();
+    let before =
+        unknown.first().and_then(|(first, _)| saved.lineage.iter().rfind(|(known, _)| known < *first));
+    let source =
+        before.and_then(|(last, nonce)| view.epochs.get(last).filter(|record| record.nonce == *nonce));
+    let Some(source) = source else { return Vec::new() };
+    let learned = unknown.into_iter().map(|(epoch, fork)| {
+        let record = view.epochs.get(epoch)?;
+        // Epoch records written after a store rollback have no leader name, so they never count as the same
+        // leader.
+        let same = record.holder == source.holder && !record.holder.as_str().is_empty();
+        let known = record.fork.map_or(same, |verified| verified == *fork);
+        known.then_some((*epoch, record.nonce))
+    });
+    learned.collect::<Option<_>>().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::{EpochRecord, Record};
+    use crate::{DataDirId, Lsn, Revision};
+
+    fn at(epoch: u32, lsn: u64) -> Position {
+        Position { epoch: Epoch(epoch), lsn: Lsn(lsn) }
+    }
+
+    /// Epochs 1 → 2 (at 100) → 4 (at 200); epoch 3 was won but never promoted.
+    fn history() -> View {
+        let mut view = View::default();
+        let records = [(1, Some(at(0, 0))), (2, Some(at(1, 100))), (3, None), (4, Some(at(2, 200)))];
+        for (epoch, fork) in records {
+            let record = EpochRecord {
+                epoch: Epoch(epoch),
+                holder: "a".into(),
+                nonce: Nonce(u64::from(epoch) * 10),
+                fork,
+                checkpointed: false,
+            };
+            view.put(Record::Epoch(record), Revision(u64::from(epoch)));
+        }
+        view
+    }
+
+    #[test]
+    fn a_copy_that_goes_further_than_the_next_leader_did_is_not_contained() {
+        let mut view = history();
+        let (epoch, holder, nonce) = (Epoch(5), "a".into(), Nonce(50));
+        let record = EpochRecord { epoch, holder, nonce, fork: Some(at(4, 150)), checkpointed: false };
+        view.put(Record::Epoch(record), Revision(9));
+        let contained = |lsn| {
+            let copy = Data { position: at(2, lsn), ..data(&[(1, at(0, 0)), (2, at(1, 100))]) };
+            contains(&view, Epoch(5), &saved(&[(1, 10), (2, 20)]), &copy)
+        };
+        assert_eq!(
+            [contained(150), contained(151)],
+            [Some(true), Some(false)],
+            "though timeline 4 begins at 200"
+        );
+    }
+
+    fn saved(lineage: &[(u32, u64)]) -> PersistentState {
+        let lineage = lineage.iter().map(|(e, n)| (Epoch(*e), Nonce(*n))).collect();
+        PersistentState { copy: DataDirId(1), lineage, highest: Epoch(4), ..PersistentState::default() }
+    }
+
+    /// A data directory that reached `position` through the elected timelines. Timelines above 4 branch from
+    /// 4.
+    fn copy(position: Position) -> Data {
+        let ways = [(1, at(0, 0)), (2, at(1, 100)), (3, at(2, 140)), (4, at(2, 200)), (5, at(4, 300))];
+        let passed = |epoch: u32| epoch <= position.epoch.0 && (epoch != 3 || position.epoch.0 == 3);
+        let forks = ways.into_iter().filter(|(epoch, _)| passed(*epoch)).map(|(e, fork)| (Epoch(e), fork));
+        Data { system: crate::SystemId(1), position, forks: alloc::sync::Arc::new(forks.collect()) }
+    }
+
+    #[test]
+    fn the_path_skips_reigns_that_were_never_promoted() {
+        let steps = [(Epoch(1), Nonce(10)), (Epoch(2), Nonce(20)), (Epoch(4), Nonce(40))];
+        assert_eq!(path(&history(), Epoch(4)), Some(steps.to_vec()));
+        assert_eq!(path(&history(), Epoch(3)), None);
+        assert_eq!(path(&history(), Epoch(9)), None);
+    }
+
+    #[test]
+    fn a_copy_up_to_the_fork_is_contained_and_one_byte_more_is_not() {
+        let view = history();
+        assert_eq!(contains(&view, Epoch(4), &saved(&[(1, 10)]), &copy(at(1, 100))), Some(true));
+        assert_eq!(contains(&view, Epoch(4), &saved(&[(1, 10)]), &copy(at(1, 101))), Some(false));
+        assert_eq!(contains(&view, Epoch(4), &saved(&[(1, 10), (2, 20)]), &copy(at(2, 200))), Some(true));
+        assert_eq!(contains(&view, Epoch(4), &saved(&[(1, 10), (2, 20)]), &copy(at(2, 201))), Some(false));
+        assert_eq!(
+            contains(&view, Epoch(4), &saved(&[(1, 10), (2, 20), (4, 40)]), &copy(at(4, 999))),
+            Some(true)
+        );
+    }
+
+    #[test]
+    fn an_equal_number_with_another_nonce_is_foreign() {
+        assert_eq!(
+            contains(&history(), Epoch(4), &saved(&[(1, 10), (2, 21)]), &copy(at(2, 150))),
+            Some(false)
+        );
+        assert_eq!(
+            contains(&history(), Epoch(4), &saved(&[(1, 10), (4, 41)]), &copy(at(4, 150))),
+            Some(false)
+        );
+    }
+
+    #[test]
+    fn a_source_that_was_opened_but_sent_nothing_does_not_count() {
+        let followed_3_in_vain = saved(&[(1, 10), (2, 20), (3, 30)]);
+        assert_eq!(contains(&history(), Epoch(4), &followed_3_in_vain, &copy(at(2, 150))), Some(true));
+        assert_eq!(contains(&history(), Epoch(4), &followed_3_in_vain, &copy(at(3, 150))), Some(false));
+        let followed_another_4_in_vain = saved(&[(1, 10), (2, 20), (4, 41)]);
+        assert_eq!(
+            contains(&history(), Epoch(4), &followed_another_4_in_vain, &copy(at(2, 150))),
+            Some(false)
+        );
+        let then_4 = saved(&[(1, 10), (2, 20), (3, 30), (4, 40)]);
+        assert_eq!(contains(&history(), Epoch(4), &then_4, &copy(at(4, 250))), Some(true), "nor later on");
+    }
+
+    #[test]
+    fn an_unknown_copy_is_not_contained_and_an_unknown_way_says_nothing() {
+        assert_eq!(contains(&history(), Epoch(4), &saved(&[]), &copy(at(1, 1))), Some(false));
+        assert_eq!(contains(&history(), Epoch(4), &saved(&[(1, 10)]), &copy(at(2, 1))), Some(false));
+        assert_eq!(
+            contains(&history(), Epoch(4), &saved(&[(1, 10), (2, 20), (4, 40)]), &copy(at(5, 1))),
+            Some(false)
+        );
+        assert_eq!(contains(&history(), Epoch(3), &saved(&[(1, 10)]), &copy(at(1, 1))), None);
+    }
+
+    #[test]
+    fn what_came_and_went_meanwhile_belongs_to_the_way() {
+        let path = path(&history(), Epoch(4)).unwrap();
+        let extended = |lineage: &[(u32, u64)]| {
+            let mut lineage = saved(lineage).lineage;
+            extend(&mut lineage, &path);
+            lineage
+        };
+        assert_eq!(extended(&[(1, 10)]), path);
+        assert_eq!(extended(&[(1, 10), (3, 30)]), saved(&[(1, 10), (2, 20), (3, 30), (4, 40)]).lineage);
+        assert_eq!(extended(&[(1, 10), (2, 20), (4, 40)]), path);
+    }
+
+    /// A data directory whose WAL ends at LSN 250 on the last of these timelines.
+    fn data(forks: &[(u32, Position)]) -> Data {
+        let position = at(forks.last().unwrap().0, 250);
+        let forks = forks.iter().map(|(epoch, fork)| (Epoch(*epoch), *fork)).collect();
+        Data { system: crate::SystemId(1), position, forks: alloc::sync::Arc::new(forks) }
+    }
+
+    #[test]
+    fn a_timeline_that_the_source_went_on_to_is_learnt() {
+        let view = history();
+        let verified = data(&[(1, at(0, 0)), (2, at(1, 100)), (4, at(2, 200))]);
+        let own = data(&[(1, at(0, 0)), (2, at(1, 100)), (3, at(2, 150))]);
+        let on = |lineage: &[(u32, u64)], data| followed(&view, &saved(lineage), data);
+        assert_eq!(on(&[(1, 10), (2, 20), (4, 40)], &verified), []);
+        assert_eq!(on(&[(1, 10)], &verified), [(Epoch(2), Nonce(20)), (Epoch(4), Nonce(40))]);
+        assert_eq!(
+            on(&[(1, 10), (2, 20)], &own),
+            [(Epoch(3), Nonce(30))],
+            "the source's own, not verified yet"
+        );
+        assert_eq!(on(&[(1, 10)], &own), [(Epoch(2), Nonce(20)), (Epoch(3), Nonce(30))], "both");
+        assert_eq!(on(&[(1, 10), (2, 21)], &verified), [], "the source was another one");
+        assert_eq!(on(&[(1, 10)], &data(&[(1, at(0, 0)), (9, at(1, 90))])), [], "nobody won it");
+    }
+
+    #[test]
+    fn a_copy_leaves_the_history_where_an_equal_number_bears_another_mark() {
+        let copy = data(&[(1, at(0, 0)), (2, at(1, 90))]);
+        let leaves = |lineage: &[(u32, u64)]| divergence_point(&history(), Epoch(4), &saved(lineage), &copy);
+        assert_eq!(leaves(&[(1, 10), (2, 20)]), Some(at(2, 200)));
+        assert_eq!(leaves(&[(1, 10), (2, 21)]), Some(at(1, 90)));
+        assert_eq!(leaves(&[(1, 11), (2, 20)]), None);
+    }
+
+    /// The leader of epoch 5 had the history file of epoch 4 but none of its WAL.
+    #[test]
+    fn a_copy_has_left_where_a_later_leader_went_less_far_and_pg_rewind_would_not_find_it() {
+        for (fork, found) in [(180, false), (200, true)] {
+            let mut view = history();
+            let (epoch, nonce, holder) = (Epoch(5), Nonce(50), "b".into());
+            let record = EpochRecord { epoch, holder, nonce, fork: Some(at(4, fork)), checkpointed: true };
+            view.put(Record::Epoch(record), Revision(9));
+            let (copy, saved) = (data(&[(1, at(0, 0)), (2, at(1, 100))]), saved(&[(1, 10), (2, 20)]));
+            assert_eq!(divergence_point(&view, epoch, &saved, &copy), Some(at(2, fork)));
+            assert_eq!(rewind_finds_divergence(&view, epoch, &saved, &copy), found);
+        }
+    }
+
+    #[test]
+    fn a_timeline_of_the_right_number_that_forked_elsewhere_is_not_learnt() {
+        let by_hand = data(&[(1, at(0, 0)), (2, at(1, 100)), (4, at(2, 199))]);
+        assert_eq!(followed(&history(), &saved(&[(1, 10), (2, 20)]), &by_hand), []);
+    }
+
+    /// Epoch records written after a store rollback have no leader name and may lack the nonce.
+    #[test]
+    fn a_reign_of_an_unknown_holder_is_nobodys_next_one() {
+        let mut view = history();
+        for epoch in [2, 3] {
+            let known = view.epochs[&Epoch(epoch)].value.clone();
+            let record = EpochRecord { holder: "".into(), ..EpochRecord::clone(&known) };
+            view.put(Record::Epoch(record), Revision(9));
+        }
+        let own = data(&[(1, at(0, 0)), (2, at(1, 100)), (3, at(2, 150))]);
+        assert_eq!(followed(&view, &saved(&[(1, 10), (2, 20)]), &own), []);
+    }
+
+    #[test]
+    fn another_members_reign_is_learnt_only_once_it_is_verified() {
+        let mut view = history();
+        let record = EpochRecord {
+            epoch: Epoch(5),
+            holder: "b".into(),
+            nonce: Nonce(50),
+            fork: None,
+            checkpointed: false,
+        };
+        view.put(Record::Epoch(record), Revision(9));
+        let copy = data(&[(1, at(0, 0)), (2, at(1, 100)), (5, at(2, 200))]);
+        assert_eq!(followed(&view, &saved(&[(1, 10), (2, 20)]), &copy), []);
+    }
+
+    #[test]
+    fn a_record_that_forks_from_its_own_future_is_no_way() {
+        let mut view = history();
+        let record = EpochRecord {
+            epoch: Epoch(5),
+            holder: "a".into(),
+            nonce: Nonce(50),
+            fork: Some(at(5, 300)),
+            checkpointed: false,
+        };
+        view.put(Record::Epoch(record), Revision(9));
+        assert_eq!(path(&view, Epoch(5)), None);
+    }
+}

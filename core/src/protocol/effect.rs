@@ -1,0 +1,77 @@
+//! The actions that a node requests from its caller.
+
+use super::event::Event;
+use super::operation::{Failure, Operation};
+use super::records::Refusal;
+use super::transaction::Request;
+use crate::types::{Epoch, Name, OpId, Position, RequestId, Time};
+
+/// An action for the caller to perform. Effects must be started in order. An effect with an [`OpId`] must be
+/// answered with an input by its `until` time.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Effect {
+    /// Send a request to the store.
+    Store {
+        /// Identifies the response.
+        id: OpId,
+        /// The time after which the outcome counts as unknown.
+        until: Time,
+        /// The request.
+        request: Request,
+    },
+    /// Run an operation on PostgreSQL. This cancels the previous operation, whose result is no longer needed.
+    Postgres(OpId, Operation),
+    /// Tell the guard to kill PostgreSQL at `until`, starting a guard if none runs. Within an epoch the guard
+    /// only moves its deadline forward. Answered by a [`Guard`](crate::Guard) input, which is `Lost` if the
+    /// guard does not acknowledge in time.
+    Arm {
+        /// The epoch of the lease.
+        epoch: Epoch,
+        /// The kill deadline.
+        until: Time,
+    },
+    /// Reply to a command.
+    Reply(RequestId, Reply),
+    /// Report an event to logs, metrics and the journal. No decision depends on it.
+    Tell(Event),
+    /// The shutdown is complete and the agent may exit.
+    Exit,
+}
+
+/// The reply to a [`Command`](crate::Command).
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
+pub enum Reply {
+    /// The named member is now the primary.
+    SwitchedTo(Name),
+    /// The command was refused and nothing has changed.
+    Refused(Refusal),
+    /// The cluster has no active primary.
+    NoPrimary,
+    /// The named member is already the primary.
+    AlreadyPrimary,
+    /// Another command is in progress, or PostgreSQL is not in a suitable state.
+    Busy,
+    /// Nothing was done, because the command needs the store and the store is unreachable.
+    NoStore,
+    /// The outcome is not known yet.
+    Unknown,
+    /// Nothing was done, because commits between these two positions could be lost and the operator has not
+    /// accepted that.
+    MayLose {
+        /// The end of this member's WAL.
+        ours: Position,
+        /// The end of the leader's WAL as last published.
+        published: Position,
+    },
+    /// PostgreSQL was restarted, or started if it was down.
+    Restarted,
+    /// PostgreSQL is stopped and failed to start.
+    NotStarted(Failure),
+    /// This member is being re-cloned from the primary.
+    Reinitializes,
+    /// Nothing was done, because the leader is alive. A switchover can move the primary without data loss.
+    HolderLives,
+    /// Whether this member granted the leader's failsafe request.
+    Promises(bool),
+}

@@ -1,0 +1,268 @@
+//! The log messages for events.
+
+use super::event::{Eligibility, Event, NeedsOperator};
+use super::instance::Foreign;
+use super::records::Refusal;
+use core::fmt;
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let message = election(self, f)
+            .or_else(|| leadership(self, f))
+            .or_else(|| demotion(self, f))
+            .or_else(|| rejoin(self, f))
+            .or_else(|| maintenance(self, f));
+        message.unwrap_or_else(|| f.write_str(self.name()))
+    }
+}
+
+fn election(event: &Event, f: &mut fmt::Formatter<'_>) -> Option<fmt::Result> {
+    Some(match event {
+        Event::Consented { ours, published } => write!(
+            f,
+            "manual failover to this node accepted; its WAL ends at {ours} and the old leader last reported \
+             {published}; commits after this node's position will be lost"
+        ),
+        Event::Lapsed { holder, after } => {
+            write!(
+                f,
+                "the lease of leader {holder} expired (no heartbeat for {after}); starting a failover election"
+            )
+        }
+        Event::SawRelease { holder } => write!(f, "leader {holder} released its lease; starting an election"),
+        Event::HolderIsSilent { holder } => write!(
+            f,
+            "leader {holder} missed its heartbeats and does not answer a direct probe; stopping replication from it \
+             and starting a failover election"
+        ),
+        Event::Stands { epoch, right, position } => {
+            write!(
+                f,
+                "requesting the leader lease for timeline {epoch} {right}; local WAL ends at {position}"
+            )
+        }
+        Event::NotBest { best, theirs, ours } if theirs == ours => write!(
+            f,
+            "waiting for {best} to be promoted: it has the same WAL ({ours}) and ranks first by priority or name"
+        ),
+        Event::NotBest { best, theirs, ours } => {
+            write!(f, "waiting for {best} to be promoted: its WAL ends at {theirs}, this node's at {ours}")
+        }
+        Event::TooFarBehind { behind, bound } => write!(
+            f,
+            "not promoting this node: it is {behind} bytes behind the old leader and maximum_lag_on_failover is \
+             {bound}; run `primacy failover` to accept the data loss"
+        ),
+        Event::LacksPledges { have, needed } => write!(
+            f,
+            "waiting for more standbys: a failover without data loss needs the WAL positions of {needed} members, \
+             and {have} reported so far"
+        ),
+        Event::HolderIsBack { holder } => write!(f, "leader {holder} is alive; election cancelled"),
+        Event::LostElection { to } => write!(f, "{to} won the election and is the new leader"),
+        _ => return None,
+    })
+}
+
+fn leadership(event: &Event, f: &mut fmt::Formatter<'_>) -> Option<fmt::Result> {
+    Some(match event {
+        Event::ClaimedBootstrap => f.write_str("the cluster is new; this node will bootstrap it"),
+        Event::Took { epoch, .. } if epoch.0 == 1 => {
+            f.write_str("acquired the leader lease; starting PostgreSQL as the first primary")
+        }
+        Event::Took { epoch, .. } => write!(f, "acquired the leader lease; promoting to timeline {epoch}"),
+        Event::Resumed { epoch } => write!(f, "resumed the leader lease on timeline {epoch}"),
+        Event::Leads { epoch, fork } if fork.epoch.0 == 0 => {
+            write!(f, "this node is now the primary on timeline {epoch}")
+        }
+        Event::Leads { epoch, fork } => {
+            write!(f, "this node is now the primary on timeline {epoch}, which branched at {fork}")
+        }
+        Event::BeatMissed { authority_left } => write!(
+            f,
+            "etcd did not confirm the heartbeat; retrying, the leader lease expires in {authority_left}"
+        ),
+        Event::LivesOnPromises => f.write_str("etcd unreachable; staying primary in failsafe mode"),
+        Event::PrimaryDied { restart } => {
+            write!(f, "PostgreSQL on the primary exited unexpectedly; restarting it (attempt {restart})")
+        }
+        Event::SwitchoverRefused { why } => write!(f, "switchover refused: {why}"),
+        _ => return None,
+    })
+}
+
+fn demotion(event: &Event, f: &mut fmt::Formatter<'_>) -> Option<fmt::Result> {
+    Some(match event {
+        Event::LeaseEnds { fence_in } => write!(
+            f,
+            "could not renew the leader lease in etcd; stopping the primary before it is fenced in {fence_in}"
+        ),
+        Event::LostLease { to: Some(to) } => {
+            write!(f, "lost the leader lease to {to}; fencing this node by killing PostgreSQL")
+        }
+        Event::LostLease { to: None } => f.write_str("lost the leader lease; fencing this node by killing PostgreSQL"),
+        Event::PrimaryGivenUp => f.write_str(
+            "PostgreSQL is not running as the primary and will not be restarted in that role; releasing the leader \
+             lease for a failover",
+        ),
+        Event::PrimaryHangs { unproved } => write!(
+            f,
+            "the primary has been unresponsive for {unproved}; killing PostgreSQL and releasing the leader lease for \
+             a failover"
+        ),
+        Event::LacksRoom { to } => write!(f, "the primary's disk is full; switching over to {to}"),
+        Event::GuardLost => f.write_str("the guard process is gone; killing PostgreSQL, which must not run without fencing"),
+        Event::UnorderedPromotion { position } => write!(
+            f,
+            "PostgreSQL is writable at {position} but was not promoted under the current leader lease; killing it to \
+             prevent split brain"
+        ),
+        Event::WrongTimeline { found, wanted } => {
+            write!(f, "promotion ended on timeline {found} instead of {wanted}; killing PostgreSQL")
+        }
+        Event::HandsOver { to: Some(to) } => write!(f, "switching over to {to}; stopping the primary"),
+        Event::HandsOver { to: None } => f.write_str("switching over to any eligible standby; stopping the primary"),
+        Event::Released { clean: true } => f.write_str("released the leader lease after a clean shutdown"),
+        Event::Released { clean: false } => f.write_str("released the leader lease; PostgreSQL did not shut down cleanly"),
+        _ => return None,
+    })
+}
+
+fn rejoin(event: &Event, f: &mut fmt::Formatter<'_>) -> Option<fmt::Result> {
+    Some(match event {
+        Event::Follows { source, epoch } => {
+            write!(f, "following primary {source} on timeline {epoch} as a standby")
+        }
+        Event::NotContained { epoch, position, left: Some(left) } => write!(
+            f,
+            "local WAL ends at {position} but diverged from timeline {epoch} at {left}, and pg_rewind cannot be used; \
+             quarantining the data directory and re-cloning"
+        ),
+        Event::NotContained { epoch, position, left: None } => write!(
+            f,
+            "local WAL, which ends at {position}, is not part of the history of timeline {epoch}; quarantining the \
+             data directory and re-cloning"
+        ),
+        Event::Rewinds { to, left, position } => write!(
+            f,
+            "local WAL ends at {position} but diverged from primary {to} at {left}; running pg_rewind"
+        ),
+        Event::Rewound { epoch } => write!(f, "pg_rewind finished; this node can follow timeline {epoch}"),
+        Event::Starved { source, position } => write!(
+            f,
+            "the WAL after {position} is no longer available on {source} or in the archive; quarantining the data \
+             directory and re-cloning"
+        ),
+        Event::Reinitializes { source, position } => write!(
+            f,
+            "reinit requested; quarantining the data directory (WAL ends at {position}) and re-cloning from {source}"
+        ),
+        _ => return None,
+    })
+}
+
+fn maintenance(event: &Event, f: &mut fmt::Formatter<'_>) -> Option<fmt::Result> {
+    Some(match event {
+        Event::Restarts => f.write_str("restart of PostgreSQL requested"),
+        Event::Failed { op, why } => write!(f, "could not {op}: {why}"),
+        Event::Froze { why } => write!(f, "needs an operator: {why}"),
+        Event::LetGoOfFence => f.write_str(
+            "maintenance mode on; automatic failover and fencing are disabled, and PostgreSQL keeps running without \
+             the agent or etcd",
+        ),
+        Event::FencedAgain => f.write_str("maintenance mode off; automatic failover and fencing are active"),
+        Event::LeftAlone => {
+            f.write_str("etcd lost the leader lease record during maintenance mode; leaving PostgreSQL as it is")
+        }
+        Event::Deserted { holder } => write!(
+            f,
+            "leader {holder} sends no heartbeats after maintenance mode and may be running unfenced; start its \
+             agent, or stop its PostgreSQL and run `primacy failover`"
+        ),
+        Event::Went => f.write_str("agent exiting in maintenance mode; leaving PostgreSQL as it is"),
+        Event::Stopped => f.write_str("PostgreSQL is stopped; agent exiting"),
+        _ => return None,
+    })
+}
+
+impl fmt::Display for Eligibility {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Eligibility::Leader => "as the previous leader",
+            Eligibility::Listed => "as the best asynchronous standby",
+            Eligibility::Complete => "as a member with all acknowledged commits",
+            Eligibility::Pledged => "as the best synchronous standby",
+            Eligibility::HandedOver => "as a standby with all WAL of the stopped primary",
+            Eligibility::Consented => "by manual failover",
+        })
+    }
+}
+
+impl fmt::Display for NeedsOperator {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            NeedsOperator::StoreWentBack { seen, found } => {
+                return write!(
+                    f,
+                    "etcd was wiped or restored from an old backup: its latest timeline is {found}, but timeline {seen} \
+                     has existed; stop all agents, run `primacy rebuild-store` on the member with the most WAL, and \
+                     start the agents"
+                );
+            }
+            NeedsOperator::OtherSystem { ours, clusters } => {
+                return write!(
+                    f,
+                    "the data directory has system identifier {ours}, but the cluster has {clusters}; correct scope or \
+                     postgresql.data_dir, or move the directory away to re-clone; then restart the agent"
+                );
+            }
+            NeedsOperator::ForeignData(Foreign::NotPostgres) => {
+                "the data directory is not empty and is not a PostgreSQL data directory; move its contents away or \
+                 correct postgresql.data_dir; then restart the agent"
+            }
+            NeedsOperator::ForeignData(Foreign::OtherVersion) => {
+                "the data directory belongs to another major version of PostgreSQL; correct postgresql.bin_dir or \
+                 upgrade the data; then restart the agent"
+            }
+            NeedsOperator::ForeignData(Foreign::Damaged) => {
+                "pg_control is missing or damaged, and this data directory may hold the only copy of some commits; \
+                 restore the file, or move the directory away to re-clone; then restart the agent"
+            }
+            NeedsOperator::ForeignData(Foreign::RunsElsewhere) => {
+                "a PostgreSQL server that this agent did not start is using the data directory; stop that server, \
+                 then restart the agent"
+            }
+            NeedsOperator::UnknownData => {
+                "the data directory was not created by Primacy, and etcd has no cluster in this scope; to import the \
+                 data, stop the agent and run `primacy adopt`; otherwise correct scope, etcd3 or postgresql.data_dir, \
+                 or move the directory away; then restart the agent"
+            }
+            NeedsOperator::PromotedByHand => {
+                "this server was promoted outside Primacy and stays stopped, because it may hold commits that no other \
+                 member has; it rejoins once another member is primary, or see the runbook to keep its data"
+            }
+            NeedsOperator::Deserted => {
+                "the leader's agent did not return after maintenance mode, and its PostgreSQL may be running unfenced; \
+                 start that agent, or make sure that its PostgreSQL stays stopped and run `primacy failover`"
+            }
+            NeedsOperator::ForeignCluster => {
+                "another cluster manager, such as Patroni, has initialized this scope in etcd; to take over its \
+                 cluster, stop all members and run `primacy adopt`; otherwise change scope or namespace and restart \
+                 the agent"
+            }
+        })
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Refusal::NoCandidate => {
+                "no eligible standby is streaming from the primary within maximum_lag_on_failover"
+            }
+            Refusal::NotStreaming => "the candidate is not streaming from the primary",
+            Refusal::TooFarBehind => "the candidate's lag exceeds maximum_lag_on_failover",
+            Refusal::NotEligible => "the candidate is tagged nofailover or is not a synchronous standby",
+        })
+    }
+}

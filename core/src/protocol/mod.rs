@@ -1,0 +1,18 @@
+//! The values that cross the core's boundary: inputs, effects, events, store records and status.
+
+pub(crate) mod effect;
+pub(crate) mod event;
+mod event_fields;
+mod event_text;
+pub(crate) mod input;
+pub(crate) mod instance;
+pub(crate) mod obstacle;
+pub(crate) mod operation;
+pub(crate) mod peer;
+pub(crate) mod quorum;
+pub(crate) mod records;
+pub(crate) mod status;
+pub(crate) mod timer;
+pub(crate) mod transaction;
+pub(crate) mod view;
+pub(crate) mod visitor;

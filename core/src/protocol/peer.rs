@@ -1,0 +1,77 @@
+//! Requests that members send directly to each other, and their results.
+
+use crate::types::{Epoch, Lsn, Name, Nonce, Span, Time};
+use alloc::vec::Vec;
+
+/// A leader to probe directly because its heartbeats are missing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProbeTarget {
+    /// The leader's epoch.
+    pub epoch: Epoch,
+    /// The leader's name.
+    pub holder: Name,
+}
+
+/// The result of probing the leader, or of a query for a [successor](crate::successor).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
+pub struct ProbeResult {
+    /// The leader's epoch for a leader probe; the next epoch for a successor query.
+    pub epoch: Epoch,
+    /// When the request was sent.
+    pub asked: Time,
+    /// The leader answered, or a successor was found.
+    pub answered: bool,
+}
+
+/// A leader's request that other members hold no election while it cannot reach the store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailsafeRequest {
+    /// The leader's epoch.
+    pub epoch: Epoch,
+    /// The nonce of that epoch.
+    pub nonce: Nonce,
+    /// The duration of the requested grant.
+    pub ttl: Span,
+    /// The end of the leader's WAL.
+    pub end: Lsn,
+    /// The members to ask. Grants from a subset may suffice.
+    pub members: Vec<Name>,
+}
+
+/// A member's agreement to a [`FailsafeRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub struct FailsafeGrant {
+    /// The member that agreed.
+    pub member: Name,
+    /// The leader's epoch.
+    pub epoch: Epoch,
+    /// The time at which the request was obtained from the node, before it was sent.
+    pub asked: Time,
+}
+
+/// The status of a running standby that can take part in an election now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Candidacy {
+    /// The end of its WAL.
+    pub end: Lsn,
+    /// Bytes of WAL that it has received but not replayed.
+    pub backlog: u64,
+    /// An operator has requested a failover to it and accepted data loss.
+    pub loss_accepted: bool,
+}
+
+impl Candidacy {
+    /// A standby whose WAL ends at `end` and is fully replayed.
+    pub fn new(end: Lsn) -> Candidacy {
+        Candidacy { end, backlog: 0, loss_accepted: false }
+    }
+}
+
+/// How long a leader relies on a successor's answer, counted from the query.
+pub const ANSWER_LIFETIME: Span = Span::secs(2);
+
+/// A smaller difference in replay backlog, in bytes, does not justify delaying an election.
+pub const BACKLOG_MARGIN: u64 = 64 << 20;

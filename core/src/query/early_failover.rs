@@ -1,0 +1,98 @@
+//! Early failover: in synchronous mode, an unresponsive leader is replaced before its lease expires.
+//!
+//! Safety rests on WAL seals, not on clocks. Once enough standbys have stopped receiving WAL, the old leader cannot get
+//! another commit acknowledged. It may still serve reads to direct connections until it is fenced, but it stops reporting
+//! itself as primary first, unless failsafe grants rule out an election.
+
+use super::{failsafe, lease, replication};
+use crate::protocol::peer::{FailsafeRequest, ProbeTarget};
+use crate::protocol::quorum::Quorum;
+use crate::protocol::records::LeaseRecord;
+use crate::state::State;
+use crate::types::{Name, Span, Time};
+use alloc::vec::Vec;
+
+/// Whether this lease permits an early failover. That requires an activated epoch with synchronous commits.
+fn is_permitted(state: &State, record: &LeaseRecord) -> bool {
+    let synchronous = state.store.has_synchronous_quorum() && state.store.active_epoch() == record.epoch;
+    synchronous && record.suspect_after > Span::ZERO && record.released.is_none()
+}
+
+/// The time from which the leader may be replaced early; `None` unless it has failed a direct probe.
+pub(crate) fn start_time(state: &State, record: &LeaseRecord) -> Option<Time> {
+    let suspected = state.election.is_leader_unresponsive() && is_permitted(state, record);
+    let cooled_down = state.store.activated_at() + state.config().calm_after;
+    suspected.then(|| (state.store.changed_at() + record.suspect_after).max(cooled_down))
+}
+
+/// The leader to probe, once its heartbeats have been missing for half the early failover timeout.
+pub(crate) fn probe_target(state: &State, now: Time) -> Option<ProbeTarget> {
+    let record = state.store.lease_record()?;
+    let missing = now >= state.store.changed_at() + Span(record.suspect_after.0 / 2);
+    let may_replace = (state.role.is_standby() || state.role.is_candidate()) && is_permitted(state, record);
+    (missing && may_replace).then(|| ProbeTarget { epoch: record.epoch, holder: record.holder.clone() })
+}
+
+/// Whether this standby can be sure that the leader has not been replaced.
+pub(crate) fn is_leader_current(state: &State, now: Time) -> bool {
+    let needs_this_member = |quorum: &Quorum| {
+        quorum.members.contains_key(state.me()) && quorum.seals_needed() == quorum.members.len()
+    };
+    let blocks_election = now < lease::granted_until(state)
+        && !failsafe::may_have_sealed(state, state.store.epoch())
+        && state.store.quorum().is_some_and(needs_this_member);
+    blocks_election
+        || state.store.lease_record().is_some_and(|record| {
+            let timeout = if is_permitted(state, record) {
+                record.suspect_after
+            } else {
+                lease::leader_timeout(state, record)
+            };
+            let probed_until = state.election.leader_reached() + Span(record.suspect_after.0 / 2);
+            now < (state.store.changed_at() + timeout).max(probed_until)
+        })
+}
+
+/// Whether this leader can be replaced before its lease expires. PostgreSQL's setting counts too, because it changes before
+/// the quorum record, whose write may take effect unconfirmed.
+fn is_replaceable(state: &State) -> bool {
+    state.config().suspect_after > Span::ZERO && replication::commits_wait(state)
+}
+
+/// The time until which this leader may report itself as primary. An early failover can come before the lease deadline.
+pub(crate) fn leader_until(state: &State) -> Option<Time> {
+    let (deadline, config) = (state.lease.deadline()?, state.config());
+    if !is_replaceable(state) {
+        return Some(deadline);
+    }
+    // The same relative margin for clock drift as for the TTL.
+    let drift = (config.suspect_after.0 * config.drift.0).div_ceil(config.ttl.0);
+    let by_heartbeat = lease::confirmed_at(state)? + (config.suspect_after - Span(drift));
+    // Evaluated for the current quorum, because a smaller quorum can need other grants.
+    let by_grants = failsafe::covered_since(state, deadline)
+        .map_or(by_heartbeat, |since| since + config.lease_duration());
+    Some(by_heartbeat.max(by_grants).min(deadline))
+}
+
+/// The heartbeat interval. With early failover it is short enough that one lost heartbeat starts no election.
+pub(crate) fn heartbeat_interval(state: &State) -> Span {
+    let config = state.config();
+    let early = config.suspect_after > Span::ZERO && replication::is_synchronous(state);
+    if early { config.beat_every.min(Span(config.suspect_after.0 / 2)) } else { config.beat_every }
+}
+
+/// The failsafe request to send while heartbeats are unconfirmed. It goes to all members, not only the needed ones, because
+/// a member that knows the leader to be alive also refuses a manual failover.
+pub(crate) fn failsafe_request(state: &State, now: Time) -> Option<FailsafeRequest> {
+    let lease = state.lease.get().filter(|_| state.role.is_primary())?;
+    let useful = state.config().failsafe || is_replaceable(state);
+    // Slightly longer than the heartbeat interval, so that no request is sent in normal operation.
+    let interval = Span(heartbeat_interval(state).0 * 5 / 4);
+    let unconfirmed = failsafe::is_active(state) || now >= lease::confirmed_at(state)? + interval;
+    let due = |name: &Name| lease.grants().get(name).is_none_or(|asked| now >= *asked + interval);
+    let others = state.store.view().members.keys().filter(|name| *name != state.me() && due(name));
+    let members: Vec<_> = others.filter(|_| useful && unconfirmed).cloned().collect();
+    let (epoch, nonce, ttl) = (lease.epoch, lease.nonce, state.config().ttl);
+    let end = lease::wal_end_to_publish(state, epoch, false);
+    (!members.is_empty()).then_some(FailsafeRequest { epoch, nonce, ttl, end, members })
+}

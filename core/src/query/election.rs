@@ -1,0 +1,154 @@
+//! Whether and from when this member may be elected. The rules are tabulated in [`crate::election`].
+
+use super::{early_failover, lease, maintenance, operator};
+use crate::policy::lineage;
+use crate::protocol::event::Eligibility;
+use crate::protocol::instance::{Data, Instance};
+use crate::protocol::records::LeaseRecord;
+use crate::state::State;
+use crate::types::{Epoch, Position, Time};
+
+/// The grounds on which this member may be elected and the earliest time, after all delays.
+pub(crate) fn eligibility(state: &State) -> Option<(Eligibility, Time)> {
+    let (grounds, from) = base_eligibility(state)?;
+    let manual = operator::is_loss_accepted(state, state.store.epoch());
+    if maintenance::is_passive(state) && !state.store.is_lease_released() && !manual {
+        return None;
+    }
+    // The backoff delays neither a manual failover nor a WAL seal that other candidates may need.
+    let backoff = state.election.backoff_until().filter(|_| !manual && grounds != Eligibility::Pledged);
+    Some((grounds, backoff.map_or(from, |until| from.max(until)).max(lease::granted_until(state))))
+}
+
+/// The eligibility that follows from the store and the data directory, ignoring maintenance mode, backoff and failsafe grants.
+pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
+    let Instance::Standby { data, ready: true, .. } = state.instance() else { return None };
+    let (record, active) = (state.store.lease_record()?, state.store.quorum_record()?);
+    let rolled_back = record.epoch < state.local.highest_epoch() || state.store.reported_rollback().is_some();
+    let known = lineage::is_known(state.local.persistent(), data) && !state.local.is_manually_promoted();
+    if rolled_back || !known {
+        return None;
+    }
+    let manual = operator::is_loss_accepted(state, record.epoch);
+    let (listed, synchronous) =
+        (active.quorum.lists(state.me(), state.local.data_dir()), active.quorum.acks > 0);
+    let disk_full = state.local.is_disk_full() && active.leader != *state.me() && !manual;
+    if state.config().priority == 0 || disk_full {
+        // This member will not be promoted, but other candidates may need its WAL seal.
+        let seals = synchronous && listed && is_in_active_history(state, data);
+        return seals.then(|| (Eligibility::Pledged, seal_time(state, record)));
+    }
+    if listed && let Some(from) = handover_time(state, record, data.position) {
+        return Some((Eligibility::HandedOver, from));
+    }
+    let led = active.leader == *state.me() && active.leader_copy == state.local.data_dir();
+    if led && !has_lost_wal(state, active.epoch, data.position) {
+        return Some((Eligibility::Leader, last_leader_time(state, record)));
+    }
+    if manual {
+        return Some((Eligibility::Consented, manual_failover_time(state, record)));
+    }
+    let newer = data.position.epoch > active.epoch;
+    if synchronous && newer && is_in_active_history(state, data) {
+        return Some((Eligibility::Complete, failover_time(state, record)));
+    }
+    if synchronous {
+        return (listed && is_in_active_history(state, data))
+            .then(|| (Eligibility::Pledged, seal_time(state, record)));
+    }
+    ((listed || led || newer) && is_in_active_history(state, data))
+        .then(|| (Eligibility::Listed, failover_time(state, record)))
+}
+
+/// The position by which candidates are compared. It excludes WAL of epochs that were never activated, because no client
+/// has seen that WAL.
+pub(crate) fn comparable_position(state: &State, data: &Data) -> Position {
+    inactive_timelines(state, data).next().map_or(data.position, |(_, fork)| *fork)
+}
+
+/// The timelines of a data directory after the last activated epoch, with their switch points.
+fn inactive_timelines<'a>(state: &State, data: &'a Data) -> impl Iterator<Item = (&'a Epoch, &'a Position)> {
+    let newer = data.forks.range(state.store.active_epoch().next()..);
+    newer.take_while(|(epoch, _)| **epoch <= data.position.epoch)
+}
+
+/// Whether a data directory belongs to the history of the last activated epoch. Later timelines from failed promotions are
+/// allowed, because no other member may be able to lead.
+fn is_in_active_history(state: &State, data: &Data) -> bool {
+    let (view, persistent) = (state.store.view(), state.local.persistent());
+    let was_elected = |epoch: &Epoch| {
+        view.epochs.get(epoch).is_some_and(|record| persistent.lineage.contains(&(*epoch, record.nonce)))
+    };
+    let active_part = Data { position: comparable_position(state, data), ..data.clone() };
+    inactive_timelines(state, data).all(|(epoch, _)| was_elected(epoch))
+        && lineage::contains(view, state.store.active_epoch(), persistent, &active_part) == Some(true)
+}
+
+/// Whether the last leader lacks more of its own published WAL than the lag limit allows, as after a storage fault or a restore.
+/// A crash can lose a few bytes, because the published position may lie inside a record.
+fn has_lost_wal(state: &State, led: Epoch, position: Position) -> bool {
+    position.epoch <= led && lease::lag(state, position) > state.config().lag_bytes_max
+}
+
+/// When this member may take over from a leader that shut down cleanly; `None` unless it has all of that leader's WAL.
+fn handover_time(state: &State, record: &LeaseRecord, position: Position) -> Option<Time> {
+    let released = record.released.as_ref()?;
+    let end = Position { epoch: record.epoch, lsn: released.end? };
+    // If the epoch is not in the lineage, its WAL came from an unknown source and no standby could verify the history.
+    if !state.local.lineage_ends_with(record.epoch, record.nonce) {
+        return None;
+    }
+    let preferred = released.to.as_ref().is_none_or(|to| to == state.me());
+    (position >= end).then(|| after_turns(state, if preferred { 0 } else { 1 }))
+}
+
+fn last_leader_time(state: &State, record: &LeaseRecord) -> Time {
+    if lease::is_recorded_leader(state) {
+        return Time(0);
+    }
+    match &record.released {
+        Some(_) if was_never_activated(state, record) => after_turns(state, 0),
+        // The switchover's targets go first. If none takes over, the old leader continues.
+        Some(_) => after_turns(state, 2),
+        // This host has rebooted, so a server left unfenced in maintenance mode is gone.
+        None if record.holder == *state.me() => {
+            state.store.changed_at() + lease::leader_timeout(state, record)
+        }
+        None => state.store.changed_at() + record.ttl,
+    }
+}
+
+fn failover_time(state: &State, record: &LeaseRecord) -> Time {
+    match &record.released {
+        Some(released) if released.end.is_some() => after_turns(state, 3),
+        Some(_) if was_never_activated(state, record) => after_turns(state, 1),
+        Some(_) => after_turns(state, 0),
+        None => state.store.changed_at() + record.ttl,
+    }
+}
+
+/// The operator asserts that the old primary is stopped, but the election still waits until its heartbeats time out.
+fn manual_failover_time(state: &State, record: &LeaseRecord) -> Time {
+    if record.released.is_some() {
+        failover_time(state, record)
+    } else {
+        state.store.changed_at() + lease::leader_timeout(state, record)
+    }
+}
+
+/// An election by WAL seals is safe at any time, so it may start before the lease expires.
+fn seal_time(state: &State, record: &LeaseRecord) -> Time {
+    let expired = failover_time(state, record);
+    early_failover::start_time(state, record).map_or(expired, |early| early.min(expired))
+}
+
+/// The time at which `turns` preferred members have had their chance to claim a released lease.
+fn after_turns(state: &State, turns: u64) -> Time {
+    state.store.changed_at() + state.config().handover_patience.times(turns)
+}
+
+/// Whether the lease was released by a member that failed before activation. The last active leader then goes first, because it
+/// lacks no commits.
+fn was_never_activated(state: &State, released: &LeaseRecord) -> bool {
+    state.store.quorum_record().is_some_and(|active| active.leader != released.holder)
+}

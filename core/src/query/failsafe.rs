@@ -1,0 +1,64 @@
+//! Failsafe mode: while the store is unreachable, the leader stays primary on grants from the other members.
+//!
+//! A grant is a member's agreement not to take part in an election for one TTL. The member counts from the arrival of the
+//! request and the leader from before sending it, so a grant extends the lease exactly as a heartbeat does. With `k`
+//! synchronous standbys, `k` grants leave too few members to elect a leader. In asynchronous mode every electable member
+//! must agree.
+//!
+//! Grants are not persisted. A restarted agent behaves as if it had just given one.
+
+use super::{lease, replication};
+use crate::protocol::quorum::Quorum;
+use crate::state::State;
+use crate::types::{DataDirId, Epoch, Name, Nonce, Span, Time};
+use alloc::vec::Vec;
+
+/// Whether the lease was last extended by grants rather than by a heartbeat.
+pub(crate) fn is_active(state: &State) -> bool {
+    let granted_since = state.lease.get().and_then(|lease| lease.granted_since());
+    granted_since.is_some() && lease::confirmed_at(state) == granted_since
+}
+
+/// The members whose unexpired grants keep this leader in failsafe mode.
+pub(crate) fn grantors(state: &State, now: Time) -> impl Iterator<Item = &Name> {
+    let duration = state.config().lease_duration();
+    let grants = state.lease.get().filter(|_| is_active(state)).into_iter().flat_map(|lease| lease.grants());
+    grants.filter(move |(_, asked)| now < **asked + duration).map(|(name, _)| name)
+}
+
+/// The latest time from which the grants rule out an election for one TTL, under every quorum that the store may hold. It is
+/// `now` if no other member is electable.
+pub(crate) fn covered_since(state: &State, now: Time) -> Option<Time> {
+    let (lease, stored) = (state.lease.get()?, state.store.quorum()?);
+    let covered = |quorum: &Quorum| {
+        let mut asked: Vec<_> = quorum.members.keys().filter_map(|name| lease.grants().get(name)).collect();
+        asked.sort_unstable();
+        match quorum.members.len() + 1 - quorum.seals_needed() {
+            0 => Some(now),
+            needed => asked.iter().rev().nth(needed - 1).map(|asked| **asked),
+        }
+    };
+    let each = lease.unconfirmed_quorums().chain([stored]).map(covered);
+    each.min().flatten().filter(|_| state.store.active_epoch() == lease.epoch)
+}
+
+/// Whether this member may grant a request. The nonce shows that the sender leads that epoch.
+pub(crate) fn may_grant(state: &State, epoch: Epoch, nonce: Nonce, ttl: Span) -> bool {
+    let record = state.store.lease_record();
+    let current = record
+        .is_some_and(|record| (record.epoch, record.nonce) == (epoch, nonce) && record.released.is_none());
+    // The store may have been unreachable since this agent started.
+    let known = current || (record.is_none() && state.local.lineage_ends_with(epoch, nonce));
+    let longest = record.map_or(Span::ZERO, |record| record.ttl).max(state.config().ttl);
+    let competes = state.role.is_candidate() || state.role.is_claiming() || state.lease.is_held();
+    let newest = epoch >= state.local.highest_epoch();
+    known && ttl <= longest && newest && !competes && !may_have_sealed(state, epoch)
+}
+
+/// Whether a WAL seal of this member for `epoch` may exist, possibly from a data directory that was replaced since.
+pub(crate) fn may_have_sealed(state: &State, epoch: Epoch) -> bool {
+    let forgotten = state.local.data_dir() == DataDirId(0) && replication::is_synchronous(state);
+    forgotten
+        || state.local.persistent().pledged >= epoch
+        || state.store.seal(state.me()).is_some_and(|seal| seal.held && seal.epoch >= epoch)
+}

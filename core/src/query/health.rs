@@ -1,0 +1,45 @@
+//! Decides when an unresponsive primary counts as hung.
+
+use crate::protocol::instance::Instance;
+use crate::protocol::operation::Op;
+use crate::protocol::peer::ANSWER_LIFETIME;
+use crate::state::State;
+use crate::types::{Span, Time};
+
+/// The time at which the primary counts as hung unless it shows a sign of working. `None` for a server that has exited, and
+/// during operations that have their own timeout.
+pub(crate) fn hang_deadline(state: &State) -> Option<Time> {
+    let config = state.config();
+    let may_run = matches!(state.instance(), Instance::Primary { .. } | Instance::Unknown);
+    let timeout = match state.operations.running() {
+        None | Some(Op::Look) if may_run => config.health_age,
+        // Crash recovery is not a hang: only the start timeout limits it.
+        Some(Op::StartInPlace) => config.start_patience,
+        None | Some(_) => return None,
+    };
+    (config.health_age > Span::ZERO).then(|| state.health.last_healthy() + timeout)
+}
+
+pub(crate) fn is_hung(state: &State, now: Time) -> bool {
+    hang_deadline(state).is_some_and(|deadline| now >= deadline)
+}
+
+/// Whether the store lists another member that may lead. That member may be down.
+pub(crate) fn has_listed_successor(state: &State) -> bool {
+    let me = state.me();
+    state.store.quorum_record().is_some_and(|record| {
+        record.leader != *me
+            || record.quorum.members.keys().any(|name| name != me && state.store.is_promotable(name))
+    })
+}
+
+/// Whether a successor has answered recently, and after the primary's health timeout expired.
+pub(crate) fn has_live_successor(state: &State, now: Time) -> bool {
+    if !state.election.queries_peers() {
+        return has_listed_successor(state);
+    }
+    state
+        .election
+        .successor_seen()
+        .is_some_and(|asked| is_hung(state, asked) && now < asked + ANSWER_LIFETIME)
+}

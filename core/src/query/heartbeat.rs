@@ -1,0 +1,94 @@
+//! The records that the leader writes together with a heartbeat.
+//!
+//! All of a leader's writes travel in heartbeats, so they are totally ordered and each one also renews the lease.
+
+use super::{maintenance, replication, switchover, timing};
+use crate::protocol::instance::Instance;
+use crate::protocol::records::{EpochRecord, LeaseRecord, Record, Released};
+use crate::state::State;
+use crate::state::operations::Escalation;
+use crate::state::role::DemotionReason;
+use crate::types::{Position, Time};
+use alloc::vec::Vec;
+
+pub(crate) fn due_records(state: &State, now: Time) -> Vec<Record> {
+    let mut records = Vec::new();
+    let Some(epoch) = state.lease.epoch() else { return records };
+    if let Some(reason) = state.role.demotion_reason() {
+        records.extend(release(state, reason).or_else(|| maintenance::due_record(state)).map(Record::Reign));
+        return records;
+    }
+    records.extend(maintenance::due_record(state).or_else(|| timing::due_record(state)).map(Record::Reign));
+    // Only one quorum record may have an unknown outcome at a time, and the other records wait with it.
+    if own_switch_point(state).is_none() || state.lease.has_unconfirmed() {
+        return records;
+    }
+    // The quorum is frozen during a switchover, so that the target stays electable.
+    if state.role.switching_to().is_none() {
+        records.extend(replication::due_quorum_record(state, epoch, now).map(Record::Rule));
+    }
+    records.extend(due_epoch_records(state, now));
+    records.extend(refused_switchover(state));
+    records
+}
+
+/// Whether the leader stops renewing the lease: after a failed kill or with a foreign data directory it cannot prove that
+/// PostgreSQL is down, and in maintenance mode a stopped primary must permit a manual failover.
+pub(crate) fn is_suspended(state: &State) -> bool {
+    let foreign = state.role.is_demoting() && matches!(state.instance(), Instance::Foreign(_));
+    state.role.has_kill_failed() || foreign || maintenance::is_primary_stopped(state)
+}
+
+/// The start of the lease's timeline, if PostgreSQL is writable on that timeline.
+pub(crate) fn own_switch_point(state: &State) -> Option<Position> {
+    let (Instance::Primary { data, .. }, Some(epoch)) = (state.instance(), state.lease.epoch()) else {
+        return None;
+    };
+    (data.position.epoch == epoch).then(|| data.forks.get(&epoch).copied().unwrap_or_default())
+}
+
+/// The epoch records of the local history that lack their switch point or checkpoint flag. They include earlier epochs whose
+/// leader was promoted but failed before it could write to the store.
+fn due_epoch_records(state: &State, now: Time) -> impl Iterator<Item = Record> {
+    let history = state.local.data().into_iter().flat_map(|data| data.forks.iter());
+    history.filter_map(move |(epoch, fork)| {
+        let stored = state.store.view().epochs.get(epoch)?;
+        let ours = state.local.persistent().lineage.contains(&(*epoch, stored.nonce));
+        let wanted = EpochRecord { fork: stored.fork.or(Some(*fork)), ..EpochRecord::clone(stored) };
+        ours.then(|| with_checkpoint(state, wanted, now))
+            .filter(|wanted| *wanted != *stored.value)
+            .map(Record::Epoch)
+    })
+}
+
+/// Permits rewinds to this leader's epoch once it has a checkpoint.
+///
+/// Before a synchronous epoch is activated, diverged members may hold the only other replica of acknowledged commits, and an
+/// interrupted rewind would destroy it. Standbys that need no rewind therefore get the grace period to catch up first.
+fn with_checkpoint(state: &State, record: EpochRecord, now: Time) -> EpochRecord {
+    let own = state.lease.epoch() == Some(record.epoch);
+    let written = matches!(state.instance(), Instance::Primary { checkpointed: true, .. });
+    let unreplicated = replication::is_synchronous(state)
+        && state.store.active_epoch() < record.epoch
+        && now < replication::grace_period_end(state);
+    EpochRecord { checkpointed: record.checkpointed || (own && written && !unreplicated), ..record }
+}
+
+fn refused_switchover(state: &State) -> Option<Record> {
+    let refused = state.role.refused_switchover()?;
+    (switchover::request(state)?.to == refused.to).then(|| Record::Switchover(refused.clone()))
+}
+
+/// The record that releases the lease, once no PostgreSQL process is left.
+fn release(state: &State, reason: &DemotionReason) -> Option<LeaseRecord> {
+    let record = state.store.lease_record().filter(|record| record.released.is_none())?;
+    let end = match (state.instance(), state.operations.running()) {
+        (Instance::Stopped { data, clean, .. }, None) => clean.then_some(data.position.lsn),
+        (Instance::Absent | Instance::Incomplete, None) => None,
+        // All processes were killed, but the data directory cannot be read.
+        (Instance::Unknown, None) if state.operations.escalation() == Escalation::Killed => None,
+        (_, _) => return None,
+    };
+    let to = if let DemotionReason::HandOver(to) = reason { to.clone() } else { None };
+    Some(LeaseRecord { released: Some(Released { end, to }), ..LeaseRecord::clone(record) })
+}

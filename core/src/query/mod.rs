@@ -1,0 +1,20 @@
+//! Read-only decisions that combine several components.
+//!
+//! Every function is pure: it takes the node's [`State`](crate::state::State) by shared reference, and sometimes the time.
+
+pub(crate) mod early_failover;
+pub(crate) mod election;
+pub(crate) mod failsafe;
+pub(crate) mod health;
+pub(crate) mod heartbeat;
+pub(crate) mod lease;
+pub(crate) mod maintenance;
+pub(crate) mod operator;
+pub(crate) mod ranking;
+pub(crate) mod rejoin;
+pub(crate) mod replication;
+pub(crate) mod startup;
+pub(crate) mod status;
+pub(crate) mod successor;
+pub(crate) mod switchover;
+pub(crate) mod timing;

@@ -1,0 +1,58 @@
+//! Conditions that need an operator, and the validity of a manual failover.
+
+use super::lease;
+use crate::policy::lineage;
+use crate::protocol::event::NeedsOperator;
+use crate::protocol::instance::Instance;
+use crate::protocol::obstacle::Obstacle;
+use crate::protocol::records::Key;
+use crate::state::State;
+use crate::state::requests::{AcceptedLoss, LeaderChange};
+use crate::types::Epoch;
+
+pub(crate) fn needs_operator(state: &State) -> Option<NeedsOperator> {
+    let promoted = state.local.is_manually_promoted().then_some(NeedsOperator::PromotedByHand);
+    let leader_missing = state.maintenance.is_leader_missing().then_some(NeedsOperator::Deserted);
+    state.role.halted().or(state.store.reported_rollback()).or(promoted).or(leader_missing)
+}
+
+/// The reason for refusing a manual failover to this member, if there is one.
+pub(crate) fn failover_obstacle(state: &State) -> Option<Obstacle> {
+    if let Some(reason) = needs_operator(state).filter(|reason| *reason != NeedsOperator::Deserted) {
+        return Some(Obstacle::NeedsOperator(reason));
+    }
+    match state.instance() {
+        _ if state.config().priority == 0 => Some(Obstacle::Excluded),
+        Instance::Absent | Instance::Incomplete | Instance::Foreign(_) => Some(Obstacle::NoData),
+        Instance::Unknown | Instance::Stopped { .. } | Instance::Primary { .. } => Some(Obstacle::NotRunning),
+        Instance::Standby { ready: false, .. } => Some(Obstacle::Inconsistent),
+        Instance::Standby { data, .. } => {
+            let persistent = state.local.persistent();
+            let known = lineage::is_known(persistent, data)
+                && lineage::rewind_distinguishes(state.store.view(), persistent);
+            (!known).then_some(Obstacle::UnknownHistory)
+        }
+    }
+}
+
+/// Whether an operator has accepted the loss from replacing the leader of `epoch` with the current data directory.
+pub(crate) fn is_loss_accepted(state: &State, epoch: Epoch) -> bool {
+    let change = state.requests.leader_change();
+    let change = change.filter(|change| change.epoch == epoch && !has_leader_advanced(state, change));
+    change
+        .and_then(|change| change.accepted_loss)
+        .is_some_and(|accepted| accepted.data_dir == state.local.data_dir())
+}
+
+/// Whether the leader has written more WAL than the operator agreed to lose. For an unfenced leader any new heartbeat counts,
+/// because the operator has asserted that it is stopped.
+pub(crate) fn has_leader_advanced(state: &State, change: &LeaderChange) -> bool {
+    // A leader that kills its hung server publishes the final end of the WAL, which is no sign of new writes.
+    let released = state.store.lease_record().and_then(|record| record.released.as_ref());
+    let killed = released.is_some_and(|released| released.end.is_none());
+    let end = (state.store.epoch() == change.epoch && !killed).then(|| lease::published_wal_end(state));
+    let is_alive = |accepted: &AcceptedLoss| {
+        state.store.lease_never_expires() && state.store.revision(&Key::Beat) > accepted.heartbeat
+    };
+    change.accepted_loss.as_ref().is_some_and(|accepted| end > Some(accepted.published) || is_alive(accepted))
+}

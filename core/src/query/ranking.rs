@@ -1,0 +1,125 @@
+//! Compares the WAL seals of the candidates in one election.
+
+use super::lease;
+use crate::protocol::peer::ANSWER_LIFETIME;
+use crate::protocol::records::{Key, WalSeal};
+use crate::protocol::view::Versioned;
+use crate::state::State;
+use crate::state::role::Candidate;
+use crate::types::{DataDirId, Name, Position, Revision, Span, Time};
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+/// The sort key of a candidate; the greatest wins. WAL position comes first, then priority, then name.
+fn rank<'a>(state: &State, seal: &'a WalSeal) -> (Position, u32, Reverse<&'a Name>) {
+    let priority = state.store.member(&seal.member).map_or(0, |member| member.priority);
+    (seal.position, priority, Reverse(&seal.member))
+}
+
+/// A member's seal, if it was given for this election and this data directory.
+fn seal_of<'a>(state: &'a State, name: &Name, data_dir: DataDirId) -> Option<&'a Versioned<WalSeal>> {
+    let (seal, record) = (state.store.seal(name)?, state.store.lease_record()?);
+    (seal.held && seal.epoch == record.epoch && seal.copy == data_dir).then_some(seal)
+}
+
+/// Whether a seal is recent enough. In synchronous mode, a seal older than the quorum record says nothing about the commits
+/// that were acknowledged under that record.
+pub(crate) fn is_current(state: &State, seal: &Versioned<WalSeal>) -> bool {
+    state
+        .store
+        .quorum_record()
+        .is_none_or(|record| record.quorum.acks == 0 || seal.revision > record.revision)
+}
+
+/// The seals of quorum members that count in this election.
+pub(crate) fn valid_seals(state: &State) -> impl Iterator<Item = &Versioned<WalSeal>> {
+    let listed = state.store.quorum().into_iter().flat_map(|quorum| &quorum.members);
+    // A re-cloned member is not bound by its old seal and may acknowledge commits again.
+    let unchanged = listed.filter(|(name, data_dir)| !state.store.was_recloned(name, **data_dir));
+    unchanged
+        .filter_map(|(name, data_dir)| seal_of(state, name, *data_dir))
+        .filter(|seal| is_current(state, seal))
+}
+
+/// The revisions that prove this member's win in synchronous mode: the seals and member records of enough members, none of
+/// which is ahead of this one. Every acknowledged commit is on at least one of them.
+pub(crate) fn electors(state: &State) -> Option<Vec<(Key, Revision)>> {
+    let quorum = state.store.quorum().filter(|quorum| quorum.acks > 0)?;
+    let ours = valid_seals(state).find(|seal| seal.member == *state.me())?.position;
+    let not_ahead = valid_seals(state).filter(|seal| seal.position <= ours);
+    let electors: Vec<_> = not_ahead.map(|seal| seal.member.clone()).collect();
+    let keys = electors.iter().flat_map(|name| [Key::Pledge(name.clone()), Key::Member(name.clone())]);
+    let revisions = keys.map(|key| (key.clone(), state.store.revision(&key))).collect();
+    (electors.len() >= quorum.seals_needed()).then_some(revisions)
+}
+
+/// The other members that the quorum lists.
+fn other_electable(state: &State) -> impl Iterator<Item = (&Name, &DataDirId)> {
+    let listed = state.store.quorum().into_iter().flat_map(|quorum| &quorum.members);
+    listed.filter(|(name, _)| *name != state.me())
+}
+
+fn last_leader(state: &State) -> Option<(&Name, &DataDirId)> {
+    state.store.quorum_record().map(|record| (&record.leader, &record.leader_copy))
+}
+
+/// The seals of the other candidates, including the last leader.
+fn rivals(state: &State) -> impl Iterator<Item = &Versioned<WalSeal>> {
+    let leader = last_leader(state).filter(|(name, _)| *name != state.me());
+    other_electable(state).chain(leader).filter_map(|(name, data_dir)| seal_of(state, name, *data_dir))
+}
+
+/// The seal of a candidate that outranks this member.
+pub(crate) fn better_rival<'a>(state: &'a State, ours: &WalSeal) -> Option<&'a Versioned<WalSeal>> {
+    rivals(state).find(|rival| rank(state, rival) > rank(state, ours))
+}
+
+/// The time at which this candidate may claim the lease. It waits one turn for each better candidate, and also for the election
+/// window if an electable member has not published its position.
+pub(crate) fn turn(state: &State, candidate: &Candidate) -> Time {
+    let own = state.store.seal(state.me()).map(|seal| rank(state, seal));
+    let better = rivals(state).filter(|rival| Some(rank(state, rival)) > own).count() as u64;
+    let delay = state.config().handover_patience.times(better) + backlog_delay(state, candidate);
+    // A member whose promotion has just failed is down or backing off, so it is not worth waiting for.
+    let failed = state.store.lease_record().map(|record| &record.holder);
+    let is_awaited = |(name, data_dir): (&Name, &DataDirId)| {
+        Some(name) != failed && seal_of(state, name, *data_dir).is_none() && state.store.is_promotable(name)
+    };
+    if electors(state).is_some() || !other_electable(state).any(is_awaited) {
+        candidate.since() + delay
+    } else {
+        candidate.since() + state.config().election_window + delay
+    }
+}
+
+/// How much longer a candidate with a large replay backlog waits: until every rival that it beats only by name has had its turn.
+fn backlog_delay(state: &State, candidate: &Candidate) -> Span {
+    let faster_rival =
+        state.election.successor_seen().is_some_and(|asked| candidate.since() < asked + ANSWER_LIFETIME);
+    let Some(own) = state.store.seal(state.me()).filter(|_| faster_rival) else { return Span::ZERO };
+    let (position, priority, _) = rank(state, own);
+    let ranks = rivals(state).map(|rival| rank(state, rival));
+    match ranks.filter(|rank| (rank.0, rank.1) == (position, priority)).count() as u64 {
+        0 if rivals(state).next().is_none() => state.config().election_window,
+        0 => Span::ZERO,
+        equals => state.config().handover_patience.times(equals + 1),
+    }
+}
+
+/// The time until which a candidate that has sealed its WAL lets others go first, because its disk is full or its last
+/// promotion failed.
+pub(crate) fn defers_until(state: &State, candidate: &Candidate) -> Time {
+    let backoff = state.election.backoff_until().unwrap_or(candidate.since());
+    let disk_full = candidate.since() + state.config().handover_patience.times(4);
+    if state.local.is_disk_full() { backoff.max(disk_full) } else { backoff }
+}
+
+/// The bytes that promoting this member would lose, normally measured against the published WAL end. If the last leader has also
+/// sealed, it has lost WAL itself; once all members have sealed, the best position is then the reference.
+pub(crate) fn bytes_lost(state: &State, position: Position) -> u64 {
+    let all = last_leader(state).into_iter().chain(other_electable(state));
+    let seals: Option<Vec<_>> = all.map(|(name, data_dir)| seal_of(state, name, *data_dir)).collect();
+    let best = seals.and_then(|seals| seals.iter().map(|seal| seal.position.lsn).max());
+    let lag = lease::lag(state, position);
+    best.map_or(lag, |best| lag.min(best.0.saturating_sub(position.lsn.0)))
+}

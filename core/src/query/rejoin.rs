@@ -1,0 +1,68 @@
+//! Decides whether a standby can follow the leader as it is, or needs a rewind or a re-clone.
+
+use super::{lease, startup};
+use crate::policy::lineage;
+use crate::protocol::instance::Data;
+use crate::protocol::operation::Operation;
+use crate::state::State;
+use crate::types::{Epoch, Name, Position, Time};
+
+/// The member to stream or clone from: another member that holds the lease and has published its timeline history.
+pub(crate) fn upstream(state: &State) -> Option<Name> {
+    let record = state.store.lease_record()?;
+    let usable = record.released.is_none() && record.holder != *state.me();
+    let verified = lineage::path(state.store.view(), record.epoch).is_some()
+        && state.store.reported_rollback().is_none();
+    (usable && verified && record.epoch >= state.local.highest_epoch()).then(|| record.holder.clone())
+}
+
+/// The upstream and its epoch, if its lease has not expired.
+pub(crate) fn live_upstream(state: &State, now: Time) -> Option<(Name, Epoch)> {
+    let record = state.store.lease_record();
+    let record = record.filter(|record| !state.store.is_stale() && now < lease::expiry(state, record))?;
+    Some((upstream(state)?, record.epoch))
+}
+
+/// Whether the data directory belongs to the upstream's history; `None` if that cannot be decided now.
+pub(crate) fn can_follow(state: &State, data: &Data) -> Option<bool> {
+    if upstream(state).is_none() || state.store.is_stale() {
+        return None;
+    }
+    lineage::contains(state.store.view(), state.store.epoch(), state.local.persistent(), data)
+}
+
+/// Whether the data directory has diverged or was promoted manually, and a live leader can repair it. Without a live leader it
+/// is left untouched, because it may be the last one that can lead.
+pub(crate) fn needs_repair(state: &State, now: Time, data: &Data) -> bool {
+    let follows = can_follow(state, data).filter(|_| live_upstream(state, now).is_some());
+    follows.is_some_and(|follows| !follows || state.local.is_manually_promoted())
+}
+
+pub(crate) fn may_rewind(state: &State, data: &Data) -> bool {
+    let (view, persistent) = (state.store.view(), state.local.persistent());
+    let finds_divergence = lineage::rewind_finds_divergence(view, view.epoch(), persistent, data);
+    state.config().rewind
+        && !state.local.is_unrewindable()
+        && finds_divergence
+        && lineage::rewind_distinguishes(view, persistent)
+}
+
+/// Whether a requested re-clone may proceed. The same leader must still be alive, because a new one may have the missing WAL or
+/// need this member's data.
+pub(crate) fn is_reclone_due(state: &State, now: Time) -> bool {
+    let is_alive = |epoch| live_upstream(state, now).is_some_and(|(_, current)| current == epoch);
+    state.local.reclone_epoch().is_some_and(is_alive)
+}
+
+/// The position at which the local WAL diverges from the current epoch's history, if it does.
+pub(crate) fn divergence(state: &State) -> Option<Position> {
+    let (data, record) = (state.local.data()?, state.store.lease_record()?);
+    let point = lineage::divergence_point(state.store.view(), record.epoch, state.local.persistent(), data);
+    point.filter(|point| *point < data.position)
+}
+
+pub(crate) fn may_quarantine(state: &State, operation: &Operation, now: Time) -> bool {
+    let Some(data) = state.local.data() else { return true };
+    let still_needed = is_reclone_due(state, now) || needs_repair(state, now, data);
+    startup::lost_bootstrap(state) || (still_needed && divergence(state) == operation.left)
+}

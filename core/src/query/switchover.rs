@@ -1,0 +1,57 @@
+//! Chooses and checks the target of a switchover.
+
+use crate::protocol::instance::Instance;
+use crate::protocol::records::{Refusal, Switchover};
+use crate::state::State;
+use crate::types::{Lsn, Name};
+use core::cmp::Reverse;
+
+/// The unanswered switchover request for this leader's epoch.
+pub(crate) fn request(state: &State) -> Option<Switchover> {
+    let epoch = state.lease.epoch()?;
+    let request = state.store.view().switchover.as_ref()?;
+    (request.epoch == epoch && request.refused.is_none()).then(|| Switchover::clone(request))
+}
+
+/// Whether a switchover has begun, or is requested and has a valid target.
+pub(crate) fn is_under_way(state: &State) -> bool {
+    state.role.switching_to().is_some()
+        || request(state).is_some_and(|request| target(state, request.to.as_ref()).is_ok())
+}
+
+/// The named member if it is a valid target, or else the best standby if none is named.
+pub(crate) fn target(state: &State, wanted: Option<&Name>) -> Result<Name, Refusal> {
+    let Instance::Primary { data, followers, .. } = state.instance() else {
+        return Err(Refusal::NoCandidate);
+    };
+    let end = state.role.catch_up().map_or(data.position.lsn, |(end, _)| end);
+    if let Some(name) = wanted {
+        let flushed = followers.get(name).ok_or(Refusal::NotStreaming)?;
+        return check_target(state, name, *flushed, end).map(|()| name.clone());
+    }
+    let valid = followers.iter().filter(|(name, flushed)| check_target(state, name, **flushed, end).is_ok());
+    let best = valid.min_by_key(|(name, flushed)| {
+        let priority = state.store.member(name).map_or(0, |member| member.priority);
+        (Reverse(**flushed), Reverse(priority), (*name).clone())
+    });
+    best.map(|(name, _)| name.clone()).ok_or(Refusal::NoCandidate)
+}
+
+/// Whether a switchover would have a target if lag were ignored.
+pub(crate) fn has_streaming_target(state: &State, wanted: Option<&Name>) -> bool {
+    let Instance::Primary { followers, .. } = state.instance() else { return false };
+    let mut named = followers.iter().filter(|(name, _)| wanted.is_none_or(|wanted| wanted == *name));
+    named.any(|(name, flushed)| check_target(state, name, *flushed, *flushed).is_ok())
+}
+
+fn check_target(state: &State, name: &Name, flushed: Lsn, end: Lsn) -> Result<(), Refusal> {
+    let member = state.store.member(name).ok_or(Refusal::NotEligible)?;
+    let quorum = state.store.quorum().ok_or(Refusal::NotEligible)?;
+    if member.priority == 0 || !quorum.lists(name, member.copy) {
+        return Err(Refusal::NotEligible);
+    }
+    if end.0.saturating_sub(flushed.0) > state.config().lag_bytes_max {
+        return Err(Refusal::TooFarBehind);
+    }
+    Ok(())
+}

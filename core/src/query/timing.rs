@@ -1,0 +1,67 @@
+//! Keeps the lease safe while its timings change.
+//!
+//! Candidates wait for the timeouts in the lease record, while the leader computes its deadline from its own settings.
+//! The record must therefore never be shorter than the leader's settings or the guard's deadline. A change has three steps:
+//!
+//! 1. The leader writes a record that covers both the old and the new timings.
+//! 2. At the next committed heartbeat it switches to the new timings.
+//! 3. Once the guard's earlier deadline is no later than the current one, it writes the new timings to the record.
+
+use super::lease;
+use crate::protocol::records::LeaseRecord;
+use crate::state::State;
+use crate::types::{Config, FOREVER, Span, Time};
+
+/// The early failover timeout to publish with a lease of this TTL. A lease that never expires has none.
+pub(crate) fn suspect_after(config: &Config, ttl: Span) -> Span {
+    if ttl == FOREVER { Span::ZERO } else { config.suspect_after }
+}
+
+/// The TTL and early failover timeout that make the record safe for `config` as well. A timeout of zero is unlimited.
+fn widened(record: &LeaseRecord, config: &Config) -> (Span, Span) {
+    let unlimited = record.suspect_after == Span::ZERO || config.suspect_after == Span::ZERO;
+    let suspect_after = if unlimited { Span::ZERO } else { record.suspect_after.max(config.suspect_after) };
+    (record.ttl.max(config.ttl), suspect_after)
+}
+
+/// The lease record to write next, if a change of timings requires one.
+pub(crate) fn due_record(state: &State) -> Option<LeaseRecord> {
+    let record = state.store.lease_record().filter(|_| state.lease.is_fenced())?;
+    let (ttl, suspect_after) = if let Some(pending) = state.settings.pending() {
+        widened(record, pending)
+    } else {
+        state.settings.previous_kill_deadline()?;
+        (
+            if has_guard_caught_up(state) { state.config().ttl } else { record.ttl },
+            state.config().suspect_after,
+        )
+    };
+    let changed = (ttl, suspect_after) != (record.ttl, record.suspect_after);
+    changed.then(|| LeaseRecord { ttl, suspect_after, ..LeaseRecord::clone(record) })
+}
+
+/// Whether the leader may switch to the pending timings, given that a heartbeat sent at `sent` has just committed.
+pub(crate) fn may_switch(state: &State, sent: Time, now: Time) -> bool {
+    let (Some(pending), Some(record)) = (state.settings.pending(), state.store.lease_record()) else {
+        return false;
+    };
+    let covered = widened(record, pending) == (record.ttl, record.suspect_after);
+    // A slower heartbeat could leave too little of a shorter lease to renew it.
+    let recent = now.since(sent) <= pending.store_patience;
+    let steady = if record.ttl == FOREVER { state.lease.is_unfenced() } else { state.lease.is_fenced() };
+    covered && recent && steady && !state.role.is_demoting()
+}
+
+/// Whether every deadline that the guard was given is at or before the current kill deadline.
+pub(crate) fn has_guard_caught_up(state: &State) -> bool {
+    let acknowledged = state.lease.epoch().and_then(|epoch| state.fencing.deadline_for(epoch));
+    acknowledged.max(state.settings.previous_kill_deadline()) <= lease::kill_deadline(state)
+}
+
+/// Whether the lease record has exactly the timings in effect.
+pub(crate) fn is_record_current(state: &State) -> bool {
+    let config = state.config();
+    let current =
+        |record: &LeaseRecord| (record.ttl, record.suspect_after) == (config.ttl, config.suspect_after);
+    state.store.lease_record().is_some_and(|record| current(record))
+}

@@ -1,0 +1,111 @@
+//! The facts outside the store that decide when this member may take part in an election.
+
+use super::backoff::Backoff;
+use crate::protocol::peer::{ANSWER_LIFETIME, ProbeResult};
+use crate::protocol::visitor::StateVisitor;
+use crate::types::{Config, Epoch, Lsn, Span, Time};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct ElectionState {
+    /// The leader failed a direct probe and has sent no heartbeat since.
+    #[cfg_attr(feature = "serde", serde(rename = "silent"))]
+    leader_unresponsive: bool,
+    /// When the last probe that the leader answered was sent.
+    #[cfg_attr(feature = "serde", serde(rename = "reached"))]
+    leader_reached: Time,
+    #[cfg_attr(feature = "serde", serde(rename = "bound"))]
+    grant: Option<GivenGrant>,
+    /// Delays this member's next candidacy after a failed promotion, because each attempt uses up a timeline number.
+    #[cfg_attr(feature = "serde", serde(rename = "rest"))]
+    promotion_backoff: Option<Backoff>,
+    /// When the last query that found a successor was sent.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    successor_seen: Option<Time>,
+    /// The caller runs successor queries.
+    #[cfg_attr(feature = "serde", serde(default))]
+    queries_peers: bool,
+}
+
+/// A failsafe grant that this member gave to a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct GivenGrant {
+    /// The leader's epoch.
+    pub epoch: Epoch,
+    /// This member neither seals its WAL nor claims the lease before this time.
+    pub until: Time,
+    /// The end of the leader's WAL according to its request.
+    pub end: Lsn,
+}
+
+impl ElectionState {
+    pub fn is_leader_unresponsive(&self) -> bool {
+        self.leader_unresponsive
+    }
+
+    pub fn leader_reached(&self) -> Time {
+        self.leader_reached
+    }
+
+    pub fn grant(&self) -> Option<GivenGrant> {
+        self.grant
+    }
+
+    pub fn backoff_until(&self) -> Option<Time> {
+        self.promotion_backoff.as_ref().map(Backoff::until)
+    }
+
+    pub fn successor_seen(&self) -> Option<Time> {
+        self.successor_seen
+    }
+
+    pub fn queries_peers(&self) -> bool {
+        self.queries_peers
+    }
+
+    pub fn set_queries_peers(&mut self, enabled: bool) {
+        self.queries_peers = enabled;
+    }
+
+    pub fn set_leader_unresponsive(&mut self, unresponsive: bool) {
+        self.leader_unresponsive = unresponsive;
+    }
+
+    pub fn note_leader_reached(&mut self, asked: Time) {
+        self.leader_reached = self.leader_reached.max(asked);
+    }
+
+    pub fn note_successor(&mut self, result: ProbeResult) {
+        self.successor_seen = result.answered.then_some(result.asked);
+    }
+
+    /// Records a grant without shortening an earlier one.
+    pub fn add_grant(&mut self, grant: GivenGrant) {
+        let previous = self.grant.unwrap_or(grant);
+        let end = if previous.epoch == grant.epoch { grant.end.max(previous.end) } else { grant.end };
+        self.grant = Some(GivenGrant { epoch: grant.epoch, until: grant.until.max(previous.until), end });
+    }
+
+    /// Doubles the delay before the next candidacy, up to 20 times `retry_longest`.
+    pub fn note_promotion_failed(&mut self, now: Time, config: &Config) {
+        let first = config.retry_longest;
+        if first > config.retry_after {
+            self.promotion_backoff =
+                Some(Backoff::after(self.promotion_backoff.take(), first, first.times(20), now));
+        }
+    }
+
+    pub fn note_promotion_succeeded(&mut self) {
+        self.promotion_backoff = None;
+    }
+
+    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config) {
+        self.promotion_backoff.iter_mut().for_each(|backoff| backoff.visit(visitor));
+        if config.suspect_after > Span::ZERO {
+            visitor.past(&mut self.leader_reached, config.suspect_after);
+        }
+        self.grant.iter_mut().for_each(|grant| visitor.due(&mut grant.until));
+        self.successor_seen.iter_mut().for_each(|asked| visitor.past(asked, ANSWER_LIFETIME));
+    }
+}

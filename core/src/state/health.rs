@@ -1,0 +1,80 @@
+//! Tracks when the primary last showed that it works, and switchovers caused by a full disk.
+
+use super::backoff::Backoff;
+use crate::protocol::visitor::StateVisitor;
+use crate::types::{Config, Span, Time};
+
+/// The time allowed for one probe after the agent was suspended.
+const PROBE_GRACE: Span = Span::secs(1);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct PrimaryHealth {
+    #[cfg_attr(feature = "serde", serde(rename = "health"))]
+    liveness: Liveness,
+    /// Delays the next switchover for a full disk, in case no standby took over after the last one.
+    #[cfg_attr(feature = "serde", serde(rename = "offered"))]
+    disk_full_backoff: Option<Backoff>,
+}
+
+/// Not updated while the health check is disabled, which keeps the model checker's state space small.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+struct Liveness {
+    #[cfg_attr(feature = "serde", serde(rename = "proved"))]
+    last_healthy: Time,
+    /// The timeout was already extended once since `last_healthy`.
+    #[cfg_attr(feature = "serde", serde(rename = "excused"))]
+    extended: bool,
+    #[cfg_attr(feature = "serde", serde(rename = "heard"))]
+    last_input: Time,
+}
+
+impl PrimaryHealth {
+    pub fn last_healthy(&self) -> Time {
+        self.liveness.last_healthy
+    }
+
+    pub fn next_disk_full_switchover(&self) -> Option<Time> {
+        self.disk_full_backoff.as_ref().map(Backoff::until)
+    }
+
+    /// Restarts the health timeout.
+    pub fn note_healthy(&mut self, now: Time, config: &Config) {
+        if config.health_age > Span::ZERO {
+            (self.liveness.last_healthy, self.liveness.extended) = (now, false);
+        }
+    }
+
+    /// Records the time of an input and returns that of the previous one.
+    pub fn note_input(&mut self, now: Time) -> Time {
+        core::mem::replace(&mut self.liveness.last_input, now)
+    }
+
+    pub fn can_extend(&self) -> bool {
+        !self.liveness.extended
+    }
+
+    /// Leaves time for one more probe before the health timeout expires.
+    pub fn extend(&mut self, now: Time, config: &Config) {
+        self.liveness.last_healthy = self.liveness.last_healthy.max(now - (config.health_age - PROBE_GRACE));
+        self.liveness.extended = true;
+    }
+
+    pub fn note_disk_full_switchover(&mut self, now: Time, config: &Config) {
+        let previous = self.disk_full_backoff.take();
+        self.disk_full_backoff = Some(Backoff::after(previous, config.ttl.times(6), Span::MAX, now));
+    }
+
+    pub fn note_disk_has_space(&mut self) {
+        self.disk_full_backoff = None;
+    }
+
+    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config) {
+        self.disk_full_backoff.iter_mut().for_each(|backoff| backoff.visit(visitor));
+        if config.health_age > Span::ZERO {
+            visitor.past(&mut self.liveness.last_healthy, config.health_age);
+            visitor.past(&mut self.liveness.last_input, config.health_age);
+        }
+    }
+}

@@ -1,0 +1,344 @@
+//! The leader's own record of its lease.
+
+use crate::protocol::quorum::Quorum;
+use crate::protocol::records::{Key, Record};
+use crate::protocol::timer::{Timer, Timers};
+use crate::protocol::view::View;
+use crate::protocol::visitor::{StateVisitor, visit_record};
+use crate::types::{Config, Epoch, Lsn, NEVER, Name, Nonce, OpId, Revision, Span, Time};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+/// The lease, if this node holds it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct LeaderLease {
+    lease: Option<Lease>,
+}
+
+/// A lease held by this node.
+///
+/// A committed heartbeat that was sent at time `t` extends the lease to `t + ttl - drift`. A candidate acts only after
+/// it has seen no heartbeat for `ttl` on its own clock, so the lease ends first. Counting from the response instead
+/// would be unsafe, because a response can be arbitrarily late.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub struct Lease {
+    /// The epoch of the lease.
+    pub epoch: Epoch,
+    /// The nonce of that epoch.
+    pub nonce: Nonce,
+    /// The lease deadline. It only moves forward, except when maintenance mode ends or the TTL is lowered.
+    pub authority: Time,
+    /// The revision of the lease record, which only this leader's writes change.
+    #[cfg_attr(feature = "serde", serde(rename = "reign"))]
+    record_revision: Revision,
+    /// The revision of the heartbeat record that the next heartbeat expects.
+    #[cfg_attr(feature = "serde", serde(rename = "beat"))]
+    heartbeat_revision: Revision,
+    #[cfg_attr(feature = "serde", serde(rename = "sending"))]
+    in_flight: Option<SentHeartbeat>,
+    #[cfg_attr(feature = "serde", serde(rename = "unsettled"))]
+    unconfirmed: Option<Unconfirmed>,
+    /// For each member, the time of the last failsafe request that it granted.
+    #[cfg_attr(feature = "serde", serde(rename = "promises"))]
+    grants: BTreeMap<Name, Time>,
+    /// The request time from which failsafe grants last extended the lease.
+    #[cfg_attr(feature = "serde", serde(rename = "covered"))]
+    granted_since: Option<Time>,
+    #[cfg_attr(feature = "serde", serde(rename = "next"))]
+    next_heartbeat: Time,
+    #[cfg_attr(feature = "serde", serde(rename = "fence"))]
+    mode: FencingMode,
+    /// Every synchronous commit of this epoch lies at or before this position. `None` while there may be more of them.
+    #[cfg_attr(feature = "serde", serde(default))]
+    synchronous_end: Option<Lsn>,
+}
+
+/// Heartbeats that timed out, and that the store may have applied or may still apply.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+struct Unconfirmed {
+    /// When the first of them was sent.
+    sent: Time,
+    /// The quorum that the first one carried. The later ones carry none.
+    #[cfg_attr(feature = "serde", serde(rename = "rule"))]
+    quorum: Option<Quorum>,
+}
+
+/// A heartbeat in flight.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct SentHeartbeat {
+    pub id: OpId,
+    pub sent: Time,
+    /// The store revision known at sending.
+    pub floor: Revision,
+    pub put: Vec<Record>,
+}
+
+impl SentHeartbeat {
+    fn quorum(&self) -> Option<&Quorum> {
+        self.put.iter().find_map(|record| match record {
+            Record::Rule(record) => Some(&record.quorum),
+            _ => None,
+        })
+    }
+}
+
+/// Whether the guard has a kill deadline for the leader's PostgreSQL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) enum FencingMode {
+    /// Normal operation: the lease expires, and the guard has a deadline.
+    #[cfg_attr(feature = "serde", serde(rename = "Falls"))]
+    Enabled,
+    /// Maintenance mode: the lease never expires, and the guard has no deadline.
+    #[cfg_attr(feature = "serde", serde(rename = "Gone"))]
+    Disabled,
+    /// Maintenance mode is ending. The lease may expire again once the guard acknowledges this deadline or a later one.
+    #[cfg_attr(feature = "serde", serde(rename = "Asked"))]
+    Enabling(Time),
+}
+
+impl Lease {
+    /// A lease that was granted by the last transaction applied to `view`.
+    pub(crate) fn new(
+        epoch: Epoch,
+        nonce: Nonce,
+        deadline: Time,
+        next_heartbeat: Time,
+        view: &View,
+    ) -> Lease {
+        let resumed = view.rule.as_ref().is_some_and(|record| record.epoch == epoch);
+        Lease {
+            epoch,
+            nonce,
+            authority: deadline,
+            record_revision: view.revision(&Key::Reign),
+            heartbeat_revision: view.revision(&Key::Beat),
+            in_flight: None,
+            unconfirmed: None,
+            grants: BTreeMap::new(),
+            granted_since: None,
+            next_heartbeat,
+            mode: if deadline == NEVER { FencingMode::Disabled } else { FencingMode::Enabled },
+            // The previous agent of a resumed epoch may have run in synchronous mode.
+            synchronous_end: (!resumed).then_some(Lsn(0)),
+        }
+    }
+
+    /// The revisions that the next heartbeat must find.
+    pub(crate) fn expected_revisions(&self) -> [(Key, Revision); 2] {
+        [(Key::Reign, self.record_revision), (Key::Beat, self.heartbeat_revision)]
+    }
+
+    pub(crate) fn heartbeat_revision(&self) -> Revision {
+        self.heartbeat_revision
+    }
+
+    pub(crate) fn is_heartbeat_due(&self, now: Time) -> bool {
+        self.next_heartbeat <= now
+    }
+
+    pub(crate) fn grants(&self) -> &BTreeMap<Name, Time> {
+        &self.grants
+    }
+
+    pub(crate) fn granted_since(&self) -> Option<Time> {
+        self.granted_since
+    }
+
+    /// The quorums in heartbeats that the store may still apply.
+    pub(crate) fn unconfirmed_quorums(&self) -> impl Iterator<Item = &Quorum> {
+        let in_flight = self.in_flight.as_ref().and_then(SentHeartbeat::quorum);
+        in_flight.into_iter().chain(self.unconfirmed.iter().filter_map(|earlier| earlier.quorum.as_ref()))
+    }
+}
+
+impl LeaderLease {
+    pub fn get(&self) -> Option<&Lease> {
+        self.lease.as_ref()
+    }
+
+    pub fn is_held(&self) -> bool {
+        self.lease.is_some()
+    }
+
+    pub fn epoch(&self) -> Option<Epoch> {
+        self.get().map(|lease| lease.epoch)
+    }
+
+    pub fn deadline(&self) -> Option<Time> {
+        self.get().map(|lease| lease.authority)
+    }
+
+    /// The time at which the guard must start killing PostgreSQL so that it is gone by the lease deadline.
+    pub fn kill_deadline(&self, config: &Config) -> Option<Time> {
+        self.deadline().map(|deadline| if deadline == NEVER { NEVER } else { deadline - config.stop_budget })
+    }
+
+    pub fn mode(&self) -> Option<FencingMode> {
+        self.get().map(|lease| lease.mode)
+    }
+
+    pub fn is_fenced(&self) -> bool {
+        self.mode() == Some(FencingMode::Enabled)
+    }
+
+    pub fn is_unfenced(&self) -> bool {
+        self.mode() == Some(FencingMode::Disabled)
+    }
+
+    pub fn in_flight(&self) -> Option<&SentHeartbeat> {
+        self.get()?.in_flight.as_ref()
+    }
+
+    /// Whether a heartbeat has timed out and no later response has shown its outcome.
+    pub fn has_unconfirmed(&self) -> bool {
+        self.get().is_some_and(|lease| lease.unconfirmed.is_some())
+    }
+
+    /// Whether the quorum record in the store may differ from the cached one, now or later.
+    pub fn quorum_may_change(&self) -> bool {
+        self.get().is_some_and(|lease| lease.unconfirmed_quorums().next().is_some())
+    }
+
+    /// Whether a standby that has flushed this far holds every synchronous commit of the current epoch.
+    pub fn covers_synchronous_commits(&self, flushed: Lsn) -> bool {
+        self.get().and_then(|lease| lease.synchronous_end).is_some_and(|end| flushed >= end)
+    }
+
+    pub fn begin(&mut self, lease: Lease) {
+        self.lease = Some(lease);
+    }
+
+    pub fn end(&mut self) {
+        self.lease = None;
+    }
+
+    pub fn send(&mut self, heartbeat: SentHeartbeat) {
+        let Some(lease) = &mut self.lease else { return };
+        lease.in_flight = Some(heartbeat);
+    }
+
+    /// Removes the heartbeat in flight if it has this identifier.
+    pub fn take_in_flight(&mut self, id: OpId) -> Option<SentHeartbeat> {
+        self.lease.as_mut()?.in_flight.take_if(|heartbeat| heartbeat.id == id)
+    }
+
+    pub fn schedule_heartbeat(&mut self, time: Time) {
+        let Some(lease) = &mut self.lease else { return };
+        lease.next_heartbeat = time;
+    }
+
+    /// Handles a committed heartbeat. Its comparisons held, so no earlier heartbeat with an unknown outcome was applied,
+    /// and none can be applied later.
+    pub fn confirm(&mut self, deadline: Time, record_revision: Revision, heartbeat_revision: Revision) {
+        let Some(lease) = &mut self.lease else { return };
+        lease.authority = lease.authority.max(deadline);
+        (lease.record_revision, lease.heartbeat_revision) = (record_revision, heartbeat_revision);
+        lease.unconfirmed = None;
+    }
+
+    /// Handles a refused heartbeat while the lease record still names this leader.
+    ///
+    /// A newer heartbeat in the store is one of the unconfirmed ones. Which one is unknown, so the lease counts from
+    /// the first. An unchanged heartbeat means that they may still be applied. An older one comes from a restored store
+    /// and proves nothing.
+    pub fn resynchronize(&mut self, view: &View, duration: Span) {
+        let Some(lease) = &mut self.lease else { return };
+        let stored = view.revision(&Key::Beat);
+        if let Some(unconfirmed) = lease.unconfirmed.as_ref().filter(|_| stored > lease.heartbeat_revision) {
+            lease.authority = lease.authority.max(unconfirmed.sent + duration);
+        }
+        if stored != lease.heartbeat_revision {
+            lease.unconfirmed = None;
+        }
+        (lease.record_revision, lease.heartbeat_revision) = (view.revision(&Key::Reign), stored);
+    }
+
+    pub fn note_timeout(&mut self, heartbeat: &SentHeartbeat) {
+        let Some(lease) = &mut self.lease else { return };
+        lease
+            .unconfirmed
+            .get_or_insert(Unconfirmed { sent: heartbeat.sent, quorum: heartbeat.quorum().cloned() });
+    }
+
+    pub fn add_grant(&mut self, member: Name, asked: Time) {
+        let Some(lease) = &mut self.lease else { return };
+        let latest = lease.grants.entry(member).or_default();
+        *latest = asked.max(*latest);
+    }
+
+    /// Extends the lease by failsafe grants requested at `since`. Returns whether the deadline moved.
+    pub fn extend_by_grants(&mut self, since: Time, duration: Span) -> bool {
+        let Some(lease) = self.lease.as_mut().filter(|lease| since + duration > lease.authority) else {
+            return false;
+        };
+        (lease.granted_since, lease.authority) = (Some(since), since + duration);
+        true
+    }
+
+    /// Replaces the deadline and drops the failsafe grants, which were given for another lease duration.
+    pub fn reset_deadline(&mut self, deadline: Time) {
+        let Some(lease) = &mut self.lease else { return };
+        lease.authority = deadline;
+        lease.grants.clear();
+        lease.granted_since = None;
+    }
+
+    pub fn set_mode(&mut self, mode: FencingMode) {
+        let Some(lease) = &mut self.lease else { return };
+        lease.mode = mode;
+    }
+
+    /// Gives the lease a finite deadline again after maintenance mode.
+    pub fn limit(&mut self, deadline: Time) {
+        let Some(lease) = &mut self.lease else { return };
+        lease.authority = deadline;
+    }
+
+    /// Records that the primary commits asynchronously at this position, or with `None` that it may commit synchronously.
+    pub fn note_asynchronous_at(&mut self, position: Option<Lsn>) {
+        let Some(lease) = &mut self.lease else { return };
+        lease.synchronous_end = position.map(|end| lease.synchronous_end.map_or(end, |known| known.min(end)));
+    }
+
+    pub fn timers(&self, timers: &mut Timers, config: &Config) {
+        let (Some(lease), Some(kill_deadline)) = (&self.lease, self.kill_deadline(config)) else { return };
+        if lease.in_flight.is_none() {
+            timers.add(lease.next_heartbeat, Timer::Beat);
+        }
+        if kill_deadline < NEVER {
+            timers.add(kill_deadline, Timer::Fence);
+            timers.add(kill_deadline - config.demote_lead, Timer::Fence);
+        }
+    }
+
+    /// `useful` is the age beyond which a confirmed heartbeat no longer extends the lease.
+    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, useful: Span) {
+        let Some(lease) = &mut self.lease else { return };
+        visitor.nonce(&mut lease.nonce);
+        visitor.due(&mut lease.authority);
+        visitor.revision(&Key::Reign, &mut lease.record_revision);
+        visitor.revision(&Key::Beat, &mut lease.heartbeat_revision);
+        visitor.due(&mut lease.next_heartbeat);
+        if let FencingMode::Enabling(deadline) = &mut lease.mode {
+            visitor.due(deadline);
+        }
+        let requests = lease.grants.values_mut().chain(&mut lease.granted_since);
+        requests.for_each(|asked| visitor.past(asked, config.lease_duration()));
+        if let Some(unconfirmed) = &mut lease.unconfirmed {
+            visitor.past(&mut unconfirmed.sent, useful);
+            let data_dirs = unconfirmed.quorum.iter_mut().flat_map(|quorum| quorum.members.values_mut());
+            data_dirs.for_each(|data_dir| visitor.copy(data_dir));
+        }
+        if let Some(heartbeat) = &mut lease.in_flight {
+            visitor.op(&mut heartbeat.id);
+            visitor.past(&mut heartbeat.sent, useful);
+            visitor.floor(&mut heartbeat.floor);
+            heartbeat.put.iter_mut().for_each(|record| visit_record(record, visitor));
+        }
+    }
+}

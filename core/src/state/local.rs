@@ -1,0 +1,186 @@
+//! The local PostgreSQL instance and the persistent state of its data directory.
+
+use crate::policy::lineage;
+use crate::protocol::instance::{Data, Instance, Observation, PersistentState};
+use crate::protocol::view::View;
+use crate::protocol::visitor::{StateVisitor, visit_persistent_state};
+use crate::types::{DataDirId, Epoch, Nonce};
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct LocalInstance {
+    instance: Instance,
+    /// The state that is durable, or that the next operation makes durable.
+    #[cfg_attr(feature = "serde", serde(rename = "saved"))]
+    persistent: PersistentState,
+    /// The leader released its lease, so the WAL position must be probed again before the election.
+    #[cfg_attr(feature = "serde", serde(rename = "look"))]
+    needs_probe: bool,
+    #[cfg_attr(feature = "serde", serde(rename = "full"))]
+    disk_full: bool,
+    /// The data directory on which `pg_rewind` failed permanently.
+    #[cfg_attr(feature = "serde", serde(rename = "beyond_rewinding"))]
+    unrewindable: DataDirId,
+    /// A data directory to be re-cloned from the leader of this epoch, because it lacks WAL or an operator asked for it.
+    #[cfg_attr(feature = "serde", serde(rename = "given_up"))]
+    reclone: Option<(DataDirId, Epoch)>,
+}
+
+impl LocalInstance {
+    pub fn new(persistent: PersistentState) -> LocalInstance {
+        LocalInstance {
+            instance: Instance::Unknown,
+            persistent,
+            needs_probe: false,
+            disk_full: false,
+            unrewindable: DataDirId(0),
+            reclone: None,
+        }
+    }
+
+    pub fn instance(&self) -> &Instance {
+        &self.instance
+    }
+
+    pub fn data(&self) -> Option<&Data> {
+        self.instance.data()
+    }
+
+    pub fn is_stopped(&self) -> bool {
+        matches!(self.instance, Instance::Stopped { .. })
+    }
+
+    pub fn is_writable(&self) -> bool {
+        matches!(self.instance, Instance::Primary { .. })
+    }
+
+    pub fn persistent(&self) -> &PersistentState {
+        &self.persistent
+    }
+
+    pub fn data_dir(&self) -> DataDirId {
+        self.persistent.copy
+    }
+
+    /// The highest epoch that this member has ever seen.
+    pub fn highest_epoch(&self) -> Epoch {
+        self.persistent.highest
+    }
+
+    /// Whether this is the newest epoch in the data directory's lineage.
+    pub fn lineage_ends_with(&self, epoch: Epoch, nonce: Nonce) -> bool {
+        self.persistent.lineage.last() == Some(&(epoch, nonce))
+    }
+
+    pub fn is_manually_promoted(&self) -> bool {
+        self.persistent.is_manually_promoted()
+    }
+
+    pub fn needs_probe(&self) -> bool {
+        self.needs_probe
+    }
+
+    pub fn is_disk_full(&self) -> bool {
+        self.disk_full
+    }
+
+    pub fn is_unrewindable(&self) -> bool {
+        self.unrewindable == self.data_dir()
+    }
+
+    /// The epoch from whose leader the current data directory is to be re-cloned.
+    pub fn reclone_epoch(&self) -> Option<Epoch> {
+        self.reclone.filter(|(data_dir, _)| *data_dir == self.data_dir()).map(|(_, epoch)| epoch)
+    }
+
+    pub fn observe(&mut self, Observation { instance, saved, full }: Observation) {
+        // An operation may have replaced the data directory even if its result was lost. For the same directory, the
+        // state in memory is at least as new as the one on disk.
+        if let Some(found) = saved.filter(|found| found.copy != self.data_dir()) {
+            self.persistent =
+                PersistentState { highest: found.highest.max(self.persistent.highest), ..found };
+        }
+        if instance != Instance::Unknown {
+            self.disk_full = full;
+        }
+        let half_rewound = self.persistent.mending && matches!(instance, Instance::Stopped { .. });
+        self.instance = if half_rewound { Instance::Incomplete } else { instance };
+        self.detect_manual_promotion();
+    }
+
+    pub fn detect_manual_promotion(&mut self) {
+        self.persistent.detect_manual_promotion(&self.instance);
+    }
+
+    /// Adds the timelines that PostgreSQL followed on its own to the lineage. Otherwise no standby could verify this
+    /// member's history after a promotion.
+    pub fn learn_lineage(&mut self, view: &View) {
+        let Some(data) = self.data().filter(|data| !lineage::is_known(&self.persistent, data)) else {
+            return;
+        };
+        let followed = lineage::followed(view, &self.persistent, data);
+        lineage::extend(&mut self.persistent.lineage, &followed);
+        // The timeline of a manual promotion is not counted, since no election assigned its number.
+        self.note_epoch(followed.last().map_or(Epoch(0), |(epoch, _)| *epoch));
+    }
+
+    pub fn note_epoch(&mut self, epoch: Epoch) {
+        self.persistent.highest = self.persistent.highest.max(epoch);
+    }
+
+    /// Extends the lineage before any WAL of the current leader can arrive.
+    pub fn prepare_to_follow(&mut self, view: &View) {
+        let path = lineage::path(view, view.epoch()).unwrap_or_default();
+        lineage::extend(&mut self.persistent.lineage, &path);
+        self.note_epoch(view.epoch());
+        (self.persistent.led, self.persistent.pledged) = (Epoch(0), Epoch(0));
+    }
+
+    /// Extends the lineage before PostgreSQL can write WAL in this epoch.
+    pub fn prepare_to_lead(&mut self, epoch: Epoch, nonce: Nonce) {
+        self.note_epoch(epoch);
+        (self.persistent.led, self.persistent.pledged) = (epoch, Epoch(0));
+        if !self.lineage_ends_with(epoch, nonce) {
+            self.persistent.lineage.push((epoch, nonce));
+        }
+    }
+
+    /// Persists the intent before the seal is published, so that a restarted agent does not resume streaming while the
+    /// seal may still reach the store.
+    pub fn prepare_to_seal(&mut self, epoch: Epoch) {
+        self.persistent.pledged = epoch;
+    }
+
+    pub fn note_seal_withdrawn(&mut self) {
+        self.persistent.pledged = Epoch(0);
+    }
+
+    pub fn note_started_as_standby(&mut self) {
+        self.persistent.led = Epoch(0);
+    }
+
+    pub fn set_needs_probe(&mut self, needed: bool) {
+        self.needs_probe = needed;
+    }
+
+    pub fn mark_unrewindable(&mut self) {
+        self.unrewindable = self.data_dir();
+    }
+
+    pub fn request_reclone(&mut self, epoch: Epoch) {
+        self.reclone = Some((self.data_dir(), epoch));
+    }
+
+    /// # Panics
+    /// If the lineage is out of order.
+    pub fn check(&self) {
+        let ascending = self.persistent.lineage.windows(2).all(|pair| pair[0].0 < pair[1].0);
+        assert!(ascending, "the lineage {:?} is not in ascending order", self.persistent.lineage);
+    }
+
+    pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+        visit_persistent_state(&mut self.persistent, visitor);
+        visitor.copy(&mut self.unrewindable);
+        self.reclone.iter_mut().for_each(|(data_dir, _)| visitor.copy(data_dir));
+    }
+}

@@ -1,0 +1,54 @@
+//! The maintenance mode flag, and the work that must finish despite it.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct Maintenance {
+    /// The cluster's configuration asks for maintenance mode.
+    #[cfg_attr(feature = "serde", serde(rename = "wanted"))]
+    requested: bool,
+    /// This node stopped PostgreSQL or was about to start it, so it must bring the server up despite maintenance mode.
+    #[cfg_attr(feature = "serde", serde(rename = "owes"))]
+    must_recover: bool,
+    /// Maintenance mode has ended, and the unfenced leader sends no heartbeats.
+    #[cfg_attr(feature = "serde", serde(rename = "deserted"))]
+    leader_missing: bool,
+}
+
+impl Maintenance {
+    pub fn new(requested: bool) -> Maintenance {
+        Maintenance { requested, must_recover: false, leader_missing: false }
+    }
+
+    pub fn is_requested(&self) -> bool {
+        self.requested
+    }
+
+    pub fn must_recover(&self) -> bool {
+        self.must_recover
+    }
+
+    pub fn is_leader_missing(&self) -> bool {
+        self.leader_missing
+    }
+
+    /// `interrupted` tells whether this node is in the middle of stopping or starting PostgreSQL.
+    pub fn set_requested(&mut self, requested: bool, interrupted: bool) {
+        if requested != self.requested {
+            *self = Maintenance { requested, must_recover: requested && interrupted, leader_missing: false };
+        }
+    }
+
+    /// Keeps this node managing PostgreSQL until the server is up. Has no effect outside maintenance mode.
+    pub fn require_recovery(&mut self) {
+        self.must_recover = self.requested;
+    }
+
+    pub fn end_recovery(&mut self) {
+        self.must_recover = false;
+    }
+
+    /// Returns whether the leader was not missing before and is now.
+    pub fn set_leader_missing(&mut self, missing: bool) -> bool {
+        !core::mem::replace(&mut self.leader_missing, missing) && missing
+    }
+}

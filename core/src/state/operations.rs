@@ -1,0 +1,134 @@
+//! Tracks the PostgreSQL operation in progress and the delays after failed ones.
+
+use super::backoff::Backoff;
+use crate::protocol::operation::Op;
+use crate::protocol::timer::{Timer, Timers};
+use crate::protocol::visitor::StateVisitor;
+use crate::types::{Config, Epoch, OpId, Time};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct OperationRunner {
+    #[cfg_attr(feature = "serde", serde(rename = "lane"))]
+    running: Option<Running>,
+    /// No operation starts before this time.
+    #[cfg_attr(feature = "serde", serde(rename = "order_again"))]
+    retry_at: Time,
+    failing: Option<Failing>,
+    #[cfg_attr(feature = "serde", serde(rename = "blind"))]
+    escalation: Escalation,
+}
+
+/// The strongest measure taken since the state of the instance became unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) enum Escalation {
+    #[default]
+    Untried,
+    /// An operation finished without revealing the state.
+    #[cfg_attr(feature = "serde", serde(rename = "Looked"))]
+    Probed,
+    /// All processes were killed, so the server is down even though its state is unknown.
+    Killed,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+struct Running {
+    id: OpId,
+    op: Op,
+}
+
+/// An operation that is retried with exponential backoff.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+struct Failing {
+    op: Op,
+    /// The epoch at the last failure. A new epoch cancels the backoff, because a new leader may remove the cause.
+    epoch: Epoch,
+    backoff: Backoff,
+}
+
+impl OperationRunner {
+    pub fn running(&self) -> Option<&Op> {
+        self.running.as_ref().map(|running| &running.op)
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.running.is_none()
+    }
+
+    pub fn is_setting_sync_standbys(&self) -> bool {
+        matches!(self.running(), Some(Op::Require(_)))
+    }
+
+    pub fn is_failing(&self, op: &Op) -> bool {
+        self.failing.as_ref().is_some_and(|failing| failing.op == *op)
+    }
+
+    pub fn escalation(&self) -> Escalation {
+        self.escalation
+    }
+
+    /// Whether no operation is running and `op` is not waiting out a retry delay.
+    pub fn can_start(&self, op: &Op, epoch: Epoch, now: Time) -> bool {
+        let delays =
+            |failing: &Failing| failing.op == *op && failing.epoch == epoch && now < failing.backoff.until();
+        self.is_idle() && now >= self.retry_at && !self.failing.as_ref().is_some_and(delays)
+    }
+
+    /// Whether `op` may start now, cancelling a different running operation.
+    pub fn can_preempt(&self, op: &Op, now: Time) -> bool {
+        self.running().map_or(now >= self.retry_at, |running| running != op)
+    }
+
+    pub fn start(&mut self, id: OpId, op: Op) {
+        self.running = Some(Running { id, op });
+    }
+
+    /// Removes the running operation if it has this identifier.
+    pub fn finish(&mut self, id: OpId) -> Option<Op> {
+        self.running.take_if(|running| running.id == id).map(|running| running.op)
+    }
+
+    pub fn delay_until(&mut self, time: Time) {
+        self.retry_at = time;
+    }
+
+    pub fn note_success(&mut self, op: &Op) {
+        self.failing.take_if(|failing| failing.op == *op);
+    }
+
+    pub fn back_off(&mut self, op: &Op, epoch: Epoch, config: &Config, now: Time) {
+        if config.retry_longest <= config.retry_after {
+            return;
+        }
+        let previous = self.failing.take().filter(|failing| failing.op == *op && failing.epoch == epoch);
+        let previous = previous.map(|failing| failing.backoff);
+        let backoff = Backoff::after(previous, config.retry_after, config.retry_longest, now);
+        self.failing = Some(Failing { op: op.clone(), epoch, backoff });
+    }
+
+    pub fn reset_backoff(&mut self) {
+        self.failing = None;
+    }
+
+    pub fn escalate(&mut self, to: Escalation) {
+        self.escalation = self.escalation.max(to);
+    }
+
+    pub fn note_state_known(&mut self) {
+        self.escalation = Escalation::Untried;
+    }
+
+    pub fn timers(&self, timers: &mut Timers) {
+        timers.add(self.retry_at, Timer::Again);
+        self.failing.iter().for_each(|failing| timers.add(failing.backoff.until(), Timer::Again));
+    }
+
+    pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+        visitor.due(&mut self.retry_at);
+        self.failing.iter_mut().for_each(|failing| failing.backoff.visit(visitor));
+        self.running.iter_mut().for_each(|running| visitor.op(&mut running.id));
+    }
+}

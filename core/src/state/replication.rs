@@ -1,0 +1,88 @@
+//! The leader's knowledge of its standbys and of the synchronous setting in effect.
+
+use crate::protocol::quorum::SyncStandbys;
+use crate::protocol::visitor::StateVisitor;
+use crate::types::{Config, DataDirId, Lsn, Name, Span, Time};
+use alloc::collections::BTreeMap;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct SyncReplication {
+    /// `None` in asynchronous mode, and while the setting is changing.
+    #[cfg_attr(feature = "serde", serde(rename = "since"))]
+    verified: Option<VerifiedSetting>,
+    /// The start of the grace period in which standbys may connect: the last promotion, start or heartbeat outage.
+    #[cfg_attr(feature = "serde", serde(rename = "opened"))]
+    grace_start: Time,
+    /// The data directories of the standbys in the setting that is being applied.
+    #[cfg_attr(feature = "serde", serde(rename = "requiring"))]
+    applying: BTreeMap<Name, DataDirId>,
+    /// When each standby was last seen streaming. Only tracked if absent members stop being electable.
+    #[cfg_attr(feature = "serde", serde(rename = "streamed"))]
+    last_streaming: BTreeMap<Name, Time>,
+}
+
+/// A setting of synchronous standbys that all sessions are known to use.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct VerifiedSetting {
+    #[cfg_attr(feature = "serde", serde(rename = "acks"))]
+    pub standbys: SyncStandbys,
+    /// The WAL position from which it applies. Other standbys may have acknowledged earlier commits.
+    pub lsn: Lsn,
+    /// The standbys' data directories before the setting took effect.
+    #[cfg_attr(feature = "serde", serde(rename = "copies"))]
+    pub data_dirs: BTreeMap<Name, DataDirId>,
+}
+
+impl SyncReplication {
+    pub fn verified(&self) -> Option<&VerifiedSetting> {
+        self.verified.as_ref()
+    }
+
+    pub fn grace_start(&self) -> Time {
+        self.grace_start
+    }
+
+    /// The time from which a standby that is not streaming counts as absent.
+    pub fn absent_since(&self, name: &Name) -> Time {
+        self.last_streaming.get(name).map_or(self.grace_start, |last| self.grace_start.max(*last))
+    }
+
+    pub fn restart_grace_period(&mut self, now: Time) {
+        self.grace_start = now;
+    }
+
+    pub fn note_streaming<'a>(&mut self, standbys: impl Iterator<Item = &'a Name>, now: Time) {
+        self.last_streaming.extend(standbys.map(|name| (name.clone(), now)));
+    }
+
+    pub fn invalidate(&mut self) {
+        self.verified = None;
+    }
+
+    pub fn begin_change(&mut self, data_dirs: BTreeMap<Name, DataDirId>) {
+        self.applying = data_dirs;
+    }
+
+    /// Ends a change. `applied` is the new setting and its start position, if the primary is in synchronous mode.
+    pub fn finish_change(&mut self, applied: Option<(SyncStandbys, Lsn)>) {
+        let data_dirs = core::mem::take(&mut self.applying);
+        if let Some((standbys, lsn)) = applied {
+            self.verified = Some(VerifiedSetting { standbys, lsn, data_dirs });
+        }
+    }
+
+    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, synchronous: bool) {
+        if let Some(verified) = &mut self.verified {
+            verified.data_dirs.values_mut().for_each(|data_dir| visitor.copy(data_dir));
+        }
+        if synchronous || config.forget_after > Span::ZERO {
+            visitor.past(&mut self.grace_start, config.handover_patience.max(config.forget_after));
+        } else {
+            self.grace_start = Time(0);
+        }
+        self.last_streaming.values_mut().for_each(|last| visitor.past(last, config.forget_after));
+        self.applying.values_mut().for_each(|data_dir| visitor.copy(data_dir));
+    }
+}

@@ -1,0 +1,148 @@
+//! The operator commands in progress.
+
+use crate::protocol::records::Key;
+use crate::protocol::timer::{Timer, Timers};
+use crate::protocol::visitor::StateVisitor;
+use crate::types::{DataDirId, Epoch, Lsn, Name, RequestId, Revision, Time};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct OperatorRequests {
+    #[cfg_attr(feature = "serde", serde(rename = "pending"))]
+    leader_change: Option<LeaderChange>,
+    restart: Option<Restart>,
+    /// The agent is shutting down.
+    exiting: bool,
+}
+
+/// A switchover or manual failover that awaits its reply.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct LeaderChange {
+    pub request: RequestId,
+    /// The epoch of the leader to be replaced.
+    pub epoch: Epoch,
+    pub to: Option<Name>,
+    /// The switchover request is in the store. Always true for a failover, which writes none.
+    pub written: bool,
+    /// Set for a manual failover to this member.
+    #[cfg_attr(feature = "serde", serde(rename = "consent"))]
+    pub accepted_loss: Option<AcceptedLoss>,
+    /// The time at which the request times out.
+    pub until: Time,
+}
+
+/// The situation in which an operator accepted data loss. The acceptance is void once the situation changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct AcceptedLoss {
+    /// The data directory to be promoted.
+    #[cfg_attr(feature = "serde", serde(rename = "copy"))]
+    pub data_dir: DataDirId,
+    /// The end of the leader's WAL as published at that time.
+    pub published: Lsn,
+    /// The leader's last heartbeat at that time.
+    #[cfg_attr(feature = "serde", serde(rename = "beat"))]
+    pub heartbeat: Revision,
+}
+
+/// A requested restart of PostgreSQL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+struct Restart {
+    request: RequestId,
+    step: RestartStep,
+    /// The request is dropped if no operation is running at this time.
+    until: Time,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) enum RestartStep {
+    /// PostgreSQL is still running.
+    #[cfg_attr(feature = "serde", serde(rename = "Wanted"))]
+    Requested,
+    /// The checkpoint that shortens the shutdown has finished or failed.
+    Checkpointed,
+    /// This node has stopped PostgreSQL and must start it.
+    #[cfg_attr(feature = "serde", serde(rename = "Ended"))]
+    Stopped,
+    /// PostgreSQL was already down when the restart was requested.
+    Down,
+}
+
+impl OperatorRequests {
+    pub fn leader_change(&self) -> Option<&LeaderChange> {
+        self.leader_change.as_ref()
+    }
+
+    pub fn is_exiting(&self) -> bool {
+        self.exiting
+    }
+
+    pub fn restart_step(&self) -> Option<RestartStep> {
+        self.restart.map(|restart| restart.step)
+    }
+
+    pub fn is_restarting(&self) -> bool {
+        self.restart.is_some()
+    }
+
+    /// Whether PostgreSQL is about to be stopped for a restart, or is down for one.
+    pub fn is_restart_committed(&self) -> bool {
+        self.restart_step().is_some_and(|step| step != RestartStep::Requested)
+    }
+
+    /// Whether PostgreSQL is down for a restart rather than after a crash.
+    pub fn is_down_for_restart(&self) -> bool {
+        matches!(self.restart_step(), Some(RestartStep::Stopped | RestartStep::Down))
+    }
+
+    pub fn is_restart_overdue(&self, now: Time) -> bool {
+        self.restart.is_some_and(|restart| now >= restart.until)
+    }
+
+    pub fn begin_exit(&mut self) {
+        self.exiting = true;
+    }
+
+    pub fn begin_leader_change(&mut self, change: LeaderChange) {
+        self.leader_change = Some(change);
+    }
+
+    pub fn note_switchover_written(&mut self) {
+        self.leader_change.iter_mut().for_each(|change| change.written = true);
+    }
+
+    pub fn end_leader_change(&mut self) {
+        self.leader_change = None;
+    }
+
+    pub fn begin_restart(&mut self, request: RequestId, step: RestartStep, until: Time) {
+        self.restart = Some(Restart { request, step, until });
+    }
+
+    pub fn advance_restart(&mut self, step: RestartStep, until: Time) {
+        self.restart.iter_mut().for_each(|restart| (restart.step, restart.until) = (step, until));
+    }
+
+    /// Ends the restart in progress and returns the request to reply to.
+    pub fn end_restart(&mut self) -> Option<RequestId> {
+        self.restart.take().map(|restart| restart.request)
+    }
+
+    pub fn timers(&self, timers: &mut Timers) {
+        self.leader_change.iter().for_each(|change| timers.add(change.until, Timer::Answer));
+        self.restart.iter().for_each(|restart| timers.add(restart.until, Timer::Answer));
+    }
+
+    pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+        self.restart.iter_mut().for_each(|restart| visitor.due(&mut restart.until));
+        let Some(change) = &mut self.leader_change else { return };
+        visitor.due(&mut change.until);
+        if let Some(accepted) = &mut change.accepted_loss {
+            visitor.copy(&mut accepted.data_dir);
+            visitor.revision(&Key::Beat, &mut accepted.heartbeat);
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! The configuration in effect, and the progress of a change to the lease timings.
+
+use crate::protocol::visitor::StateVisitor;
+use crate::types::{Config, Time};
+use alloc::sync::Arc;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct Settings {
+    config: Arc<Config>,
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Changes::is_empty"))]
+    config_changes: Changes,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+struct Changes {
+    /// The number of changes so far. It stands in for the settings in the node's hash.
+    count: u32,
+    /// The configuration whose lease timings are not in effect yet.
+    pending: Option<Arc<Config>>,
+    /// When the TTL last changed.
+    ttl_changed_at: Option<Time>,
+    /// The latest kill deadline that the guard was given under earlier timings. Cleared once the lease record and the
+    /// guard have caught up with the current timings.
+    previous_kill_deadline: Option<Time>,
+}
+
+#[cfg(feature = "serde")]
+impl Changes {
+    fn is_empty(&self) -> bool {
+        *self == Changes::default()
+    }
+}
+
+impl Settings {
+    pub fn new(config: Arc<Config>) -> Settings {
+        Settings { config, config_changes: Changes::default() }
+    }
+
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    pub fn pending(&self) -> Option<&Config> {
+        self.config_changes.pending.as_deref()
+    }
+
+    pub fn previous_kill_deadline(&self) -> Option<Time> {
+        self.config_changes.previous_kill_deadline
+    }
+
+    /// Whether a request obtained at `asked` carried the current TTL.
+    pub fn had_current_ttl(&self, asked: Time) -> bool {
+        self.config_changes.ttl_changed_at.is_none_or(|changed| asked > changed)
+    }
+
+    /// Applies `wanted` except for its lease timings, which become pending.
+    pub fn change(&mut self, wanted: Config) {
+        let effective = wanted.with_lease_timing_of(&self.config);
+        // A change that is reverted stays pending, because the lease record may already have been adjusted for it.
+        if effective != wanted || self.config_changes.pending.is_some() {
+            self.config_changes.pending = Some(Arc::new(wanted));
+        }
+        self.config = Arc::new(effective);
+        self.config_changes.count = self.config_changes.count.wrapping_add(1);
+    }
+
+    /// Puts the pending lease timings into effect.
+    pub fn apply_pending(&mut self, now: Time) {
+        let Some(pending) = self.config_changes.pending.take() else { return };
+        if pending.ttl != self.config.ttl {
+            self.config_changes.ttl_changed_at = Some(now);
+        }
+        self.config = pending;
+    }
+
+    pub fn note_previous_kill_deadline(&mut self, deadline: Time) {
+        self.config_changes.previous_kill_deadline = self.previous_kill_deadline().max(Some(deadline));
+    }
+
+    pub fn forget_previous_kill_deadline(&mut self) {
+        self.config_changes.previous_kill_deadline = None;
+    }
+
+    pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+        let changes = &mut self.config_changes;
+        changes.ttl_changed_at.iter_mut().for_each(|changed| visitor.past(changed, self.config.ttl));
+        changes.previous_kill_deadline.iter_mut().for_each(|deadline| visitor.due(deadline));
+    }
+}

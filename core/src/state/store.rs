@@ -1,0 +1,263 @@
+//! The node's cached view of the store, and its request in flight.
+
+use super::version::LeaseVersion;
+use crate::protocol::event::NeedsOperator;
+use crate::protocol::quorum::Quorum;
+use crate::protocol::records::{Heartbeat, Key, LeaseRecord, Member, QuorumRecord, Record, WalSeal};
+use crate::protocol::timer::{Timer, Timers};
+use crate::protocol::view::{Versioned, View};
+use crate::protocol::visitor::{StateVisitor, visit_record, visit_shared};
+use crate::types::{Config, DataDirId, Epoch, FOREVER, Name, OpId, Revision, Span, Time};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct StoreCache {
+    view: Arc<View>,
+    /// When this node last saw the lease record, the heartbeat or the bootstrap claim change. Lease expiry counts from here.
+    #[cfg_attr(feature = "serde", serde(rename = "seen"))]
+    changed_at: Time,
+    /// When the last successful read was sent.
+    #[cfg_attr(feature = "serde", serde(rename = "read"))]
+    last_read: Option<Time>,
+    /// The view may have missed a change.
+    stale: bool,
+    /// The request in flight. Heartbeats are tracked by the lease instead.
+    #[cfg_attr(feature = "serde", serde(rename = "asking"))]
+    request: Option<StoreRequest>,
+    /// No request is sent before this time.
+    #[cfg_attr(feature = "serde", serde(rename = "ask_again"))]
+    retry_at: Time,
+    /// The last activated epoch, and when this node first saw it activated.
+    #[cfg_attr(feature = "serde", serde(rename = "admission"))]
+    activation: (Epoch, Time),
+}
+
+/// A store request in flight.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct StoreRequest {
+    id: OpId,
+    sent: Time,
+    /// If a read returns a lower epoch, its result predates a known change and the view stays stale.
+    #[cfg_attr(feature = "serde", serde(rename = "doubt_below"))]
+    min_epoch: Epoch,
+    /// The revision known at sending. A response with a lower revision reveals a rollback of the store.
+    pub floor: Revision,
+    /// The records being written; empty for a read.
+    pub put: Vec<Record>,
+}
+
+impl StoreCache {
+    pub fn new() -> StoreCache {
+        StoreCache {
+            view: Arc::default(),
+            changed_at: Time(0),
+            last_read: None,
+            stale: true,
+            request: None,
+            retry_at: Time(0),
+            activation: (Epoch(0), Time(0)),
+        }
+    }
+
+    pub fn view(&self) -> &View {
+        &self.view
+    }
+
+    /// The epoch of the lease record; 0 if there is none.
+    pub fn epoch(&self) -> Epoch {
+        self.view.epoch()
+    }
+
+    /// The last activated epoch, which is the last one whose leader wrote a quorum record and accepted clients.
+    pub fn active_epoch(&self) -> Epoch {
+        self.quorum_record().map_or(Epoch(0), |record| record.epoch)
+    }
+
+    pub fn activated_at(&self) -> Time {
+        self.activation.1
+    }
+
+    pub fn revision(&self, key: &Key) -> Revision {
+        self.view.revision(key)
+    }
+
+    pub fn lease_record(&self) -> Option<&Versioned<LeaseRecord>> {
+        self.view.reign.as_ref()
+    }
+
+    pub fn heartbeat(&self) -> Option<&Versioned<Heartbeat>> {
+        self.view.beat.as_ref()
+    }
+
+    pub fn quorum_record(&self) -> Option<&Versioned<QuorumRecord>> {
+        self.view.rule.as_ref()
+    }
+
+    pub fn quorum(&self) -> Option<&Quorum> {
+        self.quorum_record().map(|record| &record.quorum)
+    }
+
+    pub fn member(&self, name: &Name) -> Option<&Versioned<Member>> {
+        self.view.members.get(name)
+    }
+
+    pub fn seal(&self, name: &Name) -> Option<&Versioned<WalSeal>> {
+        self.view.pledges.get(name)
+    }
+
+    pub fn lease_version(&self) -> LeaseVersion {
+        LeaseVersion::of(&self.view)
+    }
+
+    pub fn is_lease_released(&self) -> bool {
+        self.lease_record().is_some_and(|record| record.released.is_some())
+    }
+
+    /// Whether the lease record has the unlimited TTL of maintenance mode.
+    pub fn lease_never_expires(&self) -> bool {
+        self.lease_record().is_some_and(|record| record.ttl == FOREVER)
+    }
+
+    pub fn has_synchronous_quorum(&self) -> bool {
+        self.quorum().is_some_and(|quorum| quorum.acks > 0)
+    }
+
+    /// Whether a member may be promoted, as far as is known. A member with a full disk publishes priority 0 but stays
+    /// in the quorum, because the leader may be gone by the time it has space again.
+    pub fn is_promotable(&self, name: &Name) -> bool {
+        self.member(name).is_none_or(|member| member.priority > 0)
+    }
+
+    /// Whether a member has published a data directory other than `data_dir`.
+    pub fn was_recloned(&self, name: &Name, data_dir: DataDirId) -> bool {
+        self.member(name).is_some_and(|member| member.copy != data_dir)
+    }
+
+    /// A rollback of the store that another member has reported by writing a record for an epoch above the lease's.
+    ///
+    /// The report keeps members that never saw the lost epoch from electing or bootstrapping. A later heartbeat overrides
+    /// it: with a live leader, the report must come from a member of another cluster or of a copy of this one.
+    pub fn reported_rollback(&self) -> Option<NeedsOperator> {
+        let (seen, record) = self.view.epochs.last_key_value()?;
+        let found = self.epoch();
+        let refuted = found > Epoch(0) && self.revision(&Key::Beat) > record.revision;
+        (*seen > found && !refuted).then_some(NeedsOperator::StoreWentBack { seen: *seen, found })
+    }
+
+    pub fn changed_at(&self) -> Time {
+        self.changed_at
+    }
+
+    pub fn last_read(&self) -> Option<Time> {
+        self.last_read
+    }
+
+    pub fn is_stale(&self) -> bool {
+        self.stale
+    }
+
+    /// Whether a request other than a heartbeat is in flight.
+    pub fn is_busy(&self) -> bool {
+        self.request.is_some()
+    }
+
+    pub fn is_backing_off(&self, now: Time) -> bool {
+        now < self.retry_at
+    }
+
+    pub fn can_send(&self, now: Time) -> bool {
+        !self.is_busy() && !self.is_backing_off(now)
+    }
+
+    /// Requires a new read. A read already in flight only suffices if it returns at least `min_epoch`.
+    pub fn mark_stale(&mut self, min_epoch: Epoch) {
+        self.stale = true;
+        if let Some(read) = self.request.as_mut().filter(|request| request.put.is_empty()) {
+            read.min_epoch = read.min_epoch.max(min_epoch);
+        }
+    }
+
+    pub fn begin_request(&mut self, id: OpId, sent: Time, put: Vec<Record>) {
+        self.request = Some(StoreRequest { id, sent, min_epoch: Epoch(0), floor: self.view.as_of, put });
+    }
+
+    /// Removes the request in flight if it has this identifier.
+    pub fn take_request(&mut self, id: OpId) -> Option<StoreRequest> {
+        self.request.take_if(|request| request.id == id)
+    }
+
+    /// Records a successful read, after its view has been applied.
+    pub fn finish_read(&mut self, request: &StoreRequest, now: Time) {
+        if self.last_read.is_none() {
+            // The node cannot know for how long the lease was unchanged before its first read.
+            self.changed_at = now;
+        }
+        self.last_read = Some(request.sent);
+        self.stale = self.epoch() < request.min_epoch;
+    }
+
+    pub fn back_off(&mut self, until: Time) {
+        self.retry_at = until;
+    }
+
+    pub fn apply_records(&mut self, records: Vec<Record>, revision: Revision) {
+        let view = Arc::make_mut(&mut self.view);
+        for record in records {
+            view.put(record, revision);
+        }
+    }
+
+    /// Applies a complete view. `floor` is the revision that was known when it was requested.
+    pub fn apply_view(&mut self, view: View, floor: Revision) {
+        if view.as_of < self.view.as_of && view.as_of >= floor {
+            // The watch has delivered newer records, but may have missed others.
+            Arc::make_mut(&mut self.view).merge(view);
+        } else {
+            self.view = Arc::new(view);
+        }
+    }
+
+    /// Restarts the wait for lease expiry if the lease differs from `before`, and returns whether it does.
+    pub fn note_changes(&mut self, now: Time, before: &LeaseVersion) -> bool {
+        if self.activation.0 != self.active_epoch() {
+            self.activation = (self.active_epoch(), now);
+        }
+        let changed = self.lease_version() != *before;
+        if changed {
+            self.changed_at = now;
+        }
+        changed
+    }
+
+    pub fn timers(&self, timers: &mut Timers) {
+        timers.add(self.retry_at, Timer::Again);
+    }
+
+    /// `turns` are the delays after a lease change at which a member may act, in ascending order.
+    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, turns: &[Span]) {
+        visit_shared(&mut self.view, visitor);
+        let mut reads: Vec<&mut Time> = self.last_read.iter_mut().collect();
+        if let Some(request) = &mut self.request {
+            visitor.op(&mut request.id);
+            visitor.floor(&mut request.floor);
+            request.put.iter_mut().for_each(|record| visit_record(record, visitor));
+            if request.put.is_empty() {
+                reads.push(&mut request.sent);
+            } else {
+                // No decision uses the sending time of a write; a claim keeps its own copy.
+                request.sent = Time(0);
+            }
+        }
+        visitor.seen(&mut self.changed_at, &mut reads, turns);
+        visitor.due(&mut self.retry_at);
+        let early_failover = self.lease_record().is_some_and(|record| record.suspect_after > Span::ZERO);
+        if early_failover && config.calm_after > Span::ZERO {
+            visitor.past(&mut self.activation.1, config.calm_after);
+        } else {
+            self.activation.1 = Time(0);
+        }
+    }
+}

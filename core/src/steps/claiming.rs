@@ -1,0 +1,149 @@
+//! Claims the lease with one transaction that compares every record on which the claim depends.
+//!
+//! If the outcome is unknown, the claim is sent again with the same nonce. A lease that is won counts from the first attempt,
+//! because any of the attempts may have been the one applied.
+
+use crate::action::output::Output;
+use crate::action::{self, store};
+use crate::policy::archive;
+use crate::protocol::event::{Eligibility, Event};
+use crate::protocol::records::{EpochRecord, Heartbeat, Initialize, Key, LeaseRecord, Record};
+use crate::query::{election, lease, ranking, timing};
+use crate::state::State;
+use crate::state::role::{Claim, ClaimKind, Role};
+use crate::types::{Epoch, FOREVER, Lsn, Nonce, Span};
+use alloc::vec;
+use alloc::vec::Vec;
+
+/// Sends a claim and returns the role that awaits its outcome; `None` if no claim can be sent now.
+pub(super) fn begin(state: &mut State, out: &mut Output, kind: ClaimKind) -> Option<Role> {
+    if state.store.is_stale() || !state.store.can_send(out.now) {
+        return None;
+    }
+    let position = state.local.data()?.position;
+    let electors = match kind {
+        ClaimKind::Takeover(Eligibility::Pledged) => ranking::electors(state)?,
+        // Withdrawing the seal then also invalidates a delayed claim from an earlier agent.
+        ClaimKind::Takeover(Eligibility::Listed | Eligibility::Consented) => {
+            let own = Key::Pledge(state.me().clone());
+            vec![(own.clone(), state.store.revision(&own))]
+        }
+        _ => Vec::new(),
+    };
+    let (epoch, nonce) = match (kind, state.store.lease_record()) {
+        (ClaimKind::Resume, Some(record)) => (record.epoch, record.nonce),
+        (_, _) => {
+            let written = if kind == ClaimKind::First { Epoch(0) } else { position.epoch };
+            (highest_used_epoch(state, written).next(), Nonce(state.ids.random()))
+        }
+    };
+    if let ClaimKind::Takeover(grounds) = kind {
+        out.emit(Event::Stands { epoch, right: grounds, position });
+    }
+    let claim = Claim { kind, epoch, nonce, sent: out.now, base: state.store.lease_version(), electors };
+    send_claim(state, out, &claim);
+    Some(Role::Claiming(claim))
+}
+
+/// The highest timeline number that the store, this member or the archive has used.
+fn highest_used_epoch(state: &State, written: Epoch) -> Epoch {
+    let highest = state.store.epoch().max(state.local.highest_epoch()).max(written);
+    highest.max(archive::reserved(state.store.view()))
+}
+
+fn send_claim(state: &mut State, out: &mut Output, claim: &Claim) {
+    let (epoch, nonce, holder) = (claim.epoch, claim.nonce, state.me().clone());
+    let ttl = claimed_ttl(state, claim.kind);
+    let record = LeaseRecord {
+        epoch,
+        holder: holder.clone(),
+        boot: state.ids.incarnation(),
+        machine: state.config().machine,
+        nonce,
+        ttl,
+        suspect_after: timing::suspect_after(state.config(), ttl),
+        released: None,
+    };
+    let published = lease::published_wal_end(state);
+    let ours = state.local.data().map_or(Lsn(0), |data| election::comparable_position(state, data).lsn);
+    // The published position never decreases here, so a failed promotion does not relax the lag limit for the next candidate.
+    let end = if claim.kind == ClaimKind::Resume { published } else { published.max(ours) };
+    let mut put = vec![Record::Reign(record), Record::Beat(Heartbeat { epoch, end, mark: nonce })];
+    if claim.kind != ClaimKind::Resume {
+        put.push(Record::Epoch(EpochRecord { epoch, holder, nonce, fork: None, checkpointed: false }));
+    }
+    if let (ClaimKind::First, Some(bootstrap)) = (claim.kind, &state.store.view().initialize) {
+        let system = state.local.data().map(|data| data.system);
+        put.push(Record::Initialize(Initialize { system, ..Initialize::clone(bootstrap) }));
+    }
+    let also: Vec<_> = claim.electors.iter().map(|(key, _)| key.clone()).chain([Key::Rule]).collect();
+    store::write(state, out, &also, put);
+}
+
+/// The TTL to publish. A resumed lease is never shortened, because the guard may still have the previous agent's deadline.
+fn claimed_ttl(state: &State, kind: ClaimKind) -> Span {
+    match (kind, state.store.lease_record()) {
+        // The guard's state overrides the store's, which may have been restored to a time before maintenance mode.
+        (ClaimKind::Resume, _) if state.fencing.has_no_deadline() => FOREVER,
+        (ClaimKind::Resume, Some(record)) => record.ttl.max(state.config().ttl),
+        (_, _) => state.config().ttl,
+    }
+}
+
+/// Determines the claim's outcome from the store's records, and resends the claim while that is open.
+pub(super) fn step(state: &mut State, out: &mut Output, claim: &Claim) -> Option<Role> {
+    let record_unchanged = state.store.lease_record() == claim.base.record();
+    // A resumed lease has the same nonce as before, so the record must also have been rewritten.
+    if is_own_record(state, claim) && !record_unchanged {
+        return Some(on_won(state, out, claim));
+    }
+    let seal_withdrawn = claim.electors.iter().any(|(key, revision)| state.store.revision(key) != *revision);
+    let overtaken = state.store.lease_version() != claim.base || seal_withdrawn;
+    let halted = state.role.halted().is_some();
+    if overtaken || halted || state.store.reported_rollback().is_some() {
+        if claim.kind == ClaimKind::Resume && record_unchanged && !halted {
+            // Only the previous agent's last heartbeat interfered, so try again.
+            return Some(Role::Starting);
+        }
+        if let Some(record) = state.store.lease_record().filter(|_| overtaken) {
+            let (holder, replaced) = (record.holder.clone(), record.epoch >= claim.epoch);
+            out.emit(if replaced {
+                Event::LostElection { to: holder }
+            } else {
+                Event::HolderIsBack { holder }
+            });
+        }
+        return Some(Role::Standby);
+    }
+    if !state.store.is_busy() && state.requests.is_exiting() {
+        // The store is unreachable. If the claim is applied later, its lease simply expires.
+        return Some(Role::Standby);
+    }
+    if !state.store.is_busy() && !state.store.is_stale() {
+        send_claim(state, out, claim);
+    }
+    None
+}
+
+fn is_own_record(state: &State, claim: &Claim) -> bool {
+    state.store.lease_record().is_some_and(|record| {
+        record.nonce == claim.nonce && record.boot == state.ids.incarnation() && record.released.is_none()
+    })
+}
+
+/// Begins the lease, unless its kill deadline passed while the outcome was unknown.
+fn on_won(state: &mut State, out: &mut Output, claim: &Claim) -> Role {
+    state.local.note_epoch(claim.epoch);
+    if out.now + state.config().stop_budget >= claim.sent + state.config().lease_duration() {
+        out.emit(Event::LostLease { to: None });
+        return Role::Standby;
+    }
+    action::lease::begin(state, out, claim.epoch, claim.nonce, claim.sent);
+    if claim.kind == ClaimKind::Resume {
+        out.emit(Event::Resumed { epoch: claim.epoch });
+    } else {
+        let fence_in = lease::kill_deadline(state).unwrap_or_default().since(out.now);
+        out.emit(Event::Took { epoch: claim.epoch, fence_in });
+    }
+    Role::Promoting
+}

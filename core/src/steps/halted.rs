@@ -1,0 +1,40 @@
+//! A member that needs an operator. It starts nothing and joins no election; a standby keeps running and a primary is killed.
+
+use crate::action::output::Output;
+use crate::action::{exit, operation, store};
+use crate::protocol::event::NeedsOperator;
+use crate::protocol::instance::MANUAL_PROMOTION;
+use crate::protocol::records::{EpochRecord, Initialize, Key, QuorumRecord, Record};
+use crate::query::maintenance;
+use crate::state::State;
+use crate::state::role::Role;
+use crate::types::Name;
+use alloc::vec;
+
+pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
+    if state.local.is_writable() && !maintenance::may_run_unfenced(state) {
+        operation::kill(state, out);
+    }
+    report_rollback(state, out);
+    if state.requests.is_exiting() { exit::stop_and_exit(state, out) } else { None }
+}
+
+/// Writes a record for the epoch that the store has lost, so that other members learn of the rollback. It also rewrites a record
+/// that every claim compares, which fails any claim already in flight.
+fn report_rollback(state: &mut State, out: &mut Output) {
+    let Some(NeedsOperator::StoreWentBack { seen, .. }) = state.role.halted() else { return };
+    let view = state.store.view();
+    if state.store.is_stale() || view.epochs.last_key_value().is_some_and(|(known, _)| *known >= seen) {
+        return;
+    }
+    let followed = state.local.persistent().lineage.iter().find(|(epoch, _)| *epoch == seen);
+    let (holder, nonce) = (Name::from(""), followed.map_or(MANUAL_PROMOTION, |(_, nonce)| *nonce));
+    let mut put =
+        vec![Record::Epoch(EpochRecord { epoch: seen, holder, nonce, fork: None, checkpointed: false })];
+    match (&view.rule, &view.initialize) {
+        (Some(record), _) => put.push(Record::Rule(QuorumRecord::clone(record))),
+        (None, Some(bootstrap)) => put.push(Record::Initialize(Initialize::clone(bootstrap))),
+        (None, None) => {}
+    }
+    store::write(state, out, &[Key::Reign], put);
+}

@@ -1,0 +1,149 @@
+//! The active leader: maintains the synchronous standbys, restarts a crashed server, and performs operator requests.
+
+use crate::action::output::Output;
+use crate::action::{demote, exit, fencing, operation, restart, switchover};
+use crate::protocol::event::Event;
+use crate::protocol::instance::Instance;
+use crate::protocol::operation::Op;
+use crate::protocol::timer::{Timer, Timers};
+use crate::query::{self, health, heartbeat, maintenance, replication};
+use crate::state::State;
+use crate::state::requests::RestartStep;
+use crate::state::role::{DemotionReason, Role};
+use crate::types::Span;
+
+/// How long the server must run before earlier crashes stop counting towards `restarts_max`.
+const CRASH_WINDOW: Span = Span::secs(600);
+
+pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
+    let exiting = state.requests.is_exiting();
+    if exiting && maintenance::will_be_unfenced(state) {
+        let safe = state.fencing.has_no_deadline() || maintenance::is_stopped_and_idle(state);
+        return (state.lease.is_unfenced() && safe).then(|| exit::detach(state, out));
+    }
+    if demote::if_hung(state, out) {
+        return None;
+    }
+    if heartbeat::own_switch_point(state).is_some() {
+        // The server may already be stopping for a restart.
+        if state.operations.running() != Some(&Op::Stop) {
+            serve(state, out);
+        }
+        return None;
+    }
+    match state.instance() {
+        Instance::Unknown => operation::start(state, out, Op::Look),
+        Instance::Stopped { .. } if exiting && keeps_lease_on_exit(state) => {
+            return Some(exit::detach(state, out));
+        }
+        _ if maintenance::is_passive(state) => switch_over_while_stopped(state, out),
+        Instance::Stopped { .. } => restart_in_place(state, out),
+        Instance::Primary { .. }
+        | Instance::Standby { .. }
+        | Instance::Absent
+        | Instance::Incomplete
+        | Instance::Foreign(_) => demote::give_up(state, out),
+    }
+    None
+}
+
+/// Whether the agent of a stopped primary exits without releasing the lease, which would start an election in maintenance mode.
+fn keeps_lease_on_exit(state: &State) -> bool {
+    let cannot_start = maintenance::is_stopped_and_idle(state) && !maintenance::must_start_before_exit(state);
+    maintenance::is_passive(state) || (state.maintenance.is_requested() && cannot_start)
+}
+
+/// Performs a switchover to a named member after an operator has stopped the primary in maintenance mode.
+fn switch_over_while_stopped(state: &mut State, out: &mut Output) {
+    let target = query::switchover::request(state).and_then(|request| request.to);
+    if let Some(target) = target.filter(|_| maintenance::is_primary_stopped(state)) {
+        switchover::hand_over(state, out, target);
+    }
+}
+
+/// Restarts the server on the same timeline, which is safe because this node still holds the lease.
+fn restart_in_place(state: &mut State, out: &mut Output) {
+    if state.requests.is_exiting() && !maintenance::must_start_before_exit(state) {
+        return demote::begin(state, out, DemotionReason::Exit);
+    }
+    if !state.operations.is_idle() {
+        return;
+    }
+    let (crashed, restarts) = (!state.requests.is_down_for_restart(), state.role.crash_restarts());
+    if crashed && restarts >= state.config().restarts_max {
+        return demote::give_up(state, out);
+    }
+    fencing::start_writable(state, out, Op::StartInPlace);
+    if state.operations.is_idle() {
+        return;
+    }
+    state.role.set_promotion_finished(false);
+    if crashed {
+        state.role.set_crash_restarts(restarts + 1);
+        out.emit(Event::PrimaryDied { restart: restarts + 1 });
+    }
+    state.health.note_healthy(out.now, state.settings.config());
+}
+
+fn serve(state: &mut State, out: &mut Output) {
+    if out.now.since(state.replication.grace_start()) >= CRASH_WINDOW {
+        state.role.set_crash_restarts(0);
+    }
+    let exiting = state.requests.is_exiting();
+    if !exiting
+        && !state.requests.is_restart_committed()
+        && !query::switchover::is_under_way(state)
+        && let Some(standbys) = replication::due_sync_standbys(state, out.now)
+    {
+        operation::start(state, out, Op::Require(standbys));
+    }
+    // An exiting agent does not wait for an unreachable store to complete a switchover.
+    if let Some(request) =
+        query::switchover::request(state).filter(|_| !exiting || replication::may_hand_over(state))
+    {
+        switchover::advance(state, out, &request);
+    } else if exiting {
+        switchover::checkpoint_before_stop(state, out);
+    } else if state.requests.is_restarting() {
+        stop_for_restart(state, out);
+    } else if !switch_over_if_disk_full(state, out) && state.role.must_finish_promotion() {
+        operation::start(state, out, Op::Settle);
+    }
+}
+
+/// Stops the server for a restart, once the checkpoint is written and fencing is enabled.
+fn stop_for_restart(state: &mut State, out: &mut Output) {
+    if state.requests.restart_step() == Some(RestartStep::Requested) {
+        switchover::checkpoint_before_stop(state, out);
+    }
+    if state.requests.is_restart_committed() && state.lease.is_fenced() {
+        restart::stop_server(state, out);
+    }
+}
+
+/// Hands over to a standby that has disk space, and returns whether it did. Without such a standby the primary keeps running, so
+/// that operators can delete data. Attempts back off, because a streaming standby may have lost its agent or the store.
+fn switch_over_if_disk_full(state: &mut State, out: &mut Output) -> bool {
+    if !state.local.is_disk_full()
+        || state.health.next_disk_full_switchover().is_some_and(|next| out.now < next)
+    {
+        return false;
+    }
+    let allowed = replication::may_hand_over(state) && !state.maintenance.is_requested();
+    let Some(target) = query::switchover::target(state, None).ok().filter(|_| allowed) else { return false };
+    state.health.note_disk_full_switchover(out.now, state.settings.config());
+    out.emit(Event::LacksRoom { to: target.clone() });
+    demote::begin(state, out, DemotionReason::HandOver(Some(target)));
+    true
+}
+
+pub(super) fn timers(state: &State, timers: &mut Timers) {
+    if replication::is_synchronous(state) {
+        timers.add(replication::grace_period_end(state), Timer::Again);
+    }
+    state.health.next_disk_full_switchover().into_iter().for_each(|next| timers.add(next, Timer::Again));
+    state.role.catch_up().into_iter().for_each(|(_, until)| timers.add(until, Timer::Again));
+    if let Some(deadline) = health::hang_deadline(state).filter(|_| health::has_listed_successor(state)) {
+        timers.add(deadline, Timer::Health);
+    }
+}

@@ -1,0 +1,213 @@
+//! A member with data and without the lease: follows the primary, repairs a diverged data directory, or starts an election.
+
+use super::claiming;
+use crate::action::output::Output;
+use crate::action::{self, exit, operation, restart, store};
+use crate::protocol::event::{Eligibility, Event};
+use crate::protocol::instance::{Data, Instance};
+use crate::protocol::operation::Op;
+use crate::protocol::records::{Key, Record, WalSeal};
+use crate::protocol::timer::{Timer, Timers};
+use crate::protocol::transaction::Request;
+use crate::query::{election, maintenance, rejoin, startup};
+use crate::state::State;
+use crate::state::role::{Candidate, ClaimKind, Role};
+use crate::types::{Epoch, Name};
+use alloc::vec;
+
+pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
+    if let Some(conflict) = startup::ownership_conflict(state) {
+        state.role.halt(conflict);
+    }
+    if let Some(role) = exit::halt_or_exit(state, out) {
+        return Some(role);
+    }
+    if !state.local.is_writable() && action::maintenance::release_abandoned_lease(state, out) {
+        return None;
+    }
+    match state.instance().clone() {
+        Instance::Unknown => operation::start(state, out, Op::Look),
+        Instance::Standby { data, source, .. } => return in_recovery(state, out, &data, source.as_ref()),
+        // In maintenance mode an operator may have started the primary.
+        Instance::Primary { .. }
+            if maintenance::may_run_unfenced(state)
+                || (maintenance::is_paused_leader(state) && startup::may_resume(state)) =>
+        {
+            return startup::may_resume(state).then_some(Role::Starting);
+        }
+        Instance::Primary { data, .. } => kill_writable(state, out, &data),
+        _ if maintenance::is_passive(state) => {}
+        Instance::Absent => return Some(Role::Vacant),
+        Instance::Incomplete => operation::start(state, out, Op::SetAside),
+        Instance::Foreign(_) => {}
+        Instance::Stopped { .. } if startup::may_resume_bootstrap(state) && !state.store.is_stale() => {
+            let due = startup::bootstrap_resume_time(state).is_some_and(|from| out.now >= from);
+            return if due { claiming::begin(state, out, ClaimKind::Resume) } else { None };
+        }
+        Instance::Stopped { .. } if startup::is_reusable_for_bootstrap(state) => return Some(Role::Vacant),
+        Instance::Stopped { data, .. } => stopped(state, out, &data),
+    }
+    None
+}
+
+/// Kills a server that is writable without a lease, because it was promoted manually or outlived its epoch.
+fn kill_writable(state: &mut State, out: &mut Output, data: &Data) {
+    if state.operations.is_idle() {
+        out.emit(Event::UnorderedPromotion { position: data.position });
+    }
+    operation::kill(state, out);
+}
+
+fn stopped(state: &mut State, out: &mut Output, data: &Data) {
+    if !state.operations.is_idle() || startup::may_resume_bootstrap(state) {
+        return;
+    }
+    if state.store.is_stale() && data.position.epoch > state.store.epoch() {
+        return;
+    }
+    if rejoin::is_reclone_due(state, out.now) {
+        operation::start(state, out, Op::SetAside);
+    } else if rejoin::needs_repair(state, out.now, data) || startup::lost_bootstrap(state) {
+        repair(state, out, data);
+    } else if !state.local.is_manually_promoted() {
+        // A manually promoted server stays down, because standbys could mistake its WAL for that of an elected epoch.
+        operation::start(state, out, Op::StartStandby);
+    }
+}
+
+fn in_recovery(
+    state: &mut State,
+    out: &mut Output,
+    data: &Data,
+    source: Option<&(Name, Epoch)>,
+) -> Option<Role> {
+    if state.local.needs_probe() && state.operations.is_idle() {
+        operation::start(state, out, Op::Look);
+        state.local.set_needs_probe(state.operations.is_idle());
+    }
+    // A restart lifts maintenance mode's restrictions for this node, but must not trigger an election.
+    let restarting = state.requests.is_restarting();
+    if !(restarting && state.maintenance.is_requested())
+        && let Some(role) = start_election_if_due(state, out)
+    {
+        return Some(role);
+    }
+    if restarting {
+        restart::stop_server(state, out);
+        return None;
+    }
+    let (can_follow, may_repair) =
+        (rejoin::can_follow(state, data) == Some(true), !maintenance::is_passive(state));
+    if can_follow && may_repair {
+        detect_missing_wal(state, out, data, source);
+    }
+    if may_repair && (startup::lost_bootstrap(state) || rejoin::is_reclone_due(state, out.now)) {
+        operation::start(state, out, Op::Stop);
+    } else if can_follow {
+        follow(state, out, source);
+    } else if may_repair && rejoin::needs_repair(state, out.now, data) {
+        operation::start(state, out, Op::Stop);
+    }
+    None
+}
+
+/// Rewinds a diverged data directory once the primary is ready for that, or else quarantines it for a re-clone.
+fn repair(state: &mut State, out: &mut Output, data: &Data) {
+    let (epoch, divergence, position) = (state.store.epoch(), rejoin::divergence(state), data.position);
+    match (rejoin::upstream(state), divergence.filter(|_| rejoin::may_rewind(state, data))) {
+        (Some(to), Some(left)) => {
+            let op = Op::Rewind(to.clone());
+            let ready = state.store.view().epochs.get(&epoch).is_some_and(|record| record.checkpointed);
+            if ready && operation::can_start(state, out.now, &op) {
+                out.emit(Event::Rewinds { to, left, position });
+                operation::start(state, out, op);
+            }
+        }
+        (_, _) => {
+            if operation::can_start(state, out.now, &Op::SetAside) {
+                out.emit(Event::NotContained { epoch, position, left: divergence });
+                operation::start(state, out, Op::SetAside);
+            }
+        }
+    }
+}
+
+/// Requests a re-clone if the current leader and the archive both lack the WAL that this standby needs.
+fn detect_missing_wal(state: &mut State, out: &mut Output, data: &Data, source: Option<&(Name, Epoch)>) {
+    let (Instance::Standby { starved: true, .. }, Some(source)) = (state.instance(), source) else { return };
+    let from_leader = rejoin::live_upstream(state, out.now).as_ref() == Some(source);
+    if from_leader && state.operations.is_idle() && !rejoin::is_reclone_due(state, out.now) {
+        state.local.request_reclone(source.1);
+        out.emit(Event::Starved { source: source.0.clone(), position: data.position });
+    }
+}
+
+/// Starts streaming from the leader. A WAL seal for the leader's epoch is withdrawn first.
+fn follow(state: &mut State, out: &mut Output, source: Option<&(Name, Epoch)>) {
+    let Some(leader) = rejoin::upstream(state) else { return };
+    let (epoch, data_dir) = (state.store.epoch(), state.local.data_dir());
+    let stored = state.store.seal(state.me());
+    let sealed = stored.is_some_and(|seal| seal.held && seal.epoch >= epoch);
+    if sealed || state.local.persistent().pledged >= epoch {
+        let Some(position) = state.local.data().map(|data| data.position) else { return };
+        let epoch = stored.map_or(epoch, |seal| seal.epoch.max(epoch));
+        let withdrawal = WalSeal { member: state.me().clone(), epoch, held: false, position, copy: data_dir };
+        return store::write(state, out, &[Key::Reign], vec![Record::Pledge(withdrawal)]);
+    }
+    if source == Some(&(leader.clone(), epoch)) {
+        return;
+    }
+    // Publish the data directory first, so that the leader does not mistake a clone for its predecessor.
+    if state.store.member(state.me()).is_none_or(|member| member.copy != data_dir) {
+        return;
+    }
+    let op = Op::Follow(leader.clone());
+    if operation::can_start(state, out.now, &op) {
+        out.emit(Event::Follows { source: leader, epoch });
+        operation::start(state, out, op);
+    }
+}
+
+fn start_election_if_due(state: &mut State, out: &mut Output) -> Option<Role> {
+    if state.store.is_stale() || !state.operations.is_idle() {
+        return None;
+    }
+    let (grounds, from) = election::eligibility(state)?;
+    if out.now < from {
+        return None;
+    }
+    let (_, expired) = election::base_eligibility(state)?;
+    match grounds {
+        Eligibility::HandedOver => claiming::begin(state, out, ClaimKind::Takeover(grounds)),
+        _ if state.store.last_read().is_none_or(|read| read < expired) => {
+            // The watch may have stalled, so confirm with a read before disconnecting from a healthy primary.
+            store::send(state, out, Request::Read);
+            None
+        }
+        Eligibility::Leader | Eligibility::Complete => {
+            claiming::begin(state, out, ClaimKind::Takeover(grounds))
+        }
+        Eligibility::Listed | Eligibility::Pledged | Eligibility::Consented => {
+            report_election_cause(state, out);
+            Some(Role::Candidate(Candidate::new(state.store.view(), out.now)))
+        }
+    }
+}
+
+fn report_election_cause(state: &State, out: &mut Output) {
+    let Some(record) = state.store.lease_record() else { return };
+    let (holder, changed_at) = (record.holder.clone(), state.store.changed_at());
+    out.emit(match record.released {
+        Some(_) => Event::SawRelease { holder },
+        None if out.now < changed_at + record.ttl => Event::HolderIsSilent { holder },
+        None => Event::Lapsed { holder, after: out.now.since(changed_at) },
+    });
+}
+
+pub(super) fn timers(state: &State, timers: &mut Timers) {
+    let from =
+        election::eligibility(state).map(|(_, from)| from).or_else(|| startup::bootstrap_resume_time(state));
+    if let Some(from) = from {
+        timers.add(from, Timer::Election);
+    }
+}

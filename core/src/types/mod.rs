@@ -1,0 +1,15 @@
+//! Identifiers, time and configuration.
+
+mod config;
+mod ids;
+mod time;
+
+#[cfg(feature = "serde")]
+pub(crate) use config::default_priority;
+pub use config::{Config, ConfigError};
+#[cfg(feature = "serde")]
+pub(crate) use ids::epoch_map;
+pub use ids::{
+    DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, OpId, Position, RequestId, Revision, SystemId,
+};
+pub use time::{FOREVER, NEVER, Span, Time};
