@@ -1,9 +1,9 @@
-// Inputs for the parsers of the agent: real ones, flipped, cut, doubled and spliced.
+// Generates parser inputs by mutating a corpus of valid ones.
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
-/// One change of a text.
+/// One mutation. Offsets are taken modulo the input's length.
 #[derive(Clone, Debug)]
 enum Change {
     Flip(usize, u8),
@@ -13,8 +13,8 @@ enum Change {
     Put(usize, &'static str),
 }
 
-/// What has meaning in one of the formats, or is at the edge of what a number holds.
-const WORDS: [&str; 12] = [
+/// Tokens to insert: syntax of the parsed formats, and numbers at the limits of integer types.
+const TOKENS: [&str; 12] = [
     "{",
     "[",
     "\"",
@@ -36,7 +36,7 @@ fn change() -> impl Strategy<Value = Change> {
         (at.clone(), 1..64_usize).prop_map(|(at, length)| Change::Cut(at, length)),
         (at.clone(), 1..64_usize).prop_map(|(at, length)| Change::Double(at, length)),
         (at.clone(), at.clone()).prop_map(|(at, from)| Change::Splice(at, from)),
-        (at, prop::sample::select(&WORDS[..])).prop_map(|(at, word)| Change::Put(at, word)),
+        (at, prop::sample::select(&TOKENS[..])).prop_map(|(at, word)| Change::Put(at, word)),
     ]
 }
 
@@ -65,21 +65,22 @@ fn apply(change: &Change, bytes: &mut Vec<u8>, other: &[u8]) {
     }
 }
 
-/// Other cases each time: a failure prints its input, the smallest that fails.
-fn seed_of_this_moment() -> [u8; 16] {
-    let since = std::time::UNIX_EPOCH.elapsed().expect("a clock behind 1970");
+/// A different seed for each run. It need not be recorded, because a failure prints the shrunk input.
+fn time_based_seed() -> [u8; 16] {
+    let since = std::time::UNIX_EPOCH.elapsed().expect("a clock after 1970");
     since.as_nanos().to_le_bytes()
 }
 
-/// Hands `check` so many changed inputs of the corpus; `PRIMACY_FUZZ_CASES` says how many, else 2,000, and those are
-/// always the same ones.
+/// Calls `check` with mutated inputs from `corpus`. By default these are the same 2,000 inputs in every run;
+/// `PRIMACY_FUZZ_CASES` selects that many random ones instead.
 pub fn fuzz(corpus: &[&str], check: impl Fn(&[u8])) {
-    let asked = std::env::var("PRIMACY_FUZZ_CASES").ok().map(|text| text.parse().expect("a number of cases"));
-    let rng = match asked {
-        Some(_) => TestRng::from_seed(RngAlgorithm::XorShift, &seed_of_this_moment()),
+    let requested =
+        std::env::var("PRIMACY_FUZZ_CASES").ok().map(|text| text.parse().expect("a number of cases"));
+    let rng = match requested {
+        Some(_) => TestRng::from_seed(RngAlgorithm::XorShift, &time_based_seed()),
         None => TestRng::deterministic_rng(RngAlgorithm::ChaCha),
     };
-    let config = Config { cases: asked.unwrap_or(2_000), failure_persistence: None, ..Config::default() };
+    let config = Config { cases: requested.unwrap_or(2_000), failure_persistence: None, ..Config::default() };
     let count = corpus.len();
     let inputs = (0..count, 0..count, prop::collection::vec(change(), 0..6));
     let ran = TestRunner::new_with_rng(config, rng).run(&inputs, |(one, other, changes)| {

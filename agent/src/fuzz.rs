@@ -1,11 +1,13 @@
-//! Whatever stands in the file, in the store or in a request, reading it doesn't panic, and a mistake is told.
+//! Fuzzes the parsers for configuration files, store values and request bodies. No input may cause a panic,
+//! and every error must have a message.
 
 #[path = "../fuzz/mutate.rs"]
 mod mutate;
 
 use crate::config::Settings;
 use crate::store::directory::Contents;
-use crate::store::records::{Meaning, Paths, decode, encode};
+use crate::store::paths::{Meaning, Paths};
+use crate::store::records::{decode, encode};
 use mutate::fuzz;
 use primacy_core::store::View;
 
@@ -25,7 +27,7 @@ tags: {failover_priority: 3, clonefrom: false}
 primacy: {aside: {keep: 3, max_age: 7d}}
 ";
 
-const KEYS: [(&str, &str); 8] = [
+const RECORDS: [(&str, &str); 8] = [
     (
         "reign",
         r#"{"epoch":2,"holder":"a","boot":7,"machine":9,"nonce":18446744073709551615,"ttl":5000000,"released":{"end":9,"to":"b"}}"#,
@@ -39,57 +41,61 @@ const KEYS: [(&str, &str); 8] = [
     ("members/a", r#"{"name":"a","copy":3,"priority":1}"#),
 ];
 
-const OTHERS: [&str; 3] = [
+const PATRONI_VALUES: [&str; 3] = [
     r#"{"conn_url":"postgres://u:p@[::1]:5432/postgres?x=y","api_url":"http://127.0.0.1:8008/patroni","state":"running","role":"replica","timeline":2}"#,
     r#"[[1,117440672,"no recovery target specified","2026-11-25T00:00:00+00:00","a"]]"#,
     "7400000000000000000",
 ];
 
 #[test]
-fn a_file_is_read_or_each_mistake_is_told() {
+fn config_parser_reports_errors() {
     fuzz(&[FILE], |bytes| {
-        if let Err(mistakes) = Settings::parse(&String::from_utf8_lossy(bytes)) {
-            assert!(!mistakes.0.is_empty() && mistakes.0.iter().all(|mistake| !mistake.is_empty()));
+        if let Err(errors) = Settings::parse(&String::from_utf8_lossy(bytes)) {
+            assert!(!errors.0.is_empty() && errors.0.iter().all(|error| !error.is_empty()));
         }
     });
 }
 
 #[test]
-fn a_record_comes_back_as_it_was_written_and_garbage_names_its_key() {
+fn records_round_trip_or_name_their_key() {
     let paths = Paths { prefix: "/s/c/".to_owned() };
-    let values = KEYS.map(|(_, value)| value);
-    for (name, value) in KEYS {
+    let values = RECORDS.map(|(_, value)| value);
+    for (name, value) in RECORDS {
         let path = paths.note(name);
-        let Meaning::Record(key) = paths.meaning(path.as_bytes()) else { panic!("{path} is a record's") };
+        let Meaning::Record(key) = paths.meaning(path.as_bytes()) else {
+            panic!("{path} is not a record key")
+        };
         decode(&key, path.as_bytes(), value.as_bytes()).expect("a record of the corpus");
         fuzz(&values, |bytes| match decode(&key, path.as_bytes(), bytes) {
             Ok(record) => assert_eq!(decode(&key, path.as_bytes(), &encode(&record)), Ok(record)),
-            Err(garbage) => assert!(garbage.key == path && !garbage.why.is_empty()),
+            Err(invalid) => assert!(invalid.key == path && !invalid.reason.is_empty()),
         });
     }
 }
 
 #[test]
-fn an_epoch_that_none_can_follow_is_garbage() {
+fn rejects_highest_epoch() {
     let paths = Paths { prefix: "/s/c/".to_owned() };
-    for (name, value) in [("reign", KEYS[0].1), ("epochs/4294967295", KEYS[5].1)] {
+    for (name, value) in [("reign", RECORDS[0].1), ("epochs/4294967295", RECORDS[5].1)] {
         let path = paths.note(name);
-        let Meaning::Record(key) = paths.meaning(path.as_bytes()) else { panic!("{path} is a record's") };
+        let Meaning::Record(key) = paths.meaning(path.as_bytes()) else {
+            panic!("{path} is not a record key")
+        };
         let value = value.replacen("\"epoch\":2", "\"epoch\":4294967295", 1);
-        let garbage = decode(&key, path.as_bytes(), value.as_bytes()).expect_err("garbage");
-        assert!(garbage.decides && garbage.why.starts_with("no epoch could follow it"), "{garbage}");
+        let invalid = decode(&key, path.as_bytes(), value.as_bytes()).expect_err("invalid");
+        assert!(invalid.essential && invalid.reason.ends_with("no epoch can follow it"), "{invalid}");
     }
 }
 
 #[test]
-fn what_other_tools_write_is_understood_or_left_out() {
-    fuzz(&OTHERS, |bytes| {
+fn patroni_values_are_parsed_or_ignored() {
+    fuzz(&PATRONI_VALUES, |bytes| {
         let mut contents = Contents::default();
-        contents.see_member("a", bytes);
-        contents.see_history(bytes);
-        contents.see_note("losses/1", bytes);
+        contents.update_member("a", bytes);
+        contents.update_history(bytes);
+        contents.update_note("losses/1", bytes);
         for member in contents.members.values() {
-            let _ = (member.address(), member.api_address(), member.number("timeline"));
+            let _ = (member.address(), member.api_endpoint(), member.number("timeline"));
         }
         let shown = crate::patroni::cluster("c", &contents, &View::default(), Some("a"), None);
         assert_eq!(shown["members"].as_array().map(Vec::len), Some(contents.members.len()));
@@ -97,7 +103,7 @@ fn what_other_tools_write_is_understood_or_left_out() {
 }
 
 #[test]
-fn the_body_of_a_request_makes_sense_or_is_refused() {
+fn invalid_request_bodies_are_rejected() {
     let bodies = [
         r#"{"leader":"a","candidate":"b","scheduled_at":null}"#,
         r#"{"candidate":"b","consent":true}"#,

@@ -1,9 +1,9 @@
 //! The agent's HTTP/1.1 client. Each request uses its own connection.
 //!
 //! Errors distinguish a request that was not sent from one whose outcome is unknown, because only the former is safe to
-//! repeat. An address is `host:port`, prefixed with `https://` if the server uses TLS.
+//! repeat.
 
-use crate::config::Rest;
+use crate::config::{Endpoint, Rest};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -42,22 +42,12 @@ fn unknown(error: impl Display) -> Error {
     Error::Unknown(error.to_string())
 }
 
-/// Whether the server at `address` uses TLS.
-pub fn uses_tls(address: &str) -> bool {
-    address.starts_with("https://")
-}
-
-/// Returns `host:port` without the scheme.
-fn authority(address: &str) -> &str {
-    address.trim_start_matches("https://")
-}
-
 /// Loads the TLS files for requests to other members. This blocks on file I/O.
 ///
 /// # Errors
 /// If a file is missing or invalid.
 pub fn tls_client(rest: &Rest) -> Result<Client, primacy_tls::Error> {
-    Client::new(rest.ask.clone(), rest.check, "http/1.1")
+    Client::new(rest.client_tls.clone(), rest.check, "http/1.1")
 }
 
 /// An open connection for one request. Its methods have no timeout; the caller sets one.
@@ -68,27 +58,29 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects to `address`, with TLS if `tls` is given.
-    pub async fn open(tls: Option<&Client>, address: &str) -> Result<Connection, Error> {
-        let stream = TcpStream::connect(authority(address)).await.map_err(not_sent)?;
-        Connection::over(tls, address, stream).await
+    /// Connects to `endpoint`, with TLS if `tls` is given.
+    pub async fn open(tls: Option<&Client>, endpoint: &Endpoint) -> Result<Connection, Error> {
+        let stream = TcpStream::connect(endpoint.address.to_string()).await.map_err(not_sent)?;
+        Connection::over(tls, endpoint, stream).await
     }
 
-    /// Like [`open`](Self::open), for a caller that has resolved `address` and connected to it.
-    pub async fn over(tls: Option<&Client>, address: &str, stream: TcpStream) -> Result<Connection, Error> {
-        let authority = authority(address);
-        let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
+    /// Like [`open`](Self::open), for a caller that has resolved `endpoint` and connected to it.
+    pub async fn over(
+        tls: Option<&Client>,
+        endpoint: &Endpoint,
+        stream: TcpStream,
+    ) -> Result<Connection, Error> {
         let sender = match tls {
-            Some(tls) => start(tls.connect(host, stream).await.map_err(not_sent)?).await?,
+            Some(tls) => start(tls.connect(&endpoint.address.host, stream).await.map_err(not_sent)?).await?,
             None => start(stream).await?,
         };
-        Ok(Connection { sender, authority: authority.to_owned() })
+        Ok(Connection { sender, authority: endpoint.address.to_string() })
     }
 
     /// Connects to a member's REST API within [`CONNECT_TIMEOUT`].
-    async fn to_member(rest: &Rest, address: &str) -> Result<Connection, Error> {
-        let tls = uses_tls(address).then(|| tls_client(rest)).transpose().map_err(not_sent)?;
-        let opened = timeout(CONNECT_TIMEOUT, Connection::open(tls.as_ref(), address)).await;
+    async fn to_member(rest: &Rest, endpoint: &Endpoint) -> Result<Connection, Error> {
+        let tls = endpoint.tls.then(|| tls_client(rest)).transpose().map_err(not_sent)?;
+        let opened = timeout(CONNECT_TIMEOUT, Connection::open(tls.as_ref(), endpoint)).await;
         opened.map_err(|_| not_sent("connection timed out"))?
     }
 
@@ -142,45 +134,41 @@ async fn with_timeout<T>(limit: Duration, work: impl Future<Output = Result<T, E
 }
 
 /// Sends `GET path` to a member. The timeout does not cover the body, which may be an endless stream.
-pub async fn get(rest: &Rest, address: &str, path: &str) -> Result<Response<Incoming>, Error> {
-    let connection = Connection::to_member(rest, address).await?;
+pub async fn get(rest: &Rest, endpoint: &Endpoint, path: &str) -> Result<Response<Incoming>, Error> {
+    let connection = Connection::to_member(rest, endpoint).await?;
     with_timeout(RESPONSE_TIMEOUT, connection.send(Method::GET, path, None, "")).await
 }
 
 /// Returns a member's `GET /patroni` document, or `None` if the member does not respond with JSON.
-pub async fn status(rest: &Rest, address: &str) -> Option<serde_json::Value> {
-    let body = get(rest, address, "/patroni").await.ok()?.into_body().collect();
+pub async fn status(rest: &Rest, endpoint: &Endpoint) -> Option<serde_json::Value> {
+    let body = get(rest, endpoint, "/patroni").await.ok()?.into_body().collect();
     serde_json::from_slice(&timeout(RESPONSE_TIMEOUT, body).await.ok()?.ok()?.to_bytes()).ok()
 }
 
 /// Sends an authenticated `POST` to a member and returns the status code and body.
-pub async fn post(rest: &Rest, address: &str, path: &str, body: &str) -> Result<(u16, String), Error> {
-    post_within(rest, address, path, body, RESPONSE_TIMEOUT).await
+pub async fn post(rest: &Rest, endpoint: &Endpoint, path: &str, body: &str) -> Result<(u16, String), Error> {
+    post_within(rest, endpoint, path, body, RESPONSE_TIMEOUT).await
 }
 
 /// Like [`post`], but waits up to `limit` for the response.
 pub async fn post_within(
     rest: &Rest,
-    address: &str,
+    endpoint: &Endpoint,
     path: &str,
     body: &str,
     limit: Duration,
 ) -> Result<(u16, String), Error> {
-    let connection = Connection::to_member(rest, address).await?;
-    with_timeout(limit, connection.fetch(Method::POST, path, rest.asks_as.as_deref(), body)).await
+    let connection = Connection::to_member(rest, endpoint).await?;
+    with_timeout(limit, connection.fetch(Method::POST, path, rest.client_authorization.as_deref(), body))
+        .await
 }
 
 /// Sends an authenticated `DELETE` to a member and returns the status code and body.
-pub async fn delete(rest: &Rest, address: &str, path: &str) -> Result<(u16, String), Error> {
-    let connection = Connection::to_member(rest, address).await?;
-    with_timeout(RESPONSE_TIMEOUT, connection.fetch(Method::DELETE, path, rest.asks_as.as_deref(), "")).await
-}
-
-// TEMP-ALIAS
-pub async fn over(
-    tls: Option<&Client>,
-    address: &str,
-    stream: TcpStream,
-) -> Result<SendRequest<Full<Bytes>>, Error> {
-    Ok(Connection::over(tls, address, stream).await?.sender)
+pub async fn delete(rest: &Rest, endpoint: &Endpoint, path: &str) -> Result<(u16, String), Error> {
+    let connection = Connection::to_member(rest, endpoint).await?;
+    with_timeout(
+        RESPONSE_TIMEOUT,
+        connection.fetch(Method::DELETE, path, rest.client_authorization.as_deref(), ""),
+    )
+    .await
 }

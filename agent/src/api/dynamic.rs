@@ -1,8 +1,9 @@
 //! `/config`: the dynamic configuration of the cluster.
 
 use super::{Answer, Api};
-use crate::control::pause;
-use crate::store::dynamic::{Change, Refusal, Section, change};
+use crate::config::{Section, pause};
+use crate::control::validate_dynamic;
+use crate::store::dynamic_config::{Change, ChangeError as Refusal, change};
 use axum::http::{Method, StatusCode};
 use serde_json::Value;
 
@@ -28,7 +29,7 @@ impl Api {
             Err(answer) => return answer,
         };
         let wanted = if patches { Change::Patch(section) } else { Change::Replace(section, None) };
-        match change(&client, &self.paths, wanted, |before, after| self.source.judge(before, after)).await {
+        match change(&client, wanted, |before, after| validate_dynamic(&self.source, before, after)).await {
             Ok(section) => Answer::json(StatusCode::OK, &Value::Object(section)),
             Err(why) => Answer::text(code(&why), why.to_string()),
         }
@@ -44,7 +45,7 @@ pub(super) fn is_about_a_pause(method: &Method, body: &[u8]) -> bool {
 fn code(why: &Refusal) -> StatusCode {
     match why {
         Refusal::Missing | Refusal::Store(_) => StatusCode::SERVICE_UNAVAILABLE,
-        Refusal::Raced => StatusCode::CONFLICT,
-        Refusal::Senseless(_) => StatusCode::BAD_REQUEST,
+        Refusal::Conflict => StatusCode::CONFLICT,
+        Refusal::Invalid(_) => StatusCode::BAD_REQUEST,
     }
 }

@@ -80,7 +80,7 @@ pub(super) fn parse(body: &[u8]) -> Result<Wish, Answer> {
 
 fn elsewhere(directory: &Directory, candidate: &str) -> Answer {
     let contents = directory.lock();
-    let text = match contents.last_seen.get(candidate).and_then(|member| member.api_address()) {
+    let text = match contents.last_seen.get(candidate).and_then(|member| member.api_endpoint()) {
         Some(address) => format!("ask {candidate} itself, at {address}/failover"),
         None => "candidate does not exists".to_owned(),
     };
@@ -180,8 +180,8 @@ mod tests {
     #[test]
     fn who_may_have_more_is_named_with_its_last_position() {
         let mut contents = Contents::default();
-        contents.see_member("a", br#"{"timeline": 3, "xlog_location": 84281680}"#);
-        contents.see_member("b", b"{}");
+        contents.update_member("a", br#"{"timeline": 3, "xlog_location": 84281680}"#);
+        contents.update_member("b", b"{}");
         assert_eq!(unheard(&contents), "");
         contents.members.clear();
         assert_eq!(unheard(&contents), ". Not heard of: a, last at t3 0/5060950; b");

@@ -16,8 +16,8 @@ use crate::control::restart::Restarts;
 use crate::host::clock::{duration, now};
 use crate::patroni;
 use crate::status::{StatusHandle, StatusSnapshot};
+use crate::store::StoreClient;
 use crate::store::directory::Directory;
-use crate::store::records::Paths;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::{Query, Request, State};
 use axum::http::request::Parts;
@@ -27,7 +27,6 @@ use dynamic::is_about_a_pause;
 use health::Facts;
 use origin::Origin;
 use primacy_core::{Node, Span, Time};
-use primacy_etcd::Client;
 use primacy_tls::Clients;
 use serde_json::Value;
 use serve::Proved;
@@ -60,9 +59,7 @@ pub struct Api {
     /// Where these are from.
     pub source: Source,
     /// The way to the store, as far as it is known.
-    pub etcd: watch::Receiver<primacy_etcd::Config>,
-    /// Where the cluster's keys are.
-    pub paths: Paths,
+    pub etcd: StoreClient,
 }
 
 /// A code and a text or document.
@@ -204,8 +201,8 @@ impl Api {
     }
 
     /// Requests are answered beside the thread that the agent's own client belongs to.
-    fn store(&self) -> Result<Client, Answer> {
-        let client = Client::adaptive(self.etcd.borrow().clone());
+    fn store(&self) -> Result<StoreClient, Answer> {
+        let client = self.etcd.reconnect();
         client.map_err(|error| Answer::text(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
     }
 
@@ -254,7 +251,7 @@ impl Api {
 
     fn metrics(&self) -> Answer {
         let seen = self.board.lock().clone();
-        let answered = self.directory.lock().answered;
+        let answered = self.directory.lock().last_contact;
         let content_type = "text/plain; version=0.0.4; charset=utf-8";
         let body = patroni::metrics(&seen, &self.settings, answered, now());
         Answer { code: StatusCode::OK, content_type, body }
@@ -262,7 +259,7 @@ impl Api {
 
     fn status_of(&self, seen: &StatusSnapshot, now: Time) -> Value {
         // Nothing is kept locked for longer than a copy takes: the thread that keeps the lease may want it.
-        let answered = self.directory.lock().answered;
+        let answered = self.directory.lock().last_contact;
         patroni::status(seen, &self.settings, answered, now)
     }
 
@@ -318,10 +315,9 @@ pub mod tests {
             restarts: Restarts::begin(board.clone(), std::path::Path::new("/nowhere")),
             board,
             directory: Directory::default(),
-            paths: Paths { prefix: settings.prefix.clone() },
             settings: Arc::new(settings),
             source: Source::of(None),
-            etcd: watch::channel(primacy_etcd::Config::new(["127.0.0.1:1"])).1,
+            etcd: StoreClient::unreachable(),
         }
     }
 

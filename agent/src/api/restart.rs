@@ -2,7 +2,7 @@
 
 use super::Answer;
 use super::switchover::time;
-use crate::config::length_of_time;
+use crate::config::parse_duration;
 use crate::control::restart::{self, Conditions, Forgotten, Restarts, Scheduled};
 use axum::http::StatusCode;
 use jiff::Timestamp;
@@ -100,7 +100,7 @@ pub(super) fn parse(body: &[u8]) -> Result<Wish, Answer> {
                 wish.conditions.postgres_version = Some(text);
             }
             ("timeout", _) => {
-                wish.within = length_of_time(&text).filter(|time| !time.is_zero());
+                wish.within = parse_duration(&text).filter(|time| !time.is_zero());
                 wish.within
                     .ok_or_else(|| bad("Timeout should be a positive number of seconds".to_owned()))?;
             }

@@ -179,7 +179,7 @@ mod tests {
     use super::*;
     use crate::api::tests::api;
     use crate::config::Rest;
-    use crate::peer::http;
+    use crate::http;
     use crate::status::events::LISTENERS_MAX;
     use primacy_core::Event;
     use primacy_tls::{Check, Files, trial};
@@ -300,8 +300,9 @@ mod tests {
         ));
         let ours = api.settings.rest.clone();
         let port = rest_of(api, 8).port();
-        let nobody = Rest { ask: Files { certificate: None, key: None, ..files.clone() }, ..ours.clone() };
-        let address = format!("https://127.0.0.1:{port}");
+        let nobody =
+            Rest { client_tls: Files { certificate: None, key: None, ..files.clone() }, ..ours.clone() };
+        let address = format!("https://127.0.0.1:{port}").parse().expect("an endpoint");
         let ask =
             async |rest: &Rest| http::post(rest, &address, "/switchover", "{}").await.expect("an answer");
         assert_eq!(ask(&nobody).await, (403, "client certificate required".to_owned()));
@@ -309,12 +310,14 @@ mod tests {
         assert!(http::get(&nobody, &address, "/patroni").await.expect("an answer").status().is_success());
 
         let (elsewhere, other) = certificate("other");
-        let stranger = Rest { ask: other, ..ours.clone() };
+        let stranger = Rest { client_tls: other, ..ours.clone() };
         let refused = http::get(&stranger, &address, "/patroni").await.err();
         assert!(matches!(refused, Some(http::Error::NotSent(why)) if why.contains("certificate")));
         let careless = Rest { check: Check::Nothing, ..nobody };
         http::get(&careless, &address, "/patroni").await.expect("it looks at nothing");
-        http::get(&ours, &format!("127.0.0.1:{port}"), "/patroni").await.expect_err("without TLS");
+        http::get(&ours, &format!("127.0.0.1:{port}").parse().expect("an endpoint"), "/patroni")
+            .await
+            .expect_err("without TLS");
         [directory, elsewhere].iter().for_each(|place| std::fs::remove_dir_all(place).expect("clean up"));
     }
 

@@ -59,7 +59,7 @@ impl Api {
             Ok(client) => client,
             Err(answer) => return answer,
         };
-        match switchover::plan(&client, &self.paths, &wish.leader, candidate, at).await {
+        match switchover::plan(&client, &wish.leader, candidate, at).await {
             Ok(()) => Answer::text(StatusCode::ACCEPTED, "Switchover scheduled"),
             Err(error) if error.may_be_applied() => {
                 let text = format!("Switchover status unknown: it may be scheduled. The store: {error}");
@@ -75,8 +75,8 @@ impl Api {
             Ok(client) => client,
             Err(answer) => return answer,
         };
-        let removed = match switchover::read(&client, &self.paths).await {
-            Ok(Some(planned)) => switchover::remove(&client, &self.paths, &planned).await,
+        let removed = match switchover::read(&client).await {
+            Ok(Some(planned)) => switchover::remove(&client, &planned).await,
             Ok(None) => return Answer::text(StatusCode::NOT_FOUND, "no switchover is scheduled"),
             Err(error) => Err(error),
         };
@@ -198,7 +198,7 @@ fn outcome(reply: &Reply, leader: Option<&str>, candidate: Option<&str>) -> (Sta
 mod tests {
     use super::*;
     use crate::api::tests::api;
-    use crate::store::tests::Etcd;
+    use crate::store::testing::TestStore as Etcd;
     use axum::body::Bytes;
     use axum::http::Method;
     use primacy_core::store::Refusal;
@@ -219,14 +219,14 @@ mod tests {
     #[tokio::test]
     async fn a_planned_switchover_is_taken_back_in_patronis_words() {
         let etcd = Etcd::start().await;
-        let api = Api { etcd: tokio::sync::watch::channel(etcd.config()).1, ..api("") };
+        let api = Api { etcd: etcd.client(), ..api("") };
         let forget = async || {
             let answer = api.change(&Method::DELETE, "switchover", &Bytes::new()).await;
             (answer.code.as_u16(), answer.body)
         };
         let nothing = (404, "no switchover is scheduled".to_owned());
         assert_eq!(forget().await, nothing);
-        let planned = switchover::plan(&etcd.client(), &api.paths, "a", None, Timestamp::MAX).await;
+        let planned = switchover::plan(&etcd.client(), "a", None, Timestamp::MAX).await;
         planned.expect("written");
         assert_eq!(forget().await, (200, "scheduled switchover deleted".to_owned()));
         assert_eq!(forget().await, nothing);

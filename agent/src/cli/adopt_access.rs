@@ -7,9 +7,9 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-/// Refuses an adoption that would change access without an explicit `pg_hba`, and reports what an explicit one changes.
-/// `stored` says whether the cluster has a dynamic configuration.
-pub(super) fn check(postgres: &Postgres, stored: bool) -> anyhow::Result<()> {
+/// Refuses an adoption that would change access without an explicit `pg_hba`, and reports the changes that an explicit
+/// one makes. `stored` says whether the cluster has a dynamic configuration.
+pub fn check(postgres: &Postgres, stored: bool) -> anyhow::Result<()> {
     let (file, target) = (active_file(postgres), postgres.data_dir.join("pg_hba.conf"));
     let bytes = match fs::read(&file) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -70,7 +70,7 @@ fn active_file(postgres: &Postgres) -> PathBuf {
     named.map(|name| dir.join(name)).or(beside).unwrap_or_else(|| dir.join("pg_hba.conf"))
 }
 
-/// The lines that are not comments, with single spaces.
+/// The lines that are not empty or comments, with whitespace normalized.
 fn rules(text: &str) -> Vec<String> {
     let lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
     lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect()

@@ -1,18 +1,22 @@
-//! What may be said on the command line.
+//! The commands and their options. The doc comments here are the text of `--help` and of the man pages.
 
-use super::dsn;
-use crate::control::switchover;
+use crate::config::{parse_future_time, parse_time};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use jiff::Timestamp;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-const EXIT_CODES: &str = "Exit codes: 0 done; 1 not done; 2 the command line makes no sense; 3 not known whether it was done; \
-                          4 neither the store nor a member could be reached";
+const EXIT_CODES: &str = "\
+Exit codes:
+  0  success
+  1  refused or failed
+  2  invalid command line
+  3  outcome unknown: the request may have taken effect
+  4  neither etcd nor a member could be reached";
 
-/// What is wanted of this program.
+/// The parsed command line.
 #[derive(Debug, Parser)]
-#[command(name = "primacy", version, about = "Keeps a PostgreSQL cluster with exactly one primary", after_help = EXIT_CODES)]
+#[command(name = "primacy", version, about = "High availability for PostgreSQL: automatic failover with a single primary", after_help = EXIT_CODES)]
 pub struct Cli {
     /// The command.
     #[command(subcommand)]
@@ -22,390 +26,412 @@ pub struct Cli {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run the agent of one member
+    /// Run the agent that manages this host's PostgreSQL
     Agent {
-        /// The member's configuration, as for Patroni; without it PATRONI_CONFIGURATION has the text, or the variables
-        /// for its keys say everything
+        /// Configuration file or directory, in Patroni's format [default: PRIMACY_* and PATRONI_* environment
+        /// variables]
         config: Option<PathBuf>,
     },
-    /// Check a configuration and what it needs on this host; nothing is touched
+    /// Check a configuration and its requirements on this host, without changing anything
     Validate {
-        /// As for the agent
+        /// Configuration file or directory [default: PRIMACY_* and PATRONI_* environment variables]
         config: Option<PathBuf>,
-        /// As for Patroni; ports in use are never a mistake
+        /// Accepted for Patroni compatibility; a port in use is never an error
         #[arg(short = 'i', long)]
         ignore_listen_port: bool,
     },
-    /// Write a configuration for a PostgreSQL that runs here
+    /// Generate a configuration from a running PostgreSQL server
     GenerateConfig(GenerateArgs),
-    /// List the members of a cluster
+    /// List the members with their role, state and replication lag
     List(ListArgs),
-    /// List the members below the one they follow
+    /// List the members as a tree, with the leader first
     Topology(ListArgs),
-    /// Print how to connect to the primary, or to another member
+    /// Print the connection string of the primary or of another member
     Dsn(DsnArgs),
-    /// Send SQL to the primary, or to another member, by psql
+    /// Run SQL with psql on the primary or on another member
     Query(QueryArgs),
-    /// Show how the primary moved, and what was lost on the way
-    History(Shown),
-    /// Show what happened at a member lately
+    /// Show past failovers and switchovers, and any transactions that they discarded
+    History(FormatArgs),
+    /// Show a member's recent events
     Events(EventsArgs),
-    /// Say why this host's member did something, or nothing, at some time
+    /// Explain the state and decisions of this host's member at a given time, from its journal
     Explain(ExplainArgs),
-    /// Move the primary to another member
+    /// Hand the primary role to a standby, without data loss
     Switchover(SwitchoverArgs),
-    /// Forget what is planned
+    /// Cancel a scheduled restart or switchover
     Flush(FlushArgs),
-    /// Let a member lead that may lack commits, for when nobody can be elected
+    /// Force the promotion of a standby when no automatic failover is possible; may lose transactions
     Failover(FailoverArgs),
-    /// Have all agents keep their hands off, to work on hosts, PostgreSQL or etcd
+    /// Turn maintenance mode on: disable automatic failover, and leave PostgreSQL to the operator
     Pause(PauseArgs),
-    /// End a pause
+    /// Turn maintenance mode off
     Resume {
         #[command(flatten)]
         cluster: Cluster,
-        /// As for patronictl; all members are waited for in any case
+        /// Accepted for patronictl compatibility; the command always waits for all members
         #[arg(long)]
         wait: bool,
     },
-    /// Show the dynamic configuration of a cluster
-    ShowConfig(Shown),
-    /// Change the dynamic configuration: in an editor, unless options say how
+    /// Show the cluster's dynamic configuration
+    ShowConfig(FormatArgs),
+    /// Change the cluster's dynamic configuration, with options or in an editor
     EditConfig(EditArgs),
-    /// Let members read their configuration again, and put in force what can be; all if none is named
+    /// Make members reload their configuration files [default: all members]
     Reload(ReloadArgs),
-    /// Restart PostgreSQL, on one member after the other, on the primary last unless limits are lowered
+    /// Restart PostgreSQL on one member at a time [default: all members]
+    ///
+    /// The primary restarts last. It restarts first if the pending changes only lower limits such as
+    /// max_connections.
     Restart(RestartArgs),
-    /// Let a member give up its data, which is kept aside, and take a new copy; this file's member if none is named
+    /// Re-clone a standby and quarantine its old data directory [default: this configuration's member]
     Reinit(ReinitArgs),
-    /// Make the store anew from this member's copy, when it was wiped or restored from an old backup
+    /// Recreate the cluster's etcd keys from this member's data, after etcd was wiped or restored from a
+    /// backup
     RebuildStore(RebuildArgs),
-    /// Remove a cluster that is gone from the store; all members must be stopped
+    /// Delete a stopped cluster's keys from etcd
     Remove(RemoveArgs),
-    /// Make data that Patroni has looked after, or nobody, part of a cluster; all members must be stopped
+    /// Import an existing Patroni or standalone data directory
+    ///
+    /// Stop Patroni and PostgreSQL on all members first. Run this on the last primary, start its agent, and
+    /// then run it on each standby.
     Adopt(AdoptArgs),
-    /// Print what a shell needs to complete commands and options
+    /// Print a shell completion script
     Completions {
-        /// For which shell
+        /// The shell to generate the script for
         shell: clap_complete::Shell,
     },
-    /// Write a man page for this program and for each of its commands
+    /// Write man pages for all commands
     Man {
-        /// Into this folder
+        /// The output directory
         dir: PathBuf,
     },
-    /// Print the version; with the name of a cluster or of members also that of their agents and PostgreSQL
+    /// Print this program's version and, given a cluster or member names, the members' versions
     Version(Members),
 }
 
-/// A PostgreSQL without a configuration.
+/// The arguments of `generate-config`.
 #[derive(Debug, Args)]
 pub struct GenerateArgs {
-    /// Where to write it; to stdout without one
+    /// The file to create [default: stdout]
     pub file: Option<PathBuf>,
-    /// How to connect to it as a superuser, in libpq's words
+    /// libpq connection string for a superuser of the running server
     #[arg(long, default_value = "dbname=postgres")]
     pub dsn: String,
-    /// Where etcd is
+    /// The etcd endpoints to put into the configuration
     #[arg(long, value_name = "HOST:PORT,...", default_value = "127.0.0.1:2379")]
     pub etcd: String,
 }
 
-/// Which cluster.
+/// The arguments that select a cluster.
 #[derive(Debug, Args)]
 pub struct Cluster {
-    /// The configuration of any member of the cluster; else what PATRONICTL_CONFIG_FILE names, or the environment as for the agent
+    /// Configuration file of any member [default: PATRONICTL_CONFIG_FILE, then the agent's environment
+    /// variables]
     #[arg(short = 'c', long = "config-file", env = "PRIMACY_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// The cluster's name, which may be left out: nothing is done unless it is that of the configuration
+    /// The cluster's name; if given, it must match the configuration
     pub scope: Option<String>,
 }
 
-/// Some members of a cluster.
+/// The arguments that select members of a cluster.
 #[derive(Debug, Args)]
 pub struct Members {
     #[command(flatten)]
     pub cluster: Cluster,
-    /// The members that are meant
+    /// Member names
     pub members: Vec<String>,
 }
 
-/// What to show, and how.
+/// The arguments of commands with a choice of output format.
 #[derive(Debug, Args)]
-pub struct Shown {
+pub struct FormatArgs {
     #[command(flatten)]
     pub cluster: Cluster,
-    /// How to print it
+    /// Output format
     #[arg(short = 'o', visible_short_alias = 'f', long = "format", default_value = "pretty")]
     pub output: Output,
 }
 
-/// What to show of the members, and how often.
+/// The arguments of `list` and `topology`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
     #[command(flatten)]
-    pub shown: Shown,
-    /// Show the columns that are empty, too
+    pub shown: FormatArgs,
+    /// Also show empty columns
     #[arg(short = 'e', long)]
     pub extended: bool,
-    /// Say what time it is, first
+    /// Print the current time before the list
     #[arg(short = 't', long)]
     pub timestamp: bool,
-    /// Show it again every 2 s
+    /// Refresh every 2 seconds
     #[arg(short = 'W')]
-    pub again: bool,
-    /// Show it again every so many seconds
+    pub watch: bool,
+    /// Refresh at this interval
     #[arg(short = 'w', long = "watch", value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
-    pub every: Option<u32>,
+    pub watch_interval: Option<u32>,
 }
 
-/// Whom to connect to.
+/// A role by which members are selected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Role {
+    /// The primary
+    #[value(alias = "leader", alias = "master")]
+    Primary,
+    /// A standby
+    #[value(alias = "standby")]
+    Replica,
+    /// Any member
+    Any,
+}
+
+/// The arguments that select one member to connect to.
 #[derive(Debug, Args)]
 pub struct DsnArgs {
     #[command(flatten)]
     pub cluster: Cluster,
-    /// A member with this role
+    /// Connect to a member with this role
     #[arg(short = 'r', long, default_value = "primary", conflicts_with = "member")]
-    pub role: dsn::Role,
-    /// This member
+    pub role: Role,
+    /// Connect to this member
     #[arg(short = 'm', long)]
     pub member: Option<String>,
 }
 
-/// What to ask, and whom.
+/// The arguments of `query`.
 #[derive(Debug, Args)]
 pub struct QueryArgs {
     #[command(flatten)]
     pub to: DsnArgs,
-    /// The statement; without one, and without a file, psql asks for them
+    /// The SQL to run; without it and --file, psql reads from stdin
     #[arg(long, value_name = "SQL", conflicts_with = "file")]
     pub command: Option<String>,
-    /// A file of statements
+    /// Run the SQL in this file
     #[arg(short = 'f', long)]
     pub file: Option<PathBuf>,
-    /// The database
+    /// The database to connect to
     #[arg(short = 'd', long, default_value = "postgres")]
     pub dbname: String,
-    /// The role; without one it is the superuser of the configuration, with the password there
+    /// The user to connect as [default: the configured superuser, with its password]
     #[arg(short = 'U', long)]
     pub username: Option<String>,
-    /// What else psql is told: --csv, say
+    /// Further options for psql, such as --csv
     #[arg(last = true)]
     pub psql: Vec<OsString>,
 }
 
-/// A cluster that is gone.
+/// The arguments of `remove`.
 #[derive(Debug, Args)]
 pub struct RemoveArgs {
     #[command(flatten)]
     pub cluster: Cluster,
-    /// Don't ask: the cluster's name, as in the configuration
+    /// Confirm with the cluster's name instead of being asked for it
     #[arg(long, value_name = "SCOPE")]
     pub confirm: Option<String>,
 }
 
-/// How to print something.
+/// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Output {
-    /// A table
+    /// Readable text
     Pretty,
     /// JSON
     Json,
     /// YAML
     Yaml,
-    /// Lines with a tab between two values, the names of the columns first
+    /// Tab-separated values with a header line
     Tsv,
 }
 
-/// Whose events, and how.
+/// The arguments of `events`.
 #[derive(Debug, Args)]
 pub struct EventsArgs {
     #[command(flatten)]
     pub cluster: Cluster,
-    /// The member; that of the configuration if none is named
+    /// The member to query [default: this configuration's member]
     #[arg(long)]
     pub member: Option<String>,
-    /// Go on with what happens from now on
+    /// Keep printing new events
     #[arg(short = 'f', long)]
     pub follow: bool,
-    /// Print each as a line of JSON
+    /// Print each event as a line of JSON
     #[arg(long)]
     pub json: bool,
 }
 
-/// Something that happened.
+/// The arguments of `explain`.
 #[derive(Debug, Args)]
 pub struct ExplainArgs {
     #[command(flatten)]
     pub cluster: Cluster,
-    /// When: 2026-12-24T03:00:12+01:00, or without an offset by the clock of this host; now without it
-    #[arg(long, value_name = "TIME", value_parser = switchover::time)]
+    /// The time to explain, such as 2026-12-24T03:00:12+01:00; local time if it has no offset [default: now]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub at: Option<Timestamp>,
-    /// Show what it told so many seconds before and after
+    /// Show the events up to this many seconds before and after that time
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     pub around: u32,
 }
 
-/// A switchover.
+/// The arguments of `switchover`.
 #[derive(Debug, Args)]
 pub struct SwitchoverArgs {
     #[command(flatten)]
     pub cluster: Cluster,
-    /// The present primary, so that nothing is done if it is another one by now
+    /// The current primary; the switchover is refused if another member is the primary
     #[arg(long, visible_alias = "primary")]
     pub leader: Option<String>,
-    /// The primary to be; the best member if none is named
+    /// The standby to promote [default: the best available standby]
     #[arg(long)]
     pub candidate: Option<String>,
-    /// Not now, but then: 2026-12-24T03:00+01:00, or without an offset by the clock of this host
-    #[arg(long, value_name = "TIME", value_parser = switchover::time)]
+    /// Schedule it for this time, such as 2026-12-24T03:00+01:00; local time if it has no offset
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub scheduled: Option<Timestamp>,
-    /// Don't ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub force: bool,
 }
 
-/// What is planned.
+/// The arguments of `flush`.
 #[derive(Debug, Args)]
 #[command(override_usage = "primacy flush [OPTIONS] [SCOPE] [MEMBERS]... <restart|switchover>")]
 pub struct FlushArgs {
     #[command(flatten)]
     pub of: Members,
-    /// As for patronictl; nothing is asked in any case
+    /// Accepted for patronictl compatibility; the command never asks for confirmation
     #[arg(long)]
     pub force: bool,
 }
 
-/// A failover.
+/// The arguments of `failover`.
 #[derive(Debug, Args)]
 pub struct FailoverArgs {
     #[command(flatten)]
     pub cluster: Cluster,
-    /// The primary to be; the one that goes furthest if none is named
+    /// The standby to promote [default: the one with the most WAL]
     #[arg(long)]
     pub candidate: Option<String>,
-    /// Don't ask: the old primary is stopped for good, and what it alone has may be lost
+    /// Confirm that the old primary is stopped and will stay stopped, and that transactions only it has may
+    /// be lost
     #[arg(long)]
     pub accept_loss: bool,
-    /// As for patronictl; it accepts no loss
+    /// Accepted for patronictl compatibility; it does not imply --accept-loss
     #[arg(long)]
     pub force: bool,
 }
 
-/// A pause.
+/// The arguments of `pause`.
 #[derive(Debug, Args)]
 pub struct PauseArgs {
     #[command(flatten)]
     pub cluster: Cluster,
-    /// It ends by itself then: 2026-12-24T03:00+01:00, or without an offset by the clock of this host
-    #[arg(long, value_name = "TIME", value_parser = switchover::time_to_come)]
+    /// Resume automatically at this time, such as 2026-12-24T03:00+01:00; local time if it has no offset
+    #[arg(long, value_name = "TIME", value_parser = parse_future_time)]
     pub until: Option<Timestamp>,
-    /// Why, for everybody who lists the members
+    /// The reason, shown by `primacy list`
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
-    /// As for patronictl; all members are waited for in any case
+    /// Accepted for patronictl compatibility; the command always waits for all members
     #[arg(long)]
     pub wait: bool,
 }
 
-/// A change of the dynamic configuration.
+/// The arguments of `edit-config`.
 #[derive(Debug, Args)]
 pub struct EditArgs {
     #[command(flatten)]
     pub cluster: Cluster,
-    /// Set one key, such as ttl=10 or postgresql.use_pg_rewind=true; without a value it is removed
+    /// Set a key, such as ttl=10 or postgresql.use_pg_rewind=true; an empty value removes the key
     #[arg(short = 's', long, value_name = "KEY=VALUE")]
     pub set: Vec<String>,
-    /// Set one parameter of PostgreSQL, such as work_mem=8MB
+    /// Set a PostgreSQL parameter, such as work_mem=8MB
     #[arg(short = 'p', long, value_name = "PARAMETER=VALUE")]
     pub pg: Vec<String>,
-    /// Change what this YAML file names; - reads it from stdin
+    /// Merge this YAML file into the configuration; - reads stdin
     #[arg(long, value_name = "FILE")]
     pub apply: Option<PathBuf>,
-    /// Put this YAML file in its place; - reads it from stdin
+    /// Replace the whole configuration with this YAML file; - reads stdin
     #[arg(long, value_name = "FILE", conflicts_with = "apply")]
     pub replace: Option<PathBuf>,
-    /// Don't show what changes
+    /// Do not print the changes
     #[arg(short = 'q', long)]
     pub quiet: bool,
-    /// Don't ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub force: bool,
 }
 
-/// A configuration to be read again.
+/// The arguments of `reload`.
 #[derive(Debug, Args)]
 pub struct ReloadArgs {
     #[command(flatten)]
     pub of: Members,
-    /// Only those with this role
+    /// Reload only members with this role
     #[arg(short = 'r', long, default_value = "any")]
-    pub role: dsn::Role,
-    /// As for patronictl; nothing is asked in any case
+    pub role: Role,
+    /// Accepted for patronictl compatibility; the command never asks for confirmation
     #[arg(long)]
     pub force: bool,
 }
 
-/// Restarts of PostgreSQL.
+/// The arguments of `restart`.
 #[derive(Debug, Args)]
 pub struct RestartArgs {
     #[command(flatten)]
     pub of: Members,
-    /// Only while a member has this role
+    /// Restart only members with this role
     #[arg(short = 'r', long, default_value = "any")]
-    pub role: dsn::Role,
-    /// Only where a setting waits for it
+    pub role: Role,
+    /// Restart only members with a changed parameter that requires a restart
     #[arg(long)]
     pub pending: bool,
-    /// Only where PostgreSQL runs by an older version, as after an update to this one
+    /// Restart only members whose running PostgreSQL is older than this version
     #[arg(long, value_name = "VERSION")]
     pub pg_version: Option<String>,
-    /// Not now, but then: 2026-12-24T03:00+01:00, or without an offset by the clock of this host
-    #[arg(long, value_name = "TIME", value_parser = switchover::time)]
+    /// Schedule it for this time, such as 2026-12-24T03:00+01:00; local time if it has no offset
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub scheduled: Option<Timestamp>,
-    /// How many seconds to wait for each; it goes on after that
+    /// How long to wait for each member; a restart that takes longer continues in the background
     #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
     pub timeout: u32,
-    /// Don't ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub force: bool,
 }
 
-/// A new copy.
+/// The arguments of `reinit`.
 #[derive(Debug, Args)]
 pub struct ReinitArgs {
     #[command(flatten)]
     pub of: Members,
-    /// Copy the primary, also if a standby has the tag clonefrom
+    /// Clone the primary even if a standby has the clonefrom tag
     #[arg(long)]
     pub from_leader: bool,
-    /// Don't ask; nothing that only this member has is given up
+    /// Do not ask for confirmation; still refuse if the member may have transactions that no other member has
     #[arg(long)]
     pub force: bool,
-    /// Don't ask: what only this member has may be lost
+    /// Do not ask for confirmation, even if the member may have transactions that no other member has
     #[arg(long)]
     pub accept_loss: bool,
-    /// Tell what happens until the member follows the primary again
+    /// Print the member's events until it follows the primary again
     #[arg(long)]
     pub wait: bool,
 }
 
-/// A store to be made anew.
+/// The arguments of `rebuild-store`.
 #[derive(Debug, Args)]
 pub struct RebuildArgs {
     #[command(flatten)]
     pub cluster: Cluster,
-    /// Don't ask: all agents are stopped, and what only other members have may be lost
+    /// Confirm that all agents are stopped, and that transactions this member lacks may be lost
     #[arg(long)]
     pub accept_loss: bool,
 }
 
-/// A copy of data to be taken over.
+/// The arguments of `adopt`.
 #[derive(Debug, Args)]
 pub struct AdoptArgs {
     #[command(flatten)]
     pub cluster: Cluster,
-    /// Don't ask: all members are stopped, and what only others have may be lost
+    /// Confirm that all members are stopped, and that transactions the first adopted member lacks may be lost
     #[arg(long)]
     pub accept_loss: bool,
 }

@@ -1,65 +1,48 @@
-//! `primacy dsn`: how to connect to a member.
+//! `primacy dsn`: prints a member's connection string.
 
-use super::{Code, DsnArgs, Failure, Found, find, print, settings};
-use crate::store::directory::Contents;
-use clap::ValueEnum;
+use super::args::{DsnArgs, Role};
+use super::cluster::{has_role, no_matching_member, read_cluster, settings};
+use super::failure::Failure;
+use super::terminal::print;
+use crate::store::snapshot::Snapshot;
 
-/// Which member is meant, if none is named.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Role {
-    /// The primary
-    #[value(alias = "leader", alias = "master")]
-    Primary,
-    /// A standby
-    #[value(alias = "standby")]
-    Replica,
-    /// Whoever is there
-    Any,
-}
-
-impl Role {
-    /// Whether this member has it, as the store says.
-    pub(super) fn fits(self, contents: &Contents, member: &str) -> bool {
-        let leads = contents.leader.as_ref().is_some_and(|(leader, _)| leader == member);
-        self == Role::Any || leads == (self == Role::Primary)
-    }
-}
-
-pub(super) async fn run(args: &DsnArgs) -> Result<(), Failure> {
+pub async fn run(args: &DsnArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
-    let found = find(&settings).await?;
-    print(&dsn(&found, args.member.as_deref(), args.role)?)
+    let snapshot = read_cluster(&settings).await?;
+    print(&dsn(&snapshot, args.member.as_deref(), args.role)?)
 }
 
-/// In the form that libpq takes, as `patronictl dsn` has it.
-pub(super) fn dsn(found: &Found, name: Option<&str>, role: Role) -> Result<String, Failure> {
-    let fits = |member: &str| name.map_or_else(|| role.fits(&found.contents, member), |name| name == member);
-    let members = found.contents.members.iter().filter(|(name, _)| fits(name));
+/// The libpq connection string of the named member or, without a name, of one with `role`. Running members
+/// are preferred.
+pub fn dsn(snapshot: &Snapshot, name: Option<&str>, role: Role) -> Result<String, Failure> {
+    let fits =
+        |member: &str| name.map_or_else(|| has_role(&snapshot.contents, member, role), |name| name == member);
+    let members = snapshot.contents.members.iter().filter(|(name, _)| fits(name));
     let address = members.min_by_key(|(_, one)| one.state != "running").and_then(|(_, one)| one.address());
     match address {
         Some((host, port)) => Ok(format!("host={host} port={port}")),
-        None => Err(Failure(Code::NotDone, "there is no such member at present".to_owned())),
+        None => Err(no_matching_member()),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::failure::Code;
     use crate::store::directory::Contents;
-    use primacy_core::Lsn;
-    use primacy_core::store::View;
 
     #[test]
-    fn a_member_is_found_by_its_role_or_its_name() {
+    fn selects_member_by_role_or_name() {
         let mut contents = Contents { leader: Some(("b".to_owned(), None)), ..Contents::default() };
         for (name, host) in [("a", "10.0.0.1:5432"), ("b", "[fd00::2]:5433")] {
-            contents.see_member(name, format!("{{\"conn_url\": \"postgres://{host}/postgres\"}}").as_bytes());
+            contents
+                .update_member(name, format!("{{\"conn_url\": \"postgres://{host}/postgres\"}}").as_bytes());
         }
-        let found = Found { contents, end: Lsn(0), view: View::default() };
-        let told = |name, role| dsn(&found, name, role).map_err(|Failure(code, _)| code);
-        assert_eq!(told(None, Role::Primary).as_deref(), Ok("host=fd00::2 port=5433"));
-        assert_eq!(told(None, Role::Replica).as_deref(), Ok("host=10.0.0.1 port=5432"));
-        assert_eq!(told(None, Role::Any), told(Some("a"), Role::Primary));
-        assert_eq!(told(Some("c"), Role::Any), Err(Code::NotDone));
+        let snapshot = Snapshot { contents, ..Snapshot::default() };
+        let result = |name, role| dsn(&snapshot, name, role).map_err(|Failure(code, _)| code);
+        assert_eq!(result(None, Role::Primary).as_deref(), Ok("host=fd00::2 port=5433"));
+        assert_eq!(result(None, Role::Replica).as_deref(), Ok("host=10.0.0.1 port=5432"));
+        assert_eq!(result(None, Role::Any), result(Some("a"), Role::Primary));
+        assert_eq!(result(Some("c"), Role::Any), Err(Code::NotDone));
     }
 }

@@ -1,9 +1,13 @@
 //! `primacy show-config` and `primacy edit-config`.
 
-use super::{Code, EditArgs, Failure, Output, Shown, client, confirmed, print, settings, tsv};
-use crate::config::document;
-use crate::store::dynamic::{Change, Refusal, Section, Stored, change, patch, read};
-use crate::store::records::Paths;
+use super::args::{EditArgs, FormatArgs, Output};
+use super::cluster::{settings, source, store_client};
+use super::failure::Failure;
+use super::terminal::{confirmed, print, tsv, yaml};
+use crate::config::{Section, document, patch};
+use crate::control::validate_dynamic;
+use crate::store::StoreClient;
+use crate::store::dynamic_config::{Change, ChangeError, Stored, change, read};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
@@ -13,13 +17,10 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
-/// How long the store may take.
-const PATIENCE: Duration = Duration::from_secs(3);
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) async fn show(args: &Shown) -> Result<(), Failure> {
-    let settings = settings(&args.cluster)?;
-    let paths = Paths { prefix: settings.prefix.clone() };
-    let stored = stored(&client(&settings)?, &paths).await?;
+pub async fn show(args: &FormatArgs) -> Result<(), Failure> {
+    let stored = stored(&store_client(&settings(&args.cluster)?)?).await?;
     let text = match args.output {
         Output::Json => Value::Object(stored.section).to_string(),
         Output::Pretty | Output::Yaml => yaml(&stored.section)?,
@@ -30,40 +31,32 @@ pub(super) async fn show(args: &Shown) -> Result<(), Failure> {
     print(text.trim_end())
 }
 
-pub(super) async fn edit(args: &EditArgs) -> Result<(), Failure> {
-    let settings = settings(&args.cluster)?;
-    let (client, paths) = (client(&settings)?, Paths { prefix: settings.prefix.clone() });
-    let before = stored(&client, &paths).await?;
-    let after = wanted(args, &before.section)?;
+pub async fn edit(args: &EditArgs) -> Result<(), Failure> {
+    let client = store_client(&settings(&args.cluster)?)?;
+    let before = stored(&client).await?;
+    let after = edited_config(args, &before.section)?;
     let lines = differences(&before.section, &after);
     if lines.is_empty() {
-        return print("nothing has changed");
+        return print("no changes");
     }
     if !args.quiet {
         lines.iter().for_each(|line| eprintln!("{line}"));
     }
     if !args.force && !confirmed("Apply these changes?") {
-        return Err(Failure(Code::NotDone, "not confirmed, nothing was done".to_owned()));
+        return Err(Failure::unconfirmed("--force"));
     }
-    let source = args.cluster.source();
-    let wanted = Change::Replace(after, Some(before.revision));
-    let done = change(&client, &paths, wanted, |before, after| source.judge(before, after)).await;
-    done.map_err(|why| Failure(code(&why), why.to_string()))?;
-    print("the dynamic configuration has changed")
+    let source = source(&args.cluster);
+    let replace = Change::Replace(after, Some(before.revision));
+    change(&client, replace, |before, after| validate_dynamic(&source, before, after)).await?;
+    print("changed the dynamic configuration")
 }
 
-async fn stored(client: &primacy_etcd::Client, paths: &Paths) -> Result<Stored, Failure> {
-    let stored = read(client, paths, PATIENCE).await;
-    let stored = stored.map_err(|error| Failure(Code::Unreachable, error.to_string()))?;
-    stored.ok_or_else(|| Failure(Code::NotDone, Refusal::Missing.to_string()))
+async fn stored(client: &StoreClient) -> Result<Stored, Failure> {
+    Ok(read(client, READ_TIMEOUT).await.map_err(Failure::unreachable)?.ok_or(ChangeError::Missing)?)
 }
 
-pub(super) fn code(why: &Refusal) -> Code {
-    if matches!(why, Refusal::Store(_)) { Code::Unknown } else { Code::NotDone }
-}
-
-/// The configuration as it shall be.
-fn wanted(args: &EditArgs, before: &Section) -> Result<Section, Failure> {
+/// Applies the command's options to `before`. Without options, opens an editor.
+fn edited_config(args: &EditArgs, before: &Section) -> Result<Section, Failure> {
     let mut after = before.clone();
     if let Some(path) = &args.replace {
         after = section(&text_of(path)?)?;
@@ -75,19 +68,20 @@ fn wanted(args: &EditArgs, before: &Section) -> Result<Section, Failure> {
         patch(&mut after, pair_as_section(pair, |path| path.split('.').collect())?);
     }
     for pair in &args.pg {
-        // Extensions have parameters with a dot.
+        // The name is not split at dots, because parameters of extensions contain one.
         patch(&mut after, pair_as_section(pair, |name| vec!["postgresql", "parameters", name])?);
     }
-    let by_hand = args.replace.is_none() && args.apply.is_none() && args.set.is_empty() && args.pg.is_empty();
-    if by_hand { edited(&after) } else { Ok(after) }
+    let interactive =
+        args.replace.is_none() && args.apply.is_none() && args.set.is_empty() && args.pg.is_empty();
+    if interactive { open_editor(&after) } else { Ok(after) }
 }
 
-/// `a.b=c` as a section; without a value it removes the key.
+/// Converts `a.b=c` to a patch. An empty value becomes null, which removes the key.
 fn pair_as_section(pair: &str, names: impl Fn(&str) -> Vec<&str>) -> Result<Section, Failure> {
     let Some((path, value)) = pair.split_once('=') else {
-        return Err(Failure(Code::NotDone, format!("{pair}: expected KEY=VALUE")));
+        return Err(Failure::not_done(format!("{pair}: expected KEY=VALUE")));
     };
-    let value = if value.is_empty() { Value::Null } else { document(value).map_err(senseless)? };
+    let value = if value.is_empty() { Value::Null } else { document(value).map_err(Failure::not_done)? };
     let below = |value, name: &str| Value::Object(Section::from_iter([(name.to_owned(), value)]));
     let value = names(path.trim()).into_iter().rev().fold(value, below);
     Ok(value.as_object().cloned().unwrap_or_default())
@@ -100,42 +94,34 @@ fn text_of(path: &Path) -> Result<String, Failure> {
     } else {
         fs::read_to_string(path)
     };
-    read.map_err(|error| Failure(Code::NotDone, format!("could not read {}: {error}", path.display())))
+    read.map_err(|error| Failure::not_done(format!("could not read {}: {error}", path.display())))
 }
 
 fn section(text: &str) -> Result<Section, Failure> {
-    match document(text).map_err(senseless)? {
+    match document(text).map_err(Failure::not_done)? {
         Value::Object(section) => Ok(section),
         Value::Null => Ok(Section::new()),
-        _ => Err(Failure(Code::NotDone, "expected names with values".to_owned())),
+        _ => Err(Failure::not_done("expected a YAML mapping of keys to values")),
     }
 }
 
-fn senseless(why: String) -> Failure {
-    Failure(Code::NotDone, why)
-}
-
-pub(super) fn yaml(section: &Section) -> Result<String, Failure> {
-    serde_saphyr::to_string(section).map_err(|error| Failure(Code::NotDone, error.to_string()))
-}
-
-/// Lets a person edit it, in the editor that is theirs.
-fn edited(before: &Section) -> Result<Section, Failure> {
-    let failed = |why: String| Failure(Code::NotDone, why);
+/// Opens the configuration in `$VISUAL`, `$EDITOR` or `vi`, and returns the result.
+fn open_editor(before: &Section) -> Result<Section, Failure> {
+    let failed = |why: String| Failure::not_done(why);
     let editor = ["VISUAL", "EDITOR"]
         .into_iter()
         .find_map(|name| env::var(name).ok().filter(|editor| !editor.is_empty()));
     let editor = editor.unwrap_or_else(|| "vi".to_owned());
     let path = env::temp_dir().join(format!("primacy-config-{}.yml", std::process::id()));
     let text = yaml(before)?;
-    // What lies there already is somebody else's.
+    // `create_new` refuses a file or symbolic link that another user has put there.
     let file = fs::File::options().write(true).create_new(true).mode(0o600).open(&path);
     let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| failed(format!("{}: {error}", path.display())))?;
-    // The editor may have arguments of its own.
+    // The shell is needed because the variable may contain arguments.
     let ended = Command::new("sh").args(["-c", &format!("{editor} \"$1\""), "sh"]).arg(&path).status();
     let text = text_of(&path);
-    // What is left of it harms nobody.
+    // A leftover file is harmless: only this user can read it.
     let _ = fs::remove_file(&path);
     match ended {
         Ok(status) if status.success() => section(&text?),
@@ -144,7 +130,7 @@ fn edited(before: &Section) -> Result<Section, Failure> {
     }
 }
 
-/// What was, and what shall be, a line for each key.
+/// A diff with a `-` line for each old value and a `+` line for each new one.
 fn differences(before: &Section, after: &Section) -> Vec<String> {
     let (before, after) = (flat(before), flat(after));
     let mut lines = Vec::new();
@@ -159,6 +145,7 @@ fn differences(before: &Section, after: &Section) -> Vec<String> {
     lines
 }
 
+/// Maps each dotted key to its value as JSON.
 fn flat(section: &Section) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     for (name, value) in section {
@@ -177,8 +164,27 @@ mod tests {
     use super::*;
     use serde_json::json;
 
+    #[tokio::test]
+    async fn postgres_checks_changed_parameters() {
+        let path = env::temp_dir().join(format!("primacy-validated-{}.yml", std::process::id()));
+        let file = "{scope: c, name: a, restapi: {listen: '127.0.0.1:1'}, etcd3: {host: '127.0.0.1:1'}, postgresql: \
+                    {listen: '127.0.0.1:1', data_dir: /data/pg0, bin_dir: /usr/lib/postgresql/15/bin, \
+                    parameters: {max_connections: 200}}}";
+        fs::write(&path, file).expect("a file");
+        let source = crate::config::Source::of(Some(&path));
+        let validate =
+            async |after| validate_dynamic(&source, Section::new(), section(after).expect("YAML")).await;
+        assert_eq!(validate("{ttl: 9, postgresql: {parameters: {work_mem: 1MB, my.own: 1}}}").await, Ok(()));
+        let error =
+            validate("{postgresql: {parameters_primary: {work_men: 1MB}}}").await.expect_err("a typo");
+        assert_eq!(error, "postgresql.parameters: unrecognized configuration parameter \"work_men\"");
+        let overridden = validate("{postgresql: {parameters: {max_connections: many}}}").await;
+        overridden.expect_err("although this member's file overrides it");
+        fs::remove_file(path).expect("removed");
+    }
+
     #[test]
-    fn a_pair_sets_a_key_however_deep_or_removes_it() {
+    fn pair_sets_or_removes_nested_key() {
         let pair =
             |text: &str| pair_as_section(text, |path| path.split('.').collect()).map(Value::Object).ok();
         assert_eq!(pair("ttl=20"), Some(json!({"ttl": 20})));

@@ -1,65 +1,65 @@
 //! `primacy pause` and `primacy resume`.
 
-use super::{Cluster, Code, Failure, PauseArgs, client, find, print, settings};
-use crate::config::Settings;
-use crate::control::pause::{begin, end};
-use crate::store::dynamic::{Change, Section, change};
-use crate::store::records::Paths;
+use super::args::{Cluster, PauseArgs};
+use super::cluster::{read_cluster, settings, source, store_client};
+use super::failure::{Code, Failure};
+use super::terminal::print;
+use crate::config::pause::{disable, enable};
+use crate::config::{Section, Settings};
+use crate::control::validate_dynamic;
+use crate::store::dynamic_config::{Change, change};
 use primacy_core::pause::FOREVER;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long members may take to say that they have heard of it.
-const PATIENCE: Duration = Duration::from_secs(15);
+/// How long to wait until all members report the new mode.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Between two looks at what they say.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(super) async fn pause(args: &PauseArgs) -> Result<(), Failure> {
-    let settings = write(&args.cluster, begin(args.until, args.reason.as_deref())).await?;
-    heard(&settings, true).await?;
-    let end = args.until.map_or_else(|| "primacy resume".to_owned(), |until| until.to_string());
-    print(&format!("the cluster is paused: nobody is elected, started or stopped by itself, until {end}"))
+pub async fn pause(args: &PauseArgs) -> Result<(), Failure> {
+    let settings = write(&args.cluster, enable(args.until, args.reason.as_deref())).await?;
+    wait_for_members(&settings, true).await?;
+    let end = args.until.map_or_else(|| "`primacy resume`".to_owned(), |until| until.to_string());
+    print(&format!("maintenance mode is on: no automatic failover, start or stop of PostgreSQL until {end}"))
 }
 
-pub(super) async fn resume(cluster: &Cluster) -> Result<(), Failure> {
-    let settings = write(cluster, end()).await?;
-    heard(&settings, false).await?;
-    print("the pause is over")
+pub async fn resume(cluster: &Cluster) -> Result<(), Failure> {
+    let settings = write(cluster, disable()).await?;
+    wait_for_members(&settings, false).await?;
+    print("maintenance mode is off: automatic failover is active")
 }
 
-async fn write(cluster: &Cluster, wanted: Section) -> Result<Settings, Failure> {
-    let settings = settings(cluster)?;
-    let (client, paths) = (client(&settings)?, Paths { prefix: settings.prefix.clone() });
-    let source = cluster.source();
-    let done =
-        change(&client, &paths, Change::Patch(wanted), |before, after| source.judge(before, after)).await;
-    done.map_err(|why| Failure(super::dynamic::code(&why), why.to_string()))?;
+async fn write(cluster: &Cluster, patch: Section) -> Result<Settings, Failure> {
+    let (settings, source) = (settings(cluster)?, source(cluster));
+    let validate = |before, after| validate_dynamic(&source, before, after);
+    change(&store_client(&settings)?, Change::Patch(patch), validate).await?;
     Ok(settings)
 }
 
-/// Waits until it is in force at every member that is there.
-async fn heard(settings: &Settings, paused: bool) -> Result<(), Failure> {
-    let by = Instant::now() + PATIENCE;
+/// Waits until every running member reports the new mode.
+async fn wait_for_members(settings: &Settings, paused: bool) -> Result<(), Failure> {
+    let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
     loop {
-        let found = find(settings).await?;
-        let members = found.contents.members.iter();
-        let others = members.filter(|(_, member)| member.more.contains_key("pause") != paused);
-        let mut others: Vec<&str> = others.map(|(name, _)| name.as_str()).collect();
-        // One that was left without a fence has to come back first.
-        let left = found.view.reign.as_ref().filter(|reign| !paused && reign.ttl == FOREVER);
-        others.extend(left.map(|reign| reign.holder.as_str()).filter(|_| others.is_empty()));
-        if others.is_empty() {
+        let snapshot = read_cluster(settings).await?;
+        let members = snapshot.contents.members.iter();
+        let pending = members.filter(|(_, member)| member.more.contains_key("pause") != paused);
+        let mut pending: Vec<&str> = pending.map(|(name, _)| name.as_str()).collect();
+        // A leader's lease does not expire in maintenance mode. Failover works again only after that leader has
+        // restored the normal lease, even if its agent is not running at present.
+        let unfenced = snapshot.view.reign.as_ref().filter(|lease| !paused && lease.ttl == FOREVER);
+        pending.extend(unfenced.map(|lease| lease.holder.as_str()).filter(|_| pending.is_empty()));
+        if pending.is_empty() {
             return Ok(());
         }
-        if Instant::now() >= by {
-            let state = if paused { "paused" } else { "not paused any more" };
-            let why = format!(
-                "written; but these members haven't said yet that they are {state}: {}",
-                others.join(", ")
+        if Instant::now() >= deadline {
+            let (mode, pending) = (if paused { "on" } else { "off" }, pending.join(", "));
+            let message = format!(
+                "maintenance mode is set to {mode} in etcd, but these members have not confirmed it: {pending}; check \
+                 their agents"
             );
-            return Err(Failure(Code::Unknown, why));
+            return Err(Failure(Code::Unknown, message));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

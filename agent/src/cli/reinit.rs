@@ -1,58 +1,63 @@
-//! `primacy reinit`: a member takes a new copy of the primary's data.
+//! `primacy reinit`: re-clones a standby.
 
-use super::dsn::Role;
-use super::{Code, Failure, ReinitArgs, confirmed, events, find, members, print};
-use crate::config::Rest;
-use crate::peer::http;
+use super::args::{ReinitArgs, Role};
+use super::cluster::{members, read_cluster, settings_and_names};
+use super::events;
+use super::failure::{Code, Failure};
+use super::terminal::{confirm_loss, confirmed, print};
+use crate::config::{Endpoint, Rest};
+use crate::http;
 use serde_json::json;
 use std::ops::ControlFlow;
 
-pub(super) async fn run(args: &ReinitArgs) -> Result<(), Failure> {
-    let (settings, mut names) = args.of.read()?;
+pub async fn run(args: &ReinitArgs) -> Result<(), Failure> {
+    let (settings, mut names) = settings_and_names(&args.of)?;
     if args.of.cluster.scope.is_none() {
         names.push(settings.name.to_string());
     } else if names.is_empty() {
-        return Err(Failure(Code::NotDone, "name the member, too".to_owned()));
+        return Err(Failure::not_done("name the member to re-clone after the cluster's name"));
     }
-    for (name, address) in members(&find(&settings).await?.contents, &names, Role::Any)? {
+    for (name, address) in members(&read_cluster(&settings).await?.contents, &names, Role::Any)? {
         reinit(args, &settings.rest, &name, &address).await?;
     }
     Ok(())
 }
 
-async fn reinit(args: &ReinitArgs, rest: &Rest, name: &str, address: &str) -> Result<(), Failure> {
-    let question = format!("Shall {name} give up its data, which is kept aside, and take a new copy?");
+async fn reinit(args: &ReinitArgs, rest: &Rest, name: &str, address: &Endpoint) -> Result<(), Failure> {
+    let question = format!("Re-clone {name} and quarantine its present data directory?");
     if !args.force && !args.accept_loss && !confirmed(&question) {
-        return Err(Failure(Code::NotDone, format!("{name} was not asked (--force); nothing was done")));
+        return Err(Failure::unconfirmed("--force"));
     }
-    let ask = async |consent: bool| {
+    let request = async |consent: bool| {
         let body = json!({"consent": consent, "from_leader": args.from_leader}).to_string();
-        let asked = http::post(rest, address, "/reinitialize", &body).await;
-        asked.map_err(|error| error.at(address))
+        let response = http::post(rest, address, "/reinitialize", &body).await;
+        response.map_err(|error| Failure::request_failed(address, error))
     };
-    let before = if args.wait { events::last(rest, address).await? } else { 0 };
-    let (mut code, mut text) = ask(false).await?;
+    let before = if args.wait { events::last_id(rest, address).await? } else { 0 };
+    let (mut code, mut text) = request(false).await?;
     if text.contains("\"consent\"") {
-        if !args.accept_loss && !confirmed(&format!("{text}.\nDo it?")) {
-            return Err(Failure(Code::NotDone, format!("{text} (--accept-loss); nothing was done")));
-        }
-        (code, text) = ask(true).await?;
+        confirm_loss(args.accept_loss, &text, &format!("Re-clone {name} anyway?"))?;
+        (code, text) = request(true).await?;
     }
     if code != 200 {
-        return Err(Failure(Code::NotDone, format!("{name}: {text}")));
+        return Err(Failure::not_done(format!("{name}: {text}")));
     }
     print(&format!("{name}: {text}"))?;
-    if args.wait { until_it_follows(rest, address, before).await } else { Ok(()) }
+    if args.wait { print_until_following(rest, address, before).await } else { Ok(()) }
 }
 
-/// Tells what happens there until the member follows the primary again.
-async fn until_it_follows(rest: &Rest, address: &str, before: u64) -> Result<(), Failure> {
+/// Prints the member's events after the ID `before`, until it follows the primary again.
+async fn print_until_following(rest: &Rest, address: &Endpoint, before: u64) -> Result<(), Failure> {
     let mut done = false;
-    events::each(rest, address, &format!("since={before}"), |line| {
-        print(&events::for_people(line))?;
-        done = events::parsed(line)["kind"] == "follows";
+    events::for_each(rest, address, &format!("since={before}"), |line| {
+        print(&events::format_event(line))?;
+        done = events::parse(line)["kind"] == "follows";
         Ok(if done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })
     .await?;
-    if done { Ok(()) } else { Err(Failure(Code::Unknown, format!("{address}: the agent ended meanwhile"))) }
+    if done {
+        Ok(())
+    } else {
+        Err(Failure(Code::Unknown, format!("{address}: the agent stopped before the re-clone finished")))
+    }
 }

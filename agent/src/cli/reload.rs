@@ -1,63 +1,74 @@
-//! `primacy reload`: members read their configuration again.
+//! `primacy reload`: makes members reload their configuration, and reports the outcome.
 
-use super::dsn::Role;
-use super::{Code, Failure, ReloadArgs, events, find, members, print};
-use crate::config::Rest;
-use crate::peer::http;
+use super::args::{ReloadArgs, Role};
+use super::cluster::{members, read_cluster, settings_and_names};
+use super::events;
+use super::failure::{Code, Failure};
+use super::terminal::print;
+use crate::config::{Endpoint, Rest};
+use crate::http;
 use std::ops::ControlFlow;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Longer than a member takes: it gives PostgreSQL ten seconds for each question.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long to wait for the outcome. A reload runs several PostgreSQL commands, each with a timeout of 10 s.
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) async fn run(args: &ReloadArgs) -> Result<(), Failure> {
-    let (settings, names) = args.of.read()?;
+pub async fn run(args: &ReloadArgs) -> Result<(), Failure> {
+    let (settings, names) = settings_and_names(&args.of)?;
     if names == [settings.name.as_str()] && args.role == Role::Any {
-        // That needs no store.
+        // The member's address is in the configuration, so this also works while the store is down.
         return print(&format!(
             "{}: {}",
             settings.name,
-            reload(&settings.rest, &settings.rest.address()).await?
+            reload(&settings.rest, &settings.rest.endpoint()).await?
         ));
     }
-    let contents = find(&settings).await?.contents;
+    let contents = read_cluster(&settings).await?.contents;
     let mut code = Code::Done;
     for (name, address) in &members(&contents, &names, args.role)? {
         match reload(&settings.rest, address).await {
-            Ok(said) => print(&format!("{name}: {said}"))?,
-            // Each has a file of its own.
+            Ok(report) => print(&format!("{name}: {report}"))?,
+            // Each member has its own file, so the others may still succeed.
             Err(Failure(failed, why)) => code = Failure(failed, format!("{name}: {why}")).report(),
         }
     }
-    if code == Code::Done { Ok(()) } else { Err(Failure(code, "not all members have done it".to_owned())) }
+    if code == Code::Done {
+        Ok(())
+    } else {
+        Err(Failure(code, "the reload failed on at least one member".to_owned()))
+    }
 }
 
-/// Says what came of it.
-async fn reload(rest: &Rest, address: &str) -> Result<String, Failure> {
-    let before = events::last(rest, address).await?;
-    let asked = http::post(rest, address, "/reload", crate::api::NUMBERED).await;
-    let (code, text) = asked.map_err(|error| error.at(address))?;
+/// Requests a reload, and returns the member's report from its event stream.
+async fn reload(rest: &Rest, address: &Endpoint) -> Result<String, Failure> {
+    let before = events::last_id(rest, address).await?;
+    let response = http::post(rest, address, "/reload", crate::api::NUMBERED).await;
+    let (code, text) = response.map_err(|error| Failure::request_failed(address, error))?;
     if code != 202 {
-        return Err(Failure(Code::NotDone, format!("{address}: {text}")));
+        return Err(Failure::not_done(format!("{address}: {text}")));
     }
     let request: u64 = text.split_whitespace().find_map(|word| word.parse().ok()).unwrap_or_default();
-    let mut outcome = Err(Failure(Code::Unknown, format!("{address}: the agent ended meanwhile")));
+    let mut outcome =
+        Err(Failure(Code::Unknown, format!("{address}: the agent stopped before it reported the outcome")));
     let since = format!("since={before}");
-    let told = events::each(rest, address, &since, |line| {
-        let event = events::parsed(line);
-        // One that had read the file already when this was asked for is another's.
+    let stream = events::for_each(rest, address, &since, |line| {
+        let event = events::parse(line);
+        // A reload with a lower request number read the file before this request was made.
         if event["kind"] != "reload" || event["fields"]["request"].as_u64() < Some(request) {
             return Ok(ControlFlow::Continue(()));
         }
-        let said = event["sentence"].as_str().unwrap_or_default().to_owned();
-        outcome = if event["fields"]["done"] == true { Ok(said) } else { Err(Failure(Code::NotDone, said)) };
+        let report = event["sentence"].as_str().unwrap_or_default().to_owned();
+        outcome = if event["fields"]["done"] == true { Ok(report) } else { Err(Failure::not_done(report)) };
         Ok(ControlFlow::Break(()))
     });
-    // It was asked for: whatever comes in between, it may be done.
-    match timeout(PATIENCE, told).await {
+    // The request was accepted, so any later failure leaves the outcome unknown.
+    match timeout(OUTCOME_TIMEOUT, stream).await {
         Ok(Ok(())) => outcome,
         Ok(Err(Failure(_, why))) => Err(Failure(Code::Unknown, why)),
-        Err(_) => Err(Failure(Code::Unknown, format!("{address}: hasn't said what came of it"))),
+        Err(_) => Err(Failure(
+            Code::Unknown,
+            format!("{address}: timed out waiting for the outcome; see the agent's log"),
+        )),
     }
 }

@@ -1,40 +1,33 @@
-//! `primacy remove`: for a cluster that is gone, or is to begin anew.
+//! `primacy remove`: deletes a stopped cluster's keys from the store.
 
-use super::rebuild::check_stopped;
-use super::{Code, Failure, RemoveArgs, answer, client, cluster, print, settings};
-use crate::store::records::Paths;
-use primacy_core::store::Key;
-use primacy_etcd::{Compare, Instant, Is, Keys, Op};
-use std::time::Duration;
+use super::args::RemoveArgs;
+use super::cluster::{read_cluster, settings, store_client};
+use super::failure::Failure;
+use super::offline::check_agent_stopped;
+use super::terminal::{print, prompt};
 
-pub(super) async fn run(args: &RemoveArgs) -> Result<(), Failure> {
+pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
-    let (found, entries) = cluster(&settings).await?;
-    for (name, member) in &found.contents.members {
-        check_stopped(name, member).await?;
+    let snapshot = read_cluster(&settings).await?;
+    for (name, member) in &snapshot.contents.members {
+        check_agent_stopped(name, member).await?;
     }
     let (scope, prefix) = (&settings.scope, &settings.prefix);
-    let what = format!(
-        "Everything below {prefix} goes: the history of cluster {scope}, its configuration, and who may lead. Data directories \
-         stay: to begin anew, remove them on each host, with the folder beside each whose name ends in .run"
+    let warning = format!(
+        "This deletes all keys below {prefix}: the history, dynamic configuration and election records of cluster {scope}. \
+         Data directories are kept; to start over, also delete DATA_DIR and DATA_DIR.run on each host"
     );
-    let said =
-        args.confirm.clone().or_else(|| answer(&format!("{what}.\nThe cluster's name, to remove it:")));
-    if said.as_ref() != Some(scope) {
-        return Err(Failure(Code::NotDone, format!("{what} (--confirm {scope}); nothing was done")));
+    let answer =
+        args.confirm.clone().or_else(|| prompt(&format!("{warning}.\nType the cluster's name to confirm:")));
+    if answer.as_ref() != Some(scope) {
+        return Err(Failure::not_done(format!(
+            "{warning}. Pass --confirm {scope} to proceed; nothing was done"
+        )));
     }
-    // An agent that leads writes this one all the time.
-    let beat = Paths { prefix: prefix.clone() }.of(&Key::Beat);
-    let known = entries.iter().find(|(key, _)| key == beat.as_bytes()).map_or(0, |(_, revision)| *revision);
-    let unchanged = vec![Compare::mod_revision(beat, Is::Equal, known)];
-    let everything = vec![Op::delete(Keys::prefix(prefix.clone()))];
-    let deadline = Instant::now() + Duration::from_secs(3);
-    match client(&settings)?.txn(unchanged, everything, Vec::new(), deadline).await {
-        Ok(done) if done.succeeded => print(&format!("cluster {scope} is removed")),
-        Ok(_) => {
-            Err(Failure(Code::NotDone, "some agent has begun to lead meanwhile; nothing was done".into()))
-        }
-        Err(error) if error.may_be_applied() => Err(Failure(Code::Unknown, error.to_string())),
-        Err(error) => Err(Failure(Code::Unreachable, error.to_string())),
+    if !snapshot.delete_cluster(&store_client(&settings)?).await.map_err(Failure::write_failed)? {
+        return Err(Failure::not_done(
+            "a leader has written a heartbeat meanwhile; stop all agents; nothing was done",
+        ));
     }
+    print(&format!("removed cluster {scope} from etcd"))
 }

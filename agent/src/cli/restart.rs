@@ -1,96 +1,111 @@
-//! `primacy restart`: members restart their PostgreSQL, one after the other.
+//! `primacy restart`: restarts PostgreSQL on one member at a time.
 
-use super::dsn::Role;
-use super::{Code, Failure, RestartArgs, confirmed, find, members, print};
-use crate::config::{Rest, Settings};
-use crate::peer::http;
+use super::args::{RestartArgs, Role};
+use super::cluster::{members, read_cluster, settings_and_names};
+use super::failure::{Code, Failure};
+use super::terminal::{confirmed, print};
+use crate::config::{Endpoint, Rest, Settings};
+use crate::http;
 use crate::store::directory::Member;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long a standby may take to stream again, or to replay what it needs.
-const CATCHES_UP_WITHIN: Duration = Duration::from_secs(60);
+/// How long a restarted standby may take to stream again, or to replay the primary's restart.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Between two looks whether it does.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(super) async fn run(args: &RestartArgs) -> Result<(), Failure> {
-    let (settings, named) = args.of.read()?;
-    let contents = find(&settings).await?.contents;
+pub async fn run(args: &RestartArgs) -> Result<(), Failure> {
+    let (settings, named) = settings_and_names(&args.of)?;
+    let contents = read_cluster(&settings).await?.contents;
     if named.is_empty()
         && args.of.cluster.scope.as_ref().is_some_and(|word| contents.members.contains_key(word))
     {
-        let why =
-            "that is the cluster, and a member: say it twice for the member, or not at all for all of them";
-        return Err(Failure(Code::NotDone, why.to_owned()));
+        return Err(Failure::not_done(
+            "that name is both the cluster and a member; give it twice to restart the member, or omit it to restart all",
+        ));
     }
     let mut members = members(&contents, &named, args.role)?;
     if members.last().is_some_and(|(name, _)| only_lowers_limits(&contents.members[name])) {
         members.rotate_right(1);
     }
     if args.scheduled.is_some() && members.len() != 1 {
-        let why = "name one member: those that restart at the same time are all away at once";
-        return Err(Failure(Code::NotDone, why.to_owned()));
+        return Err(Failure::not_done(
+            "--scheduled needs exactly one member, because several would be down at the same time",
+        ));
     }
     let names: Vec<_> = members.iter().map(|(name, _)| name.as_str()).collect();
     let when = args.scheduled.map(|at| format!(" at {at}")).unwrap_or_default();
     if !args.force && !confirmed(&format!("Restart PostgreSQL on {}{when}?", names.join(", "))) {
-        return Err(Failure(Code::NotDone, "not confirmed, nothing was done".to_owned()));
+        return Err(Failure::unconfirmed("--force"));
     }
+    restart_in_order(args, &settings, &members).await
+}
+
+async fn restart_in_order(
+    args: &RestartArgs,
+    settings: &Settings,
+    members: &[(String, Endpoint)],
+) -> Result<(), Failure> {
     let body = body(args).to_string();
-    let patience = Duration::from_secs(args.timeout.into()) + Duration::from_secs(5);
-    let (mut before, mut restarted_at) = (None, None);
-    for (name, address) in &members {
-        if let Some((restarted, address)) = before.take() {
-            // Commits may wait for it while the next one is down.
+    let response_timeout = Duration::from_secs(args.timeout.into()) + Duration::from_secs(5);
+    let (mut previous, mut restarted_at) = (None, None);
+    for (name, address) in members {
+        if let Some((restarted, address)) = previous.take() {
+            // Synchronous commits may depend on the previous member while the next one is down.
             let is_back =
                 |status: &Value| status["role"] == "primary" || status["replication_state"] == "streaming";
-            let status = awaited(&settings.rest, address, is_back).await;
-            let late = format!("{restarted} doesn't stream again; {name} wasn't restarted");
+            let status = wait_for_status(&settings.rest, address, is_back).await;
+            let late = format!(
+                "{restarted} has not resumed streaming, so {name} was not restarted; check {restarted}"
+            );
             restarted_at =
-                status.ok_or(Failure(Code::NotDone, late))?["xlog"]["location"].as_u64().or(restarted_at);
+                status.ok_or(Failure::not_done(late))?["xlog"]["location"].as_u64().or(restarted_at);
         }
-        // A standby learns of the primary's limits from the WAL.
-        let knows = |status: &Value| status["xlog"]["replayed_location"].as_u64() >= restarted_at;
-        if restarted_at.is_some() && awaited(&settings.rest, address, knows).await.is_none() {
+        // A standby can lower limits such as `max_connections` only after it has replayed the primary's lower
+        // values.
+        let has_replayed = |status: &Value| status["xlog"]["replayed_location"].as_u64() >= restarted_at;
+        if restarted_at.is_some() && wait_for_status(&settings.rest, address, has_replayed).await.is_none() {
             eprintln!(
-                "primacy: {name} hasn't replayed the primary's restart, and will need another one after that"
+                "primacy: {name} has not replayed the primary's restart yet, and will need another restart afterwards"
             );
         }
-        match http::post_within(&settings.rest, address, "/restart", &body, patience).await {
+        match http::post_within(&settings.rest, address, "/restart", &body, response_timeout).await {
             Ok((200 | 202, text)) => {
                 print(&format!("{name}: {text}"))?;
-                before = Some((name.as_str(), address.as_str()));
+                previous = Some((name.as_str(), address));
             }
             Ok((503, text)) if text.contains("conditions") => print(&format!("{name}: {text}"))?,
             Ok((_, text)) if text.contains("still starting") => {
                 return Err(Failure(Code::Unknown, format!("{name}: {text}")));
             }
-            Ok((_, text)) => return Err(Failure(Code::NotDone, format!("{name}: {text}"))),
-            Err(error) => return Err(error.at(address)),
+            Ok((_, text)) => return Err(Failure::not_done(format!("{name}: {text}"))),
+            Err(error) => return Err(Failure::request_failed(address, error)),
         }
     }
     Ok(())
 }
 
 /// `primacy flush restart`.
-pub(super) async fn flush(settings: &Settings, names: &[String]) -> Result<(), Failure> {
-    for (name, address) in members(&find(settings).await?.contents, names, Role::Any)? {
-        let asked = http::delete(&settings.rest, &address, "/restart").await;
-        match asked.map_err(|error| error.at(&address))? {
+pub async fn flush(settings: &Settings, names: &[String]) -> Result<(), Failure> {
+    for (name, address) in members(&read_cluster(settings).await?.contents, names, Role::Any)? {
+        let response = http::delete(&settings.rest, &address, "/restart").await;
+        match response.map_err(|error| Failure::request_failed(&address, error))? {
             (200 | 404, text) => print(&format!("{name}: {text}"))?,
-            (_, text) => return Err(Failure(Code::NotDone, format!("{name}: {text}"))),
+            (_, text) => return Err(Failure::not_done(format!("{name}: {text}"))),
         }
     }
     Ok(())
 }
 
-/// Whether this is a primary that has to go first: no standby can have lower limits than it has.
+/// Whether this is a primary whose pending changes only lower limits. It must restart first, because a
+/// standby cannot run with lower limits than its primary.
 fn only_lowers_limits(member: &Member) -> bool {
     let pending = member.more.get("pending_restart_reason").and_then(Value::as_object);
     let number = |value: &Value| value.as_str()?.parse::<u64>().ok();
-    let limits = pending.into_iter().flatten().filter(|(name, _)| primacy_postgres::is_limit(name));
+    let limits =
+        pending.into_iter().flatten().filter(|(name, _)| primacy_postgres::is_hot_standby_limit(name));
     let lowered: Vec<_> =
         limits.map(|(_, values)| number(&values["new_value"]) < number(&values["old_value"])).collect();
     member.role == "primary" && !lowered.is_empty() && !lowered.contains(&false)
@@ -115,15 +130,19 @@ fn body(args: &RestartArgs) -> Value {
     body
 }
 
-/// Waits until a member says this of itself, and returns all that it says; none if that takes too long.
-async fn awaited(rest: &Rest, address: &str, holds: impl Fn(&Value) -> bool) -> Option<Value> {
-    let says_so = async {
+/// Polls a member's status until it satisfies `condition`, and returns that status; `None` on timeout.
+async fn wait_for_status(
+    rest: &Rest,
+    address: &Endpoint,
+    condition: impl Fn(&Value) -> bool,
+) -> Option<Value> {
+    let poll = async {
         loop {
-            match http::status(rest, address).await.filter(&holds) {
+            match http::status(rest, address).await.filter(&condition) {
                 Some(status) => return status,
-                None => sleep(LOOK).await,
+                None => sleep(POLL_INTERVAL).await,
             }
         }
     };
-    timeout(CATCHES_UP_WITHIN, says_so).await.ok()
+    timeout(CATCH_UP_TIMEOUT, poll).await.ok()
 }

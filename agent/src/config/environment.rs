@@ -1,17 +1,17 @@
-//! Variables of the environment that stand in for keys of the file: `PATRONI_…`, and over them the same as `PRIMACY_…`.
+//! Environment variables that override keys of the file. `PRIMACY_*` takes precedence over `PATRONI_*`.
 
 use super::raw::{File, OneOrMany};
-use super::read;
+use super::yaml::read;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::str::FromStr;
 
-/// A key of the file.
-type Place = fn(&mut File) -> &mut Option<String>;
+/// Selects a string-valued key of the file.
+type StringKey = fn(&mut File) -> &mut Option<String>;
 
-/// The variables without their prefix, and the keys that they stand in for. Patroni's names aren't always those of the
-/// file.
-const VARIABLES: &[(&str, Place)] = &[
+/// The variables, without their prefix, and the keys that they override. Patroni's names sometimes differ
+/// from the keys.
+const VARIABLES: &[(&str, StringKey)] = &[
     ("SCOPE", |file| &mut file.scope),
     ("NAMESPACE", |file| &mut file.namespace),
     ("NAME", |file| &mut file.name),
@@ -39,20 +39,20 @@ const VARIABLES: &[(&str, Place)] = &[
     ("ETCD_CACERT", |file| &mut file.etcd.cacert),
     ("ETCD_CERT", |file| &mut file.etcd.cert),
     ("ETCD_KEY", |file| &mut file.etcd.key),
-    ("ETCD_HOST", |file| &mut file.etcd.without_list().host),
-    ("ETCD_URL", |file| &mut file.etcd.without_list().host),
-    ("ETCD_PROXY", |file| &mut file.etcd.without_list().proxy),
-    ("ETCD_HOSTS", |file| &mut file.etcd.without_list().host),
+    ("ETCD_HOST", |file| &mut file.etcd.without_hosts().host),
+    ("ETCD_URL", |file| &mut file.etcd.without_hosts().host),
+    ("ETCD_PROXY", |file| &mut file.etcd.without_hosts().proxy),
+    ("ETCD_HOSTS", |file| &mut file.etcd.without_hosts().host),
     ("ETCD3_PROTOCOL", |file| &mut file.etcd3.protocol),
     ("ETCD3_USERNAME", |file| &mut file.etcd3.username),
     ("ETCD3_PASSWORD", |file| &mut file.etcd3.password),
     ("ETCD3_CACERT", |file| &mut file.etcd3.cacert),
     ("ETCD3_CERT", |file| &mut file.etcd3.cert),
     ("ETCD3_KEY", |file| &mut file.etcd3.key),
-    ("ETCD3_HOST", |file| &mut file.etcd3.without_list().host),
-    ("ETCD3_URL", |file| &mut file.etcd3.without_list().host),
-    ("ETCD3_PROXY", |file| &mut file.etcd3.without_list().proxy),
-    ("ETCD3_HOSTS", |file| &mut file.etcd3.without_list().host),
+    ("ETCD3_HOST", |file| &mut file.etcd3.without_hosts().host),
+    ("ETCD3_URL", |file| &mut file.etcd3.without_hosts().host),
+    ("ETCD3_PROXY", |file| &mut file.etcd3.without_hosts().proxy),
+    ("ETCD3_HOSTS", |file| &mut file.etcd3.without_hosts().host),
     ("POSTGRESQL_LISTEN", |file| &mut file.postgresql.listen),
     ("POSTGRESQL_CONNECT_ADDRESS", |file| &mut file.postgresql.connect_address),
     ("POSTGRESQL_PROXY_ADDRESS", |file| &mut file.postgresql.proxy_address),
@@ -61,11 +61,11 @@ const VARIABLES: &[(&str, Place)] = &[
     ("POSTGRESQL_BIN_DIR", |file| &mut file.postgresql.bin_dir),
 ];
 
-/// Puts a value into the file, or says what was expected.
-type Put = fn(&mut File, &str) -> Result<(), &'static str>;
+/// Parses a variable's value into the file. The error describes the expected value.
+type Setter = fn(&mut File, &str) -> Result<(), &'static str>;
 
-/// The same for keys that take something else than a text.
-const OTHERS: &[(&str, Put)] = &[
+/// The variables for keys that are not strings.
+const TYPED_VARIABLES: &[(&str, Setter)] = &[
     ("LOG_FILE_NUM", |file, text| count(&mut file.log.file_num, text)),
     ("LOG_FILE_SIZE", |file, text| count(&mut file.log.file_size, text)),
     ("RESTAPI_ALLOWLIST", |file, text| {
@@ -75,69 +75,71 @@ const OTHERS: &[(&str, Put)] = &[
     ("RESTAPI_ALLOWLIST_INCLUDE_MEMBERS", |file, text| {
         flag(&mut file.restapi.allowlist_include_members, text)
     }),
-    ("RESTAPI_HTTP_EXTRA_HEADERS", |file, text| names(&mut file.restapi.http_extra_headers, text)),
-    ("RESTAPI_HTTPS_EXTRA_HEADERS", |file, text| names(&mut file.restapi.https_extra_headers, text)),
+    ("RESTAPI_HTTP_EXTRA_HEADERS", |file, text| mapping(&mut file.restapi.http_extra_headers, text)),
+    ("RESTAPI_HTTPS_EXTRA_HEADERS", |file, text| mapping(&mut file.restapi.https_extra_headers, text)),
     ("ETCD_USE_PROXIES", |file, text| flag(&mut file.etcd.use_proxies, text)),
     ("ETCD3_USE_PROXIES", |file, text| flag(&mut file.etcd3.use_proxies, text)),
     ("CTL_INSECURE", |file, text| flag(&mut file.ctl.insecure, text)),
 ];
 
-/// The later one wins.
+/// In ascending order of precedence.
 const PREFIXES: [&str; 2] = ["PATRONI_", "PRIMACY_"];
 
-/// Not keys: where the file is, and its whole text.
-const FILES: [&str; 2] = ["CONFIG", "CONFIGURATION"];
+/// Variables that hold the file's path or its whole text instead of one key.
+const SOURCE_VARIABLES: [&str; 2] = ["CONFIG", "CONFIGURATION"];
 
-/// The names of variables, for messages.
+/// The names of the variables that were found, for messages.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Taken {
-    /// They stand in for the file's keys.
+pub(super) struct Applied {
+    /// Variables that override a key.
     pub used: Vec<String>,
-    /// They have the prefix and no effect.
+    /// Variables with a known prefix that have no effect.
     pub ignored: Vec<String>,
 }
 
-/// Puts what the variables say over what the file says. An empty one says nothing.
+/// Overrides keys of `file` with the variables. Empty variables are ignored.
 ///
 /// # Errors
-/// Names each that can't be what it says.
+/// Lists each variable with an invalid value.
 pub(super) fn apply(
     file: &mut File,
     variables: impl Iterator<Item = (OsString, OsString)>,
-) -> Result<Taken, Vec<String>> {
+) -> Result<Applied, Vec<String>> {
     let readable =
         variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let mut given: Vec<(String, String)> = readable.filter(|(_, value)| !value.is_empty()).collect();
     given.sort();
-    let (mut taken, mut wrong) = (Taken::default(), Vec::new());
+    let (mut applied, mut errors) = (Applied::default(), Vec::new());
     for prefix in PREFIXES {
         for (name, value) in &given {
-            let Some(key) = name.strip_prefix(prefix).filter(|key| !FILES.contains(key)) else { continue };
-            if let Some((_, put)) = OTHERS.iter().find(|(known, _)| *known == key) {
-                wrong.extend(put(file, value).err().map(|expected| format!("{name}: expected {expected}")));
-                taken.used.push(name.clone());
+            let Some(key) = name.strip_prefix(prefix).filter(|key| !SOURCE_VARIABLES.contains(key)) else {
+                continue;
+            };
+            if let Some((_, put)) = TYPED_VARIABLES.iter().find(|(known, _)| *known == key) {
+                errors.extend(put(file, value).err().map(|expected| format!("{name}: expected {expected}")));
+                applied.used.push(name.clone());
                 continue;
             }
-            let place = match VARIABLES.iter().find(|(known, _)| *known == key) {
-                Some((_, place)) => Some(place(file)),
-                None => of_role(file, key),
+            let field = match VARIABLES.iter().find(|(known, _)| *known == key) {
+                Some((_, field)) => Some(field(file)),
+                None => role_key(file, key),
             };
-            match place {
-                Some(place) => {
+            match field {
+                Some(field) => {
                     let hosts = ["_HOSTS", "_HOST"].iter().any(|end| key.ends_with(end));
                     let text = if hosts { unquoted(value) } else { value.clone() };
-                    *place = Some(text);
-                    taken.used.push(name.clone());
+                    *field = Some(text);
+                    applied.used.push(name.clone());
                 }
-                None => taken.ignored.push(name.clone()),
+                None => applied.ignored.push(name.clone()),
             }
         }
     }
-    if wrong.is_empty() { Ok(taken) } else { Err(wrong) }
+    if errors.is_empty() { Ok(applied) } else { Err(errors) }
 }
 
-fn flag(place: &mut Option<bool>, text: &str) -> Result<(), &'static str> {
-    *place = Some(match text.to_lowercase().as_str() {
+fn flag(field: &mut Option<bool>, text: &str) -> Result<(), &'static str> {
+    *field = Some(match text.to_lowercase().as_str() {
         "true" | "on" | "yes" | "1" => true,
         "false" | "off" | "no" | "0" => false,
         _ => return Err("true or false"),
@@ -145,20 +147,21 @@ fn flag(place: &mut Option<bool>, text: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn count<T: FromStr>(place: &mut Option<T>, text: &str) -> Result<(), &'static str> {
-    *place = Some(text.parse().map_err(|_| "a whole number, zero or more")?);
+fn count<T: FromStr>(field: &mut Option<T>, text: &str) -> Result<(), &'static str> {
+    *field = Some(text.parse().map_err(|_| "a non-negative integer")?);
     Ok(())
 }
 
-/// As YAML has them; the braces may be missing. Those of the file stay beside them.
-fn names(place: &mut BTreeMap<String, Option<String>>, text: &str) -> Result<(), &'static str> {
+/// Adds a YAML mapping, whose braces are optional, to the entries from the file.
+fn mapping(field: &mut BTreeMap<String, Option<String>>, text: &str) -> Result<(), &'static str> {
     let braced = if text.trim_start().starts_with('{') { text.to_owned() } else { format!("{{{text}}}") };
-    place.extend(read::<BTreeMap<_, Option<String>>>(&braced).map_err(|_| "names with values")?);
+    field
+        .extend(read::<BTreeMap<_, Option<String>>>(&braced).map_err(|_| "a mapping such as {name: value}")?);
     Ok(())
 }
 
-/// `REPLICATION_PASSWORD` and its like.
-fn of_role<'a>(file: &'a mut File, variable: &str) -> Option<&'a mut Option<String>> {
+/// The key for a variable of a database role, such as `REPLICATION_PASSWORD`.
+fn role_key<'a>(file: &'a mut File, variable: &str) -> Option<&'a mut Option<String>> {
     let (role, key) = variable.split_once('_')?;
     let roles = &mut file.postgresql.authentication;
     let role = match role {
@@ -170,7 +173,7 @@ fn of_role<'a>(file: &'a mut File, variable: &str) -> Option<&'a mut Option<Stri
     role.key(&key.to_lowercase())
 }
 
-/// A list of hosts may be written as one of YAML, or of words in quotes.
+/// Converts a list of hosts, written as a YAML list or as quoted words, to a comma-separated string.
 fn unquoted(text: &str) -> String {
     let quotes = ['\'', '"'];
     let listed = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
@@ -181,7 +184,7 @@ fn unquoted(text: &str) -> String {
 mod tests {
     use super::*;
     use crate::config::Settings;
-    use primacy_tls::Check;
+    use primacy_tls::ServerVerification;
 
     const FILE: &str = "
 scope: batman
@@ -199,7 +202,7 @@ postgresql: {listen: '127.0.0.1:5432', data_dir: /data}
     }
 
     #[test]
-    fn variables_win_over_the_file_and_ours_over_patronis() {
+    fn variable_precedence() {
         let variables = [
             ("PRIMACY_NAME", "c"),
             ("PATRONI_NAME", "b"),
@@ -211,12 +214,12 @@ postgresql: {listen: '127.0.0.1:5432', data_dir: /data}
             ("PATRONI_ETCD3_PASSWORD", "it's"),
             ("PATH", "/bin"),
         ];
-        let settings = read(FILE, &variables).expect("a good file");
+        let settings = read(FILE, &variables).expect("a valid file");
         assert_eq!((settings.name.as_str(), settings.scope.as_str()), ("c", "batman"));
-        assert_eq!(settings.etcd.endpoints, ["10.0.0.1:2379", "10.0.0.2:2379"]);
+        assert_eq!(settings.store.endpoints, ["10.0.0.1:2379", "10.0.0.2:2379"]);
         assert_eq!(settings.postgres.replication.username, "standby");
         assert_eq!(settings.postgres.replication.connection, [("sslmode", "require".to_owned())]);
-        assert_eq!(settings.etcd.user.expect("a user").password, "it's", "as it is");
+        assert_eq!(settings.store.user.expect("a user").password.0, "it's", "quotes in a password are kept");
         assert!(settings.ignored.is_empty());
     }
 
@@ -232,11 +235,11 @@ postgresql: {listen: '127.0.0.1:5432', data_dir: /data}
             ("PATRONI_POSTGRESQL_LISTEN", "127.0.0.1"),
             ("PATRONI_POSTGRESQL_DATA_DIR", "/data"),
         ];
-        assert_eq!(read("", &variables).expect("all that is needed").prefix, "/service/x/");
+        assert_eq!(read("", &variables).expect("all required keys").prefix, "/service/x/");
     }
 
     #[test]
-    fn a_variable_may_say_a_number_a_word_or_names() {
+    fn parses_typed_variables() {
         let variables = [
             ("PATRONI_LOG_DIR", "/log"),
             ("PATRONI_LOG_FILE_NUM", "7"),
@@ -246,31 +249,31 @@ postgresql: {listen: '127.0.0.1:5432', data_dir: /data}
             ("PRIMACY_RESTAPI_HTTP_EXTRA_HEADERS", "{X-Other: 2}"),
             ("PRIMACY_RESTAPI_ALLOWLIST_INCLUDE_MEMBERS", "0"),
         ];
-        let settings = read(FILE, &variables).expect("a good file");
-        let files = settings.log.files.expect("a folder");
+        let settings = read(FILE, &variables).expect("a valid file");
+        let files = settings.log.files.expect("a directory");
         assert_eq!((files.dir.to_str(), files.count, files.bytes), (Some("/log"), 7, 1_000));
-        assert_eq!(settings.rest.check, Check::Nothing);
+        assert_eq!(settings.rest.check, ServerVerification::Nothing);
         let headers = &settings.rest.headers;
         assert!(headers["x-frame-options"] == "DENY" && headers["x-other"] == "2", "{headers:?}");
-        assert!(!settings.rest.allowed.members && settings.ignored.is_empty());
-        let wrong = [
+        assert!(!settings.rest.allowlist.members && settings.ignored.is_empty());
+        let errors = [
             ("PATRONI_LOG_FILE_NUM", "-1"),
             ("PATRONI_CTL_INSECURE", "perhaps"),
             ("PATRONI_RESTAPI_HTTPS_EXTRA_HEADERS", "[a]"),
         ];
         let expected = "PATRONI_CTL_INSECURE: expected true or false\n\
-                        PATRONI_LOG_FILE_NUM: expected a whole number, zero or more\n\
-                        PATRONI_RESTAPI_HTTPS_EXTRA_HEADERS: expected names with values";
-        assert_eq!(read(FILE, &wrong).expect_err("three mistakes"), expected);
+                        PATRONI_LOG_FILE_NUM: expected a non-negative integer\n\
+                        PATRONI_RESTAPI_HTTPS_EXTRA_HEADERS: expected a mapping such as {name: value}";
+        assert_eq!(read(FILE, &errors).expect_err("three errors"), expected);
     }
 
     #[test]
-    fn a_variable_without_effect_is_named_and_so_is_one_that_is_wrong() {
-        // A service of this name in Kubernetes sets such ones.
+    fn reports_ignored_and_invalid_variables() {
+        // Kubernetes sets such variables for a service named `patroni`.
         let variables = [("PATRONI_SERVICE_HOST", "10.0.0.1"), ("PRIMACY_CONFIG", "x.yml")];
-        assert_eq!(read(FILE, &variables).expect("a good file").ignored, ["PATRONI_SERVICE_HOST"]);
-        let wrong = read(FILE, &[("PATRONI_RESTAPI_LISTEN", "a:http")]).expect_err("no port");
-        assert!(wrong.contains("restapi.listen: ") && wrong.contains("PATRONI_RESTAPI_LISTEN"), "{wrong}");
+        assert_eq!(read(FILE, &variables).expect("a valid file").ignored, ["PATRONI_SERVICE_HOST"]);
+        let errors = read(FILE, &[("PATRONI_RESTAPI_LISTEN", "a:http")]).expect_err("no port");
+        assert!(errors.contains("restapi.listen: ") && errors.contains("PATRONI_RESTAPI_LISTEN"), "{errors}");
     }
 
     #[test]

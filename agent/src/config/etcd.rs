@@ -1,45 +1,66 @@
-//! The way to etcd: its members, and how the agent proves who it is.
+//! The `etcd3` and `etcd` sections: the store's endpoints and credentials.
 
-use super::{Wrong, raw};
-use crate::store::v2::Keyspace;
-use primacy_etcd::{Config, User};
-use primacy_tls::{Check, Client, Files};
+use super::address::{Endpoint, parse_address};
+use super::errors::Errors;
+use super::raw;
+use primacy_tls::{Client, Files, Secret, ServerVerification};
 
-/// Reads the section that names members. Patroni has two, by the version of the interface; here they mean the same.
-pub(super) fn config(etcd3: raw::Etcd, etcd: raw::Etcd, wrong: &mut Wrong) -> (Config, Option<Keyspace>) {
+/// How to connect to the store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreSettings {
+    /// The store's members, as `host:port`.
+    pub endpoints: Vec<String>,
+    /// Whether to ask the store for further members. It is false behind a proxy.
+    pub discover_members: bool,
+    /// The TLS client; `None` for unencrypted connections.
+    pub tls: Option<Client>,
+    /// The credentials, if the store requires authentication.
+    pub user: Option<StoreUser>,
+    /// Whether the section is `etcd` instead of `etcd3`, so that Patroni would keep this cluster in the v2 keyspace.
+    pub patroni_uses_v2: bool,
+    /// The TLS client for the v2 API, which uses HTTP/1.1.
+    pub v2_tls: Option<Client>,
+}
+
+/// A user of the store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreUser {
+    /// The user name.
+    pub name: String,
+    /// The password, hidden from debug output.
+    pub password: Secret,
+}
+
+/// Reads `etcd3`, or `etcd` if only that section has hosts. The agent uses API v3 in both cases.
+pub(super) fn config(etcd3: raw::Etcd, etcd: raw::Etcd, errors: &mut Errors) -> StoreSettings {
     let (section, given) = match etcd3.hosts().is_empty() && !etcd.hosts().is_empty() {
         true => ("etcd", etcd),
         false => ("etcd3", etcd3),
     };
     let hosts = given.hosts();
     if hosts.is_empty() {
-        wrong.push("etcd3.hosts: missing; name at least one member of etcd as host:port");
+        errors.push("etcd3.hosts: missing; list at least one etcd member as host:port");
     }
     let https = |host: &String| host.trim().starts_with("https://");
     let encrypted = match given.protocol.as_deref() {
         Some("https") => true,
         Some("http") | None => hosts.iter().any(https),
         Some(other) => {
-            wrong.push(format!("{section}.protocol: expected http or https, found {other:?}"));
+            errors.push(format!("{section}.protocol: expected http or https, found {other:?}"));
             false
         }
     };
-    // Without a scheme an address goes by the others.
+    // A host without a scheme uses TLS if any other host does.
     if encrypted && hosts.iter().any(|host| host.contains("http://")) {
-        wrong.push(format!(
-            "{section}.hosts: some of them are with TLS and some without; etcd is used one way"
-        ));
+        errors.push(format!("{section}.hosts: mixes http and https; use the same scheme for all hosts"));
     }
-    let endpoints: Vec<_> = hosts
-        .iter()
-        .map(|text| wrong.endpoint(&format!("{section}.hosts"), text.trim().trim_start_matches("https://")))
-        .collect();
+    let endpoints = hosts.iter().map(|host| endpoint(section, host, errors)).collect();
     let some = |text: Option<String>| text.filter(|text| !text.is_empty());
     let user = match (some(given.username), some(given.password)) {
-        (Some(name), Some(password)) => Some(User { name, password }),
+        (Some(name), Some(password)) => Some(StoreUser { name, password: Secret(password) }),
         (None, None) => None,
         (_, _) => {
-            wrong.push(format!("{section}.username: needs a password, and the password needs it"));
+            errors.push(format!("{section}: username and password must be set together"));
             None
         }
     };
@@ -49,14 +70,32 @@ pub(super) fn config(etcd3: raw::Etcd, etcd: raw::Etcd, wrong: &mut Wrong) -> (C
         key: some(given.key).map(Into::into),
         password: None,
     };
-    let v2 = (section == "etcd").then(|| Keyspace {
-        endpoints: endpoints.clone(),
-        // An error in the files is reported below.
-        tls: encrypted.then(|| Client::new(files.clone(), Check::Names, "http/1.1")).and_then(Result::ok),
-        user: user.clone(),
-    });
-    let tls = encrypted.then(|| Client::new(files, Check::Names, "h2"));
-    let tls = tls.and_then(|tls| tls.map_err(|error| wrong.push(format!("{section}: TLS: {error}"))).ok());
-    let others = (given.proxy.is_none() && given.use_proxies != Some(true)).then(Vec::new);
-    (Config { others, tls, user, ..Config::new(endpoints) }, v2)
+    let patroni_uses_v2 = section == "etcd";
+    // An error in the files is reported for `tls` below.
+    let v2_tls = (encrypted && patroni_uses_v2)
+        .then(|| Client::new(files.clone(), ServerVerification::Names, "http/1.1"));
+    let tls = encrypted.then(|| Client::new(files, ServerVerification::Names, "h2"));
+    let tls = tls.and_then(|tls| tls.map_err(|error| errors.push(format!("{section}: TLS: {error}"))).ok());
+    let discover_members = given.proxy.is_none() && given.use_proxies != Some(true);
+    StoreSettings {
+        endpoints,
+        discover_members,
+        tls,
+        user,
+        patroni_uses_v2,
+        v2_tls: v2_tls.and_then(Result::ok),
+    }
+}
+
+/// Normalizes a host to `host:port`. Credentials and paths are rejected.
+fn endpoint(section: &str, host: &str, errors: &mut Errors) -> String {
+    let text = host.trim().trim_start_matches("https://");
+    let endpoint = parse_address(text, 2379).map(|address| address.to_string()).unwrap_or_default();
+    if !endpoint.parse::<Endpoint>().is_ok_and(|parsed| parsed.to_string() == endpoint) {
+        // The part before an `@` may be a password.
+        let found =
+            if text.contains('@') { "a URL with credentials".to_owned() } else { format!("{text:?}") };
+        errors.push(format!("{section}.hosts: expected host:port, found {found}"));
+    }
+    endpoint
 }

@@ -1,4 +1,4 @@
-# Each key that Patroni 4.1 knows, but for those of other stores and of Citus.
+# Every key of Patroni 4.1, except those for other stores and for Citus.
 scope: all
 namespace: /service/
 name: a

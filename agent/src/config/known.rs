@@ -1,31 +1,31 @@
-//! Which keys a configuration file may have.
+//! The table of known configuration keys.
 //!
-//! A misspelt key must not be silently without effect, so every unknown one in a file is an error that names the nearest known
-//! key. Keys of Patroni's that this agent doesn't act on yet are accepted and named, in one warning.
+//! An unknown key in a file is an error that suggests the closest known key, so that a typo cannot go
+//! unnoticed. Patroni keys that Primacy does not implement are accepted and listed in one warning.
 
 use super::postgres::RECOVERY;
 use super::raw::Role;
 use super::shape::Shape;
 use serde_json::Value;
 
-/// What becomes of a key.
+/// How a key is treated.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// A section with keys of its own.
+    /// A mapping with known keys.
     Section,
-    /// Used, with a value of this kind.
+    /// A setting of this type.
     Used(Shape),
-    /// Known, and without effect for now.
-    Later,
+    /// A Patroni key that is accepted but has no effect.
+    Ignored,
 }
-use Kind::{Later, Section};
+use Kind::{Ignored, Section};
 
 const TEXT: Kind = Kind::Used(Shape::Text);
 const COUNT: Kind = Kind::Used(Shape::Count);
 const TEXTS: Kind = Kind::Used(Shape::Texts);
 const SETTINGS: Kind = Kind::Used(Shape::Settings);
 
-/// `*` stands for any name.
+/// The kind, the enclosing section and the key names. `*` matches any name.
 const KEYS: &[(Kind, &str, &[&str])] = &[
     (
         Section,
@@ -35,8 +35,8 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (TEXT, "", &["scope", "namespace", "name"]),
     (TEXT, "watchdog", &["mode", "device", "driver"]),
     (Kind::Used(Shape::Integer), "watchdog", &["safety_margin"]),
-    (Later, "", &["consul", "zookeeper", "kubernetes", "raft", "citus", "exhibitor"]),
-    (Later, "", &["thread_pool_size", "thread_stack_size"]),
+    (Ignored, "", &["consul", "zookeeper", "kubernetes", "raft", "citus", "exhibitor"]),
+    (Ignored, "", &["thread_pool_size", "thread_stack_size"]),
     (TEXT, "restapi", &["listen", "connect_address", "certfile", "keyfile", "keyfile_password", "cafile"]),
     (TEXT, "restapi", &["verify_client"]),
     (TEXT, "ctl", &["cacert", "certfile", "keyfile", "keyfile_password"]),
@@ -48,15 +48,15 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (SETTINGS, "restapi", &["http_extra_headers", "https_extra_headers"]),
     (Section, "restapi", &["authentication"]),
     (TEXT, "restapi.authentication", &["username", "password"]),
-    (Later, "restapi", &["ciphers", "request_queue_size", "thread_pool_size", "server_tokens"]),
+    (Ignored, "restapi", &["ciphers", "request_queue_size", "thread_pool_size", "server_tokens"]),
     (TEXT, "etcd", &["host", "url", "proxy", "protocol", "username", "password", "cacert", "cert", "key"]),
     (Kind::Used(Shape::Hosts), "etcd", &["hosts"]),
     (TEXT, "etcd3", &["host", "url", "proxy", "protocol", "username", "password", "cacert", "cert", "key"]),
     (Kind::Used(Shape::Hosts), "etcd3", &["hosts"]),
     (Kind::Used(Shape::Flag), "etcd", &["use_proxies"]),
-    (Later, "etcd", &["srv", "srv_suffix"]),
+    (Ignored, "etcd", &["srv", "srv_suffix"]),
     (Kind::Used(Shape::Flag), "etcd3", &["use_proxies"]),
-    (Later, "etcd3", &["srv", "srv_suffix"]),
+    (Ignored, "etcd3", &["srv", "srv_suffix"]),
     (Section, "primacy", &["aside"]),
     (TEXT, "primacy", &["health_age", "kill_budget"]),
     (Kind::Used(Shape::Flag), "primacy", &["early_failover"]),
@@ -69,7 +69,7 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (TEXT, "log", &["type", "level", "dir"]),
     (COUNT, "log", &["file_num", "file_size"]),
     (
-        Later,
+        Ignored,
         "log",
         &[
             "traceback_level",
@@ -86,7 +86,7 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (Kind::Used(Shape::Options), "bootstrap", &["initdb"]),
     (TEXTS, "bootstrap", &["pg_hba"]),
     (TEXT, "bootstrap", &["post_bootstrap", "post_init"]),
-    (Later, "bootstrap", &["method", "users"]),
+    (Ignored, "bootstrap", &["method", "users"]),
     (COUNT, "bootstrap.dcs", &["ttl", "loop_wait", "retry_timeout", "maximum_lag_on_failover"]),
     (TEXT, "bootstrap.dcs", &["synchronous_mode", "member_slots_ttl", "pause_until", "pause_reason"]),
     (Kind::Used(Shape::Flag), "bootstrap.dcs", &["synchronous_mode_strict", "failsafe_mode", "pause"]),
@@ -96,26 +96,30 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (Kind::Used(Shape::Integer), "bootstrap.dcs", &["maximum_lag_on_syncnode"]),
     (Kind::Used(Shape::Names), "bootstrap.dcs", &["slots", "permanent_slots", "permanent_replication_slots"]),
     (Section, "bootstrap.dcs", &["postgresql"]),
-    (Later, "bootstrap.dcs", &["check_timeline", "primary_race_backoff", "ignore_slots", "standby_cluster"]),
-    (SETTINGS, "bootstrap.dcs.postgresql", SETTINGS_OF),
-    (TEXTS, "bootstrap.dcs.postgresql", LINES_OF),
+    (
+        Ignored,
+        "bootstrap.dcs",
+        &["check_timeline", "primary_race_backoff", "ignore_slots", "standby_cluster"],
+    ),
+    (SETTINGS, "bootstrap.dcs.postgresql", PARAMETER_KEYS),
+    (TEXTS, "bootstrap.dcs.postgresql", ACCESS_KEYS),
     (Section, "bootstrap.dcs.postgresql", &["recovery_conf"]),
     (TEXT, "bootstrap.dcs.postgresql.recovery_conf", RECOVERY),
-    (Later, "bootstrap.dcs.postgresql.recovery_conf", &["*"]),
+    (Ignored, "bootstrap.dcs.postgresql.recovery_conf", &["*"]),
     (Section, "postgresql", &["recovery_conf"]),
     (TEXT, "postgresql.recovery_conf", RECOVERY),
-    (Later, "postgresql.recovery_conf", &["*"]),
+    (Ignored, "postgresql.recovery_conf", &["*"]),
     (Kind::Used(Shape::Flag), "bootstrap.dcs.postgresql", &["use_pg_rewind"]),
     (Kind::Used(Shape::Options), "bootstrap.dcs.postgresql", &["basebackup"]),
     (TEXT, "bootstrap.dcs.postgresql", HOOKS),
-    (Later, "bootstrap.dcs.postgresql", POSTGRESQL_LATER),
+    (Ignored, "bootstrap.dcs.postgresql", POSTGRESQL_IGNORED),
     (TEXT, "postgresql", &["listen", "connect_address", "data_dir", "bin_dir", "database", "custom_conf"]),
     (Kind::Used(Shape::Options), "postgresql", &["basebackup"]),
     (TEXT, "postgresql", &["proxy_address", "config_dir", "config_base_name"]),
     (TEXT, "postgresql", HOOKS),
-    (SETTINGS, "postgresql", SETTINGS_OF),
-    (TEXTS, "postgresql", LINES_OF),
-    (Later, "postgresql", &["pgpass", "bin_name", "krbsrvname"]),
+    (SETTINGS, "postgresql", PARAMETER_KEYS),
+    (TEXTS, "postgresql", ACCESS_KEYS),
+    (Ignored, "postgresql", &["pgpass", "bin_name", "krbsrvname"]),
     (Section, "postgresql", &["authentication"]),
     (Kind::Used(Shape::Flag), "postgresql", &["use_pg_rewind"]),
     (Section, "postgresql", &["callbacks"]),
@@ -129,23 +133,24 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (TEXT, "postgresql.authentication.superuser", &Role::CONNECTION),
     (TEXT, "postgresql.authentication.replication", &Role::CONNECTION),
     (TEXT, "postgresql.authentication.rewind", &Role::CONNECTION),
-    (Later, "postgresql.authentication.superuser", CONNECTION_LATER),
-    (Later, "postgresql.authentication.replication", CONNECTION_LATER),
-    (Later, "postgresql.authentication.rewind", CONNECTION_LATER),
-    (Later, "postgresql", POSTGRESQL_LATER),
+    (Ignored, "postgresql.authentication.superuser", CONNECTION_IGNORED),
+    (Ignored, "postgresql.authentication.replication", CONNECTION_IGNORED),
+    (Ignored, "postgresql.authentication.rewind", CONNECTION_IGNORED),
+    (Ignored, "postgresql", POSTGRESQL_IGNORED),
 ];
 
-const SETTINGS_OF: &[&str] = &["parameters", "parameters_primary", "parameters_replica"];
+const PARAMETER_KEYS: &[&str] = &["parameters", "parameters_primary", "parameters_replica"];
 
-const LINES_OF: &[&str] =
+const ACCESS_KEYS: &[&str] =
     &["pg_hba", "pg_hba_primary", "pg_hba_replica", "pg_ident", "pg_ident_primary", "pg_ident_replica"];
 
 const CALLBACKS: &[&str] = &["on_start", "on_stop", "on_restart", "on_reload", "on_role_change"];
 
-/// The first would be in PostgreSQL's log whenever the primary is another one; the second is known from version 17 on.
-const CONNECTION_LATER: &[&str] = &["sslpassword", "sslnegotiation"];
+/// `sslpassword` would appear in PostgreSQL's log whenever `primary_conninfo` changes, and `sslnegotiation`
+/// needs PostgreSQL 17.
+const CONNECTION_IGNORED: &[&str] = &["sslpassword", "sslnegotiation"];
 
-const POSTGRESQL_LATER: &[&str] = &[
+const POSTGRESQL_IGNORED: &[&str] = &[
     "parameters_standby_leader",
     "pg_hba_standby_leader",
     "pg_ident_standby_leader",
@@ -160,59 +165,57 @@ const POSTGRESQL_LATER: &[&str] = &[
     "remove_data_directory_on_diverged_timelines",
 ];
 
-/// Commands that are waited for.
+/// Commands that the agent waits for, unlike callbacks.
 const HOOKS: &[&str] = &["pre_promote", "before_stop"];
 
-/// Looks at every key. `stored`: `bootstrap.dcs` is what the store says.
-pub(super) fn check(document: &Value, stored: bool) -> Found {
-    let mut found = Found { stored, ..Found::default() };
-    walk("", document, &mut found);
-    found
+/// Checks every key of `document`. `stored` says that its `bootstrap.dcs` comes from the store.
+pub(super) fn check(document: &Value, stored: bool) -> Findings {
+    let mut findings = Findings { stored, ..Findings::default() };
+    walk("", document, &mut findings);
+    findings
 }
 
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct Findings {
     stored: bool,
     /// Known keys without effect.
-    pub later: Vec<String>,
-    /// What is wrong with those that can't be right.
-    pub wrong: Vec<String>,
-    /// The same of unknown ones in the store. Other tools write there, too, and the rest of it must count all the same.
-    pub slips: Vec<String>,
+    pub ignored: Vec<String>,
+    /// Unknown keys, and values of the wrong type.
+    pub errors: Vec<String>,
+    /// Unknown keys in the stored dynamic configuration. Other tools also write it, and its other keys must still apply.
+    pub warnings: Vec<String>,
 }
 
-fn walk(section: &str, value: &Value, found: &mut Found) {
+fn walk(section: &str, value: &Value, findings: &mut Findings) {
     let map = match value {
         Value::Object(map) => map,
         Value::Null => return,
         Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
             let name = if section.is_empty() { "the file" } else { section };
-            return found.wrong.push(format!("{name}: expected a section with keys of its own"));
+            return findings.errors.push(format!("{name}: expected a mapping of keys to values"));
         }
     };
     for (key, below) in map {
         let path = path_of(section, key);
         match kind_of(section, key) {
-            Some(Section) => walk(&path, below, found),
-            Some(Kind::Used(shape)) => {
-                found.wrong.extend(shape.mistake(below).map(|mistake| format!("{path}: {mistake}")));
-            }
-            Some(Later) => found.later.push(path),
-            None if is_method(section, key, value) => found.later.push(path),
+            Some(Section) => walk(&path, below, findings),
+            Some(Kind::Used(shape)) => findings.errors.extend(shape.check(&path, below)),
+            Some(Ignored) => findings.ignored.push(path),
+            None if is_method(section, key, value) => findings.ignored.push(path),
             None => {
-                let guess = nearest(section, key).map(|known| format!("; did you mean {known}?"));
-                let stored = found.stored && section.starts_with("bootstrap.dcs");
-                let list = if stored { &mut found.slips } else { &mut found.wrong };
-                list.push(format!("{path}: unknown key{}", guess.unwrap_or_default()));
+                let hint = hint(section, key).map(|hint| format!("; {hint}"));
+                let stored = findings.stored && section.starts_with("bootstrap.dcs");
+                let list = if stored { &mut findings.warnings } else { &mut findings.errors };
+                list.push(format!("{path}: unknown key{}", hint.unwrap_or_default()));
             }
         }
     }
 }
 
-/// Whether this key of a section has what the user's own way takes to make a cluster, or a copy. It may have any name.
+/// Whether `key` configures a custom bootstrap or replica creation method. Such a section can have any name.
 fn is_method(section: &str, key: &str, keys: &Value) -> bool {
     let names =
-        |said: &Value| said == key || said.as_array().is_some_and(|all| all.iter().any(|one| one == key));
+        |value: &Value| value == key || value.as_array().is_some_and(|all| all.iter().any(|one| one == key));
     let is_named =
         ["method", "create_replica_methods", "create_replica_method"].iter().any(|list| names(&keys[list]));
     ["bootstrap", "postgresql", "bootstrap.dcs.postgresql"].contains(&section)
@@ -233,25 +236,23 @@ fn kind_of(section: &str, key: &str) -> Option<Kind> {
     exact.or_else(|| keys_of(section).find(|(_, known)| *known == "*")).map(|(kind, _)| kind)
 }
 
-/// Where this key may stand, if not here; else the most alike of this section's keys.
-fn nearest(section: &str, key: &str) -> Option<String> {
-    let alike = |known: &str| match strsim::damerau_levenshtein(key, known) {
+/// Suggests the section in which `key` is valid or, failing that, the most similar key of this section.
+fn hint(section: &str, key: &str) -> Option<String> {
+    let similarity = |known: &str| match strsim::damerau_levenshtein(key, known) {
         1 => 1.0,
         _ => strsim::jaro_winkler(key, known),
     };
-    let scored = keys_of(section).map(|(_, known)| (alike(known), known));
+    let scored = keys_of(section).map(|(_, known)| (similarity(known), known));
     let here = scored.filter(|(score, _)| *score > 0.8).max_by(|a, b| a.0.total_cmp(&b.0));
-    elsewhere(key).or_else(|| here.map(|(_, known)| format!("{known:?}")))
+    misplaced(key).or_else(|| here.map(|(_, known)| format!("did you mean {known:?}?")))
 }
 
-/// A key at the wrong depth. More than a few places would help nobody.
-fn elsewhere(key: &str) -> Option<String> {
-    let places = KEYS.iter().filter(|(kind, _, keys)| *kind != Later && keys.contains(&key));
-    let places: Vec<String> = places
-        .map(|(_, section, _)| match *section {
-            "" => format!("{key:?} at the top level"),
-            _ => format!("{:?}", path_of(section, key)),
-        })
+/// Suggests moving `key` to the sections that have it, unless there are too many for a useful hint.
+fn misplaced(key: &str) -> Option<String> {
+    let sections: Vec<&str> = KEYS
+        .iter()
+        .filter(|(kind, _, keys)| *kind != Ignored && keys.contains(&key))
+        .map(|(_, section, _)| if section.is_empty() { "the top level" } else { *section })
         .collect();
-    (1..=3).contains(&places.len()).then(|| places.join(" or "))
+    (1..=3).contains(&sections.len()).then(|| format!("move it to {}", sections.join(" or ")))
 }

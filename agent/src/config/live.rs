@@ -1,6 +1,6 @@
 //! The settings in effect, which a reload replaces while the agent runs.
 
-use super::Settings;
+use super::settings::Settings;
 use std::sync::Arc;
 use tokio::sync::watch;
 

@@ -1,68 +1,71 @@
-//! The local PostgreSQL: where it is, who connects to it, and its settings.
+//! The `postgresql` section: the local instance's paths, addresses, roles and parameters.
 
-use super::{Address, Wrong, literals, parse_port, raw};
+use super::address::{Address, address, connect_address, parse_port};
+use super::errors::Errors;
+use super::raw;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-/// What one role gets in the place of what both have.
+/// Overrides that apply only to a primary or only to a standby.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForRole {
-    /// Server settings, over the others.
+    /// Parameters that override the common ones.
     pub parameters: BTreeMap<String, String>,
-    /// All lines of `pg_hba.conf`, if there are any.
+    /// The lines of `pg_hba.conf`; if empty, the common ones apply.
     pub hba: Vec<String>,
-    /// All lines of `pg_ident.conf`, if there are any.
+    /// The lines of `pg_ident.conf`; if empty, the common ones apply.
     pub ident: Vec<String>,
 }
 
-/// The local PostgreSQL.
+/// The settings of the local PostgreSQL instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Postgres {
     /// `listen_addresses`, comma separated.
     pub listen_addresses: String,
-    /// Where others find it.
+    /// The address that other members and clients connect to.
     pub connect: Address,
-    /// Where clients find a pool in front of it, if there is one.
+    /// The address of a connection pooler in front of it, if any.
     pub proxy: Option<Address>,
-    /// Its port here.
+    /// The port that it listens on.
     pub port: u16,
     /// The data directory.
     pub data_dir: PathBuf,
-    /// Where its programs are; on the `PATH` if none.
+    /// The directory of PostgreSQL's programs; `None` to search for them.
     pub bin_dir: Option<PathBuf>,
     /// The database the agent connects to.
     pub database: String,
     /// `postgresql.conf` as it was under Patroni, if that lay outside of the data directory or had another name.
     pub former_conf: Option<PathBuf>,
-    /// Who the agent is.
+    /// The role that the agent connects as.
     pub superuser: Login,
-    /// Who a standby is.
+    /// The role that standbys connect as.
     pub replication: Login,
-    /// Who reads another member's files for `pg_rewind`.
+    /// The role that `pg_rewind` connects as.
     pub rewind: Login,
-    /// Server settings.
+    /// Server parameters, with lowercase names.
     pub parameters: BTreeMap<String, String>,
-    /// The lines of `pg_hba.conf`, if it is the agent's to write.
+    /// The lines of `pg_hba.conf`. If empty, the agent does not replace the user's lines.
     pub hba: Vec<String>,
     /// Whether this member's own `postgresql` section has lines for `pg_hba.conf`.
     pub has_local_hba: bool,
     /// The lines of `pg_hba.conf` after `initdb`.
     pub bootstrap_hba: Vec<String>,
-    /// The lines of `pg_ident.conf`, if it is the agent's to write.
+    /// The lines of `pg_ident.conf`. If empty, the agent does not replace the user's lines.
     pub ident: Vec<String>,
-    /// What is different while this member leads.
+    /// Overrides for a primary.
     pub primary: ForRole,
-    /// What is different while it follows.
+    /// Overrides for a standby.
     pub replica: ForRole,
-    /// What fetches a file of WAL from the archive, if there is one.
+    /// The command that fetches a WAL file from the archive, if any.
     pub restore_command: Option<String>,
-    /// A file of the user's with settings, in place of what the data directory came with.
+    /// A file that replaces the data directory's original `postgresql.conf` as the base configuration.
     pub custom_conf: Option<PathBuf>,
 }
 
 impl Postgres {
-    /// The user's own settings, unless they are in the data directory. Patroni has renamed the file that it found.
+    /// The user's base configuration file, unless it is in the data directory. `NAME.base.conf` is preferred,
+    /// because Patroni renames the original file to that.
     pub fn own_conf(&self) -> Option<PathBuf> {
         let resolved = |path: &PathBuf| path.canonicalize().ok();
         let ours = resolved(&self.data_dir.join("postgresql.conf"));
@@ -71,7 +74,7 @@ impl Postgres {
         self.custom_conf.clone().or_else(|| former.find(|path| path.exists()))
     }
 
-    /// Of superuser, replication and rewind.
+    /// The superuser, replication and rewind roles, in this order.
     pub fn logins(&self) -> [&Login; 3] {
         [&self.superuser, &self.replication, &self.rewind]
     }
@@ -84,7 +87,7 @@ pub struct Login {
     pub username: String,
     /// Its password.
     pub password: Option<String>,
-    /// How other members' servers are reached, as libpq has it: `sslmode` and its like.
+    /// The libpq options, such as `sslmode`, for connections to other members.
     pub connection: Vec<(&'static str, String)>,
 }
 
@@ -94,10 +97,10 @@ impl fmt::Debug for Login {
     }
 }
 
-/// Reads the member's `own` section, over what is said for all members.
-pub(super) fn config(own: raw::Postgresql, bootstrap: &raw::Bootstrap, wrong: &mut Wrong) -> Postgres {
+/// Merges the member's `own` section over the cluster-wide one.
+pub(super) fn config(own: raw::Postgresql, bootstrap: &raw::Bootstrap, errors: &mut Errors) -> Postgres {
     let all = &bootstrap.dcs.postgresql;
-    let mut parameters = merged([&all.parameters, &own.parameters], wrong);
+    let mut parameters = merged([&all.parameters, &own.parameters], errors);
     let recovery = all.recovery_conf.iter().chain(&own.recovery_conf);
     let recovery = recovery.filter(|(name, _)| RECOVERY.contains(&name.as_str()));
     parameters.extend(recovery.filter_map(|(name, value)| Some((name.clone(), value.clone()?))));
@@ -106,62 +109,78 @@ pub(super) fn config(own: raw::Postgresql, bootstrap: &raw::Bootstrap, wrong: &m
     let has_local_hba = !first_given([&own.pg_hba, &own.pg_hba_primary, &own.pg_hba_replica]).is_empty();
     let bootstrap_hba = if own.pg_hba.is_empty() { bootstrap.pg_hba.clone() } else { Vec::new() };
     let ident = first_given([&own.pg_ident, &all.pg_ident]);
-    let (primary, replica) = by_role(&own, all, wrong);
-    let postgres = postgres(own, parameters, hba, wrong);
-    literals::check_names(&postgres, wrong);
+    let (primary, replica) = by_role(&own, all, errors);
+    let postgres = postgres(own, parameters, hba, errors);
     Postgres { has_local_hba, bootstrap_hba, ident, primary, replica, restore_command, ..postgres }
 }
 
-/// Of `recovery_conf`, what isn't the agent's to say. They are settings like others.
+/// The keys of `recovery_conf` that the agent does not manage itself. They are treated as ordinary
+/// parameters.
 pub(super) const RECOVERY: &[&str] =
     &["restore_command", "recovery_min_apply_delay", "archive_cleanup_command", "recovery_end_command"];
 
-/// Settings of PostgreSQL, those in a later section over the ones before.
-fn merged(sections: [&raw::Parameters; 2], wrong: &mut Wrong) -> BTreeMap<String, String> {
+/// Merges two sets of parameters; the second takes precedence, and a null value removes a parameter.
+fn merged(sections: [&raw::Parameters; 2], errors: &mut Errors) -> BTreeMap<String, String> {
     // PostgreSQL ignores the case of names.
     let given: BTreeMap<_, _> =
         sections.into_iter().flatten().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
     let given = given.into_iter().filter_map(|(name, value)| Some((name, value.clone()?)));
     let mut parameters: BTreeMap<_, _> = given.collect();
-    parameters.iter().for_each(|(name, value)| literals::check_parameter(name, value, wrong));
-    // PostgreSQL 13 has dropped it, and most clusters that are older still say it.
+    parameters.iter().for_each(|(name, value)| check_parameter(name, value, errors));
+    // PostgreSQL 13 replaced `wal_keep_segments` with `wal_keep_size`, but many older configurations still set it.
     match parameters.remove("wal_keep_segments").map(|count| count.parse::<u32>()) {
         Some(Ok(count)) => {
             parameters.entry("wal_keep_size".to_owned()).or_insert(format!("{}MB", u64::from(count) * 16));
         }
-        Some(Err(_)) => wrong.push("postgresql.parameters.wal_keep_segments: expected a whole number"),
+        Some(Err(_)) => {
+            errors.push("postgresql.parameters.wal_keep_segments: expected a non-negative integer")
+        }
         None => {}
     }
     parameters
 }
 
-/// What a primary gets, and a standby.
-fn by_role(own: &raw::Postgresql, all: &raw::DcsPostgresql, wrong: &mut Wrong) -> (ForRole, ForRole) {
+/// Rejects a parameter that would not be exactly one assignment in `postgresql.conf`.
+fn check_parameter(name: &str, value: &str, errors: &mut Errors) {
+    let is_letter = |c: char| c.is_alphabetic() || c == '_';
+    let is_word =
+        |word: &str| word.starts_with(is_letter) && word.chars().all(|c| is_letter(c) || c.is_ascii_digit());
+    if !name.split('.').all(is_word) {
+        errors.push(format!(
+            "postgresql.parameters: {name:?} is not a parameter name; use letters, digits, _ and ."
+        ));
+    } else if value.contains('\0') {
+        errors.push(format!("postgresql.parameters.{name}: remove the NUL character from the value"));
+    }
+}
+
+/// The overrides for a primary and for a standby.
+fn by_role(own: &raw::Postgresql, all: &raw::DcsPostgresql, errors: &mut Errors) -> (ForRole, ForRole) {
     let primary = ForRole {
-        parameters: for_role([&all.parameters_primary, &own.parameters_primary], wrong),
+        parameters: for_role([&all.parameters_primary, &own.parameters_primary], errors),
         hba: first_given([&own.pg_hba_primary, &all.pg_hba_primary]),
         ident: first_given([&own.pg_ident_primary, &all.pg_ident_primary]),
     };
     let replica = ForRole {
-        parameters: for_role([&all.parameters_replica, &own.parameters_replica], wrong),
+        parameters: for_role([&all.parameters_replica, &own.parameters_replica], errors),
         hba: first_given([&own.pg_hba_replica, &all.pg_hba_replica]),
         ident: first_given([&own.pg_ident_replica, &all.pg_ident_replica]),
     };
     (primary, replica)
 }
 
-/// Settings of PostgreSQL for one role.
-fn for_role(sections: [&raw::Parameters; 2], wrong: &mut Wrong) -> BTreeMap<String, String> {
-    let parameters = merged(sections, wrong);
+/// Merges role-specific parameters, and rejects those that must be the same for both roles.
+fn for_role(sections: [&raw::Parameters; 2], errors: &mut Errors) -> BTreeMap<String, String> {
+    let parameters = merged(sections, errors);
     for name in
         ["archive_library", "restore_command"].into_iter().filter(|name| parameters.contains_key(*name))
     {
-        wrong.push(format!("{name}: not for a role alone, but among postgresql.parameters"));
+        errors.push(format!("{name}: cannot be set for one role; move it to postgresql.parameters"));
     }
     parameters
 }
 
-/// The first list that has something in it.
+/// The first list that is not empty.
 fn first_given<const N: usize>(lists: [&Vec<String>; N]) -> Vec<String> {
     lists.into_iter().find(|list| !list.is_empty()).cloned().unwrap_or_default()
 }
@@ -170,34 +189,34 @@ fn postgres(
     section: raw::Postgresql,
     parameters: BTreeMap<String, String>,
     hba: Vec<String>,
-    wrong: &mut Wrong,
+    errors: &mut Errors,
 ) -> Postgres {
-    let listen = wrong.required("postgresql.listen", section.listen);
-    let data_dir = wrong.required("postgresql.data_dir", section.data_dir);
+    let listen = errors.required("postgresql.listen", section.listen);
+    let data_dir = errors.required("postgresql.data_dir", section.data_dir);
     let data_dir = absolute(Some(data_dir)).unwrap_or_default();
     let name = section.config_base_name.as_deref().unwrap_or("postgresql");
     let former_conf = absolute(section.config_dir).as_ref().unwrap_or(&data_dir).join(format!("{name}.conf"));
     let former_conf = Some(former_conf).filter(|path| *path != data_dir.join("postgresql.conf"));
     let (addresses, port) = listen.rsplit_once(':').unwrap_or((&listen, "5432"));
     let port = parse_port(port).unwrap_or_else(|| {
-        wrong.push(format!("postgresql.listen: expected host[,host...]:port, found {listen:?}"));
+        errors.push(format!("postgresql.listen: expected host[,host...]:port, found {listen:?}"));
         5432
     });
     let addresses = if addresses.trim().is_empty() && !listen.is_empty() { "*" } else { addresses };
-    let first = wrong.address("postgresql.listen", addresses.split(',').next().unwrap_or_default(), port);
-    let connect = wrong.connect_address("postgresql.connect_address", section.connect_address, &first);
+    let first = address("postgresql.listen", addresses.split(',').next().unwrap_or_default(), port, errors);
+    let connect = connect_address("postgresql.connect_address", section.connect_address, &first, errors);
     let proxy = section.proxy_address.filter(|text| !text.is_empty());
-    let proxy = proxy.map(|text| wrong.address("postgresql.proxy_address", &text, port));
+    let proxy = proxy.map(|text| address("postgresql.proxy_address", &text, port, errors));
     let custom_conf = section.custom_conf.filter(|path| !path.is_empty()).map(PathBuf::from);
     if custom_conf.as_ref().is_some_and(|path| !path.is_absolute()) {
-        wrong.push("postgresql.custom_conf: must be an absolute path");
+        errors.push("postgresql.custom_conf: must be an absolute path");
     }
     let auth = section.authentication;
     let password = auth.superuser.password.clone();
     let postgres = Login { username: "postgres".to_owned(), password, connection: Vec::new() };
-    let superuser = auth.superuser.into_login("superuser", postgres, wrong);
-    let replication = auth.replication.into_login("replication", superuser.clone(), wrong);
-    let rewind = auth.rewind.into_login("rewind", superuser.clone(), wrong);
+    let superuser = login(auth.superuser, "superuser", postgres, errors);
+    let replication = login(auth.replication, "replication", superuser.clone(), errors);
+    let rewind = login(auth.rewind, "rewind", superuser.clone(), errors);
     Postgres {
         listen_addresses: without_brackets(addresses),
         connect,
@@ -222,12 +241,40 @@ fn postgres(
     }
 }
 
-/// From the folder that this program was started in; none if it is empty.
+/// The values that libpq accepts for its enumerated options.
+const CHOICES: [(&str, &[&str]); 3] = [
+    ("sslmode", &["disable", "allow", "prefer", "require", "verify-ca", "verify-full"]),
+    ("gssencmode", &["disable", "prefer", "require"]),
+    ("channel_binding", &["disable", "prefer", "require"]),
+];
+
+/// Reads `postgresql.authentication.NAME`. `default` supplies the credentials if there is no user name, and the
+/// connection options if there are none.
+fn login(mut role: raw::Role, name: &str, default: Login, errors: &mut Errors) -> Login {
+    let given = raw::Role::CONNECTION.into_iter().filter_map(|key| Some((key, role.key(key)?.take()?)));
+    let connection: Vec<_> = given.filter(|(_, value)| !value.is_empty()).collect();
+    for (key, value) in &connection {
+        let choices = CHOICES.iter().find(|(option, _)| option == key).map(|(_, choices)| *choices);
+        if let Some(choices) = choices.filter(|choices| !choices.contains(&value.as_str())) {
+            let choices = choices.join(", ");
+            errors.push(format!(
+                "postgresql.authentication.{name}.{key}: expected one of {choices}, found {value:?}"
+            ));
+        }
+    }
+    let connection = if connection.is_empty() { default.connection } else { connection };
+    match role.username {
+        Some(username) => Login { username, password: role.password, connection },
+        None => Login { connection, ..default },
+    }
+}
+
+/// Resolves a path against the working directory; `None` if it is missing or empty.
 fn absolute(path: Option<String>) -> Option<PathBuf> {
     std::path::absolute(path?).ok()
 }
 
-/// As PostgreSQL takes addresses: the brackets of IPv6 only belong before a port.
+/// Removes the brackets around IPv6 addresses, which `listen_addresses` does not accept.
 fn without_brackets(addresses: &str) -> String {
     let bare = |address: &str| match address.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'))
     {

@@ -1,11 +1,11 @@
-//! The file as it is written. Every key is optional here; what must be there is checked with the rest.
+//! The configuration file as written. Every key is optional here; required keys are checked during validation.
 
-use super::{Login, Wrong};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
-/// A section of which everything is commented out is an empty one.
+/// Deserializes null as the default value, so that a section whose keys are all commented out counts as
+/// empty.
 fn or_empty<'de, T, D>(deserializer: D) -> Result<T, D::Error>
 where
     T: Default + Deserialize<'de>,
@@ -42,7 +42,7 @@ pub(super) struct File {
     pub primacy: Primacy,
 }
 
-/// The rest of Patroni's section follows from the lease.
+/// Patroni's `safety_margin` is not read, because the watchdog's timeout follows from the lease.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Watchdog {
@@ -50,13 +50,13 @@ pub(super) struct Watchdog {
     pub device: Option<String>,
 }
 
-/// What Patroni has no keys for.
+/// Settings that Patroni does not have.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Primacy {
     #[serde(deserialize_with = "or_empty")]
     pub aside: Aside,
-    /// As text: a number of seconds, or one with a unit.
+    /// A number of seconds, or a number with a unit.
     pub health_age: Option<String>,
     pub kill_budget: Option<String>,
     pub early_failover: Option<bool>,
@@ -68,7 +68,7 @@ pub(super) struct Primacy {
 #[serde(default)]
 pub(super) struct Aside {
     pub keep: Option<usize>,
-    /// As text: a number of seconds, or one with a unit.
+    /// A number of seconds, or a number with a unit.
     pub max_age: Option<String>,
 }
 
@@ -92,7 +92,7 @@ pub(super) struct Restapi {
     pub authentication: Credentials,
 }
 
-/// How members are asked.
+/// Client settings for requests to other members.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Ctl {
@@ -121,7 +121,7 @@ pub(super) struct Etcd {
     pub key: Option<String>,
 }
 
-/// A list, or one text with commas.
+/// A list, or one comma-separated string.
 #[derive(Clone, Deserialize)]
 #[serde(untagged)]
 pub(super) enum OneOrMany {
@@ -139,8 +139,9 @@ impl OneOrMany {
 }
 
 impl Etcd {
-    /// For a variable, which is one text: what the file names would win over it.
-    pub(super) fn without_list(&mut self) -> &mut Etcd {
+    /// Clears the hosts from the file, which would otherwise take precedence over those from an environment
+    /// variable.
+    pub(super) fn without_hosts(&mut self) -> &mut Etcd {
         (self.hosts, self.host, self.url) = (None, None, None);
         self
     }
@@ -164,7 +165,7 @@ pub(super) struct Bootstrap {
     pub post_bootstrap: Option<String>,
 }
 
-/// Options of a program: names, alone or with their values.
+/// Options of a program: names, with or without values.
 #[derive(Clone, Deserialize)]
 #[serde(untagged)]
 pub(super) enum Options {
@@ -189,7 +190,7 @@ impl Options {
     }
 }
 
-/// A number needs no quotes, and an option without a value is one that is switched on.
+/// Formats one option. Null and true enable a flag, and false omits it.
 fn option(name: &str, value: &Value) -> Option<String> {
     match value {
         Value::Null | Value::Bool(true) => Some(name.to_owned()),
@@ -204,7 +205,7 @@ fn option(name: &str, value: &Value) -> Option<String> {
 pub(super) struct Dcs {
     pub ttl: Option<u64>,
     pub loop_wait: Option<u64>,
-    /// As text: a number of seconds, or one with a unit.
+    /// A number of seconds, or a number with a unit.
     pub member_slots_ttl: Option<String>,
     #[serde(deserialize_with = "or_empty")]
     pub slots: Map<String, Value>,
@@ -218,7 +219,7 @@ pub(super) struct Dcs {
     pub master_start_timeout: Option<u64>,
     pub primary_stop_timeout: Option<u64>,
     pub master_stop_timeout: Option<u64>,
-    /// As text: `on` may be quoted or not.
+    /// A string, because it can be a YAML boolean or `quorum`.
     pub synchronous_mode: Option<String>,
     pub synchronous_mode_strict: Option<bool>,
     pub synchronous_node_count: Option<usize>,
@@ -230,13 +231,13 @@ pub(super) struct Dcs {
     pub postgresql: DcsPostgresql,
 }
 
-/// Settings of PostgreSQL; null takes one away.
+/// PostgreSQL parameters. A null value removes a parameter.
 pub(super) type Parameters = BTreeMap<String, Option<String>>;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct DcsPostgresql {
-    /// As text, so that what PostgreSQL gets is what the file says (`on`, `0700`).
+    /// Values are read as strings, so that PostgreSQL gets them as written (`on`, `0700`).
     #[serde(deserialize_with = "or_empty")]
     pub parameters: Parameters,
     #[serde(deserialize_with = "or_empty")]
@@ -320,7 +321,7 @@ pub(super) struct Authentication {
     pub rewind: Role,
 }
 
-/// A role of PostgreSQL, and how a member's server is reached as it.
+/// A database role's credentials and libpq connection options.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Role {
@@ -336,15 +337,8 @@ pub(super) struct Role {
     channel_binding: Option<String>,
 }
 
-/// What libpq takes; a file has to be there for who connects.
-const CHOICES: [(&str, &[&str]); 3] = [
-    ("sslmode", &["disable", "allow", "prefer", "require", "verify-ca", "verify-full"]),
-    ("gssencmode", &["disable", "prefer", "require"]),
-    ("channel_binding", &["disable", "prefer", "require"]),
-];
-
 impl Role {
-    /// Of all keys but those for who it is.
+    /// The keys that are libpq connection options.
     pub(super) const CONNECTION: [&str; 8] = [
         "sslmode",
         "sslcert",
@@ -356,7 +350,7 @@ impl Role {
         "channel_binding",
     ];
 
-    /// The place of a key's value.
+    /// The field for `key`, if there is one.
     pub(super) fn key(&mut self, key: &str) -> Option<&mut Option<String>> {
         Some(match key {
             "username" => &mut self.username,
@@ -371,26 +365,6 @@ impl Role {
             "channel_binding" => &mut self.channel_binding,
             _ => return None,
         })
-    }
-
-    /// This role of the section `name`; `other` if it has no name of its own.
-    pub(super) fn into_login(mut self, name: &str, other: Login, wrong: &mut Wrong) -> Login {
-        let given = Role::CONNECTION.into_iter().filter_map(|key| Some((key, self.key(key)?.take()?)));
-        let connection: Vec<_> = given.filter(|(_, value)| !value.is_empty()).collect();
-        for (key, value) in &connection {
-            let known = CHOICES.iter().find(|(choice, _)| choice == key).map(|(_, words)| *words);
-            if let Some(words) = known.filter(|words| !words.contains(&value.as_str())) {
-                let words = words.join(", ");
-                wrong.push(format!(
-                    "postgresql.authentication.{name}.{key}: expected one of {words}, found {value:?}"
-                ));
-            }
-        }
-        let connection = if connection.is_empty() { other.connection } else { connection };
-        match self.username {
-            Some(username) => Login { username, password: self.password, connection },
-            None => Login { connection, ..other },
-        }
     }
 }
 
@@ -411,28 +385,28 @@ pub(super) struct Tags {
 }
 
 impl Tags {
-    /// Where two say the opposite of each other, in the words that people's alerts look for.
+    /// Describes tags that contradict each other, in Patroni's wording, which existing alerts may match.
     pub(super) fn contradictions(&self) -> Vec<String> {
         let pairs = [
             ("nofailover", "failover_priority", self.nofailover.zip(self.failover_priority)),
             ("nosync", "sync_priority", self.nosync.zip(self.sync_priority)),
         ];
-        let told = pairs.into_iter().filter_map(|(flag, rank, given)| {
+        let messages = pairs.into_iter().filter_map(|(flag, rank, given)| {
             let (never, priority) = given.filter(|(never, priority)| *never == (*priority > 0))?;
             let flag = format!("{flag}: {}", if never { "True" } else { "False" });
             Some(format!(
                 "tags: Conflicting configuration between {flag} and {rank}: {priority}. Defaulting to {flag}; remove one of them"
             ))
         });
-        told.collect()
+        messages.collect()
     }
 
-    /// `nofailover` wins if both are given.
+    /// The failover priority; 0 excludes the member. `nofailover` overrides `failover_priority`.
     pub(super) fn priority(&self) -> u32 {
         priority(self.nofailover, self.failover_priority)
     }
 
-    /// The same for `nosync`.
+    /// The priority as a synchronous standby; 0 excludes the member. `nosync` overrides `sync_priority`.
     pub(super) fn sync_priority(&self) -> u32 {
         priority(self.nosync, self.sync_priority)
     }

@@ -1,53 +1,63 @@
-//! What kind of value a key takes.
+//! Checks the type of each key's value.
 //!
-//! It is looked at before the file is read for good, so that a value of the wrong kind is told with its key, and with
-//! all the other mistakes. What is shown of the value is never a text where a text may stand: it could be a password.
+//! This runs before deserialization, so that all type errors are reported together and with their keys. A
+//! string value is shown only where a number or boolean was expected, because elsewhere it could be a
+//! password.
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// A kind of value.
+/// The type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
-    /// A text; numbers and words such as `on` are texts, too.
+    /// A string. Numbers and booleans are accepted as strings.
     Text,
-    /// A whole number, zero or more.
+    /// A non-negative integer.
     Count,
-    /// A whole number.
+    /// Any integer.
     Integer,
-    /// `true` or `false`, in any of YAML's ways.
+    /// A boolean, in any spelling that YAML allows.
     Flag,
-    /// A list of texts.
+    /// A list of strings.
     Texts,
-    /// A list of texts, or one text with commas.
+    /// A list of strings, or one comma-separated string.
     Hosts,
-    /// Names, each with a text or nothing.
+    /// A mapping whose values are strings or null.
     Settings,
-    /// A list of names, and of names with a text.
+    /// Program options: a list of names and `name: value` mappings, or one mapping.
     Options,
-    /// Names, each with whatever it is.
+    /// A mapping with values of any type.
     Names,
-    /// Whatever it is.
+    /// Any value.
     Any,
 }
 
 impl Shape {
-    /// What is wrong with the value, if something is. A key without a value is as good as none.
-    pub(super) fn mistake(self, value: &Value) -> Option<String> {
+    /// Describes the type error in the value of the key `path`, if there is one. A null value counts as absent.
+    pub(super) fn check(self, path: &str, value: &Value) -> Option<String> {
+        if value.is_null() || self.fits(value) {
+            return None;
+        }
+        if let (Shape::Settings, Some(settings)) = (self, value.as_object()) {
+            return settings
+                .iter()
+                .find_map(|(name, value)| Shape::Text.check(&format!("{path}.{name}"), value));
+        }
         let expected = match self {
-            Shape::Text => "a text",
-            Shape::Count => "a whole number, zero or more",
-            Shape::Integer => "a whole number",
+            Shape::Text if value.is_array() => {
+                return Some(format!("{path}: must be a string, not a list; write several values as 'a,b'"));
+            }
+            Shape::Text => "a string",
+            Shape::Count => "a non-negative integer",
+            Shape::Integer => "an integer",
             Shape::Flag => "true or false",
-            Shape::Texts => "a list of texts",
-            Shape::Hosts => "a list of texts, or one text with commas",
-            Shape::Settings => "names with values",
-            Shape::Names => "names, each with what it is",
-            Shape::Options => "a list of names, and of names with values",
+            Shape::Texts => "a list of strings",
+            Shape::Hosts => "a list of strings or a comma-separated string",
+            Shape::Settings | Shape::Names => "a mapping (name: value)",
+            Shape::Options => "a list of options (name, or name: value)",
             Shape::Any => return None,
         };
-        let fits = value.is_null() || self.fits(value);
-        (!fits).then(|| format!("expected {expected}, found {}", self.shown(value)))
+        Some(format!("{path}: expected {expected}, found {}", self.describe(value)))
     }
 
     fn fits(self, value: &Value) -> bool {
@@ -66,17 +76,15 @@ impl Shape {
         }
     }
 
-    fn shown(self, value: &Value) -> String {
+    fn describe(self, value: &Value) -> String {
         match value {
-            Value::Null => "nothing".to_owned(),
             Value::Array(_) if matches!(self, Shape::Texts | Shape::Hosts | Shape::Options) => {
-                "a list with something else in it".to_owned()
+                "a list with an item of another type".to_owned()
             }
             Value::Array(_) => "a list".to_owned(),
-            Value::Object(_) if self == Shape::Settings => "a name with more than a text".to_owned(),
-            Value::Object(_) => "names with values".to_owned(),
+            Value::Object(_) => "a mapping".to_owned(),
             scalar if matches!(self, Shape::Count | Shape::Integer | Shape::Flag) => scalar.to_string(),
-            _ => "a text".to_owned(),
+            _ => "a single value".to_owned(),
         }
     }
 }
@@ -89,7 +97,8 @@ fn is_settings(value: &Value) -> bool {
     value.as_object().is_some_and(|map| map.values().all(|value| value.is_null() || is_text(value)))
 }
 
-/// As the reader of YAML will see it: it takes `1_000` for a number and `off` for a flag.
+/// Whether the YAML deserializer accepts the value as a `T`. It reads `1_000` as a number and `off` as a
+/// boolean.
 fn reads_as<T: DeserializeOwned>(value: &Value) -> bool {
     match value {
         Value::String(text) => serde_saphyr::from_str::<T>(text).is_ok(),

@@ -1,28 +1,28 @@
-//! Where a configuration comes from, and what is another one when it is read again.
+//! Reads the configuration from a file, a directory of files or the environment.
 
 use super::raw::Parameters;
-use super::{Settings, document, read, unsupported};
-use crate::host::directories;
-use crate::instance;
-use crate::store::dynamic::{Section, patch};
+use super::section::{Section, patch};
+use super::settings::Settings;
+use super::unsupported;
+use super::yaml::{document, read};
 use serde_json::Value;
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-/// These may hold the text where no file is named; the first one counts, and then no variable for a single key.
-const TEXTS: [&str; 2] = ["PRIMACY_CONFIGURATION", "PATRONI_CONFIGURATION"];
+/// Variables that hold the whole configuration if no file is given. The first one that is set is used, and
+/// the variables for single keys are then ignored.
+const TEXT_VARIABLES: [&str; 2] = ["PRIMACY_CONFIGURATION", "PATRONI_CONFIGURATION"];
 
-/// A file, a folder of them, or the environment alone.
+/// The location of a member's configuration.
 #[derive(Clone)]
 pub struct Source {
     path: Option<PathBuf>,
-    /// Read in place of the file.
+    /// If set, it is used instead of reading `path`.
     text: Option<String>,
 }
 
 impl Source {
-    /// That file or folder, or without one the environment.
+    /// A file or directory, or the environment if `path` is `None`.
     pub fn of(path: Option<&Path>) -> Source {
         Source { path: path.map(Path::to_owned), text: None }
     }
@@ -32,29 +32,69 @@ impl Source {
         Source { path: self.path.clone(), text: self.path.as_deref().and_then(|path| text_at(path).ok()) }
     }
 
-    /// The settings, and the document that they are from. The dynamic configuration, if there is one, stands in for
-    /// `bootstrap.dcs`.
+    /// Reads the settings, and returns them with the parsed document. `dynamic` replaces `bootstrap.dcs`.
     ///
     /// # Errors
-    /// Names each mistake, and where it is.
+    /// Names the source, followed by one line for each error.
     pub fn read(&self, dynamic: Option<&Section>) -> Result<(Settings, Value), String> {
-        let mut alone = false;
-        let (place, text) = match &self.path {
-            Some(path) => (path.display().to_string(), self.text.clone().map_or_else(|| text_at(path), Ok)?),
-            None => {
-                let given = |name| env::var(name).ok().filter(|text| !text.trim().is_empty());
-                let text = TEXTS.into_iter().find_map(given);
-                alone = text.is_some();
-                ("no file is given, and the environment doesn't do".to_owned(), text.unwrap_or_default())
-            }
+        let parse = |text: &str, variables: Vec<_>| Settings::read(text, dynamic, variables.into_iter());
+        if let Some(path) = &self.path {
+            let text = self.text.clone().map_or_else(|| text_at(path), Ok)?;
+            return parse(&text, env::vars_os().collect())
+                .map_err(|invalid| format!("invalid configuration in {}:\n{invalid}", path.display()));
+        }
+        let text_in = |name| Some((name, env::var(name).ok().filter(|text| !text.trim().is_empty())?));
+        if let Some((name, text)) = TEXT_VARIABLES.into_iter().find_map(text_in) {
+            return parse(&text, Vec::new())
+                .map_err(|invalid| format!("invalid configuration in {name}:\n{invalid}"));
+        }
+        parse("", env::vars_os().collect()).map_err(|invalid| {
+            format!(
+                "no configuration: pass a file (`primacy agent FILE`, `primacy validate FILE`; for other commands -c FILE \
+                 or PRIMACY_CONFIG). The environment variables alone are not sufficient:\n{invalid}"
+            )
+        })
+    }
+
+    /// Validates a change of the dynamic configuration against this member's file. If the `postgresql` section
+    /// changes, returns the settings whose parameters the caller should also have PostgreSQL check.
+    ///
+    /// # Errors
+    /// One line for each error, with keys relative to the dynamic configuration.
+    pub fn validate_dynamic(&self, before: &Section, after: &Section) -> Result<Option<Settings>, String> {
+        let relative = |errors: String| {
+            let own: Vec<&str> =
+                errors.lines().filter_map(|line| line.strip_prefix("bootstrap.dcs.")).collect();
+            if own.is_empty() { errors } else { own.join("\n") }
         };
-        let variables = env::vars_os().filter(|_| !alone);
-        Settings::read(&text, dynamic, variables).map_err(|wrong| format!("{place}:\n{wrong}"))
+        let [old_keys, new_keys] =
+            [before, after].map(|section| unsupported::in_dynamic(&Value::Object(section.clone())));
+        if let Some(key) = new_keys.iter().find(|key| !old_keys.contains(key)) {
+            return Err(relative(key.to_string()));
+        }
+        let (mut settings, document) = self.read(Some(after)).map_err(relative)?;
+        // If the old configuration is invalid, its warnings are unknown, and no warning may block the repair.
+        if let Ok((old, _)) = self.read(Some(before)) {
+            settings.reject_warnings(|warning| old.warnings.contains(warning)).map_err(relative)?;
+        }
+        if before.get("postgresql") == after.get("postgresql") {
+            return Ok(None);
+        }
+        // Check the cluster-wide values even where this member's file overrides them, because other members use them.
+        let cluster_wide = document["bootstrap"]["dcs"]["postgresql"]["parameters"].to_string();
+        let cluster_wide: Option<Parameters> = read(&cluster_wide).map_err(|invalid| invalid.to_string())?;
+        for (name, value) in cluster_wide.into_iter().flatten() {
+            if let Some((own, value)) =
+                settings.postgres.parameters.get_mut(&name.to_ascii_lowercase()).zip(value)
+            {
+                *own = value;
+            }
+        }
+        Ok(Some(settings))
     }
 }
 
-/// The text of a file, or of all files in a folder whose names end in `.yml` or `.yaml`: a later one changes what those before it
-/// say, as a change of the dynamic configuration does.
+/// Reads a file, or merges the `.yml` and `.yaml` files of a directory in name order with [`patch`].
 fn text_at(path: &Path) -> Result<String, String> {
     let read = |path: &Path| {
         fs::read_to_string(path).map_err(|error| format!("could not read {}: {error}", path.display()))
@@ -71,7 +111,7 @@ fn text_at(path: &Path) -> Result<String, String> {
         .collect();
     files.sort();
     if files.is_empty() {
-        return Err(format!("{}: no file in it ends in .yml or .yaml", path.display()));
+        return Err(format!("{}: the directory contains no .yml or .yaml file", path.display()));
     }
     let mut all = Section::new();
     for file in files {
@@ -80,92 +120,29 @@ fn text_at(path: &Path) -> Result<String, String> {
         match given.map_err(|why| format!("{}:\n{why}", file.display()))? {
             Value::Object(section) => patch(&mut all, section),
             Value::Null => {}
-            _ => return Err(format!("{}: expected a section with keys of its own", file.display())),
+            _ => return Err(format!("{}: expected a mapping of keys to values", file.display())),
         }
     }
-    // JSON is YAML.
+    // JSON is valid YAML, so the merged document can be parsed like a single file.
     Ok(Value::Object(all).to_string())
 }
 
-/// Whether a file is one of these, by its name.
+/// Whether the file name ends in `.yml` or `.yaml`.
 pub fn is_yaml(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "yml" || extension == "yaml")
 }
 
-impl Source {
-    /// What would be wrong here if the dynamic configuration changed so, in terms of its own keys. PostgreSQL is asked, too, where it
-    /// is installed.
-    ///
-    /// # Errors
-    /// A line for each mistake.
-    pub async fn judge(&self, before: Section, after: Section) -> Result<(), String> {
-        let in_own_terms = |why: String| {
-            let own: Vec<&str> = why.lines().filter_map(|line| line.strip_prefix("bootstrap.dcs.")).collect();
-            if own.is_empty() { why } else { own.join("\n") }
-        };
-        let [known, keys] =
-            [&before, &after].map(|section| unsupported::in_dynamic(&Value::Object(section.clone())));
-        if let Some(key) = keys.iter().find(|key| !known.contains(key)) {
-            return Err(in_own_terms(key.to_string()));
-        }
-        let same = before.get("postgresql") == after.get("postgresql");
-        let (mut after, document) = self.read(Some(&after)).map_err(in_own_terms)?;
-        // Of one that can't be read no slips are known, and none must keep it from being mended.
-        if let Ok((before, _)) = self.read(Some(&before)) {
-            after.refuse_slips(|slip| before.slips.contains(slip)).map_err(in_own_terms)?;
-        }
-        if same || directories::programs(&after.postgres).is_err() {
-            return Ok(());
-        }
-        // What this member's file goes over, others get.
-        let all = document["bootstrap"]["dcs"]["postgresql"]["parameters"].to_string();
-        let all: Option<Parameters> = read(&all).map_err(|invalid| invalid.to_string())?;
-        for (name, value) in all.into_iter().flatten() {
-            if let Some((own, value)) =
-                after.postgres.parameters.get_mut(&name.to_ascii_lowercase()).zip(value)
-            {
-                *own = value;
-            }
-        }
-        instance::try_parameters(&after).await.map_err(|why| format!("{why:#}"))
-    }
-}
-
-/// The keys that differ between two configurations, without their values: some are secret. A list counts as one value.
-pub fn changed(before: &Value, after: &Value) -> Vec<String> {
-    let mut keys = Vec::new();
-    compare("", before, after, &mut keys);
-    keys
-}
-
-fn compare(path: &str, before: &Value, after: &Value, keys: &mut Vec<String>) {
-    if before == after {
-        return;
-    }
-    let (sections, known) = ([before, after].map(Value::as_object), keys.len());
-    let names: BTreeSet<&String> = sections.iter().flatten().flat_map(|section| section.keys()).collect();
-    for name in names {
-        let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-        compare(&path, &before[name.as_str()], &after[name.as_str()], keys);
-    }
-    // Names without values may be all that has changed.
-    if keys.len() == known {
-        keys.push(path.to_owned());
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{changed, document, text_at};
-    use crate::config::read;
+    use super::{document, text_at};
     use serde_json::{Value, json};
 
     #[test]
-    fn the_files_of_a_folder_change_what_those_before_them_say() {
+    fn merges_directory_in_name_order() {
         let dir = std::env::temp_dir().join(format!("primacy-folder-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).expect("a folder");
-        let refused = |why: Result<String, String>| why.expect_err("a refusal");
-        assert!(refused(text_at(&dir)).ends_with("no file in it ends in .yml or .yaml"));
+        std::fs::create_dir_all(&dir).expect("a directory");
+        let refused = |why: Result<String, String>| why.expect_err("an error");
+        assert!(refused(text_at(&dir)).ends_with("contains no .yml or .yaml file"));
         let write = |name: &str, text: &str| std::fs::write(dir.join(name), text).expect("a file");
         write(
             "1.yml",
@@ -181,16 +158,5 @@ mod tests {
         let why = refused(text_at(&dir));
         assert!(why.contains("5.yml:\nline 1"), "{why}");
         std::fs::remove_dir_all(dir).expect("removed");
-    }
-
-    #[test]
-    fn what_has_changed_is_named_by_its_key() {
-        let changed = |after: &str| {
-            let document = |text: &str| read::<Value>(text).expect("a document");
-            changed(&document("{a: 1, b: {c: [1], d: x}, e: {f: 1}}"), &document(after))
-        };
-        assert_eq!(changed("{a: 1, b: {d: x, c: [1]}, e: {f: 1}}"), Vec::<String>::new());
-        assert_eq!(changed("{a: 2, b: {c: [2], d: x}, g: {h: 1}}"), ["a", "b.c", "e.f", "g.h"]);
-        assert_eq!(changed("{a: 1, b: {c: [1], d: x}, e: {f: 1}, s: {x: null}}"), ["s"], "a name is enough");
     }
 }

@@ -1,16 +1,21 @@
 //! The kill budget, and the timeouts that grow with `ttl` so that a slow etcd can be used.
 
-use super::{TTL_SECONDS, Wrong, length_of_time};
+use super::errors::Errors;
+use super::time::parse_duration;
 use primacy_core::{Config, Span};
 
+/// The default `ttl`: the duration of the leader lease.
+pub const TTL_SECONDS: u64 = 5;
+
 const KILL_BUDGET_MIN: Span = Span::millis(500);
-/// Bounds what is added to the timeout of an etcd request.
+/// The most that a long `ttl` adds to the timeout of a store request.
 const REQUEST_EXTRA_MAX: Span = Span::millis(4_000);
-/// Bounds what is added to the waits of an election, which lengthen a failover even if etcd is fast.
+/// The most that a long `ttl` adds to the waits of an election. They lengthen a failover even if etcd is
+/// fast.
 const ELECTION_EXTRA_MAX: Span = Span::millis(800);
 
 /// Completes the core's settings. With the default `ttl` and no `kill_budget`, nothing changes.
-pub(super) fn apply(core: &mut Config, kill_budget: Option<&str>, wrong: &mut Wrong) {
+pub(super) fn apply(core: &mut Config, kill_budget: Option<&str>, errors: &mut Errors) {
     // 160 ms for each second above the default.
     let extra = Span(core.ttl.0.saturating_sub(Span::secs(TTL_SECONDS).0) * 16 / 100);
     core.store_patience = core.store_patience + extra.min(REQUEST_EXTRA_MAX);
@@ -18,12 +23,12 @@ pub(super) fn apply(core: &mut Config, kill_budget: Option<&str>, wrong: &mut Wr
     core.election_window = core.election_window + extra;
     core.handover_patience = core.handover_patience + extra;
     if core.suspect_after > Span::ZERO {
-        // Two heartbeats, one after the other, must fit in it.
+        // Two consecutive heartbeats must fit into this time.
         core.suspect_after = core.suspect_after + extra;
     }
     let Some(text) = kill_budget else { return };
     match parse(text).filter(|budget| *budget >= KILL_BUDGET_MIN) {
-        None => wrong.push(format!(
+        None => errors.push(format!(
             "primacy.kill_budget: expected 500ms or more, such as 1500ms or 2s, found {text:?}"
         )),
         Some(budget)
@@ -32,7 +37,7 @@ pub(super) fn apply(core: &mut Config, kill_budget: Option<&str>, wrong: &mut Wr
                     .validate()
                     .is_err() =>
         {
-            wrong.push(format!("primacy.kill_budget: {budget} leaves too little of a ttl of {} to renew the lease; lower it or raise bootstrap.dcs.ttl", core.ttl));
+            errors.push(format!("primacy.kill_budget: {budget} leaves too little of a ttl of {} to renew the lease; lower it or raise bootstrap.dcs.ttl", core.ttl));
         }
         Some(budget) => core.stop_budget = budget,
     }
@@ -41,7 +46,7 @@ pub(super) fn apply(core: &mut Config, kill_budget: Option<&str>, wrong: &mut Wr
 fn parse(text: &str) -> Option<Span> {
     match text.strip_suffix("ms") {
         Some(number) => number.trim().parse::<u64>().ok()?.checked_mul(1_000).map(Span),
-        None => length_of_time(text)?.as_micros().try_into().ok().map(Span),
+        None => parse_duration(text)?.as_micros().try_into().ok().map(Span),
     }
 }
 
@@ -50,9 +55,9 @@ mod tests {
     use super::*;
 
     fn applied(ttl: u64, budget: Option<&str>) -> Result<Config, String> {
-        let (mut core, mut wrong) = (Config::new("a".into(), Span::secs(ttl)), Wrong::default());
-        apply(&mut core, budget, &mut wrong);
-        wrong.0.pop().map_or(Ok(core), Err)
+        let (mut core, mut errors) = (Config::new("a".into(), Span::secs(ttl)), Errors::default());
+        apply(&mut core, budget, &mut errors);
+        errors.0.pop().map_or(Ok(core), Err)
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub enum Prevents {
 pub struct Unsupported {
     /// The path of the key, or the name of the variable.
     pub key: String,
-    /// See [`Prevents`].
+    /// The operations that are refused while the key is set.
     pub prevents: Prevents,
     reason: String,
 }
@@ -42,7 +42,7 @@ fn found(key: impl Into<String>, prevents: Prevents, reason: impl Into<String>) 
     Unsupported { key: key.into(), prevents, reason: reason.into() }
 }
 
-/// Templates often leave a key, or all keys of a section, empty.
+/// Whether a value has content. Templates often leave a key, or all keys of a section, empty.
 fn is_set(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => false,

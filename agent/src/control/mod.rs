@@ -3,3 +3,6 @@
 pub mod pause;
 pub mod restart;
 pub mod switchover;
+mod validate;
+
+pub use validate::validate_dynamic;

@@ -2,75 +2,29 @@
 //!
 //! Whoever gets there first takes a pause away whose end has come. What it means to a node is the core's matter.
 
-use crate::control::switchover;
+use crate::config::pause::{REASON, UNTIL, details as described, without};
+use crate::config::{Section, parse_time};
 use crate::status::StatusHandle;
+use crate::store::StoreClient;
 use crate::store::directory::Directory;
-use crate::store::dynamic::{Change, Refusal, Section, Stored, change};
-use crate::store::records::Paths;
+use crate::store::dynamic_config::{Change, ChangeError as Refusal, Stored, change};
 use jiff::Timestamp;
 use primacy_core::Command;
-use primacy_etcd::Client;
-use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::timeout;
-
-/// Whether there is one.
-pub const PAUSE: &str = "pause";
-/// When it ends by itself.
-pub const UNTIL: &str = "pause_until";
-/// Why there is one, for people.
-pub const REASON: &str = "pause_reason";
 
 /// Between two looks at the calendar.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// What to change for a pause to begin.
-pub fn begin(until: Option<Timestamp>, reason: Option<&str>) -> Section {
-    let until = until.map(|until| until.to_string());
-    section([(PAUSE, json!(true)), (UNTIL, json!(until)), (REASON, json!(reason))])
-}
-
-/// And to end.
-pub fn end() -> Section {
-    section([(PAUSE, Value::Null)])
-}
-
-fn section<const N: usize>(pairs: [(&str, Value); N]) -> Section {
-    pairs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
-}
-
-/// A dynamic configuration without any of this.
-pub fn without(mut dynamic: Section) -> Section {
-    dynamic.retain(|key, _| ![PAUSE, UNTIL, REASON].contains(&key.as_str()));
-    dynamic
-}
-
-/// What was said of the last pause doesn't hold for the next one: Patroni's tools know nothing of it.
-pub fn forget_the_last(known: &mut Section, with: &Section) {
-    if with.contains_key(PAUSE) {
-        for key in [UNTIL, REASON] {
-            known.shift_remove(key);
-        }
-    }
-}
-
-/// Until when there is a pause, and why, as far as that was said; none if there is no pause.
-pub fn described(dynamic: &Section) -> Option<(Option<&str>, Option<&str>)> {
-    let text = |key: &str| dynamic.get(key).and_then(Value::as_str);
-    (dynamic.get(PAUSE) == Some(&json!(true))).then(|| (text(UNTIL), text(REASON)))
-}
-
 fn is_over(dynamic: &Section, now: Timestamp) -> bool {
-    let until = described(dynamic).and_then(|(until, _)| switchover::time(until?).ok());
+    let until = described(dynamic).and_then(|(until, _)| parse_time(until?).ok());
     until.is_some_and(|until| until <= now)
 }
 
 /// Tells the node of pauses, and ends them in time.
 pub struct Pause {
     /// The store.
-    pub client: Client,
-    /// Where its keys are.
-    pub paths: Paths,
+    pub client: StoreClient,
     /// See [`Directory`].
     pub directory: Directory,
     /// See [`StatusHandle`].
@@ -92,15 +46,11 @@ impl Pause {
                 self.board.send(Command::Pause(wanted));
             }
             if let Some(after) = tidied(&section, Timestamp::now()) {
-                let change = change(
-                    &self.client,
-                    &self.paths,
-                    Change::Replace(after, Some(revision)),
-                    async |_, _| Ok(()),
-                );
+                let change =
+                    change(&self.client, Change::Replace(after, Some(revision)), async |_, _| Ok(()));
                 // Others do the same.
                 if let Err(why) = change.await
-                    && why != Refusal::Raced
+                    && why != Refusal::Conflict
                 {
                     tracing::warn!(%why, "a pause that is over stays in the dynamic configuration");
                 }
@@ -119,7 +69,13 @@ fn tidied(dynamic: &Section, now: Timestamp) -> Option<Section> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::dynamic::patch;
+    use crate::config::patch;
+    use crate::config::pause::{PAUSE, clear_details as forget_the_last, disable as end, enable as begin};
+    use serde_json::{Value, json};
+
+    fn section<const N: usize>(pairs: [(&str, Value); N]) -> Section {
+        pairs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    }
 
     #[test]
     fn a_pause_ends_when_it_was_said_to_and_the_next_one_does_not() {

@@ -7,54 +7,22 @@
 use crate::api::switchover;
 use crate::host::clock::now;
 use crate::status::StatusHandle;
+use crate::store::StoreClient;
 use crate::store::directory::Directory;
-use crate::store::records::Paths;
-use jiff::civil::DateTime;
-use jiff::tz::TimeZone;
+pub use crate::store::switchover::{ScheduledSwitchover, read, remove, schedule as plan};
 use jiff::{SignedDuration, Timestamp};
 use primacy_core::{Name, Node};
-use primacy_etcd::{Client, Compare, Error, Instant, Is, KeyValue, Keys, Op};
-use serde_json::{Value, json};
-use std::fmt;
+use serde_json::json;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// Between two looks at the calendar.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// The time for one request.
-const PATIENCE: Duration = Duration::from_secs(2);
-
 /// Nobody counts on one any more that is later than this.
 const LATE_SECONDS: i64 = 30;
 
-/// See the [module](self).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ScheduledSwitchover {
-    /// Who leads until then; whoever it is if none is named.
-    pub leader: Option<String>,
-    /// Who shall lead; the best member if none is named.
-    pub candidate: Option<String>,
-    /// When; at once if that isn't said.
-    pub at: Option<Timestamp>,
-    /// The revision of the key.
-    pub revision: i64,
-}
-
 impl ScheduledSwitchover {
-    /// Reads the value of the key. One that names nobody is what Patroni leaves there.
-    pub fn of(entry: &KeyValue) -> Option<ScheduledSwitchover> {
-        let value: Value = serde_json::from_slice(&entry.value).ok()?;
-        let text = |field: &str| value[field].as_str().filter(|text| !text.is_empty());
-        let at = match text("scheduled_at") {
-            Some(at) => Some(at.parse().ok()?),
-            None => None,
-        };
-        let [leader, candidate] = ["leader", "member"].map(|field| text(field).map(str::to_owned));
-        let names = leader.is_some() || candidate.is_some();
-        names.then_some(ScheduledSwitchover { leader, candidate, at, revision: entry.mod_revision })
-    }
-
     /// Whether `me`, who leads, has to begin it or to drop it.
     fn is_due(&self, me: &Name, now: Timestamp) -> bool {
         self.at.is_none_or(|at| at <= now) || self.is_for_another(me)
@@ -77,77 +45,10 @@ impl ScheduledSwitchover {
     }
 }
 
-impl fmt::Display for ScheduledSwitchover {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.at {
-            Some(at) => write!(f, "the switchover planned for {at}"),
-            None => f.write_str("the switchover that etcd asked for"),
-        }
-    }
-}
-
-/// A time as people write it, by the clock of this host if it has no offset of its own.
-///
-/// # Errors
-/// If it is none.
-pub fn time(text: &str) -> Result<Timestamp, String> {
-    let local = || text.parse::<DateTime>().and_then(|time| time.to_zoned(TimeZone::system()));
-    let time = text.parse().or_else(|_| local().map(|time| time.timestamp()));
-    time.map_err(|_| "expected a time such as 2026-12-24T03:00 or 2026-12-24T03:00+01:00".to_owned())
-}
-
-/// The same, of one that hasn't passed.
-///
-/// # Errors
-/// If it is none, or has.
-pub fn time_to_come(text: &str) -> Result<Timestamp, String> {
-    time(text)?.gt(&Timestamp::now()).then(|| time(text)).ok_or("that time has passed")?
-}
-
-/// Writes it in the place of any other.
-///
-/// # Errors
-/// It isn't known whether it was written, or it surely wasn't, as the words say.
-pub async fn plan(
-    client: &Client,
-    paths: &Paths,
-    leader: &str,
-    candidate: Option<&str>,
-    at: Timestamp,
-) -> Result<(), Error> {
-    let value = json!({"leader": leader, "member": candidate, "scheduled_at": at.to_string()});
-    let put = client.put(paths.mirror("failover"), value.to_string(), None, Instant::now() + PATIENCE);
-    put.await.map(drop)
-}
-
-/// What is planned at this moment.
-///
-/// # Errors
-/// The store doesn't answer.
-pub async fn read(client: &Client, paths: &Paths) -> Result<Option<ScheduledSwitchover>, Error> {
-    let read = client.read(Keys::one(paths.mirror("failover")), Instant::now() + PATIENCE).await?;
-    Ok(read.entries.first().and_then(ScheduledSwitchover::of))
-}
-
-/// Takes it away; says whether it was still there.
-///
-/// # Errors
-/// It isn't known whether it was taken away, or it surely wasn't.
-pub async fn remove(client: &Client, paths: &Paths, planned: &ScheduledSwitchover) -> Result<bool, Error> {
-    let key = paths.mirror("failover");
-    let same = Compare::mod_revision(key.clone(), Is::Equal, planned.revision);
-    let done = client
-        .txn(vec![same], vec![Op::delete(Keys::one(key))], Vec::new(), Instant::now() + PATIENCE)
-        .await?;
-    Ok(done.succeeded)
-}
-
 /// Begins it when its time has come.
 pub struct SwitchoverScheduler {
     /// The store.
-    pub client: Client,
-    /// Where its keys are.
-    pub paths: Paths,
+    pub client: StoreClient,
     /// This member.
     pub me: Name,
     /// See [`StatusHandle`].
@@ -169,7 +70,7 @@ impl SwitchoverScheduler {
     /// Goes on for as long as the agent does.
     pub async fn run(self) {
         let mut memory = Memory::default();
-        let written = self.directory.lock().planned_anew.clone();
+        let written = self.directory.lock().switchover_changed.clone();
         loop {
             let _ = timeout(LOOK, written.notified()).await;
             self.look(&mut memory, || {
@@ -181,7 +82,7 @@ impl SwitchoverScheduler {
     }
 
     async fn look(&self, memory: &mut Memory, leads: impl Fn() -> bool) {
-        let planned = self.directory.lock().planned.clone();
+        let planned = self.directory.lock().switchover.clone();
         if let Some(gone) = memory.doubtful.take_if(|doubtful| planned.as_ref() != Some(doubtful)) {
             self.tell(&gone, "not begun: the store failed in that moment");
         }
@@ -193,7 +94,7 @@ impl SwitchoverScheduler {
         if !leads() || !planned.is_due(&self.me, Timestamp::now()) {
             return;
         }
-        match remove(&self.client, &self.paths, &planned).await {
+        match remove(&self.client, &planned).await {
             Ok(true) => memory.doubtful = None,
             // It is another one by now, or gone, and that is about to be heard of.
             Ok(false) => return,
@@ -226,7 +127,7 @@ impl SwitchoverScheduler {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::{Etcd, paths};
+    use crate::store::testing::TestStore as Etcd;
     use primacy_core::Command;
     use primacy_core::effect::Reply;
 
@@ -235,15 +136,7 @@ mod tests {
     }
 
     fn planned(value: &str) -> Option<ScheduledSwitchover> {
-        let (key, value) = (Vec::new(), value.into());
-        ScheduledSwitchover::of(&KeyValue {
-            key,
-            value,
-            create_revision: 1,
-            mod_revision: 1,
-            version: 1,
-            lease: None,
-        })
+        ScheduledSwitchover::decode(value.as_bytes(), 1)
     }
 
     #[test]
@@ -275,29 +168,20 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_time_without_an_offset_is_that_of_this_host() {
-        let zoned = at("2026-12-21T08:00Z").to_zoned(TimeZone::system());
-        assert_eq!(time(&zoned.datetime().to_string()), Ok(zoned.timestamp()));
-        assert_eq!(time("2026-12-21T08:00+02:00"), Ok(at("2026-12-21T06:00Z")));
-        assert!(time("at noon").is_err());
-    }
-
     #[tokio::test]
     async fn a_plan_is_carried_out_once() {
         let etcd = Etcd::start().await;
-        let (client, paths) = (etcd.client(), paths());
+        let client = etcd.client();
         let (board, mut commands) = StatusHandle::new();
         let planner = SwitchoverScheduler {
             client: client.clone(),
-            paths: paths.clone(),
             me: "a".into(),
             board,
             directory: Directory::default(),
         };
-        plan(&client, &paths, "a", Some("b"), Timestamp::now()).await.expect("written");
-        let planned = read(&client, &paths).await.expect("an answer");
-        planner.directory.lock().planned.clone_from(&planned);
+        plan(&client, "a", Some("b"), Timestamp::now()).await.expect("written");
+        let planned = read(&client).await.expect("an answer");
+        planner.directory.lock().switchover.clone_from(&planned);
         let mut memory = Memory::default();
         planner.look(&mut memory, || false).await;
         assert!(commands.try_recv().is_err(), "nobody leads here");
@@ -308,10 +192,10 @@ mod tests {
             reply.send(Reply::SwitchedTo("b".into())).expect("somebody waits");
         };
         tokio::join!(planner.look(&mut memory, || true), answered);
-        assert_eq!(read(&client, &paths).await.expect("an answer"), None);
+        assert_eq!(read(&client).await.expect("an answer"), None);
         // The news of that are late.
         planner.look(&mut memory, || true).await;
-        planner.directory.lock().planned = None;
+        planner.directory.lock().switchover = None;
         planner.look(&mut memory, || true).await;
         assert!(commands.try_recv().is_err());
         let told =

@@ -22,7 +22,7 @@ const LAST: Duration = Duration::from_secs(10);
 const KILLED: Duration = Duration::from_secs(1);
 
 /// The words of the command for each event that has one.
-pub type Commands = BTreeMap<String, Vec<String>>;
+pub type Commands = crate::config::CallbackCommands;
 
 /// What PostgreSQL is here, as far as others are concerned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

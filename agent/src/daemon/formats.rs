@@ -5,9 +5,7 @@ pub mod tests;
 
 use crate::control::restart;
 use crate::instance::saved;
-use crate::store::records::{Meaning, Paths};
 use anyhow::Context as _;
-use primacy_etcd::KeyValue;
 use primacy_postgres::format;
 use std::path::Path;
 
@@ -28,16 +26,4 @@ pub fn check_files(data_dir: &Path, run_dir: &Path) -> anyhow::Result<()> {
         format::check(&content).with_context(|| path.display().to_string())?;
     }
     Ok(())
-}
-
-/// Checks a cluster's records in etcd.
-///
-/// # Errors
-/// Names the first key with a newer format version.
-pub fn check_records(paths: &Paths, entries: &[KeyValue]) -> Result<(), String> {
-    let mut records = entries.iter().filter(|entry| matches!(paths.meaning(&entry.key), Meaning::Record(_)));
-    records.try_for_each(|entry| {
-        format::check(&entry.value)
-            .map_err(|newer| format!("{}: {newer}", String::from_utf8_lossy(&entry.key)))
-    })
 }

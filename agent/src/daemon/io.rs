@@ -8,8 +8,8 @@ use crate::peer::failsafe::FailsafeClient;
 use crate::peer::leader_probe::DnsCache;
 use crate::peer::successor::Peers;
 use crate::status::{Commands, StatusHandle};
+use crate::store::Published;
 use crate::store::directory::Directory;
-use crate::store::mirror::Published;
 use crate::telemetry;
 use crate::telemetry::journal::Journal;
 use crate::telemetry::rate_limit::LogRateLimiter;
@@ -99,7 +99,7 @@ impl AgentIo {
         let notes = seen.notes.clone();
         drop(seen);
         let reign = node.lease().and_then(|_| node.view().reign.as_ref()).map(|reign| reign.revision);
-        let wanted = Published { member, reign, notes };
+        let wanted = Published::new(member, reign, notes);
         self.published.send_if_modified(|known| {
             let changed = *known != wanted;
             *known = wanted;
@@ -181,7 +181,14 @@ impl ExternalIo for AgentIo {
 
     fn promised(&self) -> impl Future<Output = FailsafeGrant> {
         let plea = || self.board.lock().node.as_ref()?.failsafe_request(now());
-        let address = |name: &Name| self.directory.lock().last_seen.get(name.as_str())?.api_address();
+        let address = |name: &Name| {
+            self.directory
+                .lock()
+                .last_seen
+                .get(name.as_str())?
+                .api_endpoint()
+                .map(|endpoint| endpoint.to_string())
+        };
         self.pleas.promised(plea, address)
     }
 

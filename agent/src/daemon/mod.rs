@@ -8,14 +8,14 @@ pub mod reload;
 
 use crate::api::{self, AcceptGate, Api};
 use crate::cli::Code;
-use crate::config::{Settings, Source};
-use crate::control::pause::{self, Pause};
+use crate::config::{Section, Settings, Source};
+use crate::control::pause::Pause;
 use crate::control::restart::Restarts;
 use crate::control::switchover::SwitchoverScheduler;
 use crate::daemon::io::AgentIo;
 use crate::daemon::reexec::ReexecState;
 use crate::daemon::reload::Reloader;
-use crate::host::clock::{BootClock, duration, now};
+use crate::host::clock::{BootClock, now};
 use crate::host::directories;
 use crate::host::systemd;
 use crate::instance::member_addresses;
@@ -24,15 +24,11 @@ use crate::instance::{self, InstanceManager};
 use crate::patroni;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
-use crate::store::dynamic::{self, Section};
-use crate::store::mirror::{CompatKeyWriter, Published, SharedLease};
-use crate::store::records::Paths;
-use crate::store::{EtcdStore, TRY, latency, upkeep};
+use crate::store::{Membership, StoreClient, dynamic_config};
 use crate::telemetry;
 use crate::telemetry::journal::Journal;
 use anyhow::Context;
 use primacy_core::{Command, Incarnation, Node};
-use primacy_etcd::Client;
 use primacy_guard::kernel;
 use primacy_guard::server::Options;
 use primacy_tls::Server;
@@ -43,8 +39,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::{Notify, watch};
-use tokio::task::JoinHandle;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 /// How long the last words of an agent may take.
@@ -63,24 +58,21 @@ pub async fn main(config: Option<&Path>) -> Code {
             return Code::NotDone;
         }
     };
-    let log = match telemetry::start(&settings.log) {
-        Ok(log) => log,
-        Err(error) => {
-            eprintln!("primacy: could not start the log: {error}");
-            return Code::NotDone;
-        }
-    };
+    if let Err(error) = telemetry::init(&settings.log, &settings.name) {
+        eprintln!("primacy: could not start the log: {error}");
+        return Code::NotDone;
+    }
     let end = async { run(settings, source, document, signals?).await }.await;
     if let Err(error) = &end {
         tracing::error!("{error:#}");
     }
-    log.flush(LAST_WORDS);
+    telemetry::flush(LAST_WORDS);
     match end {
         Ok(End::Stopped) => Code::Done,
         Ok(End::Anew { board, etcd, listener }) => {
             // A signal may have come meanwhile.
             tokio::time::sleep(Duration::from_millis(1)).await;
-            let error = ReexecState::of(&board, &etcd.borrow()).pass_on(listener);
+            let error = ReexecState::of(&board, &etcd).pass_on(listener);
             eprintln!("primacy: could not start the agent anew: {error}");
             Code::NotDone
         }
@@ -93,7 +85,7 @@ enum End {
     /// Its node has stopped in order.
     Stopped,
     /// Another one shall go on in its place, by another configuration.
-    Anew { board: StatusHandle, etcd: watch::Receiver<primacy_etcd::Config>, listener: TcpListener },
+    Anew { board: StatusHandle, etcd: StoreClient, listener: TcpListener },
 }
 
 /// What an agent must have for itself on its host before it does anything.
@@ -137,29 +129,6 @@ impl Here {
     }
 }
 
-/// The way to the store, and what keeps it open for as long as the runtime lives.
-fn store(
-    settings: &Settings,
-    run_dir: &Path,
-    legacy: Option<&ReexecState>,
-) -> anyhow::Result<(watch::Receiver<primacy_etcd::Config>, Client)> {
-    let cluster = upkeep::earlier(run_dir);
-    let mut etcd = primacy_etcd::Config { try_timeout: TRY, cluster, ..settings.etcd.clone() };
-    if let Some((others, legacy)) = etcd.others.as_mut().zip(legacy) {
-        others.extend(legacy.etcd.iter().filter_map(|endpoint| endpoint.parse().ok()));
-    }
-    let near = crate::host::machine::here_first(&mut etcd.endpoints);
-    let client = Client::adaptive(etcd).context("etcd3.hosts")?;
-    client.limit_timeout(latency::limit(&settings.core));
-    if near {
-        tokio::spawn(upkeep::stay_near(client.clone()));
-    }
-    tokio::spawn(upkeep::run(client.clone(), run_dir.to_owned()));
-    let (known, etcd) = watch::channel(client.config());
-    tokio::spawn(upkeep::discover(client.clone(), known));
-    Ok((etcd, client))
-}
-
 /// SIGTERM, SIGINT and SIGHUP: one that comes while the agent starts must find its handler (hazard L19).
 fn signals() -> anyhow::Result<[Signal; 3]> {
     let handle = |kind, name| signal(kind).with_context(|| format!("handle {name}"));
@@ -182,9 +151,9 @@ async fn run(
     let watched = try_watchdog(&settings, &data_dir, &run_dir);
     let (board, commands) = StatusHandle::new();
     let directory = Directory::default();
-    let (etcd, client) = store(&settings, &run_dir, legacy.as_ref())?;
-    let paths = Paths { prefix: settings.prefix.clone() };
-    let found = dynamic::at_start(&client, &paths, &run_dir).await;
+    let discovered = legacy.as_ref().map_or(&[][..], |legacy| &legacy.etcd);
+    let etcd = StoreClient::for_agent(&settings, &run_dir, discovered)?;
+    let found = dynamic_config::at_start(&etcd, &run_dir).await;
     let found = with_dynamic(&source, found, (&data_dir, &run_dir)).await;
     let (mut settings, document, dynamic) = found.unwrap_or((settings, document, None));
     preflight::check_start(&settings, dynamic.is_some()).await?;
@@ -196,8 +165,9 @@ async fn run(
     go_by_watchdog(&mut settings, &board, watched);
     let live = crate::config::live::LiveSettings::new(settings);
     let settings = live.get();
-    watch_people(&client, &paths, &settings, &board, &directory);
-    let (store, published, mirror) = join_store(client, &paths, &settings, &board, &directory);
+    watch_people(&etcd, &settings, &board, &directory);
+    let member = patroni::member(&board.lock(), &settings, now());
+    let Membership { store, published, publisher: mirror } = etcd.join(&live, &directory, member);
     let local =
         InstanceManager::begin(settings.clone(), run_dir.clone(), board.clone(), directory.clone()).await?;
     member_addresses::track(&settings, &board, &directory, local.postgres(), &run_dir);
@@ -211,7 +181,6 @@ async fn run(
         settings: settings.clone(),
         source: source.clone(),
         etcd: etcd.clone(),
-        paths,
     };
     let door = listener
         .try_clone()
@@ -251,37 +220,6 @@ async fn run(
     Ok(if exit.is_some() { End::Stopped } else { End::Anew { board, etcd, listener } })
 }
 
-/// The store as the node uses it; what other tools are to see of this member there; and the task that sees to that.
-fn join_store(
-    client: Client,
-    paths: &Paths,
-    settings: &Settings,
-    board: &StatusHandle,
-    directory: &Directory,
-) -> (EtcdStore, watch::Sender<Published>, JoinHandle<()>) {
-    let (published, wanted) = watch::channel(Published {
-        member: patroni::member(&board.lock(), settings, now()),
-        ..Published::default()
-    });
-    let (lease, me) = (SharedLease::default(), settings.name.clone());
-    let mirror = CompatKeyWriter {
-        client: client.clone(),
-        paths: paths.clone(),
-        me: me.clone(),
-        directory: directory.clone(),
-        lease: lease.clone(),
-        ttl: duration(settings.core.ttl),
-        dynamic: pause::without(settings.dynamic.clone()),
-    };
-    let mirror = tokio::spawn(mirror.run(wanted));
-    let limit = latency::limit(&settings.core);
-    client.limit_timeout(limit);
-    tokio::spawn(latency::recover(client.clone(), paths.clone(), directory.clone(), limit));
-    let beat = duration(settings.core.beat_every);
-    let store = EtcdStore::new(client, paths.clone(), me, directory.clone(), lease, beat);
-    (store.checking(settings.etcd_v2.clone()), published, mirror)
-}
-
 /// Goes on where the agent before this one has left off, if there was one, and lets requests in.
 async fn take_up(legacy: Option<ReexecState>, board: StatusHandle, door: AcceptGate) {
     if let Some(legacy) = legacy {
@@ -300,21 +238,10 @@ fn say_started(settings: &Settings) {
 }
 
 /// Has planned switchovers begun in time, and pauses begin and end, for as long as the runtime lives.
-fn watch_people(
-    client: &Client,
-    paths: &Paths,
-    settings: &Settings,
-    board: &StatusHandle,
-    directory: &Directory,
-) {
-    let (client, paths, board, directory) = (client.clone(), paths.clone(), board.clone(), directory.clone());
-    let pauses = Pause {
-        client: client.clone(),
-        paths: paths.clone(),
-        directory: directory.clone(),
-        board: board.clone(),
-    };
-    let planner = SwitchoverScheduler { client, paths, me: settings.name.clone(), board, directory };
+fn watch_people(client: &StoreClient, settings: &Settings, board: &StatusHandle, directory: &Directory) {
+    let (client, board, directory) = (client.clone(), board.clone(), directory.clone());
+    let pauses = Pause { client: client.clone(), directory: directory.clone(), board: board.clone() };
+    let planner = SwitchoverScheduler { client, me: settings.name.clone(), board, directory };
     tokio::spawn(pauses.run(settings.core.paused));
     tokio::spawn(planner.run());
 }
@@ -357,7 +284,7 @@ fn go_by_watchdog(settings: &mut Settings, board: &StatusHandle, tried: Result<(
 }
 
 fn warn_of_ignored(settings: &Settings) {
-    settings.slips.iter().for_each(|slip| tracing::warn!("{slip}"));
+    settings.warnings.iter().for_each(|slip| tracing::warn!("{slip}"));
     if !settings.ignored.is_empty() {
         let keys = settings.ignored.join(", ");
         tracing::warn!(keys, "these keys of the configuration have no effect yet");

@@ -37,11 +37,11 @@ pub struct ReexecState {
 
 impl ReexecState {
     /// Of this agent.
-    pub fn of(board: &StatusHandle, etcd: &primacy_etcd::Config) -> ReexecState {
+    pub fn of(board: &StatusHandle, etcd: &crate::store::StoreClient) -> ReexecState {
         let seen = board.lock();
         ReexecState {
             process: process::id(),
-            etcd: etcd.others.iter().flatten().map(ToString::to_string).collect(),
+            etcd: etcd.discovered_endpoints(),
             led: seen.node.as_ref().is_some_and(|node| node.lease().is_some()),
             stopping: seen.stopping,
         }

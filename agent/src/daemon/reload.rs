@@ -3,11 +3,11 @@
 //! [a new one](crate::daemon::reexec) in its own place. Names and places count from the agent's next start on, and are named.
 
 use crate::config::unsupported::{Prevents, Unsupported};
-use crate::config::{Settings, Source, changed};
+use crate::config::{Section, Settings, Source, changed};
 use crate::instance::desired_config;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
-use crate::store::dynamic::{Section, keep};
+use crate::store::dynamic_config::save_copy as keep;
 use crate::telemetry;
 use primacy_core::{Node, Role};
 use primacy_postgres::{DesiredConfig, Error, Instant, Postgres, WALSENDER_DEFAULTS};
@@ -297,19 +297,20 @@ impl Reloader {
     async fn reload(&mut self, cause: Cause) -> Result<Done, String> {
         let (settings, document) = self.read().await?;
         // What is in the store can't be refused any more.
-        settings
-            .refuse_slips(|slip| self.settings.slips.contains(slip) || slip.starts_with("bootstrap.dcs"))?;
-        settings.slips.iter().for_each(|slip| tracing::warn!("{slip}"));
+        settings.reject_warnings(|slip| {
+            self.settings.warnings.contains(slip) || slip.starts_with("bootstrap.dcs")
+        })?;
+        settings.warnings.iter().for_each(|slip| tracing::warn!("{slip}"));
         let is_new = |key: &&Unsupported| {
             key.prevents == Prevents::Joining && !self.settings.unsupported.contains(key)
         };
         if let Some(key) = settings.unsupported.iter().find(is_new) {
             return Err(key.to_string());
         }
-        telemetry::set_level(settings.log.level);
+        telemetry::reconfigure(&settings.log);
         // A password isn't in the text.
         let secrets = |settings: &Settings| {
-            (settings.etcd.clone(), settings.rest.clone(), settings.postgres.logins().map(Clone::clone))
+            (settings.store.clone(), settings.rest.clone(), settings.postgres.logins().map(Clone::clone))
         };
         let differs =
             secrets(&settings) != secrets(&self.settings) || lasting(&settings) != lasting(&self.settings);
@@ -422,7 +423,7 @@ fn lasting(settings: &Settings) -> String {
     settings.postgres.parameters.values_mut().for_each(String::clear);
     settings.postgres.bootstrap_hba.clear();
     settings.postgres.has_local_hba = false;
-    settings.slips.clear();
+    settings.warnings.clear();
     settings.core.paused = false;
     settings.postgres.hba.clear();
     settings.postgres.ident.clear();

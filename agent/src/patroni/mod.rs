@@ -4,26 +4,24 @@ mod arguments;
 mod metrics;
 
 use crate::config::Settings;
-use crate::control::pause;
-use crate::control::switchover::ScheduledSwitchover;
+use crate::config::pause;
 use crate::status::archive::ArchiveStatus;
 use crate::status::wait_reason::wait_reason;
 use crate::status::{SOURCE_ADDRESSES_FIELD, StatusSnapshot};
 use crate::store::directory::{Contents, Member};
+use crate::store::patroni_keys::PROMOTED;
+use crate::store::switchover::ScheduledSwitchover;
 pub use arguments::{arguments, ctl_file};
 pub use metrics::metrics;
 use primacy_core::instance::Instance;
 use primacy_core::lineage;
-use primacy_core::store::{Heartbeat, QuorumRecord, View};
+use primacy_core::store::{Heartbeat, View};
 use primacy_core::{Lsn, Name, Node, Role, Time};
 use serde::Deserialize as _;
 use serde_json::{Map, Value, json};
 
 /// The version of Patroni whose interface this is. Its nodes treat older ones differently.
 pub const VERSION: &str = "4.1.0";
-
-/// PostgreSQL's own words for why a timeline began, where nobody asked for a place to recover to.
-pub const PROMOTED: &str = "no recovery target specified";
 
 /// `GET /history`: each change of timeline on the verified way to the newest, oldest first. The records don't say when
 /// it was; that is taken from the key that other tools read, if it is there.
@@ -40,7 +38,7 @@ pub fn history(view: &View, contents: &Contents) -> Vec<Value> {
         let when = mirrored.and_then(|line| line[3].as_str()).unwrap_or_default();
         Some(json!([timeline, lsn, PROMOTED, when, record.holder]))
     });
-    contents.shortened(changes.collect())
+    contents.truncate_history(changes.collect())
 }
 
 /// `state` in all documents.
@@ -276,14 +274,6 @@ pub fn acknowledges_now(node: &Node, now: Time) -> Option<&'static str> {
     acknowledges(node.view(), node.config().me.as_str())
 }
 
-/// The value of `sync`, as far as a rule says something that others need: who was the leader, who of the others have what was
-/// acknowledged, and how many of them have to agree with one that stands.
-pub fn sync(rule: &QuorumRecord) -> Option<Value> {
-    let names: Vec<&str> = rule.quorum.members.keys().map(Name::as_str).collect();
-    let quorum = names.len().checked_sub(rule.quorum.acks).filter(|_| rule.quorum.acks > 0)?;
-    Some(json!({"leader": rule.leader, "quorum": quorum, "sync_standby": names.join(",")}))
-}
-
 /// The end of the holder's WAL as it last said; none if that is long ago.
 pub fn end(node: &Node, now: Time) -> Option<Lsn> {
     heard(node, now).map(|beat| beat.end)
@@ -320,10 +310,10 @@ pub fn cluster(
     });
     let mut cluster = json!({"members": members.collect::<Vec<_>>(), "scope": scope});
     let dynamic = contents.dynamic.borrow();
-    if dynamic.as_ref().is_some_and(|stored| pause::described(&stored.section).is_some()) {
+    if dynamic.as_ref().is_some_and(|stored| pause::details(&stored.section).is_some()) {
         cluster["pause"] = json!(true);
     }
-    if let Some(ScheduledSwitchover { leader, candidate, at: Some(at), .. }) = &contents.planned {
+    if let Some(ScheduledSwitchover { leader, candidate, at: Some(at), .. }) = &contents.switchover {
         cluster["scheduled_switchover"] = json!({"at": at.to_string()});
         for (field, name) in [("from", leader), ("to", candidate)] {
             if let Some(name) = name {
@@ -409,7 +399,7 @@ mod tests {
     fn contents(leader: &str) -> Contents {
         let mut contents = Contents { leader: Some((leader.to_owned(), None)), ..Contents::default() };
         for name in ["a", "b"] {
-            contents.see_member(name, br#"{"state": "running", "xlog_location": 400}"#);
+            contents.update_member(name, br#"{"state": "running", "xlog_location": 400}"#);
         }
         contents
     }
@@ -459,7 +449,7 @@ mod tests {
         };
         let rule = |acks| {
             let members = [("b".into(), DataDirId(2)), ("c".into(), DataDirId(3))].into();
-            Record::Rule(QuorumRecord {
+            Record::Rule(primacy_core::store::QuorumRecord {
                 epoch: Epoch(3),
                 leader: "a".into(),
                 leader_copy: DataDirId(1),
@@ -509,7 +499,7 @@ mod tests {
             assert_eq!(status(&seen, &settings, 0, Time(0))["progress"], expected);
             let mut contents = Contents::default();
             let key = serde_json::to_vec(&member(&seen, &settings, Time(0))).expect("a member");
-            contents.see_member("b", &key);
+            contents.update_member("b", &key);
             let shown = cluster("x", &contents, &View::default(), None, None);
             assert_eq!(
                 (&shown["members"][0]["progress"], &shown["members"][0]["state"]),
@@ -544,7 +534,9 @@ mod tests {
         assert_eq!(history(&view, &contents), expected);
         for (most, shown) in [(0, &expected[..]), (1, &expected[1..])] {
             let section = Map::from_iter([("max_timelines_history".to_owned(), json!(most))]);
-            contents.dynamic.send_replace(Some(crate::store::dynamic::Stored { section, revision: 1 }));
+            contents
+                .dynamic
+                .send_replace(Some(crate::store::dynamic_config::Stored { section, revision: 1 }));
             assert_eq!(history(&view, &contents), shown);
         }
     }

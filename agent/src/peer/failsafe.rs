@@ -92,7 +92,7 @@ impl FailsafeClient {
     /// None yet.
     pub fn new(scope: &str, rest: Rest, places: Rc<DnsCache>) -> FailsafeClient {
         // Read here: the loop that keeps the lease doesn't wait for files.
-        let tls = Client::new(rest.ask.clone(), rest.check, "http/1.1");
+        let tls = Client::new(rest.client_tls.clone(), rest.check, "http/1.1");
         let ways = Rc::new(Ways { scope: scope.to_owned(), rest, tls, places });
         FailsafeClient { ways, asked: RefCell::default(), answers: RefCell::default() }
     }
@@ -200,9 +200,16 @@ impl Ways {
             Err(error) => return Err(error.to_string()),
         };
         let stream = TcpStream::connect(place).await.map_err(|error| format!("{address}: {error}"))?;
-        let connection = Connection::over(tls, address, stream).await.map_err(failed)?;
+        let connection = Connection::over(tls, &address.parse().map_err(|_| address.to_owned())?, stream)
+            .await
+            .map_err(failed)?;
         let body = serde_json::to_string(&format::versioned(request)).unwrap_or_default();
-        let answer = connection.fetch(hyper::Method::POST, "/failsafe", self.rest.asks_as.as_deref(), &body);
+        let answer = connection.fetch(
+            hyper::Method::POST,
+            "/failsafe",
+            self.rest.client_authorization.as_deref(),
+            &body,
+        );
         let answer = answer.await.map_err(failed)?;
         match answer {
             (200, said) if said == request.accepted() => Ok(()),

@@ -2,7 +2,7 @@
 
 use crate::config::Settings;
 use crate::host::clock::{duration, now};
-use crate::peer::http;
+use crate::http;
 use crate::peer::leader_probe::{DnsCache, postgres_answers};
 use crate::status::{StatusHandle, StatusSnapshot};
 use crate::store::directory::{Directory, Member};
@@ -10,7 +10,7 @@ use crate::telemetry::rate_limit::LogRateLimiter;
 use futures_util::StreamExt as _;
 use futures_util::future::{join, select_ok};
 use futures_util::stream::FuturesUnordered;
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Limited};
 use primacy_core::successor::{ANSWER_LIFETIME, Candidacy};
 use primacy_core::{Lsn, Name, ProbeResult, Time};
 use primacy_tls::Client;
@@ -53,7 +53,7 @@ impl Peers {
         settings: Arc<Settings>,
         places: Rc<DnsCache>,
     ) -> Peers {
-        let tls = Client::new(settings.rest.ask.clone(), settings.rest.check, "http/1.1").ok();
+        let tls = Client::new(settings.rest.client_tls.clone(), settings.rest.check, "http/1.1").ok();
         let (next_query, unreachable) = (RefCell::new(Instant::now()), RefCell::default());
         Peers {
             board,
@@ -126,15 +126,14 @@ impl Peers {
 
     /// The member's `GET /patroni` document, unless another member or cluster answers at its address.
     async fn status(&self, name: &Name, member: &Member) -> Option<Value> {
-        let address = member.api_address()?;
-        let tls = if address.starts_with("https://") { Some(self.tls.as_ref()?) } else { None };
+        let address = member.api_endpoint()?;
+        let tls = if address.tls { Some(self.tls.as_ref()?) } else { None };
         let places =
             Some(self.places.find(member.agent_address()).await).filter(|places| !places.is_empty())?;
         let (stream, _) =
             select_ok(places.into_iter().map(|place| Box::pin(TcpStream::connect(place)))).await.ok()?;
-        let request = hyper::Request::get("/patroni").header("host", address.trim_start_matches("https://"));
-        let mut sender = http::over(tls, &address, stream).await.ok()?;
-        let response = sender.send_request(request.body(Full::default()).ok()?).await.ok()?;
+        let sender = http::Connection::over(tls, &address, stream).await.ok()?;
+        let response = sender.send(hyper::Method::GET, "/patroni", None, "").await.ok()?;
         let body = Limited::new(response.into_body(), STATUS_BYTES_MAX).collect().await.ok()?;
         let status: Value = serde_json::from_slice(&body.to_bytes()).ok()?;
         let identity = &status["patroni"];

@@ -1,9 +1,15 @@
-//! What the keys that other tools know say just now: where members are, who leads, how it came to be.
+//! A cache of Patroni's keys and the members' reports: member addresses, the leader key, the timeline history and the
+//! dynamic configuration.
 
-use super::dynamic::{Section, Stored};
-use crate::control::switchover::ScheduledSwitchover;
+use super::backend::Entry;
+use super::dynamic_config::Stored;
+use super::paths::{Meaning, Paths};
+use super::switchover::ScheduledSwitchover;
+use crate::config::{Endpoint, Section};
 use crate::status::Notes;
-use primacy_core::{Epoch, Name};
+use primacy_core::policy::clone_source::{self, Standby};
+use primacy_core::store::Key;
+use primacy_core::{Epoch, Lsn, Name};
 use primacy_postgres::Upstream;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -11,38 +17,39 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, watch};
 
-/// Shared by everything that looks at it.
+/// A shared handle to the cache, which the store's watch keeps current.
 #[derive(Clone, Debug, Default)]
 pub struct Directory(Arc<Mutex<Contents>>);
 
-/// See [`Directory`].
+/// The cached values.
 #[derive(Clone, Debug, Default)]
 pub struct Contents {
-    /// The members that are there, by name.
+    /// The members whose member key exists, by name.
     pub members: BTreeMap<String, Member>,
     /// Notified when a member key is written.
     pub member_changed: Arc<Notify>,
-    /// Where members have last been, also those that have gone.
+    /// The last member key seen for each member, including members whose key has expired.
     pub last_seen: BTreeMap<String, Member>,
-    /// The value and the lease of the `leader` key.
+    /// The value of Patroni's `leader` key, and the ID of the store lease that it is attached to.
     pub leader: Option<(String, Option<i64>)>,
     /// Patroni's `history`.
     pub history: Vec<Value>,
-    /// The dynamic configuration, as far as it makes sense. Changes can be waited for.
+    /// The dynamic configuration; `None` if the key is absent or not a JSON object. Subscribe to wait for
+    /// changes.
     pub dynamic: watch::Sender<Option<Stored>>,
-    /// The last one that was there.
+    /// The most recent dynamic configuration, kept so that the leader can restore a deleted key.
     pub last_dynamic: Option<Section>,
-    /// See [`ScheduledSwitchover`].
-    pub planned: Option<ScheduledSwitchover>,
-    /// Told when that key was written.
-    pub planned_anew: Arc<Notify>,
-    /// What members say to people, by key below `primacy/`.
+    /// The scheduled switchover, if any.
+    pub switchover: Option<ScheduledSwitchover>,
+    /// Notified when a switchover is scheduled.
+    pub switchover_changed: Arc<Notify>,
+    /// The members' reports to operators, by key below `primacy/`.
     pub notes: Notes,
-    /// When the store last answered, in seconds since 1970.
-    pub answered: u64,
+    /// When the store last answered, in seconds since the Unix epoch.
+    pub last_contact: u64,
 }
 
-/// A member as it describes itself to other tools. Fields that aren't known here are kept.
+/// The value of a member key, in Patroni's format.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Member {
@@ -54,65 +61,116 @@ pub struct Member {
     pub state: String,
     /// `primary`, `replica`, `uninitialized`.
     pub role: String,
-    /// Everything else.
+    /// All other fields, including those that this release does not know.
     #[serde(flatten)]
     pub more: serde_json::Map<String, Value>,
 }
 
 impl Member {
-    /// Host and port of its PostgreSQL.
+    /// The host and port of the member's PostgreSQL.
     pub fn address(&self) -> Option<(String, u16)> {
         host_and_port(&self.conn_url)
     }
 
-    /// `host:port` of its REST interface, after `https://` if it wants TLS.
-    pub fn api_address(&self) -> Option<String> {
-        let (host, port) = host_and_port(&self.api_url)?;
-        let scheme = if self.api_url.starts_with("https://") { "https://" } else { "" };
-        let host = if host.contains(':') { format!("[{host}]") } else { host };
-        Some(format!("{scheme}{host}:{port}"))
+    /// The endpoint of the member's REST API.
+    pub fn api_endpoint(&self) -> Option<Endpoint> {
+        Endpoint::from_url(&self.api_url)
     }
 
-    /// Host and port of its REST interface.
+    /// The host and port of the member's REST API.
     pub fn agent_address(&self) -> Option<(String, u16)> {
         host_and_port(&self.api_url)
     }
 
-    /// The host that its agent runs on.
+    /// The host of the member's agent.
     pub fn host(&self) -> Option<String> {
         Some(self.agent_address()?.0)
     }
 
-    /// A number among the other fields.
+    /// A numeric field of [`more`](Self::more).
     pub fn number(&self, field: &str) -> Option<u64> {
         self.more.get(field).and_then(Value::as_u64)
     }
 
-    /// A text among the other fields.
+    /// A string field of [`more`](Self::more).
     pub fn text(&self, field: &str) -> Option<&str> {
         self.more.get(field).and_then(Value::as_str)
     }
+
+    /// The member's replication state for the choice of a clone source; `None` if the key lacks part of it.
+    fn as_standby<'a>(&self, name: &'a str) -> Option<Standby<'a>> {
+        Some(Standby {
+            name,
+            offers_clone: self.more.get("tags").is_some_and(|tags| tags["clonefrom"] == true),
+            streaming: self.text("replication_state") == Some("streaming"),
+            timeline: Epoch(self.number("timeline")?.try_into().ok()?),
+            received: Lsn(self.number("xlog_location")?),
+            replayed: Lsn(self.number("replay_lsn")?),
+        })
+    }
 }
 
-/// `scheme://host:port/…`
 fn host_and_port(url: &str) -> Option<(String, u16)> {
-    let rest = url.split_once("://")?.1;
-    let authority = rest.split(['/', '?']).next()?;
-    let authority = authority.rsplit_once('@').map_or(authority, |(_, after)| after);
-    let (host, port) = authority.rsplit_once(':')?;
-    Some((host.trim_start_matches('[').trim_end_matches(']').to_owned(), port.parse().ok()?))
+    Endpoint::from_url(url).map(|endpoint| (endpoint.address.host, endpoint.address.port))
 }
 
 impl Directory {
-    /// A look at it. Never held over an await.
+    /// Locks the cache. The guard must not be held across an `await`.
     pub fn lock(&self) -> MutexGuard<'_, Contents> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Contents {
-    /// A member wrote its key; garbage counts as missing.
-    pub fn see_member(&mut self, name: &str, value: &[u8]) {
+    /// Replaces the cache with the result of a read of all the cluster's keys.
+    pub(super) fn replace_all(&mut self, paths: &Paths, entries: &[Entry]) {
+        self.members.clear();
+        self.leader = None;
+        self.history.clear();
+        self.switchover = None;
+        self.notes.clear();
+        // Not cleared unconditionally, because subscribers would be woken by a change that did not happen.
+        if entries.iter().all(|entry| paths.meaning(&entry.key) != Meaning::Dynamic) {
+            self.update_dynamic(None);
+        }
+        for entry in entries {
+            self.update(&paths.meaning(&entry.key), entry);
+        }
+    }
+
+    /// Records that a key was written.
+    pub(super) fn update(&mut self, meaning: &Meaning, entry: &Entry) {
+        match meaning {
+            Meaning::Member(name) => self.update_member(name, &entry.value),
+            Meaning::History => self.update_history(&entry.value),
+            Meaning::Dynamic => self.update_dynamic(Stored::decode(entry)),
+            Meaning::ScheduledSwitchover => {
+                self.switchover = ScheduledSwitchover::decode(&entry.value, entry.revision);
+                self.switchover_changed.notify_one();
+            }
+            Meaning::Note(name) => self.update_note(name, &entry.value),
+            Meaning::Record(Key::Leader) => {
+                self.leader = Some((String::from_utf8_lossy(&entry.value).into_owned(), entry.lease));
+            }
+            Meaning::Record(_) | Meaning::Initialized | Meaning::Other => {}
+        }
+    }
+
+    /// Records that a key was deleted or has expired.
+    pub(super) fn remove(&mut self, meaning: &Meaning) {
+        match meaning {
+            Meaning::Member(name) => drop(self.members.remove(name)),
+            Meaning::History => self.history.clear(),
+            Meaning::Dynamic => self.update_dynamic(None),
+            Meaning::ScheduledSwitchover => self.switchover = None,
+            Meaning::Note(name) => drop(self.notes.remove(name)),
+            Meaning::Record(Key::Leader) => self.leader = None,
+            Meaning::Record(_) | Meaning::Initialized | Meaning::Other => {}
+        }
+    }
+
+    /// Records the value of a member key. An invalid value counts as absent.
+    pub fn update_member(&mut self, name: &str, value: &[u8]) {
         match serde_json::from_slice::<Member>(value) {
             Ok(member) => {
                 self.member_changed.notify_one();
@@ -123,35 +181,30 @@ impl Contents {
         }
     }
 
-    /// A standby with `clonefrom` that streams in this reign, and so has nothing that was never elected: a new copy for `me` takes
-    /// no time of the primary's. Members that begin at once are spread over them.
-    pub fn to_copy_from(&self, me: &Name, reign: Epoch) -> Option<(String, Upstream)> {
-        // A copy ends with what its source has replayed, and the primary has to have what follows.
-        let is_close = |(received, replayed): (u64, u64)| received - received.min(replayed) <= 16 << 20;
-        let offers = |(name, member): &(&String, &Member)| {
-            name.as_str() != me.as_str()
-                && member.more.get("tags").is_some_and(|tags| tags["clonefrom"] == true)
-                && member.text("replication_state") == Some("streaming")
-                && member.number("timeline") == Some(reign.0.into())
-                && member.number("xlog_location").zip(member.number("replay_lsn")).is_some_and(is_close)
-        };
-        let there: Vec<_> = self.members.iter().filter(offers).collect();
-        let turn = me.as_str().bytes().map(usize::from).sum::<usize>();
-        let (name, member) = there.get(turn.checked_rem(there.len())?)?;
-        let (host, port) = member.address()?;
-        Some(((*name).clone(), Upstream { host, port }))
+    /// The standby that `me` should clone in `epoch`, with its address; `None` to clone the primary.
+    pub fn clone_source(&self, me: &Name, epoch: Epoch) -> Option<(String, Upstream)> {
+        let standbys: Vec<_> =
+            self.members.iter().filter_map(|(name, member)| member.as_standby(name)).collect();
+        let name = clone_source::choose(me.as_str(), epoch, &standbys)?;
+        let (host, port) = self.members.get(name)?.address()?;
+        Some((name.to_owned(), Upstream { host, port }))
     }
 
-    /// Garbage counts as missing.
-    pub fn see_note(&mut self, name: &str, value: &[u8]) {
+    // TEMP-ALIAS
+    pub fn to_copy_from(&self, me: &Name, epoch: Epoch) -> Option<(String, Upstream)> {
+        self.clone_source(me, epoch)
+    }
+
+    /// Records a member's report. An invalid value counts as absent.
+    pub fn update_note(&mut self, name: &str, value: &[u8]) {
         match serde_json::from_slice(value) {
             Ok(value) => drop(self.notes.insert(name.to_owned(), value)),
             Err(_) => drop(self.notes.remove(name)),
         }
     }
 
-    /// None if the key isn't there; garbage counts as that.
-    pub fn see_dynamic(&mut self, stored: Option<Stored>) {
+    /// Records the dynamic configuration, and notifies subscribers if it has changed.
+    pub(super) fn update_dynamic(&mut self, stored: Option<Stored>) {
         if let Some(stored) = &stored {
             self.last_dynamic = Some(stored.section.clone());
         }
@@ -162,8 +215,8 @@ impl Contents {
         });
     }
 
-    /// The newest changes of timeline, as many as people want to be shown.
-    pub fn shortened(&self, mut history: Vec<Value>) -> Vec<Value> {
+    /// Keeps the newest entries of `history`, as many as `max_timelines_history` allows.
+    pub fn truncate_history(&self, mut history: Vec<Value>) -> Vec<Value> {
         let most = self
             .dynamic
             .borrow()
@@ -173,8 +226,8 @@ impl Contents {
         history.split_off(most.map_or(0, |most| history.len().saturating_sub(most)))
     }
 
-    /// Garbage counts as missing.
-    pub fn see_history(&mut self, value: &[u8]) {
+    /// Records the value of Patroni's `history` key. An invalid value counts as empty.
+    pub fn update_history(&mut self, value: &[u8]) {
         self.history = serde_json::from_slice(value).unwrap_or_default();
     }
 }
@@ -185,7 +238,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_a_standby_that_offers_it_and_streams_in_this_reign_is_copied() {
+    fn clone_source_is_read_from_member_keys() {
         let mut contents = Contents::default();
         let key = |name: &str, offers: bool, state: &str, timeline: u32| {
             json!({"conn_url": format!("postgres://{name}:1/x"), "replication_state": state, "timeline": timeline,
@@ -199,20 +252,20 @@ mod tests {
             ("c", true, "streaming", 2),
             ("me", true, "streaming", 3),
         ] {
-            contents.see_member(name, key(name, offers, state, timeline).as_bytes());
+            contents.update_member(name, key(name, offers, state, timeline).as_bytes());
         }
         let source =
-            |contents: &Contents| contents.to_copy_from(&"me".into(), Epoch(3)).map(|(name, _)| name);
+            |contents: &Contents| contents.clone_source(&"me".into(), Epoch(3)).map(|(name, _)| name);
         assert_eq!(source(&contents), None);
         let late = key("e", true, "streaming", 3).replace("9437184", "94371840");
-        contents.see_member("e", late.as_bytes());
-        assert_eq!(source(&contents), None, "it replays late");
-        contents.see_member("d", key("d", true, "streaming", 3).as_bytes());
+        contents.update_member("e", late.as_bytes());
+        assert_eq!(source(&contents), None, "its replay lags");
+        contents.update_member("d", key("d", true, "streaming", 3).as_bytes());
         assert_eq!(source(&contents).as_deref(), Some("d"));
     }
 
     #[test]
-    fn addresses_are_taken_from_urls() {
+    fn parses_addresses_from_urls() {
         let cases = [
             ("postgres://127.0.0.1:5391/postgres", Some(("127.0.0.1", 5391))),
             ("postgres://u:p@[::1]:5432/postgres?x=y", Some(("::1", 5432))),

@@ -1,9 +1,9 @@
-//! Every input and every fact as lines of JSON, in a ring of two files, so that a decision can be replayed
-//! (`cargo sim journal`).
+//! The journal: every input and event of the core as JSON lines in two rotating files, so that `primacy
+//! explain` and `cargo sim journal` can replay a decision.
 
 pub mod reader;
 
-use crate::telemetry::writer::NonBlockingWriter;
+use super::writer::NonBlockingWriter;
 use primacy_core::journal::CORE_VERSION;
 use primacy_core::{Config, Event, Incarnation, Input, Node, Time};
 use primacy_postgres::format;
@@ -13,19 +13,19 @@ use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-/// A file is put aside when it has this many bytes; one old file is kept. An idle member fills both in a day.
+/// The size at which the file is rotated; one old file is kept. An idle member fills both in a day.
 const FILE_BYTES_MAX: u64 = 32 << 20;
 
-/// See the [module](self).
+/// Writes the journal without blocking the caller.
 pub struct Journal {
-    drain: NonBlockingWriter,
+    writer: NonBlockingWriter,
     dropped: Cell<u64>,
-    /// Since the last line that says all of the node.
+    /// Bytes written since the last snapshot of the node.
     bytes: Cell<u64>,
 }
 
 impl Journal {
-    /// Goes on with the file at `path`, and says whose life begins here.
+    /// Opens `path` for appending, and writes the start line from which a replay creates the node.
     pub fn open(
         path: &Path,
         config: &Config,
@@ -33,7 +33,7 @@ impl Journal {
         saved: &impl serde::Serialize,
     ) -> std::io::Result<Journal> {
         let journal = Journal {
-            drain: NonBlockingWriter::new("journal", Ring::open(path)?)?,
+            writer: NonBlockingWriter::new("journal", JournalFile::open(path)?)?,
             dropped: 0.into(),
             bytes: 0.into(),
         };
@@ -43,9 +43,10 @@ impl Journal {
         Ok(journal)
     }
 
-    /// Notes an input, and now and then how the node is after it: its beginning may be gone.
+    /// Records an input. Periodically it also records a snapshot of `node` after that input, because rotation
+    /// may have deleted the start line.
     pub fn input(&self, now: Time, input: &Input, node: &Node) {
-        let dropped = self.drain.dropped();
+        let dropped = self.writer.dropped();
         if dropped != self.dropped.replace(dropped) {
             self.write(&json!({"t": now, "dropped": dropped}));
         }
@@ -59,21 +60,26 @@ impl Journal {
         }
     }
 
-    /// Notes a fact.
+    /// Records a call of `Node::reconfigure`. It must precede the events that the call produces.
+    pub fn config(&self, now: Time, config: &Config) {
+        self.write(&json!({"t": now, "config": config}));
+    }
+
+    /// Records an event.
     pub fn event(&self, now: Time, event: &Event) {
         self.write(&json!({"t": now, "event": event}));
     }
 
-    /// Waits a moment for the last lines.
+    /// Waits up to 200 ms for queued lines to be written.
     pub fn flush(&self) {
-        self.drain.flush(std::time::Duration::from_millis(200));
+        self.writer.flush(std::time::Duration::from_millis(200));
     }
 
     fn write(&self, line: &serde_json::Value) {
         let mut text = line.to_string().into_bytes();
         text.push(b'\n');
         self.bytes.set(self.bytes.get() + text.len() as u64);
-        self.drain.send(text);
+        self.writer.send(text);
     }
 }
 
@@ -82,31 +88,32 @@ fn header() -> serde_json::Value {
     json!({"at": crate::host::clock::calendar_now(), "version": format::VERSION, "core": CORE_VERSION})
 }
 
-struct Ring {
+/// The current journal file, which replaces the old file when it is full.
+struct JournalFile {
     path: PathBuf,
     file: File,
     bytes: u64,
 }
 
-impl Ring {
-    fn open(path: &Path) -> std::io::Result<Ring> {
+impl JournalFile {
+    fn open(path: &Path) -> std::io::Result<JournalFile> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let bytes = file.metadata()?.len();
-        Ok(Ring { path: path.to_owned(), file, bytes })
+        Ok(JournalFile { path: path.to_owned(), file, bytes })
     }
 
-    fn turn(&mut self) -> std::io::Result<()> {
+    fn rotate(&mut self) -> std::io::Result<()> {
         std::fs::rename(&self.path, self.path.with_extension("old"))?;
-        *self = Ring::open(&self.path)?;
+        *self = JournalFile::open(&self.path)?;
         Ok(())
     }
 }
 
-impl Write for Ring {
-    /// Writes all of it or, on a full disk, nothing: the next line must not go on behind half of one.
+impl Write for JournalFile {
+    /// Writes the whole line or, on a full disk, nothing. A partial line would also corrupt the next one.
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
         if self.bytes >= FILE_BYTES_MAX {
-            self.turn()?;
+            self.rotate()?;
         }
         if let Err(error) = self.file.write_all(line) {
             self.file.set_len(self.bytes)?;

@@ -1,4 +1,5 @@
-//! Lines on their way to a slow place, off the loop: a full pipe or a hung disk costs lines, never time (hazard L13).
+//! Writes lines on a separate thread. A full pipe or a hung disk must not delay the agent's main loop, which
+//! renews the lease, so lines are dropped instead.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -6,10 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
-/// How many lines may wait.
-const WAITING_MAX: usize = 4_096;
+/// The capacity of the queue, in lines.
+const QUEUE_LINES_MAX: usize = 4_096;
 
-/// Takes lines for one place. Clones share it.
+/// A queue of lines for one destination. Clones share the queue.
 #[derive(Clone)]
 pub struct NonBlockingWriter {
     lines: SyncSender<Vec<u8>>,
@@ -21,17 +22,17 @@ pub struct NonBlockingWriter {
 impl NonBlockingWriter {
     /// Writes lines to `sink` on a thread of its own.
     pub fn new(name: &str, sink: impl Write + Send + 'static) -> std::io::Result<NonBlockingWriter> {
-        let (lines, waiting) = sync_channel(WAITING_MAX);
+        let (lines, queue) = sync_channel(QUEUE_LINES_MAX);
         let (written, dropped) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
         let counters = (written.clone(), dropped.clone());
         std::thread::Builder::new()
             .name(name.to_owned())
             .stack_size(64 << 10)
-            .spawn(move || pour(&waiting, sink, &counters.0, &counters.1))?;
+            .spawn(move || write_queue(&queue, sink, &counters.0, &counters.1))?;
         Ok(NonBlockingWriter { lines, dropped, written, sent: Arc::default() })
     }
 
-    /// Takes a line, or counts it as dropped if too many wait.
+    /// Queues a line, or drops it if the queue is full.
     pub fn send(&self, line: Vec<u8>) {
         match self.lines.try_send(line) {
             Ok(()) => self.sent.fetch_add(1, Ordering::Relaxed),
@@ -39,14 +40,14 @@ impl NonBlockingWriter {
         };
     }
 
-    /// How many lines were dropped so far, as too many waited or there was no room.
+    /// The number of lines lost so far to a full queue or a write error.
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
 
-    /// Waits until what was sent is written, but not for long.
-    pub fn flush(&self, patience: Duration) {
-        let end = Instant::now() + patience;
+    /// Waits up to `timeout` until all queued lines have been written.
+    pub fn flush(&self, timeout: Duration) {
+        let end = Instant::now() + timeout;
         let behind = || self.written.load(Ordering::Acquire) < self.sent.load(Ordering::Relaxed);
         while behind() && Instant::now() < end {
             std::thread::sleep(Duration::from_millis(2));
@@ -54,8 +55,8 @@ impl NonBlockingWriter {
     }
 }
 
-fn pour(waiting: &Receiver<Vec<u8>>, mut sink: impl Write, written: &AtomicU64, dropped: &AtomicU64) {
-    while let Ok(line) = waiting.recv() {
+fn write_queue(queue: &Receiver<Vec<u8>>, mut sink: impl Write, written: &AtomicU64, dropped: &AtomicU64) {
+    while let Ok(line) = queue.recv() {
         if sink.write_all(&line).and_then(|()| sink.flush()).is_err() {
             dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -68,11 +69,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_finds_no_room_is_counted() {
+    fn counts_lines_lost_to_full_disk() {
         let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux");
-        let drain = NonBlockingWriter::new("test", full).unwrap();
-        drain.send(b"a line\n".to_vec());
-        drain.flush(Duration::from_secs(20));
-        assert_eq!(drain.dropped(), 1);
+        let writer = NonBlockingWriter::new("test", full).unwrap();
+        writer.send(b"a line\n".to_vec());
+        writer.flush(Duration::from_secs(20));
+        assert_eq!(writer.dropped(), 1);
     }
 }

@@ -1,6 +1,7 @@
 //! Reads the fixtures in `agent/fixtures/v1`, which the first release wrote.
 
 use super::*;
+use crate::store::paths::{Meaning, Paths};
 use crate::store::records::{decode, encode};
 use crate::telemetry::journal::reader::{Moment, moment};
 use jiff::{SignedDuration, Timestamp};
@@ -66,7 +67,7 @@ fn every_kind_of_record_is_read_whole_and_a_newer_one_stops_decisions() {
         }
         assert_eq!(String::from_utf8_lossy(&written), with_version(value, 1));
         let refusal = decode(&key, path.as_bytes(), with_version(value, 2).as_bytes()).expect_err(path);
-        assert!(refusal.decides && refusal.why.contains("format version 2"), "{refusal}");
+        assert!(refusal.essential && refusal.reason.contains("format version 2"), "{refusal}");
     }
     assert_eq!(kinds.len(), 9);
 }
@@ -74,10 +75,10 @@ fn every_kind_of_record_is_read_whole_and_a_newer_one_stops_decisions() {
 #[test]
 fn the_keys_shared_with_patroni_are_read_whole() {
     let mut contents = crate::store::directory::Contents::default();
-    contents.see_member("n1", etcd_value("members/n1").as_bytes());
+    contents.update_member("n1", etcd_value("members/n1").as_bytes());
     assert_eq!(serde_json::json!(contents.members["n1"]), json(&etcd_value("members/n1")));
     assert_eq!(contents.members["n1"].address(), Some(("127.0.0.1".into(), 5432)));
-    contents.see_history(etcd_value("history").as_bytes());
+    contents.update_history(etcd_value("history").as_bytes());
     assert_eq!(Value::Array(contents.history), json(&etcd_value("history")));
 }
 
@@ -101,7 +102,7 @@ fn files_are_found_by_their_names_and_read_whole() {
     let (board, _commands) = crate::status::StatusHandle::new();
     restart::Restarts::begin(board.clone(), &run);
     assert_eq!(board.lock().scheduled_restart, Some(round_trip(&fixture("primary/data.run/restart.json"))));
-    let cluster = crate::store::upkeep::earlier(&run).expect("the etcd cluster");
+    let cluster = crate::store::saved_cluster_id(&run).expect("the etcd cluster");
     assert_eq!(format!("{cluster:x}\n"), fixture("primary/data.run/etcd-cluster"));
 
     round_trip::<primacy_postgres::Manifest>(&fixture("primary/data.aside-1798199387.json"));

@@ -1,7 +1,7 @@
-//! Reconstructs a moment from a journal, which another release may have written.
+//! Reconstructs a point in time from a journal, which another release may have written.
 //!
-//! Recorded events are always shown. The node's state is recomputed by the core, and is used only while the core
-//! reproduces the recorded events.
+//! Recorded events are always shown. The node's state is recomputed by the core, and is used only while the
+//! core reproduces the recorded events.
 
 use jiff::{SignedDuration, Timestamp};
 use primacy_core::journal::{CORE_VERSION, Header, Line};
@@ -12,16 +12,16 @@ use serde_json::Value;
 /// Without the node's state, this many events from before the requested interval are shown in its place.
 const EARLIER_EVENTS: usize = 8;
 
-/// The journal's account of a moment.
+/// The journal's information about one point in time.
 #[derive(Default)]
 pub struct Moment {
     /// Whether the journal begins before the moment.
     pub covered: bool,
-    /// The node after the last input before the moment, and the moment on its clock.
+    /// The node after the last input before that time, and that time on the node's clock.
     pub state: Option<(Node, Time)>,
     /// The events around the moment.
     pub events: Vec<(Timestamp, String)>,
-    /// Reasons why the account may be incomplete.
+    /// Reasons why the information may be incomplete.
     pub notes: Vec<String>,
 }
 
@@ -100,7 +100,7 @@ impl Parser {
     }
 }
 
-/// Maps the node's clock to the calendar.
+/// Converts the node's monotonic time to wall-clock time.
 #[derive(Default)]
 struct Clock {
     calendar: Option<Timestamp>,

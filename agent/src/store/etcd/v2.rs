@@ -3,39 +3,29 @@
 //! With an `etcd` section Patroni uses API v2, whose keys are invisible through API v3. To the agent such a cluster looks like no
 //! cluster, and it would bootstrap a second one under the same name.
 
-use super::dynamic::Section;
+use crate::config::{Section, Settings, StoreSettings};
 use crate::host::clock::now;
-use crate::peer::http;
+use crate::http::Connection;
 use crate::telemetry::rate_limit::LogRateLimiter;
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::FutureExt;
-use http_body_util::{BodyExt, Full};
-use primacy_etcd::User;
 use serde::Deserialize;
 use std::cell::RefCell;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 const TIMEOUT: Duration = Duration::from_secs(7);
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Access to the v2 API.
 #[derive(Clone, Debug)]
-pub struct Keyspace {
-    /// As `host:port`.
-    pub endpoints: Vec<String>,
-    /// For HTTP/1.1.
-    pub tls: Option<primacy_tls::Client>,
-    /// For basic authentication.
-    pub user: Option<User>,
-}
+struct Keyspace(StoreSettings);
 
 /// A key or a directory.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Node {
+struct Node {
     key: String,
     value: Option<String>,
     nodes: Vec<Node>,
@@ -56,10 +46,7 @@ impl Node {
     }
 
     /// Checks that `adopt` loses nothing of this cluster. `in_effect` is the dynamic configuration that it would use.
-    ///
-    /// # Errors
-    /// Says what to do first.
-    pub fn check_adoption(&self, system: &str, in_effect: &Section) -> Result<(), String> {
+    fn check_adoption(&self, system: &str, in_effect: &Section) -> Result<(), String> {
         let found = format!("Patroni keeps this cluster in etcd's v2 keyspace ({})", self.key);
         if let Some(other) = self.value("initialize").filter(|other| !["", system].contains(other)) {
             return Err(format!(
@@ -89,13 +76,25 @@ impl Node {
     }
 }
 
+/// Checks that Patroni has left the v2 keyspace in a state that allows adopting the database with this system ID.
+///
+/// # Errors
+/// Says what the operator must do first.
+pub async fn check_v2_before_adoption(settings: &Settings, system: &str) -> Result<(), String> {
+    let Some(keyspace) = Keyspace::of(settings) else { return Ok(()) };
+    let cluster = keyspace.find(&settings.prefix).await?;
+    cluster.map_or(Ok(()), |cluster| cluster.check_adoption(system, &settings.dynamic))
+}
+
 impl Keyspace {
-    /// The cluster below `prefix`; `None` if there is none, or API v2 is disabled.
-    ///
-    /// # Errors
-    /// If that cannot be determined.
-    pub async fn find(&self, prefix: &str) -> Result<Option<Node>, String> {
-        let asked = self.endpoints.iter().map(async |endpoint| {
+    /// Returns `None` unless Patroni would use API v2 with these settings.
+    fn of(settings: &Settings) -> Option<Keyspace> {
+        settings.store.patroni_uses_v2.then(|| Keyspace(settings.store.clone()))
+    }
+
+    /// The cluster below `prefix`; `None` if there is none, or API v2 is disabled. Fails if no member answers.
+    async fn find(&self, prefix: &str) -> Result<Option<Node>, String> {
+        let asked = self.0.endpoints.iter().map(async |endpoint| {
             let answer = tokio::time::timeout(TIMEOUT, self.get(endpoint, prefix)).await;
             answer.unwrap_or_else(|late| Err(late.into())).with_context(|| endpoint.clone())
         });
@@ -119,33 +118,21 @@ impl Keyspace {
     }
 
     async fn get(&self, endpoint: &str, prefix: &str) -> anyhow::Result<Node> {
-        let sender = http::over(self.tls.as_ref(), endpoint, TcpStream::connect(endpoint).await?).await;
-        let mut sender =
-            sender.map_err(|(http::Error::NotSent(why) | http::Error::Unknown(why))| anyhow!(why))?;
         let path: Vec<_> = prefix
             .split('/')
             .map(|part| {
                 percent_encoding::utf8_percent_encode(part, percent_encoding::NON_ALPHANUMERIC).to_string()
             })
             .collect();
-        let mut request =
-            hyper::Request::get(format!("/v2/keys{}?recursive=true&quorum=true", path.join("/")))
-                .header("host", endpoint);
-        if let Some(User { name, password }) = &self.user {
-            request = request.header(
-                "authorization",
-                format!("Basic {}", BASE64_STANDARD.encode(format!("{name}:{password}"))),
-            );
-        }
-        let response = sender.send_request(request.body(Full::default())?).await?;
-        match response.status().as_u16() {
-            200 => {
-                let body: serde_json::Value =
-                    serde_json::from_slice(&response.into_body().collect().await?.to_bytes())?;
-                Ok(Node::deserialize(&body["node"])?)
-            }
-            404 => Ok(Node::default()),
-            _ => bail!("HTTP status {}", response.status()),
+        let path = format!("/v2/keys{}?recursive=true&quorum=true", path.join("/"));
+        let credentials = self.0.user.as_ref().map(|user| format!("{}:{}", user.name, user.password.0));
+        let authorization =
+            credentials.map(|credentials| format!("Basic {}", BASE64_STANDARD.encode(credentials)));
+        let connection = Connection::open(self.0.v2_tls.as_ref(), &endpoint.parse()?).await?;
+        match connection.fetch(hyper::Method::GET, &path, authorization.as_deref(), "").await? {
+            (200, body) => Ok(Node::deserialize(&serde_json::from_str::<serde_json::Value>(&body)?["node"])?),
+            (404, _) => Ok(Node::default()),
+            (status, _) => bail!("HTTP status {status}"),
         }
     }
 }
@@ -159,11 +146,13 @@ pub(super) struct BootstrapCheck {
 }
 
 impl BootstrapCheck {
-    pub(super) fn new(keyspace: Keyspace, prefix: String) -> BootstrapCheck {
-        BootstrapCheck { keyspace, prefix, task: RefCell::default(), errors: LogRateLimiter::default() }
+    /// Returns `None` if these settings need no check.
+    pub(super) fn new(settings: &Settings) -> Option<BootstrapCheck> {
+        let (keyspace, prefix) = (Keyspace::of(settings)?, settings.prefix.clone());
+        Some(BootstrapCheck { keyspace, prefix, task: RefCell::default(), errors: LogRateLimiter::default() })
     }
 
-    /// Starts a check, or takes its result. The core repeats its claim for as long as it wants to bootstrap.
+    /// Starts a check, or takes its result. Polling is enough, because the core retries its bootstrap transaction.
     pub(super) fn has_passed(&self) -> bool {
         let mut task = self.task.borrow_mut();
         let running = task
@@ -187,6 +176,6 @@ async fn check_absent(keyspace: Keyspace, prefix: String) -> Result<(), String> 
         ),
         Err(why) => why,
     };
-    tokio::time::sleep(RETRY).await;
+    tokio::time::sleep(RETRY_DELAY).await;
     Err(why)
 }

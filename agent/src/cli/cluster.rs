@@ -1,0 +1,107 @@
+//! Resolves a command's arguments to settings, the cluster's state and its members.
+
+use super::args::{Cluster, Members, Role};
+use super::failure::Failure;
+use crate::config::{Endpoint, Settings, Source};
+use crate::patroni;
+use crate::store::StoreClient;
+use crate::store::directory::{Contents, Member};
+use crate::store::snapshot::{ReadError, Snapshot};
+
+/// The configuration named by `-c`, by patronictl's environment variable, or the environment itself.
+pub fn source(cluster: &Cluster) -> Source {
+    Source::of(cluster.config.clone().or_else(patroni::ctl_file).as_deref())
+}
+
+/// Reads the settings, and checks that they belong to the cluster named on the command line, if any.
+pub fn settings(cluster: &Cluster) -> Result<Settings, Failure> {
+    let settings = read_settings(&source(cluster))?;
+    match cluster.scope.as_ref().filter(|scope| **scope != settings.scope) {
+        Some(other) => Err(Failure::not_done(format!(
+            "this configuration belongs to cluster {}, not {other}; pass a configuration of {other} with -c",
+            settings.scope
+        ))),
+        None => Ok(settings),
+    }
+}
+
+/// Reads the settings, and returns them with the member names from the command line. The first positional argument
+/// counts as a member name unless it is the cluster's name.
+pub fn settings_and_names(args: &Members) -> Result<(Settings, Vec<String>), Failure> {
+    let settings = read_settings(&source(&args.cluster))?;
+    let first = args.cluster.scope.iter().filter(|first| **first != settings.scope);
+    let names = first.chain(&args.members).cloned().collect();
+    Ok((settings, names))
+}
+
+/// Reads the settings without the dynamic configuration.
+pub fn read_settings(source: &Source) -> Result<Settings, Failure> {
+    source.read(None).map(|(settings, _)| settings).map_err(Failure::not_done)
+}
+
+/// Creates a client for the cluster's store.
+pub fn store_client(settings: &Settings) -> Result<StoreClient, Failure> {
+    StoreClient::for_command(settings).map_err(Failure::not_done)
+}
+
+/// Reads the cluster's keys. There may be none.
+pub async fn read_store(settings: &Settings) -> Result<Snapshot, Failure> {
+    Snapshot::read(&store_client(settings)?).await.map_err(|error| match error {
+        ReadError::Store(error) => Failure::unreachable(error),
+        newer @ ReadError::NewerFormat(..) => Failure::not_done(newer),
+    })
+}
+
+/// Reads the cluster's keys, and fails if there are none, which usually means a wrong `scope` or `namespace`.
+pub async fn read_cluster(settings: &Settings) -> Result<Snapshot, Failure> {
+    let snapshot = read_store(settings).await?;
+    if snapshot.is_empty() {
+        let (scope, prefix) = (&settings.scope, &settings.prefix);
+        return Err(Failure::not_done(format!(
+            "no cluster {scope:?} is in the store: there are no keys below {prefix}; check scope and namespace"
+        )));
+    }
+    Ok(snapshot)
+}
+
+/// Whether Patroni's `leader` key names this member.
+fn is_leader(contents: &Contents, name: &str) -> bool {
+    contents.leader.as_ref().is_some_and(|(leader, _)| leader == name)
+}
+
+/// Whether the member has `role` according to the store.
+pub fn has_role(contents: &Contents, name: &str, role: Role) -> bool {
+    role == Role::Any || is_leader(contents, name) == (role == Role::Primary)
+}
+
+/// The REST endpoint of a member whose agent is running.
+pub fn endpoint(contents: &Contents, name: &str) -> Result<Endpoint, Failure> {
+    contents.members.get(name).and_then(Member::api_endpoint).ok_or_else(|| {
+        Failure::not_done(format!(
+            "{name} is not a running member; check the name with `primacy list`, and start its agent"
+        ))
+    })
+}
+
+/// The named members, or all if `names` is empty, that have `role`, with their REST endpoints. The leader comes last.
+pub fn members(
+    contents: &Contents,
+    names: &[String],
+    role: Role,
+) -> Result<Vec<(String, Endpoint)>, Failure> {
+    let all: Vec<String> = contents.members.keys().cloned().collect();
+    let names = if names.is_empty() { &all } else { names };
+    let with_endpoint = |name: &String| Ok((name.clone(), endpoint(contents, name)?));
+    let mut members = names.iter().map(with_endpoint).collect::<Result<Vec<_>, Failure>>()?;
+    members.retain(|(name, _)| has_role(contents, name, role));
+    if members.is_empty() {
+        return Err(no_matching_member());
+    }
+    members.sort_by_key(|(name, _)| is_leader(contents, name));
+    Ok(members)
+}
+
+/// The failure for a selection of members that is empty.
+pub fn no_matching_member() -> Failure {
+    Failure::not_done("no running member matches; `primacy list` shows the members and their roles")
+}

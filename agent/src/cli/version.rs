@@ -1,0 +1,25 @@
+//! `primacy version`.
+
+use super::args::{Members, Role};
+use super::cluster::{members, read_cluster, settings_and_names};
+use super::failure::Failure;
+use super::terminal::{cell, print};
+use crate::http;
+
+pub async fn run(args: &Members) -> Result<(), Failure> {
+    print(concat!("primacy ", env!("CARGO_PKG_VERSION")))?;
+    if args.cluster.scope.is_none() {
+        return Ok(());
+    }
+    let (settings, names) = settings_and_names(args)?;
+    for (name, endpoint) in members(&read_cluster(&settings).await?.contents, &names, Role::Any)? {
+        let versions = http::status(&settings.rest, &endpoint).await.map(|status| {
+            let postgres = status["server_version"].as_u64();
+            let postgres =
+                postgres.map(|number| format!(" PostgreSQL {}.{}", number / 10_000, number % 10_000));
+            format!("primacy {}{}", cell(&status["primacy"]["version"]), postgres.unwrap_or_default())
+        });
+        print(&format!("{name}: {}", versions.as_deref().unwrap_or("no answer")))?;
+    }
+    Ok(())
+}

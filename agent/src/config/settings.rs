@@ -1,0 +1,317 @@
+//! The agent's validated settings, built from the file, the dynamic configuration and the environment.
+
+use super::commands::{self, CallbackCommands};
+use super::errors::{Errors, Invalid};
+use super::etcd::{self, StoreSettings};
+use super::log::{self, Log};
+use super::postgres::{self, Postgres};
+use super::rest::{self, Rest};
+use super::section::Section;
+use super::slots::{self, Slots};
+use super::time::{DURATION_SYNTAX, parse_duration};
+use super::unsupported::{self, Prevents, Unsupported};
+use super::yaml::{check_unquoted_passwords, read};
+use super::{core_config, environment, known, literals, raw};
+use primacy_core::{Config, Name};
+use primacy_guard::watchdog::WatchdogConfig;
+use primacy_postgres::RetentionPolicy;
+use serde_json::{Value, json};
+use std::ffi::OsString;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The complete configuration of one member.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The cluster's name.
+    pub scope: String,
+    /// This member's name.
+    pub name: Name,
+    /// The prefix of the cluster's keys in the store: `/NAMESPACE/SCOPE/`.
+    pub prefix: String,
+    /// How to connect to the store.
+    pub store: StoreSettings,
+    /// The REST API, as a server and as a client of other members.
+    pub rest: Rest,
+    /// The local PostgreSQL instance.
+    pub postgres: Postgres,
+    /// Options for creating a data directory.
+    pub bootstrap: Bootstrap,
+    /// The configuration of the failover protocol.
+    pub core: Config,
+    /// Patroni's `loop_wait`: the interval of routine checks.
+    pub loop_wait: Duration,
+    /// The member's tags, which are published unchanged in its member key.
+    pub tags: Section,
+    /// The dynamic configuration that the first primary writes to the store.
+    pub dynamic: Section,
+    /// The user's callbacks and hooks.
+    pub callbacks: CallbackCommands,
+    /// The agent's log.
+    pub log: Log,
+    /// The retention of quarantined data directories.
+    pub aside: RetentionPolicy,
+    /// Replication slots.
+    pub slots: Slots,
+    /// The watchdog device that resets the host if the guard cannot fence PostgreSQL.
+    pub watchdog: Option<WatchdogConfig>,
+    /// Addresses from which other members see this one connect, if its routing table does not show them.
+    pub source_addresses: Vec<IpAddr>,
+    /// Keys that are set, are not implemented and cannot safely be ignored.
+    pub unsupported: Vec<Unsupported>,
+    /// Known keys and environment variables that are set but have no effect.
+    pub ignored: Vec<String>,
+    /// Errors that Patroni tolerates. A starting agent only logs them, but `validate`, a reload or a change of the
+    /// dynamic configuration that introduces one is rejected.
+    pub warnings: Vec<String>,
+}
+
+/// Extra options, each `name` or `name=value`, for the programs that create a data directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Bootstrap {
+    /// For `initdb`.
+    pub initdb: Vec<String>,
+    /// For `pg_basebackup`.
+    pub basebackup: Vec<String>,
+}
+
+impl Settings {
+    /// Treats [warnings](Settings::warnings) as errors, except the `tolerated` ones.
+    ///
+    /// # Errors
+    /// One line for each warning.
+    pub fn reject_warnings(&self, tolerated: impl Fn(&String) -> bool) -> Result<(), String> {
+        let new: Vec<_> = self.warnings.iter().filter(|warning| !tolerated(warning)).cloned().collect();
+        if new.is_empty() { Ok(()) } else { Err(new.join("\n")) }
+    }
+
+    /// Parses a configuration file, without a dynamic configuration or environment variables.
+    ///
+    /// # Errors
+    /// Lists each error with its key.
+    #[cfg(test)]
+    pub fn parse(yaml: &str) -> Result<Settings, Invalid> {
+        Settings::read(yaml, None, std::iter::empty()).map(|(settings, _)| settings)
+    }
+
+    /// Parses a configuration file, which may be empty. `dynamic` replaces its `bootstrap.dcs`, and `variables`
+    /// override single keys. Also returns the parsed document.
+    ///
+    /// # Errors
+    /// Lists each error with its key.
+    pub fn read(
+        yaml: &str,
+        dynamic: Option<&Section>,
+        variables: impl Iterator<Item = (OsString, OsString)>,
+    ) -> Result<(Settings, Value), Invalid> {
+        let yaml = if yaml.trim().is_empty() { "{}" } else { yaml };
+        check_unquoted_passwords(yaml)?;
+        let mut document: Value = read(yaml)?;
+        let in_file = unsupported::in_dynamic(&document["bootstrap"]["dcs"]);
+        // The file's `bootstrap.dcs` is not validated if the dynamic configuration replaces it.
+        if let (Some(dynamic), Some(document)) = (dynamic, document.as_object_mut()) {
+            let bootstrap = document.entry("bootstrap").or_insert(Value::Null);
+            if bootstrap.is_null() || bootstrap.is_object() {
+                bootstrap["dcs"] = Value::Object(dynamic.clone());
+            }
+        }
+        let known::Findings { mut ignored, errors, warnings, .. } =
+            known::check(&document, dynamic.is_some());
+        if !errors.is_empty() {
+            return Err(Invalid(errors));
+        }
+        let mut file: raw::File = read(yaml)?;
+        if let Some(dynamic) = dynamic {
+            // Parsed as YAML, so that its values become the same strings as those of a file.
+            file.bootstrap.dcs = read(&Value::Object(dynamic.clone()).to_string())?;
+        }
+        let applied = environment::apply(&mut file, variables).map_err(Invalid)?;
+        let mut unsupported = unsupported::in_document(&document);
+        unsupported.extend(applied.ignored.iter().filter_map(|name| unsupported::in_variable(name)));
+        // The file's own `bootstrap.dcs` still describes the intended new cluster, so it prevents a bootstrap.
+        for mut key in in_file {
+            if !unsupported.contains(&key) {
+                key.prevents = Prevents::Bootstrap;
+                unsupported.push(key);
+            }
+        }
+        ignored.extend(applied.ignored);
+        let mut settings = build(file, &document, ignored).map_err(|Invalid(mut errors)| {
+            let joining = unsupported.iter().filter(|key| key.prevents == Prevents::Joining);
+            errors.splice(..0, joining.map(ToString::to_string));
+            if !applied.used.is_empty() {
+                errors.push(format!(
+                    "(these environment variables override the file: {})",
+                    applied.used.join(", ")
+                ));
+            }
+            Invalid(errors)
+        })?;
+        settings.warnings.extend(warnings);
+        settings.warnings.extend(literals::unusable_passwords(&settings.postgres));
+        settings.unsupported = unsupported;
+        Ok((settings, document))
+    }
+}
+
+fn build(file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<Settings, Invalid> {
+    let mut errors = Errors::default();
+    let callbacks = commands::config(&file, &mut errors);
+    let (scope, name) = scope_and_name(&file, &mut errors);
+    let core = core_config::config(&name, &file, &mut errors);
+    let rest = rest::config(file.restapi, file.ctl, &mut errors);
+    let store = etcd::config(file.etcd3, file.etcd, &mut errors);
+    let loop_wait = file.bootstrap.dcs.loop_wait.unwrap_or(1).max(1);
+    let sections = [&file.postgresql.basebackup, &file.bootstrap.dcs.postgresql.basebackup];
+    let basebackup = basebackup_options(sections, &mut ignored);
+    let log = log::config(&file.log, &mut errors);
+    let source_addresses = source_addresses(&file.primacy.source_addresses, &mut errors);
+    let aside = retention(&file.primacy.aside, &mut errors);
+    let watchdog = watchdog(file.watchdog, &core, &mut errors);
+    let slots = slots::config(&file.bootstrap.dcs, &mut ignored, &mut errors);
+    let postgres = postgres::config(file.postgresql, &file.bootstrap, &mut errors);
+    literals::check_names(&postgres, &mut errors);
+    if !errors.0.is_empty() {
+        return Err(Invalid(errors.0));
+    }
+    Ok(Settings {
+        prefix: prefix(file.namespace.as_deref().unwrap_or("service"), &scope),
+        scope,
+        name: name.as_str().into(),
+        store,
+        rest,
+        postgres,
+        bootstrap: Bootstrap { initdb: file.bootstrap.initdb.list(), basebackup },
+        dynamic: initial_dynamic(document, &core, loop_wait),
+        core,
+        loop_wait: Duration::from_secs(loop_wait),
+        tags: document["tags"].as_object().cloned().unwrap_or_default(),
+        callbacks,
+        log,
+        aside,
+        slots,
+        watchdog,
+        source_addresses,
+        unsupported: Vec::new(),
+        ignored,
+        warnings: file.tags.contradictions(),
+    })
+}
+
+fn scope_and_name(file: &raw::File, errors: &mut Errors) -> (String, String) {
+    let scope = errors.required("scope", file.scope.clone());
+    if scope.contains('/') {
+        errors.push("scope: must not contain a slash, because it is part of the etcd keys");
+    }
+    let name = errors.required("name", file.name.clone());
+    if !name.is_empty() && !is_member_name(&name) {
+        errors.push(format!(
+            "name: {name:?} is not usable as application_name; use 1 to 63 characters of A-Z, a-z, 0-9, _, . and -"
+        ));
+    }
+    if name.eq_ignore_ascii_case(primacy_postgres::PLACEHOLDER_STANDBY) {
+        errors.push(format!("name: {name:?} is reserved for synchronous_standby_names; choose another name"));
+    }
+    (scope, name)
+}
+
+/// `bootstrap.dcs`, with defaults for the keys that Patroni's tools expect to find.
+fn initial_dynamic(document: &Value, core: &Config, loop_wait: u64) -> Section {
+    let mut dynamic = document["bootstrap"]["dcs"].as_object().cloned().unwrap_or_default();
+    let defaults = [
+        ("ttl", core.ttl.0 / 1_000_000),
+        ("loop_wait", loop_wait),
+        ("maximum_lag_on_failover", core.lag_bytes_max),
+    ];
+    for (key, value) in defaults {
+        dynamic.entry(key).or_insert(json!(value));
+    }
+    dynamic
+}
+
+fn source_addresses(texts: &[String], errors: &mut Errors) -> Vec<IpAddr> {
+    let parse = |text: &String| {
+        let problem = format!("primacy.source_addresses: expected a single IP address, found {text:?}");
+        text.parse().inspect_err(|_| errors.push(problem)).ok()
+    };
+    texts.iter().filter_map(parse).collect()
+}
+
+/// The extra options for `pg_basebackup` from the first section that has any. Options that the agent sets itself are
+/// added to `ignored` instead.
+fn basebackup_options(sections: [&raw::Options; 2], ignored: &mut Vec<String>) -> Vec<String> {
+    const SET_BY_AGENT: [&str; 14] = [
+        "pgdata",
+        "format",
+        "wal-method",
+        "dbname",
+        "host",
+        "port",
+        "username",
+        "password",
+        "no-password",
+        "write-recovery-conf",
+        "checkpoint",
+        "tablespace-mapping",
+        "slot",
+        "create-slot",
+    ];
+    let options = sections.map(raw::Options::list).into_iter().find(|options| !options.is_empty());
+    let name = |option: &String| option.split('=').next().unwrap_or_default().to_owned();
+    let is_reserved = |option: &String| SET_BY_AGENT.contains(&name(option).as_str());
+    let (reserved, others): (Vec<_>, Vec<_>) = options.into_iter().flatten().partition(is_reserved);
+    // Only the name is reported, because the value may be a secret.
+    ignored.extend(reserved.iter().map(|option| format!("postgresql.basebackup.{}", name(option))));
+    others
+}
+
+/// The primary identifies standbys by `application_name`, which PostgreSQL truncates and sanitizes. A member whose
+/// name is altered that way could never be elected.
+pub(super) fn is_member_name(text: &str) -> bool {
+    let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
+    (1..=63).contains(&text.len()) && text.chars().all(allowed)
+}
+
+/// `/NAMESPACE/SCOPE/`, with repeated slashes squeezed.
+fn prefix(namespace: &str, scope: &str) -> String {
+    let parts = namespace.split('/').chain([scope]).filter(|part| !part.is_empty());
+    let mut prefix = String::from("/");
+    parts.for_each(|part| {
+        prefix.push_str(part);
+        prefix.push('/');
+    });
+    prefix
+}
+
+fn watchdog(given: raw::Watchdog, core: &Config, errors: &mut Errors) -> Option<WatchdogConfig> {
+    let mode = given.mode.as_deref().unwrap_or("off").to_ascii_lowercase();
+    let required = match mode.as_str() {
+        "off" | "false" | "no" | "disable" | "disabled" => return None,
+        "automatic" | "auto" => false,
+        "required" | "require" => true,
+        _ => {
+            errors.push(format!("watchdog.mode: expected off, automatic or required, found {mode:?}"));
+            return None;
+        }
+    };
+    let device = given.device.filter(|device| !device.is_empty());
+    let device = device.map_or_else(|| PathBuf::from("/dev/watchdog"), PathBuf::from);
+    Some(WatchdogConfig { device, authority: core.lease_duration().0, beyond: core.stop_budget.0, required })
+}
+
+fn retention(given: &raw::Aside, errors: &mut Errors) -> RetentionPolicy {
+    let mut keep = RetentionPolicy::default();
+    match given.keep {
+        None => {}
+        Some(0) => errors.push("primacy.aside.keep: must be at least 1, because the newest quarantined data directory is always kept"),
+        Some(count) => keep.count = count,
+    }
+    if let Some(text) = &given.max_age {
+        match parse_duration(text) {
+            Some(age) => keep.age = age,
+            None => errors.push(format!("primacy.aside.max_age: expected {DURATION_SYNTAX}, found {text:?}")),
+        }
+    }
+    keep
+}

@@ -1,0 +1,65 @@
+//! Parses YAML without putting passwords into error messages.
+
+use super::errors::Invalid;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use serde_saphyr::{MessageFormatter as _, UserMessageFormatter};
+
+/// Parses any YAML document.
+///
+/// # Errors
+/// Gives the line and the problem.
+pub fn document(yaml: &str) -> Result<Value, String> {
+    check_unquoted_passwords(yaml).and_then(|()| read(yaml)).map_err(|invalid| invalid.to_string())
+}
+
+/// Deserializes YAML. An error gives the position but no excerpt, which could contain a password.
+pub(super) fn read<T: DeserializeOwned>(yaml: &str) -> Result<T, Invalid> {
+    // A file mode such as `0640` must stay a string, also when other members read it from the store.
+    let options =
+        serde_saphyr::options! { leading_zero_numbers_as_strings: true, reject_unsupported_tags: true };
+    serde_saphyr::from_str_with_options(yaml, options).map_err(|error| {
+        let error = error.without_snippet();
+        let message = match error {
+            // The supposed tag may be a password.
+            serde_saphyr::Error::UnsupportedTag { .. } => {
+                "a value that begins with ! must be in quotes".into()
+            }
+            serde_saphyr::Error::UnknownAnchor { .. } => {
+                "unknown alias; a value that begins with * must be in quotes".into()
+            }
+            _ => UserMessageFormatter.format_message(error),
+        };
+        Invalid::one(match error.location() {
+            Some(at) => format!("line {} column {}: {message}", at.line(), at.column()),
+            None => message.into_owned(),
+        })
+    })
+}
+
+/// Refuses a password that YAML reads as a comment, an anchor or a tag, which would leave the role without one.
+pub(super) fn check_unquoted_passwords(yaml: &str) -> Result<(), Invalid> {
+    /// One `password:` line, parsed as a document.
+    #[derive(Deserialize)]
+    struct Line {
+        password: Option<String>,
+    }
+    for (index, line) in yaml.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with('#')) {
+        for (at, key) in line.match_indices("password: ") {
+            let (before, value) = (&line[..at], line[at + key.len()..].trim());
+            let value =
+                if before.contains('{') { value.split([',', '}']).next().unwrap_or_default() } else { value };
+            let suspect =
+                value.starts_with(['!', '&', '#']) && !value.starts_with("# ") && !before.contains(" #");
+            let read = || serde_saphyr::from_str::<Line>(&format!("{key}{value}"));
+            if suspect && !read().is_ok_and(|line| line.password.is_some_and(|text| !text.is_empty())) {
+                let line = index + 1;
+                return Err(Invalid::one(format!(
+                    "line {line}: a password that begins with !, & or # must be in quotes"
+                )));
+            }
+        }
+    }
+    Ok(())
+}

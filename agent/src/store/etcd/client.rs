@@ -1,0 +1,144 @@
+//! The connection to etcd, and the [`Backend`] operations on it.
+
+use super::maintenance;
+use crate::config::{Settings, StoreSettings};
+use crate::host::clock::duration;
+use crate::host::{directories, machine};
+use crate::store::backend::{Backend, Entry, StoreError, Write};
+use crate::store::paths::Paths;
+use anyhow::Context as _;
+use primacy_core::Span;
+use primacy_etcd::{Client, Compare, Config, Error, Instant, Is, KeyValue, Keys, Op, User};
+use std::path::Path;
+use std::time::Duration;
+
+/// The timeout of one attempt on one etcd member. It is shorter than the core's request timeout, so that the client
+/// leaves an unresponsive member before the core gives up. It grows while all members are slow.
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(350);
+
+/// The limit to which the attempt timeout may grow: the client must leave a member before the core gives up.
+pub(super) fn timeout_limit(core: &primacy_core::Config) -> Duration {
+    duration(core.store_patience - Span::millis(50))
+}
+
+/// A client for the keys of one cluster. Clones share the connection.
+#[derive(Clone, Debug)]
+pub struct EtcdClient {
+    pub(super) etcd: Client,
+    pub(super) paths: Paths,
+}
+
+impl EtcdClient {
+    /// Creates the agent's client, and starts the background tasks that discover etcd members, prefer a local member
+    /// and watch the database size. `discovered` lists the members known before a re-exec.
+    ///
+    /// # Errors
+    /// If a configured endpoint is invalid.
+    pub fn for_agent(
+        settings: &Settings,
+        run_dir: &Path,
+        discovered: &[String],
+    ) -> anyhow::Result<EtcdClient> {
+        let mut config = config(&settings.store, run_dir);
+        if let Some(others) = &mut config.others {
+            others.extend(discovered.iter().filter_map(|endpoint| endpoint.parse().ok()));
+        }
+        let has_local_member = machine::here_first(&mut config.endpoints);
+        let client = EtcdClient::new(config, &settings.prefix).context("etcd3.hosts")?;
+        client.etcd.limit_timeout(timeout_limit(&settings.core));
+        if has_local_member {
+            tokio::spawn(maintenance::prefer_local_member(client.etcd.clone()));
+        }
+        tokio::spawn(maintenance::monitor(client.etcd.clone(), run_dir.to_owned()));
+        tokio::spawn(maintenance::discover_members(client.etcd.clone()));
+        Ok(client)
+    }
+
+    /// Creates a client for a command. On a member's host it insists on the etcd cluster that the agent uses.
+    ///
+    /// # Errors
+    /// If a configured endpoint is invalid.
+    pub fn for_command(settings: &Settings) -> Result<EtcdClient, StoreError> {
+        let data_dir = &settings.postgres.data_dir;
+        let data_dir = data_dir.canonicalize().unwrap_or_else(|_| data_dir.clone());
+        EtcdClient::new(config(&settings.store, &directories::run_dir_of(&data_dir)), &settings.prefix)
+    }
+
+    /// Creates a client with its own connection and without the agent's timeout limit. A connection is bound to the
+    /// async runtime that opened it, so another runtime must use this method instead of `clone`.
+    ///
+    /// # Errors
+    /// If an endpoint is invalid.
+    pub fn reconnect(&self) -> Result<EtcdClient, StoreError> {
+        EtcdClient::new(self.etcd.config(), &self.paths.prefix)
+    }
+
+    /// The etcd members that were discovered in addition to the configured ones, as `host:port`.
+    pub fn discovered_endpoints(&self) -> Vec<String> {
+        self.etcd.config().others.iter().flatten().map(ToString::to_string).collect()
+    }
+
+    pub(super) fn new(config: Config, prefix: &str) -> Result<EtcdClient, StoreError> {
+        let etcd = Client::adaptive(config).map_err(|error| StoreError::new(error.to_string(), false))?;
+        Ok(EtcdClient { etcd, paths: Paths { prefix: prefix.to_owned() } })
+    }
+}
+
+fn config(settings: &StoreSettings, run_dir: &Path) -> Config {
+    let user = settings.user.clone().map(|user| User { name: user.name, password: user.password.0 });
+    Config {
+        others: settings.discover_members.then(Vec::new),
+        try_timeout: ATTEMPT_TIMEOUT,
+        cluster: maintenance::saved_cluster_id(run_dir),
+        tls: settings.tls.clone(),
+        user,
+        ..Config::new(settings.endpoints.clone())
+    }
+}
+
+/// Converts etcd's representation of a key to the store-neutral one.
+pub(super) fn entry(from: KeyValue) -> Entry {
+    let lease = from.lease.map(|lease| lease.get());
+    Entry { key: from.key, value: from.value, revision: from.mod_revision, lease }
+}
+
+impl From<Error> for StoreError {
+    fn from(error: Error) -> StoreError {
+        StoreError::new(error.to_string(), error.may_be_applied())
+    }
+}
+
+impl Backend for EtcdClient {
+    fn paths(&self) -> &Paths {
+        &self.paths
+    }
+
+    fn strict(&self) -> EtcdClient {
+        EtcdClient { etcd: self.etcd.strict(), paths: self.paths.clone() }
+    }
+
+    async fn get(&self, key: String, timeout: Duration) -> Result<Option<Entry>, StoreError> {
+        Ok(self.etcd.read(Keys::one(key), Instant::now() + timeout).await?.entries.pop().map(entry))
+    }
+
+    async fn get_all(&self, timeout: Duration) -> Result<(Vec<Entry>, i64), StoreError> {
+        let range = self.etcd.read(Keys::prefix(self.paths.prefix.clone()), Instant::now() + timeout).await?;
+        Ok((range.entries.into_iter().map(entry).collect(), range.header.revision))
+    }
+
+    async fn compare_and_swap(
+        &self,
+        expected: Vec<(String, i64)>,
+        writes: Vec<Write>,
+        timeout: Duration,
+    ) -> Result<bool, StoreError> {
+        let compares = expected.into_iter().map(|(key, at)| Compare::mod_revision(key, Is::Equal, at));
+        let operations = writes.into_iter().map(|write| match write {
+            Write::Put(key, value) => Op::put(key, value),
+            Write::Delete(key) => Op::delete(Keys::one(key)),
+            Write::DeletePrefix(prefix) => Op::delete(Keys::prefix(prefix)),
+        });
+        let deadline = Instant::now() + timeout;
+        Ok(self.etcd.txn(compares.collect(), operations.collect(), Vec::new(), deadline).await?.succeeded)
+    }
+}

@@ -1,0 +1,270 @@
+//! Publishes this member for Patroni's tools: `members/NAME` and, on the leader, `leader` and a missing `config`.
+//!
+//! The first two keys are attached to the member's etcd lease, so they expire after the agent has stopped. No
+//! failover decision depends on them.
+
+use super::client::EtcdClient;
+use super::lease::SharedLease;
+use crate::config::live::LiveSettings;
+use crate::config::{Endpoint, pause};
+use crate::host::clock::duration;
+use crate::status::Notes;
+use crate::store::backend::StoreError;
+use crate::store::directory::{Directory, Member};
+use crate::store::dynamic_config;
+use crate::store::patroni_keys::Published;
+use primacy_core::store::Key;
+use primacy_core::{Name, Revision};
+use primacy_etcd::{Compare, Instant, Is, LeaseId, Op, Renewal};
+use std::time::Duration;
+use tokio::sync::watch;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);
+
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// The minimum interval between writes of the member key while only WAL positions or progress counters change.
+const POSITION_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The fields of the member key that change continuously.
+const POSITION_FIELDS: [&str; 4] = ["xlog_location", "receive_lsn", "replay_lsn", "archive"];
+
+/// Reduces a member key to the fields whose changes are published immediately.
+fn without_positions(mut member: Member) -> Member {
+    POSITION_FIELDS.iter().for_each(|field| drop(member.more.shift_remove(*field)));
+    // Keep the name of the running operation, but not its progress.
+    if let Some(progress) = member.more.get_mut("progress") {
+        *progress = progress["what"].take();
+    }
+    member
+}
+
+/// The REST endpoint in `stored` if it differs from our own, which means that another agent uses this member's name.
+fn duplicate_agent(own: &Member, stored: Option<&Member>) -> Option<Endpoint> {
+    stored?.api_endpoint().filter(|endpoint| Some(endpoint) != own.api_endpoint().as_ref())
+}
+
+/// The task that publishes one member.
+pub(super) struct Publisher {
+    client: EtcdClient,
+    settings: LiveSettings,
+    me: Name,
+    directory: Directory,
+    lease: SharedLease,
+    /// The lifetime with which the current lease was granted.
+    lease_ttl: Duration,
+    renewed_at: Instant,
+    last_write: Option<MemberWrite>,
+    written_notes: Notes,
+    reported_duplicate: Option<Endpoint>,
+}
+
+/// A completed write of the member key.
+struct MemberWrite {
+    member: Member,
+    lease: LeaseId,
+    at: Instant,
+}
+
+impl Publisher {
+    pub(super) fn new(
+        client: EtcdClient,
+        settings: LiveSettings,
+        directory: Directory,
+        lease: SharedLease,
+    ) -> Publisher {
+        let current = settings.get();
+        Publisher {
+            client,
+            settings,
+            me: current.name.clone(),
+            directory,
+            lease,
+            lease_ttl: duration(current.core.ttl),
+            renewed_at: Instant::now(),
+            last_write: None,
+            written_notes: Notes::new(),
+            reported_duplicate: None,
+        }
+    }
+
+    /// Runs until the sender of `state` is dropped.
+    pub(super) async fn run(mut self, mut state: watch::Receiver<Published>) {
+        let mut settings = self.settings.subscribe();
+        loop {
+            let desired = state.borrow_and_update().clone();
+            if self.last_write.is_some() {
+                self.report_duplicate_agent(&desired.member);
+            }
+            let mut delay = match self.publish(&desired).await {
+                Ok(()) => (self.renewed_at + self.lease_ttl / 2).saturating_duration_since(Instant::now()),
+                Err(error) => {
+                    tracing::debug!(%error, "could not publish this member's state; retrying");
+                    RETRY_DELAY
+                }
+            };
+            if self.last_write.as_ref().is_some_and(|write| write.member != state.borrow().member) {
+                delay = delay.min(POSITION_INTERVAL);
+            }
+            tokio::select! {
+                () = tokio::time::sleep(delay.max(Duration::from_millis(10))) => {}
+                _ = settings.changed() => {}
+                changed = state.changed() => if changed.is_err() { break },
+            }
+        }
+        if let Some(lease) = self.lease.get() {
+            let last = state.borrow().member.clone();
+            // If this write fails, the outdated key still expires with the lease.
+            let _ = self.put_member(&last, lease).await;
+        }
+    }
+
+    /// Logs an error if another agent overwrites this member's key. No other action is needed, because the leader
+    /// lease belongs to one agent process and not to a name.
+    fn report_duplicate_agent(&mut self, own: &Member) {
+        let other = duplicate_agent(own, self.directory.lock().members.get(self.me.as_str()));
+        if let Some(other) = other.filter(|other| self.reported_duplicate.as_ref() != Some(other)) {
+            tracing::error!(
+                name = %self.me,
+                "another agent, at {other}, runs under this member's name; stop one of the two, or give it its own \
+                 name and data directory"
+            );
+            self.reported_duplicate = Some(other);
+        }
+    }
+
+    async fn publish(&mut self, desired: &Published) -> Result<(), StoreError> {
+        let lease = self.renew_lease().await?;
+        if let Some(lease_revision) = desired.lease_revision {
+            self.restore_leader_key(lease_revision, lease).await?;
+            self.restore_dynamic_config().await?;
+        }
+        let due = self.last_write.as_ref().is_none_or(|write| {
+            let changed =
+                without_positions(write.member.clone()) != without_positions(desired.member.clone());
+            let positions_due = write.at.elapsed() >= POSITION_INTERVAL && write.member != desired.member;
+            write.lease != lease || changed || positions_due
+        });
+        if due {
+            self.put_member(&desired.member, lease).await?;
+            self.last_write = Some(MemberWrite { member: desired.member.clone(), lease, at: Instant::now() });
+        }
+        self.put_notes(&desired.notes).await
+    }
+
+    /// Returns a live lease. etcd cannot change the lifetime of a lease, so a changed `ttl` needs a new one; the keys
+    /// then move to it, and the old lease expires unused.
+    async fn renew_lease(&mut self) -> Result<LeaseId, StoreError> {
+        let (now, ttl) = (Instant::now(), duration(self.settings.get().core.ttl));
+        if let Some(lease) = self.lease.get().filter(|_| self.lease_ttl == ttl) {
+            if self.renewed_at.elapsed() < ttl / 2 - Duration::from_millis(50) {
+                return Ok(lease);
+            }
+            match self.client.etcd.lease_keepalive(lease, now + REQUEST_TIMEOUT).await? {
+                Renewal::Alive { .. } => {
+                    self.renewed_at = now;
+                    return Ok(lease);
+                }
+                Renewal::Gone => self.lease.clear(Some(lease)),
+            }
+        }
+        let lease = self.client.etcd.lease_grant(ttl, None, now + REQUEST_TIMEOUT).await?.id;
+        self.lease.set(lease);
+        (self.renewed_at, self.lease_ttl) = (now, ttl);
+        Ok(lease)
+    }
+
+    /// Writes the `leader` key if it is missing or attached to another lease, provided that this member's lease record
+    /// is still the current one.
+    async fn restore_leader_key(&self, lease_revision: Revision, lease: LeaseId) -> Result<(), StoreError> {
+        let expected = Some((self.me.to_string(), Some(lease.get())));
+        if self.directory.lock().leader == expected {
+            return Ok(());
+        }
+        let EtcdClient { etcd, paths } = &self.client;
+        let revision = i64::try_from(lease_revision.0).unwrap_or(i64::MAX);
+        let still_leader = Compare::mod_revision(paths.of(&Key::Reign), Is::Equal, revision);
+        let put = Op::put_with_lease(paths.of(&Key::Leader), self.me.as_str(), lease);
+        if etcd
+            .txn(vec![still_leader], vec![put], Vec::new(), Instant::now() + REQUEST_TIMEOUT)
+            .await?
+            .succeeded
+        {
+            self.directory.lock().leader = expected;
+        }
+        Ok(())
+    }
+
+    /// Writes a missing `config` key: its last known value or, in a new cluster, `bootstrap.dcs` from the file.
+    async fn restore_dynamic_config(&self) -> Result<(), StoreError> {
+        if self.directory.lock().dynamic.borrow().is_some() {
+            return Ok(());
+        }
+        let last = self.directory.lock().last_dynamic.clone();
+        let section = last.clone().unwrap_or_else(|| pause::without(self.settings.get().dynamic.clone()));
+        if dynamic_config::put(&self.client, &section, None).await? && last.is_some() {
+            tracing::warn!(
+                "the config key in etcd was deleted or invalid; restored the last dynamic configuration"
+            );
+        }
+        Ok(())
+    }
+
+    async fn put_member(&self, member: &Member, lease: LeaseId) -> Result<(), StoreError> {
+        let key = self.client.paths.patroni(&format!("members/{}", self.me));
+        let value = serde_json::to_vec(member).unwrap_or_default();
+        self.client.etcd.put(key, value, Some(lease), Instant::now() + REQUEST_TIMEOUT).await?;
+        Ok(())
+    }
+
+    /// Writes each version of a report once, so that a key that an operator deletes stays deleted.
+    async fn put_notes(&mut self, notes: &Notes) -> Result<(), StoreError> {
+        self.written_notes.retain(|name, _| notes.contains_key(name));
+        for (name, value) in notes {
+            if self.written_notes.get(name) == Some(value) {
+                continue;
+            }
+            let (key, stored) =
+                (self.client.paths.note(name), self.directory.lock().notes.get(name).cloned());
+            if let Some(Err(newer)) =
+                stored.as_ref().map(|note| primacy_postgres::format::check(note.to_string().as_bytes()))
+            {
+                tracing::warn!("not updating {key}: {newer}");
+            } else if stored.as_ref() != Some(value) {
+                self.client.etcd.put(key, value.to_string(), None, Instant::now() + REQUEST_TIMEOUT).await?;
+            }
+            self.written_notes.insert(name.clone(), value.clone());
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn detects_duplicate_agent_by_address() {
+        let at = |url: &str| serde_json::from_value::<Member>(json!({"api_url": url})).expect("a member");
+        let (own, other) = (at("http://10.0.0.1:8008/patroni"), at("http://10.0.0.9:8008/patroni"));
+        assert_eq!(duplicate_agent(&own, Some(&other)).expect("a duplicate").to_string(), "10.0.0.9:8008");
+        assert_eq!(duplicate_agent(&own, Some(&own)), None);
+        assert_eq!(duplicate_agent(&own, None), None);
+        assert_eq!(duplicate_agent(&own, Some(&Member::default())), None, "the key has no address");
+    }
+
+    #[test]
+    fn only_position_changes_are_delayed() {
+        let member = |key: serde_json::Value| {
+            without_positions(serde_json::from_value(key).expect("the key of a member"))
+        };
+        let copies = |what: &str, percent: u64| {
+            json!({"state": "creating replica", "xlog_location": percent,
+            "progress": {"what": what, "percent": percent}})
+        };
+        assert_eq!(member(copies("copy", 1)), member(copies("copy", 2)));
+        assert_ne!(member(copies("copy", 1)), member(copies("rewind", 1)));
+        assert_ne!(member(copies("copy", 1)), member(json!({"state": "creating replica"})));
+    }
+}
