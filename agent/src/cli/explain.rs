@@ -48,6 +48,9 @@ fn explained(moment: &Moment, name: &Name, at: Timestamp, prefix: &str) -> Strin
         line("PostgreSQL:", &postgres(node.instance()));
         line("Leader:", &leader(node, *now));
         line("Reason:", &reason(node, *now, prefix));
+        if node.status(*now).is_config_pending {
+            line("Note:", "changed lease timings were waiting for the next heartbeat to take effect");
+        }
     } else {
         line("Note:", "the member's state cannot be recomputed; only recorded events are shown");
     }

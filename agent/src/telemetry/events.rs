@@ -10,7 +10,7 @@ pub fn log_event(event: &Event) {
     let (name, fields) = if is_json() {
         (serde_json::to_string(event).unwrap_or_default(), None)
     } else {
-        (serde_json::to_string(event).unwrap_or_default(), Some(plain_fields(event)))
+        (event.name().to_owned(), Some(plain_fields(event)))
     };
     if is_warning(event) {
         tracing::warn!(event = name, preformatted = fields, "{event}");
@@ -21,7 +21,7 @@ pub fn log_event(event: &Event) {
 
 fn plain_fields(event: &Event) -> String {
     let mut fields = String::new();
-    for (key, value) in std::iter::empty::<(&str, u64)>().inspect(|_| _ = event) {
+    for (key, value) in event.fields() {
         push_field(&mut fields, key, &value.to_string());
     }
     fields

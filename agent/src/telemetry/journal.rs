@@ -126,3 +126,38 @@ impl Write for JournalFile {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use jiff::{SignedDuration, Timestamp};
+    use primacy_core::Span;
+    use primacy_core::instance::PersistentState;
+
+    #[test]
+    fn replay_applies_configuration_changes() {
+        let path = std::env::temp_dir().join(format!("primacy-journal-{}.jsonl", std::process::id()));
+        let config = |ttl| Config::new("a".into(), Span::secs(ttl));
+        let journal =
+            Journal::open(&path, &config(5), Incarnation(1), &PersistentState::default()).expect("a file");
+        journal.write(&json!({"t": 1_000_000, "input": "wake"}));
+        journal.config(Time(11_000_000), &config(30));
+        journal.writer.flush(std::time::Duration::from_secs(20));
+        let text = std::fs::read_to_string(&path).expect("the journal");
+        std::fs::remove_file(path).expect("removed");
+
+        let header: serde_json::Value =
+            serde_json::from_str(text.lines().next().expect("a line")).expect("JSON");
+        let start: Timestamp = header["at"].as_str().expect("a time").parse().expect("RFC 3339");
+        let ttl_after = |text: &str, seconds| {
+            let at = start + SignedDuration::from_secs(seconds);
+            reader::moment(&[("j", text)], at, SignedDuration::ZERO).state.map(|(node, _)| node.config().ttl)
+        };
+        assert_eq!(
+            [9, 11].map(|seconds| ttl_after(&text, seconds)),
+            [Some(Span::secs(5)), Some(Span::secs(30))]
+        );
+        let unreadable = text.replace("\"ttl\":30000000", "\"ttl\":\"long\"");
+        assert_eq!(ttl_after(&unreadable, 11), None, "the state after an unreadable change is unknown");
+    }
+}

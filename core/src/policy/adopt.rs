@@ -3,9 +3,10 @@
 //! The first adopted data directory defines the cluster's history; see [`rebuild::adopted`]. Each later one gets a
 //! lineage that is compared with that history, and any WAL outside of it needs the operator's consent to be discarded.
 
-use crate::instance::{Data, PersistentState};
-use crate::store::View;
-use crate::{DataDirId, Epoch, Lsn, Nonce, Position, SystemId, lineage, rebuild};
+use super::{lineage, rebuild};
+use crate::protocol::instance::{Data, PersistentState};
+use crate::protocol::store::View;
+use crate::types::{DataDirId, Epoch, Lsn, Nonce, Position, SystemId};
 use alloc::vec::Vec;
 
 /// The reason why a data directory cannot be adopted.
@@ -118,8 +119,8 @@ fn derived_lineage(data: &Data) -> Vec<(Epoch, Nonce)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Record;
-    use crate::{Revision, Span};
+    use crate::protocol::store::Record;
+    use crate::types::{Revision, Span};
     use alloc::sync::Arc;
 
     const FRESH: FreshIds = FreshIds { data_dir: DataDirId(1), nonce: Nonce(77) };

@@ -3,7 +3,7 @@
 //! The input is what members report about themselves, which may be stale. A wrong choice costs time but not
 //! correctness, because a clone passes the same lineage check as any other data directory before it follows a leader.
 
-use crate::{Epoch, Lsn};
+use crate::types::{Epoch, Lsn};
 use alloc::vec::Vec;
 
 /// The most WAL, in bytes, that a source may have received but not replayed. A base backup ends at the source's replay

@@ -4,10 +4,11 @@
 //! core reproduces the recorded events.
 
 use jiff::{SignedDuration, Timestamp};
-use primacy_core::journal::{CORE_VERSION, Header, Line};
-use primacy_core::{Effect, Event, Node, Span, Time};
+use primacy_core::journal::{CORE_VERSION, ConfigChange, Header, Line};
+use primacy_core::{Config, Effect, Event, Node, Span, Time};
 use primacy_postgres::format;
 use serde_json::Value;
+use std::sync::Arc;
 
 /// Without the node's state, this many events from before the requested interval are shown in its place.
 const EARLIER_EVENTS: usize = 8;
@@ -32,7 +33,7 @@ pub fn moment(files: &[(&str, &str)], at: Timestamp, around: SignedDuration) -> 
     let (mut now, mut core) = (Time(0), CORE_VERSION);
     let lines = files.iter().flat_map(|(file, text)| text.lines().zip(1..).map(move |line| (file, line)));
     for (file, (text, number)) in lines {
-        let Some((line, unknown_event)) = parser.parse(text, file, number) else { continue };
+        let Some(Parsed { line, config, unknown_event }) = parser.parse(text, file, number) else { continue };
         let Some(when) = clock.calendar_time(&line) else { continue };
         if when.duration_since(at) > around {
             break;
@@ -42,7 +43,7 @@ pub fn moment(files: &[(&str, &str)], at: Timestamp, around: SignedDuration) -> 
         if when <= at {
             now = line.t + Span(u64::try_from(at.duration_since(when).as_micros()).unwrap_or_default());
             (moment.covered, core) = (true, parser.core.unwrap_or(CORE_VERSION));
-            replay.apply(line);
+            replay.apply(line, config);
         }
     }
     moment.state = replay.node.map(|node| (node, now));
@@ -60,9 +61,28 @@ pub fn moment(files: &[(&str, &str)], at: Timestamp, around: SignedDuration) -> 
     moment
 }
 
+/// The readable part of a journal line.
+struct Parsed {
+    line: Line,
+    /// The new configuration, if the line records a change.
+    config: Option<Config>,
+    /// The JSON of an event that this release does not know.
+    unknown_event: Option<String>,
+}
+
+/// Parses a line that is completely readable.
+fn parse_line(text: &str) -> serde_json::Result<Parsed> {
+    let line: Line = serde_json::from_str(text)?;
+    let is_other =
+        line.start.is_none() && line.node.is_none() && line.input.is_none() && line.event.is_none();
+    let is_change = is_other && serde_json::from_str::<Value>(text)?.get("config").is_some();
+    let change = is_change.then(|| serde_json::from_str::<ConfigChange>(text)).transpose()?;
+    Ok(Parsed { line, config: change.map(|change| change.config), unknown_event: None })
+}
+
 #[derive(Default)]
 struct Parser {
-    /// From the last header.
+    /// The core version in the last header.
     core: Option<u32>,
     newer: Option<format::Newer>,
     errors: usize,
@@ -70,22 +90,22 @@ struct Parser {
 }
 
 impl Parser {
-    /// Returns the readable part of a line, and the JSON of an event that this release does not know.
-    fn parse(&mut self, text: &str, file: &str, number: usize) -> Option<(Line, Option<String>)> {
+    /// Parses as much of a line as possible, and counts it if it is not completely readable.
+    fn parse(&mut self, text: &str, file: &str, number: usize) -> Option<Parsed> {
         // A killed agent can leave half a line, to which the next agent appends its header.
         let text = text.find("{\"at\":").map_or(text, |start| &text[start..]);
         if let Ok(header) = serde_json::from_str::<Header>(text) {
             (self.core, self.newer) = (Some(header.core_version()), format::check(text.as_bytes()).err());
         }
-        let error = match (self.newer, serde_json::from_str(text)) {
+        let error = match (self.newer, parse_line(text)) {
             (Some(newer), _) => newer.to_string(),
-            (None, Ok(line)) => return Some((line, None)),
+            (None, Ok(parsed)) => return Some(parsed),
             (None, Err(error)) => error.to_string(),
         };
         self.errors += 1;
         self.first_error.get_or_insert_with(|| format!("{file}:{number}: {error}"));
         let json: Value = serde_json::from_str(text).ok()?;
-        // A replay can continue past a snapshot or an event, but not past a missing input.
+        // A replay can continue past a snapshot or an event, but not past a missing input or configuration.
         let skippable = self.newer.is_none() && (json.get("node").is_some() || json.get("event").is_some());
         let line = Line {
             t: Time(json["t"].as_u64().unwrap_or_default()),
@@ -96,7 +116,7 @@ impl Parser {
             event: None,
             dropped: (!skippable).then_some(1),
         };
-        Some((line, json.get("event").map(Value::to_string)))
+        Some(Parsed { line, config: None, unknown_event: json.get("event").map(Value::to_string) })
     }
 }
 
@@ -122,17 +142,22 @@ impl Clock {
 #[derive(Default)]
 struct Replay {
     node: Option<Node>,
-    /// The events of the last input; `None` if the replay began after that input.
+    /// The events of the last input or configuration change; `None` if the replay began after it.
     events: Option<Vec<Event>>,
 }
 
 impl Replay {
-    fn apply(&mut self, line: Line) {
+    fn apply(&mut self, line: Line, config: Option<Config>) {
         if let Some(node) = line.start.map(|start| start.node()).or(line.node.map(|node| *node)) {
             *self = Replay { node: Some(node), events: None };
         }
-        if let (Some(node), Some(input)) = (&mut self.node, line.input) {
-            let events = node.handle(line.t, input).into_iter().filter_map(|effect| match effect {
+        let effects = match (&mut self.node, line.input, config) {
+            (Some(node), Some(input), _) => Some(node.handle(line.t, input)),
+            (Some(node), None, Some(config)) => Some(node.reconfigure(line.t, Arc::new(config))),
+            _ => None,
+        };
+        if let Some(effects) = effects {
+            let events = effects.into_iter().filter_map(|effect| match effect {
                 Effect::Tell(event) => Some(event),
                 _ => None,
             });
