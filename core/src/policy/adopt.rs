@@ -5,7 +5,7 @@
 
 use super::{lineage, rebuild};
 use crate::protocol::instance::{Data, PersistentState};
-use crate::protocol::store::View;
+use crate::protocol::view::View;
 use crate::types::{DataDirId, Epoch, Lsn, Nonce, Position, SystemId};
 use alloc::vec::Vec;
 
@@ -44,7 +44,7 @@ pub fn check(view: &View, saved: &PersistentState, data: &Data) -> Result<(), Re
         Err(Refusal::OtherSystem(system))
     } else if !is_initialized(saved) || saved.lineage == derived_lineage(data) {
         Ok(())
-    } else if saved.is_promoted_by_hand() {
+    } else if saved.is_manually_promoted() {
         Err(Refusal::PromotedManually)
     } else {
         Err(Refusal::AlreadyManaged)
@@ -119,7 +119,7 @@ fn derived_lineage(data: &Data) -> Vec<(Epoch, Nonce)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::store::Record;
+    use crate::protocol::records::Record;
     use crate::types::{Revision, Span};
     use alloc::sync::Arc;
 
