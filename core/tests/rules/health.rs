@@ -1,73 +1,77 @@
-//! When a primary that does nothing any more is given up.
+//! Detection of a hung primary, and when the leader gives up its lease for it.
 
-use crate::durability::{acks, found, one, ruled, streamed};
 use crate::host::*;
+use crate::sync_replication::{restarted_leader, sync_config, sync_primary, sync_quorum, sync_standbys};
 use primacy_core::instance::{Failure, Foreign, Instance, Observation, Op, OperationResult};
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{Record, Released, Request};
 use primacy_core::{Command, Config, Epoch, Event, Guard, Input, Span, Time, Timer};
 
-/// How long a primary may be without a proof here.
+/// The `health_age` in these tests: how long a primary may go without a successful probe.
 pub const AGE: Span = secs(3);
 
-/// A primary just proved to do its work, from which these members could take over.
+/// A primary that has just been probed successfully, with these electable standbys.
 pub fn primary(electable: &[&str]) -> Host {
     let mut a = Host::primary_with(Config { health_age: AGE, ..config("a") });
-    a.news([Record::Rule(rule(2, "a", electable))]);
+    a.write_watched([Record::Rule(quorum_record(2, "a", electable))]);
     let streams: Vec<(&str, u64)> = electable.iter().map(|name| (*name, 200)).collect();
-    a.sees(writable(at(2, 200), &streams));
+    a.observe(writable(at(2, 200), &streams));
     a.settle();
-    a.told();
+    a.take_events();
     a
 }
 
-/// Keeps the lease until this moment.
-pub fn beat_until(a: &mut Host, until: Time) {
+/// Advances to `until`, confirming every heartbeat on the way.
+pub fn heartbeat_until(a: &mut Host, until: Time) {
     while let Some((time, why)) = a.node.deadline(a.now).filter(|(time, _)| *time < until) {
         a.wake_at(time);
         if why == Timer::Beat {
-            let beat = a.beat();
-            a.answer(&beat);
-            a.acknowledge();
+            let heartbeat = a.take_heartbeat();
+            a.respond(&heartbeat);
+            a.acknowledge_arms();
         }
     }
     a.now = until;
 }
 
-/// Nothing is heard of PostgreSQL for as long as it may be.
-pub fn without_proof(mut a: Host) -> Host {
+/// Advances by the health timeout without a successful probe.
+pub fn expire_health_timeout(mut a: Host) -> Host {
     let until = a.now + AGE;
-    beat_until(&mut a, until);
+    heartbeat_until(&mut a, until);
     a.input(Input::Wake);
     a
 }
 
 #[test]
-fn a_primary_without_a_proof_is_given_up_for_one_that_can_replace_it() {
+fn hung_primary_yields_to_successor() {
     let mut a = primary(&["b"]);
-    let proved = a.now;
-    beat_until(&mut a, proved + AGE - us(1));
+    let probed = a.now;
+    heartbeat_until(&mut a, probed + AGE - us(1));
     a.input(Input::Wake);
     assert_eq!(a.op(), None);
-    assert_eq!(a.node.deadline(a.now), Some((proved + AGE, Timer::Health)));
+    assert_eq!(a.node.deadline(a.now), Some((probed + AGE, Timer::Health)));
     a.wake_for(Timer::Health);
-    assert_eq!(a.told(), [Event::PrimaryHangs { unproved: AGE }]);
-    let kill = a.order();
-    assert_eq!((a.role(), &kill.order.op), ("leaving", &Op::Kill));
+    assert_eq!(a.take_events(), [Event::PrimaryHangs { unproved: AGE }]);
+    let kill = a.take_operation();
+    assert_eq!((a.role(), &kill.operation.op), ("leaving", &Op::Kill));
     a.postgres = Instance::Stopped { data: data(at(2, 200)), clean: false, signal: false };
-    a.failed(&kill, Failure::TimedOut);
-    let release = a.beat();
-    assert_eq!(release.reign().released, Some(Released { end: None, to: None }), "it didn't stop cleanly");
+    a.fail(&kill, Failure::TimedOut);
+    let release = a.take_heartbeat();
+    assert_eq!(
+        release.lease_record().released,
+        Some(Released { end: None, to: None }),
+        "the stop was not clean"
+    );
 }
 
 #[test]
-fn each_look_that_finds_it_writable_is_a_proof() {
+fn successful_probe_resets_health_timeout() {
     let mut a = primary(&["b"]);
     let later = a.now + ms(2_100);
-    beat_until(&mut a, later);
-    a.sees(writable(at(2, 210), &[("b", 210)]));
+    heartbeat_until(&mut a, later);
+    a.observe(writable(at(2, 210), &[("b", 210)]));
     let later = later + AGE - us(1);
-    beat_until(&mut a, later);
+    heartbeat_until(&mut a, later);
     a.input(Input::Wake);
     assert_eq!(a.role(), "primary");
     a.wake_for(Timer::Health);
@@ -75,105 +79,105 @@ fn each_look_that_finds_it_writable_is_a_proof() {
 }
 
 #[test]
-fn an_agent_that_was_away_looks_once_more() {
+fn stalled_agent_probes_again_before_giving_up() {
     let mut a = primary(&["b"]);
-    let proved = a.now;
-    beat_until(&mut a, proved + ms(1_300));
-    let thawed = a.fence() - secs(1) - us(1);
-    assert!(thawed > proved + AGE);
+    let probed = a.now;
+    heartbeat_until(&mut a, probed + ms(1_300));
+    let thawed = a.kill_deadline() - secs(1) - us(1);
+    assert!(thawed > probed + AGE);
     a.wake_at(thawed);
     assert_eq!(a.role(), "primary", "PostgreSQL may have worked all the time");
-    let beat = a.beat();
-    a.answer(&beat);
-    a.acknowledge();
-    beat_until(&mut a, thawed + secs(1) - us(1));
+    let heartbeat = a.take_heartbeat();
+    a.respond(&heartbeat);
+    a.acknowledge_arms();
+    heartbeat_until(&mut a, thawed + secs(1) - us(1));
     assert_eq!(a.role(), "primary");
     a.wake_for(Timer::Health);
-    assert_eq!(a.role(), "leaving", "it has not been seen to work since either");
+    assert_eq!(a.role(), "leaving", "there has been no successful probe since");
 
     let mut a = primary(&["b"]);
-    let proved = a.now;
-    beat_until(&mut a, proved + ms(1_700));
+    let probed = a.now;
+    heartbeat_until(&mut a, probed + ms(1_700));
     let (due, _) = a.node.deadline(a.now).unwrap();
     a.wake_at(due + ms(500));
-    let beat = a.beat();
-    a.answer(&beat);
-    a.acknowledge();
-    assert!(a.now > proved + secs(2), "being away would count");
-    beat_until(&mut a, proved + AGE);
+    let heartbeat = a.take_heartbeat();
+    a.respond(&heartbeat);
+    a.acknowledge_arms();
+    assert!(a.now > probed + secs(2), "a stall at this point would defer the timeout");
+    heartbeat_until(&mut a, probed + AGE);
     a.input(Input::Wake);
-    assert_eq!(a.role(), "leaving", "late, but not away");
+    assert_eq!(a.role(), "leaving", "a wake-up 500 ms late is not a stall");
 }
 
 #[test]
-fn an_instance_that_can_not_be_looked_at_is_none() {
+fn failed_probe_does_not_reset_health_timeout() {
     let mut a = primary(&["b"]);
     a.input(Input::Instance(Observation::NOTHING));
-    let look = a.order();
-    assert_eq!(look.order.op, Op::Look);
+    let probe = a.take_operation();
+    assert_eq!(probe.operation.op, Op::Look);
     a.postgres = Instance::Unknown;
-    a.done(&look);
-    let a = without_proof(a);
-    assert_eq!(a.op(), Some(&Op::Kill), "in place of the look");
+    a.complete(&probe);
+    let a = expire_health_timeout(a);
+    assert_eq!(a.op(), Some(&Op::Kill), "the kill replaces the probe");
 }
 
 #[test]
-fn a_look_that_was_ordered_and_finds_it_writable_is_a_proof_as_well() {
+fn requested_probe_also_resets_health_timeout() {
     let mut a = primary(&["b"]);
     let later = a.now + ms(2_100);
-    beat_until(&mut a, later);
+    heartbeat_until(&mut a, later);
     a.input(Input::Instance(Observation::NOTHING));
-    let look = a.order();
+    let probe = a.take_operation();
     a.postgres = writable(at(2, 210), &[("b", 210)]);
-    a.done(&look);
-    beat_until(&mut a, later + AGE - us(1));
+    a.complete(&probe);
+    heartbeat_until(&mut a, later + AGE - us(1));
     a.input(Input::Wake);
     assert_eq!(a.role(), "primary");
 }
 
 #[test]
-fn nobody_is_given_up_who_can_not_be_replaced() {
-    let mut a = without_proof(primary(&[]));
+fn hung_primary_is_kept_without_successor() {
+    let mut a = expire_health_timeout(primary(&[]));
     assert_eq!((a.role(), a.op()), ("primary", None));
     assert!(
         a.node.deadline(a.now).is_none_or(|(_, why)| why != Timer::Health),
-        "there is nothing to wait for"
+        "no health timer is needed without a successor"
     );
-    a.sees(writable(at(2, 200), &[("b", 200)]));
+    a.observe(writable(at(2, 200), &[("b", 200)]));
     a.settle();
     assert_eq!(a.role(), "primary", "it was only slow");
-    assert_eq!(without_proof(a).role(), "leaving");
+    assert_eq!(expire_health_timeout(a).role(), "leaving");
 }
 
 #[test]
-fn nor_for_one_that_has_no_room() {
+fn hung_primary_is_kept_if_successor_has_full_disk() {
     let mut a = primary(&["b"]);
-    a.news([Record::Member(member("b", 0))]);
+    a.write_watched([Record::Member(member("b", 0))]);
     a.settle();
-    let a = without_proof(a);
+    let a = expire_health_timeout(a);
     assert_eq!((a.role(), a.op()), ("primary", None));
 }
 
 #[test]
-fn with_an_age_of_zero_nobody_is_given_up() {
+fn zero_health_age_disables_timeout() {
     let mut a = Host::primary_of(&[("b", 200)]);
     let until = a.now + secs(60);
-    beat_until(&mut a, until);
+    heartbeat_until(&mut a, until);
     a.input(Input::Wake);
     assert_eq!((a.role(), a.op()), ("primary", None));
 }
 
 #[test]
-fn what_is_being_ordered_fails_by_itself_if_it_hangs() {
+fn running_operation_suspends_health_timeout() {
     let mut a = primary(&["b"]);
     a.command(Command::Shutdown);
-    let checkpoint = a.order();
-    assert_eq!(checkpoint.order.op, Op::Checkpoint);
-    let mut a = without_proof(a);
-    assert_eq!((a.role(), a.op()), ("primary", None), "a checkpoint may take its time");
-    a.done(&checkpoint);
-    let stop = a.order();
-    assert_eq!(stop.order.op, Op::Stop, "that it is done is a proof");
+    let checkpoint = a.take_operation();
+    assert_eq!(checkpoint.operation.op, Op::Checkpoint);
+    let mut a = expire_health_timeout(a);
+    assert_eq!((a.role(), a.op()), ("primary", None), "a checkpoint may take long");
+    a.complete(&checkpoint);
+    let stop = a.take_operation();
+    assert_eq!(stop.operation.op, Op::Stop, "a completed checkpoint shows that PostgreSQL works");
 }
 
 #[test]
@@ -182,22 +186,23 @@ fn without_peer_queries_a_listed_member_counts_as_live() {
         let mut a = primary(&["b"]);
         a.peers.clear();
         a.node = a.node.with_peer_queries(enabled);
-        assert_eq!(without_proof(a).role(), role);
+        assert_eq!(expire_health_timeout(a).role(), role);
     }
 }
 
 #[test]
 fn crash_recovery_is_given_up_only_after_the_start_timeout_and_for_a_live_successor() {
     for (needed, live) in [(0, true), (1, true), (1, false)] {
-        let config = Config { health_age: AGE, acks: needed, ..one() };
-        let waits = if needed > 0 { acks(1, &["b"]) } else { SyncStandbys::default() };
-        let mut a = found(config, ruled(needed, &["b"]), streamed(200, &[("b", 200)], waits));
+        let config = Config { health_age: AGE, acks: needed, ..sync_config() };
+        let sync_setting = if needed > 0 { sync_standbys(1, &["b"]) } else { SyncStandbys::default() };
+        let mut a =
+            restarted_leader(config, sync_quorum(needed, &["b"]), sync_primary(200, &[("b", 200)], sync_setting));
         a.settle();
         a.peers.retain(|_, _| live);
-        a.sees(stopped(at(2, 200)));
-        let (start, timeout) = (a.order().order, a.now + secs(300));
+        a.observe(stopped(at(2, 200)));
+        let (start, timeout) = (a.take_operation().operation, a.now + secs(300));
         assert!(start.op == Op::StartInPlace && start.until > timeout);
-        beat_until(&mut a, timeout - us(1));
+        heartbeat_until(&mut a, timeout - us(1));
         a.input(Input::Wake);
         assert_eq!(a.role(), "primary");
         a.wake_at(timeout);
@@ -206,149 +211,157 @@ fn crash_recovery_is_given_up_only_after_the_start_timeout_and_for_a_live_succes
 }
 
 #[test]
-fn a_primary_that_hangs_is_not_stopped_in_order() {
+fn hung_primary_is_killed_not_stopped() {
     let mut a = primary(&["b"]);
     a.command(Command::Shutdown);
-    let checkpoint = a.order();
-    let mut a = without_proof(a);
+    let checkpoint = a.take_operation();
+    let mut a = expire_health_timeout(a);
     a.postgres = Instance::Unknown;
-    a.failed(&checkpoint, Failure::TimedOut);
-    a.pass_pause();
+    a.fail(&checkpoint, Failure::TimedOut);
+    a.pass_retry_delay();
     assert_eq!(a.op(), Some(&Op::Kill));
 
-    let mut alone = without_proof(primary(&[]));
+    let mut alone = expire_health_timeout(primary(&[]));
     while alone.op().is_none() {
-        let (time, _) = alone.node.deadline(alone.now).expect("the fence");
+        let (time, _) = alone.node.deadline(alone.now).expect("the kill deadline");
         alone.wake_at(time);
     }
-    assert_eq!(alone.now, alone.fence() - secs(1));
-    assert_eq!(alone.op(), Some(&Op::Kill), "nor when the fence is near");
+    assert_eq!(alone.now, alone.kill_deadline() - secs(1));
+    assert_eq!(alone.op(), Some(&Op::Kill), "also shortly before the kill deadline");
 }
 
 #[test]
-fn processes_that_died_are_started_again_however_old_the_proof_is() {
+fn crashed_primary_restarts_regardless_of_health_timeout() {
     let mut a = primary(&["b"]);
     let later = a.now + AGE - us(1);
-    beat_until(&mut a, later);
-    a.sees(stopped(at(2, 200)));
-    let start = a.order();
-    assert_eq!(start.order.op, Op::StartInPlace);
-    let mut a = without_proof(a);
+    heartbeat_until(&mut a, later);
+    a.observe(stopped(at(2, 200)));
+    let start = a.take_operation();
+    assert_eq!(start.operation.op, Op::StartInPlace);
+    let mut a = expire_health_timeout(a);
     assert_eq!(a.role(), "primary");
     a.postgres = writable(at(2, 200), &[]);
-    a.done(&start);
+    a.complete(&start);
     let until = a.now + AGE - us(1);
-    beat_until(&mut a, until);
-    assert_eq!(a.role(), "primary", "that it was started is a proof");
+    heartbeat_until(&mut a, until);
+    assert_eq!(a.role(), "primary", "a successful start resets the timeout");
 }
 
 #[test]
-fn the_lease_lapses_while_it_is_unknown_what_still_runs() {
-    let mut a = without_proof(primary(&["b"]));
-    a.told();
-    let kill = a.order();
+fn lease_is_not_renewed_while_kill_is_unconfirmed() {
+    let mut a = expire_health_timeout(primary(&["b"]));
+    a.take_events();
+    let kill = a.take_operation();
     a.postgres = Instance::Unknown;
-    a.failed(&kill, Failure::TimedOut);
+    a.fail(&kill, Failure::TimedOut);
     let next = a.node.lease().map(|lease| lease.authority).unwrap() - secs(3);
     while a.now < next {
         let Some((time, _)) = a.node.deadline(a.now).filter(|(time, _)| *time < next) else { break };
         a.wake_at(time);
-        assert_eq!(a.asked, [], "no beat");
-        if a.ordered.is_some() {
-            let kill = a.order();
-            assert_eq!(kill.order.op, Op::Kill, "again and again");
-            a.failed(&kill, Failure::TimedOut);
+        assert_eq!(a.requests, [], "no heartbeat");
+        if a.in_flight.is_some() {
+            let kill = a.take_operation();
+            assert_eq!(kill.operation.op, Op::Kill, "the kill is retried");
+            a.fail(&kill, Failure::TimedOut);
         }
     }
-    a.pass_pause();
-    let kill = a.order();
+    a.pass_retry_delay();
+    let kill = a.take_operation();
     a.postgres = stopped(at(2, 200));
-    a.done(&kill);
-    assert!(a.beat().reign().released.is_some(), "the lease is given back as soon as it is known");
+    a.complete(&kill);
+    assert!(
+        a.take_heartbeat().lease_record().released.is_some(),
+        "the lease is released once the kill is confirmed"
+    );
 }
 
 #[test]
-fn what_can_not_be_told_of_the_data_keeps_no_lease_once_all_is_killed() {
-    let mut a = without_proof(primary(&["b"]));
-    let kill = a.order();
+fn lease_is_released_after_kill_despite_unknown_data() {
+    let mut a = expire_health_timeout(primary(&["b"]));
+    let kill = a.take_operation();
     a.postgres = Instance::Unknown;
-    a.done(&kill);
-    let release = a.beat();
-    assert_eq!(release.reign().released, Some(Released { end: None, to: None }));
-    a.answer(&release);
+    a.complete(&kill);
+    let release = a.take_heartbeat();
+    assert_eq!(release.lease_record().released, Some(Released { end: None, to: None }));
+    a.respond(&release);
     assert_eq!((a.role(), a.node.lease()), ("standby", None));
 }
 
-/// Lets the store confirm every beat, and looks find what is there, until the node holds no lease any more or this moment
-/// has come. The node is woken so much later than it wants.
-fn live_until(a: &mut Host, until: Time, late: Span) {
+/// Runs the node until it has no lease or `until` is reached, confirming heartbeats and completing probes and
+/// kills. Each wake-up is delayed by `late`.
+fn run_while_leader(a: &mut Host, until: Time, late: Span) {
     while a.node.lease().is_some() && a.now < until {
-        let (time, _) = a.node.deadline(a.now).expect("the fence at least");
+        let (time, _) = a.node.deadline(a.now).expect("at least the kill deadline");
         a.wake_at(time + late);
-        while a.asked.iter().any(|asked| matches!(&asked.request, Request::Transact(_))) {
-            let beat = a.beat();
-            a.answer(&beat);
-            a.acknowledge();
+        while a.requests.iter().any(|pending| matches!(&pending.request, Request::Transact(_))) {
+            let heartbeat = a.take_heartbeat();
+            a.respond(&heartbeat);
+            a.acknowledge_arms();
         }
         if a.op() == Some(&Op::Look) {
-            let look = a.order();
-            a.done(&look);
+            let probe = a.take_operation();
+            a.complete(&probe);
         } else if a.op() == Some(&Op::Kill) {
-            let kill = a.order();
+            let kill = a.take_operation();
             if a.postgres == Instance::Unknown {
                 a.postgres = stopped(at(2, 200));
             }
-            a.done(&kill);
+            a.complete(&kill);
         }
     }
 }
 
 #[test]
-fn a_data_directory_that_became_foreign_keeps_no_lease() {
+fn foreign_data_dir_ends_lease() {
     let mut a = primary(&["b"]);
-    a.sees(Instance::Foreign(Foreign::Damaged));
-    let kill = a.order();
-    a.done(&kill);
+    a.observe(Instance::Foreign(Foreign::Damaged));
+    let kill = a.take_operation();
+    a.complete(&kill);
     let until = a.now + secs(5);
-    live_until(&mut a, until, Span::ZERO);
-    assert_eq!(a.node.lease(), None, "it has lapsed");
+    run_while_leader(&mut a, until, Span::ZERO);
+    assert_eq!(a.node.lease(), None, "the lease has expired");
     a.settle();
-    assert!(a.node.needs_operator().is_some(), "and says why");
+    assert!(a.node.needs_operator().is_some(), "the reason is reported");
 }
 
 #[test]
-fn who_promotes_and_hears_nothing_of_it_gives_up_as_well() {
+fn unobservable_promotion_times_out() {
     let mut a = Host::last_leader(Config { health_age: AGE, ..config("a") });
     a.settle_until("promoting");
-    a.acknowledge();
-    let promote = a.order();
-    assert_eq!(promote.order.op, Op::Promote);
+    a.acknowledge_arms();
+    let promote = a.take_operation();
+    assert_eq!(promote.operation.op, Op::Promote);
     a.postgres = Instance::Unknown;
     a.input(Input::Performed(promote.id, OperationResult { failure: None, found: Observation::NOTHING }));
     let until = a.now + AGE + secs(2);
-    live_until(&mut a, until, Span::ZERO);
+    run_while_leader(&mut a, until, Span::ZERO);
     assert_eq!(a.node.lease(), None);
-    assert!(a.told().iter().any(|event| matches!(event, Event::PrimaryHangs { .. })));
+    assert!(a.take_events().iter().any(|event| matches!(event, Event::PrimaryHangs { .. })));
 }
 
 #[test]
-fn being_late_again_and_again_is_no_excuse() {
+fn repeated_late_wakes_do_not_defer_timeout() {
     let mut a = primary(&["b"]);
     let until = a.now + AGE + secs(4);
-    live_until(&mut a, until, ms(501));
+    run_while_leader(&mut a, until, ms(501));
     assert_eq!(a.node.lease(), None);
 }
 
 #[test]
-fn a_first_reign_that_was_admitted_is_one_like_others() {
+fn activated_first_epoch_behaves_like_others() {
     let config = Config { health_age: AGE, ..config("a") };
-    let mut a = Host::new(config, saved("a", &[1]), reign_of_a(1), writable(at(1, 100), &[("b", 100)]));
+    let mut a = Host::new(
+        config,
+        persistent_state("a", &[1]),
+        store_led_by_a(1),
+        writable(at(1, 100), &[("b", 100)]),
+    );
     a.input(Input::Guard(Guard::Armed { epoch: Epoch(1), until: a.now + secs(3) }));
-    a.see();
-    let claim = a.claim();
-    a.sees(stopped(at(1, 100)));
-    a.answer(&claim);
-    a.acknowledge();
-    assert_eq!(a.told().last(), Some(&Event::PrimaryGivenUp));
+    a.complete_startup();
+    let claim = a.take_claim();
+    a.observe(stopped(at(1, 100)));
+    a.respond(&claim);
+    a.acknowledge_arms();
+    assert_eq!(a.take_events().last(), Some(&Event::PrimaryGivenUp));
     assert_eq!(a.op(), Some(&Op::Kill));
 }

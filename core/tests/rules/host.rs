@@ -1,4 +1,7 @@
-//! One node on its host: the store and the PostgreSQL do what a test says, and the ordinary thing if it says nothing.
+//! The test harness: one `Node` with a fake store, PostgreSQL and guard.
+//!
+//! The harness queues the node's effects. A test completes, fails or drops each one explicitly, or calls
+//! `settle` to let all of them succeed.
 
 use primacy_core::Timer;
 use primacy_core::effect::Reply;
@@ -14,7 +17,7 @@ use primacy_core::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// When hosts are looked at: not at the start of their clock, so that nothing holds by saturation.
+/// The time at which tests start. It is far from zero, so that saturating subtraction cannot hide an error.
 pub const START: Time = Time(1_000_000_000);
 
 /// The cluster's system identifier.
@@ -32,36 +35,36 @@ pub const fn secs(n: u64) -> Span {
     Span::secs(n)
 }
 
-/// A position: the timeline, and the byte.
+/// A WAL position from a timeline and a byte offset.
 pub fn at(epoch: u32, lsn: u64) -> Position {
     Position { epoch: Epoch(epoch), lsn: Lsn(lsn) }
 }
 
-/// The mark that each member's copy has at first.
-pub fn copy_of(member: &str) -> DataDirId {
+/// The initial data directory ID of a member, derived from its name.
+pub fn data_dir_id(member: &str) -> DataDirId {
     DataDirId(u64::from(member.as_bytes()[0]))
 }
 
-/// The mark of each reign that has been before a test begins.
+/// The nonce of an epoch that began before the test.
 pub fn nonce_of(epoch: u32) -> Nonce {
     Nonce(u64::from(epoch) * 10)
 }
 
-/// What a member keeps beside a copy with the WAL of these reigns. `a` has led the last of them.
-pub fn saved(member: &str, lineage: &[u32]) -> PersistentState {
+/// The persistent state of a member whose WAL spans these epochs. Member `a` was the leader of the last one.
+pub fn persistent_state(member: &str, lineage: &[u32]) -> PersistentState {
     let lineage: Vec<_> = lineage.iter().map(|epoch| (Epoch(*epoch), nonce_of(*epoch))).collect();
     let highest = lineage.last().map_or(Epoch(0), |(epoch, _)| *epoch);
     let led = if member == "a" { highest } else { Epoch(0) };
-    PersistentState { copy: copy_of(member), lineage, highest, led, ..PersistentState::default() }
+    PersistentState { copy: data_dir_id(member), lineage, highest, led, ..PersistentState::default() }
 }
 
-/// A copy of the data at this position. Each timeline left the one before at a hundred times that one's number.
+/// A data directory at this position. Timeline `n + 1` branches off timeline `n` at byte `100 * n`.
 pub fn data(position: Position) -> Data {
     let forks = (1..=position.epoch.0).map(|epoch| (Epoch(epoch), fork_of(epoch)));
     Data { system: SYSTEM, position, forks: Arc::new(forks.collect()) }
 }
 
-/// Where the timeline of this epoch left the one before.
+/// The position at which the timeline of `epoch` branched off its parent.
 pub fn fork_of(epoch: u32) -> Position {
     at(epoch - 1, u64::from(epoch - 1) * 100)
 }
@@ -71,12 +74,12 @@ pub fn stopped(position: Position) -> Instance {
     Instance::Stopped { data: data(position), clean: true, signal: true }
 }
 
-/// A PostgreSQL in recovery without a source of WAL.
+/// A standby that has no WAL source.
 pub fn in_recovery(position: Position) -> Instance {
     Instance::Standby { data: data(position), source: None, streaming: false, ready: true, starved: false }
 }
 
-/// A writable PostgreSQL, with those that stream from it and how far they are.
+/// A writable PostgreSQL with these streaming standbys and their WAL positions.
 pub fn writable(position: Position, followers: &[(&str, u64)]) -> Instance {
     let followers = followers.iter().map(|(name, lsn)| ((*name).into(), Lsn(*lsn))).collect();
     Instance::Primary { data: data(position), followers, checkpointed: true, acks: SyncStandbys::default() }
@@ -87,8 +90,8 @@ pub fn peers(ends: &[(&str, u64)]) -> BTreeMap<Name, successor::Candidacy> {
     ends.iter().map(|(name, end)| ((*name).into(), successor::Candidacy::new(Lsn(*end)))).collect()
 }
 
-/// A reign with a T of 5 s.
-pub fn reign(epoch: u32, holder: &str) -> LeaseRecord {
+/// A lease record with a `ttl` of 5 s.
+pub fn lease_record(epoch: u32, holder: &str) -> LeaseRecord {
     let nonce = nonce_of(epoch);
     LeaseRecord {
         epoch: Epoch(epoch),
@@ -102,33 +105,33 @@ pub fn reign(epoch: u32, holder: &str) -> LeaseRecord {
     }
 }
 
-/// A sign of life of the holder of `epoch`, whose WAL ends at `end`.
-pub fn beat(epoch: u32, end: u64) -> Record {
+/// A heartbeat from the leader of `epoch`, whose WAL ends at `end`.
+pub fn heartbeat(epoch: u32, end: u64) -> Record {
     Record::Beat(Heartbeat { epoch: Epoch(epoch), end: Lsn(end), mark: Nonce(0) })
 }
 
-/// The rule that `leader` wrote in `epoch`.
-pub fn rule(epoch: u32, leader: &str, electable: &[&str]) -> QuorumRecord {
-    let members = electable.iter().map(|name| ((*name).into(), copy_of(name))).collect();
+/// The asynchronous election quorum record that `leader` wrote in `epoch`.
+pub fn quorum_record(epoch: u32, leader: &str, electable: &[&str]) -> QuorumRecord {
+    let members = electable.iter().map(|name| ((*name).into(), data_dir_id(name))).collect();
     QuorumRecord {
         epoch: Epoch(epoch),
         leader: leader.into(),
-        leader_copy: copy_of(leader),
+        leader_copy: data_dir_id(leader),
         quorum: Quorum { members, acks: 0 },
     }
 }
 
-/// What a member says of itself.
+/// The record that a member publishes about itself, with this failover priority.
 pub fn member(name: &str, priority: u32) -> Member {
-    Member { name: name.into(), copy: copy_of(name), priority, sync_priority: 1 }
+    Member { name: name.into(), copy: data_dir_id(name), priority, sync_priority: 1 }
 }
 
-/// A member's word that it takes no more WAL of `epoch`.
-pub fn pledge(name: &str, epoch: u32, position: Position) -> WalSeal {
-    WalSeal { member: name.into(), epoch: Epoch(epoch), held: true, position, copy: copy_of(name) }
+/// A member's WAL seal: its statement that it receives no more WAL of `epoch`.
+pub fn wal_seal(name: &str, epoch: u32, position: Position) -> WalSeal {
+    WalSeal { member: name.into(), epoch: Epoch(epoch), held: true, position, copy: data_dir_id(name) }
 }
 
-/// The place of `epoch` in the history.
+/// The history record of `epoch`. `fork` is `None` until the epoch's timeline switch point is known.
 pub fn epoch_record(epoch: u32, holder: &str, fork: Option<Position>) -> EpochRecord {
     EpochRecord {
         epoch: Epoch(epoch),
@@ -139,8 +142,9 @@ pub fn epoch_record(epoch: u32, holder: &str, fork: Option<Position>) -> EpochRe
     }
 }
 
-/// A store in which `a` holds `epoch`, all reigns are verified, and `b` and `c` may be elected.
-pub fn reign_of_a(epoch: u32) -> View {
+/// A store in which `a` leads `epoch`, all timeline switch points are recorded, and `b` and `c` are
+/// electable.
+pub fn store_led_by_a(epoch: u32) -> View {
     let mut view = View::default();
     let (by, system) = ("a".into(), Some(SYSTEM));
     write(&mut view, [Record::Initialize(Initialize { by, boot: Incarnation(1), system, foreign: false })]);
@@ -148,9 +152,9 @@ pub fn reign_of_a(epoch: u32) -> View {
     for epoch in 1..=epoch {
         write(&mut view, [Record::Epoch(epoch_record(epoch, "a", Some(fork_of(epoch))))]);
     }
-    write(&mut view, [Record::Rule(rule(epoch, "a", &["b", "c"]))]);
-    write(&mut view, [Record::Reign(reign(epoch, "a"))]);
-    write(&mut view, [beat(epoch, u64::from(epoch) * 100)]);
+    write(&mut view, [Record::Rule(quorum_record(epoch, "a", &["b", "c"]))]);
+    write(&mut view, [Record::Reign(lease_record(epoch, "a"))]);
+    write(&mut view, [heartbeat(epoch, u64::from(epoch) * 100)]);
     view
 }
 
@@ -163,68 +167,68 @@ pub fn write(store: &mut View, records: impl IntoIterator<Item = Record>) -> Rev
     revision
 }
 
-/// A request to the store that awaits its answer.
+/// A store request that has not been answered yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Asked {
+pub struct PendingRequest {
     pub id: OpId,
     pub sent: Time,
     pub until: Time,
     pub request: Request,
 }
 
-impl Asked {
+impl PendingRequest {
     pub fn txn(&self) -> &Txn {
-        let Request::Transact(txn) = &self.request else { panic!("a read") };
+        let Request::Transact(txn) = &self.request else { panic!("expected a transaction, found a read") };
         txn
     }
 
-    /// What it writes, with beats that differ in nothing but what they say.
+    /// The records that the transaction writes, with heartbeat nonces zeroed so that they can be compared.
     pub fn put(&self) -> Vec<Record> {
         let mut put = self.txn().put.clone();
         put.iter_mut().for_each(|record| {
-            if let Record::Beat(beat) = record {
-                beat.mark = Nonce(0);
+            if let Record::Beat(heartbeat) = record {
+                heartbeat.mark = Nonce(0);
             }
         });
         put
     }
 
-    /// The reign that is asked for, or written again.
-    pub fn reign(&self) -> &LeaseRecord {
-        let reign = self.txn().put.iter().find_map(|record| match record {
-            Record::Reign(reign) => Some(reign),
+    /// The lease record that the transaction writes.
+    pub fn lease_record(&self) -> &LeaseRecord {
+        let lease_record = self.txn().put.iter().find_map(|record| match record {
+            Record::Reign(lease_record) => Some(lease_record),
             _ => None,
         });
-        reign.unwrap_or_else(|| panic!("no reign in {self:?}"))
+        lease_record.unwrap_or_else(|| panic!("no lease record in {self:?}"))
     }
 }
 
-/// An order that awaits its answer.
+/// A PostgreSQL operation that has not completed yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ordered {
+pub struct PendingOperation {
     pub id: OpId,
-    pub order: Operation,
+    pub operation: Operation,
 }
 
-/// A node and what it can see.
+/// A node and its simulated environment.
 pub struct Host {
     pub node: Node,
     pub now: Time,
-    /// What the store holds.
+    /// The current contents of the store.
     pub store: View,
-    /// How PostgreSQL is.
+    /// The actual state of PostgreSQL.
     pub postgres: Instance,
-    /// There is no room for more.
+    /// Whether the data volume is full.
     pub full: bool,
-    /// What is durable beside the data.
+    /// The persistent state as stored on disk, which can lag behind the node's copy.
     pub durable: PersistentState,
-    /// Requests that await their answers, in the order they were sent.
-    pub asked: Vec<Asked>,
-    /// The order that awaits its answer.
-    pub ordered: Option<Ordered>,
-    /// Fences that the guard hasn't acknowledged yet.
-    pub fences: Vec<(Epoch, Time)>,
-    told: Vec<Event>,
+    /// The unanswered store requests, in the order in which they were sent.
+    pub requests: Vec<PendingRequest>,
+    /// The PostgreSQL operation in flight.
+    pub in_flight: Option<PendingOperation>,
+    /// The kill deadlines that the guard has not acknowledged yet.
+    pub pending_arms: Vec<(Epoch, Time)>,
+    events: Vec<Event>,
     replies: Vec<(RequestId, Reply)>,
     pub exited: bool,
     /// The answers of the other members to a query for a successor.
@@ -234,7 +238,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// A host whose agent has not begun yet.
+    /// A host whose node has received no input yet.
     pub fn new(config: Config, saved: PersistentState, store: View, postgres: Instance) -> Host {
         Host {
             full: false,
@@ -245,99 +249,104 @@ impl Host {
             store,
             postgres,
             durable: saved,
-            asked: Vec::new(),
-            ordered: None,
-            fences: Vec::new(),
-            told: Vec::new(),
+            requests: Vec::new(),
+            in_flight: None,
+            pending_arms: Vec::new(),
+            events: Vec::new(),
             replies: Vec::new(),
             exited: false,
         }
     }
 
-    /// A host without data, of a cluster that doesn't exist yet.
+    /// A host without data, in a cluster that has not been bootstrapped.
     pub fn empty(name: &str) -> Host {
         Host::new(config(name), PersistentState::default(), View::default(), Instance::Absent)
     }
 
-    /// `a`, the last leader of epoch 1, which the store still names. PostgreSQL is stopped, and its agent begins.
+    /// Member `a` just after its agent started: PostgreSQL is stopped, and the store still names `a` as the
+    /// leader of epoch 1.
     pub fn last_leader(config: Config) -> Host {
-        let mut host = Host::new(config, saved("a", &[1]), reign_of_a(1), stopped(at(1, 100)));
+        let mut host = Host::new(config, persistent_state("a", &[1]), store_led_by_a(1), stopped(at(1, 100)));
         host.input(Input::Guard(Guard::Idle));
         host
     }
 
-    /// The same, elected for epoch 2 some time ago; its guard has not answered yet.
+    /// Member `a`, elected for epoch 2 by a claim sent 200 ms ago. Its guard has not acknowledged the kill
+    /// deadline yet.
     pub fn elected() -> Host {
         let mut host = Host::last_leader(config("a"));
         host.settle_until("claiming");
-        let claim = host.claim();
-        host.pass(ms(200));
-        host.answer(&claim);
+        let claim = host.take_claim();
+        host.advance(ms(200));
+        host.respond(&claim);
         assert_eq!(host.role(), "promoting");
-        host.told();
+        host.take_events();
         host
     }
 
-    /// `a` as the primary of epoch 2: the last leader of epoch 1, promoted at 1/100. Its last beat was sent just now.
+    /// Member `a` as the primary of epoch 2, promoted at position 1/100. It has just sent a heartbeat.
     pub fn primary() -> Host {
         Host::primary_with(config("a"))
     }
 
-    /// The same, with settings of its own.
+    /// Like [`Host::primary`], with the given configuration.
     pub fn primary_with(config: Config) -> Host {
         let mut host = Host::last_leader(config);
         host.settle();
         assert_eq!(host.role(), "primary");
         assert_eq!(host.node.lease().map(|lease| lease.epoch), Some(Epoch(2)));
-        host.told();
+        host.take_events();
         host
     }
 
-    /// A primary of which these members stream, this far.
+    /// A primary with these streaming standbys and their WAL positions.
     pub fn primary_of(followers: &[(&str, u64)]) -> Host {
         let mut host = Host::primary();
-        host.sees(writable(at(2, 200), followers));
+        host.observe(writable(at(2, 200), followers));
         host.settle();
         host
     }
 
-    /// `b` as a standby that streams from `a`, the primary of epoch 2.
+    /// Member `b` as a standby that streams from `a`, the primary of epoch 2.
     pub fn standby() -> Host {
         Host::standby_with(config("b"))
     }
 
-    /// The same, with settings of its own.
+    /// Like [`Host::standby`], with the given configuration.
     pub fn standby_with(config: Config) -> Host {
-        let mut host = Host::new(config, saved("b", &[1, 2]), reign_of_a(2), stopped(at(2, 200)));
-        host.begin();
+        let mut host =
+            Host::new(config, persistent_state("b", &[1, 2]), store_led_by_a(2), stopped(at(2, 200)));
+        host.start();
         assert_eq!(host.role(), "standby");
-        host.told();
+        host.take_events();
         host
     }
 
-    /// A host after its agent's first look at the store and at PostgreSQL; what follows from that is open.
-    pub fn looked(config: Config, saved: PersistentState, store: View, postgres: Instance) -> Host {
+    /// A host whose node has probed PostgreSQL and read the store once. The resulting effects are still
+    /// pending.
+    pub fn started(config: Config, saved: PersistentState, store: View, postgres: Instance) -> Host {
         let mut host = Host::new(config, saved, store, postgres);
         host.input(Input::Guard(Guard::Idle));
-        host.see();
+        host.complete_startup();
         host
     }
 
-    /// Answers the agent's first look at PostgreSQL and at the store.
-    pub fn see(&mut self) {
-        let (look, read) = (self.order(), self.read());
-        assert_eq!(look.order.op, Op::Look);
-        self.done(&look);
-        self.answer(&read);
+    /// Completes the node's initial probe of PostgreSQL and read of the store.
+    pub fn complete_startup(&mut self) {
+        let (probe, read) = (self.take_operation(), self.take_read());
+        assert_eq!(probe.operation.op, Op::Look);
+        self.complete(&probe);
+        self.respond(&read);
     }
 
-    /// Has the guard found idle, and all that is asked for at first answered.
-    pub fn begin(&mut self) {
+    /// Reports an idle guard and lets all resulting effects succeed.
+    pub fn start(&mut self) {
         self.input(Input::Guard(Guard::Idle));
         self.settle();
     }
 
-    /// Gives the node an input, and keeps what it asks for.
+    /// Passes an input to the node, answers any successor query from `peers`, and queues the resulting
+    /// effects.
     pub fn input(&mut self, input: Input) -> Vec<Effect> {
         let mut effects = self.node.handle(self.now, input);
         if !self.node.peers_to_query(self.now, self.backlog).is_empty()
@@ -348,222 +357,223 @@ impl Host {
         for effect in effects.clone() {
             match effect {
                 Effect::Store { id, until, request } => {
-                    self.asked.push(Asked { id, sent: self.now, until, request });
+                    self.requests.push(PendingRequest { id, sent: self.now, until, request });
                 }
-                Effect::Postgres(id, order) => self.ordered = Some(Ordered { id, order }),
-                Effect::Arm { epoch, until } => self.fences.push((epoch, until)),
+                Effect::Postgres(id, operation) => self.in_flight = Some(PendingOperation { id, operation }),
+                Effect::Arm { epoch, until } => self.pending_arms.push((epoch, until)),
                 Effect::Reply(request, reply) => self.replies.push((request, reply)),
-                Effect::Tell(event) => self.told.push(event),
+                Effect::Tell(event) => self.events.push(event),
                 Effect::Exit => self.exited = true,
             }
         }
         effects
     }
 
-    pub fn pass(&mut self, span: Span) {
+    pub fn advance(&mut self, span: Span) {
         self.now = self.now + span;
     }
 
     pub fn wake_at(&mut self, time: Time) -> Vec<Effect> {
-        assert!(time >= self.now, "time goes back");
+        assert!(time >= self.now, "time must not go backwards");
         self.now = time;
         self.input(Input::Wake)
     }
 
-    /// Lets the pause pass that follows whatever has failed.
-    pub fn pass_pause(&mut self) {
+    /// Advances past the 100 ms retry delay that follows a failure, and wakes the node.
+    pub fn pass_retry_delay(&mut self) {
         self.wake_at(self.now + ms(100));
     }
 
-    /// Wakes the node when it next wants to be woken for this reason.
+    /// Wakes the node at each of its deadlines, up to and including the next one for `timer`.
     pub fn wake_for(&mut self, timer: Timer) -> Vec<Effect> {
         for _ in 0..10 {
-            let (time, why) = self.node.deadline(self.now).unwrap_or_else(|| panic!("no {timer:?} ahead"));
+            let (time, why) =
+                self.node.deadline(self.now).unwrap_or_else(|| panic!("no {timer:?} timer is pending"));
             let effects = self.wake_at(time);
             if why == timer {
                 return effects;
             }
         }
-        panic!("no {timer:?} ahead")
+        panic!("no {timer:?} timer is pending")
     }
 
-    /// The one open request that is for this node's beat.
-    pub fn beat(&mut self) -> Asked {
-        self.take("a beat", |txn| matches!(txn.put[0], Record::Beat(_)))
+    /// Removes and returns the pending heartbeat request.
+    pub fn take_heartbeat(&mut self) -> PendingRequest {
+        self.take("heartbeat", |txn| matches!(txn.put[0], Record::Beat(_)))
     }
 
-    /// The one open request for a reign.
-    pub fn claim(&mut self) -> Asked {
-        self.take("a claim", |txn| matches!(txn.put[0], Record::Reign(_)))
+    /// Removes and returns the pending request that claims the lease.
+    pub fn take_claim(&mut self) -> PendingRequest {
+        self.take("claim", |txn| matches!(txn.put[0], Record::Reign(_)))
     }
 
-    /// The one open request that writes something else.
-    pub fn write(&mut self) -> Asked {
-        self.take("a write", |txn| !matches!(txn.put[0], Record::Reign(_) | Record::Beat(_)))
+    /// Removes and returns the pending write that is neither a heartbeat nor a claim.
+    pub fn take_write(&mut self) -> PendingRequest {
+        self.take("write", |txn| !matches!(txn.put[0], Record::Reign(_) | Record::Beat(_)))
     }
 
-    fn take(&mut self, what: &str, wanted: impl Fn(&Txn) -> bool) -> Asked {
+    fn take(&mut self, kind: &str, expected: impl Fn(&Txn) -> bool) -> PendingRequest {
         let found = self
-            .asked
+            .requests
             .iter()
-            .position(|asked| matches!(&asked.request, Request::Transact(txn) if wanted(txn)));
-        self.asked.remove(found.unwrap_or_else(|| panic!("no {what} in {:?}", self.asked)))
+            .position(|pending| matches!(&pending.request, Request::Transact(txn) if expected(txn)));
+        self.requests.remove(found.unwrap_or_else(|| panic!("no {kind} in {:?}", self.requests)))
     }
 
-    /// The one open read.
-    pub fn read(&mut self) -> Asked {
-        let found = self.asked.iter().position(|asked| asked.request == Request::Read);
-        self.asked.remove(found.unwrap_or_else(|| panic!("no read in {:?}", self.asked)))
+    /// Removes and returns the pending read.
+    pub fn take_read(&mut self) -> PendingRequest {
+        let found = self.requests.iter().position(|pending| pending.request == Request::Read);
+        self.requests.remove(found.unwrap_or_else(|| panic!("no read in {:?}", self.requests)))
     }
 
-    /// Applies a transaction if its compares hold; says at which revision.
-    pub fn apply(&mut self, asked: &Asked) -> Option<Revision> {
-        let txn = asked.txn();
+    /// Applies a transaction without responding. Returns its revision, or `None` if a comparison fails.
+    pub fn apply(&mut self, pending: &PendingRequest) -> Option<Revision> {
+        let txn = pending.txn();
         let holds = txn.compare.iter().all(|(key, revision)| self.store.revision(key) == *revision);
         holds.then(|| write(&mut self.store, txn.put.clone()))
     }
 
-    /// Applies a request and answers it, as the store does.
-    pub fn answer(&mut self, asked: &Asked) -> Vec<Effect> {
-        let response = match &asked.request {
+    /// Executes a request and delivers the store's response.
+    pub fn respond(&mut self, pending: &PendingRequest) -> Vec<Effect> {
+        let response = match &pending.request {
             Request::Read => Response::Read(Some(self.store.clone())),
-            Request::Transact(_) => Response::Transact(match self.apply(asked) {
+            Request::Transact(_) => Response::Transact(match self.apply(pending) {
                 Some(revision) => TxnResult::Committed(revision),
                 None => TxnResult::Refused(self.store.clone()),
             }),
         };
-        self.input(Input::Answered(asked.id, response))
+        self.input(Input::Answered(pending.id, response))
     }
 
-    /// No answer came in time.
-    pub fn unknown(&mut self, asked: &Asked) -> Vec<Effect> {
-        let response = match asked.request {
+    /// Reports that a request timed out, so its outcome is unknown.
+    pub fn time_out(&mut self, pending: &PendingRequest) -> Vec<Effect> {
+        let response = match pending.request {
             Request::Read => Response::Read(None),
             Request::Transact(_) => Response::Transact(TxnResult::Unknown),
         };
-        self.input(Input::Answered(asked.id, response))
+        self.input(Input::Answered(pending.id, response))
     }
 
-    /// Somebody else writes, and the watch doesn't say so.
-    pub fn written(&mut self, records: impl IntoIterator<Item = Record>) -> Revision {
+    /// Writes records as another member, without a watch event.
+    pub fn write_unwatched(&mut self, records: impl IntoIterator<Item = Record>) -> Revision {
         write(&mut self.store, records)
     }
 
-    /// Somebody else writes, and the watch says so.
-    pub fn news(&mut self, records: impl IntoIterator<Item = Record>) -> Vec<Effect> {
+    /// Writes records as another member and delivers the watch event.
+    pub fn write_watched(&mut self, records: impl IntoIterator<Item = Record>) -> Vec<Effect> {
         let records: Vec<_> = records.into_iter().collect();
-        let revision = self.written(records.clone());
+        let revision = self.write_unwatched(records.clone());
         self.input(Input::News(WatchEvent::Changed(revision, records)))
     }
 
-    /// PostgreSQL is found to be like this.
-    pub fn sees(&mut self, instance: Instance) -> Vec<Effect> {
+    /// Sets the state of PostgreSQL and reports it to the node.
+    pub fn observe(&mut self, instance: Instance) -> Vec<Effect> {
         self.postgres = instance.clone();
         let found = Observation { instance, saved: Some(self.durable.clone()), full: self.full };
         self.input(Input::Instance(found))
     }
 
-    /// The open order.
-    pub fn order(&mut self) -> Ordered {
-        self.ordered.take().expect("an order")
+    /// Removes and returns the operation in flight.
+    pub fn take_operation(&mut self) -> PendingOperation {
+        self.in_flight.take().expect("an operation in flight")
     }
 
-    /// The agent of a primary is to stop: the stop, after the checkpoint before it.
-    pub fn shut_down(&mut self) -> Ordered {
+    /// Shuts down a primary's agent, completes the checkpoint and returns the pending stop operation.
+    pub fn shut_down(&mut self) -> PendingOperation {
         self.command(Command::Shutdown);
-        let checkpoint = self.order();
-        self.done(&checkpoint);
-        self.order()
+        let checkpoint = self.take_operation();
+        self.complete(&checkpoint);
+        self.take_operation()
     }
 
-    /// What is ordered at the moment.
+    /// The kind of the operation in flight, if there is one.
     pub fn op(&self) -> Option<&Op> {
-        self.ordered.as_ref().map(|ordered| &ordered.order.op)
+        self.in_flight.as_ref().map(|in_flight| &in_flight.operation.op)
     }
 
-    /// An order is carried out in the ordinary way.
-    pub fn done(&mut self, ordered: &Ordered) -> Vec<Effect> {
-        self.carry_out(ordered);
-        self.performed(ordered, None)
+    /// Performs an operation and reports success.
+    pub fn complete(&mut self, in_flight: &PendingOperation) -> Vec<Effect> {
+        self.perform(in_flight);
+        self.report_result(in_flight, None)
     }
 
-    /// An order is carried out, and counts as failed all the same.
-    pub fn unheard(&mut self, ordered: &Ordered) -> Vec<Effect> {
-        self.carry_out(ordered);
-        self.performed(ordered, Some(Failure::TimedOut))
+    /// Performs an operation but reports a timeout.
+    pub fn complete_but_time_out(&mut self, in_flight: &PendingOperation) -> Vec<Effect> {
+        self.perform(in_flight);
+        self.report_result(in_flight, Some(Failure::TimedOut))
     }
 
-    fn carry_out(&mut self, Ordered { order, .. }: &Ordered) {
-        self.postgres = after(&self.postgres, order, &self.store);
-        if order.op.enables_writes() && self.node.config().acks > 0 {
-            self.postgres = requiring(self.postgres.clone(), SyncStandbys::block_commits());
+    fn perform(&mut self, PendingOperation { operation, .. }: &PendingOperation) {
+        self.postgres = state_after(&self.postgres, operation, &self.store);
+        if operation.op.enables_writes() && self.node.config().acks > 0 {
+            self.postgres = with_sync_standbys(self.postgres.clone(), SyncStandbys::block_commits());
         }
-        // Of a copy that was made anew, or mended to its end.
-        self.durable = PersistentState { mending: false, ..order.saved.clone() };
+        // A completed clone or rewind clears the rewind-in-progress marker.
+        self.durable = PersistentState { mending: false, ..operation.saved.clone() };
     }
 
-    /// An order fails, and nothing was done.
-    pub fn failed(&mut self, ordered: &Ordered, why: Failure) -> Vec<Effect> {
-        self.performed(ordered, Some(why))
+    /// Reports that an operation failed without any effect.
+    pub fn fail(&mut self, in_flight: &PendingOperation, why: Failure) -> Vec<Effect> {
+        self.report_result(in_flight, Some(why))
     }
 
-    fn performed(&mut self, ordered: &Ordered, failure: Option<Failure>) -> Vec<Effect> {
+    fn report_result(&mut self, in_flight: &PendingOperation, failure: Option<Failure>) -> Vec<Effect> {
         let found = Observation {
             instance: self.postgres.clone(),
             saved: Some(self.durable.clone()),
             full: self.full,
         };
-        self.input(Input::Performed(ordered.id, OperationResult { failure, found }))
+        self.input(Input::Performed(in_flight.id, OperationResult { failure, found }))
     }
 
-    /// The guard acknowledges the fences it was told.
-    pub fn acknowledge(&mut self) {
-        for (epoch, until) in std::mem::take(&mut self.fences) {
+    /// Lets the guard acknowledge all pending kill deadlines.
+    pub fn acknowledge_arms(&mut self) {
+        for (epoch, until) in std::mem::take(&mut self.pending_arms) {
             self.input(Input::Guard(Guard::Armed { epoch, until }));
         }
     }
 
-    /// Everything asked for is done and answered in the ordinary way, in no time.
+    /// Lets all pending effects, and those that follow from them, succeed without advancing time.
     pub fn settle(&mut self) {
-        self.settle_until("nothing is left to do");
+        self.settle_until("no such role");
     }
 
-    /// The same, but no further than to this role.
+    /// Like [`Host::settle`], but stops as soon as the node has this role.
     pub fn settle_until(&mut self, role: &str) {
         for _ in 0..100 {
             if self.role() == role {
                 return;
             }
-            self.acknowledge();
-            if !self.asked.is_empty() {
-                let asked = self.asked.remove(0);
-                self.answer(&asked);
-            } else if let Some(ordered) = self.ordered.take() {
-                self.done(&ordered);
-            } else if self.fences.is_empty() {
+            self.acknowledge_arms();
+            if !self.requests.is_empty() {
+                let pending = self.requests.remove(0);
+                self.respond(&pending);
+            } else if let Some(in_flight) = self.in_flight.take() {
+                self.complete(&in_flight);
+            } else if self.pending_arms.is_empty() {
                 return;
             }
         }
-        panic!("{} doesn't settle: {:?}", self.role(), self.told);
+        panic!("the node is still busy in role {}: {:?}", self.role(), self.events);
     }
 
-    /// An operator's command, with the number 1.
+    /// Sends an operator command with request ID 1.
     pub fn command(&mut self, command: Command) -> Vec<Effect> {
         self.input(Input::Operator(RequestId(1), command))
     }
 
-    /// An operator's wish to move the primary.
+    /// Requests a switchover, optionally to a named member.
     pub fn switchover(&mut self, to: Option<&str>) -> Vec<Effect> {
         self.command(Command::Switchover { to: to.map(Name::from) })
     }
 
-    /// What the node has told since it was last asked.
-    pub fn told(&mut self) -> Vec<Event> {
-        std::mem::take(&mut self.told)
+    /// Removes and returns the events emitted since the last call.
+    pub fn take_events(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.events)
     }
 
-    /// What operators were answered since this was last asked.
-    pub fn replies(&mut self) -> Vec<(RequestId, Reply)> {
+    /// Removes and returns the replies to commands since the last call.
+    pub fn take_replies(&mut self) -> Vec<(RequestId, Reply)> {
         std::mem::take(&mut self.replies)
     }
 
@@ -571,33 +581,33 @@ impl Host {
         self.node.role().label()
     }
 
-    /// The end of the authority, which a holder has.
-    pub fn authority(&self) -> Time {
+    /// The lease deadline. Panics if the node holds no lease.
+    pub fn lease_deadline(&self) -> Time {
         self.node.lease_deadline().expect("a lease")
     }
 
-    /// The fence: the end of the authority, less half a second for the killing.
-    pub fn fence(&self) -> Time {
-        self.authority() - ms(500)
+    /// The kill deadline: the lease deadline minus the kill budget of 500 ms.
+    pub fn kill_deadline(&self) -> Time {
+        self.lease_deadline() - ms(500)
     }
 }
 
-/// The settings of a test's node.
+/// The default configuration for tests: a `ttl` of 5 s and no health timeout.
 pub fn config(name: &str) -> Config {
     Config { health_age: Span::ZERO, ..Config::new(name.into(), secs(5)) }
 }
 
-/// How PostgreSQL is after an order was carried out.
-fn after(before: &Instance, order: &Operation, store: &View) -> Instance {
+/// The state of PostgreSQL after an operation has succeeded.
+fn state_after(before: &Instance, operation: &Operation, store: &View) -> Instance {
     let data = before.data().cloned();
     let known = || data.clone().expect("data");
-    match &order.op {
+    match &operation.op {
         Op::Look => before.clone(),
-        Op::Require(acks) => requiring(before.clone(), acks.clone()),
+        Op::Require(acks) => with_sync_standbys(before.clone(), acks.clone()),
         Op::Initdb => Instance::Stopped { data: crate::host::data(at(1, 50)), clean: true, signal: false },
         Op::Clone(_) | Op::Rewind(_) => {
-            let epoch = store.reign.as_ref().expect("a reign").epoch;
-            let lsn = store.beat.as_ref().expect("a beat").end;
+            let epoch = store.reign.as_ref().expect("a lease record").epoch;
+            let lsn = store.beat.as_ref().expect("a heartbeat").end;
             stopped(Position { epoch, lsn })
         }
         Op::SetAside => Instance::Absent,
@@ -606,32 +616,32 @@ fn after(before: &Instance, order: &Operation, store: &View) -> Instance {
         }
         Op::StartInPlace => primary(known()),
         Op::Follow(name) => {
-            let source = Some((name.clone(), order.epoch));
+            let source = Some((name.clone(), operation.epoch));
             Instance::Standby { data: known(), source, streaming: true, ready: true, starved: false }
         }
-        Op::Promote => primary(promoted(known(), order.epoch)),
-        Op::Settle | Op::Checkpoint => settled(before.clone()),
+        Op::Promote => primary(promoted(known(), operation.epoch)),
+        Op::Settle | Op::Checkpoint => checkpointed_primary(before.clone()),
         Op::Stop | Op::Kill if before.is_running() => {
-            let (clean, signal) = (order.op == Op::Stop, matches!(before, Instance::Standby { .. }));
+            let (clean, signal) = (operation.op == Op::Stop, matches!(before, Instance::Standby { .. }));
             Instance::Stopped { data: known(), clean, signal }
         }
         Op::Stop | Op::Kill => before.clone(),
     }
 }
 
-/// A writable PostgreSQL that nobody streams from yet, just opened.
+/// A PostgreSQL that has just become writable and has no standbys yet.
 fn primary(data: Data) -> Instance {
     Instance::Primary { data, followers: BTreeMap::new(), checkpointed: false, acks: SyncStandbys::default() }
 }
 
-fn requiring(mut instance: Instance, wanted: SyncStandbys) -> Instance {
+fn with_sync_standbys(mut instance: Instance, expected: SyncStandbys) -> Instance {
     if let Instance::Primary { acks, .. } = &mut instance {
-        *acks = wanted;
+        *acks = expected;
     }
     instance
 }
 
-fn settled(mut instance: Instance) -> Instance {
+fn checkpointed_primary(mut instance: Instance) -> Instance {
     if let Instance::Primary { checkpointed, .. } = &mut instance {
         *checkpointed = true;
     }

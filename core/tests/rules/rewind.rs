@@ -1,4 +1,4 @@
-//! How a copy that has left the elected history comes back to it.
+//! Rejoining a diverged standby with `pg_rewind`, and falling back to a re-clone.
 
 use crate::host::*;
 use primacy_core::effect::Reply;
@@ -6,188 +6,204 @@ use primacy_core::instance::{Failure, Instance, Op, PersistentState};
 use primacy_core::store::{EpochRecord, Record, View};
 use primacy_core::{Command, Config, DataDirId, Epoch, Event, Input, Nonce, Position, RequestId};
 
-/// `b` with a copy that followed epoch 1 up to here; `a` was elected for epoch 2 at 1/100.
-fn past_the_fork(position: Position) -> Host {
-    Host::looked(config("b"), saved("b", &[1]), reign_of_a(2), stopped(position))
+/// Member `b`, which followed epoch 1 up to `position`. `a` was elected for epoch 2 at 1/100.
+fn diverged_at(position: Position) -> Host {
+    Host::started(config("b"), persistent_state("b", &[1]), store_led_by_a(2), stopped(position))
 }
 
 fn rewinds(left: Position, position: Position) -> Event {
     Event::Rewinds { to: "a".into(), left, position }
 }
 
-/// Epoch 2 as its holder writes it, before or after its first checkpoint.
-fn second(checkpointed: bool) -> Record {
+/// The history record of epoch 2, before or after the leader's first checkpoint.
+fn second_epoch(checkpointed: bool) -> Record {
     Record::Epoch(EpochRecord { checkpointed, ..epoch_record(2, "a", Some(fork_of(2))) })
 }
 
 #[test]
-fn a_copy_that_went_past_the_fork_is_rewound_and_follows_under_a_mark_of_its_own() {
-    let mut b = past_the_fork(at(1, 101));
-    assert_eq!(b.told(), [rewinds(at(1, 100), at(1, 101))]);
-    let rewind = b.order();
-    assert_eq!(rewind.order.op, Op::Rewind("a".into()));
-    assert_eq!(rewind.order.left, Some(at(1, 100)), "what is lost can be reported");
-    let new = rewind.order.saved.clone();
-    assert!(new.mending, "whoever finds it half done knows so");
-    assert!(new.copy != DataDirId(0) && new.copy != copy_of("b"), "it isn't the copy that was elected");
+fn diverged_data_dir_is_rewound_and_gets_new_id() {
+    let mut b = diverged_at(at(1, 101));
+    assert_eq!(b.take_events(), [rewinds(at(1, 100), at(1, 101))]);
+    let rewind = b.take_operation();
+    assert_eq!(rewind.operation.op, Op::Rewind("a".into()));
+    assert_eq!(rewind.operation.left, Some(at(1, 100)), "needed for the loss report");
+    let new = rewind.operation.saved.clone();
+    assert!(new.mending, "the marker identifies an interrupted rewind");
+    assert!(
+        new.copy != DataDirId(0) && new.copy != data_dir_id("b"),
+        "a rewound data directory has a new ID"
+    );
     assert_eq!(new.lineage, [(Epoch(1), nonce_of(1)), (Epoch(2), nonce_of(2))]);
-    let known = PersistentState { highest: Epoch(2), ..saved("b", &[1]) };
-    assert_eq!(b.node.persistent_state(), &known, "until it is begun the copy is what it was");
-    b.done(&rewind);
-    assert_eq!(b.told(), [Event::Rewound { epoch: Epoch(2) }]);
+    let known = PersistentState { highest: Epoch(2), ..persistent_state("b", &[1]) };
+    assert_eq!(b.node.persistent_state(), &known, "the state is unchanged until the rewind begins");
+    b.complete(&rewind);
+    assert_eq!(b.take_events(), [Event::Rewound { epoch: Epoch(2) }]);
     assert_eq!(b.op(), Some(&Op::StartStandby));
     b.settle();
     assert_eq!(b.node.persistent_state(), &PersistentState { mending: false, ..new.clone() });
-    assert_eq!(b.store.members[&"b".into()].copy, new.copy, "and says so");
+    assert_eq!(b.store.members[&"b".into()].copy, new.copy, "the new ID is published");
     assert!(matches!(b.postgres, Instance::Standby { streaming: true, .. }));
 }
 
 #[test]
-fn a_copy_in_recovery_is_stopped_before_it_is_rewound() {
-    let mut b = Host::looked(config("b"), saved("b", &[1]), reign_of_a(2), in_recovery(at(1, 101)));
-    let stop = b.order();
-    assert_eq!((&stop.order.op, stop.order.left), (&Op::Stop, None));
-    b.done(&stop);
+fn postgres_stops_before_rewind() {
+    let mut b =
+        Host::started(config("b"), persistent_state("b", &[1]), store_led_by_a(2), in_recovery(at(1, 101)));
+    let stop = b.take_operation();
+    assert_eq!((&stop.operation.op, stop.operation.left), (&Op::Stop, None));
+    b.complete(&stop);
     assert_eq!(b.op(), Some(&Op::Rewind("a".into())));
 }
 
 #[test]
-fn nobody_is_rewound_to_a_primary_that_has_not_written_a_checkpoint() {
-    let mut store = reign_of_a(2);
-    write(&mut store, [second(false)]);
-    let mut b = Host::looked(config("b"), saved("b", &[1]), store, stopped(at(1, 101)));
-    assert_eq!((b.op().cloned(), b.told()), (None, vec![]), "it waits");
-    b.news([second(true)]);
+fn rewind_waits_for_primary_checkpoint() {
+    let mut store = store_led_by_a(2);
+    write(&mut store, [second_epoch(false)]);
+    let mut b = Host::started(config("b"), persistent_state("b", &[1]), store, stopped(at(1, 101)));
+    assert_eq!((b.op().cloned(), b.take_events()), (None, vec![]), "it waits");
+    b.write_watched([second_epoch(true)]);
     assert_eq!(b.op(), Some(&Op::Rewind("a".into())));
 }
 
 #[test]
-fn timelines_that_pg_rewind_would_mistake_are_copied_anew() {
+fn ambiguous_timelines_are_recloned() {
     let op = |lineage: &[(u32, u64)], position: Position, store: View| {
         let lineage = lineage.iter().map(|(epoch, nonce)| (Epoch(*epoch), Nonce(*nonce))).collect();
-        let copy = PersistentState { lineage, ..saved("b", &[1]) };
-        Host::looked(config("b"), copy, store, stopped(position)).order().order.op
+        let copy = PersistentState { lineage, ..persistent_state("b", &[1]) };
+        Host::started(config("b"), copy, store, stopped(position)).take_operation().operation.op
     };
     let rewind = Op::Rewind("a".into());
-    assert_eq!(op(&[(1, 10), (2, 20)], at(2, 250), reign_of_a(3)), rewind);
+    assert_eq!(op(&[(1, 10), (2, 20)], at(2, 250), store_led_by_a(3)), rewind);
     assert_eq!(
-        op(&[(1, 10), (2, 21)], at(2, 250), reign_of_a(3)),
+        op(&[(1, 10), (2, 21)], at(2, 250), store_led_by_a(3)),
         Op::SetAside,
-        "another reign of this number"
+        "the same epoch number with another nonce"
     );
-    assert_eq!(op(&[(1, 10), (2, 21)], at(1, 150), reign_of_a(3)), Op::SetAside, "of which WAL may be there");
-    assert_eq!(op(&[(1, 10), (2, 0)], at(2, 150), reign_of_a(3)), Op::SetAside, "promoted by hand");
-    assert_eq!(op(&[(1, 11)], at(1, 50), reign_of_a(3)), Op::SetAside, "nothing in common");
-    assert_eq!(op(&[(1, 10), (9, 90)], at(1, 150), reign_of_a(3)), Op::SetAside, "nobody knows that reign");
+    assert_eq!(
+        op(&[(1, 10), (2, 21)], at(1, 150), store_led_by_a(3)),
+        Op::SetAside,
+        "WAL of that epoch may be present"
+    );
+    assert_eq!(op(&[(1, 10), (2, 0)], at(2, 150), store_led_by_a(3)), Op::SetAside, "manually promoted");
+    assert_eq!(op(&[(1, 11)], at(1, 50), store_led_by_a(3)), Op::SetAside, "nothing in common");
+    assert_eq!(op(&[(1, 10), (9, 90)], at(1, 150), store_led_by_a(3)), Op::SetAside, "an unknown epoch");
 }
 
 #[test]
-fn a_reign_that_won_nothing_is_left_where_it_began() {
-    let mut store = reign_of_a(2);
+fn loss_of_unactivated_epoch_starts_at_its_switch_point() {
+    let mut store = store_led_by_a(2);
     write(&mut store, [Record::Epoch(EpochRecord { fork: None, ..epoch_record(3, "b", None) })]);
-    write(&mut store, [Record::Epoch(epoch_record(4, "a", Some(at(2, 260)))), Record::Reign(reign(4, "a"))]);
-    let b = Host::looked(config("b"), saved("b", &[1, 2, 3]), store, stopped(at(3, 300)));
-    let rewind = b.ordered.expect("an order").order;
+    write(
+        &mut store,
+        [Record::Epoch(epoch_record(4, "a", Some(at(2, 260)))), Record::Reign(lease_record(4, "a"))],
+    );
+    let b = Host::started(config("b"), persistent_state("b", &[1, 2, 3]), store, stopped(at(3, 300)));
+    let rewind = b.in_flight.expect("an operation").operation;
     assert_eq!((rewind.op, rewind.left), (Op::Rewind("a".into()), Some(at(2, 200))));
 }
 
 #[test]
-fn a_copy_that_can_not_be_rewound_is_moved_aside() {
-    let mut b = past_the_fork(at(1, 101));
-    let rewind = b.order();
-    b.failed(&rewind, Failure::Hopeless);
-    b.told();
-    b.pass_pause();
-    let aside = b.order();
-    assert_eq!((&aside.order.op, aside.order.left), (&Op::SetAside, Some(at(1, 100))));
+fn unrecoverable_rewind_leads_to_quarantine() {
+    let mut b = diverged_at(at(1, 101));
+    let rewind = b.take_operation();
+    b.fail(&rewind, Failure::Hopeless);
+    b.take_events();
+    b.pass_retry_delay();
+    let quarantine = b.take_operation();
+    assert_eq!((&quarantine.operation.op, quarantine.operation.left), (&Op::SetAside, Some(at(1, 100))));
     let left = Some(at(1, 100));
-    assert_eq!(b.told(), [Event::NotContained { epoch: Epoch(2), position: at(1, 101), left }]);
+    assert_eq!(b.take_events(), [Event::NotContained { epoch: Epoch(2), position: at(1, 101), left }]);
 }
 
 #[test]
-fn a_rewind_that_did_not_begin_is_tried_again() {
-    let mut b = past_the_fork(at(1, 101));
-    let rewind = b.order();
-    b.failed(&rewind, Failure::TimedOut);
-    b.told();
+fn rewind_that_never_began_is_retried() {
+    let mut b = diverged_at(at(1, 101));
+    let rewind = b.take_operation();
+    b.fail(&rewind, Failure::TimedOut);
+    b.take_events();
     b.input(Input::Wake);
-    assert_eq!((b.op().cloned(), b.told()), (None, vec![]), "not during the pause");
-    b.pass_pause();
+    assert_eq!((b.op().cloned(), b.take_events()), (None, vec![]), "not during the retry delay");
+    b.pass_retry_delay();
     assert_eq!(b.op(), Some(&Op::Rewind("a".into())));
 }
 
 #[test]
-fn a_half_rewound_copy_is_moved_aside_whoever_finds_it() {
-    let mut b = past_the_fork(at(1, 101));
-    let rewind = b.order();
-    b.durable = rewind.order.saved.clone();
-    b.failed(&rewind, Failure::TimedOut);
+fn interrupted_rewind_leads_to_quarantine() {
+    let mut b = diverged_at(at(1, 101));
+    let rewind = b.take_operation();
+    b.durable = rewind.operation.saved.clone();
+    b.fail(&rewind, Failure::TimedOut);
     assert_eq!(b.node.instance(), &Instance::Incomplete);
-    b.pass_pause();
+    b.pass_retry_delay();
     assert_eq!(b.op(), Some(&Op::SetAside), "by the agent that began it");
 
-    let mut later = Host::looked(config("b"), rewind.order.saved, reign_of_a(2), stopped(at(2, 150)));
-    let aside = later.order();
-    assert_eq!(aside.order.op, Op::SetAside, "by the next one");
-    assert_eq!(aside.order.saved, PersistentState { highest: Epoch(2), ..PersistentState::default() });
-    later.done(&aside);
+    let mut later =
+        Host::started(config("b"), rewind.operation.saved, store_led_by_a(2), stopped(at(2, 150)));
+    let quarantine = later.take_operation();
+    assert_eq!(quarantine.operation.op, Op::SetAside, "by a restarted agent");
+    assert_eq!(
+        quarantine.operation.saved,
+        PersistentState { highest: Epoch(2), ..PersistentState::default() }
+    );
+    later.complete(&quarantine);
     assert_eq!(later.op(), Some(&Op::Clone("a".into())));
 }
 
 #[test]
-fn a_marker_that_outlived_what_it_marked_is_in_nobodys_way() {
-    let marked = PersistentState { mending: true, copy: DataDirId(9), ..saved("b", &[1, 2]) };
-    let b = Host::looked(config("b"), marked, reign_of_a(2), Instance::Absent);
+fn stale_rewind_marker_does_not_block_clone() {
+    let marked = PersistentState { mending: true, copy: DataDirId(9), ..persistent_state("b", &[1, 2]) };
+    let b = Host::started(config("b"), marked, store_led_by_a(2), Instance::Absent);
     assert_eq!(b.op(), Some(&Op::Clone("a".into())));
 }
 
 #[test]
-fn where_rewinds_are_switched_off_copies_are_made_anew() {
+fn disabled_rewind_leads_to_reclone() {
     let without = Config { rewind: false, ..config("b") };
-    let mut b = Host::looked(without, saved("b", &[1]), reign_of_a(2), stopped(at(1, 101)));
-    assert_eq!(b.order().order.op, Op::SetAside);
+    let mut b = Host::started(without, persistent_state("b", &[1]), store_led_by_a(2), stopped(at(1, 101)));
+    assert_eq!(b.take_operation().operation.op, Op::SetAside);
 }
 
 #[test]
-fn while_the_primary_may_be_gone_for_good_a_copy_that_left_its_history_is_kept_to_lead_from() {
+fn diverged_data_dir_is_kept_while_leader_is_unresponsive() {
     let config = Config { rewind: false, ..config("b") };
-    let mut b = Host::looked(config, saved("b", &[1]), reign_of_a(2), in_recovery(at(1, 101)));
-    let stop = b.order();
-    assert_eq!(stop.order.op, Op::Stop);
-    b.pass(secs(5));
-    b.done(&stop);
-    let start = b.order();
-    assert_eq!(start.order.op, Op::StartStandby);
-    b.done(&start);
+    let mut b =
+        Host::started(config, persistent_state("b", &[1]), store_led_by_a(2), in_recovery(at(1, 101)));
+    let stop = b.take_operation();
+    assert_eq!(stop.operation.op, Op::Stop);
+    b.advance(secs(5));
+    b.complete(&stop);
+    let start = b.take_operation();
+    assert_eq!(start.operation.op, Op::StartStandby);
+    b.complete(&start);
     assert_eq!(b.op(), None);
     b.command(Command::Failover { consent: false });
     let (ours, published) = (at(1, 101), at(2, 200));
     assert_eq!(
-        b.replies(),
+        b.take_replies(),
         [(RequestId(1), Reply::MayLose { ours, published })],
         "an operator may choose it"
     );
-    b.news([beat(2, 210)]);
+    b.write_watched([heartbeat(2, 210)]);
     assert_eq!(b.op(), Some(&Op::Stop), "the primary was only slow");
 }
 
 #[test]
-fn a_new_primary_settles_once_and_says_that_it_can_be_rewound_to() {
+fn new_primary_finishes_promotion_once_and_publishes_checkpoint() {
     let mut a = Host::last_leader(config("a"));
     a.settle_until("primary");
-    let settle = a.order();
-    assert_eq!(settle.order.op, Op::Settle);
+    let settle = a.take_operation();
+    assert_eq!(settle.operation.op, Op::Settle);
     assert!(!a.store.epochs[&Epoch(2)].checkpointed);
     assert_eq!(a.store.epochs[&Epoch(2)].fork, Some(at(1, 100)));
-    a.failed(&settle, Failure::TimedOut);
-    a.pass_pause();
-    let again = a.order();
-    assert_eq!(again.order.op, Op::Settle, "until it has been done");
+    a.fail(&settle, Failure::TimedOut);
+    a.pass_retry_delay();
+    let again = a.take_operation();
+    assert_eq!(again.operation.op, Op::Settle, "until it has been done");
     let postgres = a.postgres.clone();
-    a.done(&again);
-    a.sees(postgres);
-    assert_eq!(a.op(), None, "once, though the checkpoint takes its time");
-    a.sees(writable(at(2, 200), &[]));
+    a.complete(&again);
+    a.observe(postgres);
+    assert_eq!(a.op(), None, "not repeated while the checkpoint is still running");
+    a.observe(writable(at(2, 200), &[]));
     a.settle();
     let record = a.store.epochs[&Epoch(2)].clone();
     assert_eq!((record.checkpointed, record.fork), (true, Some(at(1, 100))));
@@ -195,17 +211,17 @@ fn a_new_primary_settles_once_and_says_that_it_can_be_rewound_to() {
 }
 
 #[test]
-fn a_restart_in_place_is_settled_anew() {
+fn restart_in_place_finishes_promotion_again() {
     let mut a = Host::primary();
-    a.sees(Instance::Stopped { data: data(at(2, 200)), clean: false, signal: false });
-    let restart = a.order();
-    assert_eq!(restart.order.op, Op::StartInPlace);
-    a.done(&restart);
+    a.observe(Instance::Stopped { data: data(at(2, 200)), clean: false, signal: false });
+    let restart = a.take_operation();
+    assert_eq!(restart.operation.op, Op::StartInPlace);
+    a.complete(&restart);
     assert_eq!(a.op(), Some(&Op::Settle));
 }
 
 #[test]
-fn a_standby_that_takes_no_connections_yet_follows_but_does_not_stand() {
+fn standby_refusing_connections_follows_but_is_no_candidate() {
     let standby = |ready| {
         let source = Some(("a".into(), Epoch(2)));
         Instance::Standby { data: data(at(2, 200)), source, streaming: false, ready, starved: false }
@@ -217,61 +233,68 @@ fn a_standby_that_takes_no_connections_yet_follows_but_does_not_stand() {
         ready: false,
         starved: false,
     };
-    let mut b = Host::looked(config("b"), saved("b", &[1, 2]), reign_of_a(2), unready);
-    assert_eq!(b.order().order.op, Op::Follow("a".into()));
+    let mut b = Host::started(config("b"), persistent_state("b", &[1, 2]), store_led_by_a(2), unready);
+    assert_eq!(b.take_operation().operation.op, Op::Follow("a".into()));
 
     let mut b = Host::standby();
-    b.sees(standby(false));
+    b.observe(standby(false));
     assert_eq!(b.node.deadline(b.now), None, "no election to wait for");
-    b.sees(standby(true));
+    b.observe(standby(true));
     assert!(b.node.deadline(b.now).is_some());
 }
 
 #[test]
-fn a_copy_whose_next_wal_is_gone_everywhere_is_made_anew() {
+fn missing_wal_leads_to_reclone() {
     let starved = |source: (&str, u32)| {
         let source = Some((source.0.into(), Epoch(source.1)));
         Instance::Standby { data: data(at(2, 150)), source, streaming: false, ready: true, starved: true }
     };
     let mut b = Host::standby();
-    b.sees(starved(("a", 2)));
-    assert_eq!(b.told(), [Event::Starved { source: "a".into(), position: at(2, 150) }]);
-    let stop = b.order();
-    assert_eq!(stop.order.op, Op::Stop);
-    b.done(&stop);
-    let aside = b.order();
-    assert_eq!((&aside.order.op, aside.order.left), (&Op::SetAside, None), "nothing is lost with it");
-    b.done(&aside);
+    b.observe(starved(("a", 2)));
+    assert_eq!(b.take_events(), [Event::Starved { source: "a".into(), position: at(2, 150) }]);
+    let stop = b.take_operation();
+    assert_eq!(stop.operation.op, Op::Stop);
+    b.complete(&stop);
+    let quarantine = b.take_operation();
+    assert_eq!(
+        (&quarantine.operation.op, quarantine.operation.left),
+        (&Op::SetAside, None),
+        "no WAL is lost"
+    );
+    b.complete(&quarantine);
     assert_eq!(b.op(), Some(&Op::Clone("a".into())));
 
     let mut b = Host::standby();
-    b.sees(starved(("c", 1)));
+    b.observe(starved(("c", 1)));
     assert_eq!(b.op(), Some(&Op::Follow("a".into())), "another source may have it");
 }
 
 #[test]
-fn a_copy_that_lacked_wal_while_nobody_was_known_to_live_is_not_given_up_later() {
+fn recovered_wal_shortage_does_not_reclone() {
     let mut b = Host::standby();
-    let sees = |b: &mut Host, lsn, starved: bool| {
+    let observe = |b: &mut Host, lsn, starved: bool| {
         let source = Some(("a".into(), Epoch(2)));
         let data = data(at(2, lsn));
-        b.sees(Instance::Standby { data, source, streaming: !starved, ready: true, starved });
+        b.observe(Instance::Standby { data, source, streaming: !starved, ready: true, starved });
     };
-    b.pass(secs(6));
-    sees(&mut b, 150, true);
-    assert!(!b.told().iter().any(|event| matches!(event, Event::Starved { .. })));
-    sees(&mut b, 200, false);
-    b.news([beat(2, 260)]);
-    assert_ne!(b.op(), Some(&Op::Stop), "the archive had it in the end");
+    b.advance(secs(6));
+    observe(&mut b, 150, true);
+    assert!(!b.take_events().iter().any(|event| matches!(event, Event::Starved { .. })));
+    observe(&mut b, 200, false);
+    b.write_watched([heartbeat(2, 260)]);
+    assert_ne!(b.op(), Some(&Op::Stop), "the archive supplied the WAL");
 }
 
 #[test]
-fn what_one_holder_lacks_the_next_may_have() {
+fn new_leader_cancels_reclone_for_missing_wal() {
     let mut b = Host::standby();
     let (data, source) = (data(at(2, 150)), Some(("a".into(), Epoch(2))));
-    b.sees(Instance::Standby { data, source, streaming: false, ready: true, starved: true });
-    let stop = b.order();
-    b.news([Record::Reign(reign(3, "c")), Record::Epoch(epoch_record(3, "c", Some(fork_of(3))))]);
-    b.done(&stop);
+    b.observe(Instance::Standby { data, source, streaming: false, ready: true, starved: true });
+    let stop = b.take_operation();
+    b.write_watched([
+        Record::Reign(lease_record(3, "c")),
+        Record::Epoch(epoch_record(3, "c", Some(fork_of(3)))),
+    ]);
+    b.complete(&stop);
     assert_eq!(b.op(), Some(&Op::StartStandby));
 }

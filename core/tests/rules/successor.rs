@@ -1,8 +1,9 @@
-//! When another member leads in place of a hung primary, or of a standby with a replay backlog.
+//! The check for a live successor before a hung primary is given up, and the effect of a replay backlog on
+//! elections.
 
-use crate::durability::{acks, found, one, ruled, streamed};
-use crate::health::{AGE, beat_until, primary, without_proof};
+use crate::health::{AGE, expire_health_timeout, heartbeat_until, primary};
 use crate::host::*;
+use crate::sync_replication::{restarted_leader, sync_config, sync_primary, sync_quorum, sync_standbys};
 use primacy_core::store::{Member, Record, WatchEvent};
 use primacy_core::successor::{ANSWER_LIFETIME, BACKLOG_MARGIN, Candidacy};
 use primacy_core::{Command, Config, DataDirId, Input, Lsn, Span, Timer};
@@ -10,7 +11,7 @@ use primacy_core::{Command, Config, DataDirId, Input, Lsn, Span, Timer};
 /// Lets the health timeout expire while no other member answers.
 fn hung(mut a: Host) -> Host {
     a.peers.clear();
-    without_proof(a)
+    expire_health_timeout(a)
 }
 
 fn role_after(a: &mut Host, answers: &[(&str, u64)]) -> &'static str {
@@ -23,7 +24,7 @@ fn role_after(a: &mut Host, answers: &[(&str, u64)]) -> &'static str {
 fn a_hung_primary_is_kept_until_a_listed_standby_answers() {
     let mut a = hung(primary(&["b"]));
     let later = a.now + secs(35);
-    beat_until(&mut a, later);
+    heartbeat_until(&mut a, later);
     assert_eq!(role_after(&mut a, &[("c", 200)]), "primary", "c is not listed");
     assert_eq!(role_after(&mut a, &[("b", 200)]), "leaving");
 }
@@ -37,7 +38,7 @@ fn an_answer_from_before_the_timeout_or_a_late_one_does_not_count() {
         a.role()
     };
     assert_eq!(deliver(&mut a, expired - us(1)), "primary");
-    beat_until(&mut a, expired + ANSWER_LIFETIME);
+    heartbeat_until(&mut a, expired + ANSWER_LIFETIME);
     assert_eq!(deliver(&mut a, expired), "primary");
     assert_eq!(deliver(&mut a, expired + us(1)), "leaving");
 }
@@ -46,7 +47,7 @@ fn an_answer_from_before_the_timeout_or_a_late_one_does_not_count() {
 fn a_successor_is_within_the_lag_bound_unless_loss_is_accepted() {
     let ahead = || {
         let mut a = primary(&["b"]);
-        a.sees(writable(at(2, 200 + 1_048_576), &[("b", 199)]));
+        a.observe(writable(at(2, 200 + 1_048_576), &[("b", 199)]));
         let mut a = hung(a);
         assert_eq!(role_after(&mut a, &[("b", 199)]), "primary");
         a
@@ -62,7 +63,7 @@ fn a_successor_is_within_the_lag_bound_unless_loss_is_accepted() {
 fn an_excluded_or_recloned_standby_is_no_successor() {
     for record in [member("b", 0), Member { copy: DataDirId(5), ..member("b", 1) }] {
         let mut a = hung(primary(&["b"]));
-        a.news([Record::Member(record)]);
+        a.write_watched([Record::Member(record)]);
         assert_eq!(role_after(&mut a, &[("b", 200)]), "primary");
     }
 }
@@ -70,8 +71,12 @@ fn an_excluded_or_recloned_standby_is_no_successor() {
 #[test]
 fn in_synchronous_mode_the_whole_election_quorum_must_answer() {
     let both = [("b", 200), ("c", 200)];
-    let config = Config { health_age: AGE, ..one() };
-    let mut a = found(config, ruled(1, &["b", "c"]), streamed(200, &both, acks(1, &["b", "c"])));
+    let config = Config { health_age: AGE, ..sync_config() };
+    let mut a = restarted_leader(
+        config,
+        sync_quorum(1, &["b", "c"]),
+        sync_primary(200, &both, sync_standbys(1, &["b", "c"])),
+    );
     a.settle();
     let mut a = hung(a);
     assert_eq!(role_after(&mut a, &both[..1]), "primary");
@@ -82,7 +87,7 @@ fn in_synchronous_mode_the_whole_election_quorum_must_answer() {
 fn only_a_running_standby_with_access_to_the_store_is_a_candidate() {
     assert_eq!(Host::standby().node.candidacy(0), Some(Candidacy::new(Lsn(200))));
     let changes: [fn(&mut Host) -> Vec<_>; 3] = [
-        |b| b.sees(stopped(at(2, 200))),
+        |b| b.observe(stopped(at(2, 200))),
         |b| b.input(Input::News(WatchEvent::Interrupted)),
         |b| b.command(Command::Shutdown),
     ];
@@ -98,16 +103,16 @@ fn a_large_replay_backlog_yields_only_to_an_equal_position() {
     let delay = |backlog: u64, rival_end: u64| {
         let mut b = Host::standby();
         b.backlog = backlog;
-        b.news([Record::Pledge(pledge("c", 2, at(2, rival_end)))]);
+        b.write_watched([Record::Pledge(wal_seal("c", 2, at(2, rival_end)))]);
         b.wake_for(Timer::Election);
-        let begun = b.now;
+        let started = b.now;
         b.settle();
         if b.role() == "candidate" {
             b.wake_for(Timer::Election);
             b.settle();
         }
         assert_eq!(b.role(), "primary", "the rival never claims");
-        b.now.since(begun)
+        b.now.since(started)
     };
     assert_eq!(delay(BACKLOG_MARGIN, 200), Span::ZERO);
     assert_eq!(delay(BACKLOG_MARGIN + 1, 199), Span::ZERO);

@@ -357,9 +357,9 @@ fn fault(options: &Options, faults: &[Fault], times: usize, json: bool) -> Resul
 /// Replays the agents' journals and returns whether the core reproduces every logged event.
 fn journals_agree(lab: &Lab) -> Result<bool> {
     let replayed = journals::replay_lab(&lab.name)?;
-    let (lives, inputs) = (replayed.lives, replayed.inputs);
+    let (agent_runs, inputs) = (replayed.lives, replayed.inputs);
     if replayed.wrong.is_empty() {
-        eprintln!("journal replay: {inputs} inputs from {lives} agent runs, no mismatch");
+        eprintln!("journal replay: {inputs} inputs from {agent_runs} agent runs, no mismatch");
         replayed.uncovered_transitions().iter().for_each(|transition| eprintln!("  {transition}"));
         return Ok(true);
     }

@@ -73,11 +73,9 @@ impl<'a> Baseline<'a> {
     }
 }
 
-/// Merges `patch` into the dynamic configuration through a node's REST API.
-fn patch_config(node: &Node, patch: Value) -> Result<()> {
-    let response = node.rest("PATCH", "/config", patch)?;
-    ensure!(response.code == 200, "PATCH /config returned {}: {}", response.code, response.text);
-    Ok(())
+/// Sets one key of the dynamic configuration; `assignment` is `KEY=VALUE`.
+fn edit_config(node: &Node, assignment: &str) -> Result<()> {
+    node.cli(&["edit-config", "--force", "--set", assignment])?.checked().map(drop)
 }
 
 /// Waits until the value at the JSON `pointer` in one of Primacy's etcd records equals `expected`.
@@ -115,12 +113,12 @@ fn dynamic(cluster: &Cluster) -> Result<()> {
     let [primary, standby] = &nodes;
     let baseline = Baseline::take(cluster, &nodes)?;
 
-    patch_config(standby, json!({ "ttl": 15 }))?;
+    edit_config(standby, "ttl=15")?;
     wait_lease_ttl(cluster, 15)?;
     baseline.check_undisturbed("raising ttl")?;
 
     for (mode, sync_state, acks) in [("quorum", "quorum", 1), ("off", "async", 0)] {
-        patch_config(standby, json!({ "synchronous_mode": mode }))?;
+        edit_config(standby, &format!("synchronous_mode={mode}"))?;
         primary.wait_sql("SELECT sync_state FROM pg_stat_replication", sync_state)?;
         wait_record(cluster, "rule", "/quorum/acks", acks)?;
         primary.sql(&format!("CREATE TABLE mode_{mode} ()"))?;
@@ -154,7 +152,7 @@ fn sighup_burst(cluster: &Cluster) -> Result<()> {
     for round in 1..=8 {
         let zone = format!("zone-{round}");
         cluster.configure(json!({ "tags": { "zone": zone } }));
-        patch_config(&nodes[0], json!({ "ttl": 10 + round }))?;
+        edit_config(&nodes[0], &format!("ttl={}", 10 + round))?;
         // Each round starts the burst at a different phase of the change.
         sleep(Duration::from_millis(25 * (round - 1)));
         for _ in 0..200 {
@@ -169,9 +167,13 @@ fn sighup_burst(cluster: &Cluster) -> Result<()> {
 
 /// A postmaster crash immediately after setting `primary_start_timeout: 0` causes a failover, not a restart in place.
 fn crash_after_zero_start_timeout(cluster: &Cluster) -> Result<()> {
+    cluster
+        .configure(json!({ "restapi": { "authentication": { "username": "lab", "password": "lab-rest" } } }));
     let [primary, standby] = cluster.start()?;
     cluster.wait_electable(&[&standby])?;
-    patch_config(&primary, json!({ "primary_start_timeout": 0 }))?;
+    // The REST API leaves less time between the change and the crash than starting the CLI would.
+    let response = primary.rest("PATCH", "/config", json!({ "primary_start_timeout": 0 }))?;
+    ensure!(response.code == 200, "PATCH /config returned {}: {}", response.code, response.text);
     primary.signal(&[Target::Postmaster], Signal::Kill)?;
     wait_until("the standby is promoted", 30, || Ok(standby.is_ok("/primary")))?;
     ensure!(cluster.wait_healthy()? == standby, "the former primary took over again");

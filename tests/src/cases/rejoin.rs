@@ -169,7 +169,7 @@ fn abandoned_rewind(cluster: &Cluster) -> Result<()> {
     // Make writing the rewind marker fail, so that pg_rewind never starts.
     c.sh("mkdir data.primacy-new")?;
     c.start()?;
-    c.wait_log("write down that a rewind begins")?;
+    c.wait_log("record the start of the rewind")?;
     c.crash()?;
     ensure!(
         !c.sh("ls data/pg_wal/archive_status")?.contains(".ready"),

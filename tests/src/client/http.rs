@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use http_body_util::{BodyExt as _, Full};
 use hyper::Request;
 use hyper::body::Bytes;
-use hyper::header::{CONNECTION, HOST};
+use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -33,35 +34,30 @@ pub async fn call(
     timeout: Duration,
 ) -> Result<Response> {
     let method = if body.is_some() { "POST" } else { "GET" };
-    tokio::time::timeout(timeout, send_json(method, host, port, path, body))
+    let address = format!("{}:{port}", host.address());
+    tokio::time::timeout(timeout, send(&address, method, path, None, body.map(Value::to_string)))
         .await
         .with_context(|| format!("{host} did not respond within {:.1} s", timeout.as_secs_f64()))?
 }
 
-/// Sends a request with an optional JSON body to a lab host, without a timeout.
-pub(crate) async fn send_json(
-    method: &str,
-    host: Host,
-    port: u16,
-    path: &str,
-    body: Option<&Value>,
-) -> Result<Response> {
-    let headers: &[_] = if body.is_some() { &[("content-type", "application/json")] } else { &[] };
-    send(&format!("{}:{port}", host.address()), method, path, headers, body.map(Value::to_string)).await
-}
-
 /// Sends a request to `address` (`host:port`), without a timeout.
+///
+/// `login` is the user name and password for basic authentication. The body is declared as JSON but not validated.
 pub(crate) async fn send(
     address: &str,
     method: &str,
     path: &str,
-    headers: &[(&str, &str)],
+    login: Option<(&str, &str)>,
     body: Option<String>,
 ) -> Result<Response> {
     let mut request =
         Request::builder().method(method).uri(path).header(HOST, address).header(CONNECTION, "close");
-    for (name, value) in headers {
-        request = request.header(*name, *value);
+    if let Some((user, password)) = login {
+        request = request
+            .header(AUTHORIZATION, format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{password}"))));
+    }
+    if body.is_some() {
+        request = request.header(CONTENT_TYPE, "application/json");
     }
     let request = request.body(Full::new(Bytes::from(body.unwrap_or_default())))?;
     let stream = TcpStream::connect(address).await?;
@@ -95,7 +91,7 @@ mod tests {
             BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
             stream.write_all(reply.as_bytes())
         });
-        send(&address, "GET", "/primary", &[], None).await
+        send(&address, "GET", "/primary", None, None).await
     }
 
     #[tokio::test]

@@ -80,7 +80,7 @@ impl Lab {
         cleanup::clear(&options.name)?;
         let root = paths::lab_dir(&options.name);
         install_programs(&root, &options.agent)?;
-        let supervisor = spawn_keeper(&root, options)?;
+        let supervisor = spawn_supervisor(&root, options)?;
         let log = fs::File::open(root.join("supervisor.log")).context("open the supervisor's log")?;
         let lab = Lab::wait_for(&options.name, supervisor).and_then(prepare);
         // A failed start removes the lab's directory, but the log remains readable through the open file.
@@ -291,7 +291,7 @@ fn install_programs(root: &Path, agent: &Path) -> Result<()> {
     Ok(())
 }
 
-fn spawn_keeper(root: &Path, options: &Options) -> Result<Child> {
+fn spawn_supervisor(root: &Path, options: &Options) -> Result<Child> {
     let log = fs::File::create(root.join("supervisor.log")).context("create the supervisor's log")?;
     Command::new(root.join("bin/lab"))
         .args(["supervisor", &options.name])

@@ -164,12 +164,19 @@ fn json_event(text: &str) -> Option<(String, BTreeMap<String, String>)> {
         Value::String(name) => Some((name, BTreeMap::new())),
         Value::Object(event) => {
             let (name, fields) = event.into_iter().next()?;
-            Some((
-                name,
-                fields.as_object()?.iter().map(|(key, value)| (key.clone(), as_text(value))).collect(),
-            ))
+            let field = |(key, value): (&String, _)| (current_name(key).to_owned(), as_text(value));
+            Some((name, fields.as_object()?.iter().map(field).collect()))
         }
         _ => None,
+    }
+}
+
+/// Translates a field name of the released agent to the one in current logs.
+fn current_name(field: &str) -> &str {
+    match field {
+        "epoch" => "timeline",
+        "right" => "eligibility",
+        other => other,
     }
 }
 
@@ -178,9 +185,11 @@ fn elections(host: Host, text: &str) -> Vec<Election> {
     let mut found = Vec::new();
     let mut candidacy: Option<(u32, String)> = None;
     for mut event in events(text) {
-        let Some(epoch) = event.fields.get("epoch").and_then(|epoch| epoch.parse().ok()) else { continue };
+        let Some(epoch) = event.fields.get("timeline").and_then(|epoch| epoch.parse().ok()) else { continue };
         match event.name.as_str() {
-            "stands" => candidacy = event.fields.remove("right").map(|eligibility| (epoch, eligibility)),
+            "stands" => {
+                candidacy = event.fields.remove("eligibility").map(|eligibility| (epoch, eligibility))
+            }
             "took" => {
                 let candidacy = candidacy.take().filter(|(candidate_epoch, _)| *candidate_epoch == epoch);
                 let eligibility =
@@ -219,16 +228,16 @@ fn rejoins(text: &str) -> Vec<RejoinMethod> {
 mod tests {
     use super::*;
 
-    const FAILOVER: &str = r#"2026-01-01T00:00:00.000001Z  INFO message event=lapsed holder=h1 after_ms=5000
-2026-01-01T00:00:00.000002Z  INFO message event="stands" epoch=2 right="listed" position=0/5
-2026-01-01T00:00:00.000003Z  INFO message event=took epoch=2 fence_in_ms=4487
+    const FAILOVER: &str = r#"2026-01-01T00:00:00.000001Z  INFO message event=lapsed leader=h1 heartbeat_age_ms=5000
+2026-01-01T00:00:00.000002Z  INFO message event="stands" timeline=2 eligibility="listed" lsn=0/5
+2026-01-01T00:00:00.000003Z  INFO message event=took timeline=2 kill_deadline_ms=4487
 "#;
     const RELEASED_FAILOVER: &str = r#"2026-01-01T00:00:00.000001Z  INFO message event="\"guard_lost\""
 2026-01-01T00:00:00.000002Z  INFO message event="{\"stands\":{\"epoch\":2,\"right\":\"listed\",\"position\":{\"epoch\":1,\"lsn\":5}}}"
 2026-01-01T00:00:00.000003Z  INFO message event="{\"took\":{\"epoch\":2,\"fence_in\":4487202}}"
 "#;
-    const RECLONE: &str = "2026-01-01T00:00:00.000001Z  WARN message event=not_contained epoch=2
-2026-01-01T00:00:00.000002Z  INFO message event=follows source=h2 epoch=2
+    const RECLONE: &str = "2026-01-01T00:00:00.000001Z  WARN message event=not_contained lsn=0/7
+2026-01-01T00:00:00.000002Z  INFO message event=follows leader=h2 timeline=2
 ";
 
     fn election(epoch: u32, eligibility: &str) -> Election {
@@ -238,9 +247,9 @@ mod tests {
     #[test]
     fn election_has_eligibility_of_its_own_candidacy() {
         assert_eq!(elections(Host(2), FAILOVER), [election(2, "listed")]);
-        let bootstrap = FAILOVER.lines().last().expect("a line").replace("epoch=2", "epoch=1");
+        let bootstrap = FAILOVER.lines().last().expect("a line").replace("timeline=2", "timeline=1");
         assert_eq!(elections(Host(2), &bootstrap), [election(1, "first")]);
-        let earlier_candidacy = FAILOVER.replace("epoch=2 right", "epoch=1 right");
+        let earlier_candidacy = FAILOVER.replace("timeline=2 eligibility", "timeline=1 eligibility");
         assert_eq!(elections(Host(2), &earlier_candidacy), [election(2, "first")]);
     }
 

@@ -44,7 +44,7 @@ fn times(cluster: &Cluster) -> Result<String> {
         &propagation_time("maintenance mode", third, pause, || count_matches("GET /patroni", r#""pause""#))?;
     let parameter =
         ["5MB", "6MB"].map(|size| format!(r#"{{"postgresql": {{"parameters": {{"work_mem": "{size}"}}}}}}"#));
-    let reloads = || count_matches("GET /events?follow=false", "read its configuration again");
+    let reloads = || count_matches("GET /events?follow=false", "configuration reloaded");
     lines += &propagation_time("a PostgreSQL parameter", third, [&parameter[0], &parameter[1]], reloads)?;
     let mut reconfiguration = String::new();
     lines += &health_check_latency("during agent reconfiguration", leader, || {

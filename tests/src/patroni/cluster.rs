@@ -7,7 +7,6 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
 
 use super::ctl::Member;
@@ -70,12 +69,10 @@ pub fn request(member: &str, line: &str) -> Result<Response> {
     let mut args = line.splitn(3, ' ');
     let (method, path) = args.next().zip(args.next()).context("expected METHOD PATH [BODY]")?;
     let address = format!("127.0.0.1:{}", rest_port(member));
-    let credentials = format!("Basic {}", BASE64_STANDARD.encode("u:p"));
     let body = args.next().map(str::to_owned);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let headers = [("authorization", credentials.as_str())];
-        tokio::time::timeout(TIMEOUT, http::send(&address, method, path, &headers, body)).await?
+        tokio::time::timeout(TIMEOUT, http::send(&address, method, path, Some(("u", "p")), body)).await?
     })
 }
 

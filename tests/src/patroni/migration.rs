@@ -69,7 +69,7 @@ impl Cluster {
         self.primacy(&leader, "switchover --force")?;
         ensure!(self.wait_for_all()? != leader, "{leader} is still the leader after a switchover");
         let called = fs::read_to_string(called)?;
-        ensure!(called == "unexpected hook calls: {called}", "called were: {called}");
+        ensure!(called == "before_stop\npre_promote\n", "unexpected hook calls: {called}");
 
         while let Some(agent) = agents.pop() {
             drop(agent);

@@ -152,9 +152,8 @@ impl Tools<'_> {
         capture(shell)?;
         let remaining = capture(self.etcdctl(&["get", "--prefix", "/service/", "--keys-only"]))?;
         ensure!(
-            !remaining.contains("/gone/")
-                && remaining.contains("unexpected keys after the removal: {remaining}"),
-            "left are: {remaining}"
+            !remaining.contains("/gone/") && remaining.contains("/service/lab/primacy/"),
+            "unexpected keys after the removal: {remaining}"
         );
         Ok("its keys are deleted".to_owned())
     }

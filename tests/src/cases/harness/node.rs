@@ -150,13 +150,26 @@ impl Node {
         self.try_run(&[&[self.program().as_str()], args, &["--config-file", &self.config_file()]].concat())
     }
 
-    /// Sends a REST request from the node's own host. `Value::Null` means no body.
+    /// Sends a REST request from the node's own host, with the configured password if there is one.
+    /// `Value::Null` means no body.
     pub fn rest(&self, method: &'static str, path: &str, body: Value) -> Result<Response> {
         let (host, path) = (self.host, path.to_owned());
         let limit = Duration::from_secs(if method == "GET" { 5 } else { TIMEOUT });
+        let login = self.config.lock().expect("the configuration")["restapi"]["authentication"].clone();
         let request = move || async move {
             let body = Some(&body).filter(|body| !body.is_null());
-            tokio::time::timeout(limit, http::send_json(method, host, REST_PORT, &path, body)).await?
+            let login = login["username"].as_str().zip(login["password"].as_str());
+            tokio::time::timeout(
+                limit,
+                http::send(
+                    &format!("{}:{REST_PORT}", host.address()),
+                    method,
+                    &path,
+                    login,
+                    body.map(Value::to_string),
+                ),
+            )
+            .await?
         };
         in_namespace(self.namespace.clone(), request)?.join().ok().context("the lab has ended")?
     }

@@ -22,8 +22,8 @@ fn numbers_and_places_look_as_postgresql_writes_them() {
 
 #[test]
 fn a_span_is_told_in_the_unit_that_fits() {
-    let told = lines([Span::ZERO, us(9_999), us(10_000), us(999_999), us(1_000_000), us(12_345_678)]);
-    assert_eq!(told, ["0 us", "9999 us", "10 ms", "999 ms", "1.0 s", "12.3 s"]);
+    let events = lines([Span::ZERO, us(9_999), us(10_000), us(999_999), us(1_000_000), us(12_345_678)]);
+    assert_eq!(events, ["0 us", "9999 us", "10 ms", "999 ms", "1.0 s", "12.3 s"]);
     assert_eq!(format!("{:?} {:?}", ms(1), Time(5)), "1000us @5");
 }
 
@@ -152,7 +152,7 @@ fn what_could_not_be_done_is_told_with_the_reason() {
 fn what_becomes_of_a_copy_is_told_with_its_places() {
     let (epoch, to, source): (_, Name, Name) = (Epoch(3), "a".into(), "a".into());
     let (position, left) = (at(2, 0x300), at(1, 0x200));
-    let told = lines([
+    let events = lines([
         Event::NotContained { epoch, position, left: Some(left) },
         Event::NotContained { epoch, position, left: None },
         Event::Rewinds { to, left, position },
@@ -168,19 +168,19 @@ fn what_becomes_of_a_copy_is_told_with_its_places() {
         "an operator wants it so: moves its data at t2 0/300 aside and copies anew from a",
         "its data is part of the history of epoch 3 again",
     ];
-    assert_eq!(told, expected);
+    assert_eq!(events, expected);
 }
 
 #[test]
 fn times_are_told_as_what_is_left() {
-    let told = [
+    let events = [
         Event::Lapsed { holder: "a".into(), after: secs(5) },
         Event::Took { epoch: Epoch(2), fence_in: ms(4_490) },
         Event::BeatMissed { authority_left: ms(900) },
         Event::LeaseEnds { fence_in: secs(1) },
     ];
     assert_eq!(
-        lines(told),
+        lines(events),
         [
             "the lease of a has lapsed: unchanged for 5.0 s",
             "took epoch 2, fenced in 4.4 s",

@@ -1,5 +1,5 @@
-//! What is only meaningful relative to something else: two nodes that differ in nothing more are walked over to the
-//! same state.
+//! `StateVisitor`: it must reach every time, revision and ID, so that nodes that differ only in those
+//! normalize to the same state.
 
 use crate::host::*;
 use primacy_core::instance::{Failure, Op, PersistentState};
@@ -16,7 +16,7 @@ use primacy_core::{
 };
 use std::sync::Arc;
 
-/// Moves every mark and every revision by one.
+/// A visitor that increments every ID and revision.
 struct Shift;
 
 impl StateVisitor for Shift {
@@ -60,14 +60,14 @@ impl StateVisitor for Shift {
     fn became(&mut self, _: Arc<View>, _: &mut Arc<View>) {}
 }
 
-/// Forgets everything that is relative, and keeps how long it matters.
+/// A visitor that erases all times, revisions and IDs, and records for how long each time remains relevant.
 #[derive(Default)]
-struct Forget {
+struct Normalize {
     spans: Vec<Span>,
     moments: Vec<Span>,
 }
 
-impl StateVisitor for Forget {
+impl StateVisitor for Normalize {
     fn past(&mut self, time: &mut Time, longest: Span) {
         *time = Time(0);
         self.spans.push(longest);
@@ -119,14 +119,14 @@ impl StateVisitor for Forget {
     fn became(&mut self, _: Arc<View>, _: &mut Arc<View>) {}
 }
 
-fn forgotten(node: &Node) -> (Node, Forget) {
-    let (mut node, mut forget) = (node.clone(), Forget::default());
-    node.visit(&mut forget);
-    (node, forget)
+fn normalized(node: &Node) -> (Node, Normalize) {
+    let (mut node, mut visitor) = (node.clone(), Normalize::default());
+    node.visit(&mut visitor);
+    (node, visitor)
 }
 
-/// The same host an hour later, in another cluster that went the same way: all marks and revisions are others.
-fn elsewhere(name: &str, saved: &PersistentState, store: &View, position: Position) -> Host {
+/// An equivalent host one hour later in another cluster, where all IDs and revisions differ.
+fn shifted_host(name: &str, saved: &PersistentState, store: &View, position: Position) -> Host {
     let (mut saved, mut store) = (saved.clone(), store.clone());
     visit_persistent_state(&mut saved, &mut Shift);
     visit_view(&mut store, &mut Shift);
@@ -137,133 +137,144 @@ fn elsewhere(name: &str, saved: &PersistentState, store: &View, position: Positi
     host
 }
 
-/// Plays a story on two hosts that differ in all that is relative; the states must be the same one.
-fn same_story(name: &str, lineage: &[u32], epoch: u32, story: impl Fn(&mut Host)) {
-    let position = at(*lineage.last().expect("a reign"), 100);
-    same_story_from(position, name, lineage, epoch, story);
+/// Runs the same steps on two hosts whose times, IDs and revisions differ, and asserts that their normalized
+/// states are equal.
+fn assert_equivalent(name: &str, lineage: &[u32], epoch: u32, steps: impl Fn(&mut Host)) {
+    let position = at(*lineage.last().expect("an epoch"), 100);
+    assert_equivalent_from(position, name, lineage, epoch, steps);
 }
 
-fn same_story_from(position: Position, name: &str, lineage: &[u32], epoch: u32, story: impl Fn(&mut Host)) {
-    let (saved, store) = (saved(name, lineage), reign_of_a(epoch));
+fn assert_equivalent_from(
+    position: Position,
+    name: &str,
+    lineage: &[u32],
+    epoch: u32,
+    steps: impl Fn(&mut Host),
+) {
+    let (saved, store) = (persistent_state(name, lineage), store_led_by_a(epoch));
     let mut one = Host::new(config(name), saved.clone(), store.clone(), stopped(position));
-    let mut other = elsewhere(name, &saved, &store, position);
+    let mut other = shifted_host(name, &saved, &store, position);
     for host in [&mut one, &mut other] {
         host.input(Input::Guard(Guard::Idle));
-        story(host);
+        steps(host);
     }
     assert_ne!(one.node, other.node);
-    assert_eq!(forgotten(&one.node).0, forgotten(&other.node).0);
+    assert_eq!(normalized(&one.node).0, normalized(&other.node).0);
 }
 
 #[test]
-fn a_standby_with_a_read_and_then_a_wish_under_way() {
-    same_story("b", &[1, 2], 2, |b| {
+fn normalizes_standby_with_pending_read_or_switchover() {
+    assert_equivalent("b", &[1, 2], 2, |b| {
         b.settle();
-        b.pass(secs(1));
+        b.advance(secs(1));
         b.input(Input::News(WatchEvent::Interrupted));
     });
-    same_story("b", &[1, 2], 2, |b| {
+    assert_equivalent("b", &[1, 2], 2, |b| {
         b.settle();
-        b.pass(secs(1));
+        b.advance(secs(1));
         b.command(Command::Switchover { to: None });
     });
 }
 
 #[test]
-fn a_copy_that_can_not_be_rewound_and_is_about_to_be_moved_aside() {
-    same_story_from(at(1, 101), "b", &[1], 2, |b| {
-        b.see();
-        let rewind = b.order();
-        b.failed(&rewind, Failure::Hopeless);
-        b.pass_pause();
+fn normalizes_member_awaiting_quarantine() {
+    assert_equivalent_from(at(1, 101), "b", &[1], 2, |b| {
+        b.complete_startup();
+        let rewind = b.take_operation();
+        b.fail(&rewind, Failure::Hopeless);
+        b.pass_retry_delay();
         assert_eq!(b.op(), Some(&Op::SetAside));
     });
 }
 
 #[test]
-fn a_candidate_with_its_pledge_under_way() {
-    same_story("b", &[1, 2], 2, |b| {
+fn normalizes_candidate_with_pending_seal() {
+    assert_equivalent("b", &[1, 2], 2, |b| {
         b.settle();
-        b.pass(secs(5));
+        b.advance(secs(5));
         b.input(Input::Wake);
         b.settle_until("candidate");
-        let close = b.order();
-        b.pass(ms(50));
-        b.done(&close);
+        let close = b.take_operation();
+        b.advance(ms(50));
+        b.complete(&close);
         assert_eq!(b.role(), "candidate");
     });
 }
 
 #[test]
-fn a_claim_under_way() {
-    same_story("a", &[1], 1, |a| a.settle_until("claiming"));
+fn normalizes_pending_claim() {
+    assert_equivalent("a", &[1], 1, |a| a.settle_until("claiming"));
 }
 
 #[test]
-fn a_primary_with_beats_of_unknown_outcome_and_an_order_under_way() {
-    same_story("a", &[1], 1, |a| {
+fn normalizes_primary_with_unknown_heartbeats() {
+    assert_equivalent("a", &[1], 1, |a| {
         a.settle();
         assert_eq!(a.role(), "primary");
         a.wake_for(Timer::Beat);
-        let beat = a.beat();
-        a.unknown(&beat);
+        let heartbeat = a.take_heartbeat();
+        a.time_out(&heartbeat);
         a.wake_for(Timer::Beat);
-        a.sees(stopped(at(2, 100)));
-        assert!(a.ordered.is_some());
+        a.observe(stopped(at(2, 100)));
+        assert!(a.in_flight.is_some());
     });
 }
 
 #[test]
-fn a_member_that_makes_a_copy() {
-    same_story("b", &[1], 2, |b| {
+fn normalizes_cloning_member() {
+    assert_equivalent("b", &[1], 2, |b| {
         b.postgres = primacy_core::instance::Instance::Absent;
-        let (look, read) = (b.order(), b.read());
-        b.done(&look);
-        b.answer(&read);
-        assert!(b.ordered.is_some());
+        let (probe, read) = (b.take_operation(), b.take_read());
+        b.complete(&probe);
+        b.respond(&read);
+        assert!(b.in_flight.is_some());
     });
 }
 
 #[test]
-fn how_long_a_request_for_authority_and_an_election_matter() {
+fn reports_relevance_of_heartbeat_and_election_times() {
     let mut a = Host::primary();
     a.wake_for(Timer::Beat);
-    let beat = a.beat();
-    a.unknown(&beat);
+    let heartbeat = a.take_heartbeat();
+    a.time_out(&heartbeat);
     a.wake_for(Timer::Beat);
     let worth = ms(4_490);
-    assert_eq!(forgotten(&a.node).1.spans, [worth, worth], "until the fence");
+    assert_eq!(normalized(&a.node).1.spans, [worth, worth], "until the kill deadline");
 
     let mut b = Host::standby();
     b.wake_at(START + secs(5));
-    let read = b.read();
-    b.answer(&read);
-    assert_eq!(forgotten(&b.node).1.spans, [ms(4_400)], "the window, and four turns");
+    let read = b.take_read();
+    b.respond(&read);
+    assert_eq!(normalized(&b.node).1.spans, [ms(4_400)], "the wait for seals plus four turns");
 }
 
 #[test]
-fn how_long_a_proof_of_its_work_matters() {
+fn reports_relevance_of_health_times() {
     let a = Host::primary_with(Config { health_age: secs(3), ..config("a") });
-    assert_eq!(forgotten(&a.node).1.spans, [secs(3), secs(3)], "the proof itself, and the last input");
+    assert_eq!(
+        normalized(&a.node).1.spans,
+        [secs(3), secs(3)],
+        "the last successful probe and the last input"
+    );
 }
 
 #[test]
-fn the_moments_after_a_change_of_the_lease_at_which_it_may_be_somebodys_turn() {
-    let moments = |host: &Host| forgotten(&host.node).1.moments;
-    assert_eq!(moments(&Host::empty("a")), [secs(30)], "to bid for the bootstrap");
+fn reports_election_offsets() {
+    let moments = |host: &Host| normalized(&host.node).1.moments;
+    assert_eq!(moments(&Host::empty("a")), [secs(30)], "the expiry of a bootstrap claim");
     let mut b = Host::standby();
-    assert_eq!(moments(&b), [secs(0), secs(5)], "at once, or when it lapses");
-    b.news([Record::Reign(LeaseRecord { suspect_after: secs(1), ..reign(2, "a") })]);
-    assert_eq!(moments(&b), [secs(0), secs(1), secs(5)], "or when it counts as silent");
-    assert_eq!(forgotten(&b.node).1.spans, [secs(10)], "unless it was admitted just now");
-    b.news([Record::Reign(LeaseRecord {
+    assert_eq!(moments(&b), [secs(0), secs(5)], "immediately, or when the lease expires");
+    b.write_watched([Record::Reign(LeaseRecord { suspect_after: secs(1), ..lease_record(2, "a") })]);
+    assert_eq!(moments(&b), [secs(0), secs(1), secs(5)], "also when the leader becomes suspect");
+    assert_eq!(normalized(&b.node).1.spans, [secs(10)], "the grace period of a new leader");
+    b.write_watched([Record::Reign(LeaseRecord {
         released: Some(Released { end: None, to: None }),
-        ..reign(2, "a")
+        ..lease_record(2, "a")
     })]);
     assert_eq!(moments(&b), [secs(0), secs(1), secs(2), secs(3)]);
 }
 
-/// One record of each kind that bears a mark, then those that don't.
+/// One record of each kind that contains an ID, and one of each kind that does not.
 fn records() -> (Vec<Record>, Vec<Record>) {
     let initialize = primacy_core::store::Initialize {
         by: "a".into(),
@@ -271,17 +282,17 @@ fn records() -> (Vec<Record>, Vec<Record>) {
         system: None,
         foreign: false,
     };
-    let marked = vec![
+    let with_ids = vec![
         Record::Initialize(initialize),
-        Record::Reign(reign(2, "a")),
-        Record::Rule(rule(2, "a", &["b"])),
+        Record::Reign(lease_record(2, "a")),
+        Record::Rule(quorum_record(2, "a", &["b"])),
         Record::Epoch(epoch_record(2, "a", None)),
-        Record::Pledge(pledge("b", 2, at(2, 1))),
+        Record::Pledge(wal_seal("b", 2, at(2, 1))),
         Record::Member(member("b", 1)),
     ];
-    let wish = Record::Switchover(Switchover { epoch: Epoch(2), to: None, refused: None });
+    let switchover_request = Record::Switchover(Switchover { epoch: Epoch(2), to: None, refused: None });
     let leader = Record::Leader(primacy_core::store::Leader { name: None });
-    (marked, vec![beat(2, 1), wish, leader])
+    (with_ids, vec![heartbeat(2, 1), switchover_request, leader])
 }
 
 fn shifted(record: &Record) -> Record {
@@ -291,19 +302,19 @@ fn shifted(record: &Record) -> Record {
 }
 
 #[test]
-fn records_are_walked_over_for_their_marks() {
-    let (marked, unmarked) = records();
-    assert!(marked.iter().all(|record| shifted(record) != *record));
-    assert!(unmarked.iter().all(|record| shifted(record) == *record));
-    let Record::Rule(rule) = shifted(&marked[2]) else { panic!("a rule") };
-    assert_eq!(rule.leader_copy, DataDirId(copy_of("a").0 + 1));
-    assert_eq!(rule.quorum.members[&"b".into()], DataDirId(copy_of("b").0 + 1));
+fn visits_ids_in_records() {
+    let (with_ids, without_ids) = records();
+    assert!(with_ids.iter().all(|record| shifted(record) != *record));
+    assert!(without_ids.iter().all(|record| shifted(record) == *record));
+    let Record::Rule(quorum_record) = shifted(&with_ids[2]) else { panic!("expected a quorum record") };
+    assert_eq!(quorum_record.leader_copy, DataDirId(data_dir_id("a").0 + 1));
+    assert_eq!(quorum_record.quorum.members[&"b".into()], DataDirId(data_dir_id("b").0 + 1));
 }
 
 #[test]
-fn views_are_walked_over_record_by_record_for_marks_and_revisions() {
-    let (mut records, unmarked) = records();
-    records.extend(unmarked);
+fn visits_ids_and_revisions_in_views() {
+    let (mut records, without_ids) = records();
+    records.extend(without_ids);
     let (mut view, mut expected) = (View::default(), View::default());
     for record in &records {
         view.put(record.clone(), Revision(5));
@@ -315,8 +326,8 @@ fn views_are_walked_over_record_by_record_for_marks_and_revisions() {
 }
 
 #[test]
-fn messages_are_walked_over_like_what_they_carry() {
-    let record = Record::Reign(reign(2, "a"));
+fn visits_records_in_messages() {
+    let record = Record::Reign(lease_record(2, "a"));
     let txn = |revision, record| {
         Request::Transact(Txn { compare: vec![(Key::Reign, Revision(revision))], put: vec![record] })
     };
@@ -324,9 +335,9 @@ fn messages_are_walked_over_like_what_they_carry() {
     visit_request(&mut request, &mut Shift);
     assert_eq!(request, txn(6, shifted(&record)));
 
-    let mut news = WatchEvent::Changed(Revision(5), vec![record.clone()]);
-    visit_watch_event(&mut news, &mut Shift);
-    assert_eq!(news, WatchEvent::Changed(Revision(6), vec![shifted(&record)]));
+    let mut watch_event = WatchEvent::Changed(Revision(5), vec![record.clone()]);
+    visit_watch_event(&mut watch_event, &mut Shift);
+    assert_eq!(watch_event, WatchEvent::Changed(Revision(6), vec![shifted(&record)]));
 
     let view = |revision, record| {
         let mut view = View::default();
@@ -350,14 +361,14 @@ fn messages_are_walked_over_like_what_they_carry() {
 }
 
 #[test]
-fn what_is_kept_beside_the_data_is_walked_over_for_its_marks() {
-    let mut past = saved("b", &[1, 2]);
-    visit_persistent_state(&mut past, &mut Shift);
+fn visits_ids_in_persistent_state() {
+    let mut state = persistent_state("b", &[1, 2]);
+    visit_persistent_state(&mut state, &mut Shift);
     let lineage = vec![(Epoch(1), Nonce(11)), (Epoch(2), Nonce(21))];
     assert_eq!(
-        past,
+        state,
         PersistentState {
-            copy: DataDirId(copy_of("b").0 + 1),
+            copy: DataDirId(data_dir_id("b").0 + 1),
             lineage,
             highest: Epoch(2),
             ..PersistentState::default()
@@ -366,21 +377,21 @@ fn what_is_kept_beside_the_data_is_walked_over_for_its_marks() {
 }
 
 #[test]
-fn how_long_promises_matter() {
+fn reports_relevance_of_grant_times() {
     let mut a = Host::primary_with(Config { failsafe: true, ..config("a") });
     for member in ["b", "c"] {
-        let promise = FailsafeGrant { member: member.into(), epoch: Epoch(2), asked: a.now + secs(1) };
-        a.input(Input::Promised(promise));
+        let grant = FailsafeGrant { member: member.into(), epoch: Epoch(2), asked: a.now + secs(1) };
+        a.input(Input::Promised(grant));
     }
-    assert_eq!(forgotten(&a.node).1.spans, [ms(4_990); 3], "of each member, and what they come to");
+    assert_eq!(normalized(&a.node).1.spans, [ms(4_990); 3], "one per grantor, plus the combined deadline");
     let mut b = Host::standby();
     b.command(Command::Promise { epoch: Epoch(2), nonce: nonce_of(2), ttl: secs(5), end: Lsn(0) });
     assert!(b.node.granted_until() > b.now);
-    assert_eq!(forgotten(&b.node).0.granted_until(), Time(0));
-    let forgetful = Config { forget_after: secs(60), ..config("a") };
+    assert_eq!(normalized(&b.node).0.granted_until(), Time(0));
+    let pruning = Config { forget_after: secs(60), ..config("a") };
     assert_eq!(
-        forgotten(&Host::primary_with(forgetful).node).1.spans,
+        normalized(&Host::primary_with(pruning).node).1.spans,
         [secs(60)],
-        "since when the same ones stream"
+        "the age of the set of streaming standbys"
     );
 }

@@ -1,0 +1,128 @@
+//! Members whose data volume is full.
+
+use crate::host::*;
+use primacy_core::instance::Op;
+use primacy_core::store::{Member, Record};
+use primacy_core::{Command, Event, Span, Timer};
+
+/// Reports a probe of primary `a` with this disk state and these streaming standbys.
+fn probe(a: &mut Host, full: bool, followers: &[(&str, u64)]) {
+    a.full = full;
+    a.observe(writable(at(2, 200), followers));
+}
+
+#[test]
+fn full_primary_switches_over() {
+    let mut a = Host::primary_of(&[("b", 200)]);
+    probe(&mut a, true, &[("b", 200)]);
+    assert_eq!(a.take_events(), [Event::LacksRoom { to: "b".into() }]);
+    assert_eq!(a.op(), Some(&Op::Stop), "a checkpoint would fail for lack of space");
+}
+
+#[test]
+fn full_primary_stays_without_successor() {
+    let mut a = Host::primary_of(&[]);
+    probe(&mut a, true, &[]);
+    assert_eq!(a.take_events(), []);
+    assert_eq!((a.role(), a.op()), ("primary", None));
+    probe(&mut a, true, &[("b", 200)]);
+    assert_eq!(a.op(), Some(&Op::Stop), "as soon as a successor exists");
+}
+
+#[test]
+fn full_member_publishes_priority_zero() {
+    let mut b = Host::standby();
+    b.full = true;
+    let instance = b.postgres.clone();
+    b.observe(instance.clone());
+    let Record::Member(Member { priority, .. }) = b.take_write().txn().put[0].clone() else {
+        panic!("expected a member record")
+    };
+    assert_eq!(priority, 0);
+    assert_eq!(b.node.deadline(b.now).map(|(_, timer)| timer), None, "no election is pending");
+    b.full = false;
+    b.observe(instance);
+    assert!(matches!(b.node.deadline(b.now), Some((_, Timer::Election))));
+}
+
+#[test]
+fn full_last_leader_is_still_elected() {
+    let mut a = Host::last_leader(config("a"));
+    a.full = true;
+    a.settle();
+    assert_eq!(a.role(), "primary", "it may have the only copy of some commits");
+}
+
+#[test]
+fn full_primary_stops_without_checkpoint() {
+    let mut a = Host::primary_of(&[]);
+    probe(&mut a, true, &[]);
+    a.command(Command::Shutdown);
+    assert_eq!(
+        a.op(),
+        Some(&Op::Stop),
+        "a failed checkpoint would crash PostgreSQL before the standbys have all WAL"
+    );
+}
+
+/// Full primary `a` hands over to `b`, which streams but has no agent, so `a` is elected again.
+fn failed_handover(a: &mut Host) {
+    assert_eq!(a.take_events(), [Event::LacksRoom { to: "b".into() }]);
+    a.settle();
+    assert_eq!(a.role(), "standby");
+    a.wake_at(a.now + secs(2));
+    a.settle();
+    assert_eq!(a.role(), "primary");
+    a.take_events();
+}
+
+/// Advances by `span` while `a` is the primary, with one probe and one heartbeat per second.
+fn lead_for(a: &mut Host, span: Span) {
+    let end = a.now + span;
+    while a.now < end && a.role() == "primary" {
+        a.advance(secs(1));
+        let epoch = a.node.lease().expect("a lease").epoch.0;
+        a.observe(writable(at(epoch, 200), &[("b", 200)]));
+        if a.role() == "primary" {
+            a.settle();
+        }
+    }
+}
+
+#[test]
+fn failed_handovers_back_off() {
+    let mut a = Host::primary_of(&[("b", 200)]);
+    probe(&mut a, true, &[("b", 200)]);
+    let first = a.now;
+    failed_handover(&mut a);
+    lead_for(&mut a, secs(60));
+    assert_eq!(a.now, first + secs(30));
+    failed_handover(&mut a);
+    lead_for(&mut a, secs(90));
+    assert_eq!(a.now, first + secs(30 + 60));
+}
+
+#[test]
+fn free_space_resets_handover_backoff() {
+    let mut a = Host::primary_of(&[("b", 200)]);
+    probe(&mut a, true, &[("b", 200)]);
+    failed_handover(&mut a);
+    a.full = false;
+    lead_for(&mut a, secs(1));
+    a.full = true;
+    lead_for(&mut a, secs(1));
+    assert_eq!(a.take_events(), [Event::LacksRoom { to: "b".into() }]);
+}
+
+#[test]
+fn manual_failover_can_promote_full_member() {
+    let mut b = Host::standby();
+    b.full = true;
+    let instance = b.postgres.clone();
+    b.observe(instance);
+    b.settle();
+    b.command(Command::Failover { consent: true });
+    b.wake_for(Timer::Election);
+    b.settle();
+    assert_eq!(b.role(), "primary", "all others may be gone");
+}
