@@ -154,7 +154,7 @@ fn guard_may_keep_deadline_of_longer_ttl() {
 }
 
 #[test]
-#[should_panic(expected = "the guard is armed beyond the fence")]
+#[should_panic(expected = "the guard is armed beyond the kill deadline")]
 fn guard_armed_beyond_kill_deadline_panics() {
     let mut a = Host::primary();
     let until = a.kill_deadline() + us(1);
@@ -162,7 +162,7 @@ fn guard_armed_beyond_kill_deadline_panics() {
 }
 
 #[test]
-#[should_panic(expected = "does not ascend")]
+#[should_panic(expected = "is not in ascending order")]
 fn non_ascending_lineage_panics() {
     let mut state = persistent_state("a", &[1, 2]);
     state.lineage.push((Epoch(2), Nonce(21)));

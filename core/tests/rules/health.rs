@@ -195,8 +195,11 @@ fn crash_recovery_is_given_up_only_after_the_start_timeout_and_for_a_live_succes
     for (needed, live) in [(0, true), (1, true), (1, false)] {
         let config = Config { health_age: AGE, acks: needed, ..sync_config() };
         let sync_setting = if needed > 0 { sync_standbys(1, &["b"]) } else { SyncStandbys::default() };
-        let mut a =
-            restarted_leader(config, sync_quorum(needed, &["b"]), sync_primary(200, &[("b", 200)], sync_setting));
+        let mut a = restarted_leader(
+            config,
+            sync_quorum(needed, &["b"]),
+            sync_primary(200, &[("b", 200)], sync_setting),
+        );
         a.settle();
         a.peers.retain(|_, _| live);
         a.observe(stopped(at(2, 200)));

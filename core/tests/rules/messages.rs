@@ -1,4 +1,4 @@
-//! The sentences people read.
+//! The text of events and errors, the formatting and arithmetic of basic types, and configuration bounds.
 
 use crate::host::*;
 use primacy_core::event::{Eligibility, NeedsOperator};
@@ -7,28 +7,28 @@ use primacy_core::store::Refusal;
 use primacy_core::{Config, Epoch, Event, Lsn, Name, Position, Span, SystemId, Time};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-fn lines<T: ToString>(things: impl IntoIterator<Item = T>) -> Vec<String> {
-    things.into_iter().map(|thing| thing.to_string()).collect()
+fn lines<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
+    values.into_iter().map(|value| value.to_string()).collect()
 }
 
 #[test]
-fn numbers_and_places_look_as_postgresql_writes_them() {
+fn positions_use_postgresql_notation() {
     assert_eq!(Lsn(0x1_0000_0abc).to_string(), "1/ABC");
     assert_eq!(Lsn(0xffff_ffff).to_string(), "0/FFFFFFFF");
-    assert_eq!(at(3, 0x2_0000_0001).to_string(), "t3 2/1");
+    assert_eq!(at(3, 0x2_0000_0001).to_string(), "2/1 on timeline 3");
     assert_eq!(format!("{:?} {:?} {:?}", Lsn(255), at(1, 16), Name::from("a")), "0/FF t1 0/10 a");
     assert_eq!((Name::from("a").as_str(), Name::from("a").to_string()), ("a", "a".into()));
 }
 
 #[test]
-fn a_span_is_told_in_the_unit_that_fits() {
-    let events = lines([Span::ZERO, us(9_999), us(10_000), us(999_999), us(1_000_000), us(12_345_678)]);
-    assert_eq!(events, ["0 us", "9999 us", "10 ms", "999 ms", "1.0 s", "12.3 s"]);
+fn span_is_formatted_in_fitting_unit() {
+    let texts = lines([Span::ZERO, us(9_999), us(10_000), us(999_999), us(1_000_000), us(12_345_678)]);
+    assert_eq!(texts, ["0 us", "9999 us", "10 ms", "999 ms", "1.0 s", "12.3 s"]);
     assert_eq!(format!("{:?} {:?}", ms(1), Time(5)), "1000us @5");
 }
 
 #[test]
-fn times_and_spans_are_reckoned_without_going_below_zero() {
+fn time_arithmetic_saturates() {
     assert_eq!((secs(2), ms(3), ms(2).times(3)), (us(2_000_000), us(3_000), us(6_000)));
     assert_eq!((ms(3) + ms(2), ms(3) - ms(2), ms(2) - ms(3)), (ms(5), ms(1), Span::ZERO));
     assert_eq!((Time(3) + us(2), Time(3) - us(2), Time(2) - us(3)), (Time(5), Time(1), Time(0)));
@@ -38,20 +38,20 @@ fn times_and_spans_are_reckoned_without_going_below_zero() {
 }
 
 #[test]
-fn a_position_is_first_of_all_one_of_a_timeline() {
+fn positions_order_by_timeline_first() {
     assert!(at(2, 1) > at(1, 999));
     assert!(at(2, 2) > at(2, 1));
     assert_eq!(Position::default(), at(0, 0));
 }
 
 #[test]
-fn a_bad_setting_is_named_with_what_must_hold() {
+fn invalid_setting_error_names_key_and_rule() {
     let refused = Config { retry_after: Span::ZERO, ..config("a") }.validate();
     assert_eq!(refused.expect_err("zero").to_string(), "retry_after: must not be zero");
 }
 
 #[test]
-fn settings_are_good_up_to_their_bounds() {
+fn settings_at_their_bounds_are_valid() {
     let good = |config: Config| assert_eq!(config.validate(), Ok(()));
     good(Config { demote_lead: ms(500), ..Config::new("a".into(), secs(3)) });
     good(Config { stop_budget: us(2_489_999), beat_every: us(1), demote_lead: us(1), ..config("a") });
@@ -61,7 +61,7 @@ fn settings_are_good_up_to_their_bounds() {
 }
 
 #[test]
-fn a_node_is_told_from_others_by_its_name() {
+fn config_hash_depends_only_on_name() {
     let hash = |config: Config| {
         let mut hasher = DefaultHasher::new();
         config.hash(&mut hasher);
@@ -72,20 +72,23 @@ fn a_node_is_told_from_others_by_its_name() {
 }
 
 #[test]
-fn who_stands_says_by_what_right() {
-    let stands = |right| Event::Stands { epoch: Epoch(3), right, position: at(2, 255) };
+fn candidacy_message_states_eligibility() {
+    let candidacy = |right| Event::Stands { epoch: Epoch(3), right, position: at(2, 255) };
     assert_eq!(
-        lines([Eligibility::Leader, Eligibility::Listed, Eligibility::HandedOver].map(stands)),
+        lines([Eligibility::Leader, Eligibility::Listed, Eligibility::HandedOver].map(candidacy)),
         [
-            "stands for epoch 3 as the last leader, at t2 0/FF",
-            "stands for epoch 3 as a listed member, at t2 0/FF",
-            "stands for epoch 3 as the one it was handed to, at t2 0/FF",
+            "requesting the leader lease for timeline 3 as the previous leader; local WAL ends at 0/FF on \
+             timeline 2",
+            "requesting the leader lease for timeline 3 as the best asynchronous standby; local WAL ends \
+             at 0/FF on timeline 2",
+            "requesting the leader lease for timeline 3 as a standby with all WAL of the stopped primary; \
+             local WAL ends at 0/FF on timeline 2",
         ]
     );
 }
 
 #[test]
-fn a_node_that_can_not_go_on_says_what_a_person_has_to_look_at() {
+fn needs_operator_messages_give_cause_and_remedy() {
     let reasons = [
         NeedsOperator::StoreWentBack { seen: Epoch(3), found: Epoch(1) },
         NeedsOperator::OtherSystem { ours: SystemId(1), clusters: SystemId(2) },
@@ -100,59 +103,65 @@ fn a_node_that_can_not_go_on_says_what_a_person_has_to_look_at() {
     assert_eq!(
         lines(reasons),
         [
-            "the store knows of epoch 1 at most, but epoch 3 has been: it was wiped or restored from an old backup; \
-             stop all agents, run primacy rebuild-store where the data goes furthest, and start them",
-            "the data directory belongs to system 1, the cluster is system 2: correct scope or postgresql.data_dir, or \
-             move the directory away to get a copy of the cluster's; then restart the agent",
-            "the data directory holds something that isn't a PostgreSQL cluster: move it away, or correct \
-             postgresql.data_dir; then restart the agent",
-            "pg_control is missing or damaged in a data directory that was whole, and may be the only one with some \
-             commits: put the file back, or move the directory away to get a copy of the primary's; then restart the agent",
-            "the data directory was made by another major version of PostgreSQL: correct postgresql.bin_dir, or upgrade \
-             the data; then restart the agent",
-            "a PostgreSQL that this agent did not start runs on the data directory: stop it; then restart the agent",
-            "there are data in the data directory that no agent has made, and the store knows of no cluster: if they are to be \
-             this cluster's, stop the agent and run primacy adopt; else correct scope, etcd3 or postgresql.data_dir, or \
-             move the directory away; then restart the agent",
-            "another manager has initialised this scope in the store: to take its cluster over, stop all members and run \
-             primacy adopt; or name another scope or namespace, and restart the agent",
-            "somebody promoted this copy without an order, and no other primary is in sight",
+            "etcd was wiped or restored from an old backup: its latest timeline is 1, but timeline 3 has \
+             existed; stop all agents, run `primacy rebuild-store` on the member with the most WAL, and \
+             start the agents",
+            "the data directory has system identifier 1, but the cluster has 2; correct scope or \
+             postgresql.data_dir, or move the directory away to re-clone; then restart the agent",
+            "the data directory is not empty and is not a PostgreSQL data directory; move its contents \
+             away or correct postgresql.data_dir; then restart the agent",
+            "pg_control is missing or damaged, and this data directory may hold the only copy of some \
+             commits; restore the file, or move the directory away to re-clone; then restart the agent",
+            "the data directory belongs to another major version of PostgreSQL; correct \
+             postgresql.bin_dir or upgrade the data; then restart the agent",
+            "a PostgreSQL server that this agent did not start is using the data directory; stop that \
+             server, then restart the agent",
+            "the data directory was not created by Primacy, and etcd has no cluster in this scope; to \
+             import the data, stop the agent and run `primacy adopt`; otherwise correct scope, etcd3 or \
+             postgresql.data_dir, or move the directory away; then restart the agent",
+            "another cluster manager, such as Patroni, has initialized this scope in etcd; to take over \
+             its cluster, stop all members and run `primacy adopt`; otherwise change scope or namespace \
+             and restart the agent",
+            "this server was promoted outside Primacy and stays stopped, because it may hold commits that \
+             no other member has; it rejoins once another member is primary, or see the runbook to keep \
+             its data",
         ]
     );
-    let wanted = Event::Reinitializes { source: "a".into(), position: at(2, 16) };
+    let reinit = Event::Reinitializes { source: "a".into(), position: at(2, 16) };
     assert_eq!(
-        wanted.to_string(),
-        "an operator wants it so: moves its data at t2 0/10 aside and copies anew from a"
+        reinit.to_string(),
+        "reinit requested; quarantining the data directory (WAL ends at 0/10 on timeline 2) and re-cloning \
+         from a"
     );
-    let froze = Event::Froze { why: NeedsOperator::ForeignCluster };
-    assert_eq!(froze.to_string(), format!("needs an operator: {}", NeedsOperator::ForeignCluster));
+    let blocked = Event::Froze { why: NeedsOperator::ForeignCluster };
+    assert_eq!(blocked.to_string(), format!("needs an operator: {}", NeedsOperator::ForeignCluster));
 }
 
 #[test]
-fn what_could_not_be_done_is_told_with_the_reason() {
+fn failure_messages_give_operation_and_reason() {
     let failed = |op, why| Event::Failed { op, why }.to_string();
     assert_eq!(
         failed(Op::Clone("a".into()), Failure::TooLate),
-        "could not copy the data from a: it came too late"
+        "could not clone the data directory from a: the lease was not renewed in time to start it"
     );
     assert_eq!(
         failed(Op::Promote, Failure::WrongTimeline),
-        "could not promote: it ended on the wrong timeline"
+        "could not promote PostgreSQL: PostgreSQL switched to an unexpected timeline"
     );
-    assert_eq!(failed(Op::Stop, Failure::TimedOut), "could not stop: it took too long");
+    assert_eq!(failed(Op::Stop, Failure::TimedOut), "could not stop PostgreSQL: timed out");
     assert_eq!(
         failed(Op::Initdb, Failure::Other("no space".into())),
-        "could not initialise the data directory: no space"
+        "could not initialize the data directory: no space"
     );
     let refused = Event::SwitchoverRefused { why: Refusal::NotStreaming };
-    assert_eq!(refused.to_string(), "refuses the switchover: the candidate doesn't stream from the primary");
+    assert_eq!(refused.to_string(), "switchover refused: the candidate is not streaming from the primary");
 }
 
 #[test]
-fn what_becomes_of_a_copy_is_told_with_its_places() {
+fn rejoin_messages_give_positions() {
     let (epoch, to, source): (_, Name, Name) = (Epoch(3), "a".into(), "a".into());
     let (position, left) = (at(2, 0x300), at(1, 0x200));
-    let events = lines([
+    let texts = lines([
         Event::NotContained { epoch, position, left: Some(left) },
         Event::NotContained { epoch, position, left: None },
         Event::Rewinds { to, left, position },
@@ -161,31 +170,36 @@ fn what_becomes_of_a_copy_is_told_with_its_places() {
         Event::Rewound { epoch },
     ]);
     let expected = [
-        "its data at t2 0/300 left the history of epoch 3 at t1 0/200: moves it aside and copies anew",
-        "its data at t2 0/300 is not part of the history of epoch 3: moves it aside and copies anew",
-        "its data at t2 0/300 left the history of a at t1 0/200: rewinds it",
-        "the WAL that follows t2 0/300 is gone at a and in the archive: moves the data aside and copies anew",
-        "an operator wants it so: moves its data at t2 0/300 aside and copies anew from a",
-        "its data is part of the history of epoch 3 again",
+        "local WAL ends at 0/300 on timeline 2 but diverged from timeline 3 at 0/200 on timeline 1, and \
+         pg_rewind cannot be used; quarantining the data directory and re-cloning",
+        "local WAL, which ends at 0/300 on timeline 2, is not part of the history of timeline 3; \
+         quarantining the data directory and re-cloning",
+        "local WAL ends at 0/300 on timeline 2 but diverged from primary a at 0/200 on timeline 1; \
+         running pg_rewind",
+        "the WAL after 0/300 on timeline 2 is no longer available on a or in the archive; quarantining \
+         the data directory and re-cloning",
+        "reinit requested; quarantining the data directory (WAL ends at 0/300 on timeline 2) and \
+         re-cloning from a",
+        "pg_rewind finished; this node can follow timeline 3",
     ];
-    assert_eq!(events, expected);
+    assert_eq!(texts, expected);
 }
 
 #[test]
-fn times_are_told_as_what_is_left() {
-    let events = [
+fn lease_messages_give_durations() {
+    let texts = [
         Event::Lapsed { holder: "a".into(), after: secs(5) },
         Event::Took { epoch: Epoch(2), fence_in: ms(4_490) },
         Event::BeatMissed { authority_left: ms(900) },
         Event::LeaseEnds { fence_in: secs(1) },
     ];
     assert_eq!(
-        lines(events),
+        lines(texts),
         [
-            "the lease of a has lapsed: unchanged for 5.0 s",
-            "took epoch 2, fenced in 4.4 s",
-            "the store did not confirm a beat in time; 900 ms of authority left",
-            "stops the primary: no beat was confirmed, the fence falls in 1.0 s",
+            "the lease of leader a expired (no heartbeat for 5.0 s); starting a failover election",
+            "acquired the leader lease; promoting to timeline 2",
+            "etcd did not confirm the heartbeat; retrying, the leader lease expires in 900 ms",
+            "could not renew the leader lease in etcd; stopping the primary before it is fenced in 1.0 s",
         ]
     );
 }

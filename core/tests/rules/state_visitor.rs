@@ -6,7 +6,7 @@ use primacy_core::instance::{Failure, Op, PersistentState};
 use primacy_core::store::{
     Key, LeaseRecord, Record, Released, Request, Response, Switchover, Txn, TxnResult, View, WatchEvent,
 };
-use primacy_core::touch::{
+use primacy_core::visit::{
     StateVisitor, visit_persistent_state, visit_record, visit_request, visit_response, visit_view,
     visit_watch_event,
 };

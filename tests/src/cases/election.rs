@@ -33,7 +33,7 @@ fn write_wal(megabytes: u32) -> String {
 
 /// Waits until the leader has detected that PostgreSQL is frozen, and fails if it kills PostgreSQL.
 fn expect_kept(leader: &Node) -> Result<()> {
-    let killed = || leader.log().contains("nothing has shown for");
+    let killed = || leader.has_logged_event("primary_hangs");
     wait_until(
         "the leader decides",
         TIMEOUT,

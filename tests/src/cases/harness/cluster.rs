@@ -139,7 +139,7 @@ impl Cluster {
         let response = wait_for("the leader sees the candidate stream", TIMEOUT, || {
             let request = json!({ "leader": from.name(), "candidate": to.name() });
             let response = from.rest("POST", "/switchover", request)?;
-            Ok(Some(response).filter(|response| !response.text.contains("doesn't stream")))
+            Ok(Some(response).filter(|response| !response.text.contains("is not streaming")))
         })?;
         ensure!(response.code == 200, "the switchover returned {}: {}", response.code, response.text);
         to.wait_ok("/primary")

@@ -13,6 +13,7 @@ use crate::client::http::{self, Response};
 use crate::client::{REST_PORT, in_namespace};
 use crate::host::Service;
 use crate::lab::Lab;
+use crate::lab::logs::events;
 use crate::lab::shell::{Output, Shell, wait_until};
 use crate::network::{CLIENT, Host, SUBNET};
 use crate::supervisor::protocol::{HostStatus, Request};
@@ -201,6 +202,11 @@ impl Node {
     /// The agent's log.
     pub fn log(&self) -> String {
         self.read("agent.log")
+    }
+
+    /// Whether the agent has logged the core event with this name.
+    pub fn has_logged_event(&self, name: &str) -> bool {
+        events(&self.log()).any(|event| event.name == name)
     }
 
     /// PostgreSQL's log.
