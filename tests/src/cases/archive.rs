@@ -194,7 +194,7 @@ fn former_primary(cluster: &Cluster, reclone: bool) -> Result<()> {
     Ok(())
 }
 
-/// After `rebuild-etcd` skips timeline numbers, each gets a history file before the first new segment is
+/// After `rebuild-store` skips timeline numbers, each gets a history file before the first new segment is
 /// archived. An existing history file is kept.
 fn rebuild_store(cluster: &Cluster) -> Result<()> {
     let archive = archive(cluster)?;

@@ -212,12 +212,12 @@ impl ChaosReport {
     }
 
     fn describe_rejoins(&self) -> String {
-        let count = |method| self.rejoins.iter().filter(|(_, gone)| *gone == method).count();
+        let count = |method| self.rejoins.iter().filter(|(_, used)| *used == method).count();
         let each = [RejoinMethod::Stream, RejoinMethod::Rewind, RejoinMethod::Clone]
             .map(|method| (count(method), method.as_str()));
-        let gone = each.iter().filter(|(count, _)| *count > 0);
-        let args: Vec<String> = gone.map(|(count, word)| format!("{count} by {word}")).collect();
-        if args.is_empty() { "none".into() } else { args.join(", ") }
+        let used = each.iter().filter(|(count, _)| *count > 0);
+        let parts: Vec<String> = used.map(|(count, method)| format!("{count} by {method}")).collect();
+        if parts.is_empty() { "none".into() } else { parts.join(", ") }
     }
 
     fn describe_loss(&self, loss: &EpochLoss) -> String {

@@ -549,7 +549,7 @@ fn etcd_outage(ctx: &mut FaultContext) -> Result<()> {
     Ok(())
 }
 
-/// After etcd loses its data, writes must stop until an operator runs `primacy rebuild-etcd`.
+/// After etcd loses its data, writes must stop until an operator runs `primacy rebuild-store`.
 fn etcd_data_loss(ctx: &mut FaultContext) -> Result<()> {
     let primary = ctx.primary()?;
     let at = Timestamp::now();

@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # Installs Debian packages without starting their services. packages::install() runs this script as root.
 #
 # Debian's PostgreSQL and etcd packages start services when they are installed. This script blocks service starts and
@@ -13,7 +14,7 @@ trap 'exit 1' HUP INT TERM
 make() {
     made="$made $1"
     mkdir -p "${1%/*}"
-    printf "$2" > "$1"
+    printf %b "$2" > "$1"
 }
 
 disable() {

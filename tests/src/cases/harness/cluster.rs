@@ -12,6 +12,9 @@ use crate::lab::{Lab, Options};
 use crate::network::{CLIENT, NODES};
 use crate::supervisor::protocol::Request;
 
+/// The refusal of a switchover to a standby that is not streaming, as worded by the current and the released agent.
+const NOT_STREAMING: [&str; 2] = ["is not streaming", "doesn't stream"];
+
 /// A lab in which etcd runs and no agent has been started yet.
 pub struct Cluster {
     nodes: Vec<Node>,
@@ -139,7 +142,8 @@ impl Cluster {
         let response = wait_for("the leader sees the candidate stream", TIMEOUT, || {
             let request = json!({ "leader": from.name(), "candidate": to.name() });
             let response = from.rest("POST", "/switchover", request)?;
-            Ok(Some(response).filter(|response| !response.text.contains("is not streaming")))
+            Ok(Some(response)
+                .filter(|response| !NOT_STREAMING.iter().any(|text| response.text.contains(text))))
         })?;
         ensure!(response.code == 200, "the switchover returned {}: {}", response.code, response.text);
         to.wait_ok("/primary")
