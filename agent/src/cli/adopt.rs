@@ -9,8 +9,8 @@ use super::offline::{check_agent_stopped, is_listening, write_records};
 use super::terminal::{confirm_loss, print};
 use crate::config::{Address, Section, Settings, pause};
 use crate::host::random;
-use crate::instance::resting::{self, OfflineInstance};
-use crate::instance::{archive, preflight, saved, try_parameters};
+use crate::instance::offline::{self, OfflineInstance};
+use crate::instance::{archive, preflight, state_file, try_parameters};
 use crate::store::check_v2_before_adoption;
 use crate::store::directory::Contents;
 use crate::store::dynamic_config::{self, Change};
@@ -32,12 +32,13 @@ pub async fn run(args: &AdoptArgs) -> Result<(), Failure> {
     };
     preflight::check_keys(&settings, false)?;
     try_parameters(&settings).await?;
-    let instance = resting::look(settings.clone()).await?;
+    let instance = offline::inspect(settings.clone()).await?;
     let (view, me, data) = (&snapshot.view, &settings.name, &instance.data);
     adopt::check(view, &instance.saved, data).map_err(|refusal| explain(refusal, &instance, &settings))?;
     check_base_configuration(&settings)?;
     adopt_access::check(&settings.postgres, dynamic.is_some())?;
-    let fresh = FreshIds { data_dir: DataDirId(random::draw()?), nonce: Nonce(random::draw()?) };
+    let fresh =
+        FreshIds { data_dir: DataDirId(random::nonzero_u64()?), nonce: Nonce(random::nonzero_u64()?) };
     let state = adopt::adopted_state(view, &instance.saved, data, instance.standby, fresh);
     if !adopt::cluster_exists(view) {
         check_v2_before_adoption(&settings, &data.system.to_string()).await.map_err(Failure::not_done)?;
@@ -71,12 +72,12 @@ async fn start_cluster(
     check_members_stopped(me, &snapshot.contents).await?;
     let ended = snapshot.contents.history.iter().filter_map(|entry| entry[0].as_u64());
     let used = archive::highest_used(&instance.postgres, adopt::highest_timeline(data, ended)).await;
-    let records = rebuild::adopted(used, me, state, data, settings.core.ttl, Nonce(random::draw()?))
+    let records = rebuild::adopted(used, me, state, data, settings.core.ttl, Nonce(random::nonzero_u64()?))
         .ok_or_else(|| {
-            Failure::not_done(
-                "the timeline history of this data directory is incomplete; adopt another member first",
-            )
-        })?;
+        Failure::not_done(
+            "the timeline history of this data directory is incomplete; adopt another member first",
+        )
+    })?;
     save_state(settings, state).await?;
     archive::record_adoption(instance, state).await?;
     if dynamic.is_some_and(|section| section.contains_key(pause::PAUSE)) {
@@ -135,7 +136,7 @@ fn explain(refusal: Refusal, instance: &OfflineInstance, settings: &Settings) ->
             "this data directory belonged to a Primacy cluster and has since been promoted without Primacy. If you moved \
              the cluster to another manager on purpose, delete {} on all members and the keys below {}primacy/ (etcdctl \
              del --prefix), then adopt the members again",
-            settings.postgres.data_dir.join(saved::FILE).display(),
+            settings.postgres.data_dir.join(state_file::FILE_NAME).display(),
             settings.prefix
         ),
         Refusal::AlreadyManaged => {
@@ -158,7 +159,7 @@ fn check_base_configuration(settings: &Settings) -> Result<(), Failure> {
 }
 
 async fn save_state(settings: &Settings, state: &PersistentState) -> anyhow::Result<()> {
-    saved::store(&settings.postgres.data_dir, state)
+    state_file::store(&settings.postgres.data_dir, state)
         .await
         .context("could not record the adoption in the data directory")
 }

@@ -6,7 +6,7 @@ use super::cluster::settings;
 use super::failure::Failure;
 use super::terminal::print;
 use crate::host::directories;
-use crate::instance::missing;
+use crate::status::wait_reason::wait_reason;
 use crate::telemetry::journal::reader::{Moment, moment};
 use jiff::{SignedDuration, Timestamp};
 use primacy_core::instance::Instance;
@@ -103,7 +103,7 @@ fn reason(node: &Node, now: Time, prefix: &str) -> String {
         }
     } else if node.is_paused() {
         "maintenance mode was on, so automatic failover was disabled".to_owned()
-    } else if let Some(why) = missing::waits(node, now, prefix) {
+    } else if let Some(why) = wait_reason(node, now, prefix) {
         why
     } else if let Some(lease) = valid_lease {
         let left = node.lease_expiry(lease).since(now);

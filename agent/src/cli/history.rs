@@ -64,7 +64,7 @@ fn tables(changes: &[Value], losses: &[LossReport]) -> String {
     }
     let mut diverged = table(&LOSSES);
     for report in losses {
-        diverged.add_row([&report.member, &report.at, &report.loss.to_string()]);
+        diverged.add_row([&report.member, &report.at, &report.to_string()]);
     }
     format!("{switches}\nDiverged transactions:\n{diverged}")
 }

@@ -6,12 +6,12 @@ use super::failure::Failure;
 use super::offline::{check_agent_stopped, write_records};
 use super::terminal::{confirm_loss, print};
 use crate::host::random;
-use crate::instance::resting;
+use crate::instance::offline;
 use primacy_core::{Nonce, rebuild};
 
 pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
-    let instance = resting::look(settings.clone()).await?;
+    let instance = offline::inspect(settings.clone()).await?;
     let snapshot = read_store(&settings).await?;
     let (view, me, saved, data) = (&snapshot.view, &settings.name, &instance.saved, &instance.data);
     let stored = view.highest_epoch();
@@ -30,7 +30,7 @@ pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
         data.position, saved.highest
     );
     confirm_loss(args.accept_loss, &warning, "Rebuild the cluster's keys from this data directory?")?;
-    let records = rebuild::records(view, me, saved, data, settings.core.ttl, Nonce(random::draw()?)).ok_or_else(|| {
+    let records = rebuild::records(view, me, saved, data, settings.core.ttl, Nonce(random::nonzero_u64()?)).ok_or_else(|| {
         Failure::not_done(
             "this data directory was promoted manually or never belonged to a cluster, so its timelines cannot be \
              verified; run rebuild-store on another member",

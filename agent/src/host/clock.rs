@@ -1,4 +1,4 @@
-//! The host's clock: `CLOCK_BOOTTIME`, which goes on while the host is suspended.
+//! The host's clock: `CLOCK_BOOTTIME`, which keeps running while the host is suspended.
 
 use primacy_core::{Span, Time};
 use primacy_driver::Clock;
@@ -10,12 +10,12 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 use tokio::io::unix::AsyncFd;
 
-/// See the [module](self).
+/// The driver's [`Clock`], based on `CLOCK_BOOTTIME`.
 #[derive(Clone, Copy, Debug)]
 pub struct BootClock;
 
-/// How long to sleep at a time when the kernel gives no timer.
-const NAP: Duration = Duration::from_millis(20);
+/// The polling interval of a sleep for which no kernel timer could be created.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Clock for BootClock {
     fn now(&self) -> Time {
@@ -27,7 +27,7 @@ impl Clock for BootClock {
     }
 }
 
-/// The time now.
+/// The current time, in microseconds since boot.
 pub fn now() -> Time {
     let now = clock_gettime(ClockId::Boottime);
     let seconds = u64::try_from(now.tv_sec).unwrap_or_default();
@@ -35,21 +35,26 @@ pub fn now() -> Time {
     Time(seconds * 1_000_000 + micros)
 }
 
-/// Ends at `time`. Tokio's own timers stand still while the host is suspended and are a millisecond late.
+/// Sleeps until `time`. Tokio's timers stop while the host is suspended, and fire a millisecond late.
 pub async fn sleep_until(time: Time) {
     if now() >= time {
         return;
     }
     match timer(time) {
         Ok(timer) => {
-            // An error here could only be one of the runtime's; the loop below then does the waiting.
+            // This fails only if the runtime does; the loop below then waits instead.
             let _ = timer.readable().await;
         }
-        Err(error) => tracing::warn!(%error, "no kernel timer, naps instead"),
+        Err(error) => tracing::warn!(%error, "could not create a kernel timer; polling the clock instead"),
     }
     while now() < time {
-        tokio::time::sleep(NAP.min(duration(time.since(now())))).await;
+        tokio::time::sleep(POLL_INTERVAL.min(duration(time.since(now())))).await;
     }
+}
+
+/// Sleeps for `span`, counting time in which the host is suspended.
+pub async fn sleep(span: Span) {
+    sleep_until(now() + span).await;
 }
 
 fn timer(time: Time) -> std::io::Result<AsyncFd<OwnedFd>> {
@@ -64,17 +69,22 @@ fn timer(time: Time) -> std::io::Result<AsyncFd<OwnedFd>> {
     Ok(unsafe { AsyncFd::register_with_interest(fd, tokio::io::Interest::READABLE) }?)
 }
 
-/// The same length of time for those who use the standard library's.
+/// Converts a [`Span`] to a [`Duration`].
 pub fn duration(span: Span) -> Duration {
     Duration::from_micros(span.0)
 }
 
-/// An instant of the runtime's clock that lies as far ahead as `time` does on ours.
+/// Converts `time` to an instant of Tokio's clock. A time in the past becomes the current instant.
 pub fn instant(time: Time) -> tokio::time::Instant {
     tokio::time::Instant::now() + duration(time.since(now()))
 }
 
-/// The calendar's time in UTC, as Patroni writes it: `2026-11-23T15:36:55.670380+00:00`.
+/// The instant of Tokio's clock at which a `timeout` that starts now expires.
+pub fn deadline(timeout: Span) -> tokio::time::Instant {
+    instant(now() + timeout)
+}
+
+/// The wall-clock time in UTC, in Patroni's format: `2026-11-23T15:36:55.670380+00:00`.
 pub fn calendar_now() -> String {
     jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S%.6f+00:00").to_string()
 }
@@ -89,13 +99,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_calendar_is_written_as_patroni_does_it() {
+    fn formats_time_like_patroni() {
         let text = calendar_now();
         assert_eq!((text.len(), &text[19..20], &text[26..]), (32, ".", "+00:00"), "{text}");
     }
 
     #[tokio::test(flavor = "current_thread")]
-    async fn a_sleep_ends_when_it_should() {
+    async fn sleep_ends_on_time() {
         let until = now() + Span::millis(30);
         sleep_until(until).await;
         let late = now().since(until);

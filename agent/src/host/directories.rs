@@ -1,7 +1,7 @@
-//! Where an instance lives, made sure of before anything is started there.
+//! Resolves, checks and locks the directories of an instance before PostgreSQL is started in them.
 
 use anyhow::{Context, bail};
-use primacy_postgres::Version;
+use primacy_postgres::{Version, names};
 use rustix::fs::{Access, AtFlags, CWD, FlockOperation, StatxAttributes, StatxFlags, access, flock, statx};
 use rustix::process::geteuid;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -9,23 +9,26 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// The one name of a data directory, however it is written: through links, with a slash at its end. What is derived
-/// from it, the lock above all, would be another one else. It need not exist yet.
+/// The canonical path of a data directory, without symbolic links or a trailing slash. The run directory and
+/// the lock are derived from it, so every spelling must give the same result. The directory need not exist
+/// yet.
 pub fn resolve(data_dir: &Path) -> anyhow::Result<PathBuf> {
     let shown = data_dir.display();
     let (Some(parent), Some(name)) = (data_dir.parent(), data_dir.file_name()) else {
-        bail!("postgresql.data_dir: {shown} is no place for a data directory");
+        bail!(
+            "postgresql.data_dir: {shown} cannot be a data directory; the path must end in a directory name"
+        );
     };
     let resolved = match data_dir.canonicalize() {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            make(parent)?;
+            create(parent)?;
             let path = parent.canonicalize().context("postgresql.data_dir")?.join(name);
             if path.symlink_metadata().is_ok() {
-                bail!("postgresql.data_dir: {shown} is a link that leads nowhere");
+                bail!("postgresql.data_dir: {shown} is a dangling symbolic link");
             }
             path
         }
-        found => found.with_context(|| format!("postgresql.data_dir: resolve {shown}"))?,
+        result => result.with_context(|| format!("postgresql.data_dir: could not resolve {shown}"))?,
     };
     check_not_mounted(&resolved)?;
     Ok(resolved)
@@ -34,8 +37,7 @@ pub fn resolve(data_dir: &Path) -> anyhow::Result<PathBuf> {
 fn check_not_mounted(resolved: &Path) -> anyhow::Result<()> {
     if resolved.file_name().is_none() || is_mount_point(resolved) {
         bail!(
-            "postgresql.data_dir: {} is a mount point, so a new copy could neither be put in its place nor this one \
-             moved aside: use a folder below it",
+            "postgresql.data_dir: {} is a mount point, which cannot be renamed for a re-clone; use a subdirectory of it",
             resolved.display()
         );
     }
@@ -48,12 +50,12 @@ pub fn check_existing(data_dir: &Path, port: u16) -> anyhow::Result<()> {
     check_not_mounted(&resolved)?;
     check_socket(&run_dir_of(&resolved), port)?;
     let parent = resolved.parent().unwrap_or(&resolved);
-    let (owner, above) = (resolved.metadata()?.uid(), parent.metadata()?);
+    let (owner, parent_dir) = (resolved.metadata()?.uid(), parent.metadata()?);
     if owner == geteuid().as_raw() {
         return check_owner(&resolved);
     }
     // The owner's groups are unknown here, so any write permission beyond the parent's owner is accepted.
-    if above.uid() != owner && above.mode() & 0o022 == 0 {
+    if parent_dir.uid() != owner && parent_dir.mode() & 0o022 == 0 {
         return Err(unwritable(owner, parent));
     }
     Ok(())
@@ -62,75 +64,77 @@ pub fn check_existing(data_dir: &Path, port: u16) -> anyhow::Result<()> {
 fn unwritable(user: u32, parent: &Path) -> anyhow::Error {
     let parent = parent.display();
     anyhow::anyhow!(
-        "postgresql.data_dir: user {user} can't read and write {parent}, where copies are made and moved aside: chown {user} {parent}"
+        "postgresql.data_dir: user {user} cannot read and write {parent}, where data directories are created and set \
+         aside; run: chown {user} {parent}"
     )
 }
 
 fn is_mount_point(path: &Path) -> bool {
-    let seen = statx(CWD, path, AtFlags::empty(), StatxFlags::TYPE);
-    seen.is_ok_and(|seen| seen.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+    let stat = statx(CWD, path, AtFlags::empty(), StatxFlags::TYPE);
+    stat.is_ok_and(|stat| stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
-/// PostgreSQL doesn't run as root, and what root would leave behind couldn't be touched by whoever runs it.
+/// Refuses to run as root: PostgreSQL would not start, and could not access the files that root creates.
 pub fn check_user() -> anyhow::Result<()> {
     if geteuid().is_root() {
         bail!(
-            "refuses to run as root, as PostgreSQL does: start it as the user that owns the data directory"
+            "cannot run as root, because PostgreSQL cannot; run it as the user that owns the data directory"
         );
     }
     Ok(())
 }
 
-/// PostgreSQL starts on a data directory of its own user only, which others can't write; and a copy can be moved aside
-/// only if the folder above it can be written.
+/// Checks the owner and mode that PostgreSQL requires of a data directory, and that the parent directory is
+/// writable, which is needed to set the data directory aside.
 pub fn check_owner(data_dir: &Path) -> anyhow::Result<()> {
     let (shown, user) = (data_dir.display(), geteuid().as_raw());
-    if let Ok(found) = data_dir.metadata() {
-        if found.uid() != user {
+    if let Ok(metadata) = data_dir.metadata() {
+        if metadata.uid() != user {
             bail!(
-                "postgresql.data_dir: {shown} belongs to user {}, and the agent runs as user {user}: run it as the \
-                 owner, or give it away with: chown -R {user} {shown}",
-                found.uid()
+                "postgresql.data_dir: {shown} is owned by user {}, but the agent runs as user {user}; run the agent as \
+                 the owner, or run: chown -R {user} {shown}",
+                metadata.uid()
             );
         }
-        // As PostgreSQL has it: the group may read, others may nothing.
-        if found.mode() & 0o027 != 0 && data_dir.join("PG_VERSION").exists() {
+        // PostgreSQL allows read access for the group, and no access for others.
+        if metadata.mode() & 0o027 != 0 && data_dir.join("PG_VERSION").exists() {
             bail!(
-                "postgresql.data_dir: {shown} has mode {:04o}, and PostgreSQL takes 0700 or 0750: chmod 0700 {shown}",
-                found.mode() & 0o7777
+                "postgresql.data_dir: {shown} has mode {:04o}, but PostgreSQL requires 0700 or 0750; run: chmod 0700 {shown}",
+                metadata.mode() & 0o7777
             );
         }
     }
-    let above = data_dir.parent().unwrap_or(data_dir);
-    if access(above, Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK).is_err() {
-        return Err(unwritable(user, above));
+    let parent_dir = data_dir.parent().unwrap_or(data_dir);
+    if access(parent_dir, Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK).is_err() {
+        return Err(unwritable(user, parent_dir));
     }
     Ok(())
 }
 
-/// The folder for sockets, locks and the journal: beside the data directory, so that there is one for each.
+/// Creates the run directory, which holds the sockets, locks and journal. It is beside the data directory, so
+/// that each instance has its own.
 pub fn run_dir(data_dir: &Path) -> anyhow::Result<PathBuf> {
     let run_dir = run_dir_of(data_dir);
-    make(&run_dir)?;
+    create(&run_dir)?;
     Ok(run_dir)
 }
 
-/// Where that folder is, if it is there.
+/// The path of the run directory, without creating it.
 pub fn run_dir_of(data_dir: &Path) -> PathBuf {
     let mut name = data_dir.as_os_str().to_owned();
-    name.push(".run");
+    name.push(names::RUN_SUFFIX);
     PathBuf::from(name)
 }
 
-/// PostgreSQL's socket lies in the run directory, and the kernel takes no longer names.
+/// Checks that the path of PostgreSQL's socket in the run directory fits into the kernel's socket address.
 pub fn check_socket(run_dir: &Path, port: u16) -> anyhow::Result<()> {
     const LONGEST: usize = 107;
     let socket = run_dir.join(format!(".s.PGSQL.{port}"));
     let length = socket.as_os_str().len();
     if length > LONGEST {
         bail!(
-            "postgresql.data_dir: use a shorter path: PostgreSQL's socket {} would have {length} bytes, and \
-             {LONGEST} are possible",
+            "postgresql.data_dir: use a shorter path; PostgreSQL's socket {} would be {length} bytes long, and the \
+             limit is {LONGEST}",
             socket.display()
         );
     }
@@ -138,7 +142,7 @@ pub fn check_socket(run_dir: &Path, port: u16) -> anyhow::Result<()> {
 }
 
 /// PostgreSQL's programs that the agent runs.
-const NEEDED: [&str; 8] = [
+const REQUIRED_PROGRAMS: [&str; 8] = [
     "initdb",
     "pg_basebackup",
     "pg_controldata",
@@ -149,18 +153,25 @@ const NEEDED: [&str; 8] = [
     "psql",
 ];
 
-/// Where they are: in `bin_dir`, else where `initdb` is on the `PATH`, else where packages install them.
+/// Finds the directory of PostgreSQL's programs: the `configured` one, else that of `initdb` on the `PATH`, else the one
+/// that packages install to.
 ///
 /// # Errors
-/// Unless all are there: one that is missed later, after a failover above all, would keep a member away.
-pub fn programs(postgres: &crate::config::Postgres) -> anyhow::Result<PathBuf> {
+/// If any required program is missing. Noticing that only after a failover would keep the member from rejoining.
+pub fn find_bin_dir(configured: Option<&Path>, data_dir: &Path) -> anyhow::Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = || std::env::split_paths(&path).find(|dir| dir.join("initdb").is_file());
-    let bin_dir = postgres.bin_dir.clone().or_else(on_path).or_else(|| packaged(&postgres.data_dir)).context(
-        "postgresql.bin_dir: not given, and there is no initdb on the PATH; name the directory of PostgreSQL's programs",
+    let bin_dir = configured.map(Path::to_owned).or_else(on_path).or_else(|| packaged(data_dir)).context(
+        "postgresql.bin_dir is not set, and there is no initdb on the PATH; set it to the directory of PostgreSQL's programs",
     )?;
     check_programs(&bin_dir)?;
     Ok(bin_dir)
+}
+
+// TEMP-ALIAS
+#[allow(dead_code)]
+pub fn programs(postgres: &crate::config::Postgres) -> anyhow::Result<PathBuf> {
+    find_bin_dir(postgres.bin_dir.as_deref(), &postgres.data_dir)
 }
 
 /// The programs from Debian or RPM packages for the version of the data; without data, those of the only installed version.
@@ -175,10 +186,11 @@ fn packaged(data_dir: &Path) -> Option<PathBuf> {
 }
 
 fn check_programs(bin_dir: &Path) -> anyhow::Result<()> {
-    let missing: Vec<&str> = NEEDED.into_iter().filter(|name| !bin_dir.join(name).is_file()).collect();
+    let missing: Vec<&str> =
+        REQUIRED_PROGRAMS.into_iter().filter(|name| !bin_dir.join(name).is_file()).collect();
     if !missing.is_empty() {
         bail!(
-            "postgresql.bin_dir: no {} in {}: name the folder of PostgreSQL's server programs, such as \
+            "postgresql.bin_dir: no {} in {}; set it to the directory of PostgreSQL's server programs, such as \
              /usr/lib/postgresql/15/bin",
             missing.join(", "),
             bin_dir.display()
@@ -187,28 +199,29 @@ fn check_programs(bin_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn make(dir: &Path) -> anyhow::Result<()> {
+fn create(dir: &Path) -> anyhow::Result<()> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(dir)
-        .with_context(|| format!("postgresql.data_dir: make {}", dir.display()))
+        .with_context(|| format!("postgresql.data_dir: could not create {}", dir.display()))
 }
 
-/// Two agents on one data directory would each undo what the other does.
+/// Takes the exclusive lock on an instance. Two agents on one data directory would undo each other's
+/// operations.
 pub fn lock(run_dir: &Path) -> anyhow::Result<File> {
     let path = run_dir.join("agent.lock");
     let open = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
-    let mut file = open.with_context(|| format!("open {}", path.display()))?;
+    let mut file = open.with_context(|| format!("could not open {}", path.display()))?;
     if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-        let holder = std::fs::read_to_string(&path).unwrap_or_default();
+        let pid = std::fs::read_to_string(&path).unwrap_or_default();
         bail!(
-            "another agent, or a command, is at work on this data directory: process {} holds {}",
-            holder.trim(),
+            "another agent or primacy command is using this data directory: process {} holds {}",
+            pid.trim(),
             path.display()
         );
     }
-    // For whoever finds it locked; nothing depends on it.
+    // The pid is only used in the error message above.
     let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
     Ok(file)
 }
@@ -222,11 +235,11 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("primacy-place-{}-{name}", std::process::id()));
         std::fs::create_dir_all(dir.join("real")).expect("a scratch folder");
         symlink("real", dir.join("link")).expect("a link");
-        dir.canonicalize().expect("its one name")
+        dir.canonicalize().expect("a canonical path")
     }
 
     #[test]
-    fn what_postgresql_would_refuse_is_named_with_its_remedy() {
+    fn reports_wrong_owner_or_mode_with_a_remedy() {
         let dir = scratch("owner");
         let data = dir.join("real");
         let mode = |mode| std::fs::set_permissions(&data, PermissionsExt::from_mode(mode)).expect("a mode");
@@ -241,12 +254,12 @@ mod tests {
         );
         for fit in [0o700, 0o750] {
             mode(fit);
-            check_owner(&data).expect("as PostgreSQL wants it");
+            check_owner(&data).expect("a valid mode");
         }
         if !geteuid().is_root() {
             assert!(refused(Path::new("/proc/1")).contains("chown -R"), "{}", refused(Path::new("/proc/1")));
             assert!(
-                refused(Path::new("/new")).contains("can't read and write /"),
+                refused(Path::new("/new")).contains("cannot read and write /"),
                 "{}",
                 refused(Path::new("/new"))
             );
@@ -254,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn who_holds_a_data_directory_is_named() {
+    fn lock_error_names_the_process() {
         let dir = scratch("holder");
         let held = lock(&dir).expect("it is free");
         let refused = format!("{:#}", lock(&dir).expect_err("it is held"));
@@ -264,10 +277,10 @@ mod tests {
     }
 
     #[test]
-    fn a_data_directory_has_one_name() {
+    fn resolves_all_spellings_to_one_path() {
         let dir = scratch("names");
         let names = ["real/pg", "real/pg/", "real/pg/.", "link/pg", "link/pg//"];
-        let resolved = |name: &str| resolve(&dir.join(name)).expect("a place");
+        let resolved = |name: &str| resolve(&dir.join(name)).expect("a valid path");
         for exists in [false, true] {
             for name in names {
                 assert_eq!(resolved(name), dir.join("real/pg"), "{name}, exists: {exists}");
@@ -281,49 +294,49 @@ mod tests {
     }
 
     #[test]
-    fn a_place_where_nothing_can_be_put_is_refused() {
+    fn rejects_unusable_paths() {
         let dir = scratch("refused");
         symlink("nowhere", dir.join("dangling")).expect("a link");
-        let refusal = |path: &Path| resolve(path).expect_err("no place").to_string();
-        assert!(refusal(&dir.join("dangling")).contains("leads nowhere"));
-        assert!(refusal(&dir.join("dangling/")).contains("leads nowhere"));
-        assert!(refusal(Path::new("/")).contains("no place"));
-        assert!(refusal(&dir.join("pg/..")).contains("no place"));
-        assert!(refusal(Path::new("/proc")).contains("use a folder below it"));
+        let refusal = |path: &Path| resolve(path).expect_err("an invalid path").to_string();
+        assert!(refusal(&dir.join("dangling")).contains("dangling symbolic link"));
+        assert!(refusal(&dir.join("dangling/")).contains("dangling symbolic link"));
+        assert!(refusal(Path::new("/")).contains("cannot be a data directory"));
+        assert!(refusal(&dir.join("pg/..")).contains("cannot be a data directory"));
+        assert!(refusal(Path::new("/proc")).contains("use a subdirectory"));
         std::fs::remove_dir_all(dir).expect("the scratch folder");
     }
 
     #[test]
-    fn a_socket_has_a_name_that_the_kernel_takes() {
+    fn rejects_too_long_socket_paths() {
         for (length, fits) in [(93, true), (94, false)] {
             let run_dir = PathBuf::from(format!("/{}", "a".repeat(length - 1)));
             let socket = run_dir.join(".s.PGSQL.5432");
             assert_eq!(check_socket(&run_dir, 5432).is_ok(), fits, "{length}");
             let address = std::os::unix::net::SocketAddr::from_pathname(socket);
-            assert_eq!(address.is_ok(), fits, "{length}, says the kernel's structure");
+            assert_eq!(address.is_ok(), fits, "the kernel's limit differs at length {length}");
         }
     }
 
     #[test]
-    fn all_programs_must_be_there() {
+    fn requires_all_programs() {
         let dir = scratch("programs");
-        let make = |name: &str| std::fs::write(dir.join(name), "").expect("a program");
-        NEEDED.into_iter().filter(|name| !["pg_rewind", "psql"].contains(name)).for_each(make);
+        let create = |name: &str| std::fs::write(dir.join(name), "").expect("a program");
+        REQUIRED_PROGRAMS.into_iter().filter(|name| !["pg_rewind", "psql"].contains(name)).for_each(create);
         let refusal = check_programs(&dir).expect_err("two are missing").to_string();
         assert!(refusal.starts_with("postgresql.bin_dir: no pg_rewind, psql in "), "{refusal}");
-        ["pg_rewind", "psql"].into_iter().for_each(make);
+        ["pg_rewind", "psql"].into_iter().for_each(create);
         check_programs(&dir).expect("all are there");
         std::fs::remove_dir_all(dir).expect("the scratch folder");
     }
 
     #[test]
-    fn one_agent_holds_a_data_directory_by_whatever_name() {
+    fn lock_covers_all_spellings_of_a_path() {
         let dir = scratch("lock");
         let held = |name: &str| lock(&run_dir(&resolve(&dir.join(name))?)?);
-        let first = held("real/pg").expect("nobody holds it");
+        let first = held("real/pg").expect("the lock is free");
         assert!(held("link/pg/").expect_err("the first one holds it").to_string().contains("another agent"));
         drop(first);
-        held("link/pg/").expect("nobody holds it any more");
+        held("link/pg/").expect("the lock is free again");
         std::fs::remove_dir_all(dir).expect("the scratch folder");
     }
 }

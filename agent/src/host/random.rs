@@ -2,13 +2,18 @@
 
 use anyhow::Context;
 
-/// A number that nobody can guess, and not 0.
-pub fn draw() -> anyhow::Result<u64> {
+// TEMP-ALIAS
+#[allow(unused_imports)]
+pub use nonzero_u64 as draw;
+
+/// Returns an unpredictable number other than 0.
+pub fn nonzero_u64() -> anyhow::Result<u64> {
     let mut bytes = [0; 8];
     let mut filled = 0;
     while filled < bytes.len() {
         let flags = rustix::rand::GetRandomFlags::empty();
-        filled += rustix::rand::getrandom(&mut bytes[filled..], flags).context("draw a random number")?;
+        filled += rustix::rand::getrandom(&mut bytes[filled..], flags)
+            .context("could not get random bytes from the kernel")?;
     }
     Ok(u64::from_ne_bytes(bytes).max(1))
 }

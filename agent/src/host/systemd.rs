@@ -1,20 +1,25 @@
-//! What systemd is told, where it asks for that (`Type=notify`).
+//! Readiness notifications for a systemd service with `Type=notify`.
 
 use sd_notify::NotifyState;
 
-/// REST answers, and what PostgreSQL is to do is decided from here on. It may take a while until it takes connections.
-pub fn is_ready() {
-    tell(NotifyState::Ready);
+// TEMP-ALIAS
+#[allow(unused_imports)]
+pub use self::{notify_ready as is_ready, notify_stopping as stops};
+
+/// Reports that the REST API is up and the agent manages PostgreSQL. PostgreSQL may not accept connections
+/// yet.
+pub fn notify_ready() {
+    send(NotifyState::Ready);
 }
 
-/// The agent has begun to stop in order.
-pub fn stops() {
-    tell(NotifyState::Stopping);
+/// Reports that the agent has begun to shut down.
+pub fn notify_stopping() {
+    send(NotifyState::Stopping);
 }
 
-fn tell(state: NotifyState<'_>) {
+fn send(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
-        tracing::warn!(%error, "could not tell systemd how this service stands");
+        tracing::warn!(%error, "could not notify systemd of the service's state");
     }
 }
 
@@ -26,24 +31,24 @@ mod tests {
 
     const AS_SERVICE: &str = "PRIMACY_TEST_SERVICE";
 
-    /// Who asks is named in the environment, so this file is started again as the service.
+    /// The socket is named in an environment variable, so the test runs itself again as the service.
     #[test]
-    fn systemd_is_told_when_the_agent_is_ready_and_when_it_stops() {
+    fn notifies_systemd_of_readiness_and_shutdown() {
         if std::env::var_os(AS_SERVICE).is_some() {
-            super::is_ready();
-            return super::stops();
+            super::notify_ready();
+            return super::notify_stopping();
         }
         let path = std::env::temp_dir().join(format!("primacy-notify-{}", std::process::id()));
         let systemd = UnixDatagram::bind(&path).unwrap();
         systemd.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
         let mut service = Command::new(std::env::current_exe().unwrap());
-        service.arg("systemd_is_told_when_the_agent_is_ready_and_when_it_stops");
+        service.arg("notifies_systemd_of_readiness_and_shutdown");
         let ended = service.env(AS_SERVICE, "1").env("NOTIFY_SOCKET", &path).output().unwrap();
         assert!(ended.status.success());
         for expected in ["READY=1\n", "STOPPING=1\n"] {
-            let mut said = [0; 100];
-            let length = systemd.recv(&mut said).unwrap();
-            assert_eq!(std::str::from_utf8(&said[..length]).unwrap(), expected);
+            let mut message = [0; 100];
+            let length = systemd.recv(&mut message).unwrap();
+            assert_eq!(std::str::from_utf8(&message[..length]).unwrap(), expected);
         }
         std::fs::remove_file(path).unwrap();
     }

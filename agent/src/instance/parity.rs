@@ -1,65 +1,67 @@
-//! The same stories told to real PostgreSQL and to that of the simulated world: who runs how, on which timeline, who streams
-//! from whom, and who has more must be the same after each step.
+//! Runs the same scenarios against real PostgreSQL and against the simulator's model of it. After each step,
+//! both must agree on each instance's role, timeline and replication source, and on the order of their WAL
+//! positions.
 
 #[allow(dead_code)]
 #[path = "../../postgres/tests/server/common.rs"]
 mod common;
 
-use super::look::data;
+use super::convert::data;
 use common::{Node, as_postgres, runtime, soon};
 use primacy_core::instance::{Instance, Op, Operation, PersistentState};
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::{Config, Epoch, OpId, Span, Time};
-use primacy_postgres::{Forks, Found, Instant, Runner};
+use primacy_postgres::{DataDirState, Instant, Runner, TimelineHistory};
 use primacy_sim::world::enumerate::Bounds;
 use primacy_sim::world::event::{Event, Fault, HostId};
-use primacy_sim::world::host::Warden;
-use primacy_sim::world::{Setup, Trail, World};
+use primacy_sim::world::host::SimGuard;
+use primacy_sim::world::{Setup, StepOutput, World};
 use std::cmp::Ordering;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Something that is done to one of three instances.
+/// An action on one of the three instances, which the first field names.
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// It begins a cluster.
-    Begin(HostId),
-    /// It is copied from another one, and follows that.
+    /// Runs `initdb` and starts the instance as primary.
+    Bootstrap(HostId),
+    /// Clones the second instance and follows it.
     Join(HostId, HostId),
-    /// It starts in recovery.
+    /// Starts the instance as a standby.
     Start(HostId),
-    /// It starts as a primary, as it is.
+    /// Starts the instance as primary on its current timeline.
     StartInPlace(HostId),
-    /// It is told to take WAL from another one.
+    /// Makes the instance stream from the second one.
     Follow(HostId, HostId),
-    /// Its sources of WAL are closed.
+    /// Stops streaming and archive recovery.
     Close(HostId),
-    /// It is promoted to this timeline.
+    /// Promotes the instance to this timeline.
     Promote(HostId, u32),
-    /// A row is committed there.
+    /// Commits a row.
     Write(HostId),
-    /// Commits there wait for this member from now on.
+    /// Makes the second instance the synchronous standby.
     Require(HostId, HostId),
-    /// A row is committed there that nobody has confirmed, and its client waits no longer.
+    /// Commits a row and cancels the wait for the synchronous standby.
     Unconfirmed(HostId),
-    /// All its processes are killed.
+    /// Kills all processes of the instance.
     Crash(HostId),
-    /// It is stopped in order.
+    /// Shuts the instance down cleanly.
     Stop(HostId),
-    /// It is brought back to where it left the history of another one.
+    /// Rewinds the instance to the history of the second one.
     Rewind(HostId, HostId),
 }
 
-/// How it stands, with no number in it that only one of the two could have.
-type Stand = (String, Option<Epoch>, Vec<Epoch>);
+/// One instance's state, current timeline and timeline history. LSNs are left out, because they differ
+/// between the real and the simulated server.
+type State = (String, Option<Epoch>, Vec<Epoch>);
 
-/// How all stand, and who has more than whom, as far as their histories can be compared.
-type Facts = (Vec<Stand>, Vec<Option<Ordering>>);
+/// The state of every instance, and the order of the WAL positions of every pair that is comparable.
+type Snapshot = (Vec<State>, Vec<Option<Ordering>>);
 
-fn facts(instances: &[Instance]) -> Facts {
-    let stands = instances.iter().map(|one| {
-        let how = match one {
+fn snapshot(instances: &[Instance]) -> Snapshot {
+    let states = instances.iter().map(|one| {
+        let state = match one {
             Instance::Stopped { clean, signal, .. } => format!("stopped, clean {clean}, signal {signal}"),
             Instance::Standby { streaming, ready, .. } => {
                 format!("standby, streams {streaming}, ready {ready}")
@@ -73,15 +75,16 @@ fn facts(instances: &[Instance]) -> Facts {
         };
         let data = one.data();
         let history = data.map(|data| data.forks.keys().copied().collect());
-        (how, data.map(|data| data.position.epoch), history.unwrap_or_default())
+        (state, data.map(|data| data.position.epoch), history.unwrap_or_default())
     });
-    let pairs = instances.iter().flat_map(|one| instances.iter().map(move |other| beside(one, other)));
-    (stands.collect(), pairs.collect())
+    let pairs = instances.iter().flat_map(|one| instances.iter().map(move |other| compare_ends(one, other)));
+    (states.collect(), pairs.collect())
 }
 
-/// Where a copy ends beside where another one's history has left its timeline, or ends. A real primary writes by itself,
-/// too: what is on its own timeline can't be compared.
-fn beside(one: &Instance, other: &Instance) -> Option<Ordering> {
+/// Compares the end of `one`'s WAL with the point where `other` leaves that timeline, or else with `other`'s
+/// end. A real primary also writes WAL in the background, so positions on its current timeline are not
+/// compared.
+fn compare_ends(one: &Instance, other: &Instance) -> Option<Ordering> {
     let writes = [one, other].iter().any(|either| matches!(either, Instance::Primary { .. }));
     let (one, other) = (one.data()?, other.data()?);
     let timeline = one.position.epoch;
@@ -90,79 +93,79 @@ fn beside(one: &Instance, other: &Instance) -> Option<Ordering> {
     end.map(|end| one.position.lsn.cmp(&end.lsn))
 }
 
-/// That of the simulated world.
-struct Fake {
+/// The simulated instances.
+struct Simulated {
     world: World,
 }
 
-impl Fake {
-    fn new() -> Fake {
+impl Simulated {
+    fn new() -> Simulated {
         let config = |name: &str| Arc::new(Config::new(name.into(), Span::secs(5)));
         let configs = ["a", "b", "c"].map(config).to_vec();
         let setup = Setup { configs, instant: true, outside: false, bounds: Bounds::default() };
-        Fake { world: World::new(Arc::new(setup)) }
+        Simulated { world: World::new(Arc::new(setup)) }
     }
 
-    fn happens(&mut self, event: &Event) {
-        assert!(self.world.apply(event, &mut Trail::default()), "{event}");
+    fn apply(&mut self, event: &Event) {
+        assert!(self.world.apply(event, &mut StepOutput::default()), "{event}");
     }
 
-    fn order(&mut self, host: HostId, op: Op, epoch: Epoch) {
+    fn perform(&mut self, host: HostId, op: Op, epoch: Epoch) {
         let (far, id) = (Time(u64::MAX / 2), OpId(1));
         let saved = PersistentState { highest: epoch, ..PersistentState::default() };
         let one = self.world.host(host);
         if op.enables_writes() {
-            one.guard = Warden::Armed { epoch, until: far };
+            one.guard = SimGuard::Armed { epoch, until: far };
         }
         one.order = Some((id, Operation { op, epoch, start_by: far, until: far, saved, left: None }));
-        self.happens(&Event::Perform(host, id));
+        self.apply(&Event::Perform(host, id));
     }
 
     fn take(&mut self, step: Step) {
         let name = |host: HostId| self.world.setup.configs[usize::from(host)].me.clone();
         let writes = |host| self.instance(host).data().map_or(Epoch(1), |data| data.position.epoch);
         match step {
-            Step::Begin(host) => {
-                self.order(host, Op::Initdb, Epoch(1));
-                self.order(host, Op::StartInPlace, Epoch(1));
+            Step::Bootstrap(host) => {
+                self.perform(host, Op::Initdb, Epoch(1));
+                self.perform(host, Op::StartInPlace, Epoch(1));
             }
             Step::Join(host, from) => {
                 let from = (name(from), writes(from));
-                self.order(host, Op::Clone(from.0.clone()), from.1);
-                self.order(host, Op::StartStandby, from.1);
-                self.order(host, Op::Follow(from.0), from.1);
+                self.perform(host, Op::Clone(from.0.clone()), from.1);
+                self.perform(host, Op::StartStandby, from.1);
+                self.perform(host, Op::Follow(from.0), from.1);
             }
-            Step::Start(host) => self.order(host, Op::StartStandby, Epoch(1)),
-            Step::StartInPlace(host) => self.order(host, Op::StartInPlace, Epoch(1)),
-            Step::Follow(host, from) => self.order(host, Op::Follow(name(from)), writes(from)),
-            Step::Close(host) => self.order(host, Op::CloseSources, Epoch(1)),
-            Step::Promote(host, timeline) => self.order(host, Op::Promote, Epoch(timeline)),
-            Step::Write(host) => self.happens(&Event::Commit(host)),
+            Step::Start(host) => self.perform(host, Op::StartStandby, Epoch(1)),
+            Step::StartInPlace(host) => self.perform(host, Op::StartInPlace, Epoch(1)),
+            Step::Follow(host, from) => self.perform(host, Op::Follow(name(from)), writes(from)),
+            Step::Close(host) => self.perform(host, Op::CloseSources, Epoch(1)),
+            Step::Promote(host, timeline) => self.perform(host, Op::Promote, Epoch(timeline)),
+            Step::Write(host) => self.apply(&Event::Commit(host)),
             Step::Require(host, by) => {
                 let acks = SyncStandbys { members: [name(by)].into(), needed: 1 };
-                self.order(host, Op::Require(acks), writes(host));
+                self.perform(host, Op::Require(acks), writes(host));
             }
             Step::Unconfirmed(host) => {
                 let before = self.world.record.acknowledged.clone();
-                self.happens(&Event::Commit(host));
+                self.apply(&Event::Commit(host));
                 assert_eq!(self.world.record.acknowledged, before);
             }
-            Step::Crash(host) => self.happens(&Event::Fault(Fault::PostgresDies(host))),
-            Step::Stop(host) => self.order(host, Op::Stop, Epoch(1)),
-            Step::Rewind(host, from) => self.order(host, Op::Rewind(name(from)), writes(from)),
+            Step::Crash(host) => self.apply(&Event::Fault(Fault::PostgresDies(host))),
+            Step::Stop(host) => self.perform(host, Op::Stop, Epoch(1)),
+            Step::Rewind(host, from) => self.perform(host, Op::Rewind(name(from)), writes(from)),
         }
     }
 
     fn instance(&self, host: HostId) -> Instance {
-        self.world.found(host).instance
+        self.world.observe(host).instance
     }
 
-    fn facts(&self) -> Facts {
-        facts(&[0, 1, 2].map(|host| self.instance(host)))
+    fn snapshot(&self) -> Snapshot {
+        snapshot(&[0, 1, 2].map(|host| self.instance(host)))
     }
 }
 
-/// The real one.
+/// The real instances.
 struct Real {
     nodes: [Node; 3],
 }
@@ -171,16 +174,19 @@ impl Real {
     async fn take(&self, step: Step) {
         let node = |host: HostId| &self.nodes[usize::from(host)];
         let follow = async |host, from: &Node| {
-            node(host).postgres.follow(&from.upstream(), &Forks::new(), soon()).await.unwrap();
+            node(host).postgres.follow(&from.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
         };
         match step {
-            Step::Begin(host) => {
+            Step::Bootstrap(host) => {
                 let one = node(host);
                 one.postgres.initdb(&serde_json::json!({}), soon()).await.unwrap();
-                one.postgres.start_in_place(&one.runner, soon()).await.unwrap();
+                one.postgres.start_primary(&one.runner, soon()).await.unwrap();
                 one.postgres.prepare_roles(soon()).await.unwrap();
-                if one.postgres.settings().synchronous {
-                    one.postgres.require(&primacy_postgres::Acks::default(), soon()).await.unwrap();
+                if one.postgres.current_settings().synchronous {
+                    one.postgres
+                        .set_sync_standbys(&primacy_postgres::SyncStandbys::default(), soon())
+                        .await
+                        .unwrap();
                 }
                 one.run_sql("CREATE TABLE t (n int)").await;
             }
@@ -193,16 +199,16 @@ impl Real {
             }
             Step::Start(host) => node(host).postgres.start_standby(&node(host).runner, soon()).await.unwrap(),
             Step::StartInPlace(host) => {
-                node(host).postgres.start_in_place(&node(host).runner, soon()).await.unwrap();
+                node(host).postgres.start_primary(&node(host).runner, soon()).await.unwrap();
             }
             Step::Follow(host, from) => follow(host, node(from)).await,
-            Step::Close(host) => node(host).postgres.close_sources(soon()).await.unwrap(),
+            Step::Close(host) => node(host).postgres.stop_wal_sources(soon()).await.unwrap(),
             Step::Promote(host, timeline) => node(host).postgres.promote(timeline, soon()).await.unwrap(),
             Step::Write(host) => node(host).run_sql("INSERT INTO t VALUES (1)").await,
             Step::Require(host, by) => {
-                let members = [node(by).postgres.settings().name.clone()].into();
-                let acks = primacy_postgres::Acks { members, needed: 1 };
-                node(host).postgres.require(&acks, soon()).await.unwrap();
+                let members = [node(by).postgres.current_settings().name.clone()].into();
+                let acks = primacy_postgres::SyncStandbys { members, needed: 1 };
+                node(host).postgres.set_sync_standbys(&acks, soon()).await.unwrap();
             }
             Step::Unconfirmed(host) => unconfirmed(node(host)).await,
             Step::Crash(host) => node(host).runner.kill_all().await.unwrap(),
@@ -215,76 +221,77 @@ impl Real {
         }
     }
 
-    async fn facts(&self) -> Facts {
+    async fn snapshot(&self) -> Snapshot {
         let mut instances = Vec::new();
         for node in &self.nodes {
-            instances.push(seen(node).await);
+            instances.push(observe(node).await);
         }
-        facts(&instances)
+        snapshot(&instances)
     }
 }
 
-/// Commits a row that a standby would have to confirm, and cancels the wait for that.
+/// Commits a row that needs a synchronous standby's acknowledgement, and cancels the wait for it.
 async fn unconfirmed(node: &Node) {
     let mut client = node.psql("INSERT INTO t VALUES (1)");
     let client = client.stderr(Stdio::piped()).spawn().unwrap();
     let (waits, until) = ("SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'", soon());
     while node.ask(waits).is_empty() {
-        assert!(Instant::now() < until, "it doesn't wait");
+        assert!(Instant::now() < until, "the commit does not wait for a standby");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     node.ask(&format!("SELECT pg_cancel_backend(pid) FROM ({waits}) AS waits"));
     let done = client.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&done.stderr);
-    assert!(done.status.success() && said.contains("canceling wait"), "{said}");
+    let stderr = String::from_utf8_lossy(&done.stderr);
+    assert!(done.status.success() && stderr.contains("canceling wait"), "{stderr}");
 }
 
-async fn seen(node: &Node) -> Instance {
+async fn observe(node: &Node) -> Instance {
     if !node.runner.lives() {
         return match node.postgres.inspect(soon()).await.unwrap() {
-            Found::Present(found) => Instance::Stopped {
+            DataDirState::Present(found) => Instance::Stopped {
                 data: data(found.system_id, found.position, &found.forks),
                 clean: found.clean,
                 signal: found.signal,
             },
-            Found::Absent => Instance::Absent,
+            DataDirState::Absent => Instance::Absent,
             other => panic!("{other:?}"),
         };
     }
-    let standing = node.postgres.probe(soon()).await.unwrap();
-    let data = data(standing.system_id, standing.position, &standing.forks);
-    if standing.in_recovery {
+    let probe = node.postgres.probe(soon()).await.unwrap();
+    let data = data(probe.system_id, probe.position, &probe.forks);
+    if probe.in_recovery {
         return Instance::Standby {
             data,
             source: None,
-            streaming: standing.streaming,
+            streaming: probe.streaming,
             ready: true,
             starved: false,
         };
     }
     let followers =
-        standing.followers.into_iter().map(|(name, lsn)| (name.as_str().into(), primacy_core::Lsn(lsn)));
-    let checkpointed = standing.checkpoint == standing.position.timeline;
+        probe.followers.into_iter().map(|(name, lsn)| (name.as_str().into(), primacy_core::Lsn(lsn)));
+    let checkpointed = probe.checkpoint == probe.position.timeline;
     Instance::Primary { data, followers: followers.collect(), checkpointed, acks: Default::default() }
 }
 
-/// Tells a story to both. The real one takes its time until it stands as the other does, and then has to stay so.
-async fn told(story: &[Step]) {
-    let mut fake = Fake::new();
-    let waits = story.iter().any(|step| matches!(step, Step::Require(..)));
+/// Runs a scenario on both sides. After each step, the real instances must reach the simulated state and stay
+/// in it.
+async fn run_on_both(steps: &[Step]) {
+    let mut simulated = Simulated::new();
+    let waits = steps.iter().any(|step| matches!(step, Step::Require(..)));
     let node = |name| Node::new(name).but(|settings| settings.synchronous = waits);
     let real = Real { nodes: ["a", "b", "c"].map(node) };
-    for step in story {
-        fake.take(*step);
+    for step in steps {
+        simulated.take(*step);
         real.take(*step).await;
-        let (expected, until) = (fake.facts(), Instant::now() + Duration::from_secs(20));
-        let mut alike = 0;
-        while alike < 3 {
-            let found = real.facts().await;
-            alike = if found == expected { alike + 1 } else { 0 };
+        let (expected, until) = (simulated.snapshot(), Instant::now() + Duration::from_secs(20));
+        let mut matches = 0;
+        while matches < 3 {
+            let found = real.snapshot().await;
+            matches = if found == expected { matches + 1 } else { 0 };
             assert!(
-                alike > 0 || Instant::now() < until,
-                "after {step:?}:\nreal {found:?}\nfake {expected:?}"
+                matches > 0 || Instant::now() < until,
+                "after {step:?}:\nreal {found:?}\nsimulated {expected:?}"
             );
             tokio::time::sleep(Duration::from_millis(150)).await;
         }
@@ -292,52 +299,52 @@ async fn told(story: &[Step]) {
 }
 
 use Step::{
-    Begin, Close, Crash, Follow, Join, Promote, Require, Rewind, Start, StartInPlace, Stop, Unconfirmed,
+    Bootstrap, Close, Crash, Follow, Join, Promote, Require, Rewind, Start, StartInPlace, Stop, Unconfirmed,
     Write,
 };
 
 #[test]
-fn a_crash_and_a_takeover() {
-    if as_postgres("instance::parity::a_crash_and_a_takeover") {
-        let before = [Begin(0), Join(1, 0), Join(2, 0), Write(0), Crash(0), Close(1), Promote(1, 3)];
+fn crash_and_failover() {
+    if as_postgres("instance::parity::crash_and_failover") {
+        let before = [Bootstrap(0), Join(1, 0), Join(2, 0), Write(0), Crash(0), Close(1), Promote(1, 3)];
         let after = [Follow(2, 1), Write(1), Start(0), Follow(0, 1), Write(1)];
-        runtime().block_on(told(&[&before[..], &after].concat()));
+        runtime().block_on(run_on_both(&[&before[..], &after].concat()));
     }
 }
 
 #[test]
-fn a_primary_that_was_ahead_can_not_follow_before_it_is_rewound() {
-    if as_postgres("instance::parity::a_primary_that_was_ahead_can_not_follow_before_it_is_rewound") {
-        let before = [Begin(0), Join(1, 0), Close(1), Write(0), Crash(0), Promote(1, 2), Write(1)];
+fn diverged_primary_follows_only_after_a_rewind() {
+    if as_postgres("instance::parity::diverged_primary_follows_only_after_a_rewind") {
+        let before = [Bootstrap(0), Join(1, 0), Close(1), Write(0), Crash(0), Promote(1, 2), Write(1)];
         let after = [Start(0), Follow(0, 1), Crash(0), Rewind(0, 1), Start(0), Follow(0, 1), Write(1)];
-        runtime().block_on(told(&[&before[..], &after].concat()));
+        runtime().block_on(run_on_both(&[&before[..], &after].concat()));
     }
 }
 
 #[test]
-fn a_standby_that_was_ahead_can_not_follow_either() {
-    if as_postgres("instance::parity::a_standby_that_was_ahead_can_not_follow_either") {
-        let before = [Begin(0), Join(1, 0), Join(2, 0), Close(1), Write(0), Crash(0), Promote(1, 2)];
+fn diverged_standby_follows_only_after_a_rewind() {
+    if as_postgres("instance::parity::diverged_standby_follows_only_after_a_rewind") {
+        let before = [Bootstrap(0), Join(1, 0), Join(2, 0), Close(1), Write(0), Crash(0), Promote(1, 2)];
         let after = [Follow(2, 1), Crash(2), Rewind(2, 1), Start(2), Follow(2, 1)];
-        runtime().block_on(told(&[&before[..], &after].concat()));
+        runtime().block_on(run_on_both(&[&before[..], &after].concat()));
     }
 }
 
 #[test]
-fn a_hand_over_in_order() {
-    if as_postgres("instance::parity::a_hand_over_in_order") {
+fn clean_switchover() {
+    if as_postgres("instance::parity::clean_switchover") {
         let before =
-            [Begin(0), Join(1, 0), Write(0), Stop(0), Close(1), Promote(1, 2), Start(0), Follow(0, 1)];
+            [Bootstrap(0), Join(1, 0), Write(0), Stop(0), Close(1), Promote(1, 2), Start(0), Follow(0, 1)];
         let after = [Write(1), Stop(1), Start(1), Close(0), Promote(0, 5), Follow(1, 0), Stop(1), Write(0)];
-        runtime().block_on(told(&[&before[..], &after].concat()));
+        runtime().block_on(run_on_both(&[&before[..], &after].concat()));
     }
 }
 
 #[test]
-fn a_restart_in_place() {
-    if as_postgres("instance::parity::a_restart_in_place") {
-        let story = [
-            Begin(0),
+fn restart_in_place() {
+    if as_postgres("instance::parity::restart_in_place") {
+        let steps = [
+            Bootstrap(0),
             Join(1, 0),
             Write(0),
             Crash(0),
@@ -347,15 +354,16 @@ fn a_restart_in_place() {
             Start(1),
             Follow(1, 0),
         ];
-        runtime().block_on(told(&story));
+        runtime().block_on(run_on_both(&steps));
     }
 }
 
-/// Whoever cancels the wait has committed all the same: the row is there after a crash, and the other member lacks it.
+/// A commit whose wait is cancelled is still committed: the row survives a crash although the standby lacks
+/// it.
 #[test]
-fn a_commit_whose_wait_is_cancelled() {
-    if as_postgres("instance::parity::a_commit_whose_wait_is_cancelled") {
-        let before = [Begin(0), Join(1, 0), Require(0, 1), Write(0), Crash(1), Unconfirmed(0)];
-        runtime().block_on(told(&[&before[..], &[Start(1), Crash(0), Start(0)]].concat()));
+fn commit_with_cancelled_wait() {
+    if as_postgres("instance::parity::commit_with_cancelled_wait") {
+        let before = [Bootstrap(0), Join(1, 0), Require(0, 1), Write(0), Crash(1), Unconfirmed(0)];
+        runtime().block_on(run_on_both(&[&before[..], &[Start(1), Crash(0), Start(0)]].concat()));
     }
 }

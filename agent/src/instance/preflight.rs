@@ -1,9 +1,9 @@
 //! Checks that `validate`, `adopt` and the agent make before they change anything.
 
+use super::adapter;
+use super::datadir::state_file;
 use crate::config::Settings;
 use crate::config::unsupported::{self, Prevents, Unsupported};
-use crate::host::directories;
-use crate::instance::{self, saved};
 use crate::store::directory::Directory;
 use anyhow::{Context, bail, ensure};
 use primacy_postgres::{Instant, Version};
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// Returns the directory and the version of PostgreSQL's programs, if that version is supported.
 pub async fn check_version(settings: &Settings) -> anyhow::Result<(PathBuf, Version)> {
-    let bin_dir = directories::programs(&settings.postgres)?;
+    let bin_dir = adapter::bin_dir(settings)?;
     let version = Version::of_binaries(&bin_dir, Instant::now() + Duration::from_secs(30)).await;
     let version = version.with_context(|| format!("postgresql.bin_dir: {}", bin_dir.display()))?;
     Ok((bin_dir, version))
@@ -26,8 +26,8 @@ pub async fn check_data_version(settings: &Settings) -> anyhow::Result<PathBuf> 
         let data = Version::parse(&text).context("postgresql.data_dir")?;
         ensure!(
             data == programs,
-            "postgresql.bin_dir: the programs are of version {programs} and the data of another major version; name \
-             the programs of version {data}"
+            "postgresql.bin_dir: the programs are PostgreSQL {programs}, but the data directory is PostgreSQL {data}; \
+             set it to the programs of version {data}"
         );
     }
     Ok(bin_dir)
@@ -63,13 +63,13 @@ pub async fn check_options(settings: &Settings) -> anyhow::Result<()> {
             bail!("{key}: waldir must be an absolute path");
         }
     }
-    instance::try_parameters(settings).await
+    adapter::try_parameters(settings).await
 }
 
 /// The checks at the start of an agent. A node that is already a member keeps running: stopping it would not change
 /// its data.
 pub async fn check_start(settings: &Settings, cluster_exists: bool) -> anyhow::Result<()> {
-    if settings.postgres.data_dir.join(saved::FILE).exists() {
+    if settings.postgres.data_dir.join(state_file::FILE_NAME).exists() {
         let keys = settings.unsupported.iter().filter(|key| key.prevents == Prevents::Joining);
         keys.for_each(|key| tracing::error!("{key}"));
         return Ok(());

@@ -1,1 +1,172 @@
-pub use crate::instance::missing::waits as wait_reason;
+//! Explains to operators why a member is blocked, and how to unblock it.
+
+use primacy_core::status::Blocked;
+use primacy_core::{Name, Node, Time};
+
+/// Describes a wait that may never end without an operator, if there is one. `prefix` is the cluster's key prefix in etcd.
+pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
+    Some(match node.status(now).blocked? {
+        Blocked::SyncStandbysMissing { required, streaming } => format!(
+            "clients are blocked by synchronous_mode_strict: {streaming} of {required} required synchronous standbys are \
+             streaming"
+        ),
+        Blocked::QuorumRecordMissing => format!(
+            "needs an operator: there is no leader, and no election is possible because {prefix}primacy/rule is missing \
+             from etcd. Stop all agents, run `primacy rebuild-store` on the member with the most WAL, and start them again"
+        ),
+        Blocked::NoLeader { last_leader, best, more_needed, absent } => {
+            let alternative = match best {
+                Some(best) => format!(", or for {best}, which has the most WAL of the other members"),
+                None if absent.is_empty() => String::new(),
+                None => {
+                    format!(", or for {more_needed} of these members to join the election: {}", list(&absent))
+                }
+            };
+            format!(
+                "there is no leader; waiting for the last leader {last_leader}{alternative}. `primacy failover` promotes \
+                 another member, after showing what may be lost"
+            )
+        }
+        Blocked::NoCloneSource { electable, .. } if !electable.is_empty() => format!(
+            "this member has no data directory and no primary to clone from; waiting for one of these members to become \
+             leader: {}",
+            list(&electable)
+        ),
+        Blocked::NoCloneSource { with_data, .. } if !with_data.is_empty() => format!(
+            "needs an operator: this member has no data directory, and no member with data ({}) can be elected \
+             automatically. Promote one of them with `primacy failover`",
+            list(&with_data)
+        ),
+        Blocked::NoCloneSource { .. } => format!(
+            "needs an operator: no member has a data directory of this cluster. Restore the data directory; or, to start \
+             with an empty cluster, stop all agents, run `etcdctl del --prefix {prefix}` and start them again"
+        ),
+    })
+}
+
+fn list(names: &[Name]) -> String {
+    names.iter().map(Name::as_str).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use primacy_core::instance::Instance;
+    use primacy_core::instance::{Data, Observation};
+    use primacy_core::quorum::Quorum;
+    use primacy_core::store::{LeaseRecord, QuorumRecord};
+    use primacy_core::store::{Member, Record, Response, View, WalSeal, WatchEvent};
+    use primacy_core::*;
+    use std::sync::Arc;
+
+    const TTL: Span = Span::secs(5);
+
+    /// The time that an election may take before the wait is reported.
+    const ELECTION: Span = Span::secs(10);
+
+    /// The wait reason of `b`, which has no data directory, `after` the last heartbeat of `leader`. `data` says whether
+    /// the member `c` has a data directory.
+    fn without_data(leader: &str, electable: &[&str], after: Span, data: bool) -> Option<String> {
+        let (node, at) = node(Instance::Absent, leader, electable, 0, data);
+        wait_reason(&node, at + after, "/service/x/")
+    }
+
+    /// The node `b` in such a cluster, and the time of its last input.
+    fn node(instance: Instance, leader: &str, electable: &[&str], acks: usize, data: bool) -> (Node, Time) {
+        let mut node = Node::new(Arc::new(Config::new("b".into(), TTL)), Incarnation(1), Default::default());
+        let lease = LeaseRecord {
+            epoch: Epoch(1),
+            holder: leader.into(),
+            boot: Incarnation(2),
+            machine: MachineId(0),
+            nonce: Nonce(3),
+            ttl: TTL,
+            suspect_after: Span::ZERO,
+            released: None,
+        };
+        let members = electable.iter().map(|name| ((*name).into(), DataDirId(4))).collect();
+        let rule = QuorumRecord {
+            epoch: Epoch(1),
+            leader: leader.into(),
+            leader_copy: DataDirId(5),
+            quorum: Quorum { members, acks },
+        };
+        let c = Member { name: "c".into(), copy: DataDirId(u64::from(data)), priority: 0, sync_priority: 1 };
+        let records = vec![Record::Reign(lease), Record::Rule(rule), Record::Member(c)];
+        let event = WatchEvent::Changed(Revision(9), records);
+        let at = Time(1_000_000_000);
+        drop(node.handle(at, Input::Instance(Observation { instance, ..Observation::NOTHING })));
+        drop(node.handle(at, Input::News(event)));
+        (node, at)
+    }
+
+    #[test]
+    fn names_the_members_that_an_election_needs() {
+        let position = |lsn| Position { epoch: Epoch(1), lsn: Lsn(lsn) };
+        let data = Data { system: SystemId(1), position: position(9), forks: Arc::default() };
+        let standby = Instance::Standby { data, source: None, streaming: false, ready: true, starved: false };
+        let reason = |electable: &[&str], acks, seals: &[(&str, u64)], after| {
+            let (mut node, at) = node(standby.clone(), "a", electable, acks, true);
+            let seals = seals.iter().map(|(name, lsn)| {
+                let (member, epoch, copy) = ((*name).into(), Epoch(1), DataDirId(4));
+                Record::Pledge(WalSeal { member, epoch, held: true, position: position(*lsn), copy })
+            });
+            drop(node.handle(at, Input::News(WatchEvent::Changed(Revision(10), seals.collect()))));
+            wait_reason(&node, at + after, "/service/x/")
+        };
+        let late = TTL + ELECTION;
+        assert_eq!(reason(&["b", "c"], 1, &[], late - Span(1)), None);
+        let text = reason(&["b", "c"], 1, &[("b", 5)], late).expect("no leader");
+        assert!(
+            text.contains("for the last leader a, or for 1 of these") && text.contains("election: c."),
+            "{text}"
+        );
+        let text = reason(&["b", "c"], 1, &[("b", 5), ("c", 7)], late).expect("no leader");
+        assert!(text.contains("or for c, which has the most"), "{text}");
+        let text = reason(&[], 0, &[], late).expect("no leader");
+        assert!(text.contains("for the last leader a. `primacy failover`"), "{text}");
+    }
+
+    #[test]
+    fn reports_a_deleted_quorum_record() {
+        let data = Data { system: SystemId(1), position: Position::default(), forks: Arc::default() };
+        let standby = Instance::Standby { data, source: None, streaming: false, ready: true, starved: false };
+        let (mut node, at) = node(standby, "a", &["b"], 0, true);
+        drop(node.handle(at, Input::News(WatchEvent::Interrupted)));
+        let read = (1..9).map(OpId).find(|id| {
+            let view = View { as_of: Revision(11), rule: None, ..node.view().clone() };
+            let before = node.view().as_of;
+            drop(node.handle(at, Input::Answered(*id, Response::Read(Some(view)))));
+            node.view().as_of > before
+        });
+        assert!(read.is_some(), "the node has read the store again");
+        assert_eq!(wait_reason(&node, at + TTL, "/service/x/"), None);
+        let text = wait_reason(&node, at + TTL + ELECTION, "/service/x/").expect("no leader");
+        assert!(text.contains("/service/x/primacy/rule") && text.contains("rebuild-store"), "{text}");
+    }
+
+    #[test]
+    fn names_clone_sources_once_the_lease_has_expired() {
+        assert_eq!(without_data("a", &["b"], TTL - Span(1), true), None);
+        assert!(
+            without_data("a", &["b"], TTL, true)
+                .is_some_and(|text| text.ends_with("one of these members to become leader: a"))
+        );
+    }
+
+    #[test]
+    fn gives_a_remedy_when_the_only_data_directory_is_gone() {
+        let text = without_data("b", &[], Span::ZERO, false).expect("no leader");
+        assert!(text.contains("etcdctl del --prefix /service/x/"), "{text}");
+    }
+
+    /// Without the keys, that member's data directory would belong to no cluster.
+    #[test]
+    fn never_advises_deleting_keys_while_another_member_has_data() {
+        let text = without_data("b", &[], Span::ZERO, true).expect("no leader");
+        assert!(
+            text.contains("(c)") && text.contains("primacy failover") && !text.contains("etcdctl"),
+            "{text}"
+        );
+    }
+}

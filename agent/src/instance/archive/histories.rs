@@ -1,8 +1,9 @@
-//! The leader's work on timeline history files, which makes `latest` resolve to its timeline.
+//! The leader archives timeline history files, so that `recovery_target_timeline = latest` resolves to its
+//! timeline.
 
+use super::archiver::{Archiver, TICK, lookup_deadline, query_deadline};
 use super::survey::{Survey, is_done};
-use super::{Archiver, TICK, lookup_deadline, query_deadline};
-use crate::instance::below::environment;
+use crate::instance::fencing::environment;
 use futures_util::future::join_all;
 use primacy_core::Epoch;
 use primacy_core::archive::{BATCH_MAX, RESERVATION, RESERVED_MAX, reservation, reserved};
@@ -15,7 +16,7 @@ use tokio::time::sleep;
 /// How long PostgreSQL's archiver waits for history files that make no progress.
 const HOLD: Duration = Duration::from_secs(600);
 
-/// The same if the failing file may be a duplicate, which would never succeed.
+/// Replaces [`HOLD`] if the failing file may be a duplicate, whose upload would never succeed.
 const HOLD_FOR_DUPLICATE: Duration = Duration::from_secs(30);
 
 /// The interval at which the archive is searched for the next timeline number.
@@ -26,7 +27,8 @@ const SEARCH: Duration = Duration::from_secs(10);
 struct Backlog {
     timeline: Epoch,
     missing: BTreeSet<Epoch>,
-    /// Those that fail although the command works. They are retried, but lower numbers do not wait for them.
+    /// The files that fail although `archive_command` works. They are retried, but lower numbers do not wait
+    /// for them.
     refused: BTreeSet<Epoch>,
     /// When the first of the current failures occurred.
     failing_since: Option<Instant>,
@@ -41,7 +43,7 @@ impl Archiver {
             if !survey.leads
                 || ledger.timeline != timeline
                 || ledger.histories >= timeline
-                || !survey.can_upload(&self.state())
+                || !self.state().can_upload(&survey)
             {
                 continue;
             }
@@ -54,7 +56,7 @@ impl Archiver {
                     backlog.refused.remove(&number);
                 }
             }
-            self.work_off(&survey, &mut backlog).await;
+            self.upload_backlog(&survey, &mut backlog).await;
             if !backlog.missing.is_empty() {
                 continue;
             }
@@ -66,7 +68,7 @@ impl Archiver {
     }
 
     /// Archives missing files in order, up to the first failure.
-    async fn work_off(&self, survey: &Survey, backlog: &mut Backlog) {
+    async fn upload_backlog(&self, survey: &Survey, backlog: &mut Backlog) {
         let timeline = backlog.timeline;
         let own = survey.file(&history_name(timeline.0));
         if own.is_some_and(is_done) {
@@ -80,7 +82,8 @@ impl Archiver {
             if batch.is_empty() || !batch.iter().all(|number| self.state().is_due(&history_name(number.0))) {
                 return;
             }
-            // Only after the newest file is archived: an unreachable archive may look like an empty one.
+            // Search the archive only after the newest file was uploaded: an unreachable archive may look
+            // like an empty one.
             if batch != [timeline] && !std::mem::replace(&mut searched, true) {
                 self.skip_archived(survey, backlog).await;
                 continue;
@@ -93,7 +96,7 @@ impl Archiver {
                     continue;
                 }
                 backlog.missing.remove(number);
-                self.note_progress();
+                self.record_progress();
             }
             if batch.iter().any(|number| backlog.missing.contains(number)) {
                 return;
@@ -140,13 +143,14 @@ impl Archiver {
         archived && self.leads(survey.history.timeline()) && archive.dequeue(&name).await.is_ok()
     }
 
-    fn note_progress(&self) {
+    fn record_progress(&self) {
         if let Some((_, since)) = &mut self.state().hold {
             *since = Instant::now();
         }
     }
 
-    /// Ends a hold that is not needed any more, or has timed out.
+    /// Releases PostgreSQL's archiver once it no longer has to wait for history files, or that wait has timed
+    /// out.
     pub(super) async fn end_holds(self) {
         loop {
             sleep(TICK).await;
@@ -170,7 +174,7 @@ impl Archiver {
     async fn end_hold(&self, timeline: Epoch) -> bool {
         let held = self.state().hold.is_some_and(|(held, _)| held == timeline);
         let opened =
-            held && self.leads(timeline) && self.postgres.open_archive(query_deadline()).await.is_ok();
+            held && self.leads(timeline) && self.postgres.enable_archiving(query_deadline()).await.is_ok();
         if opened {
             self.state().hold.take_if(|(held, _)| *held == timeline);
         }
@@ -189,7 +193,7 @@ impl Archiver {
             let foreign = Some(used).filter(|used| *used > timeline && self.leads(timeline));
             self.state().foreign = foreign;
             if foreign > Some(reserved(&survey.view)) {
-                self.board
+                self.status
                     .lock()
                     .notes
                     .insert(format!("pledge/{RESERVATION}"), serde_json::json!(reservation(used)));

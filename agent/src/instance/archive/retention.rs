@@ -1,7 +1,7 @@
 //! Keeps pending WAL on this member until it is archived, and no longer.
 
+use super::archiver::{Archiver, query_deadline};
 use super::survey::{Survey, number};
-use super::{Archiver, query_deadline};
 use crate::host::clock::now;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::archive::retain_from;
@@ -10,7 +10,7 @@ use primacy_postgres::archive::{Kind, Marker, WalFile};
 use primacy_postgres::{Error, Instant};
 use std::time::Duration;
 
-/// The interval at which a slot is checked that has no reason to move.
+/// The interval at which the retention slot is checked while its target position does not change.
 const SLOT_CHECK: Duration = Duration::from_secs(10);
 
 /// The most segments that are spooled in one tick.
@@ -32,13 +32,14 @@ impl Archiver {
                     "not enough disk space to retain all unarchived WAL; repair archiving on the leader"
                 );
             }
-            let (wanted, mut result) = (Some((from, survey.current, survey.copy)), Ok(()));
+            let (wanted, mut result) = (Some((from, survey.current, survey.data_dir_id)), Ok(()));
             if self.accepts_sql() && (advanced != wanted || checked.elapsed() >= SLOT_CHECK) {
                 let retained = survey.archive.retain(from, survey.current, query_deadline()).await;
                 (advanced, checked) = (wanted, Instant::now());
-                result = retained.map(|first| self.state().retained = Some((first, survey.copy)));
+                result = retained.map(|first| self.state().retained = Some((first, survey.data_dir_id)));
             }
-            if let Err(error) = result.and(self.tidy(&survey).await).and(self.protect(&survey, from).await)
+            if let Err(error) =
+                result.and(self.remove_archived(&survey).await).and(self.protect(&survey, from).await)
                 && self.current().is_some()
                 && errors.is_due(now(), &error.to_string()).is_some()
             {
@@ -51,11 +52,14 @@ impl Archiver {
         let accepts = |instance: &Instance| {
             matches!(instance, Instance::Primary { .. } | Instance::Standby { ready: true, .. })
         };
-        self.board.lock().node.as_ref().is_some_and(|node| accepts(node.instance()))
+        self.status.lock().node.as_ref().is_some_and(|node| accepts(node.instance()))
     }
 
     fn retained(&self, survey: &Survey) -> Option<u64> {
-        self.state().retained.filter(|(_, copy)| *copy == survey.copy).map(|(first, _)| first)
+        self.state()
+            .retained
+            .filter(|(_, data_dir_id)| *data_dir_id == survey.data_dir_id)
+            .map(|(first, _)| first)
     }
 
     /// Whether the slot protects this file from recycling.
@@ -79,14 +83,14 @@ impl Archiver {
     }
 
     /// Removes archived files from the spool and from PostgreSQL's queue, where a duplicate would block the archiver.
-    async fn tidy(&self, survey: &Survey) -> Result<(), Error> {
+    async fn remove_archived(&self, survey: &Survey) -> Result<(), Error> {
         let (archive, ledger) = (&survey.archive, self.state().persistent.ledger.clone());
         for file in &survey.inventory.files {
             if !file.spooled && file.marker != Marker::Ready {
                 continue;
             }
             if ledger.timeline != survey.history.timeline()
-                || self.current().is_none_or(|now| now.copy != survey.copy)
+                || self.current().is_none_or(|now| now.data_dir_id != survey.data_dir_id)
             {
                 break;
             }

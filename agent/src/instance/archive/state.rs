@@ -1,18 +1,18 @@
 //! The state that the archive tasks share, and the part of it that survives a restart.
 
-use super::survey::Survey;
-use crate::instance::resting::OfflineInstance;
+use super::survey::{Survey, is_done, number};
+use crate::instance::datadir::offline::OfflineInstance;
 use primacy_core::archive::Ledger;
 use primacy_core::instance::PersistentState;
 use primacy_core::{DataDirId, Epoch};
 use primacy_postgres::archive::{ArchiverStats, Lookup};
 use primacy_postgres::{Error, Instant, Postgres, files, format};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// In the run directory.
+/// The name of the state file in the run directory.
 const FILE: &str = "archive.json";
 
 /// The first timeout of `archive_command`. It doubles with each timeout, so that a slow command finishes.
@@ -23,7 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[serde(default)]
 pub(super) struct Persistent {
     pub ledger: Ledger,
-    /// The last timeline written here, and by which data directory. Only its `.done` files prove archiving.
+    /// The last timeline that this member wrote as leader, and the data directory that wrote it. Only the
+    /// `.done` files of that timeline prove that a segment was archived.
     pub led: Option<(Epoch, DataDirId)>,
     /// The last segment of the newest gap, and when it was found, in seconds since 1970.
     pub gap: Option<(u64, u64)>,
@@ -31,8 +32,20 @@ pub(super) struct Persistent {
 
 impl Persistent {
     pub async fn store(&self, postgres: &Postgres) -> anyhow::Result<()> {
-        let (path, text) = (postgres.settings().run_dir.join(FILE), format::encode(self)?);
+        let (path, text) = (postgres.current_settings().run_dir.join(FILE), format::encode(self)?);
         Ok(tokio::task::spawn_blocking(move || files::replace(&path, &text)).await??)
+    }
+
+    /// Records the progress of PostgreSQL's archiver on a timeline that the surveyed data directory wrote.
+    pub fn record(&mut self, survey: &Survey) {
+        let Some((timeline, _)) = self.led.filter(|(_, id)| *id == survey.data_dir_id) else { return };
+        let files = survey.inventory.files.iter();
+        let own = files.filter(|file| file.timeline == timeline.0 && survey.is_elected(file));
+        let (done, skipped): (Vec<_>, Vec<_>) = own.partition(|file| is_done(file));
+        if let Some(last) = done.into_iter().filter_map(number).max() {
+            let skipped: BTreeSet<_> = skipped.into_iter().filter_map(number).collect();
+            self.ledger.record(&survey.history, survey.archive.segment_size(), timeline, last, &skipped);
+        }
     }
 }
 
@@ -55,7 +68,7 @@ pub(super) struct State {
     /// The first segment that the slot retains, and in which data directory.
     pub retained: Option<(u64, DataDirId)>,
     pub stats: Option<ArchiverStats>,
-    /// By file name.
+    /// The files whose last upload failed, by name.
     pub failures: BTreeMap<String, Failure>,
     pub failure_count: u64,
     /// When PostgreSQL or the agent last archived a file.
@@ -67,12 +80,18 @@ pub(super) struct State {
 
 impl State {
     pub fn load(postgres: &Postgres) -> State {
-        let text = std::fs::read(postgres.settings().run_dir.join(FILE)).unwrap_or_default();
+        let text = std::fs::read(postgres.current_settings().run_dir.join(FILE)).unwrap_or_default();
         State { persistent: format::decode(&text).unwrap_or_default(), ..State::default() }
     }
 
     pub fn may_open(&self, timeline: Epoch) -> bool {
         self.without_command || self.persistent.ledger.may_open(timeline)
+    }
+
+    /// Whether this member has a working way to archive files.
+    pub fn can_upload(&self, survey: &Survey) -> bool {
+        let enabled = self.stats.as_ref().is_none_or(|stats| stats.enabled);
+        enabled && (survey.archive.has_command() || survey.leads && survey.archive.uses_library())
     }
 
     pub fn push_deadline(&self) -> Instant {
@@ -109,11 +128,11 @@ impl State {
 ///
 /// # Errors
 /// If the state cannot be written.
-pub async fn record_adoption(resting: &OfflineInstance, saved: &PersistentState) -> anyhow::Result<()> {
-    let Some(&(timeline, nonce)) = saved.lineage.last().filter(|_| !resting.standby) else { return Ok(()) };
-    let consecutive = (1..).map(Epoch).take_while(|number| resting.data.forks.contains_key(number));
+pub async fn record_adoption(offline: &OfflineInstance, saved: &PersistentState) -> anyhow::Result<()> {
+    let Some(&(timeline, nonce)) = saved.lineage.last().filter(|_| !offline.standby) else { return Ok(()) };
+    let consecutive = (1..).map(Epoch).take_while(|number| offline.data.forks.contains_key(number));
     let mut ledger = Ledger::default();
     (ledger.timeline, ledger.nonce, ledger.histories) =
         (timeline, nonce, consecutive.last().unwrap_or_default());
-    Persistent { ledger, led: Some((timeline, saved.copy)), gap: None }.store(&resting.postgres).await
+    Persistent { ledger, led: Some((timeline, saved.copy)), gap: None }.store(&offline.postgres).await
 }

@@ -1,9 +1,10 @@
-//! The archive status of a member, for operators and for the other members.
+//! Computes and publishes the archive status of this member, for operators and for the other members.
 
+use super::archiver::Archiver;
+use super::state::State;
 use super::survey::{Survey, number};
-use super::{Archiver, State};
-use primacy_core::archive::{Ledger, Segments};
-use serde::{Deserialize, Serialize};
+use crate::status::archive::ArchiveStatus;
+use primacy_core::archive::Segments;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The ages in seconds at which a gap is reported. A member that is restarting may still close a younger one.
@@ -12,59 +13,19 @@ const GAP_REPORTED: std::ops::Range<u64> = 15..24 * 3600;
 /// A backlog of this age in seconds is reported, because a hanging command causes no failure.
 const STALLED: u64 = 120;
 
-/// The field `archive` of the member key.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Status {
-    /// Local files that are not known to be archived.
-    pub pending_files: u64,
-    /// Their size.
-    pub pending_bytes: u64,
-    /// When the oldest of them was written, in seconds since 1970.
-    pub pending_since: Option<u64>,
-    /// Failed attempts of PostgreSQL and of this agent.
-    pub failures: u64,
-    /// The current problem and its remedy.
-    pub error: Option<String>,
-    /// See [`Ledger`].
-    pub ledger: Ledger,
-    /// The pending segments.
-    pub held: Segments,
-    /// Other members can leave these segments to this one.
-    pub uploads: bool,
-}
-
-impl Status {
-    /// The part for operators.
-    pub fn summary(&self) -> serde_json::Value {
-        serde_json::json!({
-            "pending_files": self.pending_files,
-            "pending_bytes": self.pending_bytes,
-            "lag_seconds": self.lag_seconds(),
-            "failures": self.failures,
-            "error": self.error,
-        })
-    }
-
-    /// The age of the oldest pending file.
-    pub fn lag_seconds(&self) -> u64 {
-        self.pending_since.map_or(0, |since| seconds(SystemTime::now()).saturating_sub(since))
-    }
-}
-
 fn seconds(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
 impl Archiver {
-    /// Updates the status on the board, and logs a change of the error.
+    /// Publishes the archive status, and logs a change of its error.
     pub(super) fn publish(&self) {
         let current = self.current().is_some();
         let survey = self.state().survey.clone();
         let status = survey.map(|survey| status(&survey, &mut self.state(), current));
         let error = status.as_ref().and_then(|status| status.error.clone());
         let before =
-            std::mem::replace(&mut self.board.lock().archive, status).and_then(|status| status.error);
+            std::mem::replace(&mut self.status.lock().archive, status).and_then(|status| status.error);
         match error {
             _ if error == before => {}
             Some(error) => tracing::warn!("WAL archiving needs attention: {error}"),
@@ -73,11 +34,11 @@ impl Archiver {
     }
 }
 
-fn status(survey: &Survey, state: &mut State, current: bool) -> Status {
+fn status(survey: &Survey, state: &mut State, current: bool) -> ArchiveStatus {
     let ledger = state.persistent.ledger.clone();
     let histories = if survey.leads { ledger.timeline.0.saturating_sub(ledger.histories.0) } else { 0 };
     let segments = survey.pending.iter().filter_map(number);
-    let mut status = Status {
+    let mut status = ArchiveStatus {
         pending_files: survey.pending.len() as u64 + u64::from(histories),
         pending_bytes: segments.clone().count() as u64 * survey.archive.segment_size(),
         pending_since: survey.pending.iter().filter_map(|file| file.written).min().map(seconds),
@@ -87,7 +48,7 @@ fn status(survey: &Survey, state: &mut State, current: bool) -> Status {
         held: segments.collect(),
         uploads: false,
     };
-    status.uploads = current && status.error.is_none() && survey.can_upload(state);
+    status.uploads = current && status.error.is_none() && state.can_upload(survey);
     if survey.leads {
         let foreign = state.foreign.filter(|used| *used > survey.history.timeline()).map(|used| {
             format!(
@@ -103,7 +64,7 @@ fn status(survey: &Survey, state: &mut State, current: bool) -> Status {
 }
 
 fn failure(survey: &Survey, state: &State) -> Option<String> {
-    if survey.leads && !survey.can_upload(state) {
+    if survey.leads && !state.can_upload(survey) {
         return Some(
             "nothing is archived: archive_command is empty on the leader, or archive_mode awaits a restart"
                 .to_owned(),

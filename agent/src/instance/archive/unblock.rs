@@ -1,14 +1,16 @@
 //! Watches PostgreSQL's archiver, which retries a refused duplicate forever and archives nothing after it.
 
+use super::archiver::{Archiver, lookup_deadline, query_deadline};
 use super::survey::{Survey, number};
-use super::{Archiver, lookup_deadline, query_deadline};
 use primacy_postgres::archive::{Lookup, WalFile};
 use primacy_postgres::{Error, Instant};
 use std::time::Duration;
 
-/// The interval at which `pg_stat_archiver` is read while files are queued, and otherwise.
-const BUSY: Duration = Duration::from_secs(2);
-const IDLE: Duration = Duration::from_secs(30);
+/// The interval at which `pg_stat_archiver` is read while files are queued.
+const BUSY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The interval at which `pg_stat_archiver` is read while the queue is empty.
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The interval at which the same failing file is examined again.
 const RETRY: Duration = Duration::from_secs(10);
@@ -22,8 +24,11 @@ impl Archiver {
         let mut round = 0;
         loop {
             let survey = self.next_survey().await;
-            let interval =
-                if survey.inventory.files.iter().any(|file| survey.is_queued(file)) { BUSY } else { IDLE };
+            let interval = if survey.inventory.files.iter().any(|file| survey.is_queued(file)) {
+                BUSY_INTERVAL
+            } else {
+                IDLE_INTERVAL
+            };
             if !self.accepts_sql() || read.is_some_and(|read| read.elapsed() < interval) {
                 continue;
             }
@@ -54,15 +59,16 @@ impl Archiver {
         let lookup = archive.look_up(name, lookup_deadline()).await;
         let refused = match lookup {
             Lookup::Identical => true,
-            // A library is called through this queue, so the file could not be retried elsewhere.
+            // Only PostgreSQL's archiver can call an `archive_library`, so the file must stay in its queue.
             _ if !archive.has_command() => false,
             Lookup::Different => true,
             // A broken restore_command reports every file as absent.
             Lookup::Absent if round < ROUNDS => false,
             Lookup::Absent | Lookup::Unknown => self.later_file_succeeds(survey, file, round).await?,
         };
-        let is_queued =
-            |now: &Survey| now.copy == survey.copy && now.file(name).is_some_and(|file| now.is_queued(file));
+        let is_queued = |now: &Survey| {
+            now.data_dir_id == survey.data_dir_id && now.file(name).is_some_and(|file| now.is_queued(file))
+        };
         if !refused || !self.current().is_some_and(|now| is_queued(&now)) {
             return Ok(());
         }
@@ -105,12 +111,15 @@ impl Archiver {
         let Some(later) = (if duplicates { queued.next_back() } else { queued.next() }) else {
             return Ok(false);
         };
-        // The copy protects the command from a rewind that begins meanwhile.
+        // Upload from the spool, because a rewind that begins meanwhile could change the original.
         if survey.spool_room() > 0 {
             survey.archive.spool(&later.name).await?;
         }
         let archived = survey.archive.push(&later.name, by).await.is_ok();
-        if self.current().is_some_and(|now| now.copy == survey.copy && now.leads == survey.leads) {
+        if self
+            .current()
+            .is_some_and(|now| now.data_dir_id == survey.data_dir_id && now.leads == survey.leads)
+        {
             if archived {
                 self.state().succeeded_at = Some(Instant::now());
                 survey.archive.dequeue(&later.name).await?;

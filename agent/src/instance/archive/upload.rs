@@ -1,7 +1,7 @@
 //! Archives the pending files that PostgreSQL's archiver does not handle.
 
+use super::archiver::{Archiver, lookup_deadline};
 use super::survey::{Survey, number};
-use super::{Archiver, lookup_deadline};
 use primacy_core::archive::is_responsible;
 use primacy_postgres::archive::{Archive, Lookup, Marker, WalFile};
 use primacy_postgres::{Error, Instant};
@@ -35,7 +35,7 @@ impl Archiver {
     fn next_file<'a>(&self, survey: &'a Survey, except: Option<&str>) -> Option<&'a WalFile> {
         let (state, leader) = (self.state(), &survey.view.rule.as_ref()?.leader);
         let early = survey.since.elapsed() < EXCHANGE && !(survey.leads && survey.archive.is_readable());
-        if early || !survey.can_upload(&state) {
+        if early || !state.can_upload(survey) {
             return None;
         }
         let others = survey.others.iter().filter(|(_, status)| status.uploads);
@@ -43,7 +43,8 @@ impl Archiver {
         let ledger = &state.persistent.ledger;
         let is_ours = |file: &WalFile| match number(file) {
             Some(number) if ledger.segments.contains(number) => false,
-            // PostgreSQL has passed over it, or it was taken from the queue.
+            // A segment of the current timeline is uploaded here only if PostgreSQL skipped it or it was
+            // moved to the spool.
             Some(number) if file.timeline == ledger.timeline.0 => {
                 survey.leads
                     && (file.spooled || file.marker == Marker::None && Some(number) < ledger.segments.last())
@@ -62,7 +63,7 @@ impl Archiver {
     /// Archives one file, and returns whether the archive has it now.
     pub(super) async fn upload(&self, survey: &Survey, file: &WalFile) -> bool {
         let (archive, name) = (&survey.archive, file.name.as_str());
-        // On a full disk, archiving must work without a copy.
+        // On a full disk, archiving must work without a copy in the spool.
         let in_place = survey.spool_room() == 0 && (self.is_retained(survey, file) || survey.is_queued(file));
         let by = self.state().push_deadline();
         let push = async {
@@ -100,7 +101,7 @@ impl Archiver {
                 if lookup != Lookup::Identical && !(lookup.exists() && name.ends_with(".partial")) {
                     self.state().fail(name, &error, lookup);
                     if lookup == Lookup::Different {
-                        archive.set_truncated_aside(name, lookup_deadline()).await;
+                        archive.rename_truncated(name, lookup_deadline()).await;
                     }
                     return false;
                 }
@@ -108,12 +109,5 @@ impl Archiver {
         }
         self.state().failures.remove(name);
         true
-    }
-}
-
-impl Survey {
-    pub(super) fn can_upload(&self, state: &super::State) -> bool {
-        let enabled = state.stats.as_ref().is_none_or(|stats| stats.enabled);
-        enabled && (self.archive.has_command() || self.leads && self.archive.uses_library())
     }
 }

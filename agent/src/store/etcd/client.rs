@@ -43,7 +43,7 @@ impl EtcdClient {
         if let Some(others) = &mut config.others {
             others.extend(discovered.iter().filter_map(|endpoint| endpoint.parse().ok()));
         }
-        let has_local_member = machine::here_first(&mut config.endpoints);
+        let has_local_member = machine::sort_local_first(&mut config.endpoints);
         let client = EtcdClient::new(config, &settings.prefix).context("etcd3.hosts")?;
         client.etcd.limit_timeout(timeout_limit(&settings.core));
         if has_local_member {

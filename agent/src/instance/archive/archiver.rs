@@ -1,0 +1,79 @@
+//! The handle that all archive tasks share.
+
+use super::state::State;
+use super::survey::{self, Survey};
+use crate::instance::context::Context;
+use crate::status::StatusHandle;
+use crate::store::directory::Directory;
+use primacy_core::{Epoch, Name};
+use primacy_postgres::{Error, Instant, Postgres};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The interval at which each task checks for work.
+pub(super) const TICK: Duration = Duration::from_millis(500);
+
+/// The deadline for a query, or for reading the configuration.
+pub(super) fn query_deadline() -> Instant {
+    Instant::now() + Duration::from_secs(5)
+}
+
+/// The deadline for fetching one file from the archive.
+pub(super) fn lookup_deadline() -> Instant {
+    Instant::now() + Duration::from_secs(30)
+}
+
+/// A handle on the archive tasks and their shared state.
+#[derive(Clone)]
+pub struct Archiver {
+    pub(super) me: Name,
+    pub(super) postgres: Postgres,
+    pub(super) status: StatusHandle,
+    pub(super) directory: Directory,
+    state: Arc<Mutex<State>>,
+}
+
+impl Archiver {
+    /// Loads the state from the run directory.
+    pub(super) fn new(ctx: &Context) -> Archiver {
+        let (postgres, status, directory) = (ctx.postgres.clone(), ctx.status.clone(), ctx.directory.clone());
+        let state = Arc::new(Mutex::new(State::load(&postgres)));
+        Archiver { me: ctx.settings().name.clone(), postgres, status, directory, state }
+    }
+
+    /// Lets PostgreSQL archive the timeline of this activated leader: now, or once `latest` resolves to it.
+    pub async fn open(&self, by: Instant) -> Result<(), Error> {
+        let timeline = self.status.lock().node.as_ref().map(|node| node.view().epoch()).unwrap_or_default();
+        let may_open = self.state().may_open(timeline);
+        self.state().hold = (!may_open).then(|| (timeline, Instant::now()));
+        if may_open { self.postgres.enable_archiving(by).await } else { Ok(()) }
+    }
+
+    /// Locks the shared state. Never hold the lock across an await, or together with the status lock.
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The latest survey, unless the data directory or the role has changed since.
+    pub(super) fn current(&self) -> Option<Arc<Survey>> {
+        let survey = self.state().survey.clone()?;
+        let snapshot = self.status.lock();
+        let node = snapshot.node.as_ref().filter(|_| snapshot.activity.is_none())?;
+        survey.describes(node).then_some(survey)
+    }
+
+    /// Waits one tick, and then until there is a current survey.
+    pub(super) async fn next_survey(&self) -> Arc<Survey> {
+        loop {
+            tokio::time::sleep(TICK).await;
+            if let Some(survey) = self.current() {
+                return survey;
+            }
+        }
+    }
+
+    /// Whether this member is the activated leader of `timeline`.
+    pub(super) fn leads(&self, timeline: Epoch) -> bool {
+        self.status.lock().node.as_ref().is_some_and(|node| survey::leads(node, timeline))
+    }
+}

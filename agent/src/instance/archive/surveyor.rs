@@ -1,0 +1,174 @@
+//! The task that surveys the local WAL files and merges the ledgers of all members.
+
+use super::archiver::{Archiver, TICK, query_deadline};
+use super::survey::{Survey, is_done, is_usable, leads, number};
+use crate::host::clock::now;
+use crate::instance::fencing::environment;
+use crate::status::archive::ArchiveStatus;
+use crate::telemetry::rate_limit::LogRateLimiter;
+use primacy_core::archive::{History, Ledger};
+use primacy_core::{Name, lineage};
+use primacy_postgres::Instant;
+use primacy_postgres::archive::{Archive, Marker};
+use serde::Deserialize as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The configuration is read again at this age, for changes in included files.
+const CONFIG_AGE: Duration = Duration::from_secs(60);
+
+impl Archiver {
+    pub(super) async fn survey_files(self) {
+        let (mut config, mut stored, errors) =
+            (None, self.state().persistent.clone(), LogRateLimiter::default());
+        loop {
+            tokio::time::sleep(TICK).await;
+            let mut result = self.survey(&mut config).await;
+            let persistent = self.state().persistent.clone();
+            if persistent != stored {
+                result = result.and(persistent.store(&self.postgres).await);
+                stored = persistent;
+            }
+            if let Err(error) = result
+                && errors.is_due(now(), &error.to_string()).is_some()
+            {
+                tracing::warn!(%error, "could not check for unarchived WAL; retrying");
+            }
+            self.publish();
+        }
+    }
+
+    async fn configuration(&self, cached: &mut Option<(Archive, Instant)>) -> anyhow::Result<Archive> {
+        if let Some((archive, read)) = cached
+            && read.elapsed() < CONFIG_AGE
+            && archive.is_current().await
+        {
+            return Ok(archive.clone());
+        }
+        let archive = match (self.postgres.archive(environment(), query_deadline()).await, &cached) {
+            (Ok(archive), _) => archive,
+            // PostgreSQL also keeps its settings while a file has an error, and the slot must go on advancing.
+            (Err(_), Some((archive, _))) => archive.clone(),
+            (Err(error), None) => return Err(error.into()),
+        };
+        if cached.replace((archive.clone(), Instant::now())).is_none() {
+            archive.remove_stages().await;
+        }
+        self.state().without_command = !archive.is_enabled() || !archive.has_command();
+        Ok(archive)
+    }
+
+    async fn survey(&self, config: &mut Option<(Archive, Instant)>) -> anyhow::Result<()> {
+        let node = {
+            let snapshot = self.status.lock();
+            snapshot.node.clone().filter(|node| snapshot.activity.is_none() && is_usable(node))
+        };
+        let Some((history, node)) = node.and_then(|node| Some((History::elected(node.view())?, node))) else {
+            return Ok(());
+        };
+        let archive = self.configuration(config).await?;
+        if !archive.is_enabled() {
+            self.state().survey = None;
+            return if node.instance().is_running() {
+                Ok(archive.release(query_deadline()).await?)
+            } else {
+                Ok(())
+            };
+        }
+        // Recovery before a rewind appends records that no leader wrote.
+        if !node.instance().is_running() && self.postgres.end_before_recovery()?.is_some() {
+            return Ok(());
+        }
+        let (view, size, timeline) = (node.view().clone(), archive.segment_size(), history.timeline());
+        let end = node
+            .instance()
+            .data()
+            .and_then(|data| lineage::divergence_point(&view, timeline, node.persistent_state(), data));
+        let Some(current) = end.map(|end| end.lsn.0 / size) else { return Ok(()) };
+        // WAL that recovery before a rewind has appended is not part of the history.
+        let current = self.postgres.end_before_recovery()?.map_or(current, |end| current.min(end.lsn / size));
+        let others = self.others();
+        let archived = {
+            let ledger = &mut self.state().persistent.ledger;
+            let all = others.iter().map(|(_, status)| &status.ledger).chain([&*ledger]);
+            *ledger = Ledger::merged(&view, &history, size, all);
+            ledger.segments.clone()
+        };
+        let inventory =
+            archive.inventory(move |number| number < current && !archived.contains(number)).await?;
+        let (data_dir_id, leads, since) =
+            (node.persistent_state().copy, leads(&node, timeline), Instant::now());
+        let survey = Survey {
+            archive,
+            view,
+            history,
+            since,
+            data_dir_id,
+            leads,
+            current,
+            inventory,
+            pending: Vec::new(),
+            others,
+        };
+        // A rewind that began meanwhile may have brought the status files of another server.
+        let unchanged = {
+            let snapshot = self.status.lock();
+            snapshot.activity.is_none() && snapshot.node.as_ref().is_some_and(|node| survey.describes(node))
+        };
+        if unchanged {
+            self.finish_survey(survey);
+        }
+        Ok(())
+    }
+
+    /// Updates the ledger from the status files, and makes the survey the current one.
+    fn finish_survey(&self, mut survey: Survey) {
+        let (state, timeline) = (&mut *self.state(), survey.history.timeline());
+        state.persistent.record(&survey);
+        let won = survey.view.epochs.get(&timeline).is_some_and(|record| record.holder == self.me);
+        if won && survey.view.rule.as_ref().is_some_and(|rule| rule.leader_copy == survey.data_dir_id) {
+            state.persistent.led = Some((timeline, survey.data_dir_id));
+            state.persistent.record(&survey);
+        }
+        let ledger = &mut state.persistent.ledger;
+        if let Some(previous) =
+            state.survey.as_ref().filter(|previous| previous.data_dir_id == survey.data_dir_id)
+        {
+            if previous.history == survey.history {
+                survey.since = previous.since;
+            }
+            // A leader's archiver also archives the files that were queued before the promotion.
+            let queued = previous.pending.iter().filter(|file| survey.leads && file.marker == Marker::Ready);
+            let done =
+                queued.filter(|file| survey.is_elected(file) && survey.file(&file.name).is_some_and(is_done));
+            done.filter_map(number).for_each(|number| ledger.segments.insert(number..number + 1));
+        }
+        survey.pending =
+            survey.inventory.files.iter().filter(|file| survey.is_pending(file, ledger)).cloned().collect();
+        let histories = survey.leads && ledger.histories < timeline;
+        state.failures.retain(|name, _| match name.ends_with(".history") {
+            true => histories,
+            false => survey.file(name).is_some_and(|file| survey.is_pending(file, ledger)),
+        });
+        state.survey = Some(Arc::new(survey));
+    }
+
+    /// The status of the other members. For a member whose key has expired, only the ledger is kept.
+    fn others(&self) -> Vec<(Name, ArchiveStatus)> {
+        let contents = self.directory.lock();
+        let others = contents.last_seen.iter().filter(|(name, _)| *name != self.me.as_str());
+        let statuses = others.filter_map(|(name, member)| {
+            let status = ArchiveStatus::deserialize(member.more.get("archive")?).ok()?;
+            let present = contents.members.contains_key(name);
+            Some((
+                name.as_str().into(),
+                if present {
+                    status
+                } else {
+                    ArchiveStatus { ledger: status.ledger, ..ArchiveStatus::default() }
+                },
+            ))
+        });
+        statuses.collect()
+    }
+}

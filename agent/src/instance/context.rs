@@ -1,0 +1,97 @@
+//! The handles that all components of the instance layer share.
+
+use crate::config::Settings;
+use crate::config::live::LiveSettings;
+use crate::status::StatusHandle;
+use crate::store::directory::Directory;
+use primacy_core::instance::Failure;
+use primacy_core::store::View;
+use primacy_core::{Name, Node, lineage};
+use primacy_postgres::{Position, Postgres, TimelineHistory, Upstream};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// Access to the settings, the node's status, the other members and PostgreSQL. It holds no state of its own.
+#[derive(Clone)]
+pub struct Context {
+    /// The settings, which a reload may replace at any time.
+    pub live: LiveSettings,
+    /// The canonical path of the data directory.
+    pub data_dir: PathBuf,
+    /// The directory for sockets, locks and the journal.
+    pub run_dir: PathBuf,
+    /// The published status of this member, including the core's latest state.
+    pub status: StatusHandle,
+    /// The member keys and other informational keys in etcd.
+    pub directory: Directory,
+    /// The PostgreSQL adapter.
+    pub postgres: Postgres,
+}
+
+impl Context {
+    /// The current settings. Call this at each use, so that a reload takes effect.
+    pub fn settings(&self) -> Arc<Settings> {
+        self.live.get()
+    }
+
+    /// Reads from the core's latest state while holding the status lock; `None` before the core's first input.
+    pub fn with_node<T>(&self, read: impl FnOnce(&Node) -> T) -> Option<T> {
+        self.status.lock().node.as_ref().map(read)
+    }
+
+    /// Whether the cluster is in maintenance mode (`primacy pause`).
+    pub fn in_maintenance(&self) -> bool {
+        self.with_node(Node::is_paused).unwrap_or(false)
+    }
+
+    /// The PostgreSQL address that `member` last published.
+    pub fn upstream(&self, member: &Name) -> Result<Upstream, Failure> {
+        let address = self.directory.lock().last_seen.get(member.as_str()).and_then(|key| key.address());
+        let unknown = || Failure::Other(format!("{member} has not published its address in etcd").into());
+        address.map(|(host, port)| Upstream { host, port }).ok_or_else(unknown)
+    }
+
+    /// The timelines that lead to the current epoch. A standby fetches only these from the archive.
+    pub fn elected_history(&self) -> TimelineHistory {
+        self.with_node(|node| elected_history(node.view())).unwrap_or_default()
+    }
+}
+
+/// The timelines that lead to the current epoch, each with the position at which it switched from its parent.
+fn elected_history(view: &View) -> TimelineHistory {
+    let path = lineage::path(view, view.epoch()).unwrap_or_default();
+    let switch_points = path.into_iter().filter_map(|(epoch, _)| {
+        let fork = view.epochs.get(&epoch)?.fork?;
+        Some((epoch.0, Position { timeline: fork.epoch.0, lsn: fork.lsn.0 }))
+    });
+    switch_points.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use primacy_core::store::{EpochRecord, LeaseRecord, Record};
+    use primacy_core::{Epoch, Incarnation, Lsn, MachineId, Nonce, Revision, Span};
+
+    #[test]
+    fn history_contains_only_ancestors_of_the_current_epoch() {
+        let mut view = View::default();
+        let at = |epoch, lsn| primacy_core::Position { epoch: Epoch(epoch), lsn: Lsn(lsn) };
+        for (epoch, fork) in [(1, Some(at(0, 0))), (2, None), (3, Some(at(1, 100)))] {
+            let (epoch, holder, nonce) = (Epoch(epoch), "a".into(), Nonce(1));
+            let record = EpochRecord { epoch, holder, nonce, fork, checkpointed: false };
+            view.put(Record::Epoch(record), Revision(1));
+        }
+        assert_eq!(elected_history(&view), TimelineHistory::new());
+        let (epoch, holder, ttl) = (Epoch(3), "a".into(), Span::secs(5));
+        let (boot, machine, nonce) = (Incarnation(1), MachineId(0), Nonce(1));
+        let suspect_after = Span::ZERO;
+        let lease = LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released: None };
+        view.put(Record::Reign(lease), Revision(2));
+        let position = |timeline, lsn| Position { timeline, lsn };
+        assert_eq!(
+            elected_history(&view),
+            TimelineHistory::from([(1, position(0, 0)), (3, position(1, 100))])
+        );
+    }
+}

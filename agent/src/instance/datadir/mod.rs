@@ -1,0 +1,7 @@
+//! The agent's own records about the data directory and about directories that were set aside.
+
+pub mod losses;
+pub mod offline;
+pub mod retention;
+pub mod state_file;
+pub mod volume;

@@ -1,0 +1,9 @@
+//! The agent's side of fencing: all starts and kills of PostgreSQL go through the guard.
+
+mod client;
+mod runner;
+mod takeover;
+
+pub use client::GuardClient;
+pub use runner::{GuardRunner, environment};
+pub use takeover::take_over;

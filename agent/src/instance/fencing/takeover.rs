@@ -1,0 +1,48 @@
+//! Takes over a PostgreSQL server that is already running when the agent starts.
+
+use super::client::GuardClient;
+use crate::instance::context::Context;
+use crate::instance::timing::probe_deadline;
+use primacy_core::policy::supervision::{Unguarded, handle_unguarded};
+
+/// Reattaches to the previous agent's guard, or handles a server that runs without one. Returns whether a server that
+/// Primacy does not manage is running on the data directory.
+pub async fn take_over(ctx: &Context, guard: &GuardClient) -> bool {
+    if let Some(status) = guard.reattach().await {
+        let running = guard.has_processes().await;
+        let armed_epoch = status.armed.map(|(epoch, _)| epoch);
+        if running {
+            tracing::info!(armed_epoch, "reattached to the running PostgreSQL and its guard");
+            if let Err(error) = ctx.postgres.adopt_sync_mode(probe_deadline()).await {
+                tracing::warn!(%error, "could not apply the synchronous mode to the running PostgreSQL");
+            }
+        } else {
+            tracing::info!(armed_epoch, "reattached to the guard; PostgreSQL is not running");
+        }
+        return false;
+    }
+    if !guard.has_processes().await {
+        guard.disarm_watchdog();
+        return false;
+    }
+    let action = handle_unguarded(ctx.postgres.identity().is_some(), ctx.settings().core.paused);
+    match action {
+        Unguarded::LeaveAlone => {}
+        Unguarded::StartGuard => {
+            tracing::info!(
+                "PostgreSQL is running without a guard in maintenance mode; starting a guard for it"
+            );
+            // Any request starts a guard, which then finds the running server by itself.
+            guard.kill_deadline().await;
+        }
+        Unguarded::Kill => {
+            tracing::warn!("PostgreSQL is running without a guard and could not be fenced; killing it");
+            if !guard.kill().await {
+                tracing::error!(
+                    "some PostgreSQL processes have not exited after SIGKILL; check for hung storage"
+                );
+            }
+        }
+    }
+    action == Unguarded::LeaveAlone
+}

@@ -1,0 +1,213 @@
+//! Collects the signals from which the core's [`Signals::is_working`] decides whether PostgreSQL hangs.
+
+use super::storage::StorageCheck;
+use crate::host::clock::{deadline, now, sleep};
+use crate::instance::context::Context;
+use crate::instance::timing::FAST_PROBE_INTERVAL;
+use primacy_core::instance::{Instance, Op};
+use primacy_core::policy::supervision::{CrashRecovery, RecoveryActivity, hang_timeout, write_timeout};
+use primacy_core::signals::Signals;
+use primacy_core::{Span, Time};
+use primacy_postgres::{Activity, Error, Instant, Position, ServerStatus, names};
+use std::cell::{Cell, RefCell};
+
+/// The interval between test connections while the sessions answer and the postmaster looks normal.
+const PING_INTERVAL: Span = Span::secs(60);
+
+/// The timeout of such a test connection.
+const PING_TIMEOUT: Span = Span::secs(1);
+
+/// The interval between health checks during an operation.
+const OPERATION_CHECK_INTERVAL: Span = Span::millis(500);
+
+/// How long crash recovery may make no progress.
+const RECOVERY_STALL: Span = Span::secs(primacy_postgres::STALL_TIMEOUT.as_secs());
+
+/// A volume is reported as full once it has been full for this long.
+const FULL_AFTER: Span = Span::secs(3);
+
+/// The health signals of earlier probes.
+#[derive(Default)]
+struct History {
+    position: Option<Position>,
+    /// When the last test connection succeeded; `None` if it failed.
+    pinged: Option<Time>,
+    /// The crash recovery in progress, and the server's activity when it last advanced.
+    recovery: Option<(CrashRecovery, Activity)>,
+}
+
+/// Checks whether a running server and its storage are working.
+pub struct HealthCheck {
+    ctx: Context,
+    storage: StorageCheck,
+    history: RefCell<History>,
+    disk_full: Cell<bool>,
+}
+
+impl HealthCheck {
+    /// Starts the storage check's thread.
+    pub fn new(ctx: Context) -> HealthCheck {
+        let storage = StorageCheck::start(ctx.data_dir.clone());
+        HealthCheck { ctx, storage, history: RefCell::default(), disk_full: Cell::new(false) }
+    }
+
+    /// Requests a measurement of the free space if the server runs, and a test write on a primary with hang detection.
+    pub fn check_storage(&self, instance: &Instance) {
+        if instance.is_running() {
+            let detects_hangs = self.ctx.settings().core.health_age > Span::ZERO;
+            self.storage.request_round(detects_hangs && matches!(instance, Instance::Primary { .. }));
+        }
+    }
+
+    /// Whether the volume of the data or of the WAL is full. Logs each change.
+    pub fn is_disk_full(&self) -> bool {
+        let full = self.storage.is_full(FULL_AFTER);
+        if full != self.disk_full.replace(full) {
+            let path = self.ctx.data_dir.display();
+            if full {
+                tracing::error!(
+                    "the volume of {path} or its pg_wal is full or about to be; free some disk space"
+                );
+            } else {
+                tracing::info!("the volume of {path} has free space again");
+            }
+        }
+        full
+    }
+
+    /// Fails if a server that has answered the probe is nevertheless not working.
+    pub async fn check(&self, probe: &ServerStatus, by: Instant) -> Result<(), Error> {
+        let History { position, mut pinged, .. } = self.history.take();
+        let mut signals = self.storage_signals(&Op::Look);
+        signals.session_answered = true;
+        // A standby cannot be promoted without its postmaster, however much WAL it receives.
+        signals.wal_advanced = !probe.in_recovery && position.is_some_and(|before| before < probe.position);
+        let due = pinged.is_none_or(|at| now().since(at) >= PING_INTERVAL);
+        if !signals.wal_advanced && (due || self.ctx.postgres.postmaster_is_blocked()) {
+            signals.postmaster_stalled =
+                !self.ctx.postgres.is_responsive(by.min(deadline(PING_TIMEOUT))).await;
+            pinged = (!signals.postmaster_stalled).then(now);
+        }
+        self.history.replace(History { position: Some(probe.position), pinged, recovery: None });
+        self.verdict(signals)
+    }
+
+    /// Fails if a server whose probe has failed with `error` shows no other sign of working.
+    pub async fn check_without_sql(&self, error: &Error, by: Instant) -> Result<(), Error> {
+        let in_crash_recovery =
+            error.is_starting() && !self.ctx.data_dir.join(names::STANDBY_SIGNAL).exists();
+        let mut signals =
+            if in_crash_recovery { self.recovery_signals() } else { self.storage_signals(&Op::Look) };
+        let replied = async {
+            signals.server_replied = error.is_starting() || self.ctx.postgres.ping(by).await.is_ok();
+            signals.is_working()
+        };
+        let advanced = tokio::select! {
+            true = replied => false,
+            advanced = self.wal_advances(by) => advanced,
+        };
+        signals.wal_advanced = advanced;
+        self.verdict(signals)
+    }
+
+    /// Returns when the server has shown no sign of working for `health_age` during `op`.
+    pub async fn wait_for_hang(&self, op: &Op) {
+        // Most operations finish before the first check.
+        sleep(FAST_PROBE_INTERVAL).await;
+        loop {
+            // The timeout is read for each check, because a reload can enable or change it during a long operation.
+            if let Some(timeout) = hang_timeout(op, self.ctx.settings().core.health_age)
+                && let Err(error) = self.check_during(op, deadline(timeout)).await
+            {
+                return tracing::warn!("PostgreSQL is hung; aborting the attempt to {op}: {error}");
+            }
+            sleep(OPERATION_CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn check_during(&self, op: &Op, by: Instant) -> Result<(), Error> {
+        self.storage.request_round(true);
+        let mut signals = self.storage_signals(op);
+        let replied = async {
+            signals.server_replied = self.ctx.postgres.is_responsive(by).await;
+            signals.is_working()
+        };
+        let advanced = tokio::select! {
+            biased;
+            true = replied => (false, false),
+            true = self.wal_advances(by) => (true, false),
+            advanced = self.activity_advances(by) => (false, advanced),
+        };
+        (signals.wal_advanced, signals.recovery_advanced) = advanced;
+        self.verdict(signals)
+    }
+
+    /// Whether a primary's WAL files grow before the deadline.
+    async fn wal_advances(&self, by: Instant) -> bool {
+        let mut first = None;
+        while Instant::now() < by && self.ctx.postgres.postmaster_pid().is_some() {
+            tokio::time::sleep_until(by.min(deadline(FAST_PROBE_INTERVAL))).await;
+            if let Ok(observed) = self.ctx.postgres.observe(by).await
+                && !observed.in_recovery
+                && *first.get_or_insert(observed.position) < observed.position
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Whether recovery or a checkpoint makes progress before the deadline.
+    async fn activity_advances(&self, by: Instant) -> bool {
+        let mut first = None;
+        while Instant::now() < by {
+            tokio::time::sleep_until(by.min(deadline(FAST_PROBE_INTERVAL))).await;
+            let activity = self.ctx.postgres.activity();
+            if activity.advanced_since(first.get_or_insert_with(|| activity.clone())) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// The signals of a primary that rejects connections during crash recovery.
+    fn recovery_signals(&self) -> Signals {
+        let (current, mut history) = (self.ctx.postgres.activity(), self.history.borrow_mut());
+        let (recovery, previous) = history
+            .recovery
+            .get_or_insert_with(|| (CrashRecovery::new(now(), RECOVERY_STALL), current.clone()));
+        let activity = if current.advanced_since(previous) {
+            RecoveryActivity::Advanced
+        } else if current.waits_for_disk() {
+            RecoveryActivity::WaitsForDisk
+        } else {
+            RecoveryActivity::Idle
+        };
+        if activity != RecoveryActivity::Idle {
+            *previous = current;
+        }
+        let mut signals = recovery.observe(now(), activity, &self.ctx.settings().core);
+        signals.storage_stalled = self.storage_signals(&Op::StartInPlace).storage_stalled;
+        signals
+    }
+
+    fn storage_signals(&self, op: &Op) -> Signals {
+        let mut signals = Signals::default();
+        let timeout = write_timeout(op, self.ctx.settings().core.health_age);
+        signals.storage_stalled = self.storage.stalled_write(timeout).is_some();
+        signals
+    }
+
+    fn verdict(&self, signals: Signals) -> Result<(), Error> {
+        if signals.is_working() {
+            return Ok(());
+        }
+        Err(Error::Unfit(if signals.storage_stalled {
+            format!("a test write to {} hangs; check the storage", self.ctx.data_dir.display())
+        } else if signals.recovering {
+            "crash recovery has stalled or has exceeded primary_start_timeout".to_owned()
+        } else {
+            "the postmaster does not reply to connections, and no WAL is written".to_owned()
+        }))
+    }
+}

@@ -1,0 +1,11 @@
+//! Observes the local instance: probes for the core, hang detection, and background checks.
+
+mod exits;
+mod health;
+pub mod log_rotation;
+mod observation;
+mod probe;
+pub mod progress;
+mod storage;
+
+pub use probe::Monitor;

@@ -1,0 +1,70 @@
+//! Creates a new cluster, and runs the `post_bootstrap` script at most once for it.
+
+use crate::host::clock::instant;
+use crate::instance::context::Context;
+use crate::instance::convert::{failure, state_failure};
+use crate::instance::datadir::{state_file, volume};
+use crate::instance::preflight;
+use primacy_core::instance::{Failure, Operation};
+use primacy_postgres::names::{POST_BOOTSTRAP_PENDING, POST_BOOTSTRAP_RUNNING};
+use primacy_postgres::{Instant, files};
+use std::fs;
+use std::time::Duration;
+
+const HOOK: &str = "post_bootstrap";
+
+/// The script's timeout. It is long because the script may restore a dump.
+const HOOK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
+
+/// Runs `initdb`, and marks the new cluster as needing the script.
+pub async fn initdb(ctx: &Context, operation: &Operation) -> Result<(), Failure> {
+    let allowed = preflight::check_initdb(&ctx.settings(), &ctx.directory);
+    allowed.map_err(|error| Failure::Other(error.to_string().into()))?;
+    volume::check_mounted(ctx)?;
+    state_file::end_rewind(&ctx.data_dir).map_err(state_failure)?;
+    let identity = state_file::identity(&operation.saved).map_err(state_failure)?;
+    ctx.postgres.initdb(&identity, instant(operation.until)).await.map_err(failure)?;
+    if ctx.settings().callbacks.contains_key(HOOK)
+        && let Err(error) = files::replace(&ctx.data_dir.join(POST_BOOTSTRAP_PENDING), b"")
+    {
+        tracing::error!(%error, "could not schedule the {HOOK} script; run it manually");
+    }
+    Ok(())
+}
+
+/// Starts the script in the background if it is pending. No operation waits for it.
+pub fn start_hook(ctx: &Context) {
+    let (pending, running) =
+        (ctx.data_dir.join(POST_BOOTSTRAP_PENDING), ctx.data_dir.join(POST_BOOTSTRAP_RUNNING));
+    let Some(command) = ctx.settings().callbacks.get(HOOK).filter(|_| pending.exists()).cloned() else {
+        return;
+    };
+    let script = command.first().cloned().unwrap_or_default();
+    // Running part of the script twice may do more harm than not finishing it.
+    if let Err(error) = fs::rename(pending, &running) {
+        return tracing::error!(%error, "could not mark the {HOOK} script {script} as started; run it manually");
+    }
+    let postgres = ctx.postgres.clone();
+    tokio::spawn(async move {
+        tracing::info!("running the {HOOK} script {script}");
+        match postgres.run_hook_with_dsn(HOOK, &command, Instant::now() + HOOK_TIMEOUT).await {
+            Ok(()) => tracing::info!("the {HOOK} script finished"),
+            Err(error) => {
+                tracing::error!(%error, "the {HOOK} script {script} failed and will not be retried; run it manually")
+            }
+        }
+        let _ = fs::remove_file(running);
+    });
+}
+
+/// Logs an error if the previous agent exited before the script finished. The script is not run again, because the
+/// database may be in use by now.
+pub fn report_interrupted_hook(ctx: &Context) {
+    let removed = [POST_BOOTSTRAP_PENDING, POST_BOOTSTRAP_RUNNING]
+        .map(|name| fs::remove_file(ctx.data_dir.join(name)).is_ok());
+    if removed.contains(&true) {
+        tracing::error!(
+            "the {HOOK} script may have been interrupted and will not be retried; check its result and complete it manually"
+        );
+    }
+}

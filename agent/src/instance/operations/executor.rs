@@ -1,0 +1,185 @@
+//! Checks the preconditions of an operation, and dispatches it.
+
+use super::primary::PrimarySetup;
+use super::report::OperationReporter;
+use super::rewind::{self, Rewinder};
+use super::set_aside::set_aside;
+use super::{bootstrap, clone, hooks};
+use crate::host::clock::{instant, now, sleep};
+use crate::instance::archive::Archiver;
+use crate::instance::context::Context;
+use crate::instance::convert::{failure, state_failure};
+use crate::instance::datadir::state_file;
+use crate::instance::fencing::{GuardClient, GuardRunner};
+use crate::instance::monitor::Monitor;
+use crate::instance::replication::{Follower, SlotManager};
+use crate::instance::timing::RETRY_INTERVAL;
+use primacy_core::instance::{Failure, Instance, Op, Operation, PersistentState};
+use primacy_core::{Node, Span};
+use primacy_postgres::{SyncStandbys, files};
+use std::rc::Rc;
+
+/// The part of a stop's timeout that is reserved for killing the processes that have not exited.
+const KILL_RESERVE: Span = Span::secs(1);
+
+/// Performs one operation at a time.
+pub struct Executor {
+    ctx: Context,
+    guard: Rc<GuardClient>,
+    monitor: Rc<Monitor>,
+    follower: Rc<Follower>,
+    slots: Rc<SlotManager>,
+    primary: PrimarySetup,
+    rewinder: Rewinder,
+    reporter: OperationReporter,
+}
+
+impl Executor {
+    /// Creates the executor, and cleans up after operations that the previous agent did not finish.
+    pub async fn start(
+        ctx: Context,
+        guard: Rc<GuardClient>,
+        monitor: Rc<Monitor>,
+        follower: Rc<Follower>,
+        slots: Rc<SlotManager>,
+        archiver: Archiver,
+    ) -> Executor {
+        bootstrap::report_interrupted_hook(&ctx);
+        rewind::kill_leftover_programs(&ctx).await;
+        Executor {
+            primary: PrimarySetup::new(ctx.clone(), guard.clone(), archiver),
+            rewinder: Rewinder::new(ctx.clone()),
+            reporter: OperationReporter::new(ctx.status.clone()),
+            ctx,
+            guard,
+            monitor,
+            follower,
+            slots,
+        }
+    }
+
+    /// Records the result of a probe.
+    pub fn observe(&self, instance: &Instance) {
+        self.rewinder.observe(instance);
+    }
+
+    /// Publishes that `op` is in progress, until the returned value is dropped.
+    pub fn publish_activity(&self, op: &Op) -> impl Drop + use<> {
+        self.reporter.publish_activity(op)
+    }
+
+    /// Performs `operation`, unless it is too late or would make PostgreSQL writable without an armed guard.
+    pub async fn run(&self, operation: &Operation) -> Result<(), Failure> {
+        // A kill must not wait for the disk.
+        if operation.op != Op::Kill {
+            files::wait_for_writes().await;
+            let saved = self.save_state(operation).await;
+            if !matches!(operation.op, Op::Look | Op::Stop) {
+                saved?;
+            }
+        }
+        if now() >= operation.start_by {
+            return Err(Failure::TooLate);
+        }
+        if operation.op.enables_writes() && !self.guard.is_armed(operation.epoch).await {
+            return Err(Failure::TooLate);
+        }
+        self.reporter.log(operation, self.dispatch(operation)).await
+    }
+
+    async fn dispatch(&self, operation: &Operation) -> Result<(), Failure> {
+        let (ctx, postgres, by) = (&self.ctx, &self.ctx.postgres, instant(operation.until));
+        let has_password = ctx.settings().postgres.replication.password.is_some();
+        let runner =
+            GuardRunner { guard: &self.guard, epoch: operation.epoch, until: operation.until, has_password };
+        match &operation.op {
+            Op::Look => Ok(()),
+            Op::Initdb => bootstrap::initdb(ctx, operation).await,
+            Op::Clone(leader) => clone::clone(ctx, leader, operation).await,
+            Op::Rewind(leader) => self.rewinder.rewind(leader, operation, &self.monitor.last()).await,
+            Op::SetAside => set_aside(ctx, operation, &self.monitor.last()).await,
+            Op::StartStandby => {
+                rewind::accept_own_recovery(ctx, &self.monitor.last())?;
+                self.follower.clear_source();
+                self.delay_restart().await;
+                postgres.start_standby(&runner, by).await.map_err(failure)
+            }
+            Op::StartInPlace => {
+                self.follower.clear_source();
+                postgres.start_primary(&runner, by).await.map_err(failure)?;
+                self.primary.initialize(operation).await
+            }
+            Op::Follow(member) => self.follower.follow(member, operation.saved.highest, by).await,
+            Op::CloseSources => {
+                self.follower.clear_source();
+                postgres.stop_wal_sources(by).await.map_err(failure)
+            }
+            Op::Promote => {
+                hooks::pre_promote(ctx, &self.guard, operation).await?;
+                postgres.promote(operation.epoch.0, by).await.map_err(failure)?;
+                self.follower.clear_source();
+                // The standbys are about to connect and need their slots.
+                self.slots.maintain(&self.monitor.last(), true);
+                self.primary.initialize(operation).await
+            }
+            Op::Settle => self.primary.finish_promotion(&self.monitor.last(), by).await,
+            Op::Require(standbys) => {
+                let members = standbys.members.iter().map(ToString::to_string).collect();
+                postgres
+                    .set_sync_standbys(&SyncStandbys { members, needed: standbys.needed }, by)
+                    .await
+                    .map_err(failure)
+            }
+            Op::Checkpoint => {
+                postgres.restore_login(by).await;
+                postgres.checkpoint_until_short(by).await.map_err(failure)
+            }
+            Op::Stop => {
+                hooks::before_stop(ctx, &self.guard, operation).await;
+                postgres.stop(&runner, instant(operation.until - KILL_RESERVE)).await.map_err(failure)
+            }
+            Op::Kill => {
+                while !self.guard.signal_all().await {
+                    sleep(RETRY_INTERVAL).await;
+                }
+                self.monitor.all_killed();
+                Ok(())
+            }
+        }
+    }
+
+    /// Delays the start of a standby that keeps exiting, unless the leader fails meanwhile: the election may need it.
+    async fn delay_restart(&self) {
+        let Some(at) = self.monitor.restart_at().filter(|at| now() < *at) else { return };
+        tracing::warn!("PostgreSQL keeps exiting; delaying its next start by up to {}", at.since(now()));
+        let has_leader = |node: &Node| node.is_leader_current(now()) && node.probe_target(now()).is_none();
+        while now() < at && self.ctx.with_node(has_leader).unwrap_or(false) {
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Makes the operation's state durable before the data directory changes. An operation that replaces the directory
+    /// writes the state file itself. A directory with another ID keeps its file: it was created by an operation whose
+    /// result the core has not received.
+    async fn save_state(&self, operation: &Operation) -> Result<(), Failure> {
+        let (state, data_dir) = (&operation.saved, &self.ctx.data_dir);
+        let highest = PersistentState { highest: state.highest, ..PersistentState::default() };
+        state_file::store(&self.ctx.run_dir, &highest).await.map_err(state_failure)?;
+        // During a rewind the marker holds the state, and is already durable.
+        if state.mending
+            || operation.op.replaces_data()
+            || !data_dir.join("PG_VERSION").try_exists().map_err(state_failure)?
+        {
+            return Ok(());
+        }
+        let existing = state_file::read(data_dir).map_err(state_failure)?;
+        if existing.is_none() && !state_file::is_initialized(state) {
+            return Ok(());
+        }
+        if existing.unwrap_or_default().copy != state.copy {
+            return Err(state_failure("the directory has been replaced by another one"));
+        }
+        let identity = state_file::identity(state).map_err(state_failure)?;
+        self.ctx.postgres.set_identity(&identity).await.map_err(failure)
+    }
+}

@@ -1,0 +1,102 @@
+//! Prepares a server that has become writable, after a promotion or a start as primary.
+
+use super::bootstrap;
+use crate::host::clock::{deadline, instant, now, sleep};
+use crate::instance::archive::Archiver;
+use crate::instance::context::Context;
+use crate::instance::convert::failure;
+use crate::instance::fencing::GuardClient;
+use crate::instance::timing::{RETRY_INTERVAL, STEP_TIMEOUT};
+use primacy_core::instance::{Failure, Instance, Op, Operation};
+use primacy_core::{Epoch, Node, Nonce, Span};
+use primacy_postgres::Instant;
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How long the agent waits for a new primary's checkpoint. PostgreSQL continues it after the timeout.
+const CHECKPOINT_TIMEOUT: Span = Span::secs(3_600);
+
+/// How long a restarted primary waits for its standbys, which usually reconnect within 100 ms.
+const RECONNECT_WAIT: Span = Span::millis(200);
+
+/// The steps that follow a promotion or a start as primary.
+pub struct PrimarySetup {
+    ctx: Context,
+    guard: Rc<GuardClient>,
+    archiver: Archiver,
+    /// The epoch for which the first statements have run. Their effects survive a crash of PostgreSQL.
+    initialized: Cell<Option<(Epoch, Nonce)>>,
+}
+
+impl PrimarySetup {
+    /// Creates the component; no epoch counts as initialized yet.
+    pub fn new(ctx: Context, guard: Rc<GuardClient>, archiver: Archiver) -> PrimarySetup {
+        PrimarySetup { ctx, guard, archiver, initialized: Cell::new(None) }
+    }
+
+    /// Runs the first statements on a writable server. Only a bootstrap fails if they do: standbys need its roles.
+    pub async fn initialize(&self, operation: &Operation) -> Result<(), Failure> {
+        let (postgres, by) = (&self.ctx.postgres, instant(operation.until.min(now() + STEP_TIMEOUT)));
+        let nonce = operation.saved.lineage.last().map_or(Nonce(0), |(_, nonce)| *nonce);
+        let epoch = Some((operation.epoch, nonce));
+        if self.initialized.get() == epoch {
+            self.wait_for_standbys().await;
+            return Ok(());
+        }
+        let is_bootstrap = self.ctx.with_node(|node| node.view().rule.is_none()).unwrap_or(true);
+        if operation.op == Op::StartInPlace && is_bootstrap {
+            while let Err(error) = postgres.prepare_roles(by).await {
+                if Instant::now() >= by || !self.guard.has_processes().await {
+                    return Err(failure(error));
+                }
+                tracing::warn!(%error, "could not create the roles; retrying");
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+        match postgres.write_epoch_marker(operation.epoch.0, nonce.0, postgres.brief_deadline(by)).await {
+            Ok(()) => self.initialized.set(epoch),
+            Err(error) => {
+                tracing::warn!(%error, "primacy.epoch was not updated; the setting is only informational")
+            }
+        }
+        if operation.op == Op::StartInPlace {
+            bootstrap::start_hook(&self.ctx);
+        }
+        Ok(())
+    }
+
+    /// Waits briefly for standbys to reconnect after a restart. Otherwise the core would first set an empty list of
+    /// synchronous standbys, and clients would have to wait for a second change.
+    async fn wait_for_standbys(&self) {
+        let end = now() + RECONNECT_WAIT;
+        let has_members =
+            |node: &Node| node.view().rule.as_ref().is_some_and(|it| !it.quorum.members.is_empty());
+        let expected = self.ctx.with_node(has_members).unwrap_or(false);
+        while expected && now() < end {
+            match self.ctx.postgres.probe(instant(end)).await {
+                Ok(probe) if probe.followers.is_empty() => sleep(RETRY_INTERVAL).await,
+                Ok(_) | Err(_) => return,
+            }
+        }
+    }
+
+    /// Enables archiving and starts a checkpoint. No member can be rewound to this primary before that is complete.
+    pub async fn finish_promotion(&self, instance: &Instance, by: Instant) -> Result<(), Failure> {
+        let (postgres, by) = (self.ctx.postgres.clone(), by.min(deadline(STEP_TIMEOUT)));
+        // The configured names and passwords may have changed since the roles were created. This does not wait, because
+        // another session may hold a lock on the roles.
+        postgres.ensure_roles(Duration::ZERO).await;
+        // This comes before the archiver, because `archive_command` may be among the primary's own parameters.
+        postgres.apply_primary_config(by).await.map_err(failure)?;
+        self.archiver.open(by).await.map_err(failure)?;
+        if !matches!(instance, Instance::Primary { checkpointed: true, .. }) {
+            tokio::spawn(async move {
+                if let Err(error) = postgres.checkpoint(deadline(CHECKPOINT_TIMEOUT)).await {
+                    tracing::warn!(%error, "the checkpoint after the promotion failed; rewinds wait for the next one");
+                }
+            });
+        }
+        Ok(())
+    }
+}

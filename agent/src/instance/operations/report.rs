@@ -1,0 +1,97 @@
+//! Shows the operation in progress to operators, in the log and in the member's `state`.
+
+use crate::host::clock::now;
+use crate::status::StatusHandle;
+use crate::telemetry::rate_limit::LogRateLimiter;
+use primacy_core::instance::{Failure, Op, Operation};
+
+/// Reports the operations that start, stop or replace the instance. The core reports failures.
+pub struct OperationReporter {
+    status: StatusHandle,
+    /// Limits the messages of an operation that keeps failing and is retried.
+    retries: LogRateLimiter,
+}
+
+impl OperationReporter {
+    /// Creates a reporter that publishes to `status`.
+    pub fn new(status: StatusHandle) -> OperationReporter {
+        OperationReporter { status, retries: LogRateLimiter::default() }
+    }
+
+    /// Publishes that `op` is in progress, until the returned value is dropped.
+    pub fn publish_activity(&self, op: &Op) -> Activity {
+        self.status.lock().activity = patroni_state(op);
+        Activity(self.status.clone())
+    }
+
+    /// Runs `work`, and logs when `operation` begins and when it succeeds.
+    pub async fn log(
+        &self,
+        operation: &Operation,
+        work: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        let Some((begins, succeeded)) = messages(operation) else { return work.await };
+        let began = now();
+        if self.retries.is_due(began, &begins).is_some() {
+            tracing::info!("{begins}");
+        }
+        work.await?;
+        self.retries.reset();
+        tracing::info!(duration_ms = now().since(began).0 / 1_000, "{succeeded}");
+        Ok(())
+    }
+}
+
+/// Clears the published activity when it is dropped, also if the operation is cancelled.
+pub struct Activity(StatusHandle);
+
+impl Drop for Activity {
+    fn drop(&mut self) {
+        self.0.lock().activity = None;
+    }
+}
+
+/// The log messages for the beginning and the success of an operation. The core logs rewinds and replication changes.
+fn messages(operation: &Operation) -> Option<(String, &'static str)> {
+    let timeline = operation.epoch;
+    Some(match &operation.op {
+        Op::Initdb => ("running initdb to create a new cluster".into(), "initdb finished"),
+        Op::Clone(leader) => (format!("cloning the data directory to follow {leader}"), "clone finished"),
+        Op::StartStandby => ("starting PostgreSQL as a standby".into(), "PostgreSQL started as a standby"),
+        Op::StartInPlace => ("starting PostgreSQL as primary".into(), "PostgreSQL started as primary"),
+        Op::Promote => {
+            (format!("promoting PostgreSQL to timeline {timeline}"), "PostgreSQL promoted to primary")
+        }
+        Op::Stop => ("stopping PostgreSQL".into(), "PostgreSQL stopped"),
+        Op::Kill => {
+            ("killing all PostgreSQL processes".into(), "no PostgreSQL process can accept writes any more")
+        }
+        Op::Look
+        | Op::Rewind(_)
+        | Op::SetAside
+        | Op::Follow(_)
+        | Op::CloseSources
+        | Op::Settle
+        | Op::Require(_)
+        | Op::Checkpoint => return None,
+    })
+}
+
+/// The `state` that Patroni shows during such an operation, if it has one.
+fn patroni_state(op: &Op) -> Option<&'static str> {
+    match op {
+        Op::Initdb => Some("initializing new cluster"),
+        Op::Clone(_) => Some("creating replica"),
+        Op::Rewind(_) => Some("running pg_rewind"),
+        Op::StartStandby | Op::StartInPlace => Some("starting"),
+        Op::Stop | Op::Kill => Some("stopping"),
+        Op::Look
+        | Op::SetAside
+        | Op::Follow(_)
+        | Op::CloseSources
+        | Op::Promote
+        | Op::Settle
+        | Op::Require(_)
+        | Op::Checkpoint => None,
+    }
+}

@@ -1,0 +1,124 @@
+//! Rewinds a diverged data directory to the leader's history with `pg_rewind`.
+
+use crate::host::clock::{deadline, instant, now, sleep};
+use crate::instance::context::Context;
+use crate::instance::convert::{failure, state_failure};
+use crate::instance::datadir::{losses, state_file};
+use crate::instance::timing::probe_deadline;
+use primacy_core::instance::{Failure, Instance, Operation, PersistentState};
+use primacy_core::policy::supervision::RewindRecovery;
+use primacy_core::{Epoch, Name, Node, Span, rejoin};
+use primacy_postgres::{Error, Instant, Upstream};
+use std::cell::RefCell;
+
+/// The pause between two connection attempts to a leader that refuses sessions for `pg_rewind`.
+const CONNECT_INTERVAL: Span = Span::secs(1);
+
+/// Performs rewinds, and tracks their failures across attempts.
+pub struct Rewinder {
+    ctx: Context,
+    recovery: RefCell<RewindRecovery>,
+}
+
+impl Rewinder {
+    /// Creates a rewinder without earlier failures.
+    pub fn new(ctx: Context) -> Rewinder {
+        Rewinder { ctx, recovery: RefCell::default() }
+    }
+
+    /// Records the result of a probe. A running server shows that its recovery works again.
+    pub fn observe(&self, instance: &Instance) {
+        if instance.is_running() {
+            self.recovery.borrow_mut().succeeded();
+        }
+    }
+
+    /// Rewinds to the history of `leader`. The rewind marker is durable before `pg_rewind` changes the first file, and
+    /// is removed after the consistent directory has received its new state file.
+    pub async fn rewind(
+        &self,
+        leader: &Name,
+        operation: &Operation,
+        instance: &Instance,
+    ) -> Result<(), Failure> {
+        let (ctx, postgres) = (&self.ctx, &self.ctx.postgres);
+        let (source, by) = (ctx.upstream(leader)?, instant(operation.until));
+        postgres.kill_orphans(by).await.map_err(failure)?;
+        let reason = format!("rewound to the history of {leader}");
+        losses::describe(ctx, instance, &reason, operation.left, report_deadline(operation)).await;
+        let begin = || state_file::begin_rewind(&ctx.data_dir, &operation.saved);
+        match postgres.rewind(&source, operation.epoch.0, begin, by).await {
+            Ok(()) => {
+                self.recovery.borrow_mut().succeeded();
+                let state = PersistentState { mending: false, ..operation.saved.clone() };
+                let identity = state_file::identity(&state).map_err(state_failure)?;
+                postgres.set_identity(&identity).await.map_err(failure)?;
+                state_file::end_rewind(&ctx.data_dir).map_err(state_failure)
+            }
+            // The directory may be inconsistent, so the marker stays.
+            Err(error) if error.is_interrupted_rewind() => Err(failure(error)),
+            Err(error @ Error::Unrecovered(_)) => {
+                if !self.recovery.borrow_mut().failed(now()) {
+                    return Err(failure(error));
+                }
+                tracing::warn!(%error, "crash recovery keeps failing, so pg_rewind cannot run; re-cloning instead");
+                Err(Failure::Hopeless)
+            }
+            // `pg_rewind` has not changed any file.
+            Err(error) => {
+                state_file::end_rewind(&ctx.data_dir).map_err(state_failure)?;
+                kill_leftover_programs(ctx).await;
+                if !matches!(error, Error::Unrewindable(_)) && self.is_refused_too_long(&source, by).await {
+                    tracing::warn!(%error, "the leader accepts no SQL session for pg_rewind; re-cloning instead");
+                    return Err(Failure::Hopeless);
+                }
+                Err(failure(error))
+            }
+        }
+    }
+
+    /// Waits for a source that could be cloned to accept a session for `pg_rewind`. Returns whether that timed out.
+    async fn is_refused_too_long(&self, source: &Upstream, by: Instant) -> bool {
+        let (since, mut timeout) = (now(), None);
+        while self.ctx.postgres.source_refuses_rewind(source, by).await {
+            if timeout.is_none() {
+                let limit = rejoin::rewind_timeout(self.ctx.postgres.data_bytes(by).await.unwrap_or(0));
+                tracing::warn!(
+                    "the leader accepts no SQL session for pg_rewind: check the rewind role's password, grants and \
+                     pg_hba.conf line, and free connection slots; re-cloning in {limit} otherwise"
+                );
+                timeout = Some(limit);
+            }
+            if Some(now().since(since)) >= timeout {
+                return true;
+            }
+            sleep(CONNECT_INTERVAL).await;
+        }
+        false
+    }
+}
+
+/// Lets a former primary start after an abandoned rewind: its recovery has only extended its own timeline.
+pub fn accept_own_recovery(ctx: &Context, instance: &Instance) -> Result<(), Failure> {
+    let Some(end) = ctx.postgres.end_before_recovery().map_err(failure)? else { return Ok(()) };
+    let (timeline, settings) = (Epoch(end.timeline), ctx.settings());
+    let was_leader =
+        |node: &Node| node.view().epochs.get(&timeline).is_some_and(|it| it.holder == settings.name);
+    let is_on_timeline = instance.data().is_some_and(|data| data.position.epoch == timeline);
+    if is_on_timeline && ctx.with_node(was_leader).unwrap_or(false) {
+        ctx.postgres.accept_local_wal().map_err(failure)?;
+    }
+    Ok(())
+}
+
+/// Kills programs such as `pg_rewind` that an earlier operation or agent left running on the data directory.
+pub async fn kill_leftover_programs(ctx: &Context) {
+    if let Err(error) = ctx.postgres.kill_orphans(probe_deadline()).await {
+        tracing::error!(%error, "could not kill the programs that an earlier operation left running on the data directory");
+    }
+}
+
+/// The deadline for reading the diverged WAL: half of the operation's remaining time.
+pub fn report_deadline(operation: &Operation) -> Instant {
+    deadline(Span(operation.until.since(now()).0 / 2))
+}

@@ -1,0 +1,38 @@
+//! Moves the data directory aside before a re-clone. No data is deleted.
+
+use super::rewind::report_deadline;
+use crate::host::clock::{instant, now};
+use crate::instance::context::Context;
+use crate::instance::convert::{failure, state_failure};
+use crate::instance::datadir::{losses, state_file};
+use primacy_core::instance::{Failure, Instance, Operation};
+
+/// Renames the data directory, with a manifest that says why and what it contains.
+pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance) -> Result<(), Failure> {
+    let (postgres, by) = (&ctx.postgres, instant(operation.until));
+    postgres.kill_orphans(by).await.map_err(failure)?;
+    let still_wanted = || ctx.with_node(|node| node.may_quarantine(operation, now())).unwrap_or(true);
+    // Checked before the loss report too, so that no loss is reported for a directory that stays in place.
+    if !still_wanted() {
+        return Err(Failure::TooLate);
+    }
+    // After an abandoned rewind, the whole timeline counts as diverged. The actual loss was reported before it began.
+    let abandoned_rewind = matches!(instance, Instance::Stopped { signal: false, .. })
+        && matches!(postgres.end_before_recovery(), Ok(Some(_)));
+    let diverged_at = operation.left.filter(|_| !abandoned_rewind);
+    let reason = match (instance, diverged_at) {
+        _ if abandoned_rewind => "recovery for an abandoned rewind wrote local WAL".to_owned(),
+        (Instance::Incomplete, _) => "incomplete: a clone or a rewind was interrupted".to_owned(),
+        (_, Some(position)) => format!("it diverged from the leader's history at {position}"),
+        (_, None) => "a re-clone was requested, or WAL that it needs is no longer available".to_owned(),
+    };
+    let aside = losses::describe(ctx, instance, &reason, diverged_at, report_deadline(operation)).await;
+    if !aside.partial
+        && let Err(error) = postgres.spool_before_removal(aside.left_at).await
+    {
+        tracing::warn!(%error, "unarchived WAL remains only in the data directory that is moved aside");
+    }
+    let path = postgres.quarantine(&aside, still_wanted, by).await.map_err(failure)?;
+    tracing::warn!(path = %path.display(), reason, "moved the data directory aside");
+    state_file::end_rewind(&ctx.data_dir).map_err(state_failure)
+}

@@ -1,0 +1,189 @@
+//! Keeps a standby streaming from the member that the core has told it to follow.
+
+use super::restore_watch::RestoreWatch;
+use super::wal_search::WalSearch;
+use crate::host::clock::now;
+use crate::instance::context::Context;
+use crate::instance::convert::failure;
+use crate::instance::timing::probe_deadline;
+use primacy_core::instance::{Failure, Instance};
+use primacy_core::policy::supervision::{ReplayPause, ReplicationStall};
+use primacy_core::{Epoch, Name, Span};
+use primacy_postgres::Instant;
+use std::cell::{Cell, RefCell};
+
+/// The upstream of the local standby, and the state of its replication.
+pub struct Follower {
+    ctx: Context,
+    /// The member and epoch being followed. `None` after a restart of the agent, so the core repeats its operation.
+    source: RefCell<Option<(Name, Epoch)>>,
+    /// The connection settings have changed since they were last written.
+    outdated: Cell<bool>,
+    stall: RefCell<ReplicationStall>,
+    replay: RefCell<ReplayPause>,
+    wal_search: WalSearch,
+    restore: RefCell<RestoreWatch>,
+}
+
+impl Follower {
+    /// Creates a follower without a source.
+    pub fn new(ctx: Context) -> Follower {
+        Follower {
+            ctx,
+            source: RefCell::default(),
+            outdated: Cell::new(false),
+            stall: RefCell::default(),
+            replay: RefCell::default(),
+            wal_search: WalSearch::default(),
+            restore: RefCell::default(),
+        }
+    }
+
+    /// The member and epoch being followed.
+    pub fn source(&self) -> Option<(Name, Epoch)> {
+        self.source.borrow().clone()
+    }
+
+    /// Makes the standby stream from `member`.
+    pub async fn follow(&self, member: &Name, epoch: Epoch, by: Instant) -> Result<(), Failure> {
+        self.configure(member, by).await?;
+        self.source.replace(Some((member.clone(), epoch)));
+        self.stall.take();
+        self.restore.take();
+        self.wal_search.reset();
+        Ok(())
+    }
+
+    /// Stops maintaining the connection. Call this before any operation after which no WAL may be received.
+    pub fn clear_source(&self) {
+        self.source.take();
+    }
+
+    /// Makes the next [`maintain`](Self::maintain) rewrite the connection settings, if there is a source.
+    pub fn settings_changed(&self) {
+        self.outdated.set(true);
+    }
+
+    /// Whether neither the source nor the archive has the WAL that the standby needs next. This is never reported while
+    /// replay is paused: no WAL arrives then anyway, and a re-clone could destroy rows that an operator is rescuing.
+    pub fn is_wal_missing(&self, streaming: bool, replay_paused: bool) -> bool {
+        self.source.borrow().is_some() && self.wal_search.is_wal_missing() && !streaming && !replay_paused
+    }
+
+    /// Whether `restore_command` is running and may have to be suspended soon.
+    pub fn needs_fast_probes(&self) -> bool {
+        self.restore.borrow().is_urgent()
+    }
+
+    /// Records the result of a probe.
+    pub fn observe(&self, instance: &Instance, replay_paused: bool) {
+        self.replay.borrow_mut().observe(replay_paused);
+        let mut stall = self.stall.borrow_mut();
+        stall.observe(instance, now());
+        if matches!(instance, Instance::Standby { streaming: true, .. }) && !stall.is_stalled() {
+            // WAL that was missing during one interruption says nothing about the next one.
+            self.wal_search.reset();
+        }
+    }
+
+    /// Repairs replication if necessary. Call this only between operations, because one may be closing the WAL sources.
+    pub async fn maintain(&self, instance: &Instance) {
+        self.restart_if_limits_too_low().await;
+        self.watch_restore(instance).await;
+        let Some((member, _)) = self.source() else { return };
+        if self.outdated.get()
+            && matches!(instance, Instance::Standby { .. })
+            && let Err(error) = self.configure(&member, probe_deadline()).await
+        {
+            tracing::debug!(%error, "could not apply the new replication settings; retrying");
+        }
+        self.reconnect_if_stalled(&member).await;
+    }
+
+    async fn configure(&self, member: &Name, by: Instant) -> Result<(), Failure> {
+        let source = self.ctx.upstream(member)?;
+        self.ctx.postgres.follow(&source, &self.ctx.elected_history(), by).await.map_err(failure)?;
+        self.outdated.set(false);
+        Ok(())
+    }
+
+    /// Stops a standby whose limits are lower than the primary's. The core starts it again, with the primary's values.
+    async fn restart_if_limits_too_low(&self) {
+        if !self.replay.borrow().must_compare_limits(self.ctx.in_maintenance()) {
+            return;
+        }
+        let too_low = self.ctx.postgres.has_insufficient_limits(probe_deadline()).await;
+        self.replay.borrow_mut().limits_compared();
+        match too_low {
+            Ok(false) => {}
+            Ok(true) => {
+                tracing::warn!(
+                    "WAL replay is paused because a limit such as max_connections is lower than on the primary; \
+                     restarting PostgreSQL with the primary's values"
+                );
+                if let Err(error) = self.ctx.postgres.request_shutdown() {
+                    tracing::warn!(%error, "could not stop PostgreSQL; restart it with `primacy restart`");
+                }
+            }
+            Err(error) => tracing::warn!(
+                %error,
+                "WAL replay is paused, and limits such as max_connections could not be compared with the primary's"
+            ),
+        }
+    }
+
+    /// Suspends a slow `restore_command`, and enables it again once the standby streams.
+    async fn watch_restore(&self, instance: &Instance) {
+        let has_command = self.ctx.settings().postgres.restore_command.is_some();
+        let (Instance::Standby { source: Some((member, _)), streaming, .. }, true) = (instance, has_command)
+        else {
+            self.restore.borrow_mut().observe(None, now());
+            return;
+        };
+        let by = probe_deadline();
+        if self.restore.borrow_mut().observe(self.ctx.postgres.running_restore(), now()) {
+            tracing::warn!("restore_command is slow; interrupting it to try streaming from {member} first");
+            if let Err(error) = self.ctx.postgres.suspend_restore(by).await {
+                tracing::warn!(%error, "could not interrupt restore_command");
+            }
+        } else if *streaming
+            && !self.stall.borrow().is_stalled()
+            && self.restore.borrow().is_suspended()
+            && self.configure(member, by).await.is_ok()
+        {
+            self.restore.take();
+        }
+    }
+
+    /// Rewrites the connection settings during a stall: the source's address may have changed, or PostgreSQL may have
+    /// missed the reload.
+    async fn reconnect_if_stalled(&self, member: &Name) {
+        let Some(stalled_for) = self.stall.borrow_mut().take_retry(now()) else { return };
+        let by = probe_deadline();
+        if let Ok(source) = self.ctx.upstream(member) {
+            self.wal_search.poll(self.ctx.postgres.clone(), source, self.ctx.elected_history()).await;
+        }
+        let result = self.configure(member, by).await;
+        if !self.stall.borrow_mut().take_warning(now()) {
+            return;
+        }
+        let stalled_s = stalled_for.0 / Span::secs(1).0;
+        if self.ctx.status.lock().details.paused {
+            // PostgreSQL starts no WAL receiver while replay is paused. An operator may be rescuing rows, so the agent
+            // does not resume it.
+            return tracing::warn!(
+                stalled_s,
+                "no WAL received from {member} because replay is paused; resume it with pg_wal_replay_resume()"
+            );
+        }
+        let (postgres_error, archive_error) = (self.ctx.postgres.last_failure(), self.wal_search.error());
+        tracing::warn!(
+            stalled_s,
+            error = result.err().map(tracing::field::display),
+            postgres_error,
+            wal_search_error = archive_error,
+            postgres_log = %self.ctx.postgres.log_path().display(),
+            "no WAL received from {member}; retrying the replication connection"
+        );
+    }
+}

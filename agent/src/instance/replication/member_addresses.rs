@@ -1,0 +1,162 @@
+//! Tracks the addresses of the other members, which `pg_hba.conf` admits for replication and rewind.
+//!
+//! A member may connect from another address than it advertises, so each one also publishes the local addresses that its
+//! routing table selects for the others. Host names are resolved here: in `pg_hba.conf` they would need reverse DNS.
+
+use crate::host::clock::duration;
+use crate::instance::context::Context;
+use crate::status::SOURCE_ADDRESSES_FIELD;
+use crate::store::directory::Member;
+use futures_util::future::join_all;
+use primacy_postgres::{Instant, files, format};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+/// The file in the run directory that caches the addresses, for a start while etcd is unreachable.
+const CACHE: &str = "member-addresses.json";
+
+const REFRESH: Duration = Duration::from_secs(1);
+const DNS_TIMEOUT: Duration = Duration::from_secs(2);
+const DNS_TTL: Duration = Duration::from_secs(5);
+
+#[derive(Default, Deserialize, Serialize)]
+struct Cache<T> {
+    members: T,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Peer {
+    host: String,
+    /// The addresses of `host`.
+    advertised: BTreeSet<IpAddr>,
+    /// The source addresses that the member has published.
+    sources: BTreeSet<IpAddr>,
+    #[serde(skip)]
+    resolved: Option<Instant>,
+    #[serde(skip, default = "Instant::now")]
+    seen: Instant,
+}
+
+impl Peer {
+    fn new(host: String) -> Peer {
+        Peer {
+            host,
+            advertised: BTreeSet::new(),
+            sources: BTreeSet::new(),
+            resolved: None,
+            seen: Instant::now(),
+        }
+    }
+
+    /// Resolves `host` unless the last answer is recent. While DNS fails, the last answer stays valid.
+    async fn resolve(&mut self) {
+        if self.resolved.is_some_and(|at| at.elapsed() < DNS_TTL) {
+            return;
+        }
+        if let Ok(Ok(found)) = timeout(DNS_TIMEOUT, lookup_host((self.host.as_str(), 0))).await {
+            self.advertised = found.map(|address| address.ip().to_canonical()).collect();
+        }
+        self.resolved = Some(Instant::now());
+    }
+}
+
+struct Tracker {
+    ctx: Context,
+    cache: PathBuf,
+    known: BTreeMap<String, Peer>,
+}
+
+/// Passes the cached addresses to the adapter, and starts a task that keeps them current.
+pub fn track(ctx: Context) {
+    let cache = ctx.run_dir.join(CACHE);
+    let Cache { members: known } =
+        format::decode(&std::fs::read(&cache).unwrap_or_default()).unwrap_or_default();
+    let tracker = Tracker { ctx, cache, known };
+    tracker.ctx.postgres.set_member_addresses(tracker.addresses());
+    tokio::spawn(tracker.run());
+}
+
+impl Tracker {
+    async fn run(mut self) {
+        let changed = self.ctx.directory.lock().member_changed.clone();
+        let (mut applied, mut cached, mut failed) = (None, Vec::new(), false);
+        loop {
+            let _ = timeout(REFRESH, changed.notified()).await;
+            let members = self.ctx.directory.lock().members.clone();
+            if members.is_empty() {
+                // Not even this member's key has been read from etcd.
+                continue;
+            }
+            self.update(&members).await;
+            let (addresses, sources) = (self.addresses(), self.own_sources());
+            self.ctx.status.lock().source_addresses = sources;
+            if applied.as_ref() != Some(&addresses) {
+                self.ctx.postgres.set_member_addresses(addresses.clone());
+                let result = self.ctx.postgres.refresh_hba().await;
+                if !std::mem::replace(&mut failed, result.is_err())
+                    && let Err(error) = &result
+                {
+                    tracing::warn!(%error, "could not write the members' addresses to pg_hba.conf; retrying");
+                }
+                applied = matches!(result, Ok(true)).then_some(addresses);
+            }
+            let text = format::encode(&Cache { members: &self.known }).unwrap_or_default();
+            if text != cached && files::write(self.cache.clone(), text.clone()).await.is_ok() {
+                cached = text;
+            }
+        }
+    }
+
+    async fn update(&mut self, members: &BTreeMap<String, Member>) {
+        let settings = self.ctx.settings();
+        for (name, member) in members.iter().filter(|(name, _)| name.as_str() != settings.name.as_str()) {
+            let Some((host, _)) = member.address() else { continue };
+            let known = self.known.remove(name).filter(|peer| peer.host == host);
+            let sources = member
+                .more
+                .get(SOURCE_ADDRESSES_FIELD)
+                .and_then(|list| BTreeSet::deserialize(list).ok())
+                .unwrap_or_default();
+            let peer = Peer { sources, seen: Instant::now(), ..known.unwrap_or_else(|| Peer::new(host)) };
+            self.known.insert(name.clone(), peer);
+        }
+        // In maintenance mode a standby keeps replicating although its agent is stopped or cannot reach etcd.
+        if !self.ctx.in_maintenance() {
+            let grace = duration(settings.slots.member_ttl.max(settings.core.ttl));
+            self.known.retain(|_, peer| peer.seen.elapsed() < grace);
+        }
+        join_all(self.known.values_mut().map(Peer::resolve)).await;
+    }
+
+    fn addresses(&self) -> BTreeSet<IpAddr> {
+        let mut all: BTreeSet<_> =
+            self.known.values().flat_map(|peer| &peer.advertised | &peer.sources).collect();
+        // Connections within 127.0.0.0/8 come from 127.0.0.1, also those of agents that publish no source address.
+        if all.iter().any(|address| address.is_ipv4() && address.is_loopback()) {
+            all.insert(Ipv4Addr::LOCALHOST.into());
+        }
+        all
+    }
+
+    fn own_sources(&self) -> BTreeSet<IpAddr> {
+        let routed = self.known.values().flat_map(|peer| &peer.advertised).copied().filter_map(source_for);
+        let settings = self.ctx.settings();
+        let advertised = settings.postgres.connect.host.parse().ok();
+        let all = routed.chain(settings.source_addresses.iter().copied());
+        all.filter(|address| Some(*address) != advertised).collect()
+    }
+}
+
+/// The local address of a connection to `target`. Connecting a UDP socket sends no packet.
+fn source_for(target: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect((target, 5432)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}

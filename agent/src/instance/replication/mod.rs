@@ -1,0 +1,11 @@
+//! Streaming replication: a standby's connection to its upstream, replication slots, and the members' addresses.
+
+mod follower;
+pub mod member_addresses;
+mod restore_watch;
+mod slot_upkeep;
+mod slots;
+mod wal_search;
+
+pub use follower::Follower;
+pub use slots::SlotManager;

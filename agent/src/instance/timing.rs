@@ -1,0 +1,22 @@
+//! Timeouts and intervals that several components share.
+
+use crate::host::clock::deadline;
+use primacy_core::Span;
+use primacy_postgres::Instant;
+
+/// The timeout of a probe, and of other short queries. A server that takes longer to answer is not healthy.
+pub const PROBE_TIMEOUT: Span = Span::secs(3);
+
+/// The interval between probes shortly after the instance has changed.
+pub const FAST_PROBE_INTERVAL: Span = Span::millis(200);
+
+/// The timeout of a step whose progress cannot be measured, within an operation that may take much longer.
+pub const STEP_TIMEOUT: Span = Span::secs(60);
+
+/// The pause between two attempts of a step that clients or an election may be waiting for.
+pub const RETRY_INTERVAL: Span = Span::millis(30);
+
+/// The deadline of a short query that starts now.
+pub fn probe_deadline() -> Instant {
+    deadline(PROBE_TIMEOUT)
+}
