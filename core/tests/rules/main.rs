@@ -33,6 +33,7 @@ mod rewind;
 mod shutdown;
 mod state_visitor;
 mod store;
+mod succession;
 mod successor;
 mod switchover;
 mod sync_replication;
