@@ -28,7 +28,7 @@
 use ahash::RandomState;
 use primacy_core::pause;
 use primacy_core::store::{Key, View};
-use primacy_core::touch::{
+use primacy_core::visit::{
     StateVisitor, visit_persistent_state, visit_request, visit_response, visit_shared, visit_view,
     visit_watch_event,
 };

@@ -2,7 +2,7 @@ use super::{Walker, canonicalise, walk};
 use crate::worlds::{WORLDS, WorldSpec};
 use primacy_core::pause;
 use primacy_core::store::{Key, View};
-use primacy_core::touch::StateVisitor;
+use primacy_core::visit::StateVisitor;
 use primacy_core::{DataDirId, Epoch, Incarnation, Nonce, OpId, Revision, Span, Time};
 use primacy_sim::rng::Rng;
 use primacy_sim::world::event::{Event, HostId};

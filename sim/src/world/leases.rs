@@ -4,7 +4,7 @@ use super::event::HostId;
 use super::host::SimGuard;
 use super::state::World;
 use primacy_core::event::Eligibility;
-use primacy_core::role::claiming::ClaimKind;
+use primacy_core::role::ClaimKind;
 use primacy_core::store::{LeaseRecord, View};
 use primacy_core::{Epoch, Name, Node, Role};
 
