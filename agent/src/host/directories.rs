@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn lock_error_names_the_process() {
-        let dir = scratch("holder");
+        let dir = scratch("pid");
         let held = lock(&dir).expect("it is free");
         let refused = format!("{:#}", lock(&dir).expect_err("it is held"));
         assert!(refused.contains(&format!("process {} holds", std::process::id())), "{refused}");

@@ -24,7 +24,8 @@ impl Archiver {
             let survey = self.next_survey().await;
             let unspooled = || survey.pending.iter().filter(|file| !file.spooled);
             let oldest = unspooled().filter_map(number).min();
-            // A former primary may have the only copy of its queue, which does not grow any more.
+            // A former primary may hold the only copy of its queued segments. That queue no longer grows, so all
+            // of it is retained.
             let own = unspooled().filter(|file| file.marker == Marker::Ready).filter_map(number);
             let from = own.fold(retain_from(oldest, survey.current, survey.inventory.wal_free), u64::min);
             if oldest.is_some_and(|oldest| oldest < from) && shortage.is_due(now(), "space").is_some() {

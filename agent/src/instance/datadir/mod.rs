@@ -1,4 +1,5 @@
-//! The agent's own records about the data directory and about directories that were set aside.
+//! The agent's own records about the data directory, and about directories that were set aside (which the PostgreSQL
+//! adapter calls quarantined).
 
 pub mod losses;
 pub mod offline;
