@@ -26,16 +26,9 @@ pub mod faults;
 pub mod host;
 pub mod lab;
 pub mod network;
-pub mod parts;
 pub mod patroni;
 pub mod supervisor;
 pub mod system;
 pub mod tally;
 pub mod tools;
-
-// TEMP-ALIAS
-pub use system::{packages, paths as place, postgres};
-#[doc(hidden)]
-pub mod keeper {
-    pub use crate::system::processes;
-}
+pub mod verify;

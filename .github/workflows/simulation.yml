@@ -1,6 +1,6 @@
-# Seeded simulations and the model checker, on machines of your own or GitHub's: they need nothing but a Rust toolchain.
-# Each run takes other seeds than the one before. A failing seed is told with the command that replays it.
-name: nets
+# Runs the simulator and the model checker, which need only a Rust toolchain.
+# Each run uses new seeds. A failing seed is printed with the command that replays it.
+name: Simulation and model checking
 on:
   push:
   schedule:
@@ -8,7 +8,7 @@ on:
   workflow_dispatch:
     inputs:
       seeds:
-        description: how many seeds
+        description: Number of seeds to simulate
         default: "5000"
 
 jobs:
@@ -17,11 +17,11 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      - name: seeds
+      - name: Simulate the core
         run: |
           from=$((GITHUB_RUN_NUMBER * 1000000))
           cargo sim sweep --seeds $from..$((from + ${{ inputs.seeds || 2000 }})) --junit sweep.xml
-      - name: the agent's own loop
+      - name: Simulate the agent's event loop
         if: ${{ !cancelled() }}
         run: |
           from=$((GITHUB_RUN_NUMBER * 1000000))

@@ -1,0 +1,14 @@
+//! `cargo verify`: runs all checks of the repository.
+//!
+//! The table of steps, which is the place to tune what runs by default, is in `steps.rs`.
+
+mod execute;
+mod output;
+mod progress;
+mod released;
+mod schedule;
+mod scripts;
+mod steps;
+
+pub use schedule::run;
+pub use steps::{Step, select};

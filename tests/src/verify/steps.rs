@@ -1,0 +1,186 @@
+//! The steps of `cargo verify`.
+//!
+//! A default run should finish within [`TARGET`] after the build on two cores. To shorten it, narrow a `Quick` step's
+//! arguments or make the step `Full`. `--full` must always cover everything that the default run covers.
+
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+
+use super::{released, scripts};
+use Lane::{Background, Foreground, Setup};
+use Mode::{Always, Full, Quick};
+
+/// The intended duration of a default run after the build, on two cores.
+pub(super) const TARGET: Duration = Duration::from_secs(12 * 60);
+
+/// The runs that include a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    Always,
+    /// Only the default run; `--full` has a longer step of the same name.
+    Quick,
+    /// Only `--full`, or a run that names the step.
+    Full,
+}
+
+/// When a step runs relative to the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lane {
+    /// Runs alone, before all other steps.
+    Setup,
+    /// Uses real processes and timeouts, and mostly waits. These steps run one at a time at normal priority.
+    Foreground,
+    /// Only computes, so its result does not depend on timing. In a default run, these steps run one at a time at the
+    /// lowest priority, on the CPU time that the foreground steps leave unused.
+    Background,
+}
+
+/// The work of a step.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Action {
+    /// Installs the lab's missing Debian packages.
+    InstallPackages,
+    /// Runs a command line. A program written as `@name` is taken from the build step's output, because `cargo run`
+    /// could select other features and build it again.
+    Run(&'static str),
+    /// Runs the command that the function prepares.
+    Prepare(fn() -> Result<Command>),
+}
+
+/// One step of `cargo verify`.
+#[derive(Clone, Copy, Debug)]
+pub struct Step {
+    pub(super) name: &'static str,
+    /// Further names that select this step: its group, or a former name.
+    aliases: &'static [&'static str],
+    mode: Mode,
+    pub(super) lane: Lane,
+    /// The time after which the step is killed. It is several times the normal duration, to allow for slow machines.
+    pub(super) timeout: Duration,
+    /// Whether a failure skips all later steps.
+    pub(super) required: bool,
+    pub(super) action: Action,
+}
+
+const fn step(name: &'static str, mode: Mode, lane: Lane, minutes: u64, command: &'static str) -> Step {
+    let (timeout, action) = (Duration::from_secs(minutes * 60), Action::Run(command));
+    Step { name, aliases: &[], mode, lane, timeout, required: false, action }
+}
+
+impl Step {
+    const fn aliases(self, aliases: &'static [&'static str]) -> Step {
+        Step { aliases, ..self }
+    }
+
+    const fn required(self) -> Step {
+        Step { required: true, ..self }
+    }
+
+    const fn action(self, action: Action) -> Step {
+        Step { action, ..self }
+    }
+
+    fn is_named(&self, name: &str) -> bool {
+        self.name == name || self.aliases.contains(&name)
+    }
+}
+
+/// All steps in order: name, mode, lane, timeout in minutes, command.
+///
+/// The background lane starts with steps that do not use cargo, so that the `tests` step gets cargo's build lock first.
+#[rustfmt::skip]
+const STEPS: &[Step] = &[
+    step("packages",    Always, Setup,       10, "").action(Action::InstallPackages).required(),
+    step("format",      Always, Setup,        1, "cargo fmt --all --check -- --color never"),
+    step("scripts",     Always, Setup,        1, "").action(Action::Prepare(scripts::shellcheck)),
+    step("build",       Always, Setup,       40, "cargo build --release --workspace --all-targets").required(),
+    step("tidy",        Always, Setup,        2, "cargo test --release --workspace --test tidy"),
+    step("api",         Always, Setup,        5, "cargo build --release --workspace --test released_api"),
+
+    step("simulation",  Quick,  Background,  15, "@primacy-sim sweep --seeds 0..1000"),
+    step("simulation",  Full,   Background,  60, "@primacy-sim sweep --seeds 0..5000"),
+    step("driver",      Always, Background,  15, "@primacy-sim driver"),
+    step("clippy",      Always, Background,  30, "cargo clippy --release --workspace --all-targets -- -D warnings"),
+    step("docs",        Always, Background,  20, r#"cargo doc --release --workspace --no-deps --config build.rustdocflags=["-D","warnings"]"#),
+    step("old-callers", Full,   Background,  20, "").action(Action::Prepare(released::check)).aliases(&["api"]),
+    step("exhaust",     Quick,  Background,  20, "@primacy-sim exhaust --every 15 switchover failover clean-stop"),
+    step("exhaust",     Full,   Background,  30, "@primacy-sim exhaust switchover failover clean-stop"),
+    step("exhaust-all", Full,   Background,  60, "@primacy-sim exhaust --every 7 --pairs 3000").aliases(&["exhaust"]),
+    step("bugs",        Quick,  Background,  30, "@primacy-sim bugs --within 30").aliases(&["mistakes"]),
+    step("bugs",        Full,   Background,  60, "@primacy-sim bugs").aliases(&["mistakes"]),
+    step("model",       Quick,  Background,  20, "@primacy-model check --within 90"),
+    step("model",       Full,   Background,  30, "@primacy-model check"),
+    step("model-bugs",  Full,   Background,  60, "@primacy-model bugs").aliases(&["bugs", "mistakes"]),
+
+    step("tests",       Always, Foreground,  30, "cargo test --release --workspace --no-fail-fast -- --skip tidy::"),
+    step("slow-tests",  Full,   Foreground,   5, "cargo test --release --workspace -- --ignored").aliases(&["tests"]),
+    step("network",     Always, Foreground,   1, "@lab check"),
+    step("clusters",    Quick,  Foreground,  10, "@lab --name verify fault quick"),
+    step("clusters",    Full,   Foreground,  60, "@lab --name verify fault all --times 3"),
+    step("cases",       Quick,  Foreground,  30, "@lab case quick"),
+    step("cases",       Full,   Foreground, 120, "@lab case all"),
+    step("fence",       Full,   Foreground,  30, "@lab fence --load=idle,busy --kill=agent,guard,both"),
+    step("samples",     Full,   Foreground,  15, "@lab --name verify samples"),
+    step("tools",       Full,   Foreground,  15, "@lab --name verify tools"),
+    step("scenarios",   Full,   Foreground,  15, "@lab --name verify scenario").aliases(&["stories"]),
+    step("postgres-14", Full,   Foreground,  60, "@verify --postgres 14 tests clusters cases"),
+    step("postgres-16", Full,   Foreground,  60, "@verify --postgres 16 tests clusters cases"),
+    step("postgres-17", Full,   Foreground,  60, "@verify --postgres 17 tests clusters cases"),
+    step("postgres-18", Full,   Foreground,  60, "@verify --postgres 18 tests clusters cases"),
+];
+
+/// The steps of a default or full run, limited to `names` unless that is empty.
+///
+/// A name that only `--full` has selects its step in a default run, too.
+///
+/// # Errors
+/// Fails if a name is unknown.
+pub fn select(full: bool, names: &[String]) -> Result<Vec<Step>> {
+    if let Some(unknown) = names.iter().find(|name| !STEPS.iter().any(|step| step.is_named(name))) {
+        let mut known: Vec<_> = STEPS.iter().map(|step| step.name).collect();
+        known.dedup();
+        bail!("unknown step {unknown}; available: {}", known.join(" "));
+    }
+    let in_run = |step: &Step| step.mode == Always || (step.mode == Full) == full;
+    let only_in_full = |name: &str| !STEPS.iter().any(|step| step.is_named(name) && in_run(step));
+    let selected = |step: &&Step| match names {
+        [] => in_run(step),
+        _ => names.iter().any(|name| step.is_named(name) && (in_run(step) || only_in_full(name))),
+    };
+    Ok(STEPS.iter().filter(selected).copied().collect())
+}
+
+#[cfg(test)]
+impl Step {
+    pub(super) fn for_test(name: &'static str, lane: Lane, command: &'static str) -> Step {
+        step(name, Always, lane, 1, command)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(full: bool, names: &str) -> Vec<&'static str> {
+        let names: Vec<_> = names.split_whitespace().map(String::from).collect();
+        select(full, &names).unwrap().iter().map(|step| step.name).collect()
+    }
+
+    #[test]
+    fn full_run_has_every_default_step_exactly_once() {
+        let full = names(true, "");
+        for name in names(false, "").iter().chain(&full) {
+            assert_eq!(full.iter().filter(|other| *other == name).count(), 1, "{name}");
+        }
+    }
+
+    #[test]
+    fn former_names_and_full_only_names_select_their_steps() {
+        assert_eq!(names(false, "mistakes"), ["bugs"]);
+        assert_eq!(names(true, "mistakes"), ["bugs", "model-bugs"]);
+        assert_eq!(names(false, "stories samples tests"), ["tests", "samples", "scenarios"]);
+        assert!(select(false, &["nope".into()]).unwrap_err().to_string().contains("simulation driver"));
+    }
+}
