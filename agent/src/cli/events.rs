@@ -115,8 +115,8 @@ mod tests {
     #[test]
     fn formats_time_and_message() {
         let line =
-            r#"{"id": 7, "at": "then", "kind": "stopped", "sentence": "has stopped in order", "fields": {}}"#;
-        assert_eq!(format_event(line), "then  has stopped in order");
+            r#"{"id": 7, "at": "then", "kind": "stopped", "sentence": "agent stopped", "fields": {}}"#;
+        assert_eq!(format_event(line), "then  agent stopped");
         assert_eq!(format_event("garbage"), "garbage");
     }
 }

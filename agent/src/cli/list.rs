@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn progress_column_is_optional() {
-        let copies = json!({"what": "copy from another member", "seconds": 9, "done_bytes": 440_401_920,
+        let cloning = json!({"what": "copy from another member", "seconds": 9, "done_bytes": 440_401_920,
             "total_bytes": 1_048_576_000, "percent": 42, "bytes_per_second": 36_700_160, "eta_seconds": 16});
         let drawn = |progress: &Value| {
             let mut contents = Contents::default();
@@ -265,7 +265,7 @@ mod tests {
             table("x", &rows, Order::ByName)
         };
         let line = "| creating replica |";
-        let text = drawn(&copies);
+        let text = drawn(&cloning);
         assert!(
             text.contains(line) && text.contains("copy from another member, 42 %, 35 MB/s, 16 s left"),
             "{text}"

@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn merges_directory_in_name_order() {
-        let dir = std::env::temp_dir().join(format!("primacy-folder-{}", std::process::id()));
+        let dir = std::env::temp_dir().join(format!("primacy-directory-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a directory");
         let refused = |why: Result<String, String>| why.expect_err("an error");
         assert!(refused(text_at(&dir)).ends_with("contains no .yml or .yaml file"));

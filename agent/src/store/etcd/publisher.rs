@@ -259,12 +259,12 @@ mod tests {
         let member = |key: serde_json::Value| {
             without_positions(serde_json::from_value(key).expect("the key of a member"))
         };
-        let copies = |what: &str, percent: u64| {
+        let cloning = |what: &str, percent: u64| {
             json!({"state": "creating replica", "xlog_location": percent,
             "progress": {"what": what, "percent": percent}})
         };
-        assert_eq!(member(copies("copy", 1)), member(copies("copy", 2)));
-        assert_ne!(member(copies("copy", 1)), member(copies("rewind", 1)));
-        assert_ne!(member(copies("copy", 1)), member(json!({"state": "creating replica"})));
+        assert_eq!(member(cloning("copy", 1)), member(cloning("copy", 2)));
+        assert_ne!(member(cloning("copy", 1)), member(cloning("rewind", 1)));
+        assert_ne!(member(cloning("copy", 1)), member(json!({"state": "creating replica"})));
     }
 }

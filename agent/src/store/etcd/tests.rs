@@ -144,7 +144,7 @@ fn rejects_record_under_wrong_key() {
     let epoch =
         EpochRecord { epoch: Epoch(2), holder: "a".into(), nonce: Nonce(1), fork: None, checkpointed: false };
     let value = encode(&Record::Epoch(epoch));
-    let error = decode(&Key::Epoch(Epoch(3)), b"/s/c/primacy/epochs/3", &value).expect_err("garbage");
+    let error = decode(&Key::Epoch(Epoch(3)), b"/s/c/primacy/epochs/3", &value).expect_err("an invalid record");
     let text = "invalid value of /s/c/primacy/epochs/3 in the store: the record belongs under another key";
     assert_eq!(error.to_string(), text);
 }
@@ -518,7 +518,7 @@ async fn full_etcd_is_logged_once() {
     assert_eq!(log.count("etcd writes") + log.count("etcd reads"), 0, "no other availability message");
     let status = client.status(&client.current_endpoint(), Instant::now() + TIMEOUT).await.expect("a status");
     maintenance::report_database_size(&client.current_endpoint(), &status);
-    assert_eq!(log.count("has reached its quota"), 2, "its alarm says the same");
+    assert_eq!(log.count("has reached its quota"), 2, "the alarm gives the same message");
 }
 
 #[tokio::test]
@@ -540,7 +540,7 @@ async fn warns_of_large_database() {
 async fn saves_cluster_id() {
     let etcd = TestStore::start().await;
     let run_dir = etcd.dir.join("run");
-    std::fs::create_dir_all(&run_dir).expect("a folder");
+    std::fs::create_dir_all(&run_dir).expect("a directory");
     assert_eq!(maintenance::saved_cluster_id(&run_dir), None);
     let cluster = etcd.raw().cluster(Instant::now() + TIMEOUT).await.expect("an id");
     let monitor = tokio::spawn(maintenance::monitor(etcd.raw(), run_dir.clone()));
@@ -550,7 +550,7 @@ async fn saves_cluster_id() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     monitor.abort();
-    std::fs::write(run_dir.join("etcd-cluster"), "?").expect("garbage");
+    std::fs::write(run_dir.join("etcd-cluster"), "?").expect("written");
     assert_eq!(maintenance::saved_cluster_id(&run_dir), None, "an invalid file counts as absent");
 }
 
