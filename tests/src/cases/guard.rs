@@ -23,10 +23,10 @@ fn overload(cluster: &Cluster) -> Result<()> {
     let log = node.home().join("data.run/guard.log");
     let logs = |text| wait_until(text, TIMEOUT, || Ok(std::fs::read_to_string(&log)?.contains(text)));
     node.signal(&[Target::Agent], Signal::Stop)?;
-    logs("PostgreSQL is suspended")?;
+    logs("suspending PostgreSQL")?;
     ensure!(!node.try_run(&["pg_isready", "--timeout=1"])?.success, "PostgreSQL still answers");
     node.signal(&[Target::Agent], Signal::Continue)?;
-    logs("PostgreSQL continues")?;
+    logs("resuming PostgreSQL")?;
     ensure!(node.sql_in("postgres", &["CREATE TABLE t ()", "SELECT pg_postmaster_start_time()"])? == started);
     Ok(())
 }

@@ -124,7 +124,7 @@ impl Cluster {
         };
         refused("edit-config --force -p work_men=1MB", "unrecognized configuration parameter")?;
         refused("edit-config --force -s ttl=1", "ttl")?;
-        refused("pause robin", "of the cluster batman")?;
+        refused("pause robin", "belongs to cluster batman")?;
         let before = self.primacy(leader, "show-config")?;
         capture(self.program("etcdctl", &format!("--endpoints {ETCD} put /service/batman/config garbage")))?;
         let after = retry(|| self.primacy(leader, "show-config"))?;
