@@ -190,11 +190,6 @@ impl Contents {
         Some((name.to_owned(), Upstream { host, port }))
     }
 
-    // TEMP-ALIAS
-    pub fn to_copy_from(&self, me: &Name, epoch: Epoch) -> Option<(String, Upstream)> {
-        self.clone_source(me, epoch)
-    }
-
     /// Records a member's report. An invalid value counts as absent.
     pub fn update_note(&mut self, name: &str, value: &[u8]) {
         match serde_json::from_slice(value) {
