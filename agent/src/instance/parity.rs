@@ -235,18 +235,18 @@ async fn unconfirmed(node: &Node) {
     let mut client = node.psql("INSERT INTO t VALUES (1)");
     let client = client.stderr(Stdio::piped()).spawn().unwrap();
     let (waits, until) = ("SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'", soon());
-    while node.ask(waits).is_empty() {
+    while node.query(waits).is_empty() {
         assert!(Instant::now() < until, "the commit does not wait for a standby");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    node.ask(&format!("SELECT pg_cancel_backend(pid) FROM ({waits}) AS waits"));
+    node.query(&format!("SELECT pg_cancel_backend(pid) FROM ({waits}) AS waits"));
     let done = client.wait_with_output().unwrap();
     let stderr = String::from_utf8_lossy(&done.stderr);
     assert!(done.status.success() && stderr.contains("canceling wait"), "{stderr}");
 }
 
 async fn observe(node: &Node) -> Instance {
-    if !node.runner.lives() {
+    if !node.runner.is_running() {
         return match node.postgres.inspect(soon()).await.unwrap() {
             DataDirState::Present(found) => Instance::Stopped {
                 data: data(found.system_id, found.position, &found.forks),
@@ -279,7 +279,7 @@ async fn observe(node: &Node) -> Instance {
 async fn run_on_both(steps: &[Step]) {
     let mut simulated = Simulated::new();
     let waits = steps.iter().any(|step| matches!(step, Step::Require(..)));
-    let node = |name| Node::new(name).but(|settings| settings.synchronous = waits);
+    let node = |name| Node::new(name).reconfigured(|settings| settings.synchronous = waits);
     let real = Real { nodes: ["a", "b", "c"].map(node) };
     for step in steps {
         simulated.take(*step);
