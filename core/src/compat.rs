@@ -75,8 +75,6 @@ pub(crate) mod root {
         pub fn touch_news(value: &mut WatchEvent, touch: &mut dyn Touch) {
             visitor::visit_watch_event(value, touch);
         }
-        // TEMP-ALIAS
-        pub use crate::protocol::visitor::*;
     }
 
     #[doc(hidden)]

@@ -354,6 +354,16 @@ impl Host {
         {
             effects.extend(self.node.handle(self.now, Input::Contact(contact)));
         }
+        self.queue(effects)
+    }
+
+    /// Changes the configuration of the running node and queues the resulting effects.
+    pub fn reconfigure(&mut self, config: Config) -> Vec<Effect> {
+        let effects = self.node.reconfigure(self.now, config.into());
+        self.queue(effects)
+    }
+
+    fn queue(&mut self, effects: Vec<Effect>) -> Vec<Effect> {
         for effect in effects.clone() {
             match effect {
                 Effect::Store { id, until, request } => {
