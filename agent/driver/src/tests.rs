@@ -1,4 +1,4 @@
-//! The driver with hand-made parts, polled by hand: nothing happens between two polls that a test doesn't do.
+//! Tests the driver against fakes. The tests poll it manually, so nothing happens between two polls.
 
 use crate::{ARM_TIMEOUT, Clock, Exit, ExternalIo, OPERATION_GRACE, Postgres, Store, run};
 use primacy_core::effect::Reply;
@@ -21,18 +21,21 @@ use std::task::{Context, Poll, Waker};
 struct World {
     now: Cell<Time>,
     answer: RefCell<Option<Response>>,
-    asked: Cell<usize>,
+    requests: Cell<usize>,
     guard: RefCell<VecDeque<Guard>>,
     instances: RefCell<VecDeque<Observation>>,
-    orders: RefCell<Vec<String>>,
+    operations: RefCell<Vec<String>>,
     performed: RefCell<Option<OperationResult>>,
     command: RefCell<Option<(RequestId, Command)>>,
     contact: RefCell<Option<ProbeResult>>,
     promised: RefCell<Option<FailsafeGrant>>,
     inputs: RefCell<Vec<Input>>,
+    config: RefCell<Option<Arc<Config>>>,
+    /// For each configuration change, the node's new `ttl` and the number of inputs recorded before it.
+    reconfigured: RefCell<Vec<(Span, usize)>>,
 }
 
-/// Waits until `take` has something. Woken by nobody: the tests poll again.
+/// Resolves once `take` returns a value. It registers no waker, because the tests poll again.
 fn when<T>(take: impl FnMut() -> Option<T>) -> impl Future<Output = T> {
     let mut take = take;
     poll_fn(move |_| take().map_or(Poll::Pending, Poll::Ready))
@@ -49,7 +52,7 @@ impl Clock for World {
 
 impl Store for World {
     fn ask(&self, _: Request, _: Time) -> impl Future<Output = Response> {
-        self.asked.set(self.asked.get() + 1);
+        self.requests.set(self.requests.get() + 1);
         when(|| self.answer.borrow_mut().take())
     }
     fn news(&self) -> impl Future<Output = WatchEvent> {
@@ -57,19 +60,19 @@ impl Store for World {
     }
 }
 
-/// Says when an order is dropped.
+/// Records the end of an operation when its future is dropped.
 struct Dropped<'a>(&'a World, Op);
 
 impl Drop for Dropped<'_> {
     fn drop(&mut self) {
-        self.0.orders.borrow_mut().push(format!("end {}", self.1));
+        self.0.operations.borrow_mut().push(format!("end {}", self.1));
     }
 }
 
 impl Postgres for World {
-    async fn perform(&self, order: Operation) -> OperationResult {
-        self.orders.borrow_mut().push(format!("begin {}", order.op));
-        let _dropped = Dropped(self, order.op);
+    async fn perform(&self, operation: Operation) -> OperationResult {
+        self.operations.borrow_mut().push(format!("begin {}", operation.op));
+        let _dropped = Dropped(self, operation.op);
         when(|| self.performed.borrow_mut().take()).await
     }
     fn report(&self) -> impl Future<Output = Observation> {
@@ -98,6 +101,12 @@ impl ExternalIo for World {
     fn handled(&self, _: Time, input: &Input, _: &Node) {
         self.inputs.borrow_mut().push(input.clone());
     }
+    fn next_config(&self) -> impl Future<Output = Arc<Config>> {
+        when(|| self.config.borrow_mut().take())
+    }
+    fn reconfigured(&self, _: Time, node: &Node) {
+        self.reconfigured.borrow_mut().push((node.config().ttl, self.inputs.borrow().len()));
+    }
 }
 
 impl World {
@@ -109,7 +118,7 @@ impl World {
         self.inputs.take()
     }
 
-    /// Whatever the agent waits for at the start is under way: a look and a read.
+    /// Starts the driver and advances it until the initial probe and store read are in flight.
     fn started<'a>(&'a self) -> Pin<Box<dyn Future<Output = Exit> + 'a>> {
         let config = Arc::new(Config::new("a".into(), Span::secs(5)));
         let node = Node::new(config, Incarnation(1), PersistentState::default());
@@ -129,31 +138,31 @@ fn step(running: Pin<&mut (impl Future<Output = Exit> + ?Sized)>) -> Option<Exit
     }
 }
 
-fn found(instance: Instance) -> Observation {
+fn observation(instance: Instance) -> Observation {
     Observation { instance, saved: Some(PersistentState::default()), full: false }
 }
 
 fn absent() -> OperationResult {
-    OperationResult { failure: None, found: found(Instance::Absent) }
+    OperationResult { failure: None, found: observation(Instance::Absent) }
 }
 
 #[test]
-fn a_request_without_an_answer_is_unknown_at_its_time() {
+fn unanswered_request_is_unknown_at_its_deadline() {
     let world = World::default();
     let mut running = world.started();
-    assert_eq!(world.asked.get(), 1);
+    assert_eq!(world.requests.get(), 1);
     world.at(Time(1) + Span::millis(400) - Span(1));
     step(running.as_mut());
     assert!(world.inputs().is_empty());
     world.at(Time(1) + Span::millis(400));
-    // Late, though it is there when the driver looks.
+    // The response is ready in the same poll as the deadline, so it counts as late.
     world.answer.replace(Some(Response::Read(Some(View::default()))));
     step(running.as_mut());
     assert!(world.inputs().contains(&Input::Answered(OpId(2), Response::Read(None))));
 }
 
 #[test]
-fn an_answer_reaches_the_node_under_the_name_of_its_request() {
+fn response_carries_its_request_id() {
     let world = World::default();
     let mut running = world.started();
     world.answer.replace(Some(Response::Read(Some(View::default()))));
@@ -165,17 +174,18 @@ fn an_answer_reaches_the_node_under_the_name_of_its_request() {
 }
 
 #[test]
-fn a_new_order_ends_the_one_before() {
+fn new_operation_cancels_the_previous_one() {
     let world = World::default();
     let mut running = world.started();
     world.guard.borrow_mut().push_back(Guard::Lost);
     step(running.as_mut());
-    let orders = world.orders.borrow().join(", ");
-    assert_eq!(orders, "begin look at the instance, end look at the instance, begin kill the instance");
+    let operations = world.operations.borrow().join(", ");
+    let (probe, kill) = (Op::Look, Op::Kill);
+    assert_eq!(operations, format!("begin {probe}, end {probe}, begin {kill}"));
 }
 
 #[test]
-fn an_order_that_outlives_its_time_is_ended() {
+fn overdue_operation_is_cancelled() {
     let world = World::default();
     let mut running = world.started();
     world.at(Time(1) + Span::secs(60) + OPERATION_GRACE);
@@ -186,10 +196,10 @@ fn an_order_that_outlives_its_time_is_ended() {
 }
 
 #[test]
-fn the_instance_is_not_asked_while_an_order_is_carried_out() {
+fn instance_is_not_probed_during_an_operation() {
     let world = World::default();
     let mut running = world.started();
-    world.instances.borrow_mut().push_back(found(Instance::Incomplete));
+    world.instances.borrow_mut().push_back(observation(Instance::Incomplete));
     step(running.as_mut());
     assert!(world.inputs().is_empty());
     world.performed.replace(Some(absent()));
@@ -197,12 +207,12 @@ fn the_instance_is_not_asked_while_an_order_is_carried_out() {
     let inputs = world.inputs();
     assert_eq!(
         inputs[..2],
-        [Input::Performed(OpId(1), absent()), Input::Instance(found(Instance::Incomplete))]
+        [Input::Performed(OpId(1), absent()), Input::Instance(observation(Instance::Incomplete))]
     );
 }
 
 #[test]
-fn the_guard_is_heard_first() {
+fn guard_input_has_priority() {
     let world = World::default();
     let mut running = world.started();
     world.answer.replace(Some(Response::Read(Some(View::default()))));
@@ -215,36 +225,49 @@ fn the_guard_is_heard_first() {
 #[test]
 fn a_guard_that_does_not_acknowledge_counts_as_lost() {
     let world = World::default();
-    let mut lanes = crate::lanes::Lanes::new(&world, &world, &world, &world);
-    lanes.arm(Epoch(1), Time(10));
+    let mut tasks = crate::tasks::Tasks::new(&world, &world, &world, &world);
+    tasks.arm(Epoch(1), Time(10));
     world.at(Time(0) + ARM_TIMEOUT);
-    let mut next = pin!(lanes.next());
+    let mut next = pin!(tasks.next());
     let polled = next.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-    assert_eq!(polled, Poll::Ready(Input::Guard(Guard::Lost)));
+    assert_eq!(polled, Poll::Ready(crate::tasks::Next::Input(Input::Guard(Guard::Lost))));
 }
 
 #[test]
-fn a_node_that_has_stopped_ends_the_loop() {
+fn stopped_node_ends_the_loop() {
     let world = World::default();
     let mut running = world.started();
     world.command.replace(Some((RequestId(1), Command::Shutdown)));
     assert!(step(running.as_mut()).is_none());
     world.performed.replace(Some(absent()));
-    let exit = step(running.as_mut()).expect("an end");
+    let exit = step(running.as_mut()).expect("the driver exits");
     assert_eq!(*exit.node.role(), Role::Stopped);
 }
 
 #[test]
-fn the_node_hears_what_others_say_again_and_again() {
+fn peer_results_are_delivered_repeatedly() {
     let world = World::default();
     let mut running = world.started();
     let (epoch, asked) = (Epoch(2), Time(1));
     for member in ["b", "c"] {
         let contact = ProbeResult { epoch, asked, answered: member == "b" };
-        let promise = FailsafeGrant { member: member.into(), epoch, asked };
+        let grant = FailsafeGrant { member: member.into(), epoch, asked };
         world.contact.replace(Some(contact));
-        world.promised.replace(Some(promise.clone()));
+        world.promised.replace(Some(grant.clone()));
         step(running.as_mut());
-        assert_eq!(world.inputs(), [Input::Contact(contact), Input::Promised(promise)]);
+        assert_eq!(world.inputs(), [Input::Contact(contact), Input::Promised(grant)]);
+    }
+}
+
+#[test]
+fn config_change_reaches_the_node_before_pending_inputs() {
+    let world = World::default();
+    let mut running = world.started();
+    for ttl in [Span::secs(9), Span::secs(7)] {
+        world.guard.borrow_mut().push_back(Guard::Idle);
+        world.config.replace(Some(Arc::new(Config::new("a".into(), ttl))));
+        step(running.as_mut());
+        assert_eq!(world.reconfigured.take(), [(ttl, 0)]);
+        assert_eq!(world.inputs(), [Input::Guard(Guard::Idle)]);
     }
 }

@@ -1,0 +1,77 @@
+//! The traits through which the driver performs I/O, and the timeouts that it enforces on them.
+
+use primacy_core::effect::Reply;
+use primacy_core::instance::{Observation, Operation, OperationResult};
+use primacy_core::store::{Request, Response, WatchEvent};
+use primacy_core::{
+    Command, Config, Epoch, Event, FailsafeGrant, Guard, Input, Node, ProbeResult, RequestId, Span, Time,
+};
+use std::future::{Future, pending};
+use std::sync::Arc;
+
+/// How long the guard may take to acknowledge a kill deadline before it counts as lost.
+pub const ARM_TIMEOUT: Span = Span::millis(500);
+
+/// How long after its deadline a PostgreSQL operation is cancelled. Operations normally enforce the deadline themselves,
+/// and need this time to report the state in which they left the server.
+pub const OPERATION_GRACE: Span = Span::millis(250);
+
+/// A monotonic clock that keeps counting while the host is suspended.
+pub trait Clock {
+    /// Returns the current time, which never decreases.
+    fn now(&self) -> Time;
+    /// Completes at `time`, or immediately if `time` has passed.
+    fn sleep_until(&self, time: Time) -> impl Future<Output = ()>;
+}
+
+/// The distributed store that holds the cluster's records.
+pub trait Store {
+    /// Executes a request and responds by `until`. If the future is dropped, the outcome is unknown.
+    fn ask(&self, request: Request, until: Time) -> impl Future<Output = Response>;
+    /// Waits for the next watch event. Must be cancel safe: dropping the future loses no event.
+    fn news(&self) -> impl Future<Output = WatchEvent>;
+}
+
+/// The local PostgreSQL server and the guard process that fences it.
+pub trait Postgres {
+    /// Executes an operation. Dropping the future must cancel it and end its helper processes, such as `pg_basebackup`.
+    fn perform(&self, operation: Operation) -> impl Future<Output = OperationResult>;
+    /// Waits for the next observation of the server. The future is dropped when an operation starts, and the method is
+    /// called again when the operation ends.
+    fn report(&self) -> impl Future<Output = Observation>;
+    /// Sets the guard's kill deadline to `until` and returns the state that the guard acknowledges. Starts a guard if
+    /// none is running.
+    fn arm(&self, epoch: Epoch, until: Time) -> impl Future<Output = Guard>;
+    /// Called when [`arm`](Postgres::arm) times out. Returns the last acknowledged state if the guard is merely slow, or
+    /// `None` if it must count as lost.
+    fn busy_guard(&self) -> Option<Guard> {
+        None
+    }
+    /// Waits for an unsolicited change of the guard: its exit, or the state of a guard found running at startup.
+    fn guard(&self) -> impl Future<Output = Guard>;
+}
+
+/// All other I/O: operator commands, configuration changes, requests to other members, the log and the journal.
+pub trait ExternalIo {
+    /// Records an event of the node.
+    fn tell(&self, now: Time, event: &Event);
+    /// Delivers the reply to an operator's command.
+    fn reply(&self, request: RequestId, reply: Reply);
+    /// Waits for the next operator command. Must be cancel safe.
+    fn next_command(&self) -> impl Future<Output = (RequestId, Command)>;
+    /// Waits until [`Node::probe_target`] names a leader, probes it and returns the result. If the future is dropped, the
+    /// next call probes again.
+    fn contact(&self) -> impl Future<Output = ProbeResult>;
+    /// Sends [`Node::failsafe_request`] to its members for as long as there is one, and returns the next grant. If the
+    /// future is dropped, the next call continues.
+    fn promised(&self) -> impl Future<Output = FailsafeGrant>;
+    /// Called after each input and before its effects are executed, to journal the input and publish the node's state.
+    fn handled(&self, now: Time, input: &Input, node: &Node);
+    /// Waits for a validated configuration to pass to [`Node::reconfigure`]. By default there is never one.
+    fn next_config(&self) -> impl Future<Output = Arc<Config>> {
+        pending()
+    }
+    /// Like [`handled`](ExternalIo::handled), for a configuration change. A leader adopts new lease
+    /// timings only with its next heartbeat, so [`Node::config`] may still show the old ones.
+    fn reconfigured(&self, _now: Time, _node: &Node) {}
+}

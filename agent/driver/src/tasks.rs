@@ -1,0 +1,218 @@
+//! The driver's pending futures, and the fixed order in which they are polled.
+
+use crate::ports::{ARM_TIMEOUT, Clock, ExternalIo, OPERATION_GRACE, Postgres, Store};
+use crate::timeout::with_deadline;
+use primacy_core::instance::{Failure, Observation, Operation, OperationResult};
+use primacy_core::store::{Request, Response, TxnResult, WatchEvent};
+use primacy_core::{Command, Config, Epoch, FailsafeGrant, Guard, Input, OpId, ProbeResult, RequestId, Time};
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+
+/// The next piece of work for the node.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Next {
+    Input(Input),
+    Config(Arc<Config>),
+}
+
+pub(crate) struct Tasks<'a, C, S, P, O> {
+    clock: &'a C,
+    store: &'a S,
+    postgres: &'a P,
+    io: &'a O,
+    config: Pending<'a, Arc<Config>>,
+    guard: Pending<'a, Guard>,
+    arming: Option<Pending<'a, Guard>>,
+    /// The kill deadline to send once the guard has acknowledged the previous one. A newer one replaces it.
+    next_kill_deadline: Option<KillDeadline>,
+    store_requests: Vec<Pending<'a, (OpId, Response)>>,
+    operation: Option<Pending<'a, (OpId, OperationResult)>>,
+    wake: Option<(Time, Pending<'a, ()>)>,
+    report: Option<Pending<'a, Observation>>,
+    watch_event: Pending<'a, WatchEvent>,
+    command: Pending<'a, (RequestId, Command)>,
+    probe: Pending<'a, ProbeResult>,
+    grant: Pending<'a, FailsafeGrant>,
+}
+
+struct KillDeadline {
+    epoch: Epoch,
+    until: Time,
+    /// The guard counts as lost if it has not acknowledged by this time.
+    ack_deadline: Time,
+}
+
+impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
+    pub(crate) fn new(clock: &'a C, store: &'a S, postgres: &'a P, io: &'a O) -> Self {
+        Tasks {
+            clock,
+            store,
+            postgres,
+            io,
+            config: Box::pin(io.next_config()),
+            guard: Box::pin(postgres.guard()),
+            arming: None,
+            next_kill_deadline: None,
+            store_requests: Vec::new(),
+            operation: None,
+            wake: None,
+            report: None,
+            watch_event: Box::pin(store.news()),
+            command: Box::pin(io.next_command()),
+            probe: Box::pin(io.contact()),
+            grant: Box::pin(io.promised()),
+        }
+    }
+
+    /// Sets the time of the next [`Input::Wake`]; `None` cancels it.
+    pub(crate) fn wake_at(&mut self, time: Option<Time>) {
+        if self.wake.as_ref().map(|(current, _)| *current) != time {
+            let clock = self.clock;
+            self.wake = time.map(|time| (time, Box::pin(clock.sleep_until(time)) as Pending<'a, ()>));
+        }
+    }
+
+    pub(crate) fn send_request(&mut self, id: OpId, until: Time, request: Request) {
+        let unknown = match &request {
+            Request::Read => Response::Read(None),
+            Request::Transact(_) => Response::Transact(TxnResult::Unknown),
+        };
+        let (clock, store) = (self.clock, self.store);
+        self.store_requests.push(Box::pin(async move {
+            let answer = with_deadline(clock, until, store.ask(request, until)).await;
+            (id, answer.unwrap_or(unknown))
+        }));
+    }
+
+    pub(crate) fn start_operation(&mut self, id: OpId, operation: Operation) {
+        self.report = None;
+        let (clock, postgres) = (self.clock, self.postgres);
+        let until = operation.until + OPERATION_GRACE;
+        // Drop the previous operation first, so that the two never overlap.
+        self.operation = None;
+        self.operation = Some(Box::pin(async move {
+            let result = with_deadline(clock, until, postgres.perform(operation)).await;
+            (id, result.unwrap_or_else(timed_out))
+        }));
+    }
+
+    pub(crate) fn arm(&mut self, epoch: Epoch, until: Time) {
+        let ack_deadline = self.clock.now() + ARM_TIMEOUT;
+        self.next_kill_deadline = Some(KillDeadline { epoch, until, ack_deadline });
+        self.begin_arming();
+    }
+
+    fn begin_arming(&mut self) {
+        if self.arming.is_some() {
+            return;
+        }
+        let Some(KillDeadline { epoch, until, ack_deadline }) = self.next_kill_deadline.take() else {
+            return;
+        };
+        let (clock, postgres) = (self.clock, self.postgres);
+        self.arming = Some(Box::pin(async move {
+            let answer = with_deadline(clock, ack_deadline, postgres.arm(epoch, until)).await;
+            answer.or_else(|| postgres.busy_guard()).unwrap_or(Guard::Lost)
+        }));
+    }
+
+    /// Waits for the next input or configuration change. A change goes first, so that no operation is polled between
+    /// the agent's switch to new settings and the node's.
+    pub(crate) async fn next(&mut self) -> Next {
+        poll_fn(|cx| {
+            if let Poll::Ready(config) = self.config.as_mut().poll(cx) {
+                self.config = Box::pin(self.io.next_config());
+                return Poll::Ready(Next::Config(config));
+            }
+            self.poll_input(cx).map(Next::Input)
+        })
+        .await
+    }
+
+    fn poll_input(&mut self, cx: &mut Context<'_>) -> Poll<Input> {
+        if let Poll::Ready(guard) = self.poll_guard(cx) {
+            return Poll::Ready(Input::Guard(guard));
+        }
+        if let Poll::Ready((id, response)) = self.poll_store_requests(cx) {
+            return Poll::Ready(Input::Answered(id, response));
+        }
+        if let Poll::Ready((id, result)) = poll_slot(&mut self.operation, cx) {
+            return Poll::Ready(Input::Performed(id, result));
+        }
+        if let Some((_, wake)) = &mut self.wake
+            && wake.as_mut().poll(cx).is_ready()
+        {
+            self.wake = None;
+            return Poll::Ready(Input::Wake);
+        }
+        if let Poll::Ready(observation) = self.poll_report(cx) {
+            return Poll::Ready(Input::Instance(observation));
+        }
+        if let Poll::Ready(event) = self.watch_event.as_mut().poll(cx) {
+            self.watch_event = Box::pin(self.store.news());
+            return Poll::Ready(Input::News(event));
+        }
+        if let Poll::Ready((request, command)) = self.command.as_mut().poll(cx) {
+            self.command = Box::pin(self.io.next_command());
+            return Poll::Ready(Input::Operator(request, command));
+        }
+        if let Poll::Ready(result) = self.probe.as_mut().poll(cx) {
+            self.probe = Box::pin(self.io.contact());
+            return Poll::Ready(Input::Contact(result));
+        }
+        if let Poll::Ready(grant) = self.grant.as_mut().poll(cx) {
+            self.grant = Box::pin(self.io.promised());
+            return Poll::Ready(Input::Promised(grant));
+        }
+        Poll::Pending
+    }
+
+    fn poll_guard(&mut self, cx: &mut Context<'_>) -> Poll<Guard> {
+        if let Poll::Ready(guard) = self.guard.as_mut().poll(cx) {
+            self.guard = Box::pin(self.postgres.guard());
+            return Poll::Ready(guard);
+        }
+        if let Poll::Ready(guard) = poll_slot(&mut self.arming, cx) {
+            self.begin_arming();
+            return Poll::Ready(guard);
+        }
+        Poll::Pending
+    }
+
+    fn poll_store_requests(&mut self, cx: &mut Context<'_>) -> Poll<(OpId, Response)> {
+        for index in 0..self.store_requests.len() {
+            if let Poll::Ready(answered) = self.store_requests[index].as_mut().poll(cx) {
+                drop(self.store_requests.remove(index));
+                return Poll::Ready(answered);
+            }
+        }
+        Poll::Pending
+    }
+
+    fn poll_report(&mut self, cx: &mut Context<'_>) -> Poll<Observation> {
+        if self.operation.is_some() {
+            return Poll::Pending;
+        }
+        let postgres = self.postgres;
+        self.report.get_or_insert_with(|| Box::pin(postgres.report()));
+        poll_slot(&mut self.report, cx)
+    }
+}
+
+/// Polls the future in `slot`, if any, and empties the slot when it completes.
+fn poll_slot<T>(slot: &mut Option<Pending<'_, T>>, cx: &mut Context<'_>) -> Poll<T> {
+    let Some(pending) = slot else { return Poll::Pending };
+    let polled = pending.as_mut().poll(cx);
+    if polled.is_ready() {
+        *slot = None;
+    }
+    polled
+}
+
+fn timed_out() -> OperationResult {
+    OperationResult { failure: Some(Failure::TimedOut), found: Observation::NOTHING }
+}
