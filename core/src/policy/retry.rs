@@ -1,1 +1,149 @@
-//! Timing of requests to other members.
+//! Timing of requests to other members: leader probes, successor queries and failsafe requests.
+//!
+//! [`Node`](crate::Node) says which members to contact. This module says when to send, repeat and abandon each request.
+
+use crate::types::{Name, Span, Time};
+use alloc::collections::BTreeMap;
+
+/// How often an agent checks whether its node needs a request sent.
+pub const POLL_INTERVAL: Span = Span::millis(50);
+
+/// A leader that answers no attempt of a probe within this time counts as unresponsive.
+pub const PROBE_TIMEOUT: Span = Span::millis(400);
+
+/// The pause between two probes, so that a leader whose heartbeats are slightly late is not flooded.
+pub const PROBE_INTERVAL: Span = Span::millis(100);
+
+/// When a probe connects to the leader's REST API, counted from the start of the probe. It makes several attempts because
+/// TCP would retransmit a lost SYN only after [`PROBE_TIMEOUT`].
+pub const PROBE_AGENT_OFFSETS: [Span; 3] = [Span::ZERO, Span::millis(130), Span::millis(300)];
+
+/// When a probe connects to the leader's PostgreSQL. These attempts start later, because the server may log each one and
+/// the REST API usually answers first.
+pub const PROBE_POSTGRES_OFFSETS: [Span; 2] = [Span::millis(80), Span::millis(250)];
+
+/// The timeout of a failsafe request, including all its attempts.
+pub const FAILSAFE_TIMEOUT: Span = Span::millis(700);
+
+/// When a failsafe request connects, counted from its start. The second attempt covers a lost packet.
+pub const FAILSAFE_OFFSETS: [Span; 2] = [Span::ZERO, Span::millis(150)];
+
+/// The pause before a member that refused or did not answer gets another failsafe request.
+const FAILSAFE_BACKOFF: Span = Span::millis(200);
+
+/// The minimum time between the starts of two successor queries.
+const SUCCESSOR_INTERVAL: Span = Span::millis(500);
+
+/// Limits failsafe requests to one at a time per member, with a pause after a failure.
+#[derive(Clone, Debug, Default)]
+pub struct FailsafeRetries(BTreeMap<Name, Attempt>);
+
+#[derive(Clone, Copy, Debug)]
+enum Attempt {
+    InFlight,
+    NotBefore(Time),
+}
+
+impl FailsafeRetries {
+    /// Returns whether a request may be sent to `member`. If so, the caller must send one and report its end to
+    /// [`finish`](Self::finish) within [`FAILSAFE_TIMEOUT`].
+    pub fn try_start(&mut self, member: &Name, now: Time) -> bool {
+        let allowed = match self.0.get(member) {
+            None => true,
+            Some(Attempt::InFlight) => false,
+            Some(Attempt::NotBefore(time)) => now >= *time,
+        };
+        if allowed {
+            self.0.insert(member.clone(), Attempt::InFlight);
+        }
+        allowed
+    }
+
+    /// Records the end of the request to `member`. A grant can be renewed without a pause.
+    pub fn finish(&mut self, member: &Name, now: Time, granted: bool) {
+        let pause = if granted { Span::ZERO } else { FAILSAFE_BACKOFF };
+        self.0.insert(member.clone(), Attempt::NotBefore(now + pause));
+    }
+}
+
+/// Paces successor queries, and tracks members that are registered in the store but do not answer them.
+#[derive(Clone, Debug, Default)]
+pub struct SuccessorQueries {
+    not_before: Time,
+    /// For each such member, the time of the first query that it did not answer.
+    unreachable_since: BTreeMap<Name, Time>,
+}
+
+impl SuccessorQueries {
+    /// The earliest start of the next query.
+    pub fn next_query(&self) -> Time {
+        self.not_before
+    }
+
+    /// Records the start of a query.
+    pub fn start(&mut self, now: Time) {
+        self.not_before = now + SUCCESSOR_INTERVAL;
+    }
+
+    /// Records that the node needs no successor at `now`.
+    pub fn idle(&mut self, now: Time) {
+        self.not_before = now + POLL_INTERVAL;
+        self.unreachable_since.clear();
+    }
+
+    /// Records that `member` answered a query, or that its registration is missing or cannot be read.
+    pub fn reset(&mut self, member: &Name) {
+        self.unreachable_since.remove(member);
+    }
+
+    /// Records that `member` is registered but did not answer, and returns whether its agent is running nevertheless.
+    ///
+    /// A firewall or TLS settings may block REST between members. A registration expires `ttl` after its agent dies, so
+    /// one that persists for twice as long proves that the agent renews it.
+    pub fn presume_alive(&mut self, member: &Name, now: Time, ttl: Span) -> bool {
+        let since = *self.unreachable_since.entry(member.clone()).or_insert(now);
+        now > since + ttl.times(2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ms(millis: u64) -> Time {
+        Time(0) + Span::millis(millis)
+    }
+
+    #[test]
+    fn failsafe_requests_do_not_overlap_and_back_off_after_a_failure() {
+        let (mut retries, b, c) = (FailsafeRetries::default(), Name::from("b"), Name::from("c"));
+        assert!(retries.try_start(&b, ms(0)) && !retries.try_start(&b, ms(600)));
+        assert!(retries.try_start(&c, ms(600)), "members are independent");
+        retries.finish(&b, ms(700), false);
+        assert!(!retries.try_start(&b, ms(899)) && retries.try_start(&b, ms(900)));
+        retries.finish(&b, ms(910), true);
+        assert!(retries.try_start(&b, ms(910)));
+    }
+
+    #[test]
+    fn successor_queries_are_paced() {
+        let mut queries = SuccessorQueries::default();
+        queries.idle(ms(10));
+        assert_eq!(queries.next_query(), ms(60));
+        queries.start(ms(60));
+        assert_eq!(queries.next_query(), ms(560));
+    }
+
+    #[test]
+    fn unreachable_member_is_presumed_alive_after_two_ttls() {
+        let (mut queries, b, ttl) = (SuccessorQueries::default(), Name::from("b"), Span::secs(5));
+        assert_eq!(
+            [0, 10_000, 10_001].map(|at| queries.presume_alive(&b, ms(at), ttl)),
+            [false, false, true]
+        );
+        queries.reset(&b);
+        assert!(!queries.presume_alive(&b, ms(20_000), ttl));
+        queries.idle(ms(20_001));
+        assert!(!queries.presume_alive(&b, ms(40_000), ttl));
+    }
+}
