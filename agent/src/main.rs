@@ -1,25 +1,20 @@
-//! The agent beside each PostgreSQL instance.
+//! The `primacy` program: the agent that runs beside each PostgreSQL server, and the command line tool.
 //!
-//! One process, one thread for everything that matters. It owns the node of `primacy-core` and carries its effects to
-//! etcd, to PostgreSQL and to the guard; the same file, started as `primacy guard`, is the guard.
+//! The agent runs a [`primacy_core::Node`] on one thread and executes its effects on etcd, PostgreSQL and the
+//! guard. Started as `primacy guard`, the same executable is the guard process that fences PostgreSQL.
 //!
-//! | what | module |
+//! Each module imports only modules from the rows below it.
+//!
+//! | Modules | Responsibility |
 //! |---|---|
-//! | start and end of an agent | [`agent`], [`anew`] |
-//! | the configuration file | [`config`] |
-//! | the data directory's name and its lock | [`place`] |
-//! | checks before anything is changed | [`preflight`] |
-//! | the members' addresses for `pg_hba.conf` | [`member_addresses`] |
-//! | where this agent runs | [`machine`] |
-//! | the records in etcd, and Patroni's keys beside them | [`store`] |
-//! | the core's orders to PostgreSQL | [`instance`] |
-//! | REST and command line | [`api`], [`cli`] |
-//! | Patroni's words | [`patroni`] |
-//! | switchovers at a time to come | [`planned`] |
-//! | pauses that end by themselves | [`pause`] |
-//! | what can change while the agent runs | [`reload`] |
-//! | commands that people have called | [`callbacks`] |
-//! | what is logged and journalled, and told to who listens | [`telemetry`], [`journal`], [`drain`], [`events`] |
+//! | [`cli`], [`daemon`] | subcommands; startup, reload and shutdown of the agent |
+//! | [`api`] | the REST API |
+//! | [`control`] | switchovers, restarts, maintenance mode and their schedules |
+//! | [`instance`], [`peer`] | operations on the local PostgreSQL; requests to other members |
+//! | [`patroni`] | Patroni's documents, metrics and command lines |
+//! | [`store`] | the cluster's records in etcd |
+//! | [`http`], [`telemetry`], [`status`] | the HTTP client; log and journal; state shared with the event loop |
+//! | [`config`], [`host`] | settings; clocks, directories and systemd |
 
 mod api;
 mod cli;
@@ -44,20 +39,24 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    // Before anything else: the guard is to stay small, and has no runtime.
+    // The guard starts before anything else is initialized, because it must stay small and needs no async
+    // runtime.
     if arguments.get(1).is_some_and(|first| first == "guard") {
         return primacy_guard::main(&arguments[2..]);
     }
     let cli = Cli::parse_from(patroni::arguments(arguments));
-    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
-        eprintln!("primacy: the operating system gives no event queue");
-        return ExitCode::FAILURE;
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            eprintln!("primacy: could not start the async runtime: {error}");
+            return ExitCode::FAILURE;
+        }
     };
     let code = match cli.command {
         Command::Agent { config } => runtime.block_on(daemon::main(config.as_deref())),
-        other => runtime.block_on(cli::run(other)),
+        other => ExitCode::from(runtime.block_on(cli::run(other)) as u8),
     };
-    // Whatever a library still does on a thread of its own isn't waited for.
+    // Do not wait for blocking tasks, such as a DNS lookup or a read from hung storage.
     runtime.shutdown_background();
-    ExitCode::from(code as u8)
+    code
 }

@@ -1,51 +1,98 @@
-//! `/config`: the dynamic configuration of the cluster.
+//! `/config`: the cluster's dynamic configuration.
 
-use super::{Answer, Api};
+use super::request::RequiredBody;
+use super::response::{ApiResponse, ApiResult};
+use super::state::Api;
 use crate::config::{Section, pause};
 use crate::control::validate_dynamic;
-use crate::store::dynamic_config::{Change, ChangeError as Refusal, change};
+use crate::store::dynamic_config::{self, Change, ChangeError};
+use axum::extract::State;
 use axum::http::{Method, StatusCode};
+use primacy_tls::ClientAuth;
 use serde_json::Value;
+use std::time::Duration;
+use tokio::time::timeout;
 
-impl Api {
-    /// As the watch last saw it.
-    pub(super) fn dynamic(&self) -> Answer {
-        let stored = self.directory.lock().dynamic.borrow().clone();
-        match stored {
-            Some(stored) => Answer::json(StatusCode::OK, &Value::Object(stored.section)),
-            None => Answer::text(StatusCode::BAD_GATEWAY, Refusal::Missing.to_string()),
-        }
+/// The longest time that a response waits for this member's node to receive the configuration that it shows. The wait
+/// normally takes milliseconds, and lets a client rely on the new settings as soon as it sees them.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the configuration from the watch's cache.
+pub(super) async fn get(State(api): State<Api>) -> ApiResult {
+    let stored = api.directory.lock().dynamic.borrow().clone();
+    let stored =
+        stored.ok_or_else(|| ApiResponse::text(StatusCode::BAD_GATEWAY, ChangeError::Missing.to_string()))?;
+    let _ = timeout(APPLY_TIMEOUT, applied(&api, stored.revision)).await;
+    Ok(ApiResponse::json(StatusCode::OK, &Value::Object(stored.section)))
+}
+
+/// `PATCH` merges the body into the configuration, and `PUT` replaces the configuration with it.
+pub(super) async fn change(
+    State(api): State<Api>,
+    method: Method,
+    RequiredBody(body): RequiredBody,
+) -> ApiResult {
+    let section = serde_json::from_slice::<Section>(&body).unwrap_or_default();
+    let settings = api.settings.get();
+    let is_unprotected =
+        settings.rest.authentication.is_none() && settings.rest.clients == ClientAuth::Anybody;
+    if is_unprotected && !only_changes_pause(&method, &section) {
+        return Err(ApiResponse::text(
+            StatusCode::FORBIDDEN,
+            "the configuration includes commands that all members run, so changing it requires authentication: set \
+             restapi.authentication or restapi.verify_client, or use primacy edit-config",
+        ));
     }
+    if section.is_empty() {
+        return Err(ApiResponse::text(StatusCode::BAD_REQUEST, "expected a non-empty JSON object"));
+    }
+    let client = api.connect_to_store()?;
+    let change =
+        if method == Method::PATCH { Change::Patch(section) } else { Change::Replace(section, None) };
+    let written =
+        dynamic_config::change(&client, change, |before, after| validate_dynamic(&api.source, before, after))
+            .await
+            .map_err(|error| ApiResponse::text(status_code(&error), error.to_string()))?;
+    let _ = timeout(APPLY_TIMEOUT, seen_and_applied(&api, &written)).await;
+    Ok(ApiResponse::json(StatusCode::OK, &Value::Object(written)))
+}
 
-    /// `PATCH` changes what the body names, `PUT` puts the body in its place.
-    pub(super) async fn change_dynamic(&self, patches: bool, body: &[u8]) -> Answer {
-        let Some(section) =
-            serde_json::from_slice::<Section>(body).ok().filter(|section| !section.is_empty())
-        else {
-            return Answer::text(StatusCode::BAD_REQUEST, "expected a JSON object with something in it");
-        };
-        let client = match self.store() {
-            Ok(client) => client,
-            Err(answer) => return answer,
-        };
-        let wanted = if patches { Change::Patch(section) } else { Change::Replace(section, None) };
-        match change(&client, wanted, |before, after| validate_dynamic(&self.source, before, after)).await {
-            Ok(section) => Answer::json(StatusCode::OK, &Value::Object(section)),
-            Err(why) => Answer::text(code(&why), why.to_string()),
-        }
+/// Waits until the watch has delivered `section` and the agent has processed it.
+async fn seen_and_applied(api: &Api, section: &Section) -> Option<()> {
+    let mut dynamic = api.directory.lock().dynamic.subscribe();
+    let seen = dynamic.wait_for(|stored| stored.as_ref().is_some_and(|stored| stored.section == *section));
+    let revision = seen.await.ok()?.as_ref()?.revision;
+    applied(api, revision).await;
+    Some(())
+}
+
+async fn applied(api: &Api, revision: i64) {
+    let _ = api.status.config_revision.subscribe().wait_for(|processed| *processed >= revision).await;
+}
+
+/// Whether the request only starts or ends maintenance mode, which needs no more trust than a switchover.
+fn only_changes_pause(method: &Method, section: &Section) -> bool {
+    method == Method::PATCH && !section.is_empty() && pause::without(section.clone()).is_empty()
+}
+
+fn status_code(error: &ChangeError) -> StatusCode {
+    match error {
+        ChangeError::Missing | ChangeError::Store(_) => StatusCode::SERVICE_UNAVAILABLE,
+        ChangeError::Conflict => StatusCode::CONFLICT,
+        ChangeError::Invalid(_) => StatusCode::BAD_REQUEST,
     }
 }
 
-/// Whether this changes nothing but a pause. That takes no more trust than a switchover.
-pub(super) fn is_about_a_pause(method: &Method, body: &[u8]) -> bool {
-    let section = serde_json::from_slice::<Section>(body).unwrap_or_default();
-    method == Method::PATCH && !section.is_empty() && pause::without(section).is_empty()
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn code(why: &Refusal) -> StatusCode {
-    match why {
-        Refusal::Missing | Refusal::Store(_) => StatusCode::SERVICE_UNAVAILABLE,
-        Refusal::Conflict => StatusCode::CONFLICT,
-        Refusal::Invalid(_) => StatusCode::BAD_REQUEST,
+    #[test]
+    fn only_a_patch_of_pause_keys_is_exempt_from_authentication() {
+        let exempt =
+            |method, body| only_changes_pause(&method, &serde_json::from_str(body).expect("an object"));
+        assert!(exempt(Method::PATCH, r#"{"pause": true}"#));
+        assert!(!exempt(Method::PUT, r#"{"pause": true}"#), "PUT would remove all other keys");
+        assert!(!exempt(Method::PATCH, r#"{"pause": true, "ttl": 9}"#) && !exempt(Method::PATCH, "{}"));
     }
 }

@@ -1,36 +1,36 @@
-//! `GET /events`: a line of JSON for each event, those that are kept first, then each as it comes.
+//! `GET /events`: streams one line of JSON per event, starting with the buffered events.
 
-use super::Answer;
-use crate::status::events::{Events, Listener, TooSlow};
+use super::request::Params;
+use super::response::ApiResponse;
+use super::state::Api;
+use crate::status::events::{Listener, TooSlow};
 use axum::body::{Body, Bytes};
+use axum::extract::{Query, State};
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use hyper::body::Frame;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-/// `?since=ID` leaves out what was heard before, `?follow=false` ends with what there is.
-pub fn get(events: &Events, query: &[(String, String)]) -> Response {
-    let value = |name: &str| query.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str());
-    let since = match value("since").map(str::parse).transpose() {
-        Ok(since) => since,
-        Err(_) => {
-            return Answer::text(StatusCode::BAD_REQUEST, "since is the id of an event").into_response();
-        }
-    };
-    let follows = !matches!(value("follow"), Some("false" | "no" | "0"));
-    let Some(listener) = events.listen(since, follows) else {
-        return Answer::text(StatusCode::SERVICE_UNAVAILABLE, "too many listen already").into_response();
-    };
+/// `?since=ID` skips the events up to that ID. `?follow=false` ends the response after the buffered events.
+pub(super) async fn get(State(api): State<Api>, Query(query): Params) -> Result<Response, ApiResponse> {
+    let value = |wanted: &str| query.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
+    let since = value("since").map(str::parse).transpose();
+    let since =
+        since.map_err(|_| ApiResponse::text(StatusCode::BAD_REQUEST, "since must be the id of an event"))?;
+    let follow = !matches!(value("follow"), Some("false" | "no" | "0"));
+    let listener = api.status.events.listen(since, follow);
+    let listener =
+        listener.ok_or_else(|| ApiResponse::unavailable("too many clients are reading /events"))?;
     let mut response = Response::new(Body::new(Feed { next: Box::pin(next(listener)) }));
     let content_type = HeaderValue::from_static("application/x-ndjson");
     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
-    response
+    Ok(response)
 }
 
 type Next = Result<Option<(String, Listener)>, TooSlow>;
 
-/// A body that is asked for more only when the connection has room.
+/// A response body that reads further events only when the connection can take more data.
 struct Feed {
     next: Pin<Box<dyn Future<Output = Next> + Send>>,
 }

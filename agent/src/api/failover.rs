@@ -1,93 +1,92 @@
-//! `POST /failover`: a member is to lead although it may lack commits, or the primary is to move to it.
+//! `POST /failover`: promotes a named member, even if it may lack commits.
 
-use super::{Answer, switchover};
-use crate::status::StatusHandle;
+use super::request::RequiredBody;
+use super::response::{ApiResponse, ApiResult};
+use super::state::Api;
+use super::switchover;
+use crate::control;
 use crate::store::directory::{Contents, Directory};
+use axum::extract::State;
 use axum::http::StatusCode;
 use primacy_core::effect::Reply;
-use primacy_core::{Command, Lsn, Name, Node, Position};
+use primacy_core::{Command, Lsn, Node, Position};
 use serde_json::Value;
 
-/// What was asked for.
+/// The parsed request body.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Wish {
+pub(super) struct FailoverRequest {
     candidate: String,
+    /// The operator accepts data loss.
     consent: bool,
 }
 
-/// With a primary that is there it is a switchover, which loses nothing. Without one, the candidate's own agent has to be
-/// asked: it knows how far its copy goes. What may be lost is said first, and `"consent": true` accepts it.
-pub async fn post(board: &StatusHandle, directory: &Directory, me: &Name, body: &[u8]) -> Answer {
-    let wish = match parse(body) {
-        Ok(wish) => wish,
-        Err(answer) => return answer,
-    };
-    let leader = directory.lock().leader.as_ref().map(|(name, _)| name.clone());
-    if leader.is_some() && !wish.consent {
-        if !directory.lock().members.contains_key(&wish.candidate) {
-            return Answer::text(StatusCode::PRECONDITION_FAILED, "candidate does not exists");
-        }
-        let (code, text) = switchover::begin(board, leader.as_deref(), Some(&wish.candidate)).await;
-        return Answer::text(code, text.replace("Successfully switched", "Successfully failed"));
+/// If there is a leader, this runs a switchover, which loses no data. Otherwise the request must go to the candidate's own
+/// agent, which knows the end of its WAL. The response then describes the possible loss, and `"consent": true` accepts it.
+pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBody) -> ApiResult {
+    let FailoverRequest { candidate, consent } = parse(&body)?;
+    if !consent && names_leader(&body) {
+        return switchover::run(&api, &body).await;
     }
-    if wish.candidate != me.as_str() {
-        return elsewhere(directory, &wish.candidate);
-    }
-    match board.command(Command::Failover { consent: wish.consent }).await {
-        Some(reply @ Reply::MayLose { .. }) => {
-            let mut answer = answer(&reply, &wish.candidate);
-            answer.body += &unheard(&directory.lock());
-            answer
+    let leader = api.directory.lock().leader.as_ref().map(|(name, _)| name.clone());
+    if leader.is_some() && !consent {
+        if !api.directory.lock().members.contains_key(&candidate) {
+            return Err(ApiResponse::text(StatusCode::PRECONDITION_FAILED, "candidate does not exists"));
         }
-        Some(reply @ Reply::Refused(_)) => {
-            let mut answer = answer(&reply, &wish.candidate);
-            if let Some(why) = board.lock().node.as_ref().and_then(Node::failover_obstacle) {
-                answer.body = format!("failover is not possible: {me} cannot be promoted: {why}");
-            }
-            answer
-        }
-        Some(reply) => answer(&reply, &wish.candidate),
-        None => Answer::text(StatusCode::SERVICE_UNAVAILABLE, "the agent is about to exit"),
+        let (code, text) =
+            control::switchover::execute(&api.status, leader.as_deref(), Some(&candidate)).await;
+        return Ok(ApiResponse::text(code, text.replace("Successfully switched", "Successfully failed")));
     }
+    if candidate != api.settings.get().name.as_str() {
+        return Err(refer_to_candidate(&api.directory, &candidate));
+    }
+    let reply = api.status.command(Command::Failover { consent }).await.ok_or_else(ApiResponse::exiting)?;
+    let mut response = to_response(&reply, &candidate);
+    if matches!(reply, Reply::MayLose { .. }) {
+        response.body += &unreachable_members(&api.directory.lock());
+    } else if matches!(reply, Reply::Refused(_))
+        && let Some(obstacle) = api.status.lock().node.as_ref().and_then(Node::failover_obstacle)
+    {
+        response.body = format!("failover is not possible: {candidate} cannot be promoted: {obstacle}");
+    }
+    Ok(response)
 }
 
-/// Whether it says from whom, too: then it is a switchover, and nothing is done if another one leads.
-pub(super) fn names_leader(body: &[u8]) -> bool {
-    let said: Value = serde_json::from_slice(body).unwrap_or_default();
-    parse(body).is_ok_and(|wish| !wish.consent)
-        && said["leader"].as_str().is_some_and(|name| !name.is_empty())
+/// Whether the body names the current leader. Such a request is a switchover, which fails if another member is the leader.
+fn names_leader(body: &[u8]) -> bool {
+    let body: Value = serde_json::from_slice(body).unwrap_or_default();
+    body["leader"].as_str().is_some_and(|name| !name.is_empty())
 }
 
-pub(super) fn parse(body: &[u8]) -> Result<Wish, Answer> {
-    let bad = |text: &str| Answer::text(StatusCode::BAD_REQUEST, text);
+pub(super) fn parse(body: &[u8]) -> Result<FailoverRequest, ApiResponse> {
+    let bad_request = |text: &str| ApiResponse::text(StatusCode::BAD_REQUEST, text);
     let Ok(Value::Object(body)) = serde_json::from_slice(body) else {
-        return Err(bad("expected a JSON object"));
+        return Err(bad_request("expected a JSON object"));
     };
     let text = |field: &str| body.get(field).and_then(Value::as_str).filter(|text| !text.is_empty());
     let Some(candidate) = text("candidate").or_else(|| text("member")) else {
-        return Err(bad("Failover could be performed only to a specific candidate"));
+        return Err(bad_request("Failover could be performed only to a specific candidate"));
     };
     if body.get("scheduled_at").is_some_and(|at| !at.is_null()) {
-        return Err(bad("Failover can't be scheduled"));
+        return Err(bad_request("Failover can't be scheduled"));
     }
     let consent = match body.get("consent") {
         None | Some(Value::Null) => false,
         Some(Value::Bool(consent)) => *consent,
-        Some(_) => return Err(bad("consent: true or false")),
+        Some(_) => return Err(bad_request("consent: true or false")),
     };
-    Ok(Wish { candidate: candidate.to_owned(), consent })
+    Ok(FailoverRequest { candidate: candidate.to_owned(), consent })
 }
 
-fn elsewhere(directory: &Directory, candidate: &str) -> Answer {
+fn refer_to_candidate(directory: &Directory, candidate: &str) -> ApiResponse {
     let contents = directory.lock();
     let text = match contents.last_seen.get(candidate).and_then(|member| member.api_endpoint()) {
-        Some(address) => format!("ask {candidate} itself, at {address}/failover"),
+        Some(endpoint) => format!("send this request to {candidate} itself, at {endpoint}/failover"),
         None => "candidate does not exists".to_owned(),
     };
-    Answer::text(StatusCode::PRECONDITION_FAILED, text)
+    ApiResponse::text(StatusCode::PRECONDITION_FAILED, text)
 }
 
-fn answer(reply: &Reply, candidate: &str) -> Answer {
+fn to_response(reply: &Reply, candidate: &str) -> ApiResponse {
     let refused = StatusCode::PRECONDITION_FAILED;
     let (code, text) = match reply {
         Reply::SwitchedTo(name) if name.as_str() == candidate => {
@@ -96,64 +95,69 @@ fn answer(reply: &Reply, candidate: &str) -> Answer {
         Reply::SwitchedTo(name) => {
             (StatusCode::OK, format!("Failed over to \"{name}\" instead of \"{candidate}\""))
         }
-        Reply::MayLose { ours, published } => (refused, stakes(candidate, *ours, *published)),
+        Reply::MayLose { ours, published } => (refused, describe_loss(candidate, *ours, *published)),
         Reply::HolderLives => (
             refused,
-            "failover is not done: the primary renews its lease; a switchover loses nothing. To force the \
-             failover, stop the leader's agent and PostgreSQL, then retry"
+            "failover refused: the leader is still renewing its lease. Use a switchover, which loses no data. To force \
+             the failover, stop the leader's agent and PostgreSQL, then retry"
                 .to_owned(),
         ),
         Reply::Refused(_) => (
             refused,
             format!(
-                "failover is not possible: {candidate} is no standby that others could be rewound to, or must not lead"
+                "failover is not possible: {candidate} is not a standby on the cluster's history, or is excluded from promotion"
             ),
         ),
-        Reply::NoPrimary => (refused, "failover is not possible: this cluster has not begun yet".to_owned()),
+        Reply::NoPrimary => (refused, "failover is not possible: the cluster is not initialized".to_owned()),
         Reply::AlreadyPrimary => (StatusCode::BAD_REQUEST, format!("{candidate} is the primary")),
         Reply::Busy => {
             (StatusCode::SERVICE_UNAVAILABLE, "Failover failed (another one is in progress)".to_owned())
         }
-        // The first never answers this.
+        // Of these, the core sends only `Unknown` in reply to a failover.
         Reply::Reinitializes
         | Reply::Restarted
         | Reply::NotStarted(_)
         | Reply::NoStore
         | Reply::Promises(_)
         | Reply::Unknown => {
-            let text = "Failover status unknown: nobody leads yet; operation may still be in progress";
+            let text = "Failover status unknown: there is no leader yet; operation may still be in progress";
             (StatusCode::SERVICE_UNAVAILABLE, text.to_owned())
         }
     };
-    Answer::text(code, text)
+    ApiResponse::text(code, text)
 }
 
-/// Who isn't there, and may have more.
-fn unheard(contents: &Contents) -> String {
-    let gone = contents.last_seen.iter().filter(|(name, _)| !contents.members.contains_key(*name));
-    let gone = gone.map(|(name, member)| match (member.number("timeline"), member.number("xlog_location")) {
-        (Some(timeline), Some(end)) => format!("{name}, last at t{timeline} {}", Lsn(end)),
-        (_, _) => name.clone(),
-    });
-    let gone = gone.collect::<Vec<_>>().join("; ");
-    if gone.is_empty() { gone } else { format!(". Not heard of: {gone}") }
+/// Lists the members whose keys have expired, with their last known positions. They may have more WAL than
+/// the candidate.
+fn unreachable_members(contents: &Contents) -> String {
+    let missing = contents.last_seen.iter().filter(|(name, _)| !contents.members.contains_key(*name));
+    let missing =
+        missing.map(|(name, member)| match (member.number("timeline"), member.number("xlog_location")) {
+            (Some(timeline), Some(end)) => format!("{name}, last at {} on timeline {timeline}", Lsn(end)),
+            (_, _) => name.clone(),
+        });
+    let missing = missing.collect::<Vec<_>>().join("; ");
+    if missing.is_empty() {
+        missing
+    } else {
+        format!(". Unreachable members that may have more WAL: {missing}")
+    }
 }
 
-/// What is at stake, in words.
-fn stakes(candidate: &str, ours: Position, published: Position) -> String {
+/// Describes the data that promoting `candidate` may lose. The command line recognizes this message by
+/// `"consent"`.
+fn describe_loss(candidate: &str, ours: Position, published: Position) -> String {
     let lost = if ours.epoch < published.epoch {
-        format!("everything that was committed after {ours}")
+        format!("all transactions committed after {ours}")
     } else if ours < published {
         let bytes = published.lsn.0 - ours.lsn.0;
-        format!(
-            "at least the {bytes} bytes of WAL from {ours} to {published}, and what was committed after that"
-        )
+        format!("at least the {bytes} bytes of WAL from {ours} to {published}, and any later transactions")
     } else {
-        format!("what was committed after {published}, as last published")
+        format!("transactions committed after {published}, the last position that the leader published")
     };
     format!(
-        "failover to {candidate} may lose {lost}. If the old primary is stopped for good, and that is accepted, ask \
-         again with \"consent\": true"
+        "failover to {candidate} may lose {lost}. If the old primary is permanently stopped and you accept this loss, \
+         repeat the request with \"consent\": true"
     )
 }
 
@@ -163,36 +167,44 @@ mod tests {
     use primacy_core::Epoch;
 
     #[test]
-    fn a_failover_names_its_candidate_and_consents_in_so_many_words() {
-        let wish = |candidate: &str, consent| Ok(Wish { candidate: candidate.to_owned(), consent });
-        assert_eq!(parse(b"{\"candidate\":\"b\"}"), wish("b", false));
-        assert_eq!(parse(b"{\"candidate\":\"b\",\"consent\":true}"), wish("b", true));
-        let bad = |body: &str| parse(body.as_bytes()).expect_err("a refusal").body;
-        assert_eq!(bad("{\"candidate\":\"b\",\"consent\":\"yes\"}"), "consent: true or false");
+    fn parses_candidate_and_explicit_consent() {
+        let request =
+            |candidate: &str, consent| Ok(FailoverRequest { candidate: candidate.to_owned(), consent });
+        assert_eq!(parse(b"{\"candidate\":\"b\"}"), request("b", false));
+        assert_eq!(parse(b"{\"candidate\":\"b\",\"consent\":true}"), request("b", true));
+        let bad_request = |body: &str| parse(body.as_bytes()).expect_err("a refusal").body;
+        assert_eq!(bad_request("{\"candidate\":\"b\",\"consent\":\"yes\"}"), "consent: true or false");
         assert_eq!(
-            bad("{\"candidate\":\"b\",\"scheduled_at\":\"2026-12-24T20:00Z\"}"),
+            bad_request("{\"candidate\":\"b\",\"scheduled_at\":\"2026-12-24T20:00Z\"}"),
             "Failover can't be scheduled"
         );
-        assert_eq!(bad("{\"leader\":\"a\"}"), "Failover could be performed only to a specific candidate");
-        assert_eq!(bad("["), "expected a JSON object");
+        assert_eq!(
+            bad_request("{\"leader\":\"a\"}"),
+            "Failover could be performed only to a specific candidate"
+        );
+        assert_eq!(bad_request("["), "expected a JSON object");
     }
 
     #[test]
-    fn who_may_have_more_is_named_with_its_last_position() {
+    fn lists_unreachable_members_with_positions() {
         let mut contents = Contents::default();
         contents.update_member("a", br#"{"timeline": 3, "xlog_location": 84281680}"#);
         contents.update_member("b", b"{}");
-        assert_eq!(unheard(&contents), "");
+        assert_eq!(unreachable_members(&contents), "");
         contents.members.clear();
-        assert_eq!(unheard(&contents), ". Not heard of: a, last at t3 0/5060950; b");
+        assert_eq!(
+            unreachable_members(&contents),
+            ". Unreachable members that may have more WAL: a, last at 0/5060950 on timeline 3; b"
+        );
     }
 
     #[test]
-    fn what_may_be_lost_is_said_in_figures() {
+    fn quantifies_possible_loss() {
         let at = |epoch, lsn| Position { epoch: Epoch(epoch), lsn: Lsn(lsn) };
-        let said = |ours, published| answer(&Reply::MayLose { ours, published }, "b").body;
-        assert!(said(at(2, 100), at(2, 130)).contains("30 bytes of WAL from t2 0/64 to t2 0/82"));
-        assert!(said(at(1, 900), at(2, 130)).contains("everything that was committed after t1 0/384"));
-        assert!(said(at(2, 130), at(2, 130)).contains("may lose what was committed after t2 0/82"));
+        let message = |ours, published| to_response(&Reply::MayLose { ours, published }, "b").body;
+        let (early, late, previous) = (at(2, 100), at(2, 130), at(1, 900));
+        assert!(message(early, late).contains(&format!("30 bytes of WAL from {early} to {late}")));
+        assert!(message(previous, late).contains(&format!("all transactions committed after {previous}")));
+        assert!(message(late, late).contains(&format!("may lose transactions committed after {late}")));
     }
 }

@@ -1,92 +1,94 @@
-//! `/failsafe`: who could be asked for a promise, and the promise that a holder without a store asks of this member.
+//! `/failsafe`: lists the members, and answers a leader that requests a failsafe grant.
 
-use super::{Answer, Api};
+use super::request::RequiredBody;
+use super::response::{ApiResponse, ApiResult};
+use super::state::Api;
 use crate::peer::failsafe::Request;
+use axum::extract::State;
 use axum::http::StatusCode;
 use primacy_core::effect::Reply;
 use primacy_postgres::format;
 use serde_json::Value;
 
-pub(super) fn parse(body: &[u8]) -> Result<Request, Answer> {
-    format::check(body).map_err(|newer| Answer::text(StatusCode::BAD_REQUEST, newer.to_string()))?;
+pub(super) fn parse(body: &[u8]) -> Result<Request, ApiResponse> {
+    format::check(body).map_err(|newer| ApiResponse::text(StatusCode::BAD_REQUEST, newer.to_string()))?;
     format::decode(body).map_err(|_| {
         let expected =
             "expected a JSON object with scope, member, epoch, nonce, ttl and end, as agents send it";
-        Answer::text(StatusCode::BAD_REQUEST, expected)
+        ApiResponse::text(StatusCode::BAD_REQUEST, expected)
     })
 }
 
-impl Api {
-    /// Patroni's code where the mode is off is 502.
-    pub(super) fn failsafe(&self) -> Answer {
-        if !self.settings.core.failsafe {
-            return Answer::text(StatusCode::BAD_GATEWAY, "failsafe_mode is off");
-        }
-        let contents = self.directory.lock();
-        let members =
-            contents.members.iter().map(|(name, member)| (name.clone(), Value::from(member.api_url.clone())));
-        Answer::json(StatusCode::OK, &Value::Object(members.collect()))
+/// Returns each member's API URL, or 502 as in Patroni if `failsafe_mode` is off.
+pub(super) async fn get(State(api): State<Api>) -> ApiResponse {
+    if !api.settings.get().core.failsafe {
+        return ApiResponse::text(StatusCode::BAD_GATEWAY, "failsafe_mode is off");
     }
+    let contents = api.directory.lock();
+    let members =
+        contents.members.iter().map(|(name, member)| (name.clone(), Value::from(member.api_url.clone())));
+    ApiResponse::json(StatusCode::OK, &Value::Object(members.collect()))
+}
 
-    /// Has the node promise not to stand, if it can.
-    pub(super) async fn promise(&self, body: &[u8]) -> Answer {
-        let request = match parse(body) {
-            Ok(request) => request,
-            Err(answer) => return answer,
-        };
-        if (&request.scope, &request.member) != (&self.settings.scope, &self.settings.core.me) {
-            let who = format!("this is {} of {}", self.settings.core.me, self.settings.scope);
-            return Answer::text(StatusCode::CONFLICT, who);
-        }
-        match self.board.command(request.command()).await {
-            Some(Reply::Promises(true)) => Answer::text(StatusCode::OK, request.accepted()),
-            Some(_) => Answer::text(
-                StatusCode::CONFLICT,
-                "no promise: this member stands for election or has pledged, or knows of another reign",
-            ),
-            None => Answer::text(StatusCode::SERVICE_UNAVAILABLE, "the agent is about to exit"),
-        }
+/// Asks the node for a grant, with which it refrains from becoming a candidate.
+pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBody) -> ApiResult {
+    let (request, settings) = (parse(&body)?, api.settings.get());
+    if (&request.scope, &request.member) != (&settings.scope, &settings.name) {
+        let text = format!("wrong recipient: this is member {} of cluster {}", settings.name, settings.scope);
+        return Err(ApiResponse::text(StatusCode::CONFLICT, text));
+    }
+    match api.status.command(request.command()).await.ok_or_else(ApiResponse::exiting)? {
+        Reply::Promises(true) => Ok(ApiResponse::text(StatusCode::OK, request.accepted())),
+        _ => Err(ApiResponse::text(
+            StatusCode::CONFLICT,
+            "no failsafe grant: this member is taking part in an election or knows of a different leader",
+        )),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::api;
     use super::*;
+    use crate::api::state::test_api;
     use crate::status::StatusHandle;
     use primacy_core::{Command, Epoch, Lsn, Nonce, Span};
 
     #[tokio::test]
-    async fn only_a_request_that_means_this_member_reaches_the_node() {
+    async fn only_requests_for_this_member_reach_the_node() {
         let body = |scope: &str, member: &str| {
             format!(
                 r#"{{"scope":"{scope}","member":"{member}","epoch":2,"nonce":18446744073709551615,"ttl":5000000,"end":9}}"#
             )
         };
-        let (board, mut commands) = StatusHandle::new();
-        let api = Api { board, ..api("") };
+        let (status, mut commands) = StatusHandle::new();
+        let api = Api { status, ..test_api("") };
+        let code_for = async |body: String| {
+            let (Ok(response) | Err(response)) = post(State(api.clone()), RequiredBody(body.into())).await;
+            response.code.as_u16()
+        };
         let patronis =
             r#"{"name":"a","conn_url":"postgres://a:5432/postgres","api_url":"http://a:8008/patroni"}"#;
         for (refused, code) in [(body("x", "b"), 409), (body("y", "a"), 409), (patronis.to_owned(), 400)] {
-            assert_eq!(api.promise(refused.as_bytes()).await.code.as_u16(), code, "{refused}");
+            assert_eq!(code_for(refused.clone()).await, code, "{refused}");
         }
         let (epoch, nonce, ttl) = (Epoch(2), Nonce(u64::MAX), Span::secs(5));
         for (given, code) in [(true, 200), (false, 409)] {
-            let asked = body("x", "a");
-            let (answer, ()) = tokio::join!(api.promise(asked.as_bytes()), async {
+            let (actual, ()) = tokio::join!(code_for(body("x", "a")), async {
                 let (command, reply) = commands.recv().await.expect("a command");
                 assert_eq!(command, Command::Promise { epoch, nonce, ttl, end: Lsn(9) });
-                reply.send(Reply::Promises(given)).expect("somebody who waits");
+                reply.send(Reply::Promises(given)).expect("the handler is waiting");
             });
-            assert_eq!(answer.code.as_u16(), code);
+            assert_eq!(actual, code);
         }
     }
 
-    #[test]
-    fn where_the_mode_is_off_nobody_is_named() {
-        assert_eq!(api("").failsafe().code, StatusCode::OK);
-        let mut off = api("");
-        std::sync::Arc::make_mut(&mut off.settings).core.failsafe = false;
-        assert_eq!(off.failsafe().code, StatusCode::BAD_GATEWAY);
+    #[tokio::test]
+    async fn members_are_listed_only_in_failsafe_mode() {
+        let api = test_api("");
+        assert_eq!(get(State(api.clone())).await.code, StatusCode::OK);
+        let mut settings = crate::config::Settings::clone(&api.settings.get());
+        settings.core.failsafe = false;
+        api.settings.replace(settings);
+        assert_eq!(get(State(api)).await.code, StatusCode::BAD_GATEWAY);
     }
 }

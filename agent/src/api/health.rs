@@ -1,93 +1,128 @@
-//! Health checks: who gets a 200.
+//! Health checks for load balancers and Kubernetes. A check returns 200 if it passes and 503 otherwise.
 
+use super::request::Params;
+use super::response::ApiResponse;
+use super::state::Api;
+use super::status;
 use crate::config::Settings;
+use crate::host::clock::now;
 use crate::patroni;
 use crate::status::StatusSnapshot;
-use primacy_core::instance::Instance;
-use primacy_core::{Node, Time};
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use primacy_core::Time;
+use primacy_core::status::SyncRole;
 use serde_json::Value;
 
-/// What a health check is about, at the moment of its answer.
+/// Answers the check that `path` names. The status code and the document describe the same instant.
+pub(super) fn check(api: &Api, path: &str, query: &[(String, String)], with_document: bool) -> ApiResponse {
+    let (now, snapshot) = (now(), api.status.lock().clone());
+    let code = status_code(Facts::at(now, &snapshot, &api.settings.get()).healthy(path, query));
+    if with_document {
+        ApiResponse::json(code, &status::document(api, &snapshot, now))
+    } else {
+        ApiResponse::empty(code)
+    }
+}
+
+pub(super) async fn readiness(State(api): State<Api>, Query(query): Params) -> ApiResponse {
+    let facts = Facts::at(now(), &api.status.lock(), &api.settings.get());
+    ApiResponse::empty(status_code(facts.ready(&query)))
+}
+
+/// Passes if the event loop has handled an input within `ttl` on the primary, or within twice that on other members.
+pub(super) async fn liveness(State(api): State<Api>) -> ApiResponse {
+    let ttl = api.settings.get().core.ttl;
+    let (snapshot, now) = (api.status.lock(), now());
+    let limit = if snapshot.status(now).is_some_and(|status| status.is_primary) { ttl } else { ttl.times(2) };
+    ApiResponse::empty(status_code(now.since(snapshot.last_input) < limit))
+}
+
+fn status_code(passed: bool) -> StatusCode {
+    if passed { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+}
+
+/// The inputs of a health check at one instant.
 #[derive(Clone, Debug, Default)]
-pub struct Facts {
-    /// Holds the lease with authority, and PostgreSQL is writable.
-    pub primary: bool,
-    /// PostgreSQL runs in recovery.
-    pub replica: bool,
-    /// PostgreSQL runs.
-    pub running: bool,
-    /// It streams.
-    pub streaming: bool,
-    /// `sync_standby` or `quorum_standby`, if commits wait for it.
-    pub acknowledges: Option<&'static str>,
-    /// How far it is behind, if somebody has said lately where the end is.
-    pub lag_bytes: Option<u64>,
-    /// The same of what it has replayed, and shows to readers.
-    pub replay_lag_bytes: Option<u64>,
-    /// The bound on that, where none is asked for.
-    pub lag_bytes_max: u64,
-    /// As configured.
-    pub tags: serde_json::Map<String, Value>,
+struct Facts {
+    /// This member holds a valid lease, and PostgreSQL accepts writes.
+    primary: bool,
+    /// PostgreSQL is in recovery.
+    replica: bool,
+    /// PostgreSQL accepts connections, and no operation on it is in progress.
+    running: bool,
+    streaming: bool,
+    sync_role: Option<SyncRole>,
+    /// How far received WAL is behind the leader; `None` without a current heartbeat.
+    lag_bytes: Option<u64>,
+    /// How far replayed WAL, which queries see, is behind the leader.
+    replay_lag_bytes: Option<u64>,
+    /// The lag limit for `/readiness` if the request gives none.
+    lag_bytes_max: u64,
+    tags: serde_json::Map<String, Value>,
 }
 
 impl Facts {
-    /// The facts at `now`.
-    pub fn at(now: Time, seen: &StatusSnapshot, settings: &Settings) -> Facts {
-        let instance = seen.node.as_ref().map(Node::instance);
-        Facts {
-            primary: seen.node.as_ref().is_some_and(|node| node.is_primary(now))
-                && !seen.details.rejects_connections,
-            replica: matches!(instance, Some(Instance::Standby { .. })),
-            running: patroni::state(seen) == "running",
-            streaming: matches!(instance, Some(Instance::Standby { streaming: true, .. })),
-            acknowledges: seen.node.as_ref().and_then(|node| patroni::acknowledges_now(node, now)),
-            lag_bytes: seen.node.as_ref().and_then(|node| patroni::lag(node, now)),
-            replay_lag_bytes: seen
-                .node
-                .as_ref()
-                .and_then(|node| Some(patroni::end(node, now)?.0.saturating_sub(seen.details.replayed?.0))),
+    fn at(now: Time, snapshot: &StatusSnapshot, settings: &Settings) -> Facts {
+        let status = snapshot.status(now);
+        let running = patroni::state(snapshot, status.as_ref()) == "running";
+        let base = Facts {
+            running,
             lag_bytes_max: settings.core.lag_bytes_max,
             tags: settings.tags.clone(),
+            ..Facts::default()
+        };
+        let Some(status) = status else { return base };
+        let replay = status.leader_wal_end.zip(snapshot.details.replayed);
+        Facts {
+            primary: status.is_primary && !snapshot.details.rejects_connections,
+            replica: status.is_standby,
+            streaming: status.is_streaming,
+            sync_role: status.sync_role,
+            lag_bytes: status.lag_bytes,
+            replay_lag_bytes: replay.map(|(end, replayed)| end.0.saturating_sub(replayed.0)),
+            ..base
         }
     }
 
-    /// Whether a check of this path succeeds. Paths match by what they contain, so that a trailing slash or a prefix
-    /// that a load balancer adds does no harm.
-    pub fn healthy(&self, path: &str, query: &[(String, String)]) -> bool {
+    /// Whether the check for `path` passes. Most checks match a substring, which tolerates a trailing slash
+    /// or a prefix that a load balancer adds.
+    fn healthy(&self, path: &str, query: &[(String, String)]) -> bool {
         let has = |word: &str| path.contains(word);
-        let is_fit_primary = self.primary && self.has_tags(query);
+        let is_matching_primary = self.primary && self.has_tags(query);
         match path {
-            "/sync" | "/synchronous" => self.is_fit("sync_standby", query),
-            "/quorum" => self.is_fit("quorum_standby", query),
-            "/async" | "/asynchronous" => self.acknowledges.is_none() && self.is_fit_replica(query),
+            "/sync" | "/synchronous" => self.is_matching_standby(SyncRole::Sync, query),
+            "/quorum" => self.is_matching_standby(SyncRole::Quorum, query),
+            "/async" | "/asynchronous" => self.sync_role.is_none() && self.is_matching_replica(query),
             "/read-only-sync" | "/read-only-synchronous" => {
-                is_fit_primary || self.is_fit("sync_standby", query)
+                is_matching_primary || self.is_matching_standby(SyncRole::Sync, query)
             }
-            "/read-only-quorum" => is_fit_primary || self.is_fit("quorum_standby", query),
+            "/read-only-quorum" => is_matching_primary || self.is_matching_standby(SyncRole::Quorum, query),
             _ if has("standby-leader") || has("standby_leader") => false,
             _ if path == "/" || has("leader") || has("primary") || has("master") || has("read-write") => {
                 self.primary
             }
-            _ if has("read-only") => is_fit_primary || self.is_fit_replica(query),
-            _ if has("replica") => self.is_fit_replica(query),
+            _ if has("read-only") => is_matching_primary || self.is_matching_replica(query),
+            _ if has("replica") => self.is_matching_replica(query),
             _ if has("health") => self.running && self.has_tags(query),
             _ => false,
         }
     }
 
-    /// `GET /readiness`. With `mode=write` by what is received, else by what is replayed.
-    pub fn ready(&self, query: &[(String, String)]) -> bool {
+    /// Whether `/readiness` passes. The lag is measured in replayed WAL, or in received WAL with
+    /// `mode=write`.
+    fn ready(&self, query: &[(String, String)]) -> bool {
         let written = query.iter().any(|(name, value)| name == "mode" && value == "write");
         let lag = if written { self.lag_bytes } else { self.replay_lag_bytes };
         let close = is_within(lag, lag_max(query), Some(self.lag_bytes_max));
         self.primary || (self.running && self.streaming && close)
     }
 
-    fn is_fit(&self, kind: &str, query: &[(String, String)]) -> bool {
-        self.acknowledges == Some(kind) && self.is_fit_replica(query)
+    fn is_matching_standby(&self, kind: SyncRole, query: &[(String, String)]) -> bool {
+        self.sync_role == Some(kind) && self.is_matching_replica(query)
     }
 
-    fn is_fit_replica(&self, query: &[(String, String)]) -> bool {
+    fn is_matching_replica(&self, query: &[(String, String)]) -> bool {
         let state =
             query.iter().find(|(name, _)| name == "replication_state").map(|(_, value)| value.as_str());
         self.replica
@@ -98,7 +133,7 @@ impl Facts {
             && self.has_tags(query)
     }
 
-    /// Each `tag_NAME=VALUE` must be met.
+    /// Whether this member has the tag that each `tag_NAME=VALUE` parameter requires.
     fn has_tags(&self, query: &[(String, String)]) -> bool {
         let mut wanted = query.iter().filter_map(|(name, value)| Some((name.strip_prefix("tag_")?, value)));
         wanted.all(|(name, value)| match self.tags.get(name) {
@@ -109,23 +144,23 @@ impl Facts {
     }
 }
 
-/// An unknown lag is too much for a bound that is asked for; but a store that is down doesn't make standbys unreadable by
-/// itself.
-fn is_within(lag: Option<u64>, asked: Option<u64>, usual: Option<u64>) -> bool {
-    match (lag, asked) {
-        (Some(lag), _) => asked.or(usual).is_none_or(|bound| lag <= bound),
-        (None, asked) => asked.is_none(),
+/// Whether `lag` is within the `requested` limit, or else the `default` one. An unknown lag fails only a requested limit,
+/// so that an etcd outage does not take all standbys out of the load balancer.
+fn is_within(lag: Option<u64>, requested: Option<u64>, default: Option<u64>) -> bool {
+    match lag {
+        Some(lag) => requested.or(default).is_none_or(|limit| lag <= limit),
+        None => requested.is_none(),
     }
 }
 
-/// The bound of `lag=`; what can't be read is no bound that could be met.
+/// The limit from the `lag=` parameter. An invalid value counts as 0.
 fn lag_max(query: &[(String, String)]) -> Option<u64> {
     let (_, text) = query.iter().find(|(name, _)| name == "lag")?;
-    Some(bytes(text).unwrap_or(0))
+    Some(parse_bytes(text).unwrap_or(0))
 }
 
-/// A number of bytes, or one with a unit of PostgreSQL's.
-fn bytes(text: &str) -> Option<u64> {
+/// Parses a size in bytes, with an optional PostgreSQL unit such as `kB`.
+fn parse_bytes(text: &str) -> Option<u64> {
     let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
     let factor = match text[digits.len()..].trim() {
         "" | "B" => 1,
@@ -167,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_tell_primaries_from_replicas() {
+    fn paths_distinguish_primary_and_replica() {
         let cases = [
             ("/", true, false),
             ("/primary", true, false),
@@ -188,13 +223,13 @@ mod tests {
         for (path, of_primary, of_replica) in cases {
             assert_eq!(primary().healthy(path, &[]), of_primary, "{path} of a primary");
             assert_eq!(replica().healthy(path, &[]), of_replica, "{path} of a replica");
-            assert!(!Facts::default().healthy(path, &[]), "{path} of nobody");
+            assert!(!Facts::default().healthy(path, &[]), "{path} of a stopped member");
         }
     }
 
     #[test]
-    fn who_acknowledges_commits_is_asked_for_by_its_kind() {
-        let kinds = [Some("sync_standby"), Some("quorum_standby"), None];
+    fn paths_distinguish_sync_roles() {
+        let kinds = [Some(SyncRole::Sync), Some(SyncRole::Quorum), None];
         let cases = [
             ("/sync", [true, false, false]),
             ("/synchronous", [true, false, false]),
@@ -205,13 +240,13 @@ mod tests {
             ("/replica", [true; 3]),
         ];
         for (path, expected) in cases {
-            let healthy = kinds.map(|acknowledges| Facts { acknowledges, ..replica() }.healthy(path, &[]));
+            let healthy = kinds.map(|sync_role| Facts { sync_role, ..replica() }.healthy(path, &[]));
             assert_eq!(healthy, expected, "{path}");
         }
     }
 
     #[test]
-    fn a_replica_may_be_asked_for_its_lag_tags_and_state() {
+    fn replica_check_filters_by_lag_tags_and_state() {
         let cases = [
             ("lag=2048", true),
             ("lag=2047", false),
@@ -231,14 +266,14 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_is_not_to_be_balanced_to_is_still_healthy() {
+    fn noloadbalance_replica_is_still_healthy() {
         let mut facts = replica();
         facts.tags.insert("noloadbalance".to_owned(), Value::Bool(true));
         assert!(!facts.healthy("/replica", &[]) && facts.healthy("/health", &[]));
     }
 
     #[test]
-    fn ready_is_who_leads_or_streams_close_behind() {
+    fn readiness_needs_primary_or_low_lag() {
         assert!(primary().ready(&[]) && replica().ready(&[]));
         assert!(!replica().ready(&query("lag=1")));
         assert!(!Facts { streaming: false, ..replica() }.ready(&[]));
@@ -248,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_lag_is_too_much_only_for_who_asks() {
+    fn unknown_lag_fails_only_an_explicit_limit() {
         let facts = Facts { lag_bytes: None, replay_lag_bytes: None, ..replica() };
         assert!(facts.healthy("/replica", &[]) && facts.ready(&[]));
         let bound = query("lag=1TB");

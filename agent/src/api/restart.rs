@@ -1,129 +1,142 @@
-//! `/restart`: of this member's PostgreSQL, now or at a time to come.
+//! `/restart`: restarts this member's PostgreSQL, immediately or on a schedule.
 
-use super::Answer;
-use super::switchover::time;
+use super::request::{OptionalBody, parse_schedule};
+use super::response::{ApiResponse, ApiResult};
+use super::state::Api;
 use crate::config::parse_duration;
-use crate::control::restart::{self, Conditions, Forgotten, Restarts, Scheduled};
+use crate::control::restart::{self, Cancellation, RestartScheduler};
+use crate::status::restart::{RestartConditions, ScheduledRestart};
+use axum::extract::State;
 use axum::http::StatusCode;
 use jiff::Timestamp;
-use primacy_core::Node;
 use serde_json::Value;
 use std::time::Duration;
 
-/// What was asked for.
+/// The parsed request body.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Wish {
+pub(super) struct RestartRequest {
     at: Option<Timestamp>,
-    conditions: Conditions,
-    /// An answer is wanted by then. The restart goes on after that.
-    within: Option<Duration>,
+    conditions: RestartConditions,
+    /// How long to wait before responding. The restart continues after the timeout.
+    timeout: Option<Duration>,
 }
 
-pub(super) async fn post(restarts: &Restarts, body: &[u8]) -> Answer {
-    let Wish { at, conditions, within } = match parse(body) {
-        Ok(wish) => wish,
-        Err(answer) => return answer,
-    };
+/// The command line recognizes two of the messages by the words "conditions" and "still starting".
+pub(super) async fn post(State(api): State<Api>, OptionalBody(body): OptionalBody) -> ApiResult {
+    let RestartRequest { at, conditions, timeout } = parse(&body)?;
     if let Some(at) = at {
-        return schedule(restarts, at, conditions).await;
+        return Ok(schedule(&api.restarts, at, conditions).await);
     }
-    if let Some(why) = conditions.unmet(&restarts.board.lock()) {
-        let text = format!("restart conditions are not satisfied: {why}");
-        return Answer::text(StatusCode::SERVICE_UNAVAILABLE, text);
+    if let Some(condition) = restart::unmet_condition(&conditions, &api.status.lock()) {
+        return Err(ApiResponse::unavailable(format!("restart conditions are not satisfied: {condition}")));
     }
-    let board = restarts.board.clone();
-    // Whoever asked may go.
-    let mut begun = tokio::spawn(async move { restart::begin(&board).await });
-    let done = match within {
-        Some(within) => tokio::time::timeout(within, &mut begun).await,
-        None => Ok(begun.await),
+    // A separate task finishes the restart even if the client disconnects.
+    let task = tokio::spawn(async move { restart::execute(&api.status).await });
+    let result = match timeout {
+        Some(limit) => tokio::time::timeout(limit, task).await,
+        None => Ok(task.await),
     };
-    match done {
-        Ok(Ok(Ok(text))) => Answer::text(StatusCode::OK, text),
-        Ok(Ok(Err(why))) => Answer::text(StatusCode::SERVICE_UNAVAILABLE, why),
-        Ok(Err(_)) | Err(_) => Answer::text(StatusCode::SERVICE_UNAVAILABLE, "postgres is still starting"),
+    match result {
+        Ok(Ok(Ok(text))) => Ok(ApiResponse::text(StatusCode::OK, text)),
+        Ok(Ok(Err(error))) => Err(ApiResponse::unavailable(error)),
+        Ok(Err(_)) | Err(_) => Err(ApiResponse::unavailable("postgres is still starting")),
     }
 }
 
-async fn schedule(restarts: &Restarts, schedule: Timestamp, conditions: Conditions) -> Answer {
-    let (paused, start) = {
-        let seen = restarts.board.lock();
-        let start = seen.details.postmaster_start_time.as_ref().map(|start| start.text.clone());
-        (seen.node.as_ref().is_some_and(Node::is_paused), start)
+async fn schedule(
+    restarts: &RestartScheduler,
+    schedule: Timestamp,
+    conditions: RestartConditions,
+) -> ApiResponse {
+    let (paused, postmaster_start_time) = {
+        let snapshot = restarts.status.lock();
+        (
+            snapshot.is_paused(),
+            snapshot.details.postmaster_start_time.as_ref().map(|start| start.text.clone()),
+        )
     };
     if paused {
-        return Answer::text(StatusCode::INTERNAL_SERVER_ERROR, "Can't schedule restart in the paused state");
+        return ApiResponse::text(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "Can't schedule restart in the paused state",
+        );
     }
     if schedule < Timestamp::now() {
-        return Answer::text(StatusCode::UNPROCESSABLE_ENTITY, "Cannot schedule restart in the past");
+        return ApiResponse::text(StatusCode::UNPROCESSABLE_ENTITY, "Cannot schedule restart in the past");
     }
-    match restarts.plan(&Scheduled { schedule, postmaster_start_time: start, conditions }).await {
-        Ok(true) => Answer::text(StatusCode::ACCEPTED, "Restart scheduled"),
-        Ok(false) => Answer::text(StatusCode::CONFLICT, "Another restart is already scheduled"),
-        Err(error) => Answer::text(StatusCode::SERVICE_UNAVAILABLE, format!("it can't be kept: {error}")),
-    }
-}
-
-/// Takes a scheduled one back.
-pub(super) async fn delete(restarts: &Restarts) -> Answer {
-    match restarts.forget().await {
-        Ok(Forgotten::Planned) => Answer::text(StatusCode::OK, "scheduled restart deleted"),
-        Ok(Forgotten::Begun) => Answer::text(StatusCode::NOT_FOUND, "the scheduled restart has just begun"),
-        Ok(Forgotten::Nothing) => Answer::text(StatusCode::NOT_FOUND, "no restarts are scheduled"),
-        Err(error) => Answer::text(StatusCode::SERVICE_UNAVAILABLE, format!("it can't be removed: {error}")),
+    match restarts.schedule(&ScheduledRestart { schedule, postmaster_start_time, conditions }).await {
+        Ok(true) => ApiResponse::text(StatusCode::ACCEPTED, "Restart scheduled"),
+        Ok(false) => ApiResponse::text(StatusCode::CONFLICT, "Another restart is already scheduled"),
+        Err(error) => ApiResponse::unavailable(format!("could not save the scheduled restart: {error}")),
     }
 }
 
-pub(super) fn parse(body: &[u8]) -> Result<Wish, Answer> {
-    let bad = |text: String| Answer::text(StatusCode::BAD_REQUEST, text);
+/// Cancels the scheduled restart.
+pub(super) async fn delete(State(api): State<Api>, _: OptionalBody) -> ApiResponse {
+    match api.restarts.cancel().await {
+        Ok(Cancellation::Cancelled) => ApiResponse::text(StatusCode::OK, "scheduled restart deleted"),
+        Ok(Cancellation::AlreadyStarted) => {
+            ApiResponse::text(StatusCode::NOT_FOUND, "the scheduled restart has already started")
+        }
+        Ok(Cancellation::NotScheduled) => {
+            ApiResponse::text(StatusCode::NOT_FOUND, "no restarts are scheduled")
+        }
+        Err(error) => ApiResponse::unavailable(format!("could not delete the scheduled restart: {error}")),
+    }
+}
+
+pub(super) fn parse(body: &[u8]) -> Result<RestartRequest, ApiResponse> {
+    let bad_request = |text: String| ApiResponse::text(StatusCode::BAD_REQUEST, text);
     if body.is_empty() {
-        return Ok(Wish::default());
+        return Ok(RestartRequest::default());
     }
     let Ok(Value::Object(body)) = serde_json::from_slice(body) else {
-        return Err(bad("expected a JSON object, or nothing".to_owned()));
+        return Err(bad_request("expected a JSON object, or nothing".to_owned()));
     };
-    let mut wish = Wish::default();
+    let mut request = RestartRequest::default();
     for (key, value) in body {
         let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         match (key.as_str(), &value) {
             (_, Value::Null) => {}
-            ("schedule", _) => wish.at = Some(time(&text, "restart")?),
+            ("schedule", _) => request.at = Some(parse_schedule(&text, "restart")?),
             ("role", _) if ["primary", "standby_leader", "replica"].contains(&text.as_str()) => {
-                wish.conditions.role = Some(text);
+                request.conditions.role = Some(text);
             }
             ("role", _) => {
                 let text = "PostgreSQL role should be either primary, standby_leader, or replica";
-                return Err(bad(text.to_owned()));
+                return Err(bad_request(text.to_owned()));
             }
             ("postgres_version", _) => {
-                restart::version(&text).map_err(bad)?;
-                wish.conditions.postgres_version = Some(text);
+                restart::parse_version(&text).map_err(bad_request)?;
+                request.conditions.postgres_version = Some(text);
             }
             ("timeout", _) => {
-                wish.within = parse_duration(&text).filter(|time| !time.is_zero());
-                wish.within
-                    .ok_or_else(|| bad("Timeout should be a positive number of seconds".to_owned()))?;
+                request.timeout = parse_duration(&text).filter(|time| !time.is_zero());
+                request.timeout.ok_or_else(|| {
+                    bad_request("Timeout should be a positive number of seconds".to_owned())
+                })?;
             }
-            ("restart_pending", value) => wish.conditions.restart_pending = *value != Value::Bool(false),
-            (_, _) => return Err(bad(format!("Unknown filter for the scheduled restart: {key}"))),
+            ("restart_pending", value) => request.conditions.restart_pending = *value != Value::Bool(false),
+            (_, _) => return Err(bad_request(format!("Unknown filter for the scheduled restart: {key}"))),
         }
     }
-    Ok(wish)
+    Ok(request)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::state::test_api;
     use crate::status::StatusHandle;
     use primacy_core::effect::Reply;
 
     #[test]
-    fn patronis_bodies_are_understood() {
-        let wish = parse(br#"{"role": "replica", "postgres_version": "15.19", "restart_pending": true, "timeout": "2min"}"#);
-        let wish = wish.map_err(|answer| answer.body).expect("a wish");
-        assert_eq!((wish.at, wish.within), (None, Some(Duration::from_secs(120))));
+    fn parses_patroni_bodies() {
+        let request = parse(br#"{"role": "replica", "postgres_version": "15.19", "restart_pending": true, "timeout": "2min"}"#);
+        let request = request.map_err(|response| response.body).expect("a valid request");
+        assert_eq!((request.at, request.timeout), (None, Some(Duration::from_secs(120))));
         let (role, postgres_version) = (Some("replica".into()), Some("15.19".into()));
-        assert_eq!(wish.conditions, Conditions { role, postgres_version, restart_pending: true });
+        assert_eq!(request.conditions, RestartConditions { role, postgres_version, restart_pending: true });
         assert!(parse(b"").is_ok() && parse(b"{}").is_ok());
         let refused = |body: &str| parse(body.as_bytes()).expect_err("a refusal").body;
         assert_eq!(refused(r#"{"timeout": 0}"#), "Timeout should be a positive number of seconds");
@@ -136,32 +149,33 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_outcome_has_patronis_code() {
-        let (board, mut commands) = StatusHandle::new();
+    async fn outcomes_use_patroni_status_codes() {
+        let (status, mut commands) = StatusHandle::new();
         let dir = std::env::temp_dir().join(format!("primacy-api-restart-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).expect("a folder");
-        let restarts = Restarts::begin(board, &dir);
-        let said = async |body: &str| {
-            let Answer { code, body, .. } = post(&restarts, body.as_bytes()).await;
-            (code.as_u16(), body)
+        std::fs::create_dir_all(&dir).expect("a directory");
+        let api = Api { restarts: RestartScheduler::load(status.clone(), &dir), status, ..test_api("") };
+        let cancel = async || delete(State(api.clone()), OptionalBody("".into())).await.code;
+        let call = async |body: &'static str| {
+            let (Ok(response) | Err(response)) = post(State(api.clone()), OptionalBody(body.into())).await;
+            (response.code.as_u16(), response.body)
         };
         let later = r#"{"schedule": "2099-01-01T00:00Z"}"#;
-        assert_eq!(said(later).await, (202, "Restart scheduled".into()));
-        assert_eq!(said(later).await, (409, "Another restart is already scheduled".into()));
-        assert_eq!(delete(&restarts).await.code, StatusCode::OK);
-        assert_eq!(delete(&restarts).await.code, StatusCode::NOT_FOUND);
-        assert_eq!(said(r#"{"schedule": "2001-01-01T00:00Z"}"#).await.0, 422);
+        assert_eq!(call(later).await, (202, "Restart scheduled".into()));
+        assert_eq!(call(later).await, (409, "Another restart is already scheduled".into()));
+        assert_eq!(cancel().await, StatusCode::OK);
+        assert_eq!(cancel().await, StatusCode::NOT_FOUND);
+        assert_eq!(call(r#"{"schedule": "2001-01-01T00:00Z"}"#).await.0, 422);
         assert!(
-            said(r#"{"restart_pending": true}"#).await.1.starts_with("restart conditions are not satisfied")
+            call(r#"{"restart_pending": true}"#).await.1.starts_with("restart conditions are not satisfied")
         );
-        assert_eq!(said(r#"{"timeout": 1}"#).await, (503, "postgres is still starting".into()));
-        // That one goes on.
+        assert_eq!(call(r#"{"timeout": 1}"#).await, (503, "postgres is still starting".into()));
+        // The restart that timed out is still running.
         commands.recv().await.expect("a command");
         let answered = async {
             let (_, reply) = commands.recv().await.expect("a command");
-            reply.send(Reply::Restarted).expect("somebody waits");
+            reply.send(Reply::Restarted).expect("the handler is waiting");
         };
-        assert_eq!(tokio::join!(said(""), answered).0, (200, "restarted successfully".into()));
+        assert_eq!(tokio::join!(call(""), answered).0, (200, "restarted successfully".into()));
         std::fs::remove_dir_all(&dir).expect("removed");
     }
 }

@@ -1,13 +1,16 @@
-//! Connections of the REST interface, on a thread of their own: whatever others ask, and however often, the thread that
-//! keeps the lease doesn't wait for it.
+//! Accepts connections to the REST API on a separate thread, so that no load on the API can delay the lease
+//! renewal.
 
-use super::origin::Origin;
-use super::{Api, PATIENCE, answer};
-use axum::{Extension, Router};
+use super::request::{CLIENT_TIMEOUT, ClientInfo};
+use super::routes::router;
+use super::state::Api;
+use axum::Router;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use primacy_tls::{Server, has_proved};
+use primacy_tls::{Server, has_client_certificate};
 use rustix::net::sockopt;
 use std::collections::VecDeque;
 use std::io;
@@ -20,54 +23,58 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
-/// More than any set of load balancers opens.
+/// The connection limit, chosen to exceed the needs of any set of load balancers.
 const CONNECTIONS_MAX: usize = 256;
 
-/// The pause after a failure: most often there are no file descriptors left.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The pause after an error, which usually means that the process has run out of file descriptors.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How long requests that are under way may take when the door is closed.
-const LAST_ANSWERS: Duration = Duration::from_millis(100);
+/// How long responses in progress may take once the gate is closed.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Whether connections are taken. Those that aren't wait in the kernel, for this agent or the next.
+/// The server's current TLS configuration, or `None` for plain HTTP.
+type Tls = watch::Receiver<Option<Server>>;
+
+/// Controls whether the server accepts connections. While it does not, they wait in the kernel's listen
+/// queue.
 #[derive(Clone)]
 pub struct AcceptGate(watch::Sender<Stage>);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
-    NotYet,
+    Pending,
     Open,
     Closed,
 }
 
 impl AcceptGate {
-    /// Lets requests in, unless it was closed.
+    /// Starts accepting connections, unless the gate has been closed.
     pub fn open(&self) {
         self.0.send_modify(|stage| *stage = Stage::Open.max(*stage));
     }
 
-    /// For good. Waits a moment for the answers that are under way.
+    /// Stops accepting connections permanently, and waits briefly for the responses in progress.
     pub async fn close(&self) {
         self.0.send_replace(Stage::Closed);
-        let _ = timeout(LAST_ANSWERS, self.0.closed()).await;
+        let _ = timeout(DRAIN_TIMEOUT, self.0.closed()).await;
     }
 }
 
-/// Answers for as long as the door is open, which it isn't yet.
+/// Starts the server thread. It accepts connections once the returned gate is opened.
 ///
 /// # Errors
-/// If there is no thread to be had.
-pub fn start(listener: TcpListener, api: Api, tls: Option<Server>) -> io::Result<AcceptGate> {
+/// If the thread cannot be created.
+pub fn start(listener: TcpListener, api: Api, tls: Tls) -> io::Result<AcceptGate> {
     start_bounded(listener, api, tls, CONNECTIONS_MAX)
 }
 
 fn start_bounded(
     listener: TcpListener,
     api: Api,
-    tls: Option<Server>,
+    tls: Tls,
     connections_max: usize,
 ) -> io::Result<AcceptGate> {
-    let (door, stage) = watch::channel(Stage::NotYet);
+    let (gate, stage) = watch::channel(Stage::Pending);
     let serve = move || {
         loop {
             let served = catch_unwind(AssertUnwindSafe(|| {
@@ -75,19 +82,19 @@ fn start_bounded(
             }));
             match served {
                 Ok(Ok(())) => return,
-                Ok(Err(error)) => tracing::error!(%error, "REST has failed, begins again"),
-                Err(_) => tracing::error!("REST has panicked, begins again"),
+                Ok(Err(error)) => tracing::error!(%error, "the REST API server failed; restarting it"),
+                Err(_) => tracing::error!("the REST API server panicked; restarting it"),
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(RETRY_DELAY);
         }
     };
-    std::thread::Builder::new().name("rest".to_owned()).spawn(serve).map(|_| AcceptGate(door))
+    std::thread::Builder::new().name("rest".to_owned()).spawn(serve).map(|_| AcceptGate(gate))
 }
 
 fn serve(
     listener: &TcpListener,
     api: &Api,
-    tls: &Option<Server>,
+    tls: &Tls,
     connections_max: usize,
     stage: watch::Receiver<Stage>,
 ) -> io::Result<()> {
@@ -99,12 +106,12 @@ fn serve(
 async fn accept(
     listener: TcpListener,
     api: Api,
-    tls: Option<Server>,
+    tls: Tls,
     connections_max: usize,
     mut stage: watch::Receiver<Stage>,
 ) -> io::Result<()> {
     let listener = tokio::net::TcpListener::from_std(listener)?;
-    let router = Router::new().fallback(answer).with_state(api);
+    let router = router(api);
     let mut connections = JoinSet::new();
     let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
     while *stage.borrow_and_update() != Stage::Closed {
@@ -114,7 +121,7 @@ async fn accept(
             Ok(()) = stage.changed() => continue,
             Some(ended) = connections.join_next() => {
                 if ended.is_err_and(|error: tokio::task::JoinError| error.is_panic()) {
-                    tracing::error!("an answer of REST has panicked");
+                    tracing::error!("a REST API handler panicked; its connection was closed");
                 }
                 continue;
             }
@@ -124,17 +131,22 @@ async fn accept(
         match accepted {
             Ok((stream, _)) => {
                 oldest_first.retain(|connection| !connection.is_finished());
-                // Who is slow or idle makes room: a health check is done long before it is the oldest.
+                // Evict the oldest connection, which is slow or idle: a health check ends long before it
+                // becomes the oldest.
                 if oldest_first.len() >= connections_max
                     && let Some(oldest) = oldest_first.pop_front()
                 {
                     oldest.abort();
                 }
-                oldest_first.push_back(connections.spawn(answer_all(stream, router.clone(), tls.clone())));
+                oldest_first.push_back(connections.spawn(serve_connection(
+                    stream,
+                    router.clone(),
+                    tls.clone(),
+                )));
             }
             Err(error) => {
-                tracing::warn!(%error, "could not accept a connection");
-                tokio::time::sleep(PAUSE).await;
+                tracing::warn!(%error, "could not accept a REST API connection; check the limit on open files");
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -142,78 +154,93 @@ async fn accept(
     Ok(())
 }
 
-/// The client has shown a certificate, and it is a good one.
-#[derive(Clone, Copy, Debug)]
-pub struct Proved;
-
-async fn answer_all(stream: TcpStream, router: Router, tls: Option<Server>) {
-    // It only costs time if these can't be had.
+async fn serve_connection(stream: TcpStream, router: Router, mut tls: Tls) {
+    // These options only speed up responses and the detection of dead clients, so errors are ignored.
     let _ = stream.set_nodelay(true);
-    let _ = sockopt::set_tcp_user_timeout(&stream, PATIENCE.as_millis() as u32);
-    // Who listens to events says nothing: one that is gone is found by this.
-    let _ = sockopt::set_tcp_keepidle(&stream, PATIENCE);
-    let _ = sockopt::set_tcp_keepintvl(&stream, PATIENCE);
+    let _ = sockopt::set_tcp_user_timeout(&stream, CLIENT_TIMEOUT.as_millis() as u32);
+    // A client of `/events` sends nothing, so only keepalives show that it has disappeared.
+    let _ = sockopt::set_tcp_keepidle(&stream, CLIENT_TIMEOUT);
+    let _ = sockopt::set_tcp_keepintvl(&stream, CLIENT_TIMEOUT);
     let _ = sockopt::set_socket_keepalive(&stream, true);
-    let router = match stream.peer_addr() {
-        Ok(from) => router.layer(Extension(Origin(from.ip().to_canonical()))),
-        Err(_) => router,
+    let address = stream.peer_addr().ok().map(|peer| peer.ip().to_canonical());
+    let server = tls.borrow_and_update().clone();
+    let Some(server) = server else {
+        return serve_http(stream, router, ClientInfo { address, has_certificate: false }, tls).await;
     };
-    let Some(tls) = tls else { return talk(stream, router).await };
-    match timeout(PATIENCE, tls.accept(stream)).await {
-        Ok(Ok(stream)) if has_proved(&stream) => talk(stream, router.layer(Extension(Proved))).await,
-        Ok(Ok(stream)) => talk(stream, router).await,
-        Ok(Err(error)) => tracing::debug!(%error, "no TLS with a client of REST"),
+    match timeout(CLIENT_TIMEOUT, server.accept(stream)).await {
+        Ok(Ok(stream)) => {
+            let client = ClientInfo { address, has_certificate: has_client_certificate(&stream) };
+            serve_http(stream, router, client, tls).await;
+        }
+        Ok(Err(error)) => tracing::debug!(%error, "TLS handshake with a REST API client failed"),
         Err(_) => {}
     }
 }
 
-async fn talk(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router) {
+async fn serve_http(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    router: Router,
+    client: ClientInfo,
+    mut tls: Tls,
+) {
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+        request.extensions_mut().insert(client);
+        router.call(request)
+    });
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(PATIENCE);
-    // A client that goes away early is its own business.
-    let _ = http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router)).await;
+    http.timer(TokioTimer::new()).header_read_timeout(CLIENT_TIMEOUT);
+    let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(stream), service));
+    // Errors mean that the client disconnected or timed out, which needs no action.
+    tokio::select! {
+        biased;
+        // The client was verified under the previous TLS settings, so it may only finish its current request.
+        Ok(()) = tls.changed() => connection.as_mut().graceful_shutdown(),
+        _ = connection.as_mut() => return,
+    }
+    let _ = connection.await;
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::tests::api;
-    use crate::config::Rest;
+    use crate::api::state::test_api;
+    use crate::config::{Endpoint, Rest};
     use crate::http;
     use crate::status::events::LISTENERS_MAX;
     use primacy_core::Event;
-    use primacy_tls::{Check, Files, trial};
+    use primacy_tls::{Files, ServerVerification, testing};
     use std::io::{BufRead, BufReader, Read, Write};
     use std::net::{SocketAddr, TcpStream};
     use std::path::PathBuf;
 
-    /// REST on a free port.
+    /// Starts the API on a free port.
     fn rest(connections_max: usize) -> SocketAddr {
-        rest_of(api(""), connections_max)
+        start_api(test_api(""), connections_max)
     }
 
-    fn rest_of(api: Api, connections_max: usize) -> SocketAddr {
+    fn start_api(api: Api, connections_max: usize) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         listener.set_nonblocking(true).expect("a socket that doesn't block");
         let address = listener.local_addr().expect("an address");
-        let tls = api.settings.rest.server().expect("a certificate");
-        start_bounded(listener, api, tls, connections_max).expect("a thread").open();
+        let tls = api.settings.get().rest.server().expect("a certificate");
+        start_bounded(listener, api, watch::channel(tls).1, connections_max).expect("a thread").open();
         address
     }
 
-    /// A connection on which this much was said.
-    fn said(address: SocketAddr, words: &str) -> TcpStream {
+    /// Connects and sends `request`.
+    fn send(address: SocketAddr, request: &str) -> TcpStream {
         let mut stream = TcpStream::connect(address).expect("a connection");
         stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
         stream.set_write_timeout(Some(Duration::from_secs(60))).expect("a timeout");
-        stream.write_all(words.as_bytes()).expect("a request");
+        stream.write_all(request.as_bytes()).expect("a request");
         stream
     }
 
-    /// All that is answered until the end of the connection.
-    fn answered(mut stream: TcpStream) -> String {
+    /// Reads until the server closes the connection.
+    fn read_all(mut stream: TcpStream) -> String {
         let mut text = String::new();
-        // An answer may be followed by a reset.
+        // A connection reset may follow the response.
         drop(stream.read_to_string(&mut text));
         text
     }
@@ -221,110 +248,131 @@ mod tests {
     const CHECK: &str = "GET /patroni HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
 
     #[tokio::test(flavor = "current_thread")]
-    async fn answers_need_nothing_of_the_thread_that_keeps_the_lease() {
+    async fn responds_while_the_event_loop_is_blocked() {
         let address = rest(8);
-        // Nothing else runs on this thread until the answer is there.
-        assert!(answered(said(address, CHECK)).starts_with("HTTP/1.1 200"));
+        // This blocks the test's only runtime thread until the response arrives.
+        assert!(read_all(send(address, CHECK)).starts_with("HTTP/1.1 200"));
     }
 
     #[tokio::test]
-    async fn who_comes_between_two_agents_is_answered_by_the_second() {
+    async fn connections_wait_until_a_gate_is_open() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         listener.set_nonblocking(true).expect("a socket that doesn't block");
         let address = listener.local_addr().expect("an address");
         let [first, second] = ["first", "second"].map(|name| {
-            let api = api(&format!("http_extra_headers: {{X-Agent: {name}}}"));
-            start(listener.try_clone().expect("a socket"), api, None).expect("a thread")
+            let api = test_api(&format!("http_extra_headers: {{X-Agent: {name}}}"));
+            start(listener.try_clone().expect("a socket"), api, watch::channel(None).1).expect("a thread")
         });
-        let early = said(address, CHECK);
-        std::thread::sleep(PAUSE);
+        let early = send(address, CHECK);
+        std::thread::sleep(RETRY_DELAY);
         first.open();
-        assert!(answered(early).contains("x-agent: first"));
+        assert!(read_all(early).contains("x-agent: first"));
         first.close().await;
-        let between = said(address, CHECK);
-        std::thread::sleep(PAUSE);
+        let between = send(address, CHECK);
+        std::thread::sleep(RETRY_DELAY);
         second.open();
-        assert!(answered(between).contains("x-agent: second"));
+        assert!(read_all(between).contains("x-agent: second"));
     }
 
     #[test]
-    fn answers_have_what_the_user_wants_in_their_headers() {
-        let api = api("http_extra_headers: {X-Frame-Options: DENY}, https_extra_headers: {X-Tls: y}");
-        let answer = answered(said(rest_of(api, 8), CHECK)).to_lowercase();
+    fn responses_include_extra_headers() {
+        let api = test_api("http_extra_headers: {X-Frame-Options: DENY}, https_extra_headers: {X-Tls: y}");
+        let answer = read_all(send(start_api(api, 8), CHECK)).to_lowercase();
         assert!(answer.contains("x-frame-options: deny") && !answer.contains("x-tls"), "{answer}");
     }
 
     #[test]
-    fn slow_clients_keep_nobody_from_an_answer() {
+    fn slow_clients_do_not_block_others() {
         let address = rest(4);
         let body = "POST /switchover HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\n{";
-        let slow: Vec<_> = [body, body, body, "GET /pat", "", body].map(|words| said(address, words)).into();
+        let slow: Vec<_> =
+            [body, body, body, "GET /pat", "", body].map(|request| send(address, request)).into();
         for _ in 0..slow.len() {
-            assert!(answered(said(address, CHECK)).starts_with("HTTP/1.1 200"));
+            assert!(read_all(send(address, CHECK)).starts_with("HTTP/1.1 200"));
         }
     }
 
     #[test]
-    fn who_does_not_finish_a_request_or_take_its_answer_is_cut_off() {
+    fn stalled_clients_are_disconnected() {
         let address = rest(8);
-        let body = said(address, "POST /switchover HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\n{");
-        let header = said(address, "GET /patroni HTTP/1.1\r\nHost:");
-        let idle = said(address, "");
-        let mut deaf = said(address, "");
+        let body = send(address, "POST /switchover HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\n{");
+        let header = send(address, "GET /patroni HTTP/1.1\r\nHost:");
+        let idle = send(address, "");
+        let mut stalled = send(address, "");
         let cut_off = loop {
-            if let Err(error) = deaf.write_all(b"GET /patroni HTTP/1.1\r\nHost: x\r\n\r\n") {
+            if let Err(error) = stalled.write_all(b"GET /patroni HTTP/1.1\r\nHost: x\r\n\r\n") {
                 break error;
             }
         };
         assert_ne!(cut_off.kind(), std::io::ErrorKind::WouldBlock, "it is never cut off");
-        assert!(answered(body).starts_with("HTTP/1.1 408"));
-        assert_eq!((answered(header).as_str(), answered(idle).as_str()), ("", ""));
+        assert!(read_all(body).starts_with("HTTP/1.1 408"));
+        assert_eq!((read_all(header).as_str(), read_all(idle).as_str()), ("", ""));
     }
 
-    /// One certificate, in a directory of the test's own.
+    /// Creates a self-signed certificate in a new temporary directory.
     fn certificate(name: &str) -> (PathBuf, Files) {
         let directory = std::env::temp_dir().join(format!("primacy-rest-{}-{name}", std::process::id()));
         std::fs::create_dir_all(&directory).expect("a directory");
-        let files = trial::certificate(&directory, name, &[]).expect("a certificate");
+        let files = testing::self_signed_certificate(&directory, name, &[]).expect("a certificate");
         (directory, files)
     }
 
     #[tokio::test]
-    async fn with_tls_everybody_may_look_and_who_shows_a_certificate_may_change_something() {
+    async fn optional_client_certificate_is_required_for_changes() {
         let (directory, files) = certificate("one");
         let shown = |path: &Option<PathBuf>| path.as_ref().expect("a path").display().to_string();
-        let api = api(&format!(
+        let api = test_api(&format!(
             "certfile: {0}, keyfile: {1}, cafile: {0}, verify_client: optional",
             shown(&files.certificate),
             shown(&files.key)
         ));
-        let ours = api.settings.rest.clone();
-        let port = rest_of(api, 8).port();
-        let nobody =
+        let ours = api.settings.get().rest.clone();
+        let port = start_api(api, 8).port();
+        let anonymous =
             Rest { client_tls: Files { certificate: None, key: None, ..files.clone() }, ..ours.clone() };
-        let address = format!("https://127.0.0.1:{port}").parse().expect("an endpoint");
+        let address: Endpoint = format!("https://127.0.0.1:{port}").parse().expect("an endpoint");
         let ask =
             async |rest: &Rest| http::post(rest, &address, "/switchover", "{}").await.expect("an answer");
-        assert_eq!(ask(&nobody).await, (403, "client certificate required".to_owned()));
-        assert_eq!(ask(&ours).await.0, 400, "it is let in, and has asked for nothing");
-        assert!(http::get(&nobody, &address, "/patroni").await.expect("an answer").status().is_success());
+        assert_eq!(ask(&anonymous).await, (403, "client certificate required".to_owned()));
+        assert_eq!(ask(&ours).await.0, 400, "the client is authorized, but the body is incomplete");
+        assert!(http::get(&anonymous, &address, "/patroni").await.expect("an answer").status().is_success());
 
-        let (elsewhere, other) = certificate("other");
+        let (other_directory, other) = certificate("other");
         let stranger = Rest { client_tls: other, ..ours.clone() };
         let refused = http::get(&stranger, &address, "/patroni").await.err();
         assert!(matches!(refused, Some(http::Error::NotSent(why)) if why.contains("certificate")));
-        let careless = Rest { check: Check::Nothing, ..nobody };
-        http::get(&careless, &address, "/patroni").await.expect("it looks at nothing");
-        http::get(&ours, &format!("127.0.0.1:{port}").parse().expect("an endpoint"), "/patroni")
-            .await
-            .expect_err("without TLS");
-        [directory, elsewhere].iter().for_each(|place| std::fs::remove_dir_all(place).expect("clean up"));
+        let insecure = Rest { check: ServerVerification::Nothing, ..anonymous };
+        http::get(&insecure, &address, "/patroni").await.expect("the certificate is not verified");
+        http::get(&ours, &Endpoint { tls: false, ..address }, "/patroni").await.expect_err("without TLS");
+        [directory, other_directory].iter().for_each(|path| std::fs::remove_dir_all(path).expect("clean up"));
+    }
+
+    #[tokio::test]
+    async fn enabling_tls_closes_plain_connections() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        listener.set_nonblocking(true).expect("a socket that doesn't block");
+        let address = listener.local_addr().expect("an address");
+        let (api, (tls, current)) = (test_api(""), watch::channel(None));
+        let (directory, files) = certificate("reload");
+        let client = Rest { client_tls: files.clone(), ..api.settings.get().rest.clone() };
+        start(listener, api, current).expect("a thread").open();
+        let liveness = "GET /liveness HTTP/1.1\r\nHost: x\r\n\r\n";
+        let mut kept_alive = BufReader::new(send(address, liveness));
+        read_until(&mut kept_alive, "HTTP/1.1 ");
+
+        tls.send_replace(Some(Server::new(files, client.clients).expect("a certificate")));
+        let endpoint = format!("https://{address}").parse().expect("an endpoint");
+        assert!(http::get(&client, &endpoint, "/patroni").await.expect("a response").status().is_success());
+        let mut kept_alive = kept_alive.into_inner();
+        drop(kept_alive.write_all(CHECK.as_bytes()));
+        assert!(!read_all(kept_alive).contains("HTTP/1.1 "), "the plain connection is still served");
+        std::fs::remove_dir_all(directory).expect("clean up");
     }
 
     const EVENTS: &str = "GET /events HTTP/1.0\r\n\r\n";
 
-    /// What is told on a stream until a line with `end`.
-    fn told(stream: &mut impl BufRead, end: &str) -> String {
+    /// Reads up to and including the first line that contains `end`.
+    fn read_until(stream: &mut impl BufRead, end: &str) -> String {
         let mut text = String::new();
         while !text.lines().last().is_some_and(|line| line.contains(end)) {
             assert_ne!(stream.read_line(&mut text).expect("a line"), 0, "it ended with {text}");
@@ -333,40 +381,40 @@ mod tests {
     }
 
     #[test]
-    fn events_are_a_stream_of_lines_that_ends_with_the_agent() {
-        let api = api("");
-        let (events, address) = (api.board.events.clone(), rest_of(api, 8));
+    fn event_stream_ends_when_the_feed_closes() {
+        let api = test_api("");
+        let (events, address) = (api.status.events.clone(), start_api(api, 8));
         events.emit_core(&Event::ClaimedBootstrap);
-        let mut stream = BufReader::new(said(address, EVENTS));
-        let head = told(&mut stream, "claimed_bootstrap");
+        let mut stream = BufReader::new(send(address, EVENTS));
+        let head = read_until(&mut stream, "claimed_bootstrap");
         assert!(head.starts_with("HTTP/1.0 200") && head.contains("application/x-ndjson"), "{head}");
         events.emit_core(&Event::Stopped);
-        let line = told(&mut stream, "stopped");
+        let line = read_until(&mut stream, "stopped");
         let id = serde_json::from_str::<serde_json::Value>(&line).expect("a line of JSON")["id"].as_u64();
-        let one = |query: &str| answered(said(address, &format!("GET /events?{query} HTTP/1.0\r\n\r\n")));
+        let one = |query: &str| read_all(send(address, &format!("GET /events?{query} HTTP/1.0\r\n\r\n")));
         let short = one(&format!("follow=false&since={}", id.expect("a number") - 1));
         assert!(short.ends_with(&line) && !short.contains("claimed"), "{short}");
         assert!(one("since=yesterday").starts_with("HTTP/1.0 400"));
         events.close();
         let mut rest = String::new();
-        stream.read_to_string(&mut rest).expect("an end in order");
+        stream.read_to_string(&mut rest).expect("a clean end");
         assert_eq!(rest, "");
     }
 
     #[test]
-    fn who_listens_and_does_not_read_makes_room() {
-        let api = api("");
-        let (events, address) = (api.board.events.clone(), rest_of(api, 2 * LISTENERS_MAX));
+    fn stalled_event_listeners_free_their_slots() {
+        let api = test_api("");
+        let (events, address) = (api.status.events.clone(), start_api(api, 2 * LISTENERS_MAX));
         events.emit_core(&Event::Stopped);
-        let mut deaf: Vec<_> = (0..LISTENERS_MAX).map(|_| BufReader::new(said(address, EVENTS))).collect();
-        deaf.iter_mut().for_each(|stream| drop(told(stream, "stopped")));
-        assert!(answered(said(address, EVENTS)).starts_with("HTTP/1.0 503"), "too many");
-        assert!(answered(said(address, CHECK)).starts_with("HTTP/1.1 200"), "others are answered");
-        // Nothing is kept for them, so this has an end.
+        let mut stalled: Vec<_> = (0..LISTENERS_MAX).map(|_| BufReader::new(send(address, EVENTS))).collect();
+        stalled.iter_mut().for_each(|stream| drop(read_until(stream, "stopped")));
+        assert!(read_all(send(address, EVENTS)).starts_with("HTTP/1.0 503"), "too many");
+        assert!(read_all(send(address, CHECK)).starts_with("HTTP/1.1 200"), "others are answered");
+        // The loop ends because a listener that falls behind the buffer is disconnected.
         let sentence = "x".repeat(64 << 10);
         while events.listen(None, false).is_none() {
             events.emit("noise", &sentence, &());
         }
-        assert!(answered(said(address, CHECK)).starts_with("HTTP/1.1 200"));
+        assert!(read_all(send(address, CHECK)).starts_with("HTTP/1.1 200"));
     }
 }

@@ -1,17 +1,19 @@
-//! A restart of PostgreSQL that a person wants: now or at a time to come, and only under some conditions.
+//! Restarts of PostgreSQL that an operator requests, immediately or on a schedule.
 //!
-//! One for later is kept beside the data, as another agent may have begun by then. It is tried until it is late, and dropped if
-//! PostgreSQL was started anew meanwhile.
+//! A scheduled restart is saved in the run directory, so that it survives a restart of the agent. A failed attempt is
+//! repeated until the restart is overdue.
 
+use super::schedule::{describe, report, wall_time};
 use crate::host::clock::now;
 use crate::patroni;
+use crate::status::restart::{RestartConditions, ScheduledRestart};
 use crate::status::{StatusHandle, StatusSnapshot};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use primacy_core::effect::Reply;
+use primacy_core::policy::schedule::{CancelReason, Decision, Restart};
 use primacy_core::{Command, Node, Role};
 use primacy_postgres::{files, format};
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -24,134 +26,103 @@ use tokio::time::sleep;
 /// The file in the run directory that holds a scheduled restart.
 pub const FILE: &str = "restart.json";
 
-/// Between two looks at the calendar.
-const LOOK: Duration = Duration::from_millis(500);
+/// How often the schedule is compared with the wall clock.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Nobody counts on one any more that is later than this.
-const LATE: SignedDuration = SignedDuration::from_secs(30);
-
-/// What has to be so; else nothing is restarted.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Conditions {
-    /// `primary` or `replica`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub role: Option<String>,
-    /// PostgreSQL runs by an older version than this.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub postgres_version: Option<String>,
-    /// Some setting waits for it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub restart_pending: bool,
-}
-
-/// One at a time to come, as Patroni's tools expect it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Scheduled {
-    /// When.
-    pub schedule: Timestamp,
-    /// Since when PostgreSQL ran when it was asked for.
-    pub postmaster_start_time: Option<String>,
-    /// See [`Conditions`].
-    #[serde(flatten)]
-    pub conditions: Conditions,
-}
-
-impl Conditions {
-    /// What isn't as it has to be, if anything.
-    pub fn unmet(&self, seen: &StatusSnapshot) -> Option<&'static str> {
-        // Also of one that is down.
-        let leads = seen.node.as_ref().is_some_and(|node| matches!(node.role(), Role::Primary(_)));
-        let role = if leads { "primary" } else { patroni::role(seen, now()) };
-        let older = |wanted: &String| seen.details.server_version < version(wanted).ok();
-        if self.role.as_ref().is_some_and(|wanted| wanted != role) {
-            Some("it has another role")
-        } else if !self.postgres_version.as_ref().is_none_or(older) {
-            Some("it doesn't run by an older version")
-        } else if self.restart_pending && seen.pending_restart.is_none() {
-            Some("nobody knows yet whether a setting waits for it")
-        } else if self.restart_pending && seen.waits_for_restart().is_none() {
-            Some("no setting waits for it")
-        } else {
-            None
-        }
+/// Describes the first condition that does not hold, if any.
+pub fn unmet_condition(conditions: &RestartConditions, snapshot: &StatusSnapshot) -> Option<&'static str> {
+    // The leader counts as the primary even while its PostgreSQL is down.
+    let is_leader = snapshot.node.as_ref().is_some_and(|node| matches!(node.role(), Role::Primary(_)));
+    let role = if is_leader { "primary" } else { patroni::role(snapshot.status(now()).as_ref()) };
+    let is_older = |version: &String| snapshot.details.server_version < parse_version(version).ok();
+    if conditions.role.as_ref().is_some_and(|required| required != role) {
+        Some("this member has a different role")
+    } else if !conditions.postgres_version.as_ref().is_none_or(is_older) {
+        Some("the running PostgreSQL is not older than the given version")
+    } else if conditions.restart_pending && snapshot.pending_restart.is_none() {
+        Some("PostgreSQL has not yet reported whether a restart is pending")
+    } else if conditions.restart_pending && snapshot.waits_for_restart().is_none() {
+        Some("no restart is pending")
+    } else {
+        None
     }
 }
 
-/// PostgreSQL's number of a version such as `15.18` or `9.6.24`: 150018 or 90624.
+/// Converts a version such as `15.18` or `9.6.24` to the form of `server_version_num`: 150018 or 90624.
 ///
 /// # Errors
-/// If it is none.
-pub fn version(text: &str) -> Result<u32, String> {
+/// If `text` is not a PostgreSQL version.
+pub fn parse_version(text: &str) -> Result<u32, String> {
     let numbers: Option<Vec<u32>> =
         text.split('.').map(|part| part.parse().ok().filter(|n| *n < 100)).collect();
     match numbers.as_deref() {
         Some([major, minor]) if *major >= 10 => Ok(major * 10_000 + minor),
         Some([major, middle, minor]) if *major < 10 => Ok(major * 10_000 + middle * 100 + minor),
-        _ => Err(format!("{text:?} is no version of PostgreSQL, such as 15.18")),
+        _ => Err(format!("expected a PostgreSQL version such as 15.18, found \"{text}\"")),
     }
 }
 
-/// What is to be restarted, and when.
+/// Keeps this member's scheduled restart and executes it when it is due.
 #[derive(Clone)]
-pub struct Restarts {
-    /// See [`StatusHandle`].
-    pub board: StatusHandle,
+pub struct RestartScheduler {
+    /// Holds the scheduled restart, and carries commands to the node.
+    pub status: StatusHandle,
     file: PathBuf,
-    /// Held while one is planned or forgotten: the file and the board say the same then.
-    alone: Arc<Mutex<()>>,
+    /// Held while the schedule changes, so that the file and the snapshot stay consistent.
+    update_lock: Arc<Mutex<()>>,
 }
 
-/// What there was to forget.
+/// The result of [`RestartScheduler::cancel`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Forgotten {
-    /// One at a time to come.
-    Planned,
-    /// One whose time has come just now. It isn't tried again.
-    Begun,
-    /// None.
-    Nothing,
+pub enum Cancellation {
+    /// The restart had not started and is cancelled.
+    Cancelled,
+    /// The restart is already running. It will not be retried if it fails.
+    AlreadyStarted,
+    /// No restart was scheduled.
+    NotScheduled,
 }
 
-impl Restarts {
-    /// Goes on with what an earlier agent was asked for.
-    pub fn begin(board: StatusHandle, run_dir: &Path) -> Restarts {
+impl RestartScheduler {
+    /// Creates the scheduler with the restart that a previous run of the agent saved, if any.
+    pub fn load(status: StatusHandle, run_dir: &Path) -> RestartScheduler {
         let file = run_dir.join(FILE);
-        let kept = fs::read(&file).ok().and_then(|text| format::decode(&text).ok());
-        board.lock().scheduled_restart = kept;
-        Restarts { board, file, alone: Arc::default() }
+        let saved = fs::read(&file).ok().and_then(|text| format::decode(&text).ok());
+        status.lock().scheduled_restart = saved;
+        RestartScheduler { status, file, update_lock: Arc::default() }
     }
 
-    /// Plans one, and says whether there was none yet.
+    /// Schedules a restart. Returns false if one is already scheduled.
     ///
     /// # Errors
-    /// It can't be written, and all is as it was.
-    pub async fn plan(&self, one: &Scheduled) -> anyhow::Result<bool> {
-        let _alone = self.alone.lock().await;
-        if self.board.lock().scheduled_restart.is_some() {
+    /// If the file cannot be written. Nothing is scheduled in that case.
+    pub async fn schedule(&self, restart: &ScheduledRestart) -> anyhow::Result<bool> {
+        let _lock = self.update_lock.lock().await;
+        if self.status.lock().scheduled_restart.is_some() {
             return Ok(false);
         }
-        files::write(self.file.clone(), format::encode(one)?).await?;
-        self.board.lock().scheduled_restart = Some(one.clone());
+        files::write(self.file.clone(), format::encode(restart)?).await?;
+        self.status.lock().scheduled_restart = Some(restart.clone());
         Ok(true)
     }
 
-    /// Takes it away, and says what it was.
+    /// Cancels the scheduled restart.
     ///
     /// # Errors
-    /// Another agent might still find it.
-    pub async fn forget(&self) -> io::Result<Forgotten> {
-        let _alone = self.alone.lock().await;
-        let kept = self.remove().await?;
-        let planned = self.board.lock().scheduled_restart.take();
-        Ok(match planned {
-            Some(_) => Forgotten::Planned,
-            None if kept => Forgotten::Begun,
-            None => Forgotten::Nothing,
+    /// If the file cannot be removed. The restart stays scheduled in that case.
+    pub async fn cancel(&self) -> io::Result<Cancellation> {
+        let _lock = self.update_lock.lock().await;
+        let had_file = self.remove_file().await?;
+        let scheduled = self.status.lock().scheduled_restart.take();
+        Ok(match scheduled {
+            Some(_) => Cancellation::Cancelled,
+            None if had_file => Cancellation::AlreadyStarted,
+            None => Cancellation::NotScheduled,
         })
     }
 
-    /// Removes its file, and says whether there was one.
-    async fn remove(&self) -> io::Result<bool> {
+    /// Removes the file and returns whether it existed.
+    async fn remove_file(&self) -> io::Result<bool> {
         let file = self.file.clone();
         match spawn_blocking(move || fs::remove_file(file)).await? {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
@@ -159,217 +130,234 @@ impl Restarts {
         }
     }
 
-    /// Begins each one in time, for as long as the agent lives.
+    /// Executes scheduled restarts until the agent exits.
     pub async fn run(self) {
-        let mut before = String::new();
+        let mut last_failure = String::new();
         loop {
-            sleep(LOOK).await;
-            let Some((one, refusal)) = self.take_due(Timestamp::now()) else { continue };
-            let outcome = match refusal {
-                Some(why) => format!("{before}not begun: {why}"),
-                None => match begin(&self.board).await {
-                    Ok(done) => done,
-                    Err(why) => {
-                        if self.put_back(one).await {
-                            before = format!("{why}; ");
+            sleep(POLL_INTERVAL).await;
+            let Some((restart, cancelled)) = self.take_due(Timestamp::now()) else { continue };
+            let outcome = match cancelled {
+                Some(reason) => format!("cancelled: {reason}{last_failure}"),
+                None => match execute(&self.status).await {
+                    Ok(message) => message,
+                    Err(error) => {
+                        if self.requeue(restart).await {
+                            last_failure = format!(" (last attempt: {error})");
                         }
                         continue;
                     }
                 },
             };
-            before.clear();
-            self.clean_up().await;
-            let sentence = format!("the restart planned for {}: {outcome}", one.schedule);
-            tracing::info!("{sentence}");
-            self.board.events.emit("planned", &sentence, &json!({}));
+            last_failure.clear();
+            self.finish().await;
+            report(&self.status, &format!("restart scheduled for {}: {outcome}", restart.schedule));
         }
     }
 
-    /// The one whose time has come, and why it can't be begun, if so. Its file stays until it is done.
-    fn take_due(&self, now: Timestamp) -> Option<(Scheduled, Option<&'static str>)> {
-        let mut seen = self.board.lock();
-        // An agent that has just begun, or a PostgreSQL that hasn't answered, will say since when it runs, and what waits.
-        let starts = seen.details.postmaster_start_time.is_some();
-        let waits = seen.pending_restart.is_some();
-        let is_known = |one: &Scheduled| starts && (waits || !one.conditions.restart_pending);
-        let due = |one: &mut Scheduled| one.schedule <= now && (is_known(one) || one.is_late(now));
-        let one = seen.scheduled_restart.take_if(due)?;
-        let refusal = one.refusal(&seen, now);
-        Some((one, refusal))
+    /// Takes a due restart out of the snapshot, with the reason to cancel it, if any. Its file stays until it has finished.
+    fn take_due(&self, now: Timestamp) -> Option<(ScheduledRestart, Option<String>)> {
+        let mut snapshot = self.status.lock();
+        let restart = snapshot.scheduled_restart.as_ref()?;
+        let cancelled = match decide(restart, &snapshot, now) {
+            Decision::Wait => return None,
+            Decision::Run => None,
+            Decision::Cancel(reason) => {
+                let condition = unmet_condition(&restart.conditions, &snapshot);
+                let condition = condition.filter(|_| reason == CancelReason::ConditionNotMet);
+                Some(condition.map_or_else(|| describe(reason), str::to_owned))
+            }
+        };
+        Some((snapshot.scheduled_restart.take()?, cancelled))
     }
 
-    /// It is tried once more, unless somebody has taken it back meanwhile, or planned another one.
-    async fn put_back(&self, one: Scheduled) -> bool {
-        let _alone = self.alone.lock().await;
+    /// Schedules a failed restart again. Returns false if an operator has cancelled or replaced it in the meantime.
+    async fn requeue(&self, restart: ScheduledRestart) -> bool {
+        let _lock = self.update_lock.lock().await;
         let file = self.file.clone();
-        let kept = spawn_blocking(move || file.exists()).await.unwrap_or_default();
-        let mut seen = self.board.lock();
-        let wanted = kept && seen.scheduled_restart.is_none();
-        if wanted {
-            seen.scheduled_restart = Some(one);
+        let has_file = spawn_blocking(move || file.exists()).await.unwrap_or_default();
+        let mut snapshot = self.status.lock();
+        let still_wanted = has_file && snapshot.scheduled_restart.is_none();
+        if still_wanted {
+            snapshot.scheduled_restart = Some(restart);
         }
-        wanted
+        still_wanted
     }
 
-    /// Nothing is planned any more, unless somebody has planned another one meanwhile.
-    async fn clean_up(&self) {
-        let _alone = self.alone.lock().await;
-        let planned = self.board.lock().scheduled_restart.is_some();
-        if !planned {
-            // Another agent that finds it sees that PostgreSQL was started anew.
-            let _ = self.remove().await;
+    /// Removes the file of a finished restart, unless an operator has scheduled a new one in the meantime.
+    async fn finish(&self) {
+        let _lock = self.update_lock.lock().await;
+        let is_scheduled = self.status.lock().scheduled_restart.is_some();
+        if !is_scheduled {
+            // A leftover file is harmless: the postmaster's start time no longer matches it.
+            let _ = self.remove_file().await;
         }
     }
 }
 
-/// Has PostgreSQL restarted, and says what came of it, in Patroni's words as far as it has some.
+fn decide(restart: &ScheduledRestart, snapshot: &StatusSnapshot, now: Timestamp) -> Decision {
+    let started = snapshot.details.postmaster_start_time.as_ref().map(|start| &start.text);
+    let pending_known = snapshot.pending_restart.is_some() || !restart.conditions.restart_pending;
+    let facts = Restart {
+        at: wall_time(restart.schedule),
+        state_known: started.is_some() && pending_known,
+        already_restarted: started
+            .zip(restart.postmaster_start_time.as_ref())
+            .is_some_and(|(now, then)| now != then),
+        paused: snapshot.is_paused(),
+        conditions_met: unmet_condition(&restart.conditions, snapshot).is_none(),
+    };
+    facts.decide(wall_time(now))
+}
+
+/// Restarts PostgreSQL now and returns the message for the operator. Patroni's clients expect the text for success.
 ///
 /// # Errors
-/// It wasn't, or nobody knows.
-pub async fn begin(board: &StatusHandle) -> Result<String, String> {
-    let why = match board.command(Command::Restart).await {
+/// If the restart was refused or failed, or its outcome is unknown.
+pub async fn execute(status: &StatusHandle) -> Result<String, String> {
+    let error = match status.command(Command::Restart).await {
         Some(Reply::Restarted) => {
-            board.lock().pending_restart = Some(Value::Null);
+            status.lock().pending_restart = Some(Value::Null);
             return Ok("restarted successfully".to_owned());
         }
-        Some(Reply::NotStarted(why)) => format!("restart failed: {why}"),
+        Some(Reply::NotStarted(error)) => format!("restart failed: {error}"),
         Some(Reply::NoStore) => {
-            "etcd doesn't answer: in a pause a primary can be restarted only while it does".to_owned()
+            "etcd is unreachable; in maintenance mode, restarting the primary requires etcd".to_owned()
         }
-        Some(Reply::Refused(_)) => match board.lock().node.as_ref().and_then(Node::needs_operator) {
-            Some(why) => format!("this member needs an operator: {why}"),
-            None => {
-                "its copy has left the cluster's history: end the pause, and it is brought back".to_owned()
-            }
+        Some(Reply::Refused(_)) => match status.lock().node.as_ref().and_then(Node::needs_operator) {
+            Some(reason) => format!("this member needs an operator: {reason}"),
+            None => "this member has diverged from the leader; run primacy resume so that it can rejoin"
+                .to_owned(),
         },
-        Some(Reply::Busy) => "something else is under way here: see /patroni, and ask again".to_owned(),
-        Some(_) => "restart status unknown: something else came in between, see /patroni".to_owned(),
+        Some(Reply::Busy) => {
+            "another operation is in progress on this member; check GET /patroni and retry".to_owned()
+        }
+        Some(_) => "restart status unknown: another operation interrupted it; check GET /patroni".to_owned(),
         None => "the agent is about to exit".to_owned(),
     };
-    Err(why)
-}
-
-impl Scheduled {
-    fn is_late(&self, now: Timestamp) -> bool {
-        now.duration_since(self.schedule) > LATE
-    }
-
-    /// Why it is dropped, if so.
-    fn refusal(&self, seen: &StatusSnapshot, now: Timestamp) -> Option<&'static str> {
-        let start = seen.details.postmaster_start_time.as_ref().map(|start| &start.text);
-        if self.is_late(now) {
-            Some("nobody could begin it then")
-        } else if start.zip(self.postmaster_start_time.as_ref()).is_some_and(|(now, then)| now != then) {
-            Some("PostgreSQL was stopped or started since")
-        } else if seen.node.as_ref().is_some_and(Node::is_paused) {
-            Some("there is a pause")
-        } else {
-            self.conditions.unmet(seen)
-        }
-    }
+    Err(error)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::status::Details;
-    use primacy_postgres::Moment;
+    use jiff::SignedDuration;
+    use serde_json::json;
 
-    fn since(text: &str) -> Details {
-        let start = Moment { text: text.to_owned(), microseconds: 0 };
+    fn started_at(text: &str) -> Details {
+        let start = primacy_postgres::Timestamp { text: text.to_owned(), microseconds: 0 };
         Details { server_version: Some(150_018), postmaster_start_time: Some(start), ..Details::default() }
     }
 
     #[test]
-    fn versions_are_numbers_as_postgresql_has_them() {
-        assert_eq!((version("15.18"), version("9.6.24")), (Ok(150_018), Ok(90_624)));
-        for wrong in ["", "15", "15.", "15.1.2", "9.6", "15.100", "fifteen.1"] {
-            assert!(version(wrong).is_err(), "{wrong}");
+    fn parses_version_numbers() {
+        assert_eq!((parse_version("15.18"), parse_version("9.6.24")), (Ok(150_018), Ok(90_624)));
+        for invalid in ["", "15", "15.", "15.1.2", "9.6", "15.100", "fifteen.1"] {
+            assert!(parse_version(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn nothing_is_restarted_that_is_not_as_was_said() {
-        let seen = StatusSnapshot {
-            details: since("noon"),
+    fn unmet_conditions_prevent_a_restart() {
+        let snapshot = StatusSnapshot {
+            details: started_at("noon"),
             pending_restart: Some(json!({"x": {}})),
             ..StatusSnapshot::default()
         };
-        let unmet = |conditions: &Conditions| conditions.unmet(&seen).is_some();
-        let version =
-            |text: &str| Conditions { postgres_version: Some(text.into()), ..Conditions::default() };
+        let unmet = |conditions: &RestartConditions| unmet_condition(conditions, &snapshot).is_some();
+        let version = |text: &str| RestartConditions {
+            postgres_version: Some(text.into()),
+            ..RestartConditions::default()
+        };
         assert_eq!(["15.18", "15.19", "16.0"].map(|text| unmet(&version(text))), [true, false, false]);
-        let role = |text: &str| Conditions { role: Some(text.into()), ..Conditions::default() };
+        let role = |text: &str| RestartConditions { role: Some(text.into()), ..RestartConditions::default() };
         assert_eq!(["primary", "uninitialized"].map(|text| unmet(&role(text))), [true, false]);
-        let pending = Conditions { restart_pending: true, ..Conditions::default() };
-        assert!(!unmet(&pending) && pending.unmet(&StatusSnapshot::default()).is_some());
+        let pending = RestartConditions { restart_pending: true, ..RestartConditions::default() };
+        assert!(!unmet(&pending) && unmet_condition(&pending, &StatusSnapshot::default()).is_some());
     }
 
     #[test]
-    fn one_that_is_late_or_was_overtaken_is_dropped() {
+    fn overdue_or_superseded_restart_is_cancelled() {
         let schedule: Timestamp = "2026-12-21T08:00Z".parse().expect("a time");
-        let (postmaster_start_time, conditions) = (Some("noon".to_owned()), Conditions::default());
-        let one = Scheduled { schedule, postmaster_start_time, conditions };
+        let (postmaster_start_time, conditions) = (Some("noon".to_owned()), RestartConditions::default());
+        let restart = ScheduledRestart { schedule, postmaster_start_time, conditions };
         let refused = |start: &str, late: i64| {
-            let seen = StatusSnapshot { details: since(start), ..StatusSnapshot::default() };
-            one.refusal(&seen, schedule + SignedDuration::from_secs(late)).is_some()
+            let snapshot = StatusSnapshot { details: started_at(start), ..StatusSnapshot::default() };
+            matches!(
+                decide(&restart, &snapshot, schedule + SignedDuration::from_secs(late)),
+                Decision::Cancel(_)
+            )
         };
         assert_eq!((refused("noon", 30), refused("noon", 31), refused("one", 0)), (false, true, true));
-        let unknown = Scheduled { postmaster_start_time: None, ..one.clone() };
-        let seen = StatusSnapshot { details: since("noon"), ..StatusSnapshot::default() };
-        assert_eq!(unknown.refusal(&seen, schedule), None, "it was down when that was asked for");
+        let unknown = ScheduledRestart { postmaster_start_time: None, ..restart.clone() };
+        let snapshot = StatusSnapshot { details: started_at("noon"), ..StatusSnapshot::default() };
+        assert_eq!(
+            decide(&unknown, &snapshot, schedule),
+            Decision::Run,
+            "PostgreSQL was down at the request"
+        );
     }
 
     #[tokio::test]
-    async fn one_that_is_taken_back_while_it_is_begun_does_not_come_back() {
+    async fn restart_cancelled_while_running_is_not_retried() {
         let dir = std::env::temp_dir().join(format!("primacy-restart-back-{}", std::process::id()));
-        fs::create_dir_all(&dir).expect("a folder");
-        let (board, _commands) = StatusHandle::new();
-        board.lock().details = since("noon");
-        let restarts = Restarts::begin(board, &dir);
+        fs::create_dir_all(&dir).expect("a directory");
+        let (status, _commands) = StatusHandle::new();
+        status.lock().details = started_at("noon");
+        let restarts = RestartScheduler::load(status, &dir);
         let (schedule, postmaster_start_time) = (Timestamp::now(), None);
-        let one = Scheduled { schedule, postmaster_start_time, conditions: Conditions::default() };
-        for taken_back in [false, true] {
-            assert!(restarts.plan(&one).await.expect("written"));
-            assert!(!restarts.plan(&one).await.expect("one at a time"));
-            assert_eq!(restarts.take_due(Timestamp::now()), Some((one.clone(), None)));
-            if taken_back {
-                assert_eq!(restarts.forget().await.expect("removed"), Forgotten::Begun);
+        let restart =
+            ScheduledRestart { schedule, postmaster_start_time, conditions: RestartConditions::default() };
+        for cancelled in [false, true] {
+            assert!(restarts.schedule(&restart).await.expect("written"));
+            assert!(!restarts.schedule(&restart).await.expect("one at a time"));
+            assert_eq!(restarts.take_due(Timestamp::now()), Some((restart.clone(), None)));
+            if cancelled {
+                assert_eq!(restarts.cancel().await.expect("removed"), Cancellation::AlreadyStarted);
             }
-            assert_eq!(restarts.put_back(one.clone()).await, !taken_back);
-            let left = if taken_back { Forgotten::Nothing } else { Forgotten::Planned };
-            assert_eq!(restarts.forget().await.expect("removed"), left);
+            assert_eq!(restarts.requeue(restart.clone()).await, !cancelled);
+            let left = if cancelled { Cancellation::NotScheduled } else { Cancellation::Cancelled };
+            assert_eq!(restarts.cancel().await.expect("removed"), left);
         }
         fs::remove_dir_all(&dir).expect("removed");
     }
 
     #[tokio::test]
-    async fn one_for_later_outlives_the_agent_and_is_begun_once() {
+    async fn scheduled_restart_survives_the_agent_and_runs_once() {
         let dir = std::env::temp_dir().join(format!("primacy-restart-{}", std::process::id()));
-        fs::create_dir_all(&dir).expect("a folder");
-        let conditions = Conditions { restart_pending: true, ..Conditions::default() };
+        fs::create_dir_all(&dir).expect("a directory");
+        let conditions = RestartConditions { restart_pending: true, ..RestartConditions::default() };
         let start = Some("noon".to_owned());
-        let one = Scheduled { schedule: Timestamp::now(), postmaster_start_time: start, conditions };
-        assert!(Restarts::begin(StatusHandle::new().0, &dir).plan(&one).await.expect("written"));
+        let restart =
+            ScheduledRestart { schedule: Timestamp::now(), postmaster_start_time: start, conditions };
+        assert!(
+            RestartScheduler::load(StatusHandle::new().0, &dir).schedule(&restart).await.expect("written")
+        );
 
-        let (board, mut commands) = StatusHandle::new();
-        *board.lock() = StatusSnapshot {
-            details: since("noon"),
+        let (status, mut commands) = StatusHandle::new();
+        *status.lock() = StatusSnapshot {
+            details: started_at("noon"),
             pending_restart: Some(json!({"x": {}})),
             ..StatusSnapshot::default()
         };
-        let next = Restarts::begin(board.clone(), &dir);
-        assert_eq!(board.lock().scheduled_restart, Some(one));
+        let next = RestartScheduler::load(status.clone(), &dir);
+        assert_eq!(status.lock().scheduled_restart, Some(restart));
         let running = tokio::spawn(next.clone().run());
         for outcome in [Reply::Busy, Reply::Restarted] {
             let (command, reply) = commands.recv().await.expect("a command");
-            assert_eq!((command, board.lock().scheduled_restart.is_none()), (Command::Restart, true));
-            reply.send(outcome).expect("somebody waits");
+            assert_eq!((command, status.lock().scheduled_restart.is_none()), (Command::Restart, true));
+            reply.send(outcome).expect("the caller is waiting");
         }
-        let told = board.events.listen(None, true).expect("room").next().await.expect("not too slow");
-        assert!(told.is_some_and(|line| line.contains("restarted successfully")));
+        let lines = status
+            .events
+            .listen(None, true)
+            .expect("a free listener slot")
+            .next()
+            .await
+            .expect("not too slow");
+        assert!(lines.is_some_and(|line| line.contains("restarted successfully")));
         running.abort();
-        assert_eq!(Restarts::begin(StatusHandle::new().0, &dir).board.lock().scheduled_restart, None);
+        assert_eq!(RestartScheduler::load(StatusHandle::new().0, &dir).status.lock().scheduled_restart, None);
         fs::remove_dir_all(&dir).expect("removed");
     }
 }

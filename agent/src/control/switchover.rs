@@ -1,205 +1,260 @@
-//! A switchover at a time to come: Patroni's key `failover`, which its tools show, write and remove. One without a time is due
-//! at once: patronictl writes that where it reaches no agent.
+//! Switchovers, immediate or scheduled.
 //!
-//! Whoever leads begins it. It takes the key away first, so it is begun once or never; and not at all if another member leads
-//! than the one it was meant for, or if nobody could begin it in time.
+//! A scheduled switchover is stored in Patroni's `failover` key. `patronictl` also writes that key, without a time, when it
+//! cannot reach an agent. The primary deletes the key before it starts the switchover, so a request runs at most once.
 
-use crate::api::switchover;
+use super::schedule::{describe, report, wall_time};
 use crate::host::clock::now;
 use crate::status::StatusHandle;
 use crate::store::StoreClient;
 use crate::store::directory::Directory;
-pub use crate::store::switchover::{ScheduledSwitchover, read, remove, schedule as plan};
-use jiff::{SignedDuration, Timestamp};
-use primacy_core::{Name, Node};
-use serde_json::json;
+use crate::store::switchover::{self, ScheduledSwitchover};
+use hyper::StatusCode;
+use jiff::Timestamp;
+use primacy_core::effect::Reply;
+use primacy_core::policy::schedule::{Decision, Switchover};
+use primacy_core::{Command, Name, Node, Span, Time};
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
-/// Between two looks at the calendar.
-const LOOK: Duration = Duration::from_millis(500);
+/// How often the schedule is compared with the wall clock.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Nobody counts on one any more that is later than this.
-const LATE_SECONDS: i64 = 30;
-
-impl ScheduledSwitchover {
-    /// Whether `me`, who leads, has to begin it or to drop it.
-    fn is_due(&self, me: &Name, now: Timestamp) -> bool {
-        self.at.is_none_or(|at| at <= now) || self.is_for_another(me)
-    }
-
-    fn is_for_another(&self, me: &Name) -> bool {
-        self.leader.as_deref().is_some_and(|leader| leader != me.as_str())
-    }
-
-    /// Why it is dropped, if so. It has been there for so long, as far as is known.
-    fn refusal(&self, me: &Name, now: Timestamp, age: Duration) -> Option<String> {
-        if self.is_for_another(me) {
-            return Some(format!("{me} leads by now"));
-        }
-        let late = match self.at {
-            Some(at) => now.duration_since(at) > SignedDuration::from_secs(LATE_SECONDS),
-            None => age.as_secs() > LATE_SECONDS.unsigned_abs(),
-        };
-        late.then(|| "nobody could begin it then".to_owned())
+/// Runs a switchover now and returns Patroni's status code and message for its outcome. `leader` is the leader that the
+/// request names, if any.
+pub async fn execute(
+    status: &StatusHandle,
+    leader: Option<&str>,
+    candidate: Option<&str>,
+) -> (StatusCode, String) {
+    match status.command(Command::Switchover { to: candidate.map(Name::from) }).await {
+        Some(reply) => outcome(&reply, leader, candidate),
+        None => (StatusCode::SERVICE_UNAVAILABLE, "the agent is about to exit".to_owned()),
     }
 }
 
-/// Begins it when its time has come.
+fn outcome(reply: &Reply, leader: Option<&str>, candidate: Option<&str>) -> (StatusCode, String) {
+    let no_candidate = "switchover is not possible: no good candidates have been found";
+    match reply {
+        // The leader released its lease, but no other member acquired it in time.
+        Reply::SwitchedTo(name) if Some(name.as_str()) == leader => {
+            (StatusCode::SERVICE_UNAVAILABLE, format!("Switchover failed (\"{name}\" leads again)"))
+        }
+        Reply::SwitchedTo(name) => match candidate {
+            Some(wanted) if wanted != name.as_str() => {
+                (StatusCode::OK, format!("Switched over to \"{name}\" instead of \"{wanted}\""))
+            }
+            Some(_) | None => (StatusCode::OK, format!("Successfully switched over to \"{name}\"")),
+        },
+        Reply::Refused(reason) => (StatusCode::PRECONDITION_FAILED, format!("{no_candidate} ({reason})")),
+        Reply::NoPrimary => {
+            (StatusCode::SERVICE_UNAVAILABLE, "Switchover failed (there is no primary)".to_owned())
+        }
+        Reply::AlreadyPrimary => {
+            (StatusCode::BAD_REQUEST, "Switchover target and source are the same".to_owned())
+        }
+        Reply::Busy => {
+            (StatusCode::SERVICE_UNAVAILABLE, "Switchover failed (another one is in progress)".to_owned())
+        }
+        // Of these, the core sends only `Unknown` in reply to a switchover.
+        Reply::MayLose { .. }
+        | Reply::Reinitializes
+        | Reply::Restarted
+        | Reply::NotStarted(_)
+        | Reply::NoStore
+        | Reply::HolderLives
+        | Reply::Promises(_)
+        | Reply::Unknown => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "Switchover status unknown after 20 seconds; operation may still be in progress".to_owned(),
+        ),
+    }
+}
+
+/// Executes the scheduled switchover when it is due.
 pub struct SwitchoverScheduler {
-    /// The store.
+    /// Used to delete the `failover` key.
     pub client: StoreClient,
-    /// This member.
+    /// This member's name.
     pub me: Name,
-    /// See [`StatusHandle`].
-    pub board: StatusHandle,
-    /// See [`Directory`].
+    /// Carries commands to the node.
+    pub status: StatusHandle,
+    /// The source of the `failover` key.
     pub directory: Directory,
 }
 
-/// What an agent remembers between two looks.
+/// State kept between two polls.
 #[derive(Default)]
-struct Memory {
-    /// Taken away, perhaps.
-    doubtful: Option<ScheduledSwitchover>,
-    /// The revision that was seen last, and since when.
-    seen: Option<(i64, Instant)>,
+struct PollState {
+    /// A request whose deletion had an unknown outcome. If its key disappears, the request was lost without running.
+    maybe_deleted: Option<ScheduledSwitchover>,
+    /// The revision of the current request, and when this agent first saw it.
+    first_seen: Option<(i64, Time)>,
 }
 
 impl SwitchoverScheduler {
-    /// Goes on for as long as the agent does.
+    /// Runs until the agent exits.
     pub async fn run(self) {
-        let mut memory = Memory::default();
-        let written = self.directory.lock().switchover_changed.clone();
+        let mut state = PollState::default();
+        let changed = self.directory.lock().switchover_changed.clone();
+        let is_active = |node: &Node| node.is_primary(now()) && !node.is_paused();
         loop {
-            let _ = timeout(LOOK, written.notified()).await;
-            self.look(&mut memory, || {
-                let leads = |node: &Node| node.is_primary(now()) && !node.is_paused();
-                self.board.lock().node.as_ref().is_some_and(leads)
-            })
-            .await;
+            let _ = timeout(POLL_INTERVAL, changed.notified()).await;
+            self.poll(&mut state, || self.status.lock().node.as_ref().is_some_and(is_active)).await;
         }
     }
 
-    async fn look(&self, memory: &mut Memory, leads: impl Fn() -> bool) {
-        let planned = self.directory.lock().switchover.clone();
-        if let Some(gone) = memory.doubtful.take_if(|doubtful| planned.as_ref() != Some(doubtful)) {
-            self.tell(&gone, "not begun: the store failed in that moment");
+    async fn poll(&self, state: &mut PollState, is_active_primary: impl Fn() -> bool) {
+        let request = self.directory.lock().switchover.clone();
+        if let Some(lost) = state.maybe_deleted.take_if(|deleted| request.as_ref() != Some(deleted)) {
+            report(
+                &self.status,
+                &format!("{lost}: cancelled: an etcd request failed as it was due; schedule it again"),
+            );
         }
-        let Some(planned) = planned else { return };
-        if memory.seen.is_none_or(|(revision, _)| revision != planned.revision) {
-            memory.seen = Some((planned.revision, Instant::now()));
+        let Some(request) = request else { return };
+        if state.first_seen.is_none_or(|(revision, _)| revision != request.revision) {
+            state.first_seen = Some((request.revision, now()));
         }
-        let age = memory.seen.map_or(Duration::ZERO, |(_, since)| since.elapsed());
-        if !leads() || !planned.is_due(&self.me, Timestamp::now()) {
+        let age = state.first_seen.map_or(Span::ZERO, |(_, since)| now().since(since));
+        if decide(&request, &self.me, is_active_primary(), Timestamp::now(), age) == Decision::Wait {
             return;
         }
-        match remove(&self.client, &planned).await {
-            Ok(true) => memory.doubtful = None,
-            // It is another one by now, or gone, and that is about to be heard of.
+        match switchover::remove(&self.client, &request).await {
+            Ok(true) => state.maybe_deleted = None,
+            // The key was changed or deleted, which the watch will deliver shortly.
             Ok(false) => return,
             Err(error) => {
-                tracing::warn!(%error, "{planned} can't be begun yet");
-                memory.doubtful = error.may_be_applied().then_some(planned).or(memory.doubtful.take());
+                tracing::warn!(%error, "{request}: could not delete its key from etcd; retrying");
+                if error.may_be_applied() {
+                    state.maybe_deleted = Some(request);
+                }
                 return;
             }
         }
-        let refusal = planned.refusal(&self.me, Timestamp::now(), age);
-        // That may have taken long.
-        let refusal = refusal.or_else(|| (!leads()).then(|| format!("{} doesn't lead any more", self.me)));
-        let outcome = match refusal {
-            Some(why) => format!("not begun: {why}"),
-            None => {
-                let candidate = planned.candidate.as_deref();
-                switchover::begin(&self.board, Some(self.me.as_str()), candidate).await.1
+        // The deletion may have been slow, so decide again.
+        let is_active = is_active_primary();
+        let outcome = match decide(&request, &self.me, is_active, Timestamp::now(), age) {
+            Decision::Cancel(reason) => format!("cancelled: {}", describe(reason)),
+            Decision::Wait if !is_active => {
+                format!("cancelled: {} is no longer the primary, or is in maintenance mode", self.me)
+            }
+            // `Wait` here means that the wall clock was stepped back after the request had become due.
+            Decision::Run | Decision::Wait => {
+                execute(&self.status, Some(self.me.as_str()), request.candidate.as_deref()).await.1
             }
         };
-        self.tell(&planned, &outcome);
+        report(&self.status, &format!("{request}: {outcome}"));
     }
+}
 
-    fn tell(&self, planned: &ScheduledSwitchover, outcome: &str) {
-        let sentence = format!("{planned}: {outcome}");
-        tracing::info!("{sentence}");
-        self.board.events.emit("planned", &sentence, &json!({}));
-    }
+fn decide(
+    request: &ScheduledSwitchover,
+    me: &Name,
+    is_active_primary: bool,
+    now: Timestamp,
+    age: Span,
+) -> Decision {
+    let facts = Switchover { leader: request.leader.as_deref(), at: request.at.map(wall_time), age };
+    facts.decide(me.as_str(), is_active_primary, wall_time(now))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::testing::TestStore as Etcd;
-    use primacy_core::Command;
-    use primacy_core::effect::Reply;
+    use crate::store::testing::TestStore;
+    use primacy_core::policy::schedule::CancelReason;
+    use primacy_core::store::Refusal;
 
-    fn at(text: &str) -> Timestamp {
-        text.parse().expect("a time")
-    }
-
-    fn planned(value: &str) -> Option<ScheduledSwitchover> {
+    fn decode(value: &str) -> Option<ScheduledSwitchover> {
         ScheduledSwitchover::decode(value.as_bytes(), 1)
     }
 
     #[test]
-    fn one_that_is_late_or_for_another_leader_is_dropped() {
-        let planned =
-            planned(r#"{"leader": "a", "scheduled_at": "2026-12-21T08:00:00+00:00"}"#).expect("a plan");
-        let refused = |me: &str, now: &str| {
-            let (me, now) = (Name::from(me), at(now));
-            planned
-                .is_due(&me, now)
-                .then(|| planned.refusal(&me, now, Duration::from_secs(9_999)).unwrap_or_default())
+    fn overdue_or_foreign_switchover_is_cancelled() {
+        let request =
+            decode(r#"{"leader": "a", "scheduled_at": "2026-12-21T08:00:00+00:00"}"#).expect("a request");
+        let decide = |me: &str, now: &str| {
+            decide(&request, &me.into(), true, now.parse().expect("a time"), Span::secs(9_999))
         };
-        assert_eq!(refused("a", "2026-12-21T07:59:59Z"), None);
-        assert_eq!(refused("a", "2026-12-21T09:00:30+01:00").as_deref(), Some(""));
-        assert_eq!(refused("a", "2026-12-21T08:00:31Z").as_deref(), Some("nobody could begin it then"));
-        assert_eq!(refused("b", "2026-12-21T07:00:00Z").as_deref(), Some("b leads by now"));
+        assert_eq!(decide("a", "2026-12-21T07:59:59Z"), Decision::Wait);
+        assert_eq!(decide("a", "2026-12-21T09:00:30+01:00"), Decision::Run);
+        assert_eq!(decide("a", "2026-12-21T08:00:31Z"), Decision::Cancel(CancelReason::Overdue));
+        assert_eq!(decide("b", "2026-12-21T07:00:00Z"), Decision::Cancel(CancelReason::LeaderChanged));
     }
 
     #[test]
-    fn what_patronictl_writes_where_it_reaches_no_agent_counts_at_once() {
-        let order = planned(r#"{"member": "b"}"#).expect("an order");
-        let refused = |seconds| order.refusal(&"a".into(), Timestamp::MAX, Duration::from_secs(seconds));
-        assert!(order.is_due(&"a".into(), Timestamp::MIN));
-        assert_eq!((refused(30).is_some(), refused(31).is_some()), (false, true));
-        for nothing in
+    fn request_without_a_time_is_due_immediately() {
+        let request = decode(r#"{"member": "b"}"#).expect("a request");
+        for now in [Timestamp::MIN, Timestamp::MAX] {
+            let decide = |seconds| decide(&request, &"a".into(), true, now, Span::secs(seconds));
+            assert_eq!([30, 31].map(decide), [Decision::Run, Decision::Cancel(CancelReason::Overdue)]);
+        }
+        for invalid in
             ["", "{}", r#"{"leader": "", "member": ""}"#, r#"{"leader": "a", "scheduled_at": "noon"}"#]
         {
-            assert_eq!(planned(nothing), None, "{nothing}");
+            assert_eq!(decode(invalid), None, "{invalid}");
         }
     }
 
     #[tokio::test]
-    async fn a_plan_is_carried_out_once() {
-        let etcd = Etcd::start().await;
-        let client = etcd.client();
-        let (board, mut commands) = StatusHandle::new();
-        let planner = SwitchoverScheduler {
+    async fn scheduled_switchover_runs_once() {
+        let store = TestStore::start().await;
+        let client = store.client();
+        let (status, mut commands) = StatusHandle::new();
+        let scheduler = SwitchoverScheduler {
             client: client.clone(),
             me: "a".into(),
-            board,
+            status,
             directory: Directory::default(),
         };
-        plan(&client, "a", Some("b"), Timestamp::now()).await.expect("written");
-        let planned = read(&client).await.expect("an answer");
-        planner.directory.lock().switchover.clone_from(&planned);
-        let mut memory = Memory::default();
-        planner.look(&mut memory, || false).await;
-        assert!(commands.try_recv().is_err(), "nobody leads here");
+        switchover::schedule(&client, "a", Some("b"), Timestamp::now()).await.expect("written");
+        let request = switchover::read(&client).await.expect("a response");
+        scheduler.directory.lock().switchover = request;
+        let mut state = PollState::default();
+        scheduler.poll(&mut state, || false).await;
+        assert!(commands.try_recv().is_err(), "a standby must not start a switchover");
 
-        let answered = async {
+        let node = async {
             let (command, reply) = commands.recv().await.expect("a command");
             assert_eq!(command, Command::Switchover { to: Some("b".into()) });
-            reply.send(Reply::SwitchedTo("b".into())).expect("somebody waits");
+            reply.send(Reply::SwitchedTo("b".into())).expect("the caller is waiting");
         };
-        tokio::join!(planner.look(&mut memory, || true), answered);
-        assert_eq!(read(&client).await.expect("an answer"), None);
-        // The news of that are late.
-        planner.look(&mut memory, || true).await;
-        planner.directory.lock().switchover = None;
-        planner.look(&mut memory, || true).await;
+        tokio::join!(scheduler.poll(&mut state, || true), node);
+        assert_eq!(switchover::read(&client).await.expect("a response"), None);
+        // The watch has not delivered the deletion yet.
+        scheduler.poll(&mut state, || true).await;
+        scheduler.directory.lock().switchover = None;
+        scheduler.poll(&mut state, || true).await;
         assert!(commands.try_recv().is_err());
-        let told =
-            planner.board.events.listen(None, false).expect("room").next().await.expect("not too slow");
-        assert_eq!(told.map(|lines| lines.lines().count()), Some(1), "it is begun and told of once");
+        let mut listener = scheduler.status.events.listen(None, false).expect("a free listener slot");
+        let lines = listener.next().await.expect("not too slow");
+        assert_eq!(lines.map(|lines| lines.lines().count()), Some(1), "the outcome is reported once");
+    }
+
+    #[test]
+    fn outcomes_use_patroni_messages() {
+        let too_far_behind = format!(
+            "switchover is not possible: no good candidates have been found ({})",
+            Refusal::TooFarBehind
+        );
+        let cases = [
+            (Reply::SwitchedTo("b".into()), Some("b"), 200, "Successfully switched over to \"b\""),
+            (Reply::SwitchedTo("b".into()), None, 200, "Successfully switched over to \"b\""),
+            (Reply::SwitchedTo("a".into()), None, 503, "Switchover failed (\"a\" leads again)"),
+            (Reply::SwitchedTo("a".into()), Some("b"), 503, "Switchover failed (\"a\" leads again)"),
+            (Reply::SwitchedTo("b".into()), Some("c"), 200, "Switched over to \"b\" instead of \"c\""),
+            (Reply::Refused(Refusal::TooFarBehind), Some("b"), 412, too_far_behind.as_str()),
+            (
+                Reply::Unknown,
+                None,
+                503,
+                "Switchover status unknown after 20 seconds; operation may still be in progress",
+            ),
+        ];
+        for (reply, candidate, code, expected) in cases {
+            let (actual, text) = outcome(&reply, Some("a"), candidate);
+            assert_eq!((actual.as_u16(), text.as_str()), (code, expected));
+        }
     }
 }

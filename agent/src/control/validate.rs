@@ -11,7 +11,7 @@ use crate::instance;
 /// One line for each problem.
 pub async fn validate_dynamic(source: &Source, before: Section, after: Section) -> Result<(), String> {
     let Some(settings) = source.validate_dynamic(&before, &after)? else { return Ok(()) };
-    if directories::programs(&settings.postgres).is_err() {
+    if directories::find_bin_dir(settings.postgres.bin_dir.as_deref(), &settings.postgres.data_dir).is_err() {
         return Ok(());
     }
     instance::try_parameters(&settings).await.map_err(|error| format!("{error:#}"))

@@ -4,7 +4,7 @@
 pub mod tests;
 
 use crate::control::restart;
-use crate::instance::saved;
+use crate::instance::state_file;
 use anyhow::Context as _;
 use primacy_postgres::format;
 use std::path::Path;
@@ -15,9 +15,9 @@ use std::path::Path;
 /// Names the first file with a newer format version.
 pub fn check_files(data_dir: &Path, run_dir: &Path) -> anyhow::Result<()> {
     let paths = [
-        data_dir.join(saved::FILE),
-        saved::marker(data_dir),
-        run_dir.join(saved::FILE),
+        data_dir.join(state_file::FILE_NAME),
+        state_file::rewind_marker(data_dir),
+        run_dir.join(state_file::FILE_NAME),
         run_dir.join(restart::FILE),
     ];
     for path in paths {

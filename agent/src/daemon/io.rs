@@ -1,12 +1,14 @@
-//! The driver's view of everybody else: log, journal, board, mirror, operators.
+//! Connects the event loop to the log, the journal, the status snapshot, the member key, operators and other members.
 
-use crate::config::Settings;
-use crate::daemon::callbacks::Callbacks;
+use super::callbacks::Callbacks;
+use super::reload::ConfigChange;
+use crate::config::live::LiveSettings;
 use crate::host::clock::now;
 use crate::patroni;
+use crate::peer::client::PeerClient;
 use crate::peer::failsafe::FailsafeClient;
-use crate::peer::leader_probe::DnsCache;
-use crate::peer::successor::Peers;
+use crate::peer::leader_probe;
+use crate::peer::successor::SuccessorFinder;
 use crate::status::{Commands, StatusHandle};
 use crate::store::Published;
 use crate::store::directory::Directory;
@@ -14,8 +16,9 @@ use crate::telemetry;
 use crate::telemetry::journal::Journal;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::effect::Reply;
+use primacy_core::event::NeedsOperator;
 use primacy_core::instance::Op;
-use primacy_core::{Command, Event, FailsafeGrant, Input, Name, Node, ProbeResult, RequestId, Time};
+use primacy_core::{Command, Config, Event, FailsafeGrant, Input, Name, Node, ProbeResult, RequestId, Time};
 use primacy_driver::ExternalIo;
 use serde_json::json;
 use std::cell::{Cell, RefCell};
@@ -24,113 +27,149 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
+use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{oneshot, watch};
 
-/// See the [module](self).
-pub struct AgentIo {
-    board: StatusHandle,
+/// The agent's implementation of [`ExternalIo`].
+pub(super) struct AgentIo {
+    status: StatusHandle,
     directory: Directory,
-    places: Rc<DnsCache>,
-    pleas: FailsafeClient,
-    peers: Peers,
+    settings: LiveSettings,
+    peers: Rc<PeerClient>,
+    failsafe: FailsafeClient,
+    successors: SuccessorFinder,
     commands: RefCell<Commands>,
-    waiting: RefCell<BTreeMap<RequestId, oneshot::Sender<Reply>>>,
+    /// The reply channels of commands that the node has not answered yet.
+    pending_replies: RefCell<BTreeMap<RequestId, oneshot::Sender<Reply>>>,
     last_request: Cell<u64>,
+    config_changes: RefCell<UnboundedReceiver<ConfigChange>>,
+    /// The change that the driver is passing to the node.
+    current_change: Cell<Option<ConfigChange>>,
     journal: Option<Journal>,
     published: watch::Sender<Published>,
     callbacks: Callbacks,
-    settings: Arc<Settings>,
-    /// Orders that fail are given again for as long as it takes.
-    failures: LogRateLimiter,
-    /// With a slow etcd, failsafe mode bridges every heartbeat.
-    failsafe_entries: LogRateLimiter,
+    /// Limits the log lines of operations that are retried until they succeed.
+    failure_log: LogRateLimiter,
+    /// Limits the log lines about failsafe mode, which a slow etcd can trigger at every heartbeat.
+    failsafe_log: LogRateLimiter,
+    /// A new reason for manual intervention. It is logged with the next input unless an event reports it first.
+    unreported: Cell<Option<NeedsOperator>>,
 }
 
 impl AgentIo {
-    /// The desk of an agent.
-    pub fn new(
-        board: StatusHandle,
+    pub(super) fn new(
+        status: StatusHandle,
         directory: Directory,
-        commands: Commands,
+        settings: LiveSettings,
+        peers: PeerClient,
+        (commands, config_changes): (Commands, UnboundedReceiver<ConfigChange>),
         journal: Option<Journal>,
         published: watch::Sender<Published>,
-        settings: Arc<Settings>,
     ) -> AgentIo {
-        let (waiting, last_request) = (RefCell::default(), Cell::new(0));
-        let (commands, failures) = (RefCell::new(commands), LogRateLimiter::default());
-        let reloaded = board.reloaded.subscribe();
-        let places = Rc::new(DnsCache::default());
-        let callbacks = Callbacks::start(settings.callbacks.clone(), &settings.scope, reloaded);
+        let (peers, live) = (Rc::new(peers), settings.clone());
+        let command_for = move |event: &str| live.get().callbacks.get(event).cloned();
         AgentIo {
-            peers: Peers::new(board.clone(), directory.clone(), Arc::clone(&settings), Rc::clone(&places)),
-            board,
+            callbacks: Callbacks::start(
+                command_for,
+                &settings.get().scope,
+                status.reloads_completed.subscribe(),
+            ),
+            failsafe: FailsafeClient::new(Rc::clone(&peers)),
+            successors: SuccessorFinder::new(status.clone(), directory.clone(), Rc::clone(&peers)),
+            status,
             directory,
-            pleas: FailsafeClient::new(&settings.scope, settings.rest.clone(), Rc::clone(&places)),
-            places,
-            commands,
-            waiting,
-            last_request,
+            settings,
+            peers,
+            commands: RefCell::new(commands),
+            pending_replies: RefCell::default(),
+            last_request: Cell::new(0),
+            config_changes: RefCell::new(config_changes),
+            current_change: Cell::new(None),
             journal,
             published,
-            callbacks,
-            settings,
-            failures,
-            failsafe_entries: LogRateLimiter::default(),
+            failure_log: LogRateLimiter::default(),
+            failsafe_log: LogRateLimiter::default(),
+            unreported: Cell::new(None),
         }
     }
 
-    /// Tells it if the role is another one.
-    fn tell_role(&self, before: Option<&Node>, node: &Node) {
-        let (before, role) = (before.map(|node| node.role().label()), node.role().label());
-        if before == Some(role) {
-            return;
-        }
-        let sentence = match before {
-            Some(before) => format!("is {role}, was {before}"),
-            None => format!("is {role}"),
-        };
-        self.board.events.emit("role", &sentence, &json!({"role": role, "before": before}));
-    }
+    /// Publishes the node's new state to REST, the event feed, callbacks and the member key.
+    fn publish(&self, now: Time, node: &Node) {
+        let mut snapshot = self.status.lock();
+        let previous = snapshot.node.replace(node.clone());
+        snapshot.last_input = now;
+        let member = patroni::member(&snapshot, &self.settings.get(), now);
+        let notes = snapshot.notes.clone();
+        drop(snapshot);
 
-    /// Publishes the member's state, as far as it changed.
-    fn publish(&self, node: &Node, now: Time) {
-        let seen = self.board.lock();
-        let member = patroni::member(&seen, &self.settings, now);
-        let notes = seen.notes.clone();
-        drop(seen);
-        let reign = node.lease().and_then(|_| node.view().reign.as_ref()).map(|reign| reign.revision);
-        let wanted = Published::new(member, reign, notes);
-        self.published.send_if_modified(|known| {
-            let changed = *known != wanted;
-            *known = wanted;
+        let status = node.status(now);
+        let known = previous.as_ref().and_then(Node::needs_operator);
+        if let Some(reason) =
+            self.unreported.replace(status.needs_operator.filter(|reason| known != Some(*reason)))
+        {
+            tracing::warn!("needs an operator: {reason}");
+        }
+        self.emit_role_change(previous.map(|node| node.role().label()), status.role);
+        self.callbacks.update(status.service_role);
+        let lease_revision = node.lease().and(node.view().reign.as_ref()).map(|record| record.revision);
+        let latest = Published::new(member, lease_revision, notes);
+        self.published.send_if_modified(|published| {
+            let changed = *published != latest;
+            *published = latest;
             changed
         });
     }
 
-    /// Writes what is still to be written, and ends what others listen to. PostgreSQL `has_stopped`, or another agent goes on
-    /// with it.
-    pub async fn close(self, has_stopped: bool) {
-        self.board.events.close();
+    fn emit_role_change(&self, before: Option<&str>, role: &str) {
+        let message = match before {
+            Some(before) if before == role => return,
+            Some(before) => format!("role changed from {before} to {role}"),
+            None => format!("initial role is {role}"),
+        };
+        self.status.events.emit("role", &message, &json!({"role": role, "before": before}));
+    }
+
+    /// Whether `event` repeats a recent log line. Failures of one-time operations, such as a promotion, are always logged.
+    fn is_repetition(&self, now: Time, event: &Event) -> bool {
+        match event {
+            Event::Failed { op, .. } if op.is_deferrable() || *op == Op::StartInPlace => {
+                self.failure_log.is_due(now, &event.to_string()).is_none()
+            }
+            Event::LivesOnPromises => self.failsafe_log.is_due(now, "failsafe").is_none(),
+            _ => false,
+        }
+    }
+
+    /// Ends the event feed and flushes the journal. Runs the `on_stop` callback if `postgres_stopped` is set.
+    pub(super) async fn close(self, postgres_stopped: bool) {
+        self.status.events.close();
         if let Some(journal) = &self.journal {
             journal.flush();
         }
-        // Without its sender the mirror says its last words meanwhile.
+        // Dropping the sender starts the last update of the member key, which then overlaps with the callback.
         drop(self.published);
-        self.callbacks.end(has_stopped).await;
+        self.callbacks.finish(postgres_stopped).await;
     }
+}
+
+/// Receives the next message without holding the borrow across polls. Never completes if the channel is closed.
+async fn receive<T>(receiver: &RefCell<UnboundedReceiver<T>>) -> T {
+    poll_fn(|cx| match receiver.borrow_mut().poll_recv(cx) {
+        Poll::Ready(Some(message)) => Poll::Ready(message),
+        Poll::Ready(None) | Poll::Pending => Poll::Pending,
+    })
+    .await
 }
 
 impl ExternalIo for AgentIo {
     fn tell(&self, now: Time, event: &Event) {
-        // Only what is tried for as long as it takes: whoever stops or promotes fails once.
-        let known = matches!(event, Event::Failed { op, .. } if op.is_deferrable() || *op == Op::StartInPlace)
-            && self.failures.is_due(now, &event.to_string()).is_none();
-        let repeated =
-            *event == Event::LivesOnPromises && self.failsafe_entries.is_due(now, "failsafe").is_none();
-        if !known && !repeated {
+        if matches!(event, Event::Froze { .. } | Event::Deserted { .. }) {
+            self.unreported.set(None);
+        }
+        if !self.is_repetition(now, event) {
             telemetry::log_event(event);
         }
-        self.board.events.emit_core(event);
+        self.status.events.emit_core(event);
         if let Some(journal) = &self.journal {
             journal.event(now, event);
         }
@@ -140,68 +179,64 @@ impl ExternalIo for AgentIo {
         if reply == Reply::Restarted {
             self.callbacks.restarted();
         }
-        if let Some(waiting) = self.waiting.borrow_mut().remove(&request) {
-            // Whoever asked may have gone.
-            let _ = waiting.send(reply);
+        if let Some(sender) = self.pending_replies.borrow_mut().remove(&request) {
+            // The client may have disconnected.
+            let _ = sender.send(reply);
         }
     }
 
     async fn next_command(&self) -> (RequestId, Command) {
-        let (command, waiting) = poll_fn(|cx| match self.commands.borrow_mut().poll_recv(cx) {
-            Poll::Ready(Some(command)) => Poll::Ready(command),
-            Poll::Ready(None) | Poll::Pending => Poll::Pending,
-        })
-        .await;
+        let (command, reply) = receive(&self.commands).await;
         let request = RequestId(self.last_request.get() + 1);
         self.last_request.set(request.0);
-        if !waiting.is_closed() {
-            self.waiting.borrow_mut().insert(request, waiting);
+        if !reply.is_closed() {
+            self.pending_replies.borrow_mut().insert(request, reply);
         }
         (request, command)
     }
 
     async fn contact(&self) -> ProbeResult {
-        let leader = self.places.contact(|| {
-            let doubt = self.board.lock().node.as_ref()?.probe_target(now())?;
-            let holder = self.directory.lock().last_seen.get(doubt.holder.as_str())?.clone();
-            Some((doubt.epoch, holder))
+        let target = || self.status.lock().node.as_ref()?.probe_target(now());
+        let leader = leader_probe::probe(&self.peers, || {
+            let target = target()?;
+            let leader = self.directory.lock().last_seen.get(target.holder.as_str())?.clone();
+            Some((target.epoch, leader))
         });
-        // A query to a silent leader must not be cancelled: that would delay the failover.
-        let successor = async {
-            let contact = self.peers.successor().await;
-            let doubts =
-                self.board.lock().node.as_ref().is_some_and(|node| node.probe_target(now()).is_some());
-            (!doubts).then_some(contact)
-        };
+        // A successor result must not cancel a probe of the leader, because that would delay the failover.
+        let successor = async { Some(self.successors.find().await).filter(|_| target().is_none()) };
         tokio::select! {
-            contact = leader => contact,
-            Some(contact) = successor => contact,
+            result = leader => result,
+            Some(result) = successor => result,
         }
     }
 
     fn promised(&self) -> impl Future<Output = FailsafeGrant> {
-        let plea = || self.board.lock().node.as_ref()?.failsafe_request(now());
-        let address = |name: &Name| {
-            self.directory
-                .lock()
-                .last_seen
-                .get(name.as_str())?
-                .api_endpoint()
-                .map(|endpoint| endpoint.to_string())
-        };
-        self.pleas.promised(plea, address)
+        let needed = || self.status.lock().node.as_ref()?.failsafe_request(now());
+        let endpoint = |name: &Name| self.directory.lock().last_seen.get(name.as_str())?.api_endpoint();
+        self.failsafe.next_grant(needed, endpoint)
     }
 
     fn handled(&self, now: Time, input: &Input, node: &Node) {
         if let Some(journal) = &self.journal {
             journal.input(now, input, node);
         }
-        let mut seen = self.board.lock();
-        let before = seen.node.replace(node.clone());
-        seen.handled = now;
-        drop(seen);
-        self.tell_role(before.as_ref(), node);
-        self.callbacks.see(node, now);
-        self.publish(node, now);
+        self.publish(now, node);
+    }
+
+    async fn next_config(&self) -> Arc<Config> {
+        let change = receive(&self.config_changes).await;
+        let config = Arc::clone(&change.config);
+        self.current_change.set(Some(change));
+        config
+    }
+
+    fn reconfigured(&self, now: Time, node: &Node) {
+        let Some(ConfigChange { config, applied }) = self.current_change.take() else { return };
+        // A replay needs the requested configuration. `node.config()` may still have the previous lease timings.
+        if let Some(journal) = &self.journal {
+            journal.config(now, &config);
+        }
+        self.publish(now, node);
+        let _ = applied.send(());
     }
 }

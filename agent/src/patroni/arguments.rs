@@ -1,17 +1,18 @@
-//! Command lines as people have them for `patroni` and `patronictl`.
+//! Accepts the command lines of `patroni` and `patronictl`.
 
 use crate::config::is_yaml;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-/// The configuration that the environment names for `patronictl`.
+/// The configuration file that `PATRONICTL_CONFIG_FILE` names.
 pub fn ctl_file() -> Option<PathBuf> {
     std::env::var_os("PATRONICTL_CONFIG_FILE").filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// The same words as this program takes them. Its own name is the first.
+/// Rewrites a Patroni command line into this program's syntax. The first word is the program's name.
 pub fn arguments(mut words: Vec<OsString>) -> Vec<OsString> {
-    // A command may be called like a folder.
+    // A directory needs a path of several components, so that a subcommand is not mistaken for a directory of
+    // that name.
     let is_config = |path: &Path| is_yaml(path) || path.is_dir() && path.components().count() > 1;
     match words.get(1).and_then(|first| first.to_str()) {
         Some("--validate-config") => words[1] = "validate".into(),

@@ -1,15 +1,14 @@
-//! `GET /metrics`, for Prometheus: Patroni's metrics under their names, so that its dashboards and alerts go on, and some
-//! of our own.
+//! `GET /metrics` in the Prometheus text format. Patroni's metrics keep their names, so that existing
+//! dashboards and alerts continue to work.
 
-use super::{VERSION, state, status};
+use super::status::{VERSION, state, status};
 use crate::config::Settings;
 use crate::status::StatusSnapshot;
-use primacy_core::store::QuorumRecord;
-use primacy_core::{Node, Time};
+use primacy_core::{Status, Time};
 use serde_json::Value;
 use std::fmt::{Display, Write};
 
-/// The words for `state`, in the order of their numbers.
+/// The values of `state`, indexed by their number in `patroni_postgres_state`.
 const STATES: [&str; 15] = [
     "initializing new cluster",
     "initdb failed",
@@ -28,157 +27,163 @@ const STATES: [&str; 15] = [
     "crashed",
 ];
 
-/// Name, kind, and meaning of what stands in the status document, and where. What isn't there is 0.
-const OF_STATUS: &[(&str, &str, &str, &str)] = &[
-    ("patroni_xlog_location", "counter", "Where the primary's WAL ends", "/xlog/location"),
-    ("patroni_xlog_received_location", "counter", "Where received WAL ends", "/xlog/received_location"),
-    ("patroni_xlog_replayed_location", "counter", "Where replayed WAL ends", "/xlog/replayed_location"),
-    ("patroni_xlog_paused", "gauge", "1 if replay is paused", "/xlog/paused"),
-    ("patroni_sync_standby", "gauge", "1 if it has each commit that was acknowledged", "/sync_standby"),
-    ("patroni_quorum_standby", "gauge", "1 if some of its kind have each commit", "/quorum_standby"),
-    ("patroni_postgres_server_version", "gauge", "PostgreSQL's version, as 150018", "/server_version"),
-    ("patroni_postgres_timeline", "gauge", "The timeline of its WAL", "/timeline"),
-    ("patroni_cluster_unlocked", "gauge", "1 if nobody has the lease", "/cluster_unlocked"),
-    ("patroni_pending_restart", "gauge", "1 if a setting waits for a restart", "/pending_restart"),
+/// Metrics taken from the status document: name, type, help text and JSON pointer. A missing field counts as 0.
+const FROM_DOCUMENT: &[(&str, &str, &str, &str)] = &[
+    ("patroni_xlog_location", "counter", "Current WAL position of the primary, in bytes", "/xlog/location"),
+    (
+        "patroni_xlog_received_location",
+        "counter",
+        "Received WAL position of a standby, in bytes",
+        "/xlog/received_location",
+    ),
+    (
+        "patroni_xlog_replayed_location",
+        "counter",
+        "Replayed WAL position of a standby, in bytes",
+        "/xlog/replayed_location",
+    ),
+    ("patroni_xlog_paused", "gauge", "1 if WAL replay is paused", "/xlog/paused"),
+    ("patroni_sync_standby", "gauge", "1 if this member is a synchronous standby", "/sync_standby"),
+    ("patroni_quorum_standby", "gauge", "1 if this member is a quorum standby", "/quorum_standby"),
+    ("patroni_postgres_server_version", "gauge", "PostgreSQL version, such as 150018", "/server_version"),
+    ("patroni_postgres_timeline", "gauge", "Current timeline of PostgreSQL", "/timeline"),
+    ("patroni_cluster_unlocked", "gauge", "1 if no member holds the leader lease", "/cluster_unlocked"),
+    ("patroni_pending_restart", "gauge", "1 if a changed parameter needs a restart", "/pending_restart"),
     (
         "patroni_failsafe_mode_is_active",
         "gauge",
-        "1 if this primary doesn't reach the store, and lives on promises of the others",
+        "1 if etcd is unreachable and this member stays primary in failsafe mode",
         "/failsafe_mode_is_active",
     ),
-    ("patroni_is_paused", "gauge", "1 if people want the agents to keep their hands off", "/pause"),
-    ("patroni_dcs_last_seen", "gauge", "When the store last answered", "/dcs_last_seen"),
+    (
+        "patroni_is_paused",
+        "gauge",
+        "1 if maintenance mode is on and automatic failover is disabled",
+        "/pause",
+    ),
+    (
+        "patroni_dcs_last_seen",
+        "gauge",
+        "Time of the last response from etcd, in Unix seconds",
+        "/dcs_last_seen",
+    ),
 ];
 
-/// What Patroni has and this agent doesn't: always 0, so that queries over them find something.
-const NEVER: &[(&str, &str)] = &[("patroni_standby_leader", "1 on the leader of a standby cluster")];
+/// Metrics of Patroni features that Primacy lacks. They are always 0, so that queries on them still return a series.
+const ALWAYS_ZERO: &[(&str, &str)] = &[("patroni_standby_leader", "1 on the leader of a standby cluster")];
 
-/// The page. `answered` is when the store last did, in seconds since 1970.
-pub fn metrics(seen: &StatusSnapshot, settings: &Settings, answered: u64, now: Time) -> String {
-    let status = status(seen, settings, answered, now);
+/// Renders all metrics. `last_contact` is the time of the last response from etcd, in Unix seconds.
+pub fn metrics(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64, now: Time) -> String {
+    let (node, status) = (snapshot.status(now), status(snapshot, settings, last_contact, now));
+    let state = state(snapshot, node.as_ref());
     let mut page = Page::new(settings);
     let gauge = "gauge";
-    page.put("patroni_version", gauge, "The version of Patroni whose interface this is", version());
-    page.flag("patroni_postgres_running", "1 if PostgreSQL runs", state(seen) == "running");
-    page.flag("patroni_primary", "1 if it is the primary", status["role"] == "primary");
-    page.flag("patroni_replica", "1 if it is a standby", status["role"] == "replica");
+    page.put("patroni_version", gauge, "Version of Patroni whose interface the agent provides", version());
+    page.flag("patroni_postgres_running", "1 if PostgreSQL is running", state == "running");
+    page.flag("patroni_primary", "1 if this member is the primary", status["role"] == "primary");
+    page.flag("patroni_replica", "1 if this member is a standby", status["role"] == "replica");
     let wal = &status["replication_state"];
-    page.flag("patroni_postgres_streaming", "1 if a standby streams", wal == "streaming");
-    let archive = "1 if a standby gets its WAL from the archive";
+    page.flag("patroni_postgres_streaming", "1 if this standby is streaming WAL", wal == "streaming");
+    let archive = "1 if this standby is restoring WAL from the archive";
     page.flag("patroni_postgres_in_archive_recovery", archive, wal == "in archive recovery");
-    let number = STATES.iter().position(|word| *word == state(seen));
-    let number = number.map_or_else(|| "-1".to_owned(), |at| at.to_string());
+    let number = STATES.iter().position(|name| *name == state);
+    let number = number.map_or_else(|| "-1".to_owned(), |index| index.to_string());
     page.put("patroni_postgres_state", gauge, &format!("-1 unknown, {}", numbered(&STATES)), number);
-    for (name, kind, meaning, place) in OF_STATUS {
-        page.put(name, kind, meaning, plain(status.pointer(place)));
+    for (name, kind, help, pointer) in FROM_DOCUMENT {
+        page.put(name, kind, help, as_number(status.pointer(pointer)));
     }
-    let details = &seen.details;
-    let seconds = |moment: &Option<primacy_postgres::Moment>| {
+    let details = &snapshot.details;
+    let seconds = |moment: &Option<primacy_postgres::Timestamp>| {
         let since = moment.as_ref().map_or(0, |moment| moment.microseconds);
         format!("{}.{:06}", since / 1_000_000, since % 1_000_000)
     };
     page.put(
         "patroni_postmaster_start_time",
         gauge,
-        "When PostgreSQL started, in seconds since 1970",
+        "Start time of PostgreSQL, in Unix seconds",
         seconds(&details.postmaster_start_time),
     );
     page.put(
         "patroni_xlog_replayed_timestamp",
         gauge,
-        "When the last transaction that was replayed had been committed, in seconds since 1970",
+        "Commit time of the last replayed transaction, in Unix seconds",
         seconds(&details.replayed_timestamp),
     );
     page.put(
         "patroni_failover_priority",
         gauge,
-        "The member's priority, 0 if it never leads",
+        "Failover priority of this member; 0 if it is never promoted",
         settings.core.priority,
     );
-    page.flag("patroni_failsafe_mode_enabled", "1 if a primary may live on promises", settings.core.failsafe);
-    let counts = seen.node.as_ref().is_some_and(may_stand);
-    page.flag("patroni_failsafe_member", "1 if this member's promise counts for that", counts);
-    for (name, meaning) in NEVER {
-        page.flag(name, meaning, false);
+    page.flag("patroni_failsafe_mode_enabled", "1 if failsafe_mode is on", settings.core.failsafe);
+    let electable = node.as_ref().is_some_and(|node| node.is_electable);
+    page.flag("patroni_failsafe_member", "1 if this member's grant counts in failsafe mode", electable);
+    for (name, help) in ALWAYS_ZERO {
+        page.flag(name, help, false);
     }
-    own(&mut page, seen, &status, now);
-    if let Some(status) = &seen.archive {
+    primacy_metrics(&mut page, snapshot, node.as_ref(), &status);
+    if let Some(status) = &snapshot.archive {
         archiving(&mut page, status);
     }
     page.text
 }
 
 fn archiving(page: &mut Page, status: &crate::status::archive::ArchiveStatus) {
-    for (name, kind, meaning, value) in [
+    for (name, kind, help, value) in [
         ("pending_files", "gauge", "Local WAL files not known to be archived", status.pending_files),
         ("pending_bytes", "gauge", "Size of the pending WAL segments", status.pending_bytes),
         ("lag_seconds", "gauge", "Age of the oldest pending WAL file", status.lag_seconds()),
         ("failures_total", "counter", "Failed attempts to archive a file", status.failures),
         ("error", "gauge", "1 if archiving needs attention; see GET /patroni", status.error.is_some().into()),
     ] {
-        page.put(&format!("primacy_archive_{name}"), kind, meaning, value);
+        page.put(&format!("primacy_archive_{name}"), kind, help, value);
     }
 }
 
-/// Whether this member may be elected, and so has to promise not to stand.
-fn may_stand(node: &Node) -> bool {
-    let me = &node.config().me;
-    let listed = |rule: &QuorumRecord| rule.quorum.members.contains_key(me) || rule.leader == *me;
-    node.view().rule.as_ref().is_some_and(|rule| listed(rule))
-}
-
-/// What only this agent knows.
-fn own(page: &mut Page, seen: &StatusSnapshot, status: &Value, now: Time) {
-    let node = seen.node.as_ref();
-    if let Some(lag) = node.and_then(|node| super::lag(node, now)) {
-        page.put("primacy_lag_bytes", "gauge", "Bytes of WAL behind the primary, while one is heard of", lag);
+/// Adds the metrics that Patroni does not have.
+fn primacy_metrics(page: &mut Page, snapshot: &StatusSnapshot, node: Option<&Status>, document: &Value) {
+    if let Some(lag) = node.and_then(|node| node.lag_bytes) {
+        page.put(
+            "primacy_lag_bytes",
+            "gauge",
+            "Bytes of WAL behind the primary; absent without a current heartbeat",
+            lag,
+        );
     }
-    let frozen = node.and_then(Node::needs_operator).is_some();
-    page.flag("primacy_needs_operator", "1 if the agent waits for a person: its log says for what", frozen);
-    let waits = !status["waits"].is_null();
+    let needs_operator = node.is_some_and(|node| node.needs_operator.is_some());
     page.flag(
-        "primacy_waits",
-        "1 if it waits for somebody who may never come: GET /patroni says for whom",
-        waits,
+        "primacy_needs_operator",
+        "1 if this member needs manual intervention; see its log",
+        needs_operator,
     );
-    page.flag(
-        "primacy_guard_weak",
-        "1 if the guard's hold on PostgreSQL is incomplete",
-        seen.details.guard_weak.is_some(),
-    );
-    page.put(
-        "primacy_opted_out",
-        "gauge",
-        "Roles and databases whose commits do not wait for standbys, though the mode says so",
-        seen.opted_out.len(),
-    );
-    let promised =
-        "Members that have promised not to stand against this primary, which doesn't reach the store";
-    page.put(
-        "primacy_promises",
-        "gauge",
-        promised,
-        node.map_or(0, |node| node.failsafe_grantors(now).count()),
-    );
+    let help = "1 if this member is blocked until other members return; see waits in GET /patroni";
+    page.flag("primacy_waits", help, !document["waits"].is_null());
+    let help = "1 if fencing is degraded; see guard in GET /patroni";
+    page.flag("primacy_guard_weak", help, snapshot.details.guard_weak.is_some());
+    let help = "Roles and databases whose synchronous_commit setting bypasses synchronous replication";
+    page.put("primacy_opted_out", "gauge", help, snapshot.opted_out.len());
+    let help = "Members whose failsafe grants keep this member primary while etcd is unreachable";
+    page.put("primacy_promises", "gauge", help, node.map_or(0, |node| node.failsafe_grantors.len()));
     if let Some(node) = node {
-        page.labelled("primacy_role", "What the agent is at", "role", node.role().label());
+        page.labelled("primacy_role", "Current role of the agent's state machine", "role", node.role);
     }
-    page.labelled("primacy_build_info", "The agent's version", "version", env!("CARGO_PKG_VERSION"));
+    page.labelled("primacy_build_info", "Version of the agent", "version", env!("CARGO_PKG_VERSION"));
 }
 
-/// 4.1.2 is 040102.
+/// Patroni's numeric form of a version, with two digits per component: 4.1.2 becomes 040102.
 fn version() -> String {
     VERSION.split('.').map(|part| format!("{part:0>2}")).collect()
 }
 
-/// `0 stopped, 1 running`.
+/// Formats a legend such as `0 stopped, 1 running`.
 fn numbered(words: &[&str]) -> String {
     let numbered = words.iter().enumerate().map(|(at, word)| format!("{at} {word}"));
     numbered.collect::<Vec<_>>().join(", ")
 }
 
-/// A field of the status document as a number. Ends of WAL don't fit into a float.
-fn plain(value: Option<&Value>) -> String {
+/// Formats a field of the status document as a number. It avoids floats, which cannot hold every WAL
+/// position.
+fn as_number(value: Option<&Value>) -> String {
     match value {
         Some(Value::Number(number)) => number.to_string(),
         Some(Value::Bool(true)) => "1".to_owned(),
@@ -187,7 +192,7 @@ fn plain(value: Option<&Value>) -> String {
 }
 
 struct Page {
-    /// Those of each metric.
+    /// The labels that every metric has.
     labels: String,
     text: String,
 }
@@ -198,24 +203,24 @@ impl Page {
         Page { labels, text: String::new() }
     }
 
-    fn put(&mut self, name: &str, kind: &str, meaning: &str, value: impl Display) {
-        self.write(name, kind, meaning, "", value);
+    fn put(&mut self, name: &str, kind: &str, help: &str, value: impl Display) {
+        self.write(name, kind, help, "", value);
     }
 
-    fn flag(&mut self, name: &str, meaning: &str, on: bool) {
-        self.put(name, "gauge", meaning, u8::from(on));
+    fn flag(&mut self, name: &str, help: &str, on: bool) {
+        self.put(name, "gauge", help, u8::from(on));
     }
 
-    /// One that says something by its label.
-    fn labelled(&mut self, name: &str, meaning: &str, label: &str, word: &str) {
-        self.write(name, "gauge", meaning, &format!(",{label}=\"{word}\""), 1);
+    /// Adds a gauge of constant value 1 whose information is in an extra label.
+    fn labelled(&mut self, name: &str, help: &str, label: &str, word: &str) {
+        self.write(name, "gauge", help, &format!(",{label}=\"{word}\""), 1);
     }
 
-    fn write(&mut self, name: &str, kind: &str, meaning: &str, more: &str, value: impl Display) {
+    fn write(&mut self, name: &str, kind: &str, help: &str, more: &str, value: impl Display) {
         let labels = &self.labels;
         let lines =
-            format_args!("# HELP {name} {meaning}\n# TYPE {name} {kind}\n{name}{{{labels}{more}}} {value}\n");
-        // A text takes whatever is written to it.
+            format_args!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name}{{{labels}{more}}} {value}\n");
+        // Writing to a `String` cannot fail.
         let _ = self.text.write_fmt(lines);
     }
 }
@@ -228,10 +233,10 @@ fn escaped(text: &str) -> String {
 mod tests {
     use super::*;
     use crate::status::Details;
-    use primacy_postgres::Moment;
+    use primacy_postgres::Timestamp;
     use std::collections::BTreeMap;
 
-    /// By name; each line has to be one that a scraper takes.
+    /// Parses a page into labels and value by metric name, and checks that it is valid for Prometheus.
     fn values(page: &str) -> BTreeMap<&str, (&str, &str)> {
         let mut values = BTreeMap::new();
         for line in page.lines().filter(|line| !line.starts_with('#')) {
@@ -247,20 +252,22 @@ mod tests {
     }
 
     fn settings(scope: &str) -> Settings {
-        Settings { scope: scope.to_owned(), ..crate::api::tests::api("").settings.as_ref().clone() }
+        let file = "{scope: x, name: a, restapi: {listen: '127.0.0.1:8008'}, etcd3: {host: 127.0.0.1}, \
+                    postgresql: {listen: '127.0.0.1:5432', data_dir: /data}}";
+        Settings { scope: scope.to_owned(), ..Settings::parse(file).expect("a valid file") }
     }
 
     #[test]
-    fn dashboards_find_what_they_ask_patroni_for() {
-        let moment = Moment { text: String::new(), microseconds: 1_766_092_942_000_042 };
+    fn exports_patroni_metrics() {
+        let moment = Timestamp { text: String::new(), microseconds: 1_766_092_942_000_042 };
         let details = Details { postmaster_start_time: Some(moment), ..Details::default() };
-        let seen = StatusSnapshot {
+        let snapshot = StatusSnapshot {
             details,
             activity: Some("starting"),
             pending_restart: Some(serde_json::json!({"a": {}})),
             ..StatusSnapshot::default()
         };
-        let page = metrics(&seen, &settings("x"), 17, Time(1));
+        let page = metrics(&snapshot, &settings("x"), 17, Time(1));
         let values = values(&page);
         let value = |name: &str| values.get(name).map(|(_, value)| *value);
         for (name, expected) in [
@@ -277,7 +284,7 @@ mod tests {
         ] {
             assert_eq!(value(name), Some(expected), "{name}");
         }
-        assert_eq!(value("primacy_lag_bytes"), None, "behind nobody");
+        assert_eq!(value("primacy_lag_bytes"), None, "there is no leader");
     }
 
     #[test]
@@ -289,7 +296,10 @@ mod tests {
 
     #[test]
     fn positions_are_exact() {
-        assert_eq!(plain(Some(&serde_json::json!(9_007_199_254_740_993_u64))), "9007199254740993");
-        assert_eq!((plain(Some(&serde_json::json!(true))), plain(None)), ("1".to_owned(), "0".to_owned()));
+        assert_eq!(as_number(Some(&serde_json::json!(9_007_199_254_740_993_u64))), "9007199254740993");
+        assert_eq!(
+            (as_number(Some(&serde_json::json!(true))), as_number(None)),
+            ("1".to_owned(), "0".to_owned())
+        );
     }
 }

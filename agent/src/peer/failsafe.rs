@@ -1,16 +1,19 @@
-//! Asks other members for the promises that this one's node needs while the store doesn't answer.
+//! Requests failsafe grants from other members while etcd is unreachable.
+//!
+//! A member that gives a grant will not become a candidate for one `ttl`. With enough grants no election can succeed, so the
+//! leader can stay primary without renewing its lease.
 
-use crate::config::Rest;
-use crate::host::clock::now;
-use crate::http::{Connection, Error};
-use crate::peer::leader_probe::DnsCache;
+use super::client::PeerClient;
+use crate::config::Endpoint;
+use crate::host::clock::{duration, now};
 use crate::telemetry::rate_limit::LogRateLimiter;
 use futures_util::FutureExt as _;
-use futures_util::future::{LocalBoxFuture, ready};
+use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use primacy_core::{Command, Epoch, FailsafeGrant, FailsafeRequest, Lsn, Name, Nonce, Span, Time};
+use hyper::Method;
+use primacy_core::policy::retry::{FAILSAFE_OFFSETS, FAILSAFE_TIMEOUT, FailsafeRetries, POLL_INTERVAL};
+use primacy_core::{Command, Epoch, FailsafeGrant, FailsafeRequest, Lsn, Name, Nonce, Span};
 use primacy_postgres::format;
-use primacy_tls::Client;
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,39 +22,27 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
-use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-/// The pause before it is looked whether somebody is to be asked.
-const PAUSE: Duration = Duration::from_millis(50);
-
-/// So long may an answer take. A packet may get lost, so it is asked twice meanwhile.
-const PATIENCE: Duration = Duration::from_millis(700);
-const ONCE_MORE: Duration = Duration::from_millis(150);
-
-/// Whoever has refused, or didn't answer, isn't asked again before that.
-const AGAIN: Span = Span::millis(200);
-
-/// What is sent to `POST /failsafe`.
+/// The body of `POST /failsafe`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// The cluster. Somebody else may be at an address by now.
+    /// The cluster's name. The receiver checks it and `member`, because its address may have been reassigned.
     pub scope: String,
-    /// Who is asked.
+    /// The intended receiver.
     pub member: Name,
-    /// The reign of the member that asks.
+    /// The epoch of the requesting leader.
     pub epoch: Epoch,
-    /// Its mark.
+    /// The nonce of the leader's lease.
     pub nonce: Nonce,
-    /// For how long, in microseconds.
+    /// The duration of the grant, in microseconds.
     pub ttl: Span,
-    /// How far its WAL goes.
+    /// The end of the leader's WAL.
     pub end: Lsn,
 }
 
 impl Request {
-    /// What it asks of the node.
+    /// The command for the receiver's node.
     pub fn command(&self) -> Command {
         Command::Promise { epoch: self.epoch, nonce: self.nonce, ttl: self.ttl, end: self.end }
     }
@@ -62,171 +53,141 @@ impl Request {
     }
 }
 
-/// The ways to the other members.
-struct Ways {
-    scope: String,
-    rest: Rest,
-    tls: Result<Client, primacy_tls::Error>,
-    places: Rc<DnsCache>,
-}
+/// The member that was asked, and its grant or the reason why it gave none.
+type Outcome = (Name, Result<FailsafeGrant, String>);
 
-/// What is asked of a member.
-#[derive(Default)]
-struct Asked {
-    /// Not before this time; none while it is being asked.
-    again: Option<Time>,
-    complaint: LogRateLimiter,
-}
-
-/// Questions under way.
+/// Sends failsafe requests. Requests in flight are kept here, so that they outlive a call of
+/// [`next_grant`](Self::next_grant).
 pub struct FailsafeClient {
-    ways: Rc<Ways>,
-    asked: RefCell<BTreeMap<Name, Asked>>,
-    answers: RefCell<FuturesUnordered<LocalBoxFuture<'static, Answer>>>,
+    client: Rc<PeerClient>,
+    retries: RefCell<FailsafeRetries>,
+    warnings: RefCell<BTreeMap<Name, LogRateLimiter>>,
+    in_flight: RefCell<FuturesUnordered<LocalBoxFuture<'static, Outcome>>>,
 }
-
-/// From whom, and when it was asked; or why it doesn't promise.
-type Answer = (Name, Result<FailsafeGrant, String>);
 
 impl FailsafeClient {
-    /// None yet.
-    pub fn new(scope: &str, rest: Rest, places: Rc<DnsCache>) -> FailsafeClient {
-        // Read here: the loop that keeps the lease doesn't wait for files.
-        let tls = Client::new(rest.client_tls.clone(), rest.check, "http/1.1");
-        let ways = Rc::new(Ways { scope: scope.to_owned(), rest, tls, places });
-        FailsafeClient { ways, asked: RefCell::default(), answers: RefCell::default() }
+    /// Creates an idle client.
+    pub fn new(client: Rc<PeerClient>) -> FailsafeClient {
+        FailsafeClient {
+            client,
+            retries: RefCell::default(),
+            warnings: RefCell::default(),
+            in_flight: RefCell::default(),
+        }
     }
 
-    /// Waits until there is somebody to ask, asks, and says who has promised. `address` is where a member's REST interface is.
-    pub async fn promised(
+    /// Sends requests for as long as `needed` returns one, and returns the next grant. `endpoint` locates a member's REST API.
+    pub async fn next_grant(
         &self,
-        plea: impl Fn() -> Option<FailsafeRequest>,
-        address: impl Fn(&Name) -> Option<String>,
+        needed: impl Fn() -> Option<FailsafeRequest>,
+        endpoint: impl Fn(&Name) -> Option<Endpoint>,
     ) -> FailsafeGrant {
         loop {
-            if let Some(promise) = self.answer().await {
-                return promise;
+            if let Some(grant) = self.poll_responses().await {
+                return grant;
             }
-            let Some(plea) = plea() else { continue };
-            for member in &plea.members {
-                if let Some(address) = address(member).filter(|_| self.may_ask(member)) {
-                    self.ask(&plea, member.clone(), address);
+            let Some(request) = needed() else { continue };
+            for member in &request.members {
+                if let Some(endpoint) = endpoint(member)
+                    && self.retries.borrow_mut().try_start(member, now())
+                {
+                    self.start(&request, member.clone(), endpoint);
                 }
             }
         }
     }
 
-    fn may_ask(&self, member: &Name) -> bool {
-        self.asked.borrow().get(member).is_none_or(|asked| asked.again.is_some_and(|again| now() >= again))
-    }
-
-    fn ask(&self, plea: &FailsafeRequest, member: Name, address: String) {
-        let FailsafeRequest { epoch, nonce, ttl, end, .. } = *plea;
-        let (scope, name) = (self.ways.scope.clone(), member.clone());
-        let request = Request { scope, member: name, epoch, nonce, ttl, end };
-        self.asked.borrow_mut().entry(member.clone()).or_default().again = None;
-        let ways = Rc::clone(&self.ways);
-        let answer = async move {
-            let answer = timeout(PATIENCE, ways.ask(&address, &request)).await;
-            let promise = answer.unwrap_or_else(|_| Err(format!("no answer from {address} in time")));
-            (member.clone(), promise.map(|asked| FailsafeGrant { member, epoch, asked }))
+    fn start(&self, request: &FailsafeRequest, member: Name, endpoint: Endpoint) {
+        let FailsafeRequest { epoch, nonce, ttl, end, .. } = *request;
+        let client = Rc::clone(&self.client);
+        let request = Request { scope: client.scope.clone(), member: member.clone(), epoch, nonce, ttl, end };
+        // Taken together with the request and before any attempt, so that the grant ends earlier for the leader than for the
+        // member, and is never credited with a `ttl` that was changed later.
+        let asked = now();
+        let outcome = async move {
+            let result = timeout(duration(FAILSAFE_TIMEOUT), send(&client, &endpoint, &request)).await;
+            let result = result.unwrap_or_else(|_| Err(format!("no response within {FAILSAFE_TIMEOUT}")));
+            let result = result.map_err(|error| format!("{endpoint}: {error}"));
+            (member.clone(), result.map(|()| FailsafeGrant { member, epoch, asked }))
         };
-        self.answers.borrow_mut().push(answer.boxed_local());
+        self.in_flight.borrow_mut().push(outcome.boxed_local());
     }
 
-    /// The next promise; none after a while.
-    async fn answer(&self) -> Option<FailsafeGrant> {
-        let mut pause = pin!(sleep(PAUSE));
+    /// Drives the requests in flight for up to [`POLL_INTERVAL`], and returns the first grant.
+    async fn poll_responses(&self) -> Option<FailsafeGrant> {
+        let mut interval = pin!(sleep(duration(POLL_INTERVAL)));
         poll_fn(|cx| {
-            while let Poll::Ready(Some((member, answer))) = self.answers.borrow_mut().poll_next_unpin(cx) {
-                if let Some(promise) = self.note(&member, answer) {
-                    return Poll::Ready(Some(promise));
+            while let Poll::Ready(Some((member, result))) = self.in_flight.borrow_mut().poll_next_unpin(cx) {
+                if let Some(grant) = self.finish(&member, result) {
+                    return Poll::Ready(Some(grant));
                 }
             }
-            pause.as_mut().poll(cx).map(|()| None)
+            interval.as_mut().poll(cx).map(|()| None)
         })
         .await
     }
 
-    fn note(&self, member: &Name, answer: Result<FailsafeGrant, String>) -> Option<FailsafeGrant> {
-        let mut all = self.asked.borrow_mut();
-        let asked = all.entry(member.clone()).or_default();
-        let pause = if answer.is_ok() { Span::ZERO } else { AGAIN };
-        asked.again = Some(now() + pause);
-        match answer {
-            Ok(promise) => {
-                asked.complaint.forget();
-                Some(promise)
-            }
+    fn finish(&self, member: &Name, result: Result<FailsafeGrant, String>) -> Option<FailsafeGrant> {
+        self.retries.borrow_mut().finish(member, now(), result.is_ok());
+        let mut warnings = self.warnings.borrow_mut();
+        match &result {
+            Ok(_) => drop(warnings.remove(member)),
             Err(why) => {
-                if asked.complaint.is_due(now(), &why).is_some() {
-                    tracing::warn!(%member, why, "the store doesn't answer, and this member gives no promise not to stand");
+                if warnings.entry(member.clone()).or_default().is_due(now(), why).is_some() {
+                    tracing::warn!(%member, %why, "etcd is unreachable and {member} gave no failsafe grant; retrying");
                 }
-                None
             }
         }
+        result.ok()
     }
 }
 
-impl Ways {
-    /// Asks a member at all places where it may be, each twice. Says when it was asked who has promised.
-    async fn ask(&self, address: &str, request: &Request) -> Result<Time, String> {
-        let plain = address.trim_start_matches("https://");
-        let (host, port) = plain.rsplit_once(':').unwrap_or((plain, ""));
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        let places = self.places.find(port.parse().ok().map(|port| (host.to_owned(), port))).await;
-        let tries = places.iter().flat_map(|place| [(*place, Duration::ZERO), (*place, ONCE_MORE)]);
-        let tries: FuturesUnordered<_> = tries
-            .map(|(place, late)| async move {
-                sleep(late).await;
-                // Before it is asked: the promise begins later.
-                let asked = now();
-                self.ask_at(place, address, request).await.map(|()| asked)
-            })
-            .collect();
-        let mut why = format!("nobody knows where {host} is");
-        let mut given = pin!(tries.filter_map(|answer| ready(answer.map_err(|error| why = error).ok())));
-        let given = given.next().await;
-        given.ok_or(why)
-    }
-
-    async fn ask_at(&self, place: SocketAddr, address: &str, request: &Request) -> Result<(), String> {
-        let failed = |error: Error| match error {
-            Error::NotSent(why) | Error::Unknown(why) => format!("{address}: {why}"),
-        };
-        let tls = match &self.tls {
-            _ if !address.starts_with("https://") => None,
-            Ok(tls) => Some(tls),
-            Err(error) => return Err(error.to_string()),
-        };
-        let stream = TcpStream::connect(place).await.map_err(|error| format!("{address}: {error}"))?;
-        let connection = Connection::over(tls, &address.parse().map_err(|_| address.to_owned())?, stream)
-            .await
-            .map_err(failed)?;
-        let body = serde_json::to_string(&format::versioned(request)).unwrap_or_default();
-        let answer = connection.fetch(
-            hyper::Method::POST,
-            "/failsafe",
-            self.rest.client_authorization.as_deref(),
-            &body,
-        );
-        let answer = answer.await.map_err(failed)?;
-        match answer {
-            (200, said) if said == request.accepted() => Ok(()),
-            (code, said) => Err(format!("{address} answers {code}: {said}")),
+/// Sends the request to every address of `endpoint`. Succeeds as soon as one attempt does.
+async fn send(client: &PeerClient, endpoint: &Endpoint, request: &Request) -> Result<(), String> {
+    let addresses = client.resolve(endpoint).await;
+    let attempts = addresses.iter().flat_map(|address| FAILSAFE_OFFSETS.map(|offset| (*address, offset)));
+    let mut attempts: FuturesUnordered<_> = attempts
+        .map(|(address, offset)| async move {
+            sleep(duration(offset)).await;
+            attempt(client, endpoint, address, request).await
+        })
+        .collect();
+    let mut last_error = "could not resolve the host name".to_owned();
+    while let Some(result) = attempts.next().await {
+        match result {
+            Ok(()) => return Ok(()),
+            Err(error) => last_error = error,
         }
+    }
+    Err(last_error)
+}
+
+async fn attempt(
+    client: &PeerClient,
+    endpoint: &Endpoint,
+    address: SocketAddr,
+    request: &Request,
+) -> Result<(), String> {
+    let connection = client.connect(endpoint, address).await?;
+    let body = serde_json::to_string(&format::versioned(request)).unwrap_or_default();
+    match connection.fetch(Method::POST, "/failsafe", client.authorization().as_deref(), &body).await {
+        Ok((200, reply)) if reply == request.accepted() => Ok(()),
+        Ok((code, reply)) => Err(format!("HTTP {code}: {reply}")),
+        Err(error) => Err(error.to_string()),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::tests::api;
+    use crate::config::Settings;
+    use crate::peer::client::Credentials;
     use std::cell::Cell;
+    use std::time::Duration;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
-    const PLEA: FailsafeRequest = FailsafeRequest {
+    const NEEDED: FailsafeRequest = FailsafeRequest {
         epoch: Epoch(2),
         nonce: Nonce(7),
         ttl: Span::secs(5),
@@ -235,55 +196,68 @@ mod tests {
     };
 
     fn request(member: &str) -> Request {
-        let FailsafeRequest { epoch, nonce, ttl, end, .. } = PLEA;
+        let FailsafeRequest { epoch, nonce, ttl, end, .. } = NEEDED;
         Request { scope: "x".into(), member: member.into(), epoch, nonce, ttl, end }
     }
 
-    /// Answers each connection but the first `deaf` ones, and counts them.
-    async fn answers(listener: &TcpListener, deaf: usize, code: u16, body: &str, asked: &Cell<usize>) {
+    /// Responds on every connection except the first `ignored` ones, and counts all of them.
+    async fn fake_member(
+        listener: &TcpListener,
+        ignored: usize,
+        code: u16,
+        body: &str,
+        connections: &Cell<usize>,
+    ) {
         let mut open = Vec::new();
         loop {
             let (mut stream, _) = listener.accept().await.expect("a connection");
-            asked.set(asked.get() + 1);
-            if asked.get() > deaf {
+            connections.set(connections.get() + 1);
+            if connections.get() > ignored {
                 let read = stream.read(&mut [0; 1_000]).await.expect("a request");
                 assert!(read > 0);
                 let answer = format!("HTTP/1.1 {code} x\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-                stream.write_all(answer.as_bytes()).await.expect("somebody who listens");
+                stream.write_all(answer.as_bytes()).await.expect("the client is connected");
             }
             open.push(stream);
         }
     }
 
-    /// What comes of asking `b`, who answers so, for a while; and how often it was asked.
-    async fn asks(deaf: usize, code: u16, body: &str) -> (Option<FailsafeGrant>, usize) {
+    /// Requests a grant for 600 ms from a fake member `b`. Returns the grant and the number of connections.
+    async fn request_grant(ignored: usize, code: u16, body: &str) -> (Option<FailsafeGrant>, usize) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
-        let pleas = FailsafeClient::new("x", api("").settings.rest.clone(), Rc::default());
-        let plea = || Some(FailsafeRequest { members: vec!["b".into()], ..PLEA });
-        let asked = Cell::new(0);
-        let promise = tokio::select! {
-            () = answers(&listener, deaf, code, body, &asked) => unreachable!(),
-            promise = timeout(Duration::from_millis(600), pleas.promised(plea, |_| Some(address.clone()))) => promise.ok(),
+        let file = "{scope: x, name: a, restapi: {listen: '127.0.0.1:8008'}, etcd3: {host: 127.0.0.1}, \
+                    postgresql: {listen: '127.0.0.1:5432', data_dir: /data}}";
+        let credentials = Credentials::load(&Settings::parse(file).expect("a valid file").rest);
+        let client =
+            FailsafeClient::new(Rc::new(PeerClient::new("x", tokio::sync::watch::channel(credentials).1)));
+        let needed = || Some(FailsafeRequest { members: vec!["b".into()], ..NEEDED });
+        let connections = Cell::new(0);
+        let grant = tokio::select! {
+            () = fake_member(&listener, ignored, code, body, &connections) => unreachable!(),
+            grant = timeout(Duration::from_millis(600), client.next_grant(needed, |_| address.parse().ok())) => grant.ok(),
         };
-        (promise, asked.get())
+        (grant, connections.get())
     }
 
     #[tokio::test(flavor = "current_thread")]
-    async fn only_the_member_that_was_meant_can_promise() {
+    async fn only_the_addressed_member_can_grant() {
         let (mine, others) = (request("b").accepted(), request("c").accepted());
-        let (promise, _) = asks(0, 200, &mine).await;
-        assert_eq!(promise.map(|promise| (promise.member, promise.epoch)), Some(("b".into(), Epoch(2))));
+        let (grant, _) = request_grant(0, 200, &mine).await;
+        assert_eq!(grant.map(|grant| (grant.member, grant.epoch)), Some(("b".into(), Epoch(2))));
         for (code, body) in [(200, others.as_str()), (200, "Accepted"), (409, mine.as_str())] {
-            let (promise, asked) = asks(0, code, body).await;
-            assert_eq!(promise, None);
-            assert!((1..=6).contains(&asked), "{asked} times in 600 ms, each time twice");
+            let (grant, connections) = request_grant(0, code, body).await;
+            assert_eq!(grant, None);
+            assert!(
+                (1..=6).contains(&connections),
+                "{connections} connections in 600 ms, at two per request"
+            );
         }
     }
 
     #[tokio::test(flavor = "current_thread")]
-    async fn a_question_that_gets_lost_is_made_up_for_by_the_next() {
-        let (promise, asked) = asks(1, 200, &request("b").accepted()).await;
-        assert!(promise.is_some() && asked == 2, "{asked}");
+    async fn second_attempt_covers_a_lost_request() {
+        let (grant, connections) = request_grant(1, 200, &request("b").accepted()).await;
+        assert!(grant.is_some() && connections == 2, "{connections}");
     }
 }

@@ -1,5 +1,7 @@
-//! Requests to other members.
+//! Requests to other members. [`primacy_core::policy::retry`] determines their timing.
 
+pub mod client;
+mod dns;
 pub mod failsafe;
 pub mod leader_probe;
 pub mod successor;

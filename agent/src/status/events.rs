@@ -1,8 +1,8 @@
-//! What happens at this member, for whoever listens: the facts that its node tells, changes of its role, progress, losses.
+//! The event feed behind `GET /events`: events of the core, role changes, progress and loss reports.
 //!
-//! The last ones are kept, and bounded in number. A listener knows only how far it has come, and takes what follows when
-//! its connection has room. So nobody is waited for, nothing is kept for one who is slow, and who falls behind what is
-//! kept is cut off.
+//! A bounded buffer keeps the latest events. Each listener has only a position in it, and reads when its
+//! connection can take more. A slow listener therefore never blocks the agent or uses memory. It is
+//! disconnected if it falls behind the buffer.
 
 use crate::host::clock::{calendar_now, unix_seconds};
 use primacy_core::Event;
@@ -13,51 +13,54 @@ use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-/// So many are kept.
-const KEPT_MAX: usize = 256;
+/// The number of events in the buffer.
+const CAPACITY: usize = 256;
 
-/// So many may listen at a time.
+/// The maximum number of concurrent listeners.
 pub const LISTENERS_MAX: usize = 16;
 
-/// The kind of which only the newest one is kept: hours of a copy would leave nothing else.
+/// Only the latest event of this kind is kept, because a long clone would otherwise push out all other
+/// events.
 const PROGRESS: &str = "progress";
 
-/// See the [module](self). Clones share it.
+/// A handle to the feed. Clones share the buffer.
 #[derive(Clone)]
 pub struct Events(Arc<Shared>);
 
 struct Shared {
-    kept: Mutex<Kept>,
-    news: watch::Sender<()>,
-    room: Arc<Semaphore>,
+    buffer: Mutex<Buffer>,
+    changed: watch::Sender<()>,
+    slots: Arc<Semaphore>,
 }
 
-struct Kept {
-    told: VecDeque<Told>,
-    last: u64,
-    /// The last one that had to make room.
-    gone: u64,
+struct Buffer {
+    entries: VecDeque<Entry>,
+    last_id: u64,
+    /// The ID of the last event that was dropped from the buffer.
+    last_dropped: u64,
     closed: bool,
 }
 
-struct Told {
+struct Entry {
     id: u64,
     is_progress: bool,
     line: String,
 }
 
 impl Default for Events {
-    /// Numbers go on where an earlier life of the agent can't have come to: a listener need not know that there was one.
+    /// IDs start at the current Unix time in microseconds, so they keep increasing across restarts of the
+    /// agent.
     fn default() -> Events {
-        let begin = unix_seconds() * 1_000_000;
-        let kept = Kept { told: VecDeque::new(), last: begin, gone: begin, closed: false };
-        let room = Arc::new(Semaphore::new(LISTENERS_MAX));
-        Events(Arc::new(Shared { kept: Mutex::new(kept), news: watch::Sender::new(()), room }))
+        let first_id = unix_seconds() * 1_000_000;
+        let buffer =
+            Buffer { entries: VecDeque::new(), last_id: first_id, last_dropped: first_id, closed: false };
+        let slots = Arc::new(Semaphore::new(LISTENERS_MAX));
+        Events(Arc::new(Shared { buffer: Mutex::new(buffer), changed: watch::Sender::new(()), slots }))
     }
 }
 
 impl Events {
-    /// Tells a fact of the node's.
+    /// Emits an event of the core. Its kind and fields are those of its JSON form.
     pub fn emit_core(&self, event: &Event) {
         let (kind, fields) = match serde_json::to_value(event) {
             Ok(Value::Object(tagged)) => tagged.into_iter().next().unwrap_or_default(),
@@ -67,90 +70,99 @@ impl Events {
         self.emit(&kind, event, &fields);
     }
 
-    /// Tells what the node's facts don't say.
+    /// Emits an event of the given kind, with a message for humans and fields for programs.
     pub fn emit(&self, kind: &str, sentence: &impl Display, fields: &impl Serialize) {
         let is_progress = kind == PROGRESS;
-        let mut kept = self.kept();
-        let id = kept.last + 1;
+        let mut buffer = self.buffer();
+        let id = buffer.last_id + 1;
         let line = json!({"id": id, "at": calendar_now(), "kind": kind, "sentence": sentence.to_string(),
             "fields": fields});
         if is_progress {
-            kept.told.retain(|told| !told.is_progress);
+            buffer.entries.retain(|entry| !entry.is_progress);
         }
-        kept.last = id;
-        kept.told.push_back(Told { id, is_progress, line: format!("{line}\n") });
-        if kept.told.len() > KEPT_MAX
-            && let Some(oldest) = kept.told.pop_front()
+        buffer.last_id = id;
+        buffer.entries.push_back(Entry { id, is_progress, line: format!("{line}\n") });
+        if buffer.entries.len() > CAPACITY
+            && let Some(oldest) = buffer.entries.pop_front()
         {
-            kept.gone = oldest.id;
+            buffer.last_dropped = oldest.id;
         }
-        drop(kept);
-        self.0.news.send_replace(());
+        drop(buffer);
+        self.0.changed.send_replace(());
     }
 
-    /// Somebody who is told what is kept after `since`, and what comes, if it `follows`. None if too many listen.
-    pub fn listen(&self, since: Option<u64>, follows: bool) -> Option<Listener> {
-        let room = self.0.room.clone().try_acquire_owned().ok()?;
-        let kept = self.kept();
-        // A number from the future is one of a life whose clock was wrong.
-        let after = since.filter(|id| *id <= kept.last).map_or(kept.gone, |id| id.max(kept.gone));
-        drop(kept);
-        Some(Listener { events: self.clone(), after, follows, news: self.0.news.subscribe(), _room: room })
+    /// Creates a listener for the buffered events after `since`, and for future events if `follow` is set.
+    /// Returns `None` if there are too many listeners.
+    pub fn listen(&self, since: Option<u64>, follow: bool) -> Option<Listener> {
+        let slots = self.0.slots.clone().try_acquire_owned().ok()?;
+        let buffer = self.buffer();
+        // An ID in the future comes from an earlier run of the agent with a wrong clock, and is ignored.
+        let after = since
+            .filter(|id| *id <= buffer.last_id)
+            .map_or(buffer.last_dropped, |id| id.max(buffer.last_dropped));
+        drop(buffer);
+        Some(Listener {
+            events: self.clone(),
+            after,
+            follow,
+            changed: self.0.changed.subscribe(),
+            _slot: slots,
+        })
     }
 
-    /// Listeners hear what there is, and that it was all.
+    /// Ends the feed. Each listener finishes after it has read the remaining events.
     pub fn close(&self) {
-        self.kept().closed = true;
-        self.0.news.send_replace(());
+        self.buffer().closed = true;
+        self.0.changed.send_replace(());
     }
 
-    /// Each change of it is whole, also where a thread panicked. Never held over an await.
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.0.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Locks the buffer. A poisoned lock is usable, because every update leaves the buffer consistent.
+    fn buffer(&self) -> MutexGuard<'_, Buffer> {
+        self.0.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// It was so slow that what follows is no longer kept.
+/// The listener fell behind, and its next event has been dropped from the buffer.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("too slow: events were missed")]
+#[error("the client read too slowly and missed events")]
 pub struct TooSlow;
 
-/// See [`Events::listen`].
+/// A position in the feed, created by [`Events::listen`].
 pub struct Listener {
     events: Events,
     after: u64,
-    follows: bool,
-    news: watch::Receiver<()>,
-    _room: OwnedSemaphorePermit,
+    follow: bool,
+    changed: watch::Receiver<()>,
+    _slot: OwnedSemaphorePermit,
 }
 
 impl Listener {
-    /// The lines that follow, as soon as there are any; none at the end.
+    /// Waits for further events and returns them as JSON lines. Returns `None` at the end of the feed.
     ///
     /// # Errors
-    /// If some of them are gone already.
+    /// If some of these events have already been dropped from the buffer.
     pub async fn next(&mut self) -> Result<Option<String>, TooSlow> {
         loop {
-            self.news.mark_unchanged();
+            self.changed.mark_unchanged();
             let (lines, closed) = self.take()?;
             if !lines.is_empty() {
                 return Ok(Some(lines));
             }
-            if closed || !self.follows || self.news.changed().await.is_err() {
+            if closed || !self.follow || self.changed.changed().await.is_err() {
                 return Ok(None);
             }
         }
     }
 
     fn take(&mut self) -> Result<(String, bool), TooSlow> {
-        let kept = self.events.kept();
-        if self.after < kept.gone {
+        let buffer = self.events.buffer();
+        if self.after < buffer.last_dropped {
             return Err(TooSlow);
         }
-        let following = kept.told.iter().filter(|told| told.id > self.after);
-        let lines = following.map(|told| told.line.as_str()).collect();
-        self.after = kept.last;
-        Ok((lines, kept.closed))
+        let following = buffer.entries.iter().filter(|entry| entry.id > self.after);
+        let lines = following.map(|entry| entry.line.as_str()).collect();
+        self.after = buffer.last_id;
+        Ok((lines, buffer.closed))
     }
 }
 
@@ -168,77 +180,80 @@ mod tests {
     }
 
     fn listen(events: &Events, since: Option<u64>) -> Listener {
-        events.listen(since, true).expect("there is room")
+        events.listen(since, true).expect("a free listener slot")
     }
 
     #[tokio::test(flavor = "current_thread")]
-    async fn facts_are_told_with_their_sentence_and_fields() {
+    async fn core_events_have_kind_sentence_and_fields() {
         let events = Events::default();
-        events.emit_core(&Event::Leads { epoch: Epoch(2), fork: Position { epoch: Epoch(1), lsn: Lsn(96) } });
+        let leads = Event::Leads { epoch: Epoch(2), fork: Position { epoch: Epoch(1), lsn: Lsn(96) } };
+        events.emit_core(&leads);
         events.emit_core(&Event::Stopped);
         let lines = listen(&events, None).next().await.expect("not too slow").expect("two lines");
         let lines: Vec<Value> = lines.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         let first = lines[0]["id"].as_u64().expect("a number");
-        let told =
+        let event =
             |at: usize| (&lines[at]["id"], &lines[at]["kind"], &lines[at]["sentence"], &lines[at]["fields"]);
         let fields = json!({"epoch": 2, "fork": {"epoch": 1, "lsn": 96}});
-        let sentence = json!("leads epoch 2, which begins at t1 0/60");
-        assert_eq!(told(0), (&json!(first), &json!("leads"), &sentence, &fields));
+        let sentence = json!(leads.to_string());
+        assert_eq!(event(0), (&json!(first), &json!("leads"), &sentence, &fields));
         assert_eq!(
-            told(1),
-            (&json!(first + 1), &json!("stopped"), &json!("has stopped in order"), &json!({}))
+            event(1),
+            (&json!(first + 1), &json!("stopped"), &json!(Event::Stopped.to_string()), &json!({}))
         );
         assert!(lines[0]["at"].as_str().is_some_and(|at| at.ends_with("+00:00")));
     }
 
     #[tokio::test(flavor = "current_thread")]
-    async fn a_listener_hears_what_was_and_what_comes_until_the_end() {
+    async fn listener_gets_past_and_future_events() {
         let events = Events::default();
         events.emit("a", &"1", &json!({}));
         let mut listener = listen(&events, None);
         assert_eq!(kinds(listener.next().await.expect("not too slow")), [("a".into(), "1".into())]);
-        let (told, heard) = (events.clone(), tokio::spawn(async move { (listener.next().await, listener) }));
+        let (emitter, received) =
+            (events.clone(), tokio::spawn(async move { (listener.next().await, listener) }));
         tokio::task::yield_now().await;
-        told.emit("b", &"2", &json!({}));
-        let (next, mut listener) = heard.await.expect("it ends");
+        emitter.emit("b", &"2", &json!({}));
+        let (next, mut listener) = received.await.expect("it ends");
         assert_eq!(kinds(next.expect("not too slow")), [("b".into(), "2".into())]);
         events.emit("c", &"3", &json!({}));
         events.close();
         assert_eq!(kinds(listener.next().await.expect("not too slow")), [("c".into(), "3".into())]);
         assert_eq!(listener.next().await, Ok(None));
-        let mut short = events.listen(None, false).expect("there is room");
+        let mut short = events.listen(None, false).expect("a free listener slot");
         assert_eq!(kinds(short.next().await.expect("not too slow")).len(), 3);
         assert_eq!(short.next().await, Ok(None));
     }
 
     #[tokio::test(flavor = "current_thread")]
-    async fn who_falls_behind_what_is_kept_is_cut_off_and_may_come_back() {
+    async fn slow_listener_is_disconnected_and_can_resume() {
         let events = Events::default();
         events.emit("a", &"first", &json!({}));
         let mut slow = listen(&events, None);
-        let heard = slow.next().await;
-        let first = events.kept().last;
-        assert_eq!(kinds(heard.expect("not too slow")).len(), 1);
-        (0..KEPT_MAX).for_each(|_| events.emit("b", &"more", &json!({})));
-        // What it has heard is gone, what follows is there.
-        assert_eq!(kinds(slow.next().await.expect("just in time")).len(), KEPT_MAX);
-        (0..=KEPT_MAX).for_each(|_| events.emit("b", &"more", &json!({})));
+        let received = slow.next().await;
+        let first = events.buffer().last_id;
+        assert_eq!(kinds(received.expect("not too slow")).len(), 1);
+        (0..CAPACITY).for_each(|_| events.emit("b", &"more", &json!({})));
+        // Only the event that the listener has already read has been dropped.
+        assert_eq!(kinds(slow.next().await.expect("just in time")).len(), CAPACITY);
+        (0..=CAPACITY).for_each(|_| events.emit("b", &"more", &json!({})));
         assert_eq!(slow.next().await, Err(TooSlow));
-        let last = events.kept().last;
-        for (since, expected) in [(first, KEPT_MAX), (last - 3, 3), (last + 3, KEPT_MAX), (0, KEPT_MAX)] {
+        let last_id = events.buffer().last_id;
+        for (since, expected) in [(first, CAPACITY), (last_id - 3, 3), (last_id + 3, CAPACITY), (0, CAPACITY)]
+        {
             let lines = listen(&events, Some(since)).next().await.expect("not too slow");
             assert_eq!(kinds(lines).len(), expected, "since {since}");
         }
     }
 
     #[tokio::test(flavor = "current_thread")]
-    async fn a_long_copy_leaves_the_other_events_where_they_are() {
+    async fn progress_does_not_evict_other_events() {
         let events = Events::default();
         events.emit("a", &"first", &json!({}));
         let mut listener = listen(&events, None);
         assert_eq!(kinds(listener.next().await.expect("not too slow")).len(), 1);
-        (0..=KEPT_MAX).for_each(|percent| events.emit(PROGRESS, &percent, &json!({})));
-        let newest = ("progress".to_owned(), KEPT_MAX.to_string());
+        (0..=CAPACITY).for_each(|percent| events.emit(PROGRESS, &percent, &json!({})));
+        let newest = ("progress".to_owned(), CAPACITY.to_string());
         let missed_nothing_else = kinds(listener.next().await.expect("only old progress is gone"));
         let all = kinds(listen(&events, None).next().await.expect("not too slow"));
         assert_eq!(all, [("a".to_owned(), "first".to_owned()), newest]);
@@ -246,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_room_for_so_many_listeners() {
+    fn number_of_listeners_is_limited() {
         let events = Events::default();
         let mut listeners: Vec<Listener> = (0..LISTENERS_MAX).map(|_| listen(&events, None)).collect();
         assert!(events.listen(None, true).is_none());

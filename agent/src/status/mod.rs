@@ -1,149 +1,168 @@
-//! What the REST interface and the mirror see of the node, and how commands reach it.
+//! State shared between the event loop and the rest of the agent: a snapshot of the node, the event feed, and the
+//! channels for commands and reload requests.
 
 pub mod archive;
 pub mod events;
 pub mod progress;
+pub mod restart;
 pub mod wait_reason;
 
-use crate::control::restart::Scheduled;
 use crate::status::archive::ArchiveStatus;
 use crate::status::events::Events;
 use crate::status::progress::ProgressReport;
+use crate::status::restart::ScheduledRestart;
 use primacy_core::effect::Reply;
-use primacy_core::{Command, Lsn, Node, Time};
-use primacy_postgres::Moment;
+use primacy_core::{Command, Lsn, Node, Status, Time};
+use primacy_postgres::Timestamp;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// The field of the member key that lists [`StatusSnapshot::source_addresses`].
 pub const SOURCE_ADDRESSES_FIELD: &str = "source_addresses";
 
-/// Shared by all parts of the agent.
+/// A handle to the shared state. Clones refer to the same state and may be used from any thread.
 #[derive(Clone)]
 pub struct StatusHandle {
-    /// See [`Events`].
+    /// The feed behind `GET /events`.
     pub events: Events,
-    /// How often somebody has asked for the configuration to be read again.
-    pub reloads: watch::Sender<u64>,
-    /// How often it was.
-    pub reloaded: watch::Sender<u64>,
-    seen: Arc<Mutex<StatusSnapshot>>,
+    /// The number of reloads requested over REST.
+    pub reload_requests: watch::Sender<u64>,
+    /// The number of successful reloads. Each one triggers the `on_reload` callback.
+    pub reloads_completed: watch::Sender<u64>,
+    /// The store revision of the last dynamic configuration that the node has applied or the agent has rejected.
+    pub config_revision: watch::Sender<i64>,
+    snapshot: Arc<Mutex<StatusSnapshot>>,
     commands: mpsc::UnboundedSender<(Command, oneshot::Sender<Reply>)>,
 }
 
-/// What this member has to say to people through the store, by key below `primacy/`. Nothing is decided from it.
+/// Informational records that this member publishes in the store, such as loss reports, by key below `primacy/`. The core
+/// does not read them.
 pub type Notes = BTreeMap<String, Value>;
 
-/// The node as it was after its last input, and what PostgreSQL says beyond what the core needs.
+/// The node's state after its last input, and details of PostgreSQL that the core does not need.
 #[derive(Clone, Default)]
 pub struct StatusSnapshot {
-    /// None before the first input.
+    /// `None` before the first input.
     pub node: Option<Node>,
-    /// When that input came.
-    pub handled: Time,
-    /// What is being done to PostgreSQL, in Patroni's words.
+    /// When the node handled its last input.
+    pub last_input: Time,
+    /// The operation in progress on PostgreSQL, as a value of Patroni's `state` field.
     pub activity: Option<&'static str>,
-    /// How far that has come, if it takes long.
+    /// The progress of that operation, if it is a long one.
     pub progress: Option<ProgressReport>,
-    /// See [`Details`].
+    /// The details from the last probe of PostgreSQL.
     pub details: Details,
-    /// Whose commits don't wait for standbys, though the mode says so.
+    /// Roles and databases whose `synchronous_commit` setting bypasses synchronous replication.
     pub opted_out: Vec<String>,
-    /// The settings of PostgreSQL that wait for a restart, with what they are and would be; null if none does, nothing while nobody
-    /// knows.
+    /// PostgreSQL parameters that need a restart, with their old and new values. JSON null if there are none; `None` until
+    /// PostgreSQL has been queried.
     pub pending_restart: Option<Value>,
-    /// A restart at a time to come.
-    pub scheduled_restart: Option<Scheduled>,
+    /// The scheduled restart, until it starts.
+    pub scheduled_restart: Option<ScheduledRestart>,
     /// The state of WAL archiving, if it is enabled.
     pub archive: Option<ArchiveStatus>,
-    /// See [`Notes`].
+    /// The records to publish in the store.
     pub notes: Notes,
-    /// The next copy is to be one of the primary, whoever else offers it.
+    /// The next re-clone must copy from the leader, even if a standby has the `clonefrom` tag.
     pub copy_leader: bool,
-    /// The watchdog that is required can't be used.
+    /// `watchdog.mode` is `required`, but the device cannot be used.
     pub watchdog_failed: bool,
-    /// See [`crate::instance::member_addresses`].
-    pub source_addresses: std::collections::BTreeSet<std::net::IpAddr>,
-    /// The agent was asked to end.
-    pub stopping: bool,
+    /// The addresses from which this member connects to others, published for their `pg_hba.conf`.
+    pub source_addresses: BTreeSet<IpAddr>,
 }
 
 impl StatusSnapshot {
-    /// What waits for a restart, if something does.
+    /// The parameters that need a restart, if any are known to.
     pub fn waits_for_restart(&self) -> Option<&Value> {
-        self.pending_restart.as_ref().filter(|settings| !settings.is_null())
+        self.pending_restart.as_ref().filter(|parameters| !parameters.is_null())
+    }
+
+    /// The node's status at `now`; `None` before its first input.
+    pub fn status(&self, now: Time) -> Option<Status> {
+        self.node.as_ref().map(|node| node.status(now))
+    }
+
+    /// Whether the cluster is in maintenance mode.
+    pub fn is_paused(&self) -> bool {
+        self.node.as_ref().is_some_and(Node::is_paused)
+    }
+
+    /// Bytes of WAL that this standby has received but not replayed; 0 if unknown.
+    pub fn replay_backlog(&self) -> u64 {
+        let positions = self.details.received.zip(self.details.replayed);
+        positions.map_or(0, |(received, replayed)| received.0.saturating_sub(replayed.0))
     }
 }
 
-/// What PostgreSQL says beyond what the core needs.
+/// Results of a PostgreSQL probe that are reported in REST responses and the member key.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Details {
-    /// As a number, 150018.
+    /// `server_version_num`, for example 150018.
     pub server_version: Option<u32>,
-    /// See [`Moment`].
-    pub postmaster_start_time: Option<Moment>,
+    /// The result of `pg_postmaster_start_time()`.
+    pub postmaster_start_time: Option<Timestamp>,
     /// A standby's end of received WAL.
     pub received: Option<Lsn>,
     /// A standby's end of replayed WAL.
     pub replayed: Option<Lsn>,
-    /// The time of the last replayed transaction.
-    pub replayed_timestamp: Option<Moment>,
+    /// The commit time of the last replayed transaction.
+    pub replayed_timestamp: Option<Timestamp>,
     /// The server rejects all connections, as in crash recovery or without hot standby.
     pub rejects_connections: bool,
-    /// Replay is paused.
+    /// WAL replay is paused.
     pub paused: bool,
-    /// Why the guard's hold on the instance isn't complete, if so.
+    /// Set if fencing is degraded: the reason why the guard may miss PostgreSQL processes.
     pub guard_weak: Option<String>,
-    /// A primary's WAL senders, as Patroni shows them.
+    /// A primary's rows of `pg_stat_replication`, in Patroni's format.
     pub replication: Vec<Value>,
 }
 
-/// Commands on their way to the node.
+/// The event loop's end of the command channel. Each command comes with the sender for its reply.
 pub type Commands = mpsc::UnboundedReceiver<(Command, oneshot::Sender<Reply>)>;
 
 impl StatusHandle {
-    /// An empty board, and the other end of its commands.
+    /// Creates a handle with an empty snapshot, and the receiver for its commands.
     pub fn new() -> (StatusHandle, Commands) {
         let (commands, receiver) = mpsc::unbounded_channel();
-        (
-            StatusHandle {
-                events: Events::default(),
-                reloads: watch::Sender::default(),
-                reloaded: watch::Sender::default(),
-                seen: Arc::default(),
-                commands,
-            },
-            receiver,
-        )
+        let handle = StatusHandle {
+            events: Events::default(),
+            reload_requests: watch::Sender::default(),
+            reloads_completed: watch::Sender::default(),
+            config_revision: watch::Sender::default(),
+            snapshot: Arc::default(),
+            commands,
+        };
+        (handle, receiver)
     }
 
-    /// A look at it. Never held over an await.
+    /// Locks the snapshot. Never hold the lock across an await: the event loop needs it to renew the lease.
     pub fn lock(&self) -> MutexGuard<'_, StatusSnapshot> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Wants the configuration to be read again, and returns the number of this request.
+    /// Requests a reload of the configuration. Returns the number under which the `reload` event reports the result.
     pub fn request_reload(&self) -> u64 {
         let mut request = 0;
-        self.reloads.send_modify(|requests| {
+        self.reload_requests.send_modify(|requests| {
             *requests += 1;
             request = *requests;
         });
         request
     }
 
-    /// Gives the node a command, and waits for its answer; none if the agent ends before.
+    /// Sends a command to the node and waits for the reply. Returns `None` if the agent exits first.
     pub async fn command(&self, command: Command) -> Option<Reply> {
         let (sender, reply) = oneshot::channel();
         self.commands.send((command, sender)).ok()?;
         reply.await.ok()
     }
 
-    /// Gives the node a command that isn't answered.
+    /// Sends a command to the node without waiting for a reply.
     pub fn send(&self, command: Command) {
-        // Nobody takes it only when the agent ends.
+        // Sending fails only while the agent exits.
         let _ = self.commands.send((command, oneshot::channel().0));
     }
 }

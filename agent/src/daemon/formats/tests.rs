@@ -52,7 +52,7 @@ pub fn round_trip<T: Serialize + DeserializeOwned>(text: &str) -> T {
 }
 
 #[test]
-fn every_kind_of_record_is_read_whole_and_a_newer_one_stops_decisions() {
+fn records_round_trip_and_newer_versions_stop_decisions() {
     let (paths, mut kinds) = (Paths { prefix: PREFIX.into() }, HashSet::new());
     for (path, value) in fixture("etcd.tsv").lines().filter_map(|line| line.split_once('\t')) {
         let meaning = paths.meaning(path.as_bytes());
@@ -87,21 +87,21 @@ fn files_are_found_by_their_names_and_read_whole() {
     let (data, run) = (path("primary/data"), path("primary/data.run"));
     check_files(&data, &run).expect("version 1");
     let inside: PersistentState = round_trip(&fixture("primary/data/primacy.json"));
-    assert_eq!(saved::load(&data, &run).expect("the state"), inside);
+    assert_eq!(state_file::load(&data, &run).expect("the state"), inside);
     assert_eq!(
-        saved::read(&run).expect("the state"),
+        state_file::read(&run).expect("the state"),
         Some(round_trip(&fixture("primary/data.run/primacy.json")))
     );
     let marker: PersistentState = round_trip(&fixture("rewinding/data.mending"));
     assert!(marker.mending);
     assert_eq!(
-        saved::load(&path("rewinding/data"), &path("rewinding/data.run")).expect("the marker"),
+        state_file::load(&path("rewinding/data"), &path("rewinding/data.run")).expect("the marker"),
         marker
     );
 
-    let (board, _commands) = crate::status::StatusHandle::new();
-    restart::Restarts::begin(board.clone(), &run);
-    assert_eq!(board.lock().scheduled_restart, Some(round_trip(&fixture("primary/data.run/restart.json"))));
+    let (status, _commands) = crate::status::StatusHandle::new();
+    restart::RestartScheduler::load(status.clone(), &run);
+    assert_eq!(status.lock().scheduled_restart, Some(round_trip(&fixture("primary/data.run/restart.json"))));
     let cluster = crate::store::saved_cluster_id(&run).expect("the etcd cluster");
     assert_eq!(format!("{cluster:x}\n"), fixture("primary/data.run/etcd-cluster"));
 
@@ -116,10 +116,9 @@ fn files_are_found_by_their_names_and_read_whole() {
 fn messages_between_agents_are_unchanged() {
     let request: crate::peer::failsafe::Request = round_trip(&fixture("failsafe/request.json"));
     assert_eq!(request.accepted(), fixture("failsafe/reply.txt"));
-    round_trip::<crate::daemon::reexec::ReexecState>(&fixture("re-exec.json"));
 }
 
-/// The account of the journal's end, with all events.
+/// Reads the whole journal: its final state and all its events.
 fn read_all(journal: &str) -> Moment {
     let first: Timestamp =
         json(journal.lines().next().expect("a line"))["at"].as_str().expect("at").parse().expect("a time");

@@ -30,19 +30,12 @@ pub struct EtcdClient {
 
 impl EtcdClient {
     /// Creates the agent's client, and starts the background tasks that discover etcd members, prefer a local member
-    /// and watch the database size. `discovered` lists the members known before a re-exec.
+    /// and watch the database size.
     ///
     /// # Errors
     /// If a configured endpoint is invalid.
-    pub fn for_agent(
-        settings: &Settings,
-        run_dir: &Path,
-        discovered: &[String],
-    ) -> anyhow::Result<EtcdClient> {
+    pub fn for_agent(settings: &Settings, run_dir: &Path) -> anyhow::Result<EtcdClient> {
         let mut config = config(&settings.store, run_dir);
-        if let Some(others) = &mut config.others {
-            others.extend(discovered.iter().filter_map(|endpoint| endpoint.parse().ok()));
-        }
         let has_local_member = machine::sort_local_first(&mut config.endpoints);
         let client = EtcdClient::new(config, &settings.prefix).context("etcd3.hosts")?;
         client.etcd.limit_timeout(timeout_limit(&settings.core));
@@ -71,11 +64,6 @@ impl EtcdClient {
     /// If an endpoint is invalid.
     pub fn reconnect(&self) -> Result<EtcdClient, StoreError> {
         EtcdClient::new(self.etcd.config(), &self.paths.prefix)
-    }
-
-    /// The etcd members that were discovered in addition to the configured ones, as `host:port`.
-    pub fn discovered_endpoints(&self) -> Vec<String> {
-        self.etcd.config().others.iter().flatten().map(ToString::to_string).collect()
     }
 
     pub(super) fn new(config: Config, prefix: &str) -> Result<EtcdClient, StoreError> {

@@ -1,0 +1,130 @@
+//! Access control for requests that change something: the allowlist, then the client certificate, then the password.
+
+use super::request::{CLIENT_TIMEOUT, ClientInfo};
+use super::response::ApiResponse;
+use super::state::Api;
+use crate::config::{Allowlist, Rest};
+use crate::store::directory::{Directory, Member};
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::Response;
+use primacy_tls::ClientAuth;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use tokio::net::lookup_host;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+pub(super) fn is_mutating(method: &Method) -> bool {
+    [Method::POST, Method::PATCH, Method::PUT, Method::DELETE].contains(method)
+}
+
+/// Middleware that rejects a mutating request from an unauthorized client before its body is read.
+pub(super) async fn authorize(
+    State(api): State<Api>,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiResponse> {
+    if is_mutating(request.method()) {
+        let settings = api.settings.get();
+        let client = request.extensions().get::<ClientInfo>().copied().unwrap_or_default();
+        // A failsafe request proves its origin with the lease's nonce. The allowlist could also need DNS, which may fail
+        // together with etcd.
+        let is_exempt = request.uri().path() == "/failsafe";
+        if !is_exempt && !is_allowed(&settings.rest.allowlist, &api.directory, client.address).await {
+            return Err(ApiResponse::text(StatusCode::FORBIDDEN, "Access is denied"));
+        }
+        if settings.rest.clients != ClientAuth::Anybody && !client.has_certificate {
+            return Err(ApiResponse::text(StatusCode::FORBIDDEN, "client certificate required"));
+        }
+        check_password(&settings.rest, request.headers())?;
+    }
+    Ok(next.run(request).await)
+}
+
+fn check_password(rest: &Rest, headers: &HeaderMap) -> Result<(), ApiResponse> {
+    let Some(expected) = &rest.authentication else { return Ok(()) };
+    match headers.get(header::AUTHORIZATION) {
+        Some(given) if given.as_bytes() == expected.as_bytes() => Ok(()),
+        Some(_) => Err(ApiResponse::text(StatusCode::UNAUTHORIZED, "not authenticated")),
+        None => Err(ApiResponse::text(StatusCode::UNAUTHORIZED, "no auth header received")),
+    }
+}
+
+/// Whether the allowlist permits `address`. An empty list permits every client.
+async fn is_allowed(allowlist: &Allowlist, directory: &Directory, address: Option<IpAddr>) -> bool {
+    if *allowlist == Allowlist::default() {
+        return true;
+    }
+    let Some(address) = address else { return false };
+    if allowlist.networks.iter().any(|network| network.contains(&address)) {
+        return true;
+    }
+    let mut hosts: BTreeSet<String> = allowlist.hosts.iter().cloned().collect();
+    if allowlist.members {
+        hosts.extend(directory.lock().members.values().filter_map(Member::host));
+    }
+    timeout(CLIENT_TIMEOUT, any_resolves_to(hosts, address)).await.unwrap_or(false)
+}
+
+/// Whether one of `hosts` has `address`. The lookups run in parallel, so a slow one does not delay a match.
+async fn any_resolves_to(hosts: BTreeSet<String>, address: IpAddr) -> bool {
+    let matches = |host: String| async move {
+        match lookup_host((host.as_str(), 0)).await {
+            Ok(mut resolved) => resolved.any(|socket| socket.ip().to_canonical() == address),
+            Err(error) => {
+                tracing::warn!(%host, %error, "could not resolve a host of restapi.allowlist; its requests are denied");
+                false
+            }
+        }
+    };
+    let mut lookups: JoinSet<bool> = hosts.into_iter().map(matches).collect();
+    while let Some(matched) = lookups.join_next().await {
+        if matched.unwrap_or(false) {
+            return true;
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::state::test_api;
+    use axum::http::HeaderValue;
+
+    #[tokio::test]
+    async fn allowlist_permits_networks_hosts_and_members() {
+        let allows = async |keys: &str, from: &str| {
+            let api = test_api(keys);
+            let member = Member { api_url: "http://127.0.0.7:8008/patroni".into(), ..Member::default() };
+            api.directory.lock().members.insert("b".into(), member);
+            is_allowed(&api.settings.get().rest.allowlist, &api.directory, from.parse().ok()).await
+        };
+        assert!(allows("", "9.9.9.9").await, "there is no list");
+        assert!(allows("allowlist: [10.0.0.0/8, localhost]", "10.3.2.1").await);
+        assert!(allows("allowlist: [10.0.0.0/8, localhost]", "127.0.0.1").await, "by host name");
+        assert!(!allows("allowlist: [10.0.0.0/8, localhost]", "9.9.9.9").await);
+        assert!(!allows("allowlist: 10.0.0.0/8", "127.0.0.7").await);
+        assert!(allows("allowlist: 10.0.0.0/8, allowlist_include_members: true", "127.0.0.7").await);
+        assert!(!allows("allowlist_include_members: true", "9.9.9.9").await, "only members");
+        assert!(!allows("allowlist: 10.0.0.0/8", "unknown").await);
+    }
+
+    #[test]
+    fn password_is_required_if_configured() {
+        let rejection = |keys: &str, given: Option<&'static str>| {
+            let headers =
+                given.into_iter().map(|text| (header::AUTHORIZATION, HeaderValue::from_static(text)));
+            check_password(&test_api(keys).settings.get().rest, &headers.collect())
+                .err()
+                .map(|response| response.code)
+        };
+        let closed = "authentication: {username: u, password: 'p:w'}";
+        assert_eq!(rejection("", None), None);
+        assert_eq!(rejection(closed, None), Some(StatusCode::UNAUTHORIZED));
+        assert_eq!(rejection(closed, Some("Basic dTpw")), Some(StatusCode::UNAUTHORIZED));
+        assert_eq!(rejection(closed, Some("Basic dTpwOnc=")), None);
+    }
+}

@@ -1,0 +1,16 @@
+//! `POST /reload`: reads the configuration again, like `SIGHUP`.
+
+use super::request::OptionalBody;
+use super::response::ApiResponse;
+use super::state::Api;
+use axum::extract::State;
+use axum::http::StatusCode;
+
+/// With this body, the response contains the number under which `GET /events` reports the result of the reload.
+pub const NUMBERED: &str = r#"{"numbered":true}"#;
+
+pub(super) async fn post(State(api): State<Api>, OptionalBody(body): OptionalBody) -> ApiResponse {
+    let request = api.status.request_reload();
+    let number = if body == NUMBERED { format!(" {request}") } else { String::new() };
+    ApiResponse::text(StatusCode::ACCEPTED, format!("reload{number} scheduled"))
+}

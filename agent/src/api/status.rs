@@ -1,0 +1,49 @@
+//! Read-only documents: `/patroni`, `/cluster`, `/history` and `/metrics`.
+//!
+//! The handlers copy shared state before they format it, so that the event loop never waits long for a lock.
+
+use super::response::ApiResponse;
+use super::state::Api;
+use crate::host::clock::now;
+use crate::patroni;
+use crate::status::StatusSnapshot;
+use axum::extract::State;
+use axum::http::StatusCode;
+use primacy_core::Time;
+use serde_json::Value;
+
+/// Builds the status document, which is also the body of every health check.
+pub(super) fn document(api: &Api, snapshot: &StatusSnapshot, now: Time) -> Value {
+    let last_contact = api.directory.lock().last_contact;
+    patroni::status(snapshot, &api.settings.get(), last_contact, now)
+}
+
+pub(super) async fn patroni(State(api): State<Api>) -> ApiResponse {
+    let snapshot = api.status.lock().clone();
+    ApiResponse::json(StatusCode::OK, &document(&api, &snapshot, now()))
+}
+
+pub(super) async fn cluster(State(api): State<Api>) -> ApiResponse {
+    let node = api.status.lock().node.clone();
+    let contents = api.directory.lock().clone();
+    let settings = api.settings.get();
+    let status = node.as_ref().map(|node| node.status(now()));
+    let leader =
+        status.as_ref().and_then(|status| patroni::leader(settings.name.as_str(), status, &contents));
+    let end = status.as_ref().and_then(|status| status.leader_wal_end);
+    let view = node.as_ref().map(|node| node.view().clone()).unwrap_or_default();
+    ApiResponse::json(StatusCode::OK, &patroni::cluster(&settings.scope, &contents, &view, leader, end))
+}
+
+pub(super) async fn history(State(api): State<Api>) -> ApiResponse {
+    let view = api.status.lock().node.as_ref().map(|node| node.view().clone()).unwrap_or_default();
+    let history = patroni::history(&view, &api.directory.lock());
+    ApiResponse::json(StatusCode::OK, &Value::Array(history))
+}
+
+pub(super) async fn metrics(State(api): State<Api>) -> ApiResponse {
+    let snapshot = api.status.lock().clone();
+    let last_contact = api.directory.lock().last_contact;
+    let body = patroni::metrics(&snapshot, &api.settings.get(), last_contact, now());
+    ApiResponse { code: StatusCode::OK, content_type: "text/plain; version=0.0.4; charset=utf-8", body }
+}

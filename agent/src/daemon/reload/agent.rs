@@ -1,0 +1,328 @@
+//! The first stage of a reload: validates the configuration and applies it to the agent and its node.
+
+use super::job::{Changes, Job, Trigger, blocking, read};
+use super::restart_only::{applied_keys, are_equivalent, keep_restart_only, needs_restart, restart_keys};
+use crate::config::live::LiveSettings;
+use crate::config::unsupported::Prevents;
+use crate::config::{Rest, Section, Settings, Source};
+use crate::peer::client::Credentials;
+use crate::status::StatusHandle;
+use crate::store::directory::Directory;
+use crate::telemetry;
+use primacy_core::Config;
+use primacy_tls::Server;
+use serde_json::Value;
+use std::sync::Arc;
+use tokio::signal::unix::Signal;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::spawn_blocking;
+
+/// A new configuration for the node.
+pub struct ConfigChange {
+    pub config: Arc<Config>,
+    /// Signalled once the node has the configuration.
+    pub applied: oneshot::Sender<()>,
+}
+
+/// The channels through which new settings reach the agent's components.
+pub struct ReloadTargets {
+    /// Read by all components that have no channel of their own.
+    pub settings: LiveSettings,
+    /// Read by the event loop.
+    pub core: mpsc::UnboundedSender<ConfigChange>,
+    /// The TLS configuration of the REST API. Replacing it closes the open connections.
+    pub server_tls: watch::Sender<Option<Server>>,
+    /// The credentials for requests to other members.
+    pub credentials: watch::Sender<Credentials>,
+}
+
+/// Waits for reload triggers and runs the first stage.
+pub struct AgentReloader {
+    source: Source,
+    /// A copy of the file from the last successful reload.
+    last_valid_file: Source,
+    /// The settings and document that the agent read at startup.
+    initial: (Settings, Value),
+    /// The settings and document of the last successful reload, including values that await a restart.
+    latest: (Settings, Value),
+    /// The last dynamic configuration that was valid.
+    dynamic: Option<Section>,
+    /// The last dynamic configuration could not be combined with the current file.
+    dynamic_failed: bool,
+    targets: ReloadTargets,
+    status: StatusHandle,
+}
+
+impl AgentReloader {
+    /// `initial` is the result of reading `source` with `dynamic` at startup.
+    pub fn new(
+        source: Source,
+        initial: (Settings, Value),
+        dynamic: Option<Section>,
+        targets: ReloadTargets,
+        status: StatusHandle,
+    ) -> AgentReloader {
+        let (last_valid_file, latest) = (source.snapshot(), initial.clone());
+        AgentReloader {
+            source,
+            last_valid_file,
+            initial,
+            latest,
+            dynamic,
+            dynamic_failed: false,
+            targets,
+            status,
+        }
+    }
+
+    /// Runs until the agent exits, and passes each reload on to `jobs`.
+    pub async fn run(mut self, mut hangup: Signal, directory: Directory, jobs: mpsc::UnboundedSender<Job>) {
+        let mut requests = self.status.reload_requests.subscribe();
+        if *requests.borrow() > 0 {
+            // A request arrived before this task started.
+            requests.mark_changed();
+        }
+        let mut stored = directory.lock().dynamic.subscribe();
+        stored.mark_changed();
+        let mut request = 0;
+        loop {
+            let is_manual = tokio::select! {
+                _ = hangup.recv() => true,
+                Ok(()) = requests.changed() => true,
+                Ok(()) = stored.changed() => false,
+            };
+            let (trigger, file, result) = if is_manual {
+                request = *requests.borrow_and_update();
+                // A dynamic configuration that was rejected may be valid with the new file.
+                stored.mark_changed();
+                self.renew_certificate().await;
+                let file = self.read_file().await;
+                let result = self.apply(&file, self.dynamic.clone()).await;
+                (Trigger::Manual, file, result)
+            } else {
+                let Some(stored) = stored.borrow_and_update().clone() else { continue };
+                let (file, result) = self.apply_dynamic(&stored.section).await;
+                self.status.config_revision.send_replace(stored.revision);
+                (Trigger::Dynamic(stored.section), file, result)
+            };
+            let _ = jobs.send(Job {
+                trigger,
+                request,
+                file,
+                last_valid_file: self.last_valid_file.clone(),
+                result,
+            });
+        }
+    }
+
+    async fn read_file(&self) -> Source {
+        let source = self.source.clone();
+        spawn_blocking(move || source.snapshot()).await.unwrap_or_else(|_| self.source.clone())
+    }
+
+    /// Picks up certificate files that were replaced under the same names.
+    async fn renew_certificate(&self) {
+        let Some(server) = self.targets.server_tls.borrow().clone() else { return };
+        // `reload` logs its own errors.
+        let _ = spawn_blocking(move || server.reload()).await;
+    }
+
+    /// Applies the dynamic configuration from the store. Returns the file that was read, and the result for that file.
+    async fn apply_dynamic(&mut self, section: &Section) -> (Source, Result<Changes, String>) {
+        if self.dynamic.as_ref() == Some(section) && !self.dynamic_failed {
+            return (self.last_valid_file.clone(), Ok(Changes::default()));
+        }
+        let file = self.read_file().await;
+        let result = self.apply(&file, Some(section.clone())).await;
+        self.dynamic_failed = result.is_err();
+        // An error in this member's file must not leave it with other failover settings than the rest of the cluster.
+        if self.dynamic_failed
+            && let Ok(changes) = self.apply(&self.last_valid_file.clone(), Some(section.clone())).await
+            && !changes.applied.is_empty()
+        {
+            let keys = changes.applied.join(", ");
+            tracing::warn!(
+                keys,
+                "the configuration file is invalid; applied the dynamic configuration to its last valid version"
+            );
+        }
+        (file, result)
+    }
+
+    /// Applies the configuration and waits until the node has it. On an error, nothing has changed.
+    async fn apply(&mut self, file: &Source, dynamic: Option<Section>) -> Result<Changes, String> {
+        let (new, document) = read(file, dynamic.as_ref()).await?;
+        self.validate(&new)?;
+        let running = self.targets.settings.get();
+        let mut settings = keep_restart_only(&new, &running);
+        if self.status.lock().watchdog_failed {
+            settings.core.priority = 0;
+        }
+        let (rest, previous) = (settings.rest.clone(), running.rest.clone());
+        let (server, credentials) =
+            blocking(move || Ok((load_server_if_changed(&rest, &previous)?, Credentials::load(&rest))))
+                .await?;
+
+        // No await until the change is sent: the event loop then gives it to the node before it polls anything else.
+        let (config, log) = (Arc::new(settings.core.clone()), settings.log.clone());
+        let (applied, node_has_it) = oneshot::channel();
+        if let Some(server) = server {
+            self.targets.server_tls.send_replace(server);
+        }
+        self.targets.credentials.send_replace(credentials);
+        self.targets.settings.replace(settings);
+        // Both calls fail only while the agent exits.
+        let _ = self.targets.core.send(ConfigChange { config, applied });
+        let _ = node_has_it.await;
+        if log != running.log {
+            let _ = spawn_blocking(move || telemetry::reconfigure(&log)).await;
+        }
+
+        let changes = self.compare(&new, &document);
+        (self.latest, self.dynamic, self.last_valid_file) = ((new, document), dynamic, file.clone());
+        Ok(changes)
+    }
+
+    /// Rejects newly introduced mistakes. Those that the agent already runs with stay warnings.
+    fn validate(&self, new: &Settings) -> Result<(), String> {
+        let initial = &self.initial.0;
+        // The dynamic configuration is already in the store, so rejecting it here would not undo it.
+        new.reject_warnings(|warning| {
+            initial.warnings.contains(warning) || warning.starts_with("bootstrap.dcs")
+        })?;
+        new.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        let mut unsupported = new.unsupported.iter().filter(|key| key.prevents == Prevents::Joining);
+        unsupported.find(|key| !initial.unsupported.contains(key)).map_or(Ok(()), |key| Err(key.to_string()))
+    }
+
+    fn compare(&self, new: &Settings, document: &Value) -> Changes {
+        let mut changes = Changes { any: !are_equivalent(new, &self.latest.0), ..Changes::default() };
+        if changes.any {
+            changes.applied = applied_keys(&self.latest.1, document);
+        }
+        // These keys are named at every reload until the agent is restarted.
+        if needs_restart(new, &self.initial.0) {
+            changes.need_restart = restart_keys(&self.initial.1, document);
+        }
+        changes
+    }
+}
+
+/// Loads the REST API's new TLS configuration. Returns `None` if the TLS settings are unchanged, and `Some(None)` if TLS
+/// has been turned off.
+fn load_server_if_changed(rest: &Rest, previous: &Rest) -> Result<Option<Option<Server>>, String> {
+    if (&rest.tls, rest.clients) == (&previous.tls, previous.clients) {
+        return Ok(None);
+    }
+    let server = rest.server().map_err(|error| format!("{error:#}"))?;
+    if rest.tls != previous.tls {
+        rest.check_dates().map_err(|error| format!("{error:#}"))?;
+    }
+    Ok(Some(server))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use primacy_core::Span;
+    use serde_json::json;
+    use std::path::PathBuf;
+
+    struct Fixture {
+        path: PathBuf,
+        reloader: AgentReloader,
+        /// The last configuration that the fake event loop received.
+        node: watch::Receiver<Option<Arc<Config>>>,
+    }
+
+    fn write_file(path: &PathBuf, restapi: &str, more: &str) {
+        let text = format!(
+            "{{scope: x, name: a, restapi: {{listen: '127.0.0.1:8008', {restapi}}}, etcd3: {{host: 127.0.0.1}}, \
+             postgresql: {{listen: '127.0.0.1:5432', data_dir: /data}}, {more}}}"
+        );
+        std::fs::write(path, text).expect("a writable file");
+    }
+
+    impl Fixture {
+        fn new(name: &str) -> Fixture {
+            let path = std::env::temp_dir().join(format!("primacy-reload-{}-{name}.yml", std::process::id()));
+            write_file(&path, "", "");
+            let source = Source::of(Some(&path));
+            let initial = source.read(None).expect("a valid file");
+            let ((core, mut changes), (received, node)) = (mpsc::unbounded_channel(), watch::channel(None));
+            tokio::spawn(async move {
+                while let Some(ConfigChange { config, applied }) = changes.recv().await {
+                    received.send_replace(Some(config));
+                    applied.send(()).expect("the reloader waits for the node");
+                }
+            });
+            let targets = ReloadTargets {
+                settings: LiveSettings::new(initial.0.clone()),
+                core,
+                server_tls: watch::Sender::new(None),
+                credentials: watch::Sender::new(Credentials::load(&initial.0.rest)),
+            };
+            Fixture {
+                path,
+                reloader: AgentReloader::new(source, initial, None, targets, StatusHandle::new().0),
+                node,
+            }
+        }
+
+        async fn reload(&mut self, restapi: &str, more: &str) -> Result<Changes, String> {
+            write_file(&self.path, restapi, more);
+            let file = self.reloader.read_file().await;
+            self.reloader.apply(&file, None).await
+        }
+
+        fn node(&self) -> Arc<Config> {
+            self.node.borrow().clone().expect("the node was reconfigured")
+        }
+    }
+
+    impl Drop for Fixture {
+        fn drop(&mut self) {
+            let _ = std::fs::remove_file(&self.path);
+        }
+    }
+
+    #[tokio::test]
+    async fn reloadable_keys_apply_even_if_others_need_a_restart() {
+        let mut fixture = Fixture::new("mixed");
+        let changes =
+            fixture.reload("", "namespace: other, tags: {nofailover: true}").await.expect("accepted");
+        assert_eq!(
+            (changes.applied, changes.need_restart),
+            (vec!["tags.nofailover".into()], vec!["namespace".into()])
+        );
+        assert_eq!(fixture.node().priority, 0);
+        assert_eq!(fixture.reloader.targets.settings.get().prefix, "/service/x/");
+    }
+
+    #[tokio::test]
+    async fn unreadable_certificate_rejects_the_whole_reload() {
+        let mut fixture = Fixture::new("certificate");
+        let error =
+            fixture.reload("certfile: /nowhere.pem", "tags: {nofailover: true}").await.expect_err("rejected");
+        assert!(error.contains("/nowhere.pem"), "{error}");
+        assert!(fixture.node.borrow().is_none() && fixture.reloader.targets.settings.get().tags.is_empty());
+    }
+
+    #[tokio::test]
+    async fn dynamic_config_applies_despite_an_invalid_file() {
+        let mut fixture = Fixture::new("invalid");
+        write_file(&fixture.path, "", "misspelled: 1");
+        let section =
+            serde_json::from_value(json!({"ttl": 9, "primary_start_timeout": 0})).expect("an object");
+        fixture.reloader.apply_dynamic(&section).await.1.expect_err("the file is reported");
+        assert_eq!((fixture.node().ttl, fixture.node().restarts_max), (Span::secs(9), 0));
+    }
+
+    #[tokio::test]
+    async fn failed_required_watchdog_keeps_the_member_ineligible() {
+        let mut fixture = Fixture::new("watchdog");
+        fixture.reloader.status.lock().watchdog_failed = true;
+        fixture.reload("", "tags: {failover_priority: 5}").await.expect("accepted");
+        assert_eq!(fixture.node().priority, 0);
+    }
+}

@@ -1,0 +1,87 @@
+//! The hand-over from the first stage of a reload to the second, and the message that reports both.
+
+use crate::config::{Section, Settings, Source};
+use serde_json::Value;
+use tokio::task::spawn_blocking;
+
+/// A reload that the first stage has finished.
+pub struct Job {
+    pub(super) trigger: Trigger,
+    /// The number of the last reload requested over REST, by which a client finds its result in the event feed.
+    pub(super) request: u64,
+    /// The configuration file as the first stage read it.
+    pub(super) file: Source,
+    /// The last version of the file that was valid.
+    pub(super) last_valid_file: Source,
+    /// The changes to the agent, or the reason why the configuration is invalid.
+    pub(super) result: Result<Changes, String>,
+}
+
+pub(super) enum Trigger {
+    /// `SIGHUP` or `POST /reload`.
+    Manual,
+    /// The store has this dynamic configuration.
+    Dynamic(Section),
+}
+
+/// The effect of a reload on the agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Changes {
+    /// Some setting, including those of PostgreSQL, has a different value than before.
+    pub(super) any: bool,
+    /// The agent's own keys that were changed and applied.
+    pub(super) applied: Vec<String>,
+    /// The keys that take effect only when the agent is restarted.
+    pub(super) need_restart: Vec<String>,
+}
+
+impl Changes {
+    /// Describes a successful reload. `delivered` is false if PostgreSQL could not be reached, and `pending_restart` holds
+    /// the parameters that need a restart of PostgreSQL.
+    pub(super) fn describe_success(&self, delivered: bool, pending_restart: &Value) -> String {
+        let mut message = "configuration reloaded".to_owned();
+        if !self.applied.is_empty() {
+            message += &format!("; applied {}", self.applied.join(", "));
+        }
+        if !delivered {
+            message +=
+                "; PostgreSQL is down or not responding, so its settings will be checked and applied later";
+        }
+        let parameters: Vec<&str> = pending_restart
+            .as_object()
+            .into_iter()
+            .flat_map(|pending| pending.keys().map(String::as_str))
+            .collect();
+        if !parameters.is_empty() {
+            message += &format!("; restart PostgreSQL to apply {}", parameters.join(", "));
+        }
+        if !self.need_restart.is_empty() {
+            message += &format!("; restart the agent to apply {}", self.need_restart.join(", "));
+        }
+        message
+    }
+
+    /// Describes a reload that failed after these changes had been applied.
+    pub(super) fn describe_failure(&self, error: &str) -> String {
+        if self.applied.is_empty() {
+            return format!("configuration rejected; keeping the previous one: {error}");
+        }
+        let applied = self.applied.join(", ");
+        format!(
+            "configuration reloaded in part: applied {applied}, but PostgreSQL keeps its previous settings: {error}"
+        )
+    }
+}
+
+/// Runs file I/O off the event loop's thread, because storage may hang.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    spawn_blocking(work).await.map_err(|error| error.to_string())?
+}
+
+/// Reads the settings and their document from `file` and the dynamic configuration.
+pub(super) async fn read(file: &Source, dynamic: Option<&Section>) -> Result<(Settings, Value), String> {
+    let (file, dynamic) = (file.clone(), dynamic.cloned());
+    blocking(move || file.read(dynamic.as_ref())).await
+}

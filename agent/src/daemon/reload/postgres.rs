@@ -1,0 +1,262 @@
+//! The second stage of a reload: applies parameters, `pg_hba` and `pg_ident` to PostgreSQL and reports the result.
+//!
+//! Between reloads, this task retries undelivered changes and tracks the parameters that need a restart.
+
+use super::job::{Changes, Job, Trigger, read};
+use crate::config::live::LiveSettings;
+use crate::config::{Section, Source};
+use crate::instance::{desired_config, reload_postgres};
+use crate::status::StatusHandle;
+use crate::store::dynamic_config::save_copy;
+use primacy_postgres::{DesiredConfig, Error, Instant, Postgres};
+use serde_json::{Value, json};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::time::timeout;
+
+/// How often to query the parameters that need a restart. `ALTER SYSTEM` can add some without a reload.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Replaces [`IDLE_INTERVAL`] while a change is undelivered or those parameters are unknown.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The timeout for each request to PostgreSQL.
+const POSTGRES_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The timeout for restoring the rewind role's grants. It is short because the next round tries again.
+const GRANT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// `Ok(true)` if PostgreSQL has the settings, `Ok(false)` if it could not be reached, and an error if they were rejected.
+type Delivery = Result<bool, String>;
+
+/// Runs the second stage of each reload.
+pub struct PostgresReloader {
+    postgres: Postgres,
+    settings: LiveSettings,
+    status: StatusHandle,
+    run_dir: PathBuf,
+    /// The last dynamic configuration that was not rejected. A rejected one must not block later reloads of the file.
+    dynamic: Option<Section>,
+    /// The dynamic configuration in the store was rejected, and may be applied in part.
+    dynamic_rejected: bool,
+    /// A dynamic configuration from the store has been accepted since the agent started.
+    confirmed_by_store: bool,
+    /// Settings that no running PostgreSQL has accepted or rejected yet.
+    undelivered: Option<DesiredConfig>,
+    /// The last valid version of the configuration file.
+    last_valid_file: Option<Source>,
+    /// The warnings of the previous round, which are not logged again.
+    warnings: Vec<String>,
+}
+
+impl PostgresReloader {
+    /// `dynamic` is the dynamic configuration with which the agent started.
+    pub fn new(
+        postgres: Postgres,
+        settings: LiveSettings,
+        status: StatusHandle,
+        run_dir: PathBuf,
+        dynamic: Option<Section>,
+    ) -> PostgresReloader {
+        PostgresReloader {
+            postgres,
+            settings,
+            status,
+            run_dir,
+            dynamic,
+            dynamic_rejected: false,
+            confirmed_by_store: false,
+            undelivered: None,
+            last_valid_file: None,
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Runs until the agent exits.
+    pub async fn run(mut self, mut jobs: UnboundedReceiver<Job>) {
+        let mut request = 0;
+        loop {
+            let is_idle = self.undelivered.is_none()
+                && !self.postgres.is_deferred()
+                && self.status.lock().pending_restart.is_some();
+            let interval = if is_idle { IDLE_INTERVAL } else { RETRY_INTERVAL };
+            let (changes, delivery) = match timeout(interval, jobs.recv()).await {
+                Ok(Some(job)) => {
+                    request = job.request;
+                    (job.result.clone().unwrap_or_default(), self.process(job).await)
+                }
+                Ok(None) => return,
+                Err(_) => (Changes::default(), self.retry().await),
+            };
+            // An error means that PostgreSQL is down or busy. The last known value then stays.
+            let pending_restart = self.postgres.pending_restart(deadline()).await;
+            if let Ok(parameters) = &pending_restart {
+                self.status.lock().pending_restart = Some(parameters.clone());
+            }
+            self.check_effective_settings().await;
+            if let Some(delivery) = delivery {
+                self.report(request, &changes, &delivery, &pending_restart.unwrap_or_default());
+            }
+        }
+    }
+
+    /// Returns `None` if there is nothing to report.
+    async fn process(&mut self, job: Job) -> Option<Delivery> {
+        self.last_valid_file = Some(job.last_valid_file);
+        let Trigger::Dynamic(section) = job.trigger else {
+            return Some(match job.result {
+                // The operator may have changed a file that the configuration includes, so PostgreSQL always reloads.
+                Ok(_) => self.apply(&job.file, true).await,
+                Err(error) => Err(error),
+            });
+        };
+        let previous = self.dynamic.replace(section);
+        let delivery = match job.result {
+            Ok(changes) if !changes.any && !self.dynamic_rejected => None,
+            Ok(_) => Some(self.apply(&job.file, false).await),
+            Err(error) => Some(Err(error)),
+        };
+        self.dynamic_rejected = matches!(delivery, Some(Err(_)));
+        if self.dynamic_rejected {
+            self.apply_in_part().await;
+            self.dynamic = previous;
+            return delivery;
+        }
+        if let Some(Err(error)) = self.dynamic.as_ref().map(|dynamic| save_copy(dynamic, &self.run_dir)) {
+            tracing::warn!(%error, "could not save the dynamic configuration; a start without etcd would use an older one");
+        }
+        if !std::mem::replace(&mut self.confirmed_by_store, true) {
+            self.catch_up().await;
+        }
+        delivery
+    }
+
+    async fn apply(&mut self, file: &Source, force: bool) -> Delivery {
+        let (settings, _) = read(file, self.dynamic.as_ref()).await?;
+        let desired = desired_config(&settings.postgres);
+        let is_current = !force && self.undelivered.is_none() && self.postgres.is_applied(&desired);
+        let delivered = is_current || self.deliver(&desired).await?;
+        self.undelivered = (!delivered).then_some(desired);
+        Ok(delivered)
+    }
+
+    /// Passes the current passwords and `desired` to PostgreSQL. A timeout or a full disk is not a rejection.
+    async fn deliver(&self, desired: &DesiredConfig) -> Delivery {
+        let result = match reload_postgres(&self.postgres, &self.settings.get()).await {
+            Ok(()) => self.postgres.reconfigure(desired.clone(), deadline()).await,
+            Err(error) => Err(error),
+        };
+        match result {
+            Err(Error::TimedOut(_)) => Ok(false),
+            Err(Error::Io { why, .. }) if why.kind() == std::io::ErrorKind::StorageFull => Ok(false),
+            result => result.map_err(|error| error.to_string()),
+        }
+    }
+
+    /// Applies the cluster's parameters despite a mistake in this member's file or in `pg_hba`, because this member can still
+    /// be promoted.
+    async fn apply_in_part(&mut self) {
+        let Some(file) = &self.last_valid_file else { return };
+        let Ok((settings, _)) = read(file, self.dynamic.as_ref()).await else { return };
+        let desired = desired_config(&settings.postgres);
+        let parameters_only = with_access_of(&desired, &self.postgres.desired_config());
+        for config in [desired, parameters_only] {
+            if self.postgres.is_applied(&config) {
+                return;
+            }
+            if let Ok(delivered) = self.postgres.reconfigure(config, deadline()).await {
+                self.undelivered = None;
+                if delivered {
+                    tracing::warn!(
+                        "applied the parameters of the dynamic configuration, although the rest is refused"
+                    );
+                }
+                return;
+            }
+        }
+    }
+
+    /// Schedules a reload of a server that was already running, because the settings may have changed while the agent was
+    /// down. It also validates role-specific settings before a failover needs them.
+    ///
+    /// This waits for the store, because the running server may have newer settings than the file or the saved copy.
+    async fn catch_up(&mut self) {
+        let desired = self.postgres.desired_config();
+        if desired.primary.is_some() || self.postgres.has_stale_config().await {
+            self.undelivered = Some(desired);
+        }
+    }
+
+    /// Delivers settings that changed while PostgreSQL was down or starting. Returns `None` if there is nothing to report.
+    async fn retry(&mut self) -> Option<Delivery> {
+        let deferred = self.postgres.is_deferred().then(|| self.postgres.desired_config());
+        let desired = self.undelivered.take().or(deferred)?;
+        let delivery = self.deliver(&desired).await;
+        match delivery {
+            Ok(true) => {}
+            Ok(false) => {
+                self.undelivered = Some(desired);
+                return None;
+            }
+            Err(_) => self.apply_in_part().await,
+        }
+        Some(delivery)
+    }
+
+    /// Warns once of each configured parameter that is not in effect, and restores the grants for `pg_rewind`.
+    async fn check_effective_settings(&mut self) {
+        let overridden_parameters = self.postgres.overridden_parameters().into_iter();
+        let mut warnings: Vec<_> = overridden_parameters
+            .map(|name| format!("ALTER SYSTEM overrides the configured {name} on this member; run ALTER SYSTEM RESET {name}"))
+            .collect();
+        let is_leader = self.status.lock().node.as_ref().is_some_and(|node| node.lease().is_some());
+        if is_leader {
+            let pending = self.status.lock().waits_for_restart().and_then(Value::as_object).cloned();
+            let warning = |(name, _)| {
+                format!("the configured {name} is not in force on the leader; run primacy restart --pending")
+            };
+            warnings.extend(pending.into_iter().flatten().map(warning));
+            if let Err(error) = self.postgres.grant_rewind(Instant::now() + GRANT_TIMEOUT).await {
+                tracing::debug!(%error, "could not check the grants of the rewind role");
+            }
+        }
+        for warning in warnings.iter().filter(|warning| !self.warnings.contains(warning)) {
+            tracing::warn!("{warning}");
+        }
+        self.warnings = warnings;
+    }
+
+    /// Logs the result of a reload, emits it as a `reload` event, and triggers the `on_reload` callback on success.
+    fn report(&self, request: u64, changes: &Changes, delivery: &Delivery, pending_restart: &Value) {
+        let message = match delivery {
+            Ok(delivered) => changes.describe_success(*delivered, pending_restart),
+            Err(error) => changes.describe_failure(error),
+        };
+        if delivery.is_ok() {
+            self.status.reloads_completed.send_modify(|count| *count += 1);
+            tracing::info!("{message}");
+        } else {
+            tracing::error!("{message}");
+        }
+        self.status.events.emit("reload", &message, &json!({"request": request, "done": delivery.is_ok()}));
+    }
+}
+
+fn deadline() -> Instant {
+    Instant::now() + POSTGRES_TIMEOUT
+}
+
+/// The parameters of `desired` with the `pg_hba` and `pg_ident` of `current`.
+fn with_access_of(desired: &DesiredConfig, current: &DesiredConfig) -> DesiredConfig {
+    let combine = |desired: &DesiredConfig, current: &DesiredConfig| DesiredConfig {
+        parameters: desired.parameters.clone(),
+        primary: None,
+        ..current.clone()
+    };
+    let standby = combine(desired, current);
+    let primary =
+        combine(desired.primary.as_deref().unwrap_or(desired), current.primary.as_deref().unwrap_or(current));
+    DesiredConfig { primary: (primary != standby).then(|| Arc::new(primary)), ..standby }
+}

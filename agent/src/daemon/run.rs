@@ -1,0 +1,152 @@
+//! Starts the agent's components in order, runs the event loop until the node stops, and shuts down within a time limit.
+
+use super::io::AgentIo;
+use super::reload::{AgentReloader, PostgresReloader, ReloadTargets};
+use super::signals::{Signals, shut_down_on};
+use super::startup::{self, HostResources};
+use crate::api::{self, Api};
+use crate::config::live::LiveSettings;
+use crate::config::{Settings, Source};
+use crate::control::pause::PauseWatcher;
+use crate::control::restart::RestartScheduler;
+use crate::control::switchover::SwitchoverScheduler;
+use crate::host::clock::{BootClock, now};
+use crate::host::{machine, random, systemd};
+use crate::instance::{InstanceManager, preflight};
+use crate::patroni;
+use crate::peer::client::{Credentials, PeerClient};
+use crate::status::StatusHandle;
+use crate::store::directory::Directory;
+use crate::store::{Membership, StoreClient, dynamic_config};
+use crate::telemetry;
+use crate::telemetry::journal::Journal;
+use anyhow::Context;
+use primacy_core::{Incarnation, Node};
+use serde_json::Value;
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
+
+/// The time limit at exit for flushing the log, and for the last update of the member key.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Runs one member's agent until it has shut down.
+pub async fn main(config: Option<&Path>) -> ExitCode {
+    // Lets `pgrep primacy` find the agent even if it was started through a link with another name.
+    let _ = std::fs::write("/proc/self/comm", "primacy");
+    let signals = Signals::install();
+    let source = Source::of(config);
+    let (settings, document) = match source.read(None) {
+        Ok(config) => config,
+        Err(error) => {
+            eprintln!("primacy: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    if let Err(error) = telemetry::init(&settings.log, &settings.name) {
+        eprintln!("primacy: could not start logging: {error}");
+        return ExitCode::FAILURE;
+    }
+    let result = async { run(settings, source, document, signals?).await }.await;
+    if let Err(error) = &result {
+        tracing::error!("{error:#}");
+    }
+    telemetry::flush(FLUSH_TIMEOUT);
+    if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+async fn run(settings: Settings, source: Source, document: Value, signals: Signals) -> anyhow::Result<()> {
+    let HostResources { data_dir, run_dir, lock: _lock, listener, tls } =
+        HostResources::acquire(&settings).await?;
+    let watchdog = startup::probe_watchdog(&settings, &data_dir, &run_dir);
+    let client = StoreClient::for_agent(&settings, &run_dir)?;
+    let candidates = dynamic_config::at_start(&client, &run_dir).await;
+    let chosen = startup::choose_dynamic_config(&source, candidates, &data_dir, &run_dir).await;
+    let (as_read, document, dynamic) = chosen.unwrap_or((settings, document, None));
+    preflight::check_start(&as_read, dynamic.is_some()).await?;
+    startup::log_config_warnings(&as_read);
+
+    let ((status, commands), directory) = (StatusHandle::new(), Directory::default());
+    let mut settings = as_read.clone();
+    // Only the dynamic configuration can start maintenance mode, because `primacy resume` cannot change a file.
+    settings.core.paused &= dynamic.is_some();
+    settings.core.machine = machine::id(&run_dir)?;
+    settings.postgres.data_dir = data_dir;
+    if let Err(why) = watchdog {
+        startup::disable_watchdog(&mut settings, &status, &why);
+    }
+    let live = LiveSettings::new(settings);
+    let settings = live.get();
+
+    spawn_schedulers(&client, &settings, &status, &directory);
+    let member = patroni::member(&status.lock(), &settings, now());
+    let Membership { store, published, publisher } = client.join(&live, &directory, member);
+    let instance =
+        InstanceManager::start(live.clone(), run_dir.clone(), status.clone(), directory.clone()).await?;
+    let (node, journal) = create_node(&settings, &instance, &run_dir)?;
+    let restarts = RestartScheduler::load(status.clone(), &run_dir);
+    tokio::spawn(restarts.clone().run());
+
+    let (core, config_changes) = mpsc::unbounded_channel();
+    let credentials = watch::Sender::new(Credentials::load(&settings.rest));
+    let peers = PeerClient::new(&settings.scope, credentials.subscribe());
+    let targets =
+        ReloadTargets { settings: live.clone(), core, server_tls: watch::Sender::new(tls), credentials };
+    let api = Api {
+        status: status.clone(),
+        directory: directory.clone(),
+        restarts,
+        settings: live.clone(),
+        source: source.clone(),
+        store: client,
+    };
+    let gate =
+        api::start(listener, api, targets.server_tls.subscribe()).context("could not start the REST API")?;
+    gate.open();
+
+    let (jobs, queue) = mpsc::unbounded_channel();
+    let postgres =
+        PostgresReloader::new(instance.postgres(), live.clone(), status.clone(), run_dir, dynamic.clone());
+    tokio::spawn(postgres.run(queue));
+    let reloader = AgentReloader::new(source, (as_read, document), dynamic, targets, status.clone());
+    tokio::spawn(reloader.run(signals.hangup, directory.clone(), jobs));
+    tokio::spawn(shut_down_on(signals.shutdown, status.clone()));
+
+    let version = env!("CARGO_PKG_VERSION");
+    tracing::info!(name = %settings.name, scope = settings.scope, version, "agent started");
+    systemd::notify_ready();
+    let io = AgentIo::new(status, directory, live, peers, (commands, config_changes), journal, published);
+    let exit = primacy_driver::run(node, &BootClock, &store, &instance, &io).await;
+    // In maintenance mode the agent exits and leaves PostgreSQL running.
+    io.close(!exit.node.may_detach()).await;
+    // If etcd does not take the last update in time, the member key expires instead.
+    let _ = tokio::join!(timeout(FLUSH_TIMEOUT, publisher), gate.close());
+    Ok(())
+}
+
+/// Starts the tasks that run scheduled switchovers and follow maintenance mode.
+fn spawn_schedulers(client: &StoreClient, settings: &Settings, status: &StatusHandle, directory: &Directory) {
+    let (client, status, directory) = (client.clone(), status.clone(), directory.clone());
+    let pause = PauseWatcher { client: client.clone(), directory: directory.clone(), status: status.clone() };
+    tokio::spawn(pause.run(settings.core.paused));
+    tokio::spawn(SwitchoverScheduler { client, me: settings.name.clone(), status, directory }.run());
+}
+
+/// Creates the node from its persistent state, and opens the journal.
+fn create_node(
+    settings: &Settings,
+    instance: &InstanceManager,
+    run_dir: &Path,
+) -> anyhow::Result<(Node, Option<Journal>)> {
+    let incarnation = Incarnation(random::nonzero_u64()?);
+    let state = instance.persistent_state()?;
+    let config = Arc::new(settings.core.clone());
+    let path = run_dir.join("journal.jsonl");
+    let journal = Journal::open(&path, &config, incarnation, &state).inspect_err(|error| {
+        tracing::warn!(path = %path.display(), %error, "could not open the journal; primacy explain will not cover this run");
+    });
+    Ok((Node::new(config, incarnation, state).with_peer_queries(true), journal.ok()))
+}

@@ -1,0 +1,120 @@
+//! Checks and decisions that precede the event loop: host resources, the watchdog and the initial configuration.
+
+use super::formats;
+use crate::config::{Section, Settings, Source};
+use crate::host::directories;
+use crate::instance::{self, preflight};
+use crate::status::StatusHandle;
+use anyhow::Context as _;
+use primacy_guard::kernel;
+use primacy_guard::server::Options;
+use primacy_tls::Server;
+use serde_json::Value;
+use std::fs::File;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+
+/// The resources that the agent holds exclusively on its host.
+pub(super) struct HostResources {
+    /// The data directory, with symbolic links resolved.
+    pub(super) data_dir: PathBuf,
+    pub(super) run_dir: PathBuf,
+    /// Keeps a second agent from managing the same data directory for as long as it is open.
+    pub(super) lock: File,
+    pub(super) listener: TcpListener,
+    pub(super) tls: Option<Server>,
+}
+
+impl HostResources {
+    /// Checks the host and acquires the resources, without touching the data directory or etcd.
+    pub(super) async fn acquire(settings: &Settings) -> anyhow::Result<HostResources> {
+        directories::check_user()?;
+        kernel::check().map_err(anyhow::Error::msg)?;
+        if !kernel::is_at_least(5, 8) {
+            tracing::warn!(
+                "Linux before 5.8 limits fencing and the detection of mount points; see docs/concepts/fencing.md"
+            );
+        }
+        preflight::check_version(settings).await?;
+        let data_dir = directories::resolve(&settings.postgres.data_dir)?;
+        directories::check_owner(&data_dir)?;
+        let run_dir = directories::run_dir(&data_dir)?;
+        let lock = directories::lock(&run_dir)?;
+        formats::check_files(&data_dir, &run_dir)?;
+        directories::check_socket(&run_dir, settings.postgres.port)?;
+        let listen = settings.rest.listen.to_string();
+        let listener =
+            tokio::net::TcpListener::bind(&listen).await.and_then(tokio::net::TcpListener::into_std);
+        let listener = listener.with_context(|| format!("could not listen on {listen} (restapi.listen)"))?;
+        let tls = settings.rest.server()?;
+        if let Err(error) = settings.rest.check_dates() {
+            tracing::error!("{error:#}");
+        }
+        Ok(HostResources { data_dir, run_dir, lock, listener, tls })
+    }
+}
+
+/// Tests the configured watchdog device. Call this before any slow step: a device that a killed guard left running would
+/// otherwise reset the host.
+pub(super) fn probe_watchdog(settings: &Settings, data_dir: &Path, run_dir: &Path) -> Result<(), String> {
+    let Some(watchdog) = &settings.watchdog else { return Ok(()) };
+    let (run_dir, data_dir) = (run_dir.to_owned(), data_dir.to_owned());
+    Options { run_dir, data_dir, watchdog: Some(watchdog.clone()) }.try_watchdog()?;
+    tracing::info!(device = %watchdog.device.display(), "using a watchdog as a backup for fencing");
+    Ok(())
+}
+
+/// Continues without the watchdog. If it is required, this member cannot be elected until the agent is restarted.
+pub(super) fn disable_watchdog(settings: &mut Settings, status: &StatusHandle, why: &str) {
+    if settings.watchdog.take().is_some_and(|watchdog| watchdog.required) {
+        tracing::error!(
+            %why,
+            "watchdog.mode is required but the device is unusable, so this member cannot be promoted; fix the device and \
+             restart the agent"
+        );
+        settings.core.priority = 0;
+        status.lock().watchdog_failed = true;
+    } else {
+        tracing::warn!(%why, "the watchdog device is unusable; continuing without it");
+    }
+}
+
+pub(super) fn log_config_warnings(settings: &Settings) {
+    settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    if !settings.ignored.is_empty() {
+        tracing::warn!(
+            keys = settings.ignored.join(", "),
+            "ignoring configuration keys that have no effect in Primacy"
+        );
+    }
+}
+
+/// Combines the file with the first of `candidates` that is valid and with which PostgreSQL would start. If PostgreSQL
+/// would start with none of them, the first valid one is used.
+pub(super) async fn choose_dynamic_config(
+    source: &Source,
+    candidates: Vec<Section>,
+    data_dir: &Path,
+    run_dir: &Path,
+) -> Option<(Settings, Value, Option<Section>)> {
+    let mut fallback = None;
+    for section in candidates {
+        let error = match source.read(Some(&section)) {
+            Ok((settings, document)) => {
+                let mut resolved = settings.clone();
+                resolved.postgres.data_dir = data_dir.to_owned();
+                let check = instance::check_config(&resolved, run_dir).await;
+                let config = (settings, document, Some(section));
+                let Err(error) = check else { return Some(config) };
+                fallback = fallback.or(Some(config));
+                format!("{error:#}")
+            }
+            Err(error) => error,
+        };
+        tracing::error!(
+            "the dynamic configuration is not usable on this member; using an earlier one if available. Correct it with \
+             primacy edit-config: {error}"
+        );
+    }
+    fallback
+}
