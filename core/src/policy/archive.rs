@@ -201,7 +201,7 @@ pub fn retain_from(oldest: Option<u64>, current: u64, free: u64) -> u64 {
 
 /// The record that makes elections skip the timeline numbers up to `used`, which another server has archived.
 ///
-/// It has the form of a withdrawn pledge, which agents of every version can read and no election counts.
+/// It has the form of a withdrawn WAL seal, which agents of every version can read and no election counts.
 pub fn reservation(used: Epoch) -> WalSeal {
     let (member, position) = (RESERVATION.into(), Position::default());
     WalSeal { member, epoch: used, held: false, position, copy: DataDirId(0) }

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_goes_further_than_the_next_leader_did_is_not_contained() {
+    fn wal_beyond_a_later_switch_point_has_diverged() {
         let mut view = history();
         let (epoch, holder, nonce) = (Epoch(5), "a".into(), Nonce(50));
         let record = EpochRecord { epoch, holder, nonce, fork: Some(at(4, 150)), checkpointed: false };
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn the_path_skips_reigns_that_were_never_promoted() {
+    fn path_skips_epochs_that_were_never_promoted() {
         let steps = [(Epoch(1), Nonce(10)), (Epoch(2), Nonce(20)), (Epoch(4), Nonce(40))];
         assert_eq!(path(&history(), Epoch(4)), Some(steps.to_vec()));
         assert_eq!(path(&history(), Epoch(3)), None);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_up_to_the_fork_is_contained_and_one_byte_more_is_not() {
+    fn one_byte_past_the_switch_point_has_diverged() {
         let view = history();
         assert_eq!(contains(&view, Epoch(4), &saved(&[(1, 10)]), &copy(at(1, 100))), Some(true));
         assert_eq!(contains(&view, Epoch(4), &saved(&[(1, 10)]), &copy(at(1, 101))), Some(false));
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn an_equal_number_with_another_nonce_is_foreign() {
+    fn same_timeline_with_another_nonce_has_diverged() {
         assert_eq!(
             contains(&history(), Epoch(4), &saved(&[(1, 10), (2, 21)]), &copy(at(2, 150))),
             Some(false)
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_that_was_opened_but_sent_nothing_does_not_count() {
+    fn an_epoch_that_sent_no_wal_is_ignored() {
         let followed_3_in_vain = saved(&[(1, 10), (2, 20), (3, 30)]);
         assert_eq!(contains(&history(), Epoch(4), &followed_3_in_vain, &copy(at(2, 150))), Some(true));
         assert_eq!(contains(&history(), Epoch(4), &followed_3_in_vain, &copy(at(3, 150))), Some(false));
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_copy_is_not_contained_and_an_unknown_way_says_nothing() {
+    fn unknown_lineage_diverges_and_unknown_history_is_undecided() {
         assert_eq!(contains(&history(), Epoch(4), &saved(&[]), &copy(at(1, 1))), Some(false));
         assert_eq!(contains(&history(), Epoch(4), &saved(&[(1, 10)]), &copy(at(2, 1))), Some(false));
         assert_eq!(
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_and_went_meanwhile_belongs_to_the_way() {
+    fn extend_adds_missed_epochs() {
         let path = path(&history(), Epoch(4)).unwrap();
         let extended = |lineage: &[(u32, u64)]| {
             let mut lineage = saved(lineage).lineage;
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timeline_that_the_source_went_on_to_is_learnt() {
+    fn learns_the_next_timeline_of_the_upstream() {
         let view = history();
         let verified = data(&[(1, at(0, 0)), (2, at(1, 100)), (4, at(2, 200))]);
         let own = data(&[(1, at(0, 0)), (2, at(1, 100)), (3, at(2, 150))]);
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_leaves_the_history_where_an_equal_number_bears_another_mark() {
+    fn diverges_at_a_timeline_with_another_nonce() {
         let copy = data(&[(1, at(0, 0)), (2, at(1, 90))]);
         let leaves = |lineage: &[(u32, u64)]| divergence_point(&history(), Epoch(4), &saved(lineage), &copy);
         assert_eq!(leaves(&[(1, 10), (2, 20)]), Some(at(2, 200)));
@@ -308,7 +308,7 @@ mod tests {
 
     /// The leader of epoch 5 had the history file of epoch 4 but none of its WAL.
     #[test]
-    fn a_copy_has_left_where_a_later_leader_went_less_far_and_pg_rewind_would_not_find_it() {
+    fn pg_rewind_misses_a_later_switch_point_with_a_lower_lsn() {
         for (fork, found) in [(180, false), (200, true)] {
             let mut view = history();
             let (epoch, nonce, holder) = (Epoch(5), Nonce(50), "b".into());
@@ -321,14 +321,14 @@ mod tests {
     }
 
     #[test]
-    fn a_timeline_of_the_right_number_that_forked_elsewhere_is_not_learnt() {
+    fn does_not_learn_a_timeline_with_another_switch_point() {
         let by_hand = data(&[(1, at(0, 0)), (2, at(1, 100)), (4, at(2, 199))]);
         assert_eq!(followed(&history(), &saved(&[(1, 10), (2, 20)]), &by_hand), []);
     }
 
     /// Epoch records written after a store rollback have no leader name and may lack the nonce.
     #[test]
-    fn a_reign_of_an_unknown_holder_is_nobodys_next_one() {
+    fn does_not_learn_an_epoch_without_a_leader_name() {
         let mut view = history();
         for epoch in [2, 3] {
             let known = view.epochs[&Epoch(epoch)].value.clone();
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn another_members_reign_is_learnt_only_once_it_is_verified() {
+    fn learns_another_leaders_epoch_only_once_it_is_published() {
         let mut view = history();
         let record = EpochRecord {
             epoch: Epoch(5),
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_forks_from_its_own_future_is_no_way() {
+    fn path_rejects_a_parent_with_a_higher_epoch() {
         let mut view = history();
         let record = EpochRecord {
             epoch: Epoch(5),

@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_hold_from_three_seconds() {
+    fn defaults_are_valid_from_three_seconds() {
         for secs in [3, 5, 10, 30] {
             let mut config = Config::new("a".into(), Span::secs(secs));
             if secs == 3 {
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_refuses_what_it_names() {
+    fn validate_names_the_invalid_field() {
         let good = Config::new("a".into(), Span::secs(5));
         let refused = |change: fn(&mut Config)| {
             let mut config = good.clone();
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn authority_ends_before_any_allowed_clock_shows_the_lapse() {
+    fn lease_duration_allows_for_clock_drift() {
         let config = Config::new("a".into(), Span::secs(5));
         assert_eq!(config.lease_duration(), Span::millis(4_990));
     }
