@@ -282,7 +282,7 @@ pub fn run_internal_process(arguments: &[String]) -> Option<Result<()>> {
 
 fn install_programs(root: &Path, agent: &Path) -> Result<()> {
     let programs = root.join("bin");
-    fs::create_dir_all(&programs).with_context(|| format!("create {}", programs.display()))?;
+    paths::create_dirs(&programs).with_context(|| format!("create {}", programs.display()))?;
     for (from, name) in [(agent.to_path_buf(), "primacy"), (std::env::current_exe()?, "lab")] {
         let to = programs.join(name);
         fs::copy(&from, &to).with_context(|| format!("copy {} into the lab", from.display()))?;

@@ -1,5 +1,6 @@
 //! File system locations of labs, the repository, reports and executables.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// The directory that holds all files of the named lab. It is outside the repository because the user
@@ -22,6 +23,20 @@ pub fn lab_name(text: &str) -> Result<String, String> {
         return Ok(text.to_owned());
     }
     Err("a lab name must have 1 to 20 characters from a-z, 0-9 and -".to_owned())
+}
+
+/// Creates a directory and its parents, and starts over if a parent is removed in the meantime.
+///
+/// The cleanup of any lab removes the parent directory of all labs while it is empty, which can be just after another
+/// lab has created it.
+pub fn create_dirs(path: &Path) -> std::io::Result<()> {
+    let attempts = std::iter::repeat_with(|| std::fs::create_dir_all(path));
+    let lost_race = |result: &std::io::Result<()>| {
+        result
+            .as_ref()
+            .is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::AlreadyExists))
+    };
+    attempts.take(100).find(|result| !lost_race(result)).unwrap_or_else(|| std::fs::create_dir_all(path))
 }
 
 /// The repository this program was built from.
@@ -92,5 +107,23 @@ mod tests {
         for name in ["lab", "3", "a-b", &"a".repeat(20)] {
             assert_eq!(lab_dir(name).parent(), Some(Path::new("/var/tmp/primacy-lab")), "{name}");
         }
+    }
+
+    #[test]
+    fn creates_directories_while_another_lab_removes_the_parent() {
+        let parent = std::env::temp_dir().join(format!("primacy-lab-race-{}", std::process::id()));
+        let lab = parent.join("lab");
+        std::thread::scope(|scope| {
+            let creator = scope.spawn(|| {
+                for _ in 0..400 {
+                    create_dirs(&lab).expect("create the lab's directory");
+                    std::fs::remove_dir(&lab).expect("remove the lab's directory");
+                    let _ = std::fs::remove_dir(&parent);
+                }
+            });
+            while !creator.is_finished() {
+                let _ = std::fs::remove_dir(&parent);
+            }
+        });
     }
 }
