@@ -24,8 +24,9 @@ pub(crate) fn apply(state: &mut State, now: Time, config: &Config) {
         state.health.note_healthy(now, &new);
         state.health.note_input(now);
     }
-    state.settings.change(new);
-    if state.settings.pending().is_some() && !state.store.is_backing_off(now) {
+    state.settings.change(new, now);
+    let timing_changes = state.settings.pending().is_some() || state.config().acks != old.acks;
+    if timing_changes && !state.store.is_backing_off(now) {
         state.lease.schedule_heartbeat(now);
     }
 }

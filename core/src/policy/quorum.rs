@@ -73,6 +73,8 @@ pub fn next(
 /// Whether a synchronous commit can be acknowledged without some listed member while `acks` changes to `next`, or afterwards.
 fn may_bypass_listed(acks: &SyncStandbys, next: &SyncStandbys, quorum: &Quorum) -> bool {
     let weakest = if acks.needed == 0 { next.clone() } else { acks.during_change_to(next) };
+    // Turning synchronous mode off releases waiting commits, which may by then be on a single standby.
+    let weakest = SyncStandbys { needed: weakest.needed.max(acks.needed.min(1)), ..weakest };
     let all_listed = Quorum { acks: quorum.members.len(), ..quorum.clone() };
     weakest.needed > 0 && !is_safe(&weakest, &all_listed)
 }

@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn stall_is_reretried_every_5_seconds_and_logged_once_a_minute() {
+    fn stall_is_retried_every_5_seconds_and_logged_once_a_minute() {
         let (retried, warned) = seconds(|_| false);
         assert_eq!(retried, (1..=14).map(|n| n * 5).collect::<Vec<_>>());
         assert_eq!(warned, [5, 65]);

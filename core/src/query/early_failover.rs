@@ -88,7 +88,9 @@ pub(crate) fn failsafe_request(state: &State, now: Time) -> Option<FailsafeReque
     let useful = state.config().failsafe || is_replaceable(state);
     // Slightly longer than the heartbeat interval, so that no request is sent in normal operation.
     let interval = Span(heartbeat_interval(state).0 * 5 / 4);
-    let unconfirmed = failsafe::is_active(state) || now >= lease::confirmed_at(state)? + interval;
+    // A heartbeat from before synchronous mode was turned on is not late by the shorter interval.
+    let since = lease::confirmed_at(state)?.max(state.settings.synchronous_since().unwrap_or_default());
+    let unconfirmed = failsafe::is_active(state) || now >= since + interval;
     let due = |name: &Name| lease.grants().get(name).is_none_or(|asked| now >= *asked + interval);
     let others = state.store.view().members.keys().filter(|name| *name != state.me() && due(name));
     let members: Vec<_> = others.filter(|_| useful && unconfirmed).cloned().collect();

@@ -21,6 +21,8 @@ struct Changes {
     pending: Option<Arc<Config>>,
     /// When the TTL last changed.
     ttl_changed_at: Option<Time>,
+    /// When synchronous mode was last turned on, which can shorten the heartbeat interval.
+    synchronous_since: Option<Time>,
     /// The latest kill deadline that the guard was given under earlier timings. Cleared once the lease record and the
     /// guard have caught up with the current timings.
     previous_kill_deadline: Option<Time>,
@@ -50,13 +52,20 @@ impl Settings {
         self.config_changes.previous_kill_deadline
     }
 
+    pub fn synchronous_since(&self) -> Option<Time> {
+        self.config_changes.synchronous_since
+    }
+
     /// Whether a request obtained at `asked` carried the current TTL.
     pub fn had_current_ttl(&self, asked: Time) -> bool {
         self.config_changes.ttl_changed_at.is_none_or(|changed| asked > changed)
     }
 
     /// Applies `wanted` except for its lease timings, which become pending.
-    pub fn change(&mut self, wanted: Config) {
+    pub fn change(&mut self, wanted: Config, now: Time) {
+        if self.config.acks == 0 && wanted.acks > 0 {
+            self.config_changes.synchronous_since = Some(now);
+        }
         let effective = wanted.with_lease_timing_of(&self.config);
         // A change that is reverted stays pending, because the lease record may already have been adjusted for it.
         if effective != wanted || self.config_changes.pending.is_some() {
@@ -86,6 +95,7 @@ impl Settings {
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
         let changes = &mut self.config_changes;
         changes.ttl_changed_at.iter_mut().for_each(|changed| visitor.past(changed, self.config.ttl));
+        changes.synchronous_since.iter_mut().for_each(|since| visitor.past(since, self.config.ttl));
         changes.previous_kill_deadline.iter_mut().for_each(|deadline| visitor.due(deadline));
     }
 }

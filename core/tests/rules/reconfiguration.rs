@@ -184,6 +184,17 @@ fn synchronous_mode_is_turned_on_in_place() {
 }
 
 #[test]
+fn turning_synchronous_mode_on_sends_a_heartbeat_and_no_failsafe_request() {
+    let base = Config { failsafe: true, suspect_after: ms(900), ..config("a") };
+    let mut a = Host::primary_with(base.clone());
+    a.advance(secs(1));
+    a.reconfigure(Config { acks: 1, ..base });
+    assert!(a.node.awaits_heartbeat());
+    assert_eq!(a.node.failsafe_request(a.now + ms(500)), None);
+    assert_ne!(a.node.failsafe_request(a.now + ms(600)), None);
+}
+
+#[test]
 fn enabling_the_health_check_starts_its_timeout() {
     let mut a = Host::primary_of(&[("b", 200)]);
     a.reconfigure(Config { health_age: secs(3), ..config("a") });

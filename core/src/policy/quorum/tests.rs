@@ -229,3 +229,9 @@ fn displays_the_standbys() {
         ("1 of (a, b)".into(), "none".into())
     );
 }
+
+#[test]
+fn an_asynchronous_quorum_is_emptied_before_waiting_commits_are_released() {
+    let step = next(&acks(0b11, 2), &quorum(0b11, 0), &quorum(0b11, 0), &|_| false);
+    assert_eq!(step, Some(Step::Store(Quorum::default())));
+}
