@@ -74,7 +74,7 @@ impl Model for ExplorerModel {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Event>) {
-        actions.extend(state.world().map(World::events).unwrap_or_default());
+        actions.extend(state.world().map(|world| self.0.events(world)).unwrap_or_default());
     }
 
     fn next_state(&self, state: &State, event: Event) -> Option<State> {
@@ -159,7 +159,7 @@ fn holds<const INVARIANT: usize>(_: &ExplorerModel, state: &State) -> bool {
 /// Whether any step from this state reaches the world's goal with this index.
 fn reaches_goal<const GOAL: usize>(model: &ExplorerModel, state: &State) -> bool {
     let Some(before) = state.world() else { return false };
-    before.events().iter().any(|event| match next(before, event) {
+    model.0.events(before).iter().any(|event| match next(before, event) {
         Next::World(after, output) => {
             (model.0.goals[GOAL].is_reached)(&Step { before, event, after: &after, output: &output })
         }

@@ -89,6 +89,8 @@ fn planned_fault(world: &World, event: &Event) -> Option<(FaultKind, Option<End>
         Event::Fault(Fault::PostgresDies(host)) => instant(FaultKind::PostgresDies(*host)),
         Event::Fault(Fault::PromotedByHand(host)) => instant(FaultKind::PromotedByHand(*host)),
         Event::Fault(Fault::WatchBreaks(host)) => instant(FaultKind::WatchBreaks(*host)),
+        // A scenario can change the TTL only by restarting the agent.
+        Event::Fault(Fault::TtlChanged(host)) => instant(FaultKind::TtlChanged(*host)),
         Event::Fault(Fault::LeaderKeyGone) => instant(FaultKind::LeaderKeyGone),
         Event::Operate(host, Command::Switchover { .. }) => instant(FaultKind::Switchover(*host, None)),
         Event::Operate(host, Command::Restart) => instant(FaultKind::Restart(*host)),

@@ -104,14 +104,14 @@ pub fn explore(spec: &WorldSpec, states_max: usize, every: Option<u64>) -> Searc
                         result.counterexample = Some(Counterexample {
                             id: "I16".into(),
                             what: description,
-                            events: path(&first, &seen, hash),
+                            events: path(spec, &first, &seen, hash),
                         });
                     }
                     Err(_) => {}
                 }
             }
             for expansion in expand(spec, slice, &seen) {
-                take(expansion, &mut result, &mut seen, &mut next_frontier, &first);
+                merge(spec, expansion, &mut result, &mut seen, &mut next_frontier, &first);
             }
             if result.counterexample.is_some() {
                 break;
@@ -141,7 +141,9 @@ fn check_liveness(spec: &WorldSpec, chosen: &[&(u64, Box<World>)]) -> Vec<(u64, 
     })
 }
 
-fn take(
+/// Adds the successors of one part of the frontier to the search.
+fn merge(
+    spec: &WorldSpec,
     expansion: Expansion,
     result: &mut SearchResult,
     seen: &mut Seen,
@@ -163,7 +165,7 @@ fn take(
     }
     if let (None, Some((parent, event, id, description))) = (&result.counterexample, expansion.counterexample)
     {
-        let mut events = path(first, seen, parent);
+        let mut events = path(spec, first, seen, parent);
         events.push(event);
         result.counterexample = Some(Counterexample { id, what: description, events });
     }
@@ -182,7 +184,7 @@ fn expand(spec: &WorldSpec, slice: &[(u64, Box<World>)], seen: &Seen) -> Vec<Exp
 fn expand_part(spec: &WorldSpec, part: &[(u64, Box<World>)], seen: &Seen) -> Expansion {
     let mut expansion = Expansion { reached: vec![false; spec.goals.len()], ..Expansion::default() };
     for (hash, world) in part {
-        for event in world.events() {
+        for event in spec.events(world) {
             expansion.steps += 1;
             let (after, output) = match next(world, &event) {
                 Next::World(after, output) => (after, output),
@@ -213,7 +215,7 @@ fn expand_part(spec: &WorldSpec, part: &[(u64, Box<World>)], seen: &Seen) -> Exp
 }
 
 /// The events by which the state `to` was first reached.
-fn path(first: &World, seen: &Seen, to: u64) -> Vec<Event> {
+fn path(spec: &WorldSpec, first: &World, seen: &Seen, to: u64) -> Vec<Event> {
     let mut hashes = vec![to];
     while let Some(parent) = seen.get(&hashes[hashes.len() - 1]).filter(|p| **p != hashes[hashes.len() - 1]) {
         hashes.push(*parent);
@@ -221,7 +223,7 @@ fn path(first: &World, seen: &Seen, to: u64) -> Vec<Event> {
     hashes.reverse();
     let (mut world, mut events) = (first.clone(), Vec::new());
     for hash in &hashes[1..] {
-        let step = world.events().into_iter().find_map(|event| match next(&world, &event) {
+        let step = spec.events(&world).into_iter().find_map(|event| match next(&world, &event) {
             Next::World(after, _) if fingerprint(&after) == *hash => Some((event, after)),
             Next::World(..) | Next::Nothing | Next::Assertion(_) => None,
         });

@@ -1,7 +1,7 @@
 //! The transition relation that the search and the explorer share.
 
 use crate::canon::canonicalise;
-use primacy_sim::world::event::Event;
+use primacy_sim::world::event::{Event, Fault};
 use primacy_sim::world::{StepOutput, World};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -32,7 +32,11 @@ pub fn next(before: &World, event: &Event) -> Next {
     let step = || {
         let (mut after, mut output) = (Box::new(before.clone()), StepOutput::default());
         let happened = after.apply(event, &mut output);
-        after.count_event(event);
+        match event {
+            // A model applies a new TTL in place. That is an operator's action, so it does not use up a fault.
+            Event::Fault(Fault::TtlChanged(host)) => after.reload_config(*host, &mut output),
+            _ => after.count_event(event),
+        }
         canonicalise(&mut after);
         happened.then_some((after, output))
     };

@@ -1,6 +1,7 @@
 //! Selects the code that drives the nodes in a run.
 
 use crate::plan::Plan;
+use crate::reconfiguration::{self, Reconfiguration};
 use crate::recording::Recording;
 use crate::run::{Outcome, Run};
 use crate::{driver, run};
@@ -18,15 +19,42 @@ pub enum Engine {
 
 impl Engine {
     /// Runs a plan to its end, or to the first violation.
+    ///
+    /// One seed in four is then run a second time, with configuration changes for the running nodes. If only that run
+    /// fails, its outcome is returned.
     pub fn run(self, seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
-        self.finish(seed, Run::new(seed, plan, self == Engine::Driver, with_trace))
+        self.run_both(seed, Run::new(seed, plan, self == Engine::Driver, with_trace))
     }
 
     /// Runs a plan and records it for a picture.
     pub fn record(self, seed: u64, plan: &Plan) -> Recording {
         let mut run = Run::new(seed, plan, self == Engine::Driver, false);
         run.film = Some(Recording::default());
-        self.finish(seed, run).film.unwrap_or_default()
+        self.run_both(seed, run).film.unwrap_or_default()
+    }
+
+    /// Performs only the run with configuration changes, for any seed.
+    pub fn run_with_config_changes(self, seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
+        self.finish(seed, Run::new(seed, plan, self == Engine::Driver, with_trace).with_config_changes(seed))
+    }
+
+    fn run_both(self, seed: u64, run: Run) -> Outcome {
+        let second = Reconfiguration::applies_to(seed).then(|| run.clone().with_config_changes(seed));
+        let mut outcome = self.finish(seed, run);
+        let Some(second) = second.filter(|_| outcome.violation.is_none()) else { return outcome };
+        let second = self.finish(seed, second);
+        if second.violation.is_some() {
+            return second;
+        }
+        // Leave out the second run's other events, so that a sweep's coverage minimums stay per seed.
+        let counts = &mut outcome.counts;
+        counts.told.extend(second.counts.told.get_key_value(reconfiguration::LABEL));
+        counts.virtual_us += second.counts.virtual_us;
+        counts.steps += second.counts.steps;
+        for (transition, count) in second.counts.moves {
+            *counts.moves.entry(transition).or_default() += count;
+        }
+        outcome
     }
 
     fn finish(self, seed: u64, run: Run) -> Outcome {
@@ -44,5 +72,36 @@ impl Engine {
             length_ms => format!(" --seconds {}", length_ms / 1_000),
         };
         format!("cargo sim {command} --seed {seed}{length} --trace")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::{self, Knobs};
+
+    #[test]
+    fn config_changes_alone_cause_no_failover() {
+        let plan =
+            Plan { knobs: Knobs::quiet(5_000), troubles: Vec::new(), length_ms: 200_000, bereaved: false };
+        for (engine, seeds) in [(Engine::World, 0..20), (Engine::Driver, 20..25)] {
+            for seed in seeds {
+                let Outcome { counts, violation, story: trace, .. } =
+                    engine.run_with_config_changes(seed, &plan, true);
+                assert_eq!(violation, None, "seed {seed}: {trace}");
+                assert!(counts.told[reconfiguration::LABEL] > 9, "seed {seed}: {trace}");
+                assert_eq!((counts.told["became primary"], counts.lost), (1, 0), "seed {seed}: {trace}");
+            }
+        }
+    }
+
+    #[test]
+    fn second_run_leaves_the_first_unchanged() {
+        let seed = (0..).find(|seed| Reconfiguration::applies_to(*seed)).unwrap();
+        let plan = plan::from_seed(seed, 60_000);
+        let (both, first) = (Engine::World.run(seed, &plan, true), run::run(seed, &plan, true));
+        assert_eq!((both.fingerprint, &both.story), (first.fingerprint, &first.story));
+        assert!(both.counts.told.contains_key(reconfiguration::LABEL));
+        assert!(!first.counts.told.contains_key(reconfiguration::LABEL));
     }
 }

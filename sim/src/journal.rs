@@ -5,13 +5,14 @@
 
 use crate::states;
 use crate::world::Transition;
-use crate::world::agent::input_label;
+use crate::world::agent::{CONFIG_LABEL, input_label};
 use anyhow::{Context, Result, bail};
 use primacy_core::effect::Effect;
-use primacy_core::journal::{CORE_VERSION, Header, Line};
-use primacy_core::{Event, Input, Node, Time};
+use primacy_core::journal::{CORE_VERSION, ConfigChange, Header, Line};
+use primacy_core::{Event, Node, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
+use std::sync::Arc;
 deprecated_aliases!(journal);
 /// The replay state of one agent process.
 struct AgentReplay {
@@ -22,6 +23,12 @@ struct AgentReplay {
     /// Whether the last input was replayed. If the replay began at a snapshot after it, its events are
     /// unknown.
     saw_input: bool,
+}
+
+/// Distinguishes a [`ConfigChange`] line from the other lines of a journal.
+#[derive(serde::Deserialize)]
+struct ConfigKey {
+    config: Option<serde::de::IgnoredAny>,
 }
 
 /// The result of replaying journals.
@@ -58,10 +65,14 @@ impl ReplayReport {
             if let Ok(header) = serde_json::from_str(line) {
                 note = version_note(&header).map(|note| format!(" ({note})")).unwrap_or_default();
             }
-            let line = serde_json::from_str(line)
-                .with_context(|| format!("line {number} is not a journal entry{note}"))?;
+            let invalid = || format!("line {number} is not a journal entry{note}");
+            let ConfigKey { config } = serde_json::from_str(line).with_context(invalid)?;
             let before = self.wrong.len();
-            self.line(&mut agent, line, number);
+            if config.is_some() {
+                self.config_change(&mut agent, serde_json::from_str(line).with_context(invalid)?, number);
+            } else {
+                self.line(&mut agent, serde_json::from_str(line).with_context(invalid)?, number);
+            }
             self.wrong[before..].iter_mut().for_each(|difference| difference.push_str(&note));
         }
         Ok(())
@@ -116,7 +127,7 @@ impl ReplayReport {
             return;
         };
         if let Some(input) = line.input {
-            self.input(replay, line.t, input, number);
+            self.call(replay, line.t, input_label(&input), number, |node| node.handle(line.t, input));
         }
         if let Some(event) = line.event.filter(|_| replay.saw_input) {
             let emitted = replay.emitted.pop_front();
@@ -133,15 +144,32 @@ impl ReplayReport {
         }
     }
 
-    fn input(&mut self, agent: &mut AgentReplay, now: Time, input: Input, number: u64) {
+    fn config_change(&mut self, agent: &mut Option<AgentReplay>, change: ConfigChange, number: u64) {
+        let Some(agent) = agent else {
+            self.passed_over += 1;
+            return;
+        };
+        let ConfigChange { t: now, config } = change;
+        self.call(agent, now, CONFIG_LABEL, number, |node| node.reconfigure(now, Arc::new(config)));
+    }
+
+    /// Replays one call into the core, of the input kind `kind`, and queues the events that the journal must show next.
+    fn call(
+        &mut self,
+        agent: &mut AgentReplay,
+        now: Time,
+        kind: &'static str,
+        number: u64,
+        call: impl FnOnce(&mut Node) -> Vec<Effect>,
+    ) {
         for unmatched in std::mem::take(&mut agent.emitted) {
             self.wrong.push(format!(
                 "line {number}: the core emitted \"{unmatched}\" earlier, but the agent did not"
             ));
         }
         agent.saw_input = true;
-        let (before, kind) = (agent.node.role().label(), input_label(&input));
-        let effects = agent.node.handle(now, input);
+        let before = agent.node.role().label();
+        let effects = call(&mut agent.node);
         self.inputs += 1;
         *self.moves.entry((before, kind, agent.node.role().label())).or_default() += 1;
         let started = *agent.started.get_or_insert(now);
@@ -218,9 +246,8 @@ mod tests {
     use super::*;
     use primacy_core::instance::PersistentState;
     use primacy_core::store::View;
-    use primacy_core::{Config, Incarnation, Span};
+    use primacy_core::{Config, Incarnation, Input, Span};
     use serde_json::json;
-    use std::sync::Arc;
 
     /// The journal of a node that finds a foreign data directory, with `extra` appended.
     fn text(extra: Option<&str>) -> String {
@@ -312,6 +339,21 @@ mod tests {
         let current = text(Some("{\"t\":9,\"event\":\"stopped\"}\n"));
         let wrong = replay_text(&current.replace(&format!("\"core\":{CORE_VERSION},"), "")).wrong;
         assert!(wrong[0].contains("written by core version 1"), "{wrong:?}");
+    }
+
+    #[test]
+    fn replay_applies_config_changes() {
+        let journal = text(None);
+        let last: Line = serde_json::from_str(journal.lines().last().unwrap()).unwrap();
+        let mut node = last.node.expect("the journal ends with a snapshot");
+        let config = Config { priority: 7, ..node.config().clone() };
+        let change = json!({"t": 10, "config": config});
+        drop(node.reconfigure(Time(10), Arc::new(config)));
+        let snapshot = json!({"at": "today", "core": CORE_VERSION, "t": 10, "node": node});
+        let report = replay_text(&format!("{journal}{change}\n{snapshot}\n"));
+        assert_eq!((report.inputs, report.wrong), (4, Vec::new()));
+        assert_eq!(replay_text(&format!("{journal}{snapshot}\n")).wrong.len(), 1);
+        assert!(ReplayReport::default().journal("{\"t\":1,\"config\":3}\n").is_err());
     }
 
     #[test]

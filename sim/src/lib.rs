@@ -27,6 +27,7 @@ pub mod mistakes;
 pub mod picture;
 pub mod plan;
 mod policies;
+mod reconfiguration;
 pub mod recording;
 pub mod regressions;
 pub mod report;

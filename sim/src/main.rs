@@ -22,7 +22,10 @@ const CHECKER: bugs::Checker = bugs::Checker {
 
 fn main() -> Result<()> {
     match Cli::parse().command {
-        Command::Run { seed, trace, seconds, picture } => {
+        Command::Run { seed, trace, seconds, reconfigure: true, .. } => {
+            single::run_with_config_changes(seed, trace, seconds * 1_000)
+        }
+        Command::Run { seed, trace, seconds, picture, reconfigure: false } => {
             single::run_seed(Engine::World, seed, trace, seconds * 1_000, picture.as_deref())
         }
         Command::Replay { file, picture } => single::replay_saved(&file, picture.as_deref()),

@@ -2,6 +2,7 @@
 
 use crate::engine::Engine;
 use crate::plan::{Plan, name};
+use crate::reconfiguration;
 use crate::run::{Counts, Outcome};
 use crate::world::World;
 use crate::world::host::{Agent, SimGuard};
@@ -33,6 +34,9 @@ pub fn failure(engine: Engine, seed: u64, plan: &Plan, shrunk: Option<&Plan>, ou
     faults.sort_by_key(|fault| fault.at_ms);
     for fault in faults {
         line(format!("        {fault}"));
+    }
+    if outcome.counts.told.contains_key(reconfiguration::LABEL) {
+        line("        and the seed's configuration changes, which the trace shows".to_owned());
     }
     if shrunk.is_some() {
         let trace: Vec<_> = outcome.story.lines().collect();
@@ -165,6 +169,11 @@ pub fn below_floor(counts: &Counts, seeds: u64) -> Vec<String> {
         (reached < floor).then(|| format!("{label}: {reached}, at least {floor} expected"))
     });
     let mut missed: Vec<_> = missed.collect();
+    let changes = counts.told.get(reconfiguration::LABEL).copied().unwrap_or(0);
+    // A quarter of the seeds deliver some 50 configuration changes each, so one per seed is far below the mean.
+    if changes < seeds {
+        missed.push(format!("{}: {changes}, at least {seeds} expected", reconfiguration::LABEL));
+    }
     let waiting = counts.roles.get("(needs an operator)").copied().unwrap_or(0);
     // Measured: 38 of 50,000 seeds, all after a manual promotion of the only eligible standby. Two of them
     // are among the first 200, hence the constant allowance.

@@ -1,6 +1,7 @@
 //! Generates the state machine page from the role transitions that seeded runs perform.
 
-use crate::run::{self, Counts};
+use crate::engine::Engine;
+use crate::run::Counts;
 use crate::world::Transition;
 use crate::{plan, report};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,7 @@ const SEEDS: u64 = 600;
 pub fn observed_transitions() -> BTreeSet<Transition> {
     let mut counts = Counts::default();
     for seed in 0..SEEDS {
-        report::add(&mut counts, &run::run(seed, &plan::from_seed(seed, 300_000), false).counts);
+        report::add(&mut counts, &Engine::World.run(seed, &plan::from_seed(seed, 300_000), false).counts);
     }
     counts.moves.into_keys().collect()
 }

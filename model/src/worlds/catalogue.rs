@@ -3,9 +3,9 @@
 use super::goals::{
     ELECTED, FAILSAFE_EXTENDED, FENCED, FIRST, JOINED, KEY_GONE, LEFT_RUNNING, MISSED, QUARANTINED, REFENCED,
     REJOINED, REPLACED_EARLY, RESTARTED, REWOUND, SECOND, SHUT_DOWN, SWITCHED_OVER, SYNC_COMMIT, TAKEOVER,
-    THIRD, TOO_SHORT, TORN, UNFENCED, WRITABLE,
+    THIRD, TOO_SHORT, TORN, TTL_CHANGED, UNFENCED, WRITABLE,
 };
-use super::initial::{cloned, diverged, healthy, isolated_from_store};
+use super::initial::{cloned, diverged, healthy, isolated_from_store, with_doubled_ttl};
 use super::spec::{NAMES, WorldSpec};
 use primacy_core::{MachineId, Span};
 use primacy_sim::world::enumerate::{ANY, Bounds};
@@ -26,44 +26,47 @@ fn two_faults() -> Bounds {
     }
 }
 
-/// All worlds, the quick ones first.
+/// The values that a world has unless it sets its own: a healthy cluster of two hosts with default settings.
+const DEFAULT: WorldSpec = WorldSpec {
+    name: "",
+    alias: None,
+    question: "",
+    limits: "",
+    long: false,
+    checks_liveness: true,
+    hosts: 2,
+    configure: |_| {},
+    prepare: healthy,
+    bounds: Bounds::default,
+    may_change_ttl: |_| false,
+    goals: &[],
+};
+
+/// All worlds, in the order in which they are checked.
 pub const WORLDS: &[WorldSpec] = &[
     WorldSpec {
         name: "leader-key-loss",
         alias: Some("key"),
         question: "does any decision depend on the Patroni-compatible leader key?",
         limits: "no message loss, exact clocks, punctual timers, no crashes; stops at the first failover",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
-        configure: |_| {},
-        prepare: healthy,
         bounds: || Bounds { epoch_max: 1, leader_key_goes: true, slow_stops: true, ..Bounds::default() },
         goals: &[KEY_GONE],
+        ..DEFAULT
     },
     WorldSpec {
         name: "switchover-lease-release",
         alias: Some("handover"),
         question: "is the lease released only after PostgreSQL has stopped?",
         limits: "one switchover, no message loss, exact clocks, no crashes; stops at the first failover",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
-        configure: |_| {},
-        prepare: healthy,
         bounds: || Bounds { epoch_max: 1, switchovers: 1, slow_orders: true, ..Bounds::default() },
         goals: &[ELECTED],
+        ..DEFAULT
     },
     WorldSpec {
         name: "switchover-durability",
         alias: Some("heir"),
         question: "does the new primary have every commit after a switchover?",
         limits: "one switchover, one commit, one power loss or stalled request, exact clocks; only stops take time; one failover",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
-        configure: |_| {},
-        prepare: healthy,
         bounds: || Bounds {
             epoch_max: 2,
             switchovers: 1,
@@ -76,17 +79,13 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[SWITCHED_OVER, TOO_SHORT],
+        ..DEFAULT
     },
     WorldSpec {
         name: "agent-shutdown",
         alias: Some("stop"),
         question: "does an agent shut down cleanly on request, and rejoin afterwards?",
         limits: "one shutdown, one fault, exact clocks, no commits; only stops take time; one failover",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
-        configure: |_| {},
-        prepare: healthy,
         bounds: || Bounds {
             epoch_max: 2,
             shutdowns: 1,
@@ -98,6 +97,7 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[SHUT_DOWN, SWITCHED_OVER, REJOINED],
+        ..DEFAULT
     },
     WorldSpec {
         name: "maintenance-mode",
@@ -105,11 +105,6 @@ pub const WORLDS: &[WorldSpec] = &[
         question: "can a second primary be elected while one runs unfenced in maintenance mode?",
         limits: "two hosts, one maintenance period, one shutdown, one fault, exact clocks; only stops take time; stops at \
              the first failover",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
-        configure: |_| {},
-        prepare: healthy,
         bounds: || Bounds {
             epoch_max: 1,
             pauses: 1,
@@ -123,6 +118,7 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[ELECTED, FENCED, UNFENCED, REFENCED, LEFT_RUNNING],
+        ..DEFAULT
     },
     WorldSpec {
         name: "postgres-restart",
@@ -130,11 +126,6 @@ pub const WORLDS: &[WorldSpec] = &[
         question: "can a requested restart cost the primary its lease or create two leaders, also in maintenance mode?",
         limits: "two hosts, one maintenance period, one restart, one fault, exact clocks; only stops take time; stops at \
              the first failover",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
-        configure: |_| {},
-        prepare: healthy,
         bounds: || Bounds {
             epoch_max: 1,
             pauses: 1,
@@ -148,16 +139,13 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[ELECTED, UNFENCED, REFENCED, RESTARTED],
+        ..DEFAULT
     },
     WorldSpec {
         name: "bootstrap",
         alias: Some("first"),
         question: "is exactly one cluster bootstrapped, whichever host starts first and whichever step is interrupted?",
         limits: "two hosts, one fault, exact clocks; only stops take time; stops at the second epoch",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
-        configure: |_| {},
         prepare: |_| {},
         bounds: || Bounds {
             epoch_max: 1,
@@ -169,17 +157,15 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[FIRST, SECOND, JOINED],
+        ..DEFAULT
     },
     WorldSpec {
         name: "sync-failover",
         alias: Some("waits"),
         question: "is a synchronous commit on every later primary?",
         limits: "three hosts, one commit, one fault, exact clocks; only stops take time; one failover",
-        long: false,
-        checks_liveness: true,
         hosts: 3,
         configure: |config| config.acks = 1,
-        prepare: healthy,
         bounds: || Bounds {
             epoch_max: 2,
             commits: 1,
@@ -193,17 +179,15 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[WRITABLE, SYNC_COMMIT],
+        ..DEFAULT
     },
     WorldSpec {
         name: "early-failover",
         alias: Some("doubts"),
         question: "does a synchronous commit survive when a leader that seems unresponsive is replaced before its lease expires?",
         limits: "three hosts, one commit, one fault, exact clocks; only stops take time; one failover",
-        long: false,
-        checks_liveness: true,
         hosts: 3,
         configure: |config| (config.acks, config.ttl, config.suspect_after) = (1, Span(6), Span(3)),
-        prepare: healthy,
         bounds: || Bounds {
             epoch_max: 2,
             commits: 1,
@@ -218,6 +202,7 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[WRITABLE, SYNC_COMMIT, REPLACED_EARLY],
+        ..DEFAULT
     },
     WorldSpec {
         name: "flapping-leader-probe",
@@ -225,11 +210,7 @@ pub const WORLDS: &[WorldSpec] = &[
         question: "is early failover safe when the leader answers only some probes and the store is slow?",
         limits: "two hosts, three stalled requests (or two and one agent freeze), exact clocks; operations take no time; \
              stops at the first failover",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
         configure: |config| (config.acks, config.ttl, config.suspect_after) = (1, Span(6), Span(3)),
-        prepare: healthy,
         bounds: || Bounds {
             epoch_max: 1,
             doubts: true,
@@ -240,6 +221,7 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[WRITABLE, REPLACED_EARLY],
+        ..DEFAULT
     },
     WorldSpec {
         name: "sync-double-failover",
@@ -247,11 +229,8 @@ pub const WORLDS: &[WorldSpec] = &[
         question: "does a synchronous commit survive two failovers in a row?",
         limits: "three hosts, one commit, two power losses or stalled requests, exact clocks; only stops take time; two \
              failovers",
-        long: false,
-        checks_liveness: true,
         hosts: 3,
         configure: |config| config.acks = 1,
-        prepare: healthy,
         bounds: || Bounds {
             epoch_max: 3,
             commits: 1,
@@ -263,19 +242,16 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[WRITABLE, SYNC_COMMIT, THIRD],
+        ..DEFAULT
     },
     WorldSpec {
         name: "heartbeat-loss",
         alias: Some("silence"),
         question: "does a leader stop in time when heartbeats and their responses are late or lost?",
         limits: "exact clocks, punctual timers, no crashes; stops at the first failover",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
-        configure: |_| {},
-        prepare: healthy,
         bounds: || Bounds { epoch_max: 1, loss: true, slow_stops: true, ..Bounds::default() },
         goals: &[ELECTED, FENCED],
+        ..DEFAULT
     },
     WorldSpec {
         name: "failsafe",
@@ -283,9 +259,6 @@ pub const WORLDS: &[WorldSpec] = &[
         question: "can a leader without the store safely stay primary on a failsafe grant from the only candidate?",
         limits: "two hosts, the first isolated from the store for any length of time, one fault, exact clocks; operations \
              take no time; stops at the first failover",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
         configure: |config| (config.failsafe, config.ttl) = (true, Span(4)),
         prepare: isolated_from_store,
         bounds: || Bounds {
@@ -296,43 +269,33 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[ELECTED, FAILSAFE_EXTENDED],
+        ..DEFAULT
     },
     WorldSpec {
         name: "agent-freeze",
         alias: Some("freeze"),
         question: "does PostgreSQL stop in time if its agent freezes at any moment?",
         limits: "one freeze, no message loss, exact clocks, no crashes; stops at the first failover",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
-        configure: |_| {},
-        prepare: healthy,
         bounds: || Bounds { epoch_max: 1, agent_freezes: 1, slow_stops: true, ..Bounds::default() },
         goals: &[ELECTED, FENCED],
+        ..DEFAULT
     },
     WorldSpec {
         name: "heartbeat-loss-long-ttl",
         alias: Some("unsettled"),
         question: "with up to three unanswered heartbeats per lease, is the lease extended from the right one?",
         limits: "exact clocks, punctual timers, no crashes; stops at the first failover",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
         configure: |config| config.ttl = Span(8),
-        prepare: healthy,
         bounds: || Bounds { epoch_max: 1, loss: true, slow_stops: true, ..Bounds::default() },
         goals: &[ELECTED, FENCED],
+        ..DEFAULT
     },
     WorldSpec {
         name: "slow-clock",
         alias: Some("clocks"),
         question: "does PostgreSQL stop in time on a host with a slow clock?",
         limits: "one freeze, no message loss, no crashes; stops at the first failover",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
         configure: |config| config.drift = Span(2),
-        prepare: healthy,
         bounds: || Bounds {
             epoch_max: 1,
             drift_every: 5,
@@ -341,15 +304,14 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[ELECTED, FENCED],
+        ..DEFAULT
     },
     WorldSpec {
         name: "cloned-machine",
         alias: Some("twin"),
         question: "does an agent on a cloned machine mistake the original's lease for its own?",
         limits: "one host and its clone, two faults, exact clocks, punctual timers; stops at the first failover",
-        long: false,
         checks_liveness: false,
-        hosts: 2,
         configure: |config| {
             if config.me.as_str() == NAMES[1] {
                 (config.me, config.machine) = (NAMES[0].into(), MachineId(1));
@@ -358,6 +320,7 @@ pub const WORLDS: &[WorldSpec] = &[
         prepare: cloned,
         bounds: || Bounds { epoch_max: 1, ..two_faults() },
         goals: &[TAKEOVER],
+        ..DEFAULT
     },
     WorldSpec {
         name: "old-primary-rejoin",
@@ -365,10 +328,6 @@ pub const WORLDS: &[WorldSpec] = &[
         question: "is a diverged old primary ever started half-rewound, or discarded while its data is needed?",
         limits: "two hosts, one fault after the old primary's power loss, one commit, exact clocks, no freezes; stops at \
              the next failover",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
-        configure: |_| {},
         prepare: diverged,
         bounds: || Bounds {
             epoch_max: 2,
@@ -383,43 +342,31 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[TORN, QUARANTINED, REWOUND, REJOINED],
+        ..DEFAULT
     },
     WorldSpec {
         name: "watch-interruption",
         alias: Some("watch"),
         question: "is an election safe when a candidate's watch has missed events?",
         limits: "no other message loss, exact clocks, punctual timers, no crashes; stops at the first failover",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
-        configure: |_| {},
-        prepare: healthy,
         bounds: || Bounds { epoch_max: 1, watch_breaks: true, slow_stops: true, ..Bounds::default() },
         goals: &[MISSED],
+        ..DEFAULT
     },
     WorldSpec {
         name: "agent-restart",
         alias: Some("restart"),
         question: "does an agent act safely after it was killed and restarted?",
         limits: "one crash, exact clocks, punctual timers; stops at the first failover",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
-        configure: |_| {},
-        prepare: healthy,
         bounds: || Bounds { epoch_max: 1, loss: true, agent_dies: 1, slow_stops: true, ..Bounds::default() },
         goals: &[ELECTED, FENCED],
+        ..DEFAULT
     },
     WorldSpec {
         name: "frozen-successor",
         alias: Some("successor"),
         question: "is a failover safe when the winner freezes during it?",
         limits: "one switchover, one freeze, no message loss, exact clocks, no crashes, one failover",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
-        configure: |_| {},
-        prepare: healthy,
         bounds: || Bounds {
             epoch_max: 2,
             switchovers: 1,
@@ -428,30 +375,23 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[TAKEOVER],
+        ..DEFAULT
     },
     WorldSpec {
         name: "message-loss-failover",
         alias: Some("lease"),
         question: "can two hosts be writable at once when any requests and responses are late or lost?",
         limits: "two hosts, one failover, exact clocks, punctual timers, no crashes, no commits; only stops take time",
-        long: false,
-        checks_liveness: true,
-        hosts: 2,
-        configure: |_| {},
-        prepare: healthy,
         bounds: || Bounds { epoch_max: 2, loss: true, slow_stops: true, ..Bounds::default() },
         goals: &[TAKEOVER, FENCED],
+        ..DEFAULT
     },
     WorldSpec {
         name: "any-single-fault",
         alias: Some("three"),
         question: "can two of three hosts be writable at once after any single fault?",
         limits: "one fault of any kind, exact clocks; only stops take time; one failover",
-        long: false,
-        checks_liveness: true,
         hosts: 3,
-        configure: |_| {},
-        prepare: healthy,
         bounds: || Bounds {
             epoch_max: 2,
             troubles: Some(1),
@@ -460,19 +400,37 @@ pub const WORLDS: &[WorldSpec] = &[
             ..two_faults()
         },
         goals: &[TAKEOVER, WRITABLE, FENCED],
+        ..DEFAULT
     },
     WorldSpec {
         name: "slow-clock-two-faults",
         alias: Some("drift"),
         question: "is a tick lost by a slow clock harmless in combination with any two faults?",
         limits: "three hosts, no store outage or broken watch; only stops take time; stops at the first failover",
-        long: false,
-        checks_liveness: true,
         hosts: 3,
         configure: |config| config.drift = Span(2),
-        prepare: healthy,
         bounds: || Bounds { epoch_max: 1, drift_every: 5, slips: Some(1), ..two_faults() },
         goals: &[ELECTED, FENCED],
+        ..DEFAULT
+    },
+    WorldSpec {
+        name: "ttl-increase",
+        question: "can two hosts be writable at once when the leader's ttl is raised in place during a fault?",
+        limits: "two hosts, one change, one fault, exact clocks; only stops take time; stops at the first failover",
+        bounds: || Bounds { epoch_max: 1, troubles: Some(1), ..two_faults() },
+        may_change_ttl: |leader| !leader.patient,
+        goals: &[TTL_CHANGED, ELECTED, FENCED],
+        ..DEFAULT
+    },
+    WorldSpec {
+        name: "ttl-decrease",
+        question: "can two hosts be writable at once when the leader's ttl is lowered in place during a fault?",
+        limits: "two hosts, one change, one fault, exact clocks; only stops take time; stops at the first failover",
+        prepare: with_doubled_ttl,
+        bounds: || Bounds { epoch_max: 1, troubles: Some(1), ..two_faults() },
+        may_change_ttl: |leader| leader.patient,
+        goals: &[TTL_CHANGED, ELECTED, FENCED],
+        ..DEFAULT
     },
     WorldSpec {
         name: "any-two-faults",
@@ -480,12 +438,10 @@ pub const WORLDS: &[WorldSpec] = &[
         question: "can two of three hosts be writable at once after any two faults?",
         limits: "two faults of any kind, exact clocks; only stops take time; one failover",
         long: true,
-        checks_liveness: true,
         hosts: 3,
-        configure: |_| {},
-        prepare: healthy,
         bounds: || Bounds { epoch_max: 2, store_down: ANY, watch_breaks: true, ..two_faults() },
         goals: &[TAKEOVER, WRITABLE, FENCED],
+        ..DEFAULT
     },
 ];
 

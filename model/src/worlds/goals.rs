@@ -163,6 +163,14 @@ pub(super) const MISSED: Goal = Goal {
     is_reached: |step| step.output.moves.contains(&("standby", "watch interrupted", "standby")),
 };
 
+pub(super) const TTL_CHANGED: Goal = Goal {
+    name: "the lease record gets the new ttl while its primary stays writable",
+    is_reached: |step| {
+        let ttl = |world: &World| world.store.view.reign.as_ref().map(|lease| lease.ttl);
+        ttl(step.after) != ttl(step.before) && writable(step.after, 0)
+    },
+};
+
 fn writable(world: &World, host: usize) -> bool {
     world.hosts[host].postgres.process == Process::Primary
 }

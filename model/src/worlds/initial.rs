@@ -21,6 +21,12 @@ pub(super) fn healthy(world: &mut World) {
     });
 }
 
+/// A healthy cluster whose primary has twice the usual TTL.
+pub(super) fn with_doubled_ttl(world: &mut World) {
+    world.host(0).patient = true;
+    healthy(world);
+}
+
 /// A healthy cluster whose primary has just been isolated from the store.
 pub(super) fn isolated_from_store(world: &mut World) {
     healthy(world);

@@ -4,6 +4,8 @@ use crate::canon::canonicalise;
 use crate::step::Step;
 use primacy_core::{Config, Span};
 use primacy_sim::world::enumerate::{Bounds, EventCounts};
+use primacy_sim::world::event::{Event, Fault};
+use primacy_sim::world::host::Host;
 use primacy_sim::world::{Setup, World};
 use std::sync::Arc;
 
@@ -29,6 +31,8 @@ pub struct WorldSpec {
     pub prepare: fn(&mut World),
     /// The faults that may occur.
     pub bounds: fn() -> Bounds,
+    /// Whether, in this state of the first host, its TTL may be doubled or halved in place.
+    pub may_change_ttl: fn(&Host) -> bool,
     /// Situations that the search must reach, so that a world in which nothing happens does not pass.
     pub goals: &'static [Goal],
 }
@@ -84,6 +88,15 @@ impl WorldSpec {
             Arc::new(config)
         });
         Arc::new(Setup { configs: configs.collect(), instant: true, outside: false, bounds })
+    }
+
+    /// The events that are enabled in a state of this world.
+    pub fn events(&self, state: &World) -> Vec<Event> {
+        let (mut events, first) = (state.events(), &state.hosts[0]);
+        if !events.is_empty() && first.listens() && (self.may_change_ttl)(first) {
+            events.push(Event::Fault(Fault::TtlChanged(0)));
+        }
+        events
     }
 
     /// The initial state, in canonical form.

@@ -20,6 +20,10 @@ pub enum Command {
         /// The seed, which determines the settings, the faults and all timing.
         #[arg(long)]
         seed: u64,
+        /// Show the run in which the nodes also get configuration changes. Without this option, one seed in four has
+        /// that second run, and it is shown only if it fails.
+        #[arg(long, conflicts_with = "picture")]
+        reconfigure: bool,
         /// Print every fault and node event.
         #[arg(long, alias = "story")]
         trace: bool,

@@ -31,6 +31,15 @@ pub fn run_seed(
     Ok(())
 }
 
+/// `cargo sim run --reconfigure`.
+pub fn run_with_config_changes(seed: u64, trace: bool, length_ms: u64) -> Result<()> {
+    let plan = plan::from_seed(seed, length_ms);
+    println!("seed    {seed}\nplan    {}", plan.knobs);
+    let outcome = Engine::World.run_with_config_changes(seed, &plan, trace);
+    print!("{}{}", outcome.story, report::counts(&outcome.counts));
+    outcome.violation.map_or(Ok(()), |violation| bail!("seed {seed} fails: {violation}"))
+}
+
 /// `cargo sim replay`.
 pub fn replay_saved(file: &Path, picture: Option<&Path>) -> Result<()> {
     let saved = SavedPlan::read(file)?;

@@ -41,7 +41,7 @@ impl AgentTask {
     /// acknowledged it.
     pub(super) fn check_input(&self, now: Time, input: &Input, node: &Node) {
         let mut contract = self.process.contract.borrow_mut();
-        contract.deadline = node.deadline(now).map(|(time, _)| time);
+        contract.record_deadline(now, node);
         if let Input::Guard(Guard::Armed { epoch, until }) = input
             && contract.kill_deadline < Some((*epoch, *until))
         {

@@ -1,6 +1,6 @@
 //! Bookkeeping for the checks of the driver's guarantees.
 
-use primacy_core::{Epoch, Guard, OpId, Time};
+use primacy_core::{Epoch, Guard, Node, OpId, Time};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
@@ -34,6 +34,11 @@ impl Contract {
     /// The number of operations started so far.
     pub fn operations(&self) -> u32 {
         self.operations
+    }
+
+    /// Records the node's next timer deadline after it has handled an input at `now`.
+    pub fn record_deadline(&mut self, now: Time, node: &Node) {
+        self.deadline = node.deadline(now).map(|(time, _)| time);
     }
 
     /// Records a status message from the guard.

@@ -63,8 +63,13 @@ impl Harness {
 
     /// Lets an agent change the world, and wakes the stepping task if that made an earlier step due.
     pub fn change_world(&self, action: impl FnOnce(&mut World, &mut StepOutput)) {
+        self.change_run(|run| run.apply_external(self.now(), action));
+    }
+
+    /// Like [`change_world`](Harness::change_world), for an action that needs the whole run.
+    pub fn change_run(&self, action: impl FnOnce(&mut Run)) {
         let mut run = self.run.borrow_mut();
-        run.apply_external(self.now(), action);
+        action(&mut run);
         for (task, machine) in self.tasks.borrow().iter().zip(&run.world.hosts) {
             if let Some(task) = task
                 && !machine.listens()

@@ -7,10 +7,12 @@ use primacy_core::effect::Reply;
 use primacy_core::instance::{Observation, Operation, OperationResult};
 use primacy_core::store::{Request, Response, WatchEvent};
 use primacy_core::{
-    Command, Effect, Epoch, Event, FailsafeGrant, Guard, Input, Node, OpId, ProbeResult, RequestId, Time,
+    Command, Config, Effect, Epoch, Event, FailsafeGrant, Guard, Input, Node, OpId, ProbeResult, RequestId,
+    Time,
 };
 use primacy_driver::{ARM_TIMEOUT, Clock, ExternalIo, OPERATION_GRACE, Postgres, Store};
 use std::future::Future;
+use std::sync::Arc;
 
 /// Calls a closure on drop, so that cleanup also runs when a future is cancelled.
 struct OnDrop<F: FnMut()>(F);
@@ -119,6 +121,19 @@ impl ExternalIo for AgentTask {
 
     fn promised(&self) -> impl Future<Output = FailsafeGrant> {
         self.when(|inbox| inbox.grants.pop_front())
+    }
+
+    fn next_config(&self) -> impl Future<Output = Arc<Config>> {
+        self.when(|inbox| {
+            inbox.config.take().inspect(|config| inbox.config_in_use = Some(Arc::clone(config)))
+        })
+    }
+
+    fn reconfigured(&self, now: Time, node: &Node) {
+        self.process.contract.borrow_mut().record_deadline(now, node);
+        let wanted = self.process.inbox.borrow_mut().config_in_use.take();
+        let wanted = wanted.expect("the driver applies only a configuration that it has read");
+        self.harness.change_run(|run| run.reconfigured(self.host, node, &wanted, now, self.harness.now()));
     }
 
     fn handled(&self, now: Time, input: &Input, node: &Node) {

@@ -4,10 +4,11 @@ use super::contract::Contract;
 use primacy_core::instance::{Observation, OperationResult};
 use primacy_core::store::{Response, WatchEvent};
 use primacy_core::{
-    Command, Epoch, FailsafeGrant, Guard, Incarnation, Input, OpId, ProbeResult, RequestId, Time,
+    Command, Config, Epoch, FailsafeGrant, Guard, Incarnation, Input, OpId, ProbeResult, RequestId, Time,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::task::Waker;
 
 /// Whether the agent's task may be polled.
@@ -47,6 +48,10 @@ pub(super) struct Inbox {
     pub commands: VecDeque<(RequestId, Command)>,
     pub probe_results: VecDeque<ProbeResult>,
     pub grants: VecDeque<FailsafeGrant>,
+    /// The newest configuration that the driver has not read.
+    pub config: Option<Arc<Config>>,
+    /// The configuration that the driver has read and is about to apply.
+    pub config_in_use: Option<Arc<Config>>,
 }
 
 impl AgentProcess {
@@ -73,6 +78,12 @@ impl AgentProcess {
         }
     }
 
+    /// Puts a configuration into the inbox and wakes the agent.
+    pub fn receive_config(&self, config: Arc<Config>) {
+        self.inbox.borrow_mut().config = Some(config);
+        self.wake();
+    }
+
     /// Puts an input into the inbox and wakes the agent.
     pub fn receive(&self, input: Input) {
         if let Input::Guard(guard) = input {
@@ -88,7 +99,11 @@ impl Inbox {
     pub fn has_unread(&self) -> bool {
         let answered = self.answers.values().any(Option::is_some);
         let received = !self.guard.is_empty() || !self.watch_events.is_empty() || !self.commands.is_empty();
-        answered || received || !self.probe_results.is_empty() || !self.grants.is_empty()
+        answered
+            || received
+            || self.config.is_some()
+            || !self.probe_results.is_empty()
+            || !self.grants.is_empty()
     }
 
     fn put(&mut self, input: Input) {

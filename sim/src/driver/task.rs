@@ -73,6 +73,12 @@ impl Harness {
                 task.receive(input);
             }
         }
+        let configs = std::mem::take(&mut self.run.borrow_mut().configs);
+        for (host, config) in configs {
+            if let Some(task) = &self.tasks.borrow()[usize::from(host)] {
+                task.receive_config(config);
+            }
+        }
     }
 
     /// Starts, kills, pauses or resumes this host's task to match the agent's state in the world.

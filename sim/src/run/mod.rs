@@ -7,6 +7,7 @@
 mod labels;
 mod outcome;
 mod phases;
+mod reconfigure;
 mod setup;
 mod state;
 mod step;

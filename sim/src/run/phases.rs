@@ -4,6 +4,7 @@ use super::outcome::Outcome;
 use super::state::{Phase, Run};
 use crate::invariants::{Violation, progress, succession};
 use crate::plan::{HOSTS, Plan};
+use crate::reconfiguration;
 use crate::recording::Recording;
 use crate::world::event::{Event, Fault, HostId};
 use crate::world::host::Host;
@@ -91,6 +92,9 @@ impl Run {
 
     /// Applies the next event, or enters the next phase.
     pub fn next(&mut self) {
+        if self.apply_config_change() {
+            return;
+        }
         if self.phase == Phase::Healing && self.world.now >= self.health_check_at {
             self.health_check_at = self.world.now + HEALTH_CHECK_US;
             if self.world.store_rollback_detected() {
@@ -142,9 +146,16 @@ impl Run {
             }
             Phase::Settling => {
                 self.quiet = progress::healthy(&self.world).is_ok();
+                // A healthy cluster must also stay quiet through one more configuration change.
+                if let Some(changes) = &mut self.reconfiguration {
+                    changes.roll_out(self.world.now);
+                }
                 self.enter(Phase::Quiet, QUIET_US);
             }
             Phase::Quiet | Phase::Over => {
+                if self.quiet && self.reconfiguration.is_some() {
+                    self.record_reconfiguration(reconfiguration::check_settled(&self.world));
+                }
                 self.require_restore();
                 self.phase = Phase::Over;
             }
@@ -158,6 +169,10 @@ impl Run {
 
     /// Repairs all faults, except on the host `gone`.
     fn repair(&mut self, down: Option<HostId>) {
+        // The succession phase repairs a second time, when the changes are already finished.
+        if let Some(changes) = self.reconfiguration.as_mut().filter(|_| !self.schedule.calm) {
+            changes.finish(self.world.now);
+        }
         self.schedule.calm = true;
         // Drop the store's backup, so that a pending restore does nothing.
         self.world.backup = None;

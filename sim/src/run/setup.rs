@@ -1,6 +1,7 @@
 //! The cluster that a seeded run simulates.
 
 use crate::plan::{HOSTS, Plan, name};
+use crate::reconfiguration::Change;
 use crate::world::Setup;
 use crate::world::enumerate::Bounds;
 use primacy_core::{Config, Name, Span};
@@ -11,17 +12,15 @@ pub(super) fn setup(plan: &Plan, outside: bool) -> Arc<Setup> {
     let configs = (0..HOSTS).map(|host| {
         let me = Name::from(name(host).to_string().as_str());
         let mut config = Config::new(me, Span::millis(plan.knobs.ttl_ms));
-        if plan.knobs.ttl_ms < 5_000 {
-            config.demote_lead = Span::millis(500);
+        let knobs = &plan.knobs;
+        let replication = Change::Replication { standbys: knobs.acks, fixed: knobs.chosen };
+        for setting in [Change::Ttl(knobs.ttl_ms), replication, Change::Failsafe(knobs.failsafe)] {
+            setting.apply(&mut config, knobs.rate_ppm);
         }
-        config.drift = Span(config.ttl.0 * 2 * plan.knobs.rate_ppm / 1_000_000);
-        config.lag_bytes_max = plan.knobs.lag_max;
-        (config.acks, config.strict) = (plan.knobs.acks, plan.knobs.strict);
-        config.chosen = plan.knobs.chosen;
+        config.lag_bytes_max = knobs.lag_max;
+        config.strict = knobs.strict;
         config.sync_priority += u32::from(host == HOSTS - 1);
-        config.suspect_after = if plan.knobs.early { Span::millis(900) } else { Span::ZERO };
-        config.failsafe = plan.knobs.failsafe;
-        config.forget_after = if plan.knobs.failsafe { Span::secs(15) } else { Span::ZERO };
+        config.suspect_after = if knobs.early { Span::millis(900) } else { Span::ZERO };
         config.clone_patience = Span::secs(120);
         config.instance_patience = Span::secs(20);
         (config.start_patience, config.stop_patience) = (config.instance_patience, config.instance_patience);

@@ -5,12 +5,14 @@ use super::setup::setup;
 use crate::archive::Archive;
 use crate::invariants::{Violation, needless_failover, progress};
 use crate::plan::{FaultKind, HOSTS, Plan, PlannedFault};
+use crate::reconfiguration::Reconfiguration;
 use crate::recording::Recording;
 use crate::schedule::Schedule;
 use crate::world::event::{Event, Fault, HostId};
 use crate::world::{StepOutput, Transition, World};
 use ahash::AHashMap;
-use primacy_core::Input;
+use primacy_core::{Config, Input};
+use std::sync::Arc;
 
 /// A run in progress. A clone continues exactly like the original.
 #[derive(Clone)]
@@ -23,6 +25,10 @@ pub struct Run {
     pub inputs: Vec<(HostId, Input)>,
     /// The recording for a picture; `None` unless one was requested.
     pub film: Option<Recording>,
+    /// Configurations for externally driven agents that have not been delivered yet.
+    pub(crate) configs: Vec<(HostId, Arc<Config>)>,
+    /// The configuration changes; `None` in a run without any.
+    pub(super) reconfiguration: Option<Reconfiguration>,
     pub(super) plan: Plan,
     pub(super) archive: Archive,
     pub(super) retention: crate::retention::Retention,
@@ -78,6 +84,8 @@ impl Run {
             schedule: Schedule::new(seed, plan.knobs.clone(), usize::from(HOSTS)),
             inputs: Vec::new(),
             film: None,
+            configs: Vec::new(),
+            reconfiguration: None,
             plan: plan.clone(),
             archive: Archive::new(seed, usize::from(HOSTS)),
             retention: crate::retention::Retention::new(seed, usize::from(HOSTS)),

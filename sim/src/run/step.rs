@@ -126,6 +126,10 @@ impl Run {
         if let Some(violation) = violation {
             self.record_violation(violation);
         }
+        if let Some(changes) = &mut self.reconfiguration {
+            let result = changes.check_lease(&self.world);
+            self.record_reconfiguration(result);
+        }
         if let Err(description) = self.retention.advance(&self.world) {
             self.record_violation(Violation { id: "I20", what: format!("retention: {description}") });
         }
@@ -170,7 +174,7 @@ impl Run {
         }
     }
 
-    fn add_trace_line(&mut self, site: Option<Site>, line: std::fmt::Arguments<'_>) {
+    pub(super) fn add_trace_line(&mut self, site: Option<Site>, line: std::fmt::Arguments<'_>) {
         if let Some(recording) = &mut self.film {
             recording.add_line(self.world.now, site, &line.to_string());
         }

@@ -7,10 +7,13 @@ use super::state::World;
 use primacy_core::effect::Reply;
 use primacy_core::instance::{Op, Operation};
 use primacy_core::store::{Request, Response, TxnResult, WatchEvent};
-use primacy_core::{Command, Effect, Input, MachineId, Node, OpId};
+use primacy_core::{Command, Config, Effect, Input, MachineId, Node, OpId};
 use std::sync::Arc;
 
 deprecated_aliases!(agent);
+
+/// The input label of a configuration change, which is a call of its own and not an [`Input`].
+pub(crate) const CONFIG_LABEL: &str = "configuration";
 
 /// The label of an input's kind, for transition counts and the state machine page.
 pub fn input_label(input: &Input) -> &'static str {
@@ -95,9 +98,40 @@ impl World {
 
     /// Updates the world's clone of an externally driven node after it has handled `input`.
     pub fn handled(&mut self, host: HostId, input: &Input, node: &Node, output: &mut StepOutput) {
-        let (Agent::Up(data_dir) | Agent::Frozen(data_dir)) = &mut self.host(host).agent else { return };
-        output.moves.push((data_dir.role().label(), input_label(input), node.role().label()));
-        **data_dir = node.clone();
+        self.update_clone(host, input_label(input), node, output);
+    }
+
+    /// Updates the world's clone of an externally driven node after it has applied a configuration.
+    pub(crate) fn reconfigured(&mut self, host: HostId, node: &Node, output: &mut StepOutput) {
+        self.update_clone(host, CONFIG_LABEL, node, output);
+        self.update_start_mode(host, node.config().acks);
+    }
+
+    fn update_clone(&mut self, host: HostId, input: &'static str, node: &Node, output: &mut StepOutput) {
+        let (Agent::Up(clone) | Agent::Frozen(clone)) = &mut self.host(host).agent else { return };
+        output.moves.push((clone.role().label(), input, node.role().label()));
+        **clone = node.clone();
+    }
+
+    /// Lets a running agent apply its configuration file in place, as it does on SIGHUP.
+    pub fn reload_config(&mut self, host: HostId, output: &mut StepOutput) {
+        let (config, now) = (self.config_file(host), self.local(host));
+        let Agent::Up(node) = &mut self.host(host).agent else { return };
+        let (before, standbys) = (node.role().label(), config.acks);
+        let effects = node.reconfigure(now, config);
+        output.moves.push((before, CONFIG_LABEL, node.role().label()));
+        self.update_start_mode(host, standbys);
+        self.execute_effects(host, effects, output);
+        output.possible.push(Event::Wake(host));
+        if self.setup.instant {
+            self.settle(output);
+        }
+    }
+
+    /// Sets whether the agent starts PostgreSQL with commits blocked, given its number of synchronous standbys.
+    fn update_start_mode(&mut self, host: HostId, standbys: usize) {
+        let machine = self.host(host);
+        machine.closed = standbys > 0 || machine.postgres.was_sync_primary();
     }
 
     /// Executes a node's effects.
@@ -198,8 +232,8 @@ impl World {
         }
     }
 
-    /// Starts an agent, which reads its configuration and attaches to the guard.
-    pub(crate) fn start_agent(&mut self, host: HostId, output: &mut StepOutput) {
+    /// The configuration that the agent on this host would read now.
+    pub(crate) fn config_file(&self, host: HostId) -> Arc<Config> {
         let mut config = Arc::clone(&self.setup.configs[usize::from(host)]);
         let starts = self.hosts[usize::from(host)].starts;
         if starts > 0 {
@@ -216,9 +250,15 @@ impl World {
         if self.hosts[usize::from(host)].paused {
             Arc::make_mut(&mut config).paused = true;
         }
+        config
+    }
+
+    /// Starts an agent, which reads its configuration and attaches to the guard.
+    pub(crate) fn start_agent(&mut self, host: HostId, output: &mut StepOutput) {
+        let config = self.config_file(host);
         self.restart_hang_timer(host);
+        self.update_start_mode(host, config.acks);
         let machine = self.host(host);
-        machine.closed = config.acks > 0 || machine.postgres.was_sync_primary();
         machine.boot.0 += 1;
         machine.agent = Agent::Up(Box::new(
             Node::new(config, machine.boot, machine.saved.clone()).with_peer_queries(true),
