@@ -58,7 +58,7 @@ const REQUIRED_COVERAGE: [&str; 31] = [
 /// A world with more states than this takes about a minute to explore.
 const LARGE: usize = 300_000;
 
-/// Orders the worlds with the small ones first. The large ones follow, rotated by `lot`, so that each commit
+/// Orders the worlds with the small ones first. The large ones follow, rotated by `rotation`, so that each commit
 /// starts with a different one.
 pub fn rotated(worlds: Vec<&'static WorldSpec>, rotation: usize) -> Vec<&'static WorldSpec> {
     let (mut large, mut ordered): (Vec<_>, Vec<_>) =

@@ -92,7 +92,7 @@ fn repair(world: &mut World) {
 /// Applies the first enabled event that changes the state. Time advances only if there is none.
 fn step(world: &mut World, observe: &mut dyn FnMut(&Event, &StepOutput)) {
     let before = world.clone();
-    let recovers = |event: &Event| {
+    let progresses = |event: &Event| {
         matches!(
             event,
             Event::Deliver(_)
@@ -104,7 +104,7 @@ fn step(world: &mut World, observe: &mut dyn FnMut(&Event, &StepOutput)) {
                 | Event::Fault(Fault::AgentStarts(_))
         )
     };
-    for event in before.events().iter().filter(|event| recovers(event)) {
+    for event in before.events().iter().filter(|event| progresses(event)) {
         let mut output = StepOutput::default();
         if world.apply(event, &mut output) && *world != before {
             return observe(event, &output);

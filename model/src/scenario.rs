@@ -50,8 +50,8 @@ pub fn of(spec: &WorldSpec, title: &str, events: &[Event]) -> String {
             one.fault.for_ms = (now - one.fault.at_ms).max(1);
             one.until = None;
         }
-        if let Some((what, until)) = planned_fault(&world, event) {
-            open.push(Open { fault: PlannedFault { at_ms: now, for_ms: 0, what }, until });
+        if let Some((kind, until)) = planned_fault(&world, event) {
+            open.push(Open { fault: PlannedFault { at_ms: now, for_ms: 0, what: kind }, until });
         }
         let Next::World(after, _) = next(&world, event) else { break };
         world = *after;
@@ -62,29 +62,29 @@ pub fn of(spec: &WorldSpec, title: &str, events: &[Event]) -> String {
         writeln!(text, "synchronous standbys {acks}").expect("writing to a string");
     }
     writeln!(text, "lasts {}s", end.div_ceil(1_000)).expect("writing to a string");
-    for Open { fault: PlannedFault { at_ms, for_ms, what }, until } in open {
-        let lasting = if until.is_some() { end - at_ms } else { for_ms };
+    for Open { fault: PlannedFault { at_ms, for_ms, what: kind }, until } in open {
+        let duration = if until.is_some() { end - at_ms } else { for_ms };
         let seconds = |ms: u64| format!("{}.{:03}s", ms / 1_000, ms % 1_000);
-        let lasting = if lasting == 0 { String::new() } else { format!(" for {}", seconds(lasting)) };
-        writeln!(text, "{} {what}{lasting}", seconds(at_ms)).expect("writing to a string");
+        let duration = if duration == 0 { String::new() } else { format!(" for {}", seconds(duration)) };
+        writeln!(text, "{} {kind}{duration}", seconds(at_ms)).expect("writing to a string");
     }
     text
 }
 
 /// The scenario fault that this event starts, if any, and the event that ends it.
 fn planned_fault(world: &World, event: &Event) -> Option<(FaultKind, Option<End>)> {
-    let lasting = |what, end| Some((what, Some(End::Fault(end))));
-    let instant = |what| Some((what, None));
+    let until_fault = |kind, end| Some((kind, Some(End::Fault(end))));
+    let instant = |kind| Some((kind, None));
     match event {
         Event::Fault(Fault::AgentDies(host)) => {
-            lasting(FaultKind::AgentDies(*host), Fault::AgentStarts(*host))
+            until_fault(FaultKind::AgentDies(*host), Fault::AgentStarts(*host))
         }
         Event::Fault(Fault::AgentFreezes(host)) => {
-            lasting(FaultKind::AgentFreezes(*host), Fault::AgentThaws(*host))
+            until_fault(FaultKind::AgentFreezes(*host), Fault::AgentThaws(*host))
         }
-        Event::Fault(Fault::HostDies(host)) => lasting(FaultKind::HostDies(*host), Fault::HostStarts(*host)),
-        Event::Fault(Fault::Paused) => lasting(FaultKind::Paused, Fault::Resumed),
-        Event::Fault(Fault::StoreDown) => lasting(FaultKind::StoreDown, Fault::StoreUp),
+        Event::Fault(Fault::HostDies(host)) => until_fault(FaultKind::HostDies(*host), Fault::HostStarts(*host)),
+        Event::Fault(Fault::Paused) => until_fault(FaultKind::Paused, Fault::Resumed),
+        Event::Fault(Fault::StoreDown) => until_fault(FaultKind::StoreDown, Fault::StoreUp),
         Event::Fault(Fault::GuardDies(host)) => instant(FaultKind::GuardDies(*host)),
         Event::Fault(Fault::PostgresDies(host)) => instant(FaultKind::PostgresDies(*host)),
         Event::Fault(Fault::PromotedByHand(host)) => instant(FaultKind::PromotedByHand(*host)),
@@ -95,7 +95,7 @@ fn planned_fault(world: &World, event: &Event) -> Option<(FaultKind, Option<End>
         Event::Operate(host, Command::Switchover { .. }) => instant(FaultKind::Switchover(*host, None)),
         Event::Operate(host, Command::Restart) => instant(FaultKind::Restart(*host)),
         Event::Operate(host, Command::Shutdown) => {
-            lasting(FaultKind::AgentStops(*host), Fault::AgentStarts(*host))
+            until_fault(FaultKind::AgentStops(*host), Fault::AgentStarts(*host))
         }
         Event::Stall(id) | Event::Lose(id) => {
             let (from, to) = link(world, *id)?;

@@ -141,7 +141,7 @@ impl Recording {
         });
     }
 
-    /// Records the current state of the world. `wrong` says whether an invariant is violated.
+    /// Records the current state of the world. `violated` says whether an invariant is violated.
     pub fn sample(&mut self, world: &World, schedule: &Schedule, violated: bool) {
         let now = world.now;
         self.wrong.record(now, violated.then(|| ("broken", "an invariant is violated".to_owned())));

@@ -64,7 +64,7 @@ fn page(recording: &Recording, seed: u64, plan: &Plan, replay: &str) -> String {
 
 /// The page header: the violation, the plan and the replay command.
 fn head(recording: &Recording, seed: u64, plan: &Plan, replay: &str) -> String {
-    let (text, when) = match &recording.violation {
+    let (text, time_text) = match &recording.violation {
         Some((at, violation)) => (escape(&violation.to_string()), format!(", at {:.3} s", *at as f64 / 1e6)),
         None => ("no violation".to_owned(), String::new()),
     };
@@ -74,7 +74,7 @@ fn head(recording: &Recording, seed: u64, plan: &Plan, replay: &str) -> String {
         faults.iter().map(|fault| format!("{}\n", escape(fault.to_string().trim_start()))).collect();
     let (knobs, replay) = (escape(&plan.knobs.to_string()), escape(replay));
     format!(
-        "<p class=\"seed\">seed {seed}{when}</p>\n<h1>{text}</h1>\n<dl>\n<dt>faults<dd><pre>{faults}</pre>\n\
+        "<p class=\"seed\">seed {seed}{time_text}</p>\n<h1>{text}</h1>\n<dl>\n<dt>faults<dd><pre>{faults}</pre>\n\
          <dt>replay<dd><code>{replay}</code>\n<dt>plan<dd>{knobs}\n</dl>\n"
     )
 }
@@ -95,10 +95,10 @@ fn trace_table(lines: &[TraceLine], first: usize, linked: bool) -> String {
     let mut table = String::from("<table>\n");
     for (nth, TraceLine { at, place, trouble: fault, what: text }) in (first..).zip(lines) {
         let (kind, text) = (if *fault { "fault" } else { "event" }, escape(text));
-        let who = place.filter(|_| !fault).map_or(String::new(), |host| host.to_string());
+        let host = place.filter(|_| !fault).map_or(String::new(), |host| host.to_string());
         let time = format!("{:.3}", *at as f64 / 1e6);
         let time = if linked { format!("<a href=\"#at-{nth}\">{time}</a>") } else { time };
-        writeln!(table, "<tr class=\"{kind}\"><td>{time}<td>{who}<td>{text}").expect("writing to a string");
+        writeln!(table, "<tr class=\"{kind}\"><td>{time}<td>{host}<td>{text}").expect("writing to a string");
     }
     table + "</table>\n"
 }

@@ -167,7 +167,7 @@ impl Run {
         self.enter(Phase::Healing, HEAL_US);
     }
 
-    /// Repairs all faults, except on the host `gone`.
+    /// Repairs all faults, except on the host `down`.
     fn repair(&mut self, down: Option<HostId>) {
         // The succession phase repairs a second time, when the changes are already finished.
         if let Some(changes) = self.reconfiguration.as_mut().filter(|_| !self.schedule.calm) {

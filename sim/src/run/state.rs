@@ -118,7 +118,7 @@ impl Run {
         }
     }
 
-    /// Schedules a fault and its repair. `begin` must not be in the past; both times are in microseconds.
+    /// Schedules a fault and its repair. `start_us` must not be in the past; both times are in microseconds.
     pub fn schedule_fault(&mut self, start_us: u64, duration_us: u64, kind: FaultKind) {
         for fault in kind.start_faults() {
             self.schedule.at(start_us, Event::Fault(fault));
