@@ -263,86 +263,68 @@ fn command_text(command: &Command) -> String {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Fault::AgentDies(host) => write!(f, "the agent of {} dies", name(*host)),
-            Fault::AgentDiesAfterOrder(host) => {
-                write!(f, "the agent of {} dies after its operation", name(*host))
-            }
-            Fault::AgentDiesRewinding(host) => {
-                write!(f, "the agent of {} will die during pg_rewind", name(*host))
-            }
-            Fault::OperatorImpatient(host) => {
-                write!(f, "an operator will request a reinit of {} if a rewind fails", name(*host))
-            }
-            Fault::TtlChanged(host) => write!(f, "an operator changes the ttl of {}", name(*host)),
-            Fault::ModeChanged(host) => {
-                write!(f, "an operator changes the synchronous mode of {}", name(*host))
-            }
-            Fault::AgentStarts(host) => write!(f, "the agent of {} starts", name(*host)),
-            Fault::AgentFreezes(host) => write!(f, "the agent of {} freezes", name(*host)),
-            Fault::AgentFreezesAsking(host) => {
-                write!(f, "the agent of {} will freeze after its next store request", name(*host))
-            }
-            Fault::AgentThaws(host) => write!(f, "the agent of {} resumes", name(*host)),
-            Fault::PostgresDies(host) => write!(f, "PostgreSQL on {} dies", name(*host)),
-            Fault::PostgresHangs(host) => write!(f, "PostgreSQL on {} hangs", name(*host)),
-            Fault::PostgresGoesOn(host) => write!(f, "PostgreSQL on {} resumes", name(*host)),
-            Fault::StorageHangs(host) => write!(f, "the storage of {} hangs", name(*host)),
-            Fault::StorageGoesOn(host) => write!(f, "the storage of {} responds again", name(*host)),
-            Fault::ReplayPaused(host) => write!(f, "an operator pauses replay on {}", name(*host)),
-            Fault::ReplayResumed(host) => write!(f, "replay on {} resumes", name(*host)),
-            Fault::WalStalls(host) => write!(f, "{} stays connected but receives no WAL", name(*host)),
-            Fault::WalFlows(host) => write!(f, "{} receives WAL again", name(*host)),
-            Fault::WaitsCancelled(host) => {
-                write!(f, "commits on {} stop waiting for synchronous standbys", name(*host))
-            }
-            Fault::WaitsKept(host) => {
-                write!(f, "commits on {} wait for synchronous standbys again", name(*host))
-            }
-            Fault::StorageSlow(host) => write!(f, "the storage of {} is slow", name(*host)),
-            Fault::StorageQuick(host) => write!(f, "the storage of {} is fast again", name(*host)),
-            Fault::StorageFull(host) => write!(f, "the storage of {} is full", name(*host)),
-            Fault::StorageFreed(host) => write!(f, "the storage of {} has free space again", name(*host)),
-            Fault::PostgresRefuses(host) => {
-                write!(f, "PostgreSQL on {} will fail to start", name(*host))
-            }
-            Fault::PostgresKeepsDying(host) => {
-                write!(f, "PostgreSQL on {} will die after each start", name(*host))
-            }
-            Fault::PostgresDiesAgain(host) => write!(f, "PostgreSQL on {} dies again", name(*host)),
-            Fault::PostgresMended(host) => write!(f, "PostgreSQL on {} is repaired", name(*host)),
-            Fault::GuardDies(host) => write!(f, "the guard of {} dies", name(*host)),
-            Fault::HostDies(host) => write!(f, "host {} dies", name(*host)),
-            Fault::WritesLost(host) => write!(f, "the storage of {} has lost confirmed writes", name(*host)),
-            Fault::HostStarts(host) => write!(f, "host {} starts", name(*host)),
-            Fault::HostSuspends(host) => write!(f, "host {} is suspended", name(*host)),
-            Fault::HostWakes(host) => write!(f, "host {} wakes up", name(*host)),
-            Fault::Cut(from, to) => write!(f, "link {from} -> {to} is cut"),
-            Fault::Heal(from, to) => write!(f, "link {from} -> {to} is restored"),
-            Fault::PrimarySlows(host) => write!(f, "SQL times out on the primary {}", name(*host)),
-            Fault::StandbyLosesSql(host) => write!(f, "the standby on {} accepts no SQL", name(*host)),
-            Fault::SqlReturns(host) => write!(f, "SQL works again on {}", name(*host)),
-            Fault::StoreDown => f.write_str("the store is down"),
-            Fault::StoreUp => f.write_str("the store is up again"),
-            Fault::WatchBreaks(host) => write!(f, "the watch of {} breaks", name(*host)),
-            Fault::RestoreDrill => f.write_str("a restored backup archives the next timeline"),
-            Fault::LeaderKeyGone => f.write_str("the leader key is deleted"),
-            Fault::ControlLost(host) => write!(f, "the pg_control of {} is lost", name(*host)),
-            Fault::ControlPutBack(host) => {
-                write!(f, "an operator restores the pg_control of {}", name(*host))
-            }
-            Fault::StoreWiped => f.write_str("all keys of the store are deleted"),
-            Fault::StoreBackedUp => f.write_str("an operator backs up the store"),
-            Fault::StoreRestored => f.write_str("the store is restored from its last backup"),
+        let on = |host: &HostId, text: &str| text.replace("HOST", &name(*host).to_string());
+        let text = match self {
+            Fault::AgentDies(host) => on(host, "the agent of HOST dies"),
+            Fault::AgentDiesAfterOrder(host) => on(host, "the agent of HOST dies after its operation"),
+            Fault::AgentDiesRewinding(host) => on(host, "the agent of HOST will die during pg_rewind"),
+            Fault::OperatorImpatient(host) => on(host, "an operator will request a reinit of HOST if a rewind fails"),
+            Fault::TtlChanged(host) => on(host, "an operator changes the ttl of HOST"),
+            Fault::ModeChanged(host) => on(host, "an operator changes the synchronous mode of HOST"),
+            Fault::AgentStarts(host) => on(host, "the agent of HOST starts"),
+            Fault::AgentFreezes(host) => on(host, "the agent of HOST freezes"),
+            Fault::AgentFreezesAsking(host) => on(host, "the agent of HOST will freeze after its next store request"),
+            Fault::AgentThaws(host) => on(host, "the agent of HOST resumes"),
+            Fault::PostgresDies(host) => on(host, "PostgreSQL on HOST dies"),
+            Fault::PostgresHangs(host) => on(host, "PostgreSQL on HOST hangs"),
+            Fault::PostgresGoesOn(host) => on(host, "PostgreSQL on HOST resumes"),
+            Fault::StorageHangs(host) => on(host, "the storage of HOST hangs"),
+            Fault::StorageGoesOn(host) => on(host, "the storage of HOST responds again"),
+            Fault::ReplayPaused(host) => on(host, "an operator pauses replay on HOST"),
+            Fault::ReplayResumed(host) => on(host, "replay on HOST resumes"),
+            Fault::WalStalls(host) => on(host, "HOST stays connected but receives no WAL"),
+            Fault::WalFlows(host) => on(host, "HOST receives WAL again"),
+            Fault::WaitsCancelled(host) => on(host, "commits on HOST stop waiting for synchronous standbys"),
+            Fault::WaitsKept(host) => on(host, "commits on HOST wait for synchronous standbys again"),
+            Fault::StorageSlow(host) => on(host, "the storage of HOST is slow"),
+            Fault::StorageQuick(host) => on(host, "the storage of HOST is fast again"),
+            Fault::StorageFull(host) => on(host, "the storage of HOST is full"),
+            Fault::StorageFreed(host) => on(host, "the storage of HOST has free space again"),
+            Fault::PostgresRefuses(host) => on(host, "PostgreSQL on HOST will fail to start"),
+            Fault::PostgresKeepsDying(host) => on(host, "PostgreSQL on HOST will die after each start"),
+            Fault::PostgresDiesAgain(host) => on(host, "PostgreSQL on HOST dies again"),
+            Fault::PostgresMended(host) => on(host, "PostgreSQL on HOST is repaired"),
+            Fault::GuardDies(host) => on(host, "the guard of HOST dies"),
+            Fault::HostDies(host) => on(host, "host HOST dies"),
+            Fault::WritesLost(host) => on(host, "the storage of HOST has lost confirmed writes"),
+            Fault::HostStarts(host) => on(host, "host HOST starts"),
+            Fault::HostSuspends(host) => on(host, "host HOST is suspended"),
+            Fault::HostWakes(host) => on(host, "host HOST wakes up"),
+            Fault::Cut(from, to) => format!("link {from} -> {to} is cut"),
+            Fault::Heal(from, to) => format!("link {from} -> {to} is restored"),
+            Fault::PrimarySlows(host) => on(host, "SQL times out on the primary HOST"),
+            Fault::StandbyLosesSql(host) => on(host, "the standby on HOST accepts no SQL"),
+            Fault::SqlReturns(host) => on(host, "SQL works again on HOST"),
+            Fault::StoreDown => "the store is down".to_owned(),
+            Fault::StoreUp => "the store is up again".to_owned(),
+            Fault::WatchBreaks(host) => on(host, "the watch of HOST breaks"),
+            Fault::RestoreDrill => "a restored backup archives the next timeline".to_owned(),
+            Fault::LeaderKeyGone => "the leader key is deleted".to_owned(),
+            Fault::ControlLost(host) => on(host, "the pg_control of HOST is lost"),
+            Fault::ControlPutBack(host) => on(host, "an operator restores the pg_control of HOST"),
+            Fault::StoreWiped => "all keys of the store are deleted".to_owned(),
+            Fault::StoreBackedUp => "an operator backs up the store".to_owned(),
+            Fault::StoreRestored => "the store is restored from its last backup".to_owned(),
             Fault::StoreRebuilt => {
-                f.write_str("an operator rebuilds the store from the most advanced data directory")
+                "an operator rebuilds the store from the most advanced data directory".to_owned()
             }
-            Fault::WalRecycled => f.write_str("every primary recycles old WAL"),
-            Fault::PromotedByHand(host) => write!(f, "an operator promotes {} manually", name(*host)),
-            Fault::Paused => f.write_str("an operator turns maintenance mode on"),
-            Fault::Resumed => f.write_str("an operator turns maintenance mode off"),
-            Fault::StoppedByHand(host) => write!(f, "an operator stops PostgreSQL on {}", name(*host)),
-            Fault::StartedByHand(host) => write!(f, "an operator starts PostgreSQL on {}", name(*host)),
-        }
+            Fault::WalRecycled => "every primary recycles old WAL".to_owned(),
+            Fault::PromotedByHand(host) => on(host, "an operator promotes HOST manually"),
+            Fault::Paused => "an operator turns maintenance mode on".to_owned(),
+            Fault::Resumed => "an operator turns maintenance mode off".to_owned(),
+            Fault::StoppedByHand(host) => on(host, "an operator stops PostgreSQL on HOST"),
+            Fault::StartedByHand(host) => on(host, "an operator starts PostgreSQL on HOST"),
+        };
+        f.write_str(&text)
     }
 }
