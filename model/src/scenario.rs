@@ -82,7 +82,9 @@ fn planned_fault(world: &World, event: &Event) -> Option<(FaultKind, Option<End>
         Event::Fault(Fault::AgentFreezes(host)) => {
             until_fault(FaultKind::AgentFreezes(*host), Fault::AgentThaws(*host))
         }
-        Event::Fault(Fault::HostDies(host)) => until_fault(FaultKind::HostDies(*host), Fault::HostStarts(*host)),
+        Event::Fault(Fault::HostDies(host)) => {
+            until_fault(FaultKind::HostDies(*host), Fault::HostStarts(*host))
+        }
         Event::Fault(Fault::Paused) => until_fault(FaultKind::Paused, Fault::Resumed),
         Event::Fault(Fault::StoreDown) => until_fault(FaultKind::StoreDown, Fault::StoreUp),
         Event::Fault(Fault::GuardDies(host)) => instant(FaultKind::GuardDies(*host)),

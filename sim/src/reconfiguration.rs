@@ -20,6 +20,10 @@ use std::fmt;
 /// The share of seeds that get a second run with configuration changes, per thousand.
 const SEEDS_PERMILLE: u32 = 250;
 
+/// The time for a change to take full effect in a healthy cluster, in microseconds. A lower TTL reaches the lease record
+/// only when the old kill deadline has passed, and the longest TTL is 30 s (15 s, doubled by another fault).
+pub(crate) const CONVERGENCE_US: u64 = 40_000_000;
+
 /// The label under which delivered changes are counted.
 pub(crate) const LABEL: &str = "configuration changed";
 
@@ -61,7 +65,9 @@ impl Change {
                 config.drift = Span(config.ttl.0 * 2 * rate_ppm / 1_000_000);
                 config.demote_lead = Span::millis(if ttl_ms < 5_000 { 500 } else { 1_000 });
             }
-            Change::Replication { standbys, fixed } => (config.acks, config.chosen) = (standbys, fixed),
+            Change::Replication { standbys, fixed } => {
+                (config.acks, config.chosen) = (standbys, fixed);
+            }
             Change::Priority(priority) => config.priority = priority,
             Change::Failsafe(on) => {
                 config.failsafe = on;
@@ -94,6 +100,8 @@ impl fmt::Display for Change {
 #[derive(Clone, Debug)]
 pub(crate) struct Reconfiguration {
     rng: Rng,
+    /// The highest number of synchronous standbys to configure. Strict mode with two could not survive the loss of a host.
+    max_standbys: usize,
     /// The remaining edits of configuration files with their true times in microseconds, latest first.
     edits: Vec<(u64, HostId, Change)>,
     /// For each host, whether its file has changed since its agent last read it.
@@ -112,6 +120,7 @@ impl Reconfiguration {
     pub(crate) fn new(seed: u64, knobs: &Knobs, length_ms: u64) -> Reconfiguration {
         let mut changes = Reconfiguration {
             rng: Rng::new(seed.rotate_left(48)),
+            max_standbys: if knobs.strict { 1 } else { 2 },
             edits: Vec::new(),
             unread: Default::default(),
             failsafe_deadline: Default::default(),
@@ -132,6 +141,9 @@ impl Reconfiguration {
     pub(crate) fn roll_out(&mut self, start: u64) -> u64 {
         let mut change = Change::random(&mut self.rng);
         let spread_us = if self.rng.permille(500) { 50_000 } else { 4_000_000 };
+        if let Change::Replication { standbys, .. } = &mut change {
+            *standbys = self.max_standbys.min(*standbys);
+        }
         let mut end = start;
         for host in 0..HOSTS {
             if let Change::Priority(priority) = &mut change {
@@ -195,7 +207,10 @@ pub(crate) fn check_delivery(before: &Node, after: &Node, wanted: &Config, now: 
         Role::Primary(_) => {
             matches!(control.instance(), Instance::Primary { .. }) && !control.is_in_failsafe()
         }
-        Role::Standby => control.is_leader_current(now),
+        Role::Standby => {
+            matches!(control.instance(), Instance::Standby { streaming: true, .. })
+                && control.is_leader_current(now)
+        }
         _ => false,
     };
     let (expected, role) = (control.role().label(), after.role().label());

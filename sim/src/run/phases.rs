@@ -4,7 +4,7 @@ use super::outcome::Outcome;
 use super::state::{Phase, Run};
 use crate::invariants::{Violation, progress, succession};
 use crate::plan::{HOSTS, Plan};
-use crate::reconfiguration;
+use crate::reconfiguration::{self, CONVERGENCE_US};
 use crate::recording::Recording;
 use crate::world::event::{Event, Fault, HostId};
 use crate::world::host::Host;
@@ -147,10 +147,9 @@ impl Run {
             Phase::Settling => {
                 self.quiet = progress::healthy(&self.world).is_ok();
                 // A healthy cluster must also stay quiet through one more configuration change.
-                if let Some(changes) = &mut self.reconfiguration {
-                    changes.roll_out(self.world.now);
-                }
-                self.enter(Phase::Quiet, QUIET_US);
+                let now = self.world.now;
+                let last_edit = self.reconfiguration.as_mut().map(|changes| changes.roll_out(now));
+                self.enter(Phase::Quiet, last_edit.map_or(QUIET_US, |at| at - now + CONVERGENCE_US));
             }
             Phase::Quiet | Phase::Over => {
                 if self.quiet && self.reconfiguration.is_some() {

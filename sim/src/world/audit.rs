@@ -54,9 +54,12 @@ impl World {
         // member may therefore rejoin it early: by quarantine and clone at once, or by rewind if no other
         // standby has attached. If the newest epoch has no timeline yet, the previous one counts.
         let is_synchronous = self.setup.configs[usize::from(host)].acks > 0;
-        let last =
-            if is_synchronous && self.may_precede_activation(operation) { self.newest_timeline() } else { None }
-                .unwrap_or_else(|| self.activated_epoch());
+        let last = if is_synchronous && self.may_precede_activation(operation) {
+            self.newest_timeline()
+        } else {
+            None
+        }
+        .unwrap_or_else(|| self.activated_epoch());
         let elected = |at: &Timeline| {
             data.reaches(at.epoch, at.by)
                 .is_some_and(|end| end <= self.end_in_history_of(last, at.epoch, at.by))
@@ -349,7 +352,8 @@ impl World {
         let end =
             |data: &Data| leader.and_then(|by| data.reaches(quorum_record.epoch, by)).unwrap_or(data.end);
         let available = intact.map(|data| end(data).min(heartbeat.end)).max();
-        available.is_some_and(|available| available.0.saturating_sub(data.end.0) > node.config().lag_bytes_max)
+        available
+            .is_some_and(|available| available.0.saturating_sub(data.end.0) > node.config().lag_bytes_max)
     }
 
     /// Checks that the target of a switchover has all commits that the previous primary acknowledged.

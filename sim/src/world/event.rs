@@ -268,12 +268,16 @@ impl fmt::Display for Fault {
             Fault::AgentDies(host) => on(host, "the agent of HOST dies"),
             Fault::AgentDiesAfterOrder(host) => on(host, "the agent of HOST dies after its operation"),
             Fault::AgentDiesRewinding(host) => on(host, "the agent of HOST will die during pg_rewind"),
-            Fault::OperatorImpatient(host) => on(host, "an operator will request a reinit of HOST if a rewind fails"),
+            Fault::OperatorImpatient(host) => {
+                on(host, "an operator will request a reinit of HOST if a rewind fails")
+            }
             Fault::TtlChanged(host) => on(host, "an operator changes the ttl of HOST"),
             Fault::ModeChanged(host) => on(host, "an operator changes the synchronous mode of HOST"),
             Fault::AgentStarts(host) => on(host, "the agent of HOST starts"),
             Fault::AgentFreezes(host) => on(host, "the agent of HOST freezes"),
-            Fault::AgentFreezesAsking(host) => on(host, "the agent of HOST will freeze after its next store request"),
+            Fault::AgentFreezesAsking(host) => {
+                on(host, "the agent of HOST will freeze after its next store request")
+            }
             Fault::AgentThaws(host) => on(host, "the agent of HOST resumes"),
             Fault::PostgresDies(host) => on(host, "PostgreSQL on HOST dies"),
             Fault::PostgresHangs(host) => on(host, "PostgreSQL on HOST hangs"),
