@@ -93,10 +93,10 @@ impl Step {
 #[rustfmt::skip]
 const STEPS: &[Step] = &[
     step("packages",    Always, Setup,       10, "").action(Action::InstallPackages).required(),
-    step("format",      Always, Setup,        1, "cargo fmt --all --check -- --color never"),
-    step("scripts",     Always, Setup,        1, "").action(Action::Prepare(scripts::shellcheck)),
+    step("format",      Always, Setup,        5, "cargo fmt --all --check -- --color never"),
+    step("scripts",     Always, Setup,        5, "").action(Action::Prepare(scripts::shellcheck)),
     step("build",       Always, Setup,       40, "cargo build --release --workspace --all-targets").required(),
-    step("tidy",        Always, Setup,        2, "cargo test --release --workspace --test tidy"),
+    step("tidy",        Always, Setup,        5, "cargo test --release --workspace --test tidy"),
     step("api",         Always, Setup,        5, "cargo build --release --workspace --test released_api"),
 
     step("simulation",  Quick,  Background,  15, "@primacy-sim sweep --seeds 0..1000"),

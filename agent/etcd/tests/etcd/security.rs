@@ -6,17 +6,17 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use primacy_etcd::{Client, Config, Error, Notice, User};
-use primacy_tls::{Check, Files, trial};
+use primacy_tls::{Files, ServerVerification, testing};
 
 use crate::cluster::{Cluster, Security, new_directory, soon};
 
 /// One self-signed certificate that serves as CA, server and client certificate, as in Patroni's tests.
 fn certificate() -> Files {
-    trial::certificate(&new_directory(), "one", &[]).expect("a certificate")
+    testing::self_signed_certificate(&new_directory(), "one", &[]).expect("a certificate")
 }
 
 fn tls(files: &Files) -> primacy_tls::Client {
-    primacy_tls::Client::new(files.clone(), Check::Names, "h2").expect("a certificate")
+    primacy_tls::Client::new(files.clone(), ServerVerification::Names, "h2").expect("a certificate")
 }
 
 #[tokio::test]

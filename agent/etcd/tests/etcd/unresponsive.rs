@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use primacy_etcd::{Client, Config, Error, Instant};
-use primacy_tls::{Check, Files};
+use primacy_tls::{Files, ServerVerification};
 
 use crate::cluster::soon;
 
@@ -17,8 +17,8 @@ fn client_of(address: SocketAddr, tls: Option<primacy_tls::Client>) -> Client {
 
 #[tokio::test]
 async fn timed_out_attempts_leak_no_connections() {
-    let unchecked =
-        primacy_tls::Client::new(Files::default(), Check::Nothing, "h2").expect("no file is needed");
+    let unchecked = primacy_tls::Client::new(Files::default(), ServerVerification::Nothing, "h2")
+        .expect("no file is needed");
     for tls in [None, Some(unchecked)] {
         let listener = TcpListener::bind("127.0.0.1:0").expect("listen");
         let client = client_of(listener.local_addr().expect("an address"), tls);
