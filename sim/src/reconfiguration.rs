@@ -224,12 +224,15 @@ pub(crate) fn check_delivery(before: &Node, after: &Node, wanted: &Config, now: 
 }
 
 /// Checks that in a settled cluster every node runs with all of its configuration file, and the lease has the leader's TTL.
-pub(crate) fn check_settled(world: &World) -> Result<(), String> {
+///
+/// A restarted agent that resumes its lease keeps a longer TTL in the record until the epoch ends, so that is accepted if
+/// `any_resumed` is set.
+pub(crate) fn check_settled(world: &World, any_resumed: bool) -> Result<(), String> {
     for (host, machine) in (0..).zip(&world.hosts) {
         let (Some(node), wanted) = (machine.running(), world.config_file(host)) else { continue };
         let lease = world.store.view.reign.as_ref().filter(|lease| lease.holder == wanted.me);
-        if !is_in_effect(node.config(), &wanted, false) || lease.is_some_and(|lease| lease.ttl != wanted.ttl)
-        {
+        let is_stale = |ttl: Span| ttl < wanted.ttl || (ttl > wanted.ttl && !any_resumed);
+        if !is_in_effect(node.config(), &wanted, false) || lease.is_some_and(|lease| is_stale(lease.ttl)) {
             return Err(format!("{} still uses its old lease timings in a healthy cluster", wanted.me));
         }
     }

@@ -153,7 +153,8 @@ impl Run {
             }
             Phase::Quiet | Phase::Over => {
                 if self.quiet && self.reconfiguration.is_some() {
-                    self.record_reconfiguration(reconfiguration::check_settled(&self.world));
+                    let any_resumed = self.counts.told.contains_key("resumed");
+                    self.record_reconfiguration(reconfiguration::check_settled(&self.world, any_resumed));
                 }
                 self.require_restore();
                 self.phase = Phase::Over;
