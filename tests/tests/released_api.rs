@@ -7,7 +7,7 @@
 //! If a line stops compiling, restore the item, usually as an alias in its crate's `compat.rs`. Do not edit the line.
 //! cargo-semver-checks cannot do this job, because it treats the hidden aliases as removed.
 
-#![allow(deprecated, unused, refining_impl_trait, clippy::all)]
+#![allow(deprecated, unused, drop_bounds, refining_impl_trait, clippy::all)]
 
 /// Stands for a value of any type in code that is compiled but never run.
 const fn any<T>() -> T {
