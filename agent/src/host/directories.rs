@@ -168,12 +168,6 @@ pub fn find_bin_dir(configured: Option<&Path>, data_dir: &Path) -> anyhow::Resul
     Ok(bin_dir)
 }
 
-// TEMP-ALIAS
-#[allow(dead_code)]
-pub fn programs(postgres: &crate::config::Postgres) -> anyhow::Result<PathBuf> {
-    find_bin_dir(postgres.bin_dir.as_deref(), &postgres.data_dir)
-}
-
 /// The programs from Debian or RPM packages for the version of the data; without data, those of the only installed version.
 fn packaged(data_dir: &Path) -> Option<PathBuf> {
     let wanted = std::fs::read_to_string(data_dir.join("PG_VERSION")).ok();

@@ -10,10 +10,6 @@ use std::path::Path;
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const PID_NAMESPACE: &str = "/proc/self/ns/pid";
 
-// TEMP-ALIAS
-#[allow(unused_imports)]
-pub use id as here;
-
 /// An ID for the combination of kernel boot, PID namespace and run directory. An agent can see every process
 /// that an earlier agent with the same ID has started.
 ///

@@ -2,10 +2,6 @@
 
 use anyhow::Context;
 
-// TEMP-ALIAS
-#[allow(unused_imports)]
-pub use nonzero_u64 as draw;
-
 /// Returns an unpredictable number other than 0.
 pub fn nonzero_u64() -> anyhow::Result<u64> {
     let mut bytes = [0; 8];

@@ -2,10 +2,6 @@
 
 use sd_notify::NotifyState;
 
-// TEMP-ALIAS
-#[allow(unused_imports)]
-pub use self::{notify_ready as is_ready, notify_stopping as stops};
-
 /// Reports that the REST API is up and the agent manages PostgreSQL. PostgreSQL may not accept connections
 /// yet.
 pub fn notify_ready() {

@@ -82,23 +82,6 @@ impl InstanceManager {
         Ok(InstanceManager { ctx, guard, follower, slots, monitor, executor, reconfigurer })
     }
 
-    // TEMP-ALIAS
-    #[allow(dead_code)]
-    pub async fn begin(
-        settings: std::sync::Arc<crate::config::Settings>,
-        run_dir: PathBuf,
-        status: StatusHandle,
-        directory: Directory,
-    ) -> anyhow::Result<InstanceManager> {
-        Self::start(LiveSettings::new((*settings).clone()), run_dir, status, directory).await
-    }
-
-    // TEMP-ALIAS
-    #[allow(dead_code)]
-    pub fn saved(&self) -> anyhow::Result<PersistentState> {
-        self.persistent_state()
-    }
-
     /// The PostgreSQL adapter, for work that is not an operation of the core, such as a configuration reload.
     pub fn postgres(&self) -> Postgres {
         self.ctx.postgres.clone()

@@ -33,16 +33,6 @@ mod reconfigure;
 mod replication;
 mod timing;
 
-#[allow(unused_imports)] // TEMP-ALIAS: the attribute only
 pub use adapter::{check_config, desired_config, reload_postgres, try_parameters};
 pub use datadir::{losses, offline, state_file};
 pub use manager::InstanceManager;
-
-// TEMP-ALIAS: everything below.
-#[allow(unused_imports)]
-pub use self::{adapter::check_config as fits, datadir::state_file as saved};
-#[allow(unused_imports, dead_code)]
-pub mod member_addresses {
-    pub use crate::status::SOURCE_ADDRESSES_FIELD as FIELD;
-    pub fn track<A, B, C, D>(_: A, _: B, _: C, _: D, _: &std::path::Path) {}
-}

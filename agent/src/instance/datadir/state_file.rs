@@ -45,10 +45,6 @@ pub fn is_initialized(state: &PersistentState) -> bool {
     state.copy != DataDirId(0) || !state.lineage.is_empty()
 }
 
-// TEMP-ALIAS
-#[allow(unused_imports)]
-pub use self::{FILE_NAME as FILE, rewind_marker as marker};
-
 /// The content of [`FILE_NAME`], for the PostgreSQL adapter to write.
 ///
 /// # Errors
