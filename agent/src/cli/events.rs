@@ -114,8 +114,7 @@ mod tests {
 
     #[test]
     fn formats_time_and_message() {
-        let line =
-            r#"{"id": 7, "at": "then", "kind": "stopped", "sentence": "agent stopped", "fields": {}}"#;
+        let line = r#"{"id": 7, "at": "then", "kind": "stopped", "sentence": "agent stopped", "fields": {}}"#;
         assert_eq!(format_event(line), "then  agent stopped");
         assert_eq!(format_event("garbage"), "garbage");
     }

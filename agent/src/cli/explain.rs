@@ -31,7 +31,7 @@ pub fn run(args: &ExplainArgs) -> Result<(), Failure> {
     if !moment.covered {
         let dir = run_dir.display();
         let why = format!(
-            "the journal in {dir} does not cover {at}; run this on the member's host, with a recent time"
+            "the journal in {dir} does not cover {at:.0}; run this on the member's host, with a recent time"
         );
         return Err(Failure::not_done([vec![why], moment.notes].concat().join("; ")));
     }

@@ -30,7 +30,6 @@ mod yaml;
 
 pub use address::{Address, Endpoint};
 pub use allowlist::Allowlist;
-pub use commands::CallbackCommands;
 pub use etcd::StoreSettings;
 pub use log::{Log, LogFiles};
 pub use postgres::{ForRole, Login, Postgres};

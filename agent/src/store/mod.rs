@@ -14,7 +14,7 @@ pub mod snapshot;
 pub mod switchover;
 
 pub use backend::StoreError;
+pub use etcd::{EtcdClient as StoreClient, Membership, check_v2_before_adoption};
 #[cfg(test)]
-pub use etcd::testing;
-pub use etcd::{EtcdClient as StoreClient, Membership, check_v2_before_adoption, saved_cluster_id};
+pub use etcd::{saved_cluster_id, testing};
 pub use patroni_keys::Published;

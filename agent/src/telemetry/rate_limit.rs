@@ -40,11 +40,6 @@ impl LogRateLimiter {
     pub fn reset(&self) {
         self.0.take();
     }
-
-    // TEMP-ALIAS
-    pub fn forget(&self) {
-        self.reset();
-    }
 }
 
 #[cfg(test)]

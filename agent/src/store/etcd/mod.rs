@@ -17,6 +17,7 @@ mod v2;
 mod watch;
 
 pub use client::EtcdClient;
+#[cfg(test)]
 pub use maintenance::saved_cluster_id;
 pub use membership::Membership;
 pub use v2::check_v2_before_adoption;

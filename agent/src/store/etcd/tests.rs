@@ -144,7 +144,8 @@ fn rejects_record_under_wrong_key() {
     let epoch =
         EpochRecord { epoch: Epoch(2), holder: "a".into(), nonce: Nonce(1), fork: None, checkpointed: false };
     let value = encode(&Record::Epoch(epoch));
-    let error = decode(&Key::Epoch(Epoch(3)), b"/s/c/primacy/epochs/3", &value).expect_err("an invalid record");
+    let error =
+        decode(&Key::Epoch(Epoch(3)), b"/s/c/primacy/epochs/3", &value).expect_err("an invalid record");
     let text = "invalid value of /s/c/primacy/epochs/3 in the store: the record belongs under another key";
     assert_eq!(error.to_string(), text);
 }
