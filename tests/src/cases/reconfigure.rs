@@ -78,21 +78,19 @@ fn edit_config(node: &Node, assignment: &str) -> Result<()> {
     node.cli(&["edit-config", "--force", "--set", assignment])?.checked().map(drop)
 }
 
-/// Waits until the value at the JSON `pointer` in one of Primacy's etcd records equals `expected`.
-fn wait_record(cluster: &Cluster, key: &str, pointer: &str, expected: u64) -> Result<()> {
-    wait_until(&format!("{pointer} is {expected} in the etcd record {key}"), TIMEOUT, || {
+/// Waits until a numeric field of one of Primacy's etcd records equals `expected`. An omitted field counts as 0.
+fn wait_record(cluster: &Cluster, key: &str, field: &str, expected: u64) -> Result<()> {
+    wait_until(&format!("{field} is {expected} in the etcd record {key}"), TIMEOUT, || {
         let text = cluster.etcdctl(&["get", "--print-value-only", &format!("/service/lab/primacy/{key}")])?;
-        ensure!(
-            serde_json::from_str::<Value>(&text)?.pointer(pointer) == Some(&json!(expected)),
-            "it is {text}"
-        );
+        let record: Value = serde_json::from_str(&text)?;
+        ensure!(record.get(field).map_or(Some(0), Value::as_u64) == Some(expected), "it is {text}");
         Ok(true)
     })
 }
 
 /// Waits until the leader's lease record has this duration.
 fn wait_lease_ttl(cluster: &Cluster, seconds: u64) -> Result<()> {
-    wait_record(cluster, "reign", "/ttl", seconds * 1_000_000)
+    wait_record(cluster, "reign", "ttl", seconds * 1_000_000)
 }
 
 fn wait_zone_tag(node: &Node, zone: &str) -> Result<()> {
@@ -120,7 +118,7 @@ fn dynamic(cluster: &Cluster) -> Result<()> {
     for (mode, sync_state, acks) in [("quorum", "quorum", 1), ("off", "async", 0)] {
         edit_config(standby, &format!("synchronous_mode={mode}"))?;
         primary.wait_sql("SELECT sync_state FROM pg_stat_replication", sync_state)?;
-        wait_record(cluster, "rule", "/quorum/acks", acks)?;
+        wait_record(cluster, "rule", "acks", acks)?;
         primary.sql(&format!("CREATE TABLE mode_{mode} ()"))?;
         baseline.check_undisturbed(&format!("setting synchronous_mode to {mode}"))?;
     }
@@ -138,7 +136,7 @@ fn sighup(cluster: &Cluster) -> Result<()> {
         send_sighup(node, Processes::of(node)?.agent)?;
         wait_zone_tag(node, &zone)?;
         // The core publishes the priority, so this shows that the change has reached it.
-        wait_record(cluster, &format!("members/{}", node.name()), "/priority", priority)?;
+        wait_record(cluster, &format!("members/{}", node.name()), "priority", priority)?;
         baseline.check_undisturbed("changing tags")?;
     }
     Ok(())
