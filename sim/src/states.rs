@@ -23,7 +23,7 @@ pub fn observed_transitions() -> BTreeSet<Transition> {
 pub fn document() -> String {
     let mut text = String::from(
         "# The state machine\n\n`cargo sim states --write` generates this page from the role transitions of 600 seeded \
-             simulations, and a test fails\nif it is out of date. The roles are defined in `core/src/role/mod.rs`. Each arrow \
+             simulations, and a test fails\nif it is out of date. The roles are defined in `core/src/state/role.rs`. Each arrow \
              lists the inputs that caused the\ntransition.\n\n## Roles\n\n```mermaid\nstateDiagram-v2\n    [*] --> starting\n",
     );
     let mut edges: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
