@@ -15,7 +15,7 @@ pub struct Position {
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "t{} {}", self.timeline, format_lsn(self.lsn))
+        write!(f, "{} on timeline {}", format_lsn(self.lsn), self.timeline)
     }
 }
 

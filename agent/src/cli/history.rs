@@ -91,7 +91,10 @@ mod tests {
         let (changes, losses) = (patroni::history(&snapshot.view, &snapshot.contents), losses(&snapshot));
         let drawn = tables(&changes, &losses);
         assert!(drawn.contains("| 1  | 83886176 | why    | then      | b          |"), "{drawn}");
-        assert!(drawn.contains("12 transactions in 34 kB of WAL, t1 0/5000060 to t1 0/5008A10"), "{drawn}");
+        assert!(
+            drawn.contains("12 transactions in 34 kB of WAL from 0/5000060 to 0/5008A10 on timeline 1"),
+            "{drawn}"
+        );
         let lines = tsv(&CHANGES, changes.iter().map(cells));
         assert_eq!(lines, "TL\tLSN\tReason\tTimestamp\tNew Leader\n1\t83886176\twhy\tthen\tb");
         let document = document(&changes, &losses);

@@ -411,7 +411,7 @@ fn async_quorum_write_ignores_member_records() {
     assert!(heartbeat.txn().compare.iter().all(|(key, _)| !matches!(key, Key::Member(_))));
 }
 
-/// `b` without room or without the right to lead, when it and `c` have pledged.
+/// Member `b` with a full disk or priority 0, after it and `c` have sealed their WAL.
 fn unfit_candidate(change: impl Fn(Config) -> Config, full: bool) -> Host {
     let mut b = candidate("b", change);
     b.full = full;

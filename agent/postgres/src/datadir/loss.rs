@@ -73,18 +73,29 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let noun = if self.transactions == 1 { "transaction" } else { "transactions" };
         write!(f, "{} {noun} in {} of WAL", self.transactions, Bytes(self.bytes))?;
-        write!(f, ", {} to {}", self.fork, self.end)?;
-        if let Some((first, last)) = &self.between {
-            write!(f, ", committed between {first} and {last}")?;
+        write!(f, " {}", range(self.fork, self.end))?;
+        match &self.between {
+            Some((first, last)) if first == last => write!(f, ", committed at {first}")?,
+            Some((first, last)) => write!(f, ", committed between {first} and {last}")?,
+            None => {}
         }
         if self.prepared > 0 {
             write!(f, "; {} more were prepared and not finished", self.prepared)?;
         }
         for gap in &self.missing {
             let to = Position { lsn: gap.to, ..gap.from };
-            write!(f, "; the WAL from {} to {to} is missing and may contain more", gap.from)?;
+            write!(f, "; the WAL {} is missing and may contain more", range(gap.from, to))?;
         }
         Ok(())
+    }
+}
+
+/// Describes the WAL between two positions, naming a shared timeline once.
+fn range(from: Position, to: Position) -> String {
+    if from.timeline == to.timeline {
+        format!("from {} to {to}", crate::lsn::format_lsn(from.lsn))
+    } else {
+        format!("from {from} to {to}")
     }
 }
 
@@ -323,12 +334,11 @@ mod tests {
             between: Some(("a".to_owned(), "b".to_owned())),
             ..Loss::default()
         };
-        let sentence =
-            "12 transactions in 34 kB of WAL, t3 0/5000060 to t3 0/5008A10, committed between a and b";
+        let sentence = "12 transactions in 34 kB of WAL from 0/5000060 to 0/5008A10 on timeline 3, committed between a and b";
         assert_eq!(loss.to_string(), sentence);
         let gap = Gap { from: location(0x500_0060), to: 0x600_0000 };
         let loss = Loss { missing: vec![gap], prepared: 1, ..loss };
-        let more = "; 1 more were prepared and not finished; the WAL from t3 0/5000060 to t3 0/6000000 is missing and \
+        let more = "; 1 more were prepared and not finished; the WAL from 0/5000060 to 0/6000000 on timeline 3 is missing and \
                     may contain more";
         assert_eq!(loss.to_string(), format!("{sentence}{more}"));
         let text = serde_json::to_string(&loss).unwrap();
