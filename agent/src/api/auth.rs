@@ -29,8 +29,8 @@ pub(super) async fn authorize(
     if is_mutating(request.method()) {
         let settings = api.settings.get();
         let client = request.extensions().get::<ClientInfo>().copied().unwrap_or_default();
-        // A failsafe request proves its origin with the lease's nonce. The allowlist could also need DNS, which may fail
-        // together with etcd.
+        // `/failsafe` is exempt from the allowlist: the request proves its origin with the nonce of the
+        // leader's lease, and checking the allowlist may need DNS, which can fail together with etcd.
         let is_exempt = request.uri().path() == "/failsafe";
         if !is_exempt && !is_allowed(&settings.rest.allowlist, &api.directory, client.address).await {
             return Err(ApiResponse::text(StatusCode::FORBIDDEN, "Access is denied"));

@@ -113,7 +113,8 @@ fn to_response(reply: &Reply, candidate: &str) -> ApiResponse {
         Reply::Busy => {
             (StatusCode::SERVICE_UNAVAILABLE, "Failover failed (another one is in progress)".to_owned())
         }
-        // Of these, the core sends only `Unknown` in reply to a failover.
+        // `Unknown` means that no leader has emerged yet. The other replies in this arm belong to other
+        // commands, and are listed only to keep the match exhaustive.
         Reply::Reinitializes
         | Reply::Restarted
         | Reply::NotStarted(_)

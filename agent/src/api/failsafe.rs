@@ -30,7 +30,8 @@ pub(super) async fn get(State(api): State<Api>) -> ApiResponse {
     ApiResponse::json(StatusCode::OK, &Value::Object(members.collect()))
 }
 
-/// Asks the node for a grant, with which it refrains from becoming a candidate.
+/// Handles the request of a leader that cannot reach etcd for a failsafe grant: this member's promise not to
+/// become a candidate for one `ttl`.
 pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBody) -> ApiResult {
     let (request, settings) = (parse(&body)?, api.settings.get());
     if (&request.scope, &request.member) != (&settings.scope, &settings.name) {

@@ -63,7 +63,8 @@ fn to_response(reply: &Reply, needs_operator: Option<NeedsOperator>) -> ApiRespo
             Some(why) => format!("this member needs an operator: {why}"),
             None => "this member needs an operator".into(),
         }),
-        // Of these, the core sends only `Busy` and `Unknown` in reply to a reinitialization.
+        // Only `Busy` and `Unknown` can occur here. The other replies in this arm belong to other commands,
+        // and are listed only to keep the match exhaustive.
         Reply::Busy
         | Reply::SwitchedTo(_)
         | Reply::Restarted

@@ -21,7 +21,8 @@ pub(super) struct RestartRequest {
     timeout: Option<Duration>,
 }
 
-/// The command line recognizes two of the messages by the words "conditions" and "still starting".
+/// Restarts PostgreSQL, or schedules the restart. Keep the words "conditions" and "still starting" in the
+/// error messages: `primacy restart` searches for them.
 pub(super) async fn post(State(api): State<Api>, OptionalBody(body): OptionalBody) -> ApiResult {
     let RestartRequest { at, conditions, timeout } = parse(&body)?;
     if let Some(at) = at {

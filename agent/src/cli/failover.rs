@@ -26,12 +26,14 @@ pub async fn run(args: &FailoverArgs) -> Result<(), Failure> {
         return outcome(code, text);
     }
     let (code, text) = request(false).await?;
-    // A member that needs consent to data loss names that request field in its response.
+    // If the failover may lose data, the member's response contains `"consent"`, the request field that
+    // accepts the loss.
     if !text.contains("\"consent\"") {
         if code == 200 || !args.accept_loss {
             return outcome(code, text);
         }
-        // The request was tried as a switchover, and the leader may have failed since.
+        // The member attempted a switchover, because there was a leader. Read the store again: if that leader
+        // has failed since, the failover can be forced.
         let contents = read_cluster(&settings).await?.contents;
         if contents.leader.is_some() && !leader_is_unresponsive(&contents) {
             let remedy = "To force a failover, stop the leader's agent and PostgreSQL, then retry";

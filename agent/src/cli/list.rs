@@ -64,7 +64,7 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
     Ok(time + text.trim_end_matches('\n'))
 }
 
-/// An archive lag below this many seconds is normal.
+/// The archive lag, in seconds, from which the list shows it. A smaller lag is normal.
 const ARCHIVE_LAG_SHOWN_SECONDS: u64 = 10;
 
 const COLUMNS: [&str; 15] = [

@@ -17,7 +17,8 @@ const OUTCOME_TIMEOUT: Duration = Duration::from_secs(60);
 pub async fn run(args: &ReloadArgs) -> Result<(), Failure> {
     let (settings, names) = settings_and_names(&args.of)?;
     if names == [settings.name.as_str()] && args.role == Role::Any {
-        // The member's address is in the configuration, so this also works while the store is down.
+        // Only the local member is named. Its address is in the configuration file, so skip the store, which
+        // may be down.
         return print(&format!(
             "{}: {}",
             settings.name,
@@ -29,7 +30,8 @@ pub async fn run(args: &ReloadArgs) -> Result<(), Failure> {
     for (name, address) in &members(&contents, &names, args.role)? {
         match reload(&settings.rest, address).await {
             Ok(report) => print(&format!("{name}: {report}"))?,
-            // Each member has its own file, so the others may still succeed.
+            // Continue after a failure: each member has its own configuration file, so the others may still
+            // succeed.
             Err(Failure(failed, why)) => code = Failure(failed, format!("{name}: {why}")).report(),
         }
     }

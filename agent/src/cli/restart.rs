@@ -53,7 +53,8 @@ async fn restart_in_order(
     let (mut previous, mut restarted_at) = (None, None);
     for (name, address) in members {
         if let Some((restarted, address)) = previous.take() {
-            // Synchronous commits may depend on the previous member while the next one is down.
+            // Wait until the previously restarted member is back, because synchronous commits may depend on
+            // it while the next member is down.
             let is_back =
                 |status: &Value| status["role"] == "primary" || status["replication_state"] == "streaming";
             let status = wait_for_status(&settings.rest, address, is_back).await;

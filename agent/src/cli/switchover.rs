@@ -15,7 +15,8 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     let contents = match read_cluster(&settings).await {
         Ok(snapshot) => snapshot.contents,
         Err(failure) if args.leader.is_none() => return Err(failure),
-        // This configuration's member may still reach the store, so the request is sent to it.
+        // The store is unreachable from here, but `--leader` was given. Send the request to the member of the
+        // configuration file, whose agent may still reach the store.
         Err(_) => Contents::default(),
     };
     let leader = args.leader.clone().or_else(|| contents.leader.as_ref().map(|(name, _)| name.clone()));

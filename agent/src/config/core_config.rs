@@ -54,7 +54,8 @@ fn from_dynamic(name: &str, dcs: &raw::Dcs, tags: &raw::Tags, errors: &mut Error
         Some(seconds) => config.start_patience = Span::secs(seconds.min(SECONDS_PER_DAY)),
         None => {}
     }
-    // By default long operations run for as long as they make progress.
+    // These default timeouts are so long that, in practice, a stop or a clone runs for as long as it makes
+    // progress.
     config.stop_patience = Span::secs(SECONDS_PER_DAY);
     config.clone_patience = Span::secs(21 * SECONDS_PER_DAY);
     if let Some(seconds @ 1..) = dcs.primary_stop_timeout.or(dcs.master_stop_timeout) {

@@ -50,7 +50,8 @@ pub(super) fn config(etcd3: raw::Etcd, etcd: raw::Etcd, errors: &mut Errors) -> 
             false
         }
     };
-    // A host without a scheme uses TLS if any other host does.
+    // TLS applies to all hosts or to none. A host without a scheme follows the others, but an explicit
+    // `http://` conflicts with TLS.
     if encrypted && hosts.iter().any(|host| host.contains("http://")) {
         errors.push(format!("{section}.hosts: mixes http and https; use the same scheme for all hosts"));
     }
@@ -71,7 +72,7 @@ pub(super) fn config(etcd3: raw::Etcd, etcd: raw::Etcd, errors: &mut Errors) -> 
         password: None,
     };
     let patroni_uses_v2 = section == "etcd";
-    // An error in the files is reported for `tls` below.
+    // Errors for `v2_tls` are ignored: `tls` below loads the same certificate files and reports them.
     let v2_tls = (encrypted && patroni_uses_v2)
         .then(|| Client::new(files.clone(), ServerVerification::Names, "http/1.1"));
     let tls = encrypted.then(|| Client::new(files, ServerVerification::Names, "h2"));
@@ -92,7 +93,7 @@ fn endpoint(section: &str, host: &str, errors: &mut Errors) -> String {
     let text = host.trim().trim_start_matches("https://");
     let endpoint = parse_address(text, 2379).map(|address| address.to_string()).unwrap_or_default();
     if !endpoint.parse::<Endpoint>().is_ok_and(|parsed| parsed.to_string() == endpoint) {
-        // The part before an `@` may be a password.
+        // Do not quote a host that contains `@` in the message: the part before it may be a password.
         let found =
             if text.contains('@') { "a URL with credentials".to_owned() } else { format!("{text:?}") };
         errors.push(format!("{section}.hosts: expected host:port, found {found}"));

@@ -146,8 +146,8 @@ const ACCESS_KEYS: &[&str] =
 
 const CALLBACKS: &[&str] = &["on_start", "on_stop", "on_restart", "on_reload", "on_role_change"];
 
-/// `sslpassword` would appear in PostgreSQL's log whenever `primary_conninfo` changes, and `sslnegotiation`
-/// needs PostgreSQL 17.
+/// The libpq options that are accepted but ignored. `sslpassword` would appear in PostgreSQL's log whenever
+/// `primary_conninfo` changes, and `sslnegotiation` needs PostgreSQL 17.
 const CONNECTION_IGNORED: &[&str] = &["sslpassword", "sslnegotiation"];
 
 const POSTGRESQL_IGNORED: &[&str] = &[

@@ -123,13 +123,16 @@ impl Settings {
         }
         let mut file: raw::File = read(yaml)?;
         if let Some(dynamic) = dynamic {
-            // Parsed as YAML, so that its values become the same strings as those of a file.
+            // Parse the dynamic configuration as YAML, so that its scalars are converted to strings exactly
+            // as in a file.
             file.bootstrap.dcs = read(&Value::Object(dynamic.clone()).to_string())?;
         }
         let applied = environment::apply(&mut file, variables).map_err(Invalid)?;
         let mut unsupported = unsupported::in_document(&document);
         unsupported.extend(applied.ignored.iter().filter_map(|name| unsupported::in_variable(name)));
-        // The file's own `bootstrap.dcs` still describes the intended new cluster, so it prevents a bootstrap.
+        // An unsupported key in the file's `bootstrap.dcs` prevents a bootstrap even if the dynamic
+        // configuration has replaced that section, because the file still describes the cluster that the user
+        // wants to create.
         for mut key in in_file {
             if !unsupported.contains(&key) {
                 key.prevents = Prevents::Bootstrap;
@@ -266,8 +269,8 @@ fn basebackup_options(sections: [&raw::Options; 2], ignored: &mut Vec<String>) -
     others
 }
 
-/// The primary identifies standbys by `application_name`, which PostgreSQL truncates and sanitizes. A member whose
-/// name is altered that way could never be elected.
+/// Whether `text` is a valid member name. The primary identifies standbys by `application_name`, which
+/// PostgreSQL truncates and sanitizes. A member whose name is altered that way could never be elected.
 pub(super) fn is_member_name(text: &str) -> bool {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
     (1..=63).contains(&text.len()) && text.chars().all(allowed)

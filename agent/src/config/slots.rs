@@ -17,7 +17,8 @@ pub struct Slots {
     pub permanent: BTreeSet<String>,
 }
 
-/// Logical slots are not supported; their keys are added to `ignored`.
+/// Reads the slot settings of the dynamic configuration. Logical slots are not supported; their keys are
+/// added to `ignored`.
 pub(super) fn config(given: &Dcs, ignored: &mut Vec<String>, errors: &mut Errors) -> Slots {
     let member_ttl = member_ttl(given.member_slots_ttl.as_deref(), errors);
     let mut slots = Slots { member_ttl, permanent: BTreeSet::new() };

@@ -73,7 +73,8 @@ impl Source {
             return Err(relative(key.to_string()));
         }
         let (mut settings, document) = self.read(Some(after)).map_err(relative)?;
-        // If the old configuration is invalid, its warnings are unknown, and no warning may block the repair.
+        // Reject only the warnings that this change introduces. If the old configuration is invalid, its
+        // warnings are unknown, so reject none: the change may be the repair.
         if let Ok((old, _)) = self.read(Some(before)) {
             settings.reject_warnings(|warning| old.warnings.contains(warning)).map_err(relative)?;
         }

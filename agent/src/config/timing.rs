@@ -1,4 +1,5 @@
-//! The kill budget, and the timeouts that grow with `ttl` so that a slow etcd can be used.
+//! Applies `primacy.kill_budget`, the time allowed for killing all PostgreSQL processes, and lengthens
+//! timeouts in proportion to `ttl` so that a slow etcd can be used.
 
 use super::errors::Errors;
 use super::time::parse_duration;
@@ -14,16 +15,17 @@ const REQUEST_EXTRA_MAX: Span = Span::millis(4_000);
 /// fast.
 const ELECTION_EXTRA_MAX: Span = Span::millis(800);
 
-/// Completes the core's settings. With the default `ttl` and no `kill_budget`, nothing changes.
+/// Lengthens the core's timeouts for a long `ttl`, and applies `kill_budget`. With the default `ttl` and no
+/// `kill_budget`, nothing changes.
 pub(super) fn apply(core: &mut Config, kill_budget: Option<&str>, errors: &mut Errors) {
-    // 160 ms for each second above the default.
+    // The timeouts grow by 160 ms for each second by which `ttl` exceeds its default.
     let extra = Span(core.ttl.0.saturating_sub(Span::secs(TTL_SECONDS).0) * 16 / 100);
     core.store_patience = core.store_patience + extra.min(REQUEST_EXTRA_MAX);
     let extra = extra.min(ELECTION_EXTRA_MAX);
     core.election_window = core.election_window + extra;
     core.handover_patience = core.handover_patience + extra;
     if core.suspect_after > Span::ZERO {
-        // Two consecutive heartbeats must fit into this time.
+        // Two consecutive heartbeats must fit into `suspect_after`, and each takes longer on a slow etcd.
         core.suspect_after = core.suspect_after + extra;
     }
     let Some(text) = kill_budget else { return };

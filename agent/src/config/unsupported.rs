@@ -18,7 +18,7 @@ const STORES: [(&str, &str); 5] = [
 pub enum Prevents {
     /// Creating a new cluster.
     Bootstrap,
-    /// Also cloning and adopting.
+    /// Creating a new cluster, and also joining one by cloning or adopting a data directory.
     Joining,
 }
 
@@ -131,7 +131,8 @@ fn in_postgresql(path: &str, postgresql: &Value) -> Vec<Unsupported> {
 pub(super) fn in_variable(variable: &str) -> Option<Unsupported> {
     let lowercase = variable.to_ascii_lowercase();
     let (name, key) = lowercase.split_once('_')?.1.split_once('_')?;
-    // Kubernetes sets such variables for a service named patroni-consul, for example.
+    // Variables with `SERVICE` or `PORT` in their name are not settings: Kubernetes sets them for each
+    // service, for example for one named `patroni-consul`.
     if key.split('_').any(|word| ["service", "port"].contains(&word)) {
         return None;
     }

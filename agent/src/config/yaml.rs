@@ -22,7 +22,7 @@ pub(super) fn read<T: DeserializeOwned>(yaml: &str) -> Result<T, Invalid> {
     serde_saphyr::from_str_with_options(yaml, options).map_err(|error| {
         let error = error.without_snippet();
         let message = match error {
-            // The supposed tag may be a password.
+            // Do not quote the YAML tag: an unquoted password that begins with `!` is parsed as one.
             serde_saphyr::Error::UnsupportedTag { .. } => {
                 "a value that begins with ! must be in quotes".into()
             }

@@ -188,7 +188,8 @@ impl RestartScheduler {
         let _lock = self.update_lock.lock().await;
         let is_scheduled = self.status.lock().scheduled_restart.is_some();
         if !is_scheduled {
-            // A leftover file is harmless: the postmaster's start time no longer matches it.
+            // A leftover file cannot cause a second restart: the postmaster start time saved in it is no
+            // longer current.
             let _ = self.remove_file().await;
         }
     }

@@ -56,7 +56,8 @@ fn outcome(reply: &Reply, leader: Option<&str>, candidate: Option<&str>) -> (Sta
         Reply::Busy => {
             (StatusCode::SERVICE_UNAVAILABLE, "Switchover failed (another one is in progress)".to_owned())
         }
-        // Of these, the core sends only `Unknown` in reply to a switchover.
+        // Only `Unknown` can occur here. The other replies in this arm belong to other commands, and are
+        // listed only to keep the match exhaustive.
         Reply::MayLose { .. }
         | Reply::Reinitializes
         | Reply::Restarted
@@ -132,7 +133,7 @@ impl SwitchoverScheduler {
                 return;
             }
         }
-        // The deletion may have been slow, so decide again.
+        // Deleting the key may have taken long, so check again that the switchover should still run.
         let is_active = is_active_primary();
         let outcome = match decide(&request, &self.me, is_active, Timestamp::now(), age) {
             Decision::Cancel(reason) => format!("cancelled: {}", describe(reason)),

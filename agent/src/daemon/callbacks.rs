@@ -151,7 +151,8 @@ impl Runner {
                         self.call("on_restart", role).await;
                     }
                 }
-                // A reload waits for a running callback, because that may be a role change.
+                // `on_reload` waits for a running callback instead of killing it, because that callback may
+                // be handling a role change.
                 Ok(()) = reloads.changed(), if self.running.is_none() => {
                     if let Some(role) = reported.role {
                         self.call("on_reload", role).await;

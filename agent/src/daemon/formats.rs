@@ -21,7 +21,7 @@ pub fn check_files(data_dir: &Path, run_dir: &Path) -> anyhow::Result<()> {
         run_dir.join(restart::FILE),
     ];
     for path in paths {
-        // The code that uses an unreadable file reports it.
+        // Read errors are ignored here; the code that later loads the file reports them.
         let content = std::fs::read(&path).unwrap_or_default();
         format::check(&content).with_context(|| path.display().to_string())?;
     }

@@ -202,7 +202,8 @@ impl ExternalIo for AgentIo {
             let leader = self.directory.lock().last_seen.get(target.holder.as_str())?.clone();
             Some((target.epoch, leader))
         });
-        // A successor result must not cancel a probe of the leader, because that would delay the failover.
+        // Discard a successor that is found while the leader is being probed. Returning it would cancel the
+        // probe and delay the failover.
         let successor = async { Some(self.successors.find().await).filter(|_| target().is_none()) };
         tokio::select! {
             result = leader => result,
@@ -232,7 +233,8 @@ impl ExternalIo for AgentIo {
 
     fn reconfigured(&self, now: Time, node: &Node) {
         let Some(ConfigChange { config, applied }) = self.current_change.take() else { return };
-        // A replay needs the requested configuration. `node.config()` may still have the previous lease timings.
+        // Record the requested configuration, which a replay of the journal needs, and not `node.config()`,
+        // which may still have the previous lease timings.
         if let Some(journal) = &self.journal {
             journal.config(now, &config);
         }

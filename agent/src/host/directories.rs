@@ -54,7 +54,8 @@ pub fn check_existing(data_dir: &Path, port: u16) -> anyhow::Result<()> {
     if owner == geteuid().as_raw() {
         return check_owner(&resolved);
     }
-    // The owner's groups are unknown here, so any write permission beyond the parent's owner is accepted.
+    // The groups of the data directory's owner are unknown here, so assume that it can write to a parent
+    // directory that is writable by group or others.
     if parent_dir.uid() != owner && parent_dir.mode() & 0o022 == 0 {
         return Err(unwritable(owner, parent));
     }

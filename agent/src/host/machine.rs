@@ -25,9 +25,9 @@ pub fn id(run_dir: &Path) -> anyhow::Result<MachineId> {
     Ok(MachineId(fnv1a(&all)))
 }
 
-/// Moves the endpoints on this host to the front, and returns whether there are any. Endpoints are
-/// `host:port`, with or without a scheme. A remote etcd endpoint fails together with its host, and noticing
-/// that would delay the failover.
+/// Moves the etcd endpoints on this host to the front, and returns whether there are any. Endpoints are
+/// `host:port`, with or without a scheme. A remote endpoint may be on the primary's host and fail together
+/// with it, and switching to another endpoint would then delay the failover.
 pub fn sort_local_first(endpoints: &mut [String]) -> bool {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     endpoints.sort_by_key(|endpoint| !is_local(endpoint, name.trim()));

@@ -96,7 +96,8 @@ impl InstanceManager {
     }
 
     async fn run(&self, operation: &Operation) -> Result<(), Failure> {
-        // Fencing must not wait for a server that may be hung.
+        // Apply reloaded settings first, except before a stop or a kill: fencing must not wait for a server
+        // that may be hung.
         if !matches!(operation.op, Op::Stop | Op::Kill) {
             self.reconfigurer.apply().await;
         }
@@ -131,7 +132,7 @@ impl primacy_driver::Postgres for InstanceManager {
             biased;
             result = self.run(&operation) => result.err(),
             () = sleep_until(operation.until) => Some(Failure::TimedOut),
-            // No probe follows, because it would hang as well.
+            // The server hangs. Return without the usual probe, which would hang as well.
             () = self.monitor.wait_for_hang(&operation.op) => {
                 return OperationResult { failure: Some(Failure::TimedOut), found: Observation::NOTHING };
             }

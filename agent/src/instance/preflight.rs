@@ -39,7 +39,7 @@ fn refuse<'a>(keys: impl Iterator<Item = &'a Unsupported>) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Refuses the unsupported keys that apply to a node without data, or to one with data.
+/// Fails if an unsupported key prevents joining a cluster or, if `bootstraps` is set, creating one.
 pub fn check_keys(settings: &Settings, bootstraps: bool) -> anyhow::Result<()> {
     refuse(settings.unsupported.iter().filter(|key| bootstraps || key.prevents == Prevents::Joining))
 }
@@ -66,8 +66,8 @@ pub async fn check_options(settings: &Settings) -> anyhow::Result<()> {
     adapter::try_parameters(settings).await
 }
 
-/// The checks at the start of an agent. A node that is already a member keeps running: stopping it would not change
-/// its data.
+/// The checks at the start of an agent. If the data directory already belongs to the cluster, unsupported
+/// keys are only logged, because they affect only how a data directory is created.
 pub async fn check_start(settings: &Settings, cluster_exists: bool) -> anyhow::Result<()> {
     if settings.postgres.data_dir.join(state_file::FILE_NAME).exists() {
         let keys = settings.unsupported.iter().filter(|key| key.prevents == Prevents::Joining);

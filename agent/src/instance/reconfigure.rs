@@ -12,7 +12,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// The timeout for switching the synchronous mode. It delays a probe, and the core treats a late probe as a hang.
+/// The timeout for switching the synchronous mode. It is short because the next probe waits for the switch,
+/// and the core treats a late probe as a hang.
 const SWITCH_TIMEOUT: Span = Span::secs(1);
 
 /// The pause before a failed switch is repeated.

@@ -11,8 +11,8 @@ pub fn ctl_file() -> Option<PathBuf> {
 
 /// Rewrites a Patroni command line into this program's syntax. The first word is the program's name.
 pub fn arguments(mut words: Vec<OsString>) -> Vec<OsString> {
-    // A directory needs a path of several components, so that a subcommand is not mistaken for a directory of
-    // that name.
+    // A directory counts as a configuration only if its path has several components, as in `./conf`.
+    // Otherwise a subcommand could be mistaken for a directory of the same name.
     let is_config = |path: &Path| is_yaml(path) || path.is_dir() && path.components().count() > 1;
     match words.get(1).and_then(|first| first.to_str()) {
         Some("--validate-config") => words[1] = "validate".into(),

@@ -101,8 +101,9 @@ impl FailsafeClient {
         let FailsafeRequest { epoch, nonce, ttl, end, .. } = *request;
         let client = Rc::clone(&self.client);
         let request = Request { scope: client.scope.clone(), member: member.clone(), epoch, nonce, ttl, end };
-        // Taken together with the request and before any attempt, so that the grant ends earlier for the leader than for the
-        // member, and is never credited with a `ttl` that was changed later.
+        // The leader counts the grant from this time. It is read before any attempt, so that the grant
+        // expires earlier for the leader than for the member, and together with the request, so that a later
+        // change of `ttl` cannot extend the grant.
         let asked = now();
         let outcome = async move {
             let result = timeout(duration(FAILSAFE_TIMEOUT), send(&client, &endpoint, &request)).await;

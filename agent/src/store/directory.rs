@@ -129,7 +129,8 @@ impl Contents {
         self.history.clear();
         self.switchover = None;
         self.notes.clear();
-        // Not cleared unconditionally, because subscribers would be woken by a change that did not happen.
+        // Clear the dynamic configuration only if its key is absent. Clearing it and setting it again would
+        // notify subscribers although nothing has changed.
         if entries.iter().all(|entry| paths.meaning(&entry.key) != Meaning::Dynamic) {
             self.update_dynamic(None);
         }

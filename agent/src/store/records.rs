@@ -101,7 +101,8 @@ pub fn decode(key: &Key, path: &[u8], value: &[u8]) -> Result<Record, InvalidRec
         false => Ok(record),
         true => Err("its epoch is PostgreSQL's highest timeline ID, so no epoch can follow it".to_owned()),
     });
-    // An ignored record could be overwritten, which must not happen to one in a newer format.
+    // A record in a newer format always counts as essential. Otherwise it would be ignored, and could then be
+    // overwritten.
     record.map_err(|reason| InvalidRecord {
         key: String::from_utf8_lossy(path).into_owned(),
         reason,

@@ -83,7 +83,8 @@ impl Journal {
     }
 }
 
-/// The first fields of a start or snapshot line. Readers find the beginning of such a line by `at`.
+/// The first fields of a start or snapshot line. `at` must come first: after a truncated line, the reader
+/// finds the next header by searching for that field.
 fn header() -> serde_json::Value {
     json!({"at": crate::host::clock::calendar_now(), "version": format::VERSION, "core": CORE_VERSION})
 }

@@ -163,7 +163,8 @@ impl AgentReloader {
             blocking(move || Ok((load_server_if_changed(&rest, &previous)?, Credentials::load(&rest))))
                 .await?;
 
-        // No await until the change is sent: the event loop then gives it to the node before it polls anything else.
+        // Do not await between here and sending the `ConfigChange`. The event loop then passes the new
+        // configuration to the node before it polls anything that uses the new settings.
         let (config, log) = (Arc::new(settings.core.clone()), settings.log.clone());
         let (applied, node_has_it) = oneshot::channel();
         if let Some(server) = server {
@@ -186,7 +187,8 @@ impl AgentReloader {
     /// Rejects newly introduced mistakes. Those that the agent already runs with stay warnings.
     fn validate(&self, new: &Settings) -> Result<(), String> {
         let initial = &self.initial.0;
-        // The dynamic configuration is already in the store, so rejecting it here would not undo it.
+        // Tolerate warnings about the dynamic configuration (`bootstrap.dcs`): it is already in the store, so
+        // rejecting it here would not undo it.
         new.reject_warnings(|warning| {
             initial.warnings.contains(warning) || warning.starts_with("bootstrap.dcs")
         })?;
@@ -200,7 +202,8 @@ impl AgentReloader {
         if changes.any {
             changes.applied = applied_keys(&self.latest.1, document);
         }
-        // These keys are named at every reload until the agent is restarted.
+        // Compare with the settings at startup, so that every reload reports the keys that still need a
+        // restart of the agent.
         if needs_restart(new, &self.initial.0) {
             changes.need_restart = restart_keys(&self.initial.1, document);
         }

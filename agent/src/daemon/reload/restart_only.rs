@@ -50,10 +50,10 @@ pub(super) fn keep_restart_only(new: &Settings, running: &Settings) -> Settings 
     settings.store = running.store.clone();
     settings.rest.listen = running.rest.listen.clone();
     settings.rest.connect = running.rest.connect.clone();
-    // Maintenance mode reaches the node as a command instead.
+    // A reload does not change `paused`: the node learns of maintenance mode through a command.
     (settings.core.me, settings.core.machine, settings.core.paused) =
         (running.core.me.clone(), running.core.machine, running.core.paused);
-    // The device is fixed, but its timeout follows the lease.
+    // The watchdog device cannot change at run time, but its timeout follows the new lease duration.
     settings.watchdog = running.watchdog.clone();
     if let Some(watchdog) = &mut settings.watchdog {
         (watchdog.authority, watchdog.beyond) = (new.core.lease_duration().0, new.core.stop_budget.0);
@@ -74,7 +74,8 @@ pub(super) fn keep_restart_only(new: &Settings, running: &Settings) -> Settings 
     settings
 }
 
-/// The password of a role with a new name must not be applied to the role that is still in use.
+/// Keeps the running login if the role's name has changed. The new role's password must not be applied to the
+/// role that is still in use.
 fn keep_if_renamed(new: &mut Login, running: &Login) {
     if new.username != running.username {
         new.clone_from(running);
@@ -86,7 +87,7 @@ pub(super) fn are_equivalent(a: &Settings, b: &Settings) -> bool {
     let text = |settings: &Settings| {
         format!("{:?}", Settings { dynamic: Section::new(), ignored: Vec::new(), ..settings.clone() })
     };
-    // The debug output omits passwords.
+    // The debug output omits passwords, so the sections that contain them are also compared directly.
     text(a) == text(b) && a.store == b.store && a.rest == b.rest && a.postgres == b.postgres
 }
 

@@ -41,7 +41,9 @@ impl Archiver {
         Archiver { me: ctx.settings().name.clone(), postgres, status, directory, state }
     }
 
-    /// Lets PostgreSQL archive the timeline of this activated leader: now, or once `latest` resolves to it.
+    /// Enables PostgreSQL's archiver on a new leader. If `recovery_target_timeline = latest` would not yet
+    /// find this timeline in the archive, the archiver is held back until the missing history files are
+    /// uploaded.
     pub async fn open(&self, by: Instant) -> Result<(), Error> {
         let timeline = self.status.lock().node.as_ref().map(|node| node.view().epoch()).unwrap_or_default();
         let may_open = self.state().may_open(timeline);
@@ -54,7 +56,7 @@ impl Archiver {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The latest survey, unless the data directory or the role has changed since.
+    /// The latest survey of the local WAL files, unless the data directory or the role has changed since.
     pub(super) fn current(&self) -> Option<Arc<Survey>> {
         let survey = self.state().survey.clone()?;
         let snapshot = self.status.lock();

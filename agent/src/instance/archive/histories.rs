@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How long PostgreSQL's archiver waits for history files that make no progress.
+/// How long PostgreSQL's archiver is held back while the upload of history files makes no progress.
 const HOLD: Duration = Duration::from_secs(600);
 
 /// Replaces [`HOLD`] if the failing file may be a duplicate, whose upload would never succeed.
@@ -27,8 +27,8 @@ const SEARCH: Duration = Duration::from_secs(10);
 struct Backlog {
     timeline: Epoch,
     missing: BTreeSet<Epoch>,
-    /// The files that fail although `archive_command` works. They are retried, but lower numbers do not wait
-    /// for them.
+    /// The timelines whose history files fail to upload although `archive_command` works. They are retried,
+    /// but do not delay the files of lower timelines.
     refused: BTreeSet<Epoch>,
     /// When the first of the current failures occurred.
     failing_since: Option<Instant>,
@@ -82,8 +82,8 @@ impl Archiver {
             if batch.is_empty() || !batch.iter().all(|number| self.state().is_due(&history_name(number.0))) {
                 return;
             }
-            // Search the archive only after the newest file was uploaded: an unreachable archive may look
-            // like an empty one.
+            // Check which files the archive already has only after the current timeline's file was uploaded.
+            // That proves that the archive is reachable; an unreachable one may look empty.
             if batch != [timeline] && !std::mem::replace(&mut searched, true) {
                 self.skip_archived(survey, backlog).await;
                 continue;
@@ -108,7 +108,8 @@ impl Archiver {
     fn is_refused(&self, survey: &Survey, number: Epoch, backlog: &mut Backlog) -> bool {
         let (state, since) = (self.state(), *backlog.failing_since.get_or_insert_with(Instant::now));
         let works = state.succeeded_at.is_some_and(|at| at > since);
-        // The file of an ancestor was normally archived by that timeline's leader.
+        // The history file of an ancestor timeline was normally archived by that timeline's leader, so a
+        // failed upload is probably a refused duplicate.
         let ancestor = number < backlog.timeline && survey.history.begin(number).is_some();
         state.failures.get(&history_name(number.0)).is_some_and(|failure| {
             failure.lookup == Lookup::Different
@@ -116,7 +117,8 @@ impl Archiver {
         })
     }
 
-    /// Drops the numbers that the archive already has, so that no placeholder replaces a real file.
+    /// Removes the timelines whose history files are already archived from the backlog, so that a generated
+    /// placeholder never overwrites a real file.
     async fn skip_archived(&self, survey: &Survey, backlog: &mut Backlog) {
         let numbers: Vec<_> =
             backlog.missing.iter().map(|number| (*number, history_name(number.0))).collect();
@@ -170,7 +172,8 @@ impl Archiver {
         }
     }
 
-    /// Returns whether this call let PostgreSQL's archiver begin.
+    /// Enables PostgreSQL's archiver if it is being held back for `timeline`. Returns whether this call
+    /// enabled it.
     async fn end_hold(&self, timeline: Epoch) -> bool {
         let held = self.state().hold.is_some_and(|(held, _)| held == timeline);
         let opened =

@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The interval at which the retention slot is checked while its target position does not change.
 const SLOT_CHECK: Duration = Duration::from_secs(10);
 
-/// The most segments that are spooled in one tick.
+/// The maximum number of segments that are copied to the spool directory in one tick.
 const COPIES_MAX: u64 = 8;
 
 impl Archiver {
@@ -68,7 +68,8 @@ impl Archiver {
         self.retained(survey).zip(number(file)).is_some_and(|(first, number)| first <= number)
     }
 
-    /// Spools the pending segments that the slot does not cover, and those that would keep it from advancing.
+    /// Copies pending segments to the spool directory if the retention slot does not protect them, or if they
+    /// would keep the slot from advancing.
     async fn protect(&self, survey: &Survey, from: u64) -> Result<(), Error> {
         let segments = survey.pending.iter().filter(|file| !file.spooled && number(file) >= Some(from));
         let names = segments.clone().map(|file| file.name.clone()).collect();
@@ -103,13 +104,15 @@ impl Archiver {
             let diverged = !survey.is_elected(file) && file.timeline < ledger.timeline.0;
             if file.spooled && file.kind != Kind::History && (diverged || file.written.is_none()) {
                 let path = match archive.quarantine(&file.name).await {
-                    // The survey may be older than the previous call.
+                    // An earlier call may already have moved the file, because the survey can be older than
+                    // that call.
                     Err(Error::Io { why, .. }) if why.kind() == std::io::ErrorKind::NotFound => continue,
                     result => result?,
                 };
                 tracing::info!(path = %path.display(), "WAL file is not part of the elected history; not archiving it");
             } else if archived {
-                // With archive_mode = always, each member may have its own archive.
+                // With `archive_mode = always`, each member may have its own archive, so leave the file in
+                // PostgreSQL's queue even if another member has archived it.
                 if !archive.is_always() {
                     archive.dequeue(&file.name).await?;
                 }

@@ -26,7 +26,7 @@ pub(super) struct Persistent {
     /// The last timeline that this member wrote as leader, and the data directory that wrote it. Only the
     /// `.done` files of that timeline prove that a segment was archived.
     pub led: Option<(Epoch, DataDirId)>,
-    /// The last segment of the newest gap, and when it was found, in seconds since 1970.
+    /// The last segment of the newest gap in the archive, and when the gap was found, in seconds since 1970.
     pub gap: Option<(u64, u64)>,
 }
 

@@ -7,10 +7,12 @@ use crate::status::archive::ArchiveStatus;
 use primacy_core::archive::Segments;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The ages in seconds at which a gap is reported. A member that is restarting may still close a younger one.
+/// A gap in the archive is reported while its age in seconds is in this range. A younger gap may still be
+/// filled by a member that is restarting.
 const GAP_REPORTED: std::ops::Range<u64> = 15..24 * 3600;
 
-/// A backlog of this age in seconds is reported, because a hanging command causes no failure.
+/// Report archiving as stalled once a file has been pending for this many seconds. A hanging
+/// `archive_command` produces no error that could be reported instead.
 const STALLED: u64 = 120;
 
 fn seconds(time: SystemTime) -> u64 {

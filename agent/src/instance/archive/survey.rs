@@ -1,4 +1,5 @@
-//! A snapshot of the local WAL files, compared with the elected history and with the ledgers of all members.
+//! A survey is a snapshot of the local WAL files, compared with the history of the elected leaders and with
+//! each member's ledger, its record of the files that are known to be archived.
 
 use crate::status::archive::ArchiveStatus;
 use primacy_core::archive::{History, Ledger};
@@ -7,7 +8,8 @@ use primacy_core::{DataDirId, Epoch, Name, Node, Role};
 use primacy_postgres::Instant;
 use primacy_postgres::archive::{Archive, Inventory, Kind, Marker, WalFile};
 
-/// The segments that a standby retains until a leader reports progress. A leader with an older agent never does.
+/// How many recent segments a standby retains while no leader has reported what it has archived. A leader
+/// that runs an older agent never reports that.
 const UNREPORTED_MAX: u64 = 64;
 
 /// This member's WAL files and archiving role at one moment.

@@ -14,7 +14,7 @@ use serde::Deserialize as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The configuration is read again at this age, for changes in included files.
+/// The cached archive settings are read again after this long, to pick up changes in included files.
 const CONFIG_AGE: Duration = Duration::from_secs(60);
 
 impl Archiver {
@@ -47,7 +47,8 @@ impl Archiver {
         }
         let archive = match (self.postgres.archive(environment(), query_deadline()).await, &cached) {
             (Ok(archive), _) => archive,
-            // PostgreSQL also keeps its settings while a file has an error, and the slot must go on advancing.
+            // If a configuration file has an error, keep the previous settings as PostgreSQL does, so that
+            // the retention slot continues to advance.
             (Err(_), Some((archive, _))) => archive.clone(),
             (Err(error), None) => return Err(error.into()),
         };
@@ -75,7 +76,8 @@ impl Archiver {
                 Ok(())
             };
         }
-        // Recovery before a rewind appends records that no leader wrote.
+        // Skip the survey while a rewind is pending: the crash recovery that precedes it appends WAL records
+        // that no leader wrote, and these must not be archived.
         if !node.instance().is_running() && self.postgres.end_before_recovery()?.is_some() {
             return Ok(());
         }
@@ -110,7 +112,8 @@ impl Archiver {
             pending: Vec::new(),
             others,
         };
-        // A rewind that began meanwhile may have brought the status files of another server.
+        // Discard the survey if an operation has begun meanwhile: a rewind may have copied another server's
+        // `archive_status` files.
         let unchanged = {
             let snapshot = self.status.lock();
             snapshot.activity.is_none() && snapshot.node.as_ref().is_some_and(|node| survey.describes(node))

@@ -15,7 +15,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval at which the same failing file is examined again.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// Less likely causes are considered after this many examinations of one file.
+/// After this many examinations of the same failing file, it may be a duplicate even if `restore_command`
+/// does not find it in the archive.
 const ROUNDS: u32 = 6;
 
 impl Archiver {
@@ -53,7 +54,9 @@ impl Archiver {
         }
     }
 
-    /// Takes a duplicate from the queue. Unless it is known to be archived, it goes to the spool and is retried there.
+    /// Removes `file` from the queue of PostgreSQL's archiver if `archive_command` refuses it as a duplicate.
+    /// Unless the archive has an identical copy, the agent keeps the file in the spool directory and retries
+    /// it from there.
     async fn unblock(&self, survey: &Survey, file: &WalFile, round: u32) -> Result<(), Error> {
         let (archive, name) = (&survey.archive, file.name.as_str());
         let lookup = archive.look_up(name, lookup_deadline()).await;
@@ -62,7 +65,8 @@ impl Archiver {
             // Only PostgreSQL's archiver can call an `archive_library`, so the file must stay in its queue.
             _ if !archive.has_command() => false,
             Lookup::Different => true,
-            // A broken restore_command reports every file as absent.
+            // Trust `Absent` only for the first rounds, because a broken `restore_command` reports every file
+            // as absent.
             Lookup::Absent if round < ROUNDS => false,
             Lookup::Absent | Lookup::Unknown => self.later_file_succeeds(survey, file, round).await?,
         };
@@ -96,7 +100,8 @@ impl Archiver {
             if state.hold.is_some() {
                 return Ok(false);
             }
-            // With archive_mode = always, another member may have archived it first.
+            // If the ledger lists the failing segment, it is a duplicate: with `archive_mode = always`,
+            // another member may have archived it first.
             if survey.leads
                 && number(failing).is_some_and(|number| state.persistent.ledger.segments.contains(number))
             {
@@ -106,7 +111,8 @@ impl Archiver {
         };
         let queued = survey.pending.iter().filter(|file| survey.is_queued(file) && number(file).is_some());
         let mut queued = queued.filter(|file| file.name != failing.name);
-        // The next segment keeps the archive nearly in order, but may be a duplicate too.
+        // Normally test with the next queued segment, which keeps the archive nearly in order. That one may
+        // be a duplicate too, so use the newest segment in some rounds, and with `archive_mode = always`.
         let duplicates = round % ROUNDS == 2 || survey.archive.is_always();
         let Some(later) = (if duplicates { queued.next_back() } else { queued.next() }) else {
             return Ok(false);

@@ -7,10 +7,11 @@ use primacy_postgres::archive::{Archive, Lookup, Marker, WalFile};
 use primacy_postgres::{Error, Instant};
 use std::time::Duration;
 
-/// The time after a role change that members need to publish their ledgers.
+/// How long uploads wait after a role change, so that the members can first publish which files are archived.
 const EXCHANGE: Duration = Duration::from_secs(5);
 
-/// How long a segment waits for the history files that lead to its timeline. An older agent never reports them.
+/// How long a segment waits for the history files that lead to its timeline to be archived. The wait is
+/// limited because a leader that runs an older agent never reports them as archived.
 const HISTORIES: Duration = Duration::from_secs(30);
 
 impl Archiver {
@@ -23,7 +24,8 @@ impl Archiver {
                 && self.upload(&survey, file).await
             {
                 if number(file).is_none() {
-                    // The ledger does not list such a file, so it stays pending until the next survey.
+                    // The ledger records only segments and history files, so this file still looks pending
+                    // until the next survey. Remember it, so that it is not uploaded twice.
                     auxiliary = Some(file.name.clone());
                     break;
                 }
@@ -97,7 +99,8 @@ impl Archiver {
             Ok(()) => self.state().succeeded_at = Some(Instant::now()),
             Err(error) => {
                 let lookup = archive.look_up(name, lookup_deadline()).await;
-                // Two promotions in one segment leave different `.partial` files of the same name.
+                // Any archived `.partial` file of this name counts as success, because two promotions within
+                // one segment produce files with the same name and different contents.
                 if lookup != Lookup::Identical && !(lookup.exists() && name.ends_with(".partial")) {
                     self.state().fail(name, &error, lookup);
                     if lookup == Lookup::Different {

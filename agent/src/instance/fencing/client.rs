@@ -177,8 +177,8 @@ impl GuardClient {
             tracing::warn!(reason = %why, "the guard refused a request");
         } else if !self.shutdown_requested.replace(true) {
             tracing::error!(reason = %why, "watchdog.mode is required, but the watchdog is unusable; shutting down the agent");
-            // The next agent tests the device only if no guard is running. On SIGTERM, the guard exits after
-            // PostgreSQL has.
+            // Terminate the guard too, because the next agent tests the watchdog device only if no guard is
+            // running. After SIGTERM, the guard exits once PostgreSQL has exited.
             if let Some(Connection { process: Some(guard), .. }) = self.connection.borrow().as_ref() {
                 let _ = pidfd_send_signal(guard, Signal::TERM);
             }
@@ -211,7 +211,8 @@ impl GuardClient {
     /// Starts PostgreSQL as a child of the guard.
     pub async fn start(&self, start: Start, until: Time) -> Result<(), Error> {
         let by = instant(until);
-        // A primary needs the deadline that the present guard holds.
+        // Replace an outdated guard only before starting a standby. A primary needs the kill deadline with
+        // which the current guard is armed.
         if start.primary.is_none() {
             self.retire_outdated_guard().await;
         }
@@ -264,7 +265,8 @@ impl GuardClient {
                 Err(Error::TimedOut) if client.is_busy(&self.proc) => {
                     tracing::warn!("the guard is busy; killing the PostgreSQL processes directly");
                     self.signal_directly().await;
-                    // Only the guard's answer proves that it is not about to carry out an earlier start.
+                    // Report failure even so: the busy guard may still execute an earlier request to start
+                    // PostgreSQL.
                     return false;
                 }
                 Err(error) => {

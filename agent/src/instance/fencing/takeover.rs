@@ -32,7 +32,8 @@ pub async fn take_over(ctx: &Context, guard: &GuardClient) -> bool {
             tracing::info!(
                 "PostgreSQL is running without a guard in maintenance mode; starting a guard for it"
             );
-            // Any request starts a guard, which then finds the running server by itself.
+            // The result is not needed: any request starts a guard, which then finds the running server by
+            // itself.
             guard.kill_deadline().await;
         }
         Unguarded::Kill => {

@@ -80,7 +80,8 @@ impl HealthCheck {
         let History { position, mut pinged, .. } = self.history.take();
         let mut signals = self.storage_signals(&Op::Look);
         signals.session_answered = true;
-        // A standby cannot be promoted without its postmaster, however much WAL it receives.
+        // Advancing WAL counts as a sign of health only on a primary. A standby can keep receiving WAL while
+        // its postmaster hangs, but could not be promoted.
         signals.wal_advanced = !probe.in_recovery && position.is_some_and(|before| before < probe.position);
         let due = pinged.is_none_or(|at| now().since(at) >= PING_INTERVAL);
         if !signals.wal_advanced && (due || self.ctx.postgres.postmaster_is_blocked()) {

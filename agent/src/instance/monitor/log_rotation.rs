@@ -38,9 +38,9 @@ fn rotate(path: &Path, size_max: u64) -> io::Result<()> {
     let mut old = File::options().create(true).write(true).truncate(true).mode(metadata.mode()).open(old)?;
     // ext4 and XFS can remove whole blocks from the start of a file, which loses no concurrent write.
     let head = metadata.len().saturating_sub(1) / metadata.blksize() * metadata.blksize();
-    // A partial copy would only take space from the database.
+    // If the copy fails, truncate it: a partial copy would only take disk space from the database.
     io::copy(&mut (&log).take(head), &mut old).inspect_err(|_| drop(old.set_len(0)))?;
-    // The removal blocks writers while it flushes the file, so flush it first.
+    // `COLLAPSE_RANGE` blocks writers while it flushes the file, so flush the file beforehand.
     log.sync_data()?;
     if fallocate(&log, FallocateFlags::COLLAPSE_RANGE, 0, head).is_err() {
         io::copy(&mut log, &mut old)?;

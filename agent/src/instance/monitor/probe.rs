@@ -100,7 +100,8 @@ impl Monitor {
     /// Records that `op` has ended and the instance has been probed since.
     pub fn operation_ended(&self, op: &Op) {
         if *op == Op::Kill {
-            // The probe may have seen processes that are still exiting.
+            // The probe may have taken the killed processes for a running server, so mark their exit as
+            // expected again.
             self.exits.borrow_mut().expect();
         }
         self.mark_changed();
@@ -253,7 +254,8 @@ impl Monitor {
         let postgres = &self.ctx.postgres;
         let mut details = self.ctx.status.lock().details.clone();
         details.rejects_connections = error.is_starting() || !postgres.is_ready();
-        // The core relies on the first WAL position after a change of the synchronous standbys, so that must be fresh.
+        // If reading the files fails, a primary's last observation can be reused, but not after a change of
+        // the synchronous standbys: the core relies on the first WAL position reported after such a change.
         let reusable =
             matches!(*self.last.borrow(), Instance::Primary { .. }) && !self.last_is_outdated.get();
         let observed = match postgres

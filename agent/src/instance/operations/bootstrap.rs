@@ -40,7 +40,8 @@ pub fn start_hook(ctx: &Context) {
         return;
     };
     let script = command.first().cloned().unwrap_or_default();
-    // Running part of the script twice may do more harm than not finishing it.
+    // Mark the script as started before running it, so that it never runs twice. Repeating part of it may do
+    // more harm than leaving it unfinished.
     if let Err(error) = fs::rename(pending, &running) {
         return tracing::error!(%error, "could not mark the {HOOK} script {script} as started; run it manually");
     }

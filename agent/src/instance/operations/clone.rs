@@ -27,7 +27,8 @@ const PLENTY_BYTES: u64 = 2 << 30;
 /// The interval between checks of the free space during a clone.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Clones a standby with the `clonefrom` tag if there is one, and otherwise or after its failure `leader`.
+/// Clones the data directory from a standby with the `clonefrom` tag. If there is none, or that clone fails,
+/// clones from `leader`.
 pub async fn clone(ctx: &Context, leader: &Name, operation: &Operation) -> Result<(), Failure> {
     let by = instant(operation.until);
     volume::check_mounted(ctx)?;
@@ -40,7 +41,8 @@ pub async fn clone(ctx: &Context, leader: &Name, operation: &Operation) -> Resul
     let leader_requested = ctx.status.lock().copy_leader;
     if let Some((standby, address)) = tagged.filter(|_| !leader_requested) {
         tracing::info!("cloning from the standby {standby}, which has the clonefrom tag");
-        // The new standby will stream from the leader, which must retain the WAL until then.
+        // Reserve a slot on the leader now: the new standby will stream from it, and needs the WAL written
+        // during the clone.
         ctx.postgres.reserve_slot(&source, by).await;
         match clone_from(ctx, &address, &identity, by).await {
             Ok(()) => return Ok(()),
@@ -131,8 +133,9 @@ fn is_redundant(view: &View, dir: &QuarantinedDir) -> bool {
         return false;
     }
     if aside.partial {
-        // Only an interrupted rewind has a lineage; it was already discarding the diverged transactions, and has
-        // reported them. Other incomplete directories are of unknown origin.
+        // Among incomplete directories, only one left by an interrupted rewind has a `lineage`. It can be
+        // deleted, because the rewind had already reported its diverged transactions and was discarding them.
+        // The others are of unknown origin.
         return !aside.lineage.is_empty();
     }
     let harmless =

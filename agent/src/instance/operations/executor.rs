@@ -70,7 +70,7 @@ impl Executor {
 
     /// Performs `operation`, unless it is too late or would make PostgreSQL writable without an armed guard.
     pub async fn run(&self, operation: &Operation) -> Result<(), Failure> {
-        // A kill must not wait for the disk.
+        // Save the state before every operation except a kill, which must not wait for a disk that may hang.
         if operation.op != Op::Kill {
             files::wait_for_writes().await;
             let saved = self.save_state(operation).await;

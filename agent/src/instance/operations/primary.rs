@@ -25,7 +25,7 @@ pub struct PrimarySetup {
     ctx: Context,
     guard: Rc<GuardClient>,
     archiver: Archiver,
-    /// The epoch for which the first statements have run. Their effects survive a crash of PostgreSQL.
+    /// The epoch for which `initialize` has completed. It need not be repeated after a crash of PostgreSQL.
     initialized: Cell<Option<(Epoch, Nonce)>>,
 }
 
@@ -35,7 +35,8 @@ impl PrimarySetup {
         PrimarySetup { ctx, guard, archiver, initialized: Cell::new(None) }
     }
 
-    /// Runs the first statements on a writable server. Only a bootstrap fails if they do: standbys need its roles.
+    /// Writes the epoch marker on a server that has become writable and, in a new cluster, creates the roles.
+    /// Only a failure to create the roles fails the operation, because standbys cannot connect without them.
     pub async fn initialize(&self, operation: &Operation) -> Result<(), Failure> {
         let (postgres, by) = (&self.ctx.postgres, instant(operation.until.min(now() + STEP_TIMEOUT)));
         let nonce = operation.saved.lineage.last().map_or(Nonce(0), |(_, nonce)| *nonce);
@@ -87,7 +88,8 @@ impl PrimarySetup {
         // The configured names and passwords may have changed since the roles were created. This does not wait, because
         // another session may hold a lock on the roles.
         postgres.ensure_roles(Duration::ZERO).await;
-        // This comes before the archiver, because `archive_command` may be among the primary's own parameters.
+        // Apply the primary's parameters before enabling the archiver, because they may include
+        // `archive_command`.
         postgres.apply_primary_config(by).await.map_err(failure)?;
         self.archiver.open(by).await.map_err(failure)?;
         if !matches!(instance, Instance::Primary { checkpointed: true, .. }) {

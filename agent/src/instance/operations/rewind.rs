@@ -77,7 +77,8 @@ impl Rewinder {
         }
     }
 
-    /// Waits for a source that could be cloned to accept a session for `pg_rewind`. Returns whether that timed out.
+    /// Waits while `source` accepts replication connections but refuses SQL sessions for `pg_rewind`. Returns
+    /// true if the wait timed out, in which case the member is re-cloned instead.
     async fn is_refused_too_long(&self, source: &Upstream, by: Instant) -> bool {
         let (since, mut timeout) = (now(), None);
         while self.ctx.postgres.source_refuses_rewind(source, by).await {

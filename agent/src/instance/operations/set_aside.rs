@@ -12,11 +12,13 @@ pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance
     let (postgres, by) = (&ctx.postgres, instant(operation.until));
     postgres.kill_orphans(by).await.map_err(failure)?;
     let still_wanted = || ctx.with_node(|node| node.may_quarantine(operation, now())).unwrap_or(true);
-    // Checked before the loss report too, so that no loss is reported for a directory that stays in place.
+    // Check before writing the loss report as well as after it, so that no loss is reported for a directory
+    // that stays in place.
     if !still_wanted() {
         return Err(Failure::TooLate);
     }
-    // After an abandoned rewind, the whole timeline counts as diverged. The actual loss was reported before it began.
+    // Report no loss after an abandoned rewind: the whole timeline would count as diverged, and the actual
+    // loss was reported before the rewind began.
     let abandoned_rewind = matches!(instance, Instance::Stopped { signal: false, .. })
         && matches!(postgres.end_before_recovery(), Ok(Some(_)));
     let diverged_at = operation.left.filter(|_| !abandoned_rewind);

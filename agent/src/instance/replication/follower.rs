@@ -15,7 +15,8 @@ use std::cell::{Cell, RefCell};
 /// The upstream of the local standby, and the state of its replication.
 pub struct Follower {
     ctx: Context,
-    /// The member and epoch being followed. `None` after a restart of the agent, so the core repeats its operation.
+    /// The member and epoch being followed. It is `None` after a restart of the agent, which makes the core
+    /// issue its instruction to follow again.
     source: RefCell<Option<(Name, Epoch)>>,
     /// The connection settings have changed since they were last written.
     outdated: Cell<bool>,

@@ -89,7 +89,8 @@ impl Tracker {
             let _ = timeout(REFRESH, changed.notified()).await;
             let members = self.ctx.directory.lock().members.clone();
             if members.is_empty() {
-                // Not even this member's key has been read from etcd.
+                // The member keys have not been read from etcd yet, or this member's own key would be among
+                // them.
                 continue;
             }
             self.update(&members).await;
@@ -125,7 +126,8 @@ impl Tracker {
             let peer = Peer { sources, seen: Instant::now(), ..known.unwrap_or_else(|| Peer::new(host)) };
             self.known.insert(name.clone(), peer);
         }
-        // In maintenance mode a standby keeps replicating although its agent is stopped or cannot reach etcd.
+        // Forget members that have been absent for long, except in maintenance mode, where a standby keeps
+        // replicating even if its agent is stopped or cannot reach etcd.
         if !self.ctx.in_maintenance() {
             let grace = duration(settings.slots.member_ttl.max(settings.core.ttl));
             self.known.retain(|_, peer| peer.seen.elapsed() < grace);
@@ -136,7 +138,8 @@ impl Tracker {
     fn addresses(&self) -> BTreeSet<IpAddr> {
         let mut all: BTreeSet<_> =
             self.known.values().flat_map(|peer| &peer.advertised | &peer.sources).collect();
-        // Connections within 127.0.0.0/8 come from 127.0.0.1, also those of agents that publish no source address.
+        // A connection to any address in 127.0.0.0/8 comes from 127.0.0.1. Admit that address explicitly,
+        // because a member's agent may not publish its source address.
         if all.iter().any(|address| address.is_ipv4() && address.is_loopback()) {
             all.insert(Ipv4Addr::LOCALHOST.into());
         }

@@ -18,9 +18,9 @@ const SOURCE_TIMEOUT: Span = Span::secs(12);
 
 /// The role of the local server.
 pub(super) enum Server {
-    /// With the flush position of each streaming standby, by slot name.
+    /// A primary, with the flush position of each streaming standby, by slot name.
     Primary(BTreeMap<String, u64>),
-    /// With its source, if it has one.
+    /// A standby, with the server that it replicates from, if any.
     Standby { source: Option<Upstream>, streaming: bool },
 }
 
@@ -83,7 +83,8 @@ impl Upkeep {
                 match positions.get(&slot.name).copied() {
                     Some(position) if !members.contains(&slot.name) => Some(position),
                     position if is_standby => Some(wal.standby_target(position.map(Lsn)).0),
-                    // The member streams without its slot.
+                    // On a primary, an inactive slot has a position only if its member streams without using
+                    // the slot. Advance the slot to that position.
                     position => position,
                 }
             });
@@ -101,13 +102,15 @@ impl Upkeep {
             }
         }
         if released {
-            // The WAL must be gone before the slot is created again, or a slow standby would reclaim it.
+            // Run a checkpoint to remove the released WAL before the slot is created again. Otherwise a slow
+            // standby would make the new slot retain the same WAL.
             result = result.and(postgres.checkpoint(deadline(UNREADABLE_MAX)).await);
         }
         result
     }
 
-    /// The positions of the slots' consumers. `None` leaves all slots in place, because a failover may be imminent.
+    /// The WAL position that each slot's consumer has reached, by slot name. With `None`, no slot is
+    /// advanced, because a failover may be imminent.
     async fn positions(&mut self, postgres: &Postgres, server: &Server) -> Option<BTreeMap<String, u64>> {
         let (source, streaming) = match server {
             Server::Primary(followers) => return Some(followers.clone()),

@@ -47,7 +47,8 @@ impl EtcdClient {
         Ok(client)
     }
 
-    /// Creates a client for a command. On a member's host it insists on the etcd cluster that the agent uses.
+    /// Creates a client for a CLI command. If the agent on this host has saved the ID of its etcd cluster, the
+    /// client accepts only that cluster.
     ///
     /// # Errors
     /// If a configured endpoint is invalid.

@@ -160,7 +160,8 @@ impl EtcdStore {
             Record::Initialize(initialize) => {
                 let path = self.paths.patroni("initialize");
                 if txn.compare.iter().any(|(key, revision)| *key == Key::Initialize && revision.0 == 0) {
-                    // Patroni claims a new cluster by creating only this key, so it must be absent, too.
+                    // Patroni claims a new cluster by creating only its own `initialize` key, so a bootstrap
+                    // requires that key to be absent, too.
                     compares.push(Compare::absent(path.clone()));
                 }
                 let system = initialize.system.map(|system| system.to_string()).unwrap_or_default();

@@ -40,7 +40,8 @@ impl Node {
         self.child(name)?.value.as_deref()
     }
 
-    /// Directories remain when their keys have expired.
+    /// Whether any key exists at or below this node. Directories do not count, because they remain after
+    /// their keys have expired.
     fn has_keys(&self) -> bool {
         self.value.is_some() || self.nodes.iter().any(Node::has_keys)
     }
@@ -98,7 +99,7 @@ impl Keyspace {
             let answer = tokio::time::timeout(TIMEOUT, self.get(endpoint, prefix)).await;
             answer.unwrap_or_else(|late| Err(late.into())).with_context(|| endpoint.clone())
         });
-        // The API is enabled per member, so one that has the cluster overrules the others.
+        // Each etcd member enables API v2 separately, so the cluster exists if any member reports it.
         let mut failures = Vec::new();
         let mut absent = false;
         for answer in futures_util::future::join_all(asked).await {

@@ -60,7 +60,8 @@ impl Watcher {
                 etcd.read(any_key, Instant::now() + REQUEST_TIMEOUT).await.ok()?.header.revision
             }
         };
-        // Not `from + 1`: etcd ignores progress requests while a watch starts at a future revision.
+        // Start at `from`, although its events are repeated, and not at `from + 1`: etcd ignores progress
+        // requests for a watch that starts at a future revision.
         let keys = Keys::prefix(paths.prefix.clone());
         let watch = etcd.watch(keys, from, Instant::now() + REQUEST_TIMEOUT).await.ok()?;
         *last_revision = Some(from);
@@ -126,7 +127,8 @@ impl Watcher {
                 (Meaning::Record(key), Event::Put { entry, .. }) => {
                     match decode(key, &entry.key, &entry.value) {
                         Ok(record) => records.push(record),
-                        // The read that follows the interruption logs the invalid key.
+                        // An interruption makes the core read all records again, and that read logs the
+                        // invalid key.
                         Err(invalid) if invalid.essential => interrupted = true,
                         Err(invalid) => drop(self.invalid_records.report(invalid)),
                     }
