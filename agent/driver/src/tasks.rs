@@ -120,8 +120,8 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
         }));
     }
 
-    /// Waits for the next input or configuration change. A change goes first, so that no operation is polled between
-    /// the agent's switch to new settings and the node's.
+    /// Waits for the next input or configuration change. A configuration change is returned first: the agent
+    /// has already switched to the new settings, and no operation may be polled until the node has them too.
     pub(crate) async fn next(&mut self) -> Next {
         poll_fn(|cx| {
             if let Poll::Ready(config) = self.config.as_mut().poll(cx) {

@@ -419,8 +419,8 @@ impl Client {
     /// Queries the cluster ID of every configured endpoint, and returns the results with the endpoints'
     /// indexes.
     ///
-    /// After the first response, the others get as much time again, but at least half of `try_timeout` in
-    /// total.
+    /// Once one endpoint has responded, the others are awaited until twice its response time or half of
+    /// `try_timeout` has elapsed since the start, whichever is longer.
     async fn query_all_endpoints(&self, end: Instant) -> Vec<(usize, Result<u64, Error>)> {
         let started = Instant::now();
         let available = end.saturating_duration_since(started);

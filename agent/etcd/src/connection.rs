@@ -121,7 +121,8 @@ async fn cluster_by(link: Link) -> Result<u64, Status> {
     let request = pb::MemberListRequest { linearizable: false };
     match ClusterClient::new(link.clone()).member_list(request).await?.into_inner().header {
         Some(header) => Ok(header.cluster_id),
-        // etcd's gRPC proxy omits the header from this response.
+        // etcd's gRPC proxy omits the header from the member list, so take the cluster ID from a status
+        // request instead.
         None => {
             let status = MaintenanceClient::new(link).status(pb::StatusRequest {}).await?.into_inner();
             Ok(Header::read(status.header)?.cluster_id)

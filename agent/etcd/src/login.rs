@@ -18,8 +18,8 @@ use pb::auth_client::AuthClient;
 /// The time limit of a login. etcd's password check is deliberately slow: about 0.1 s on an idle host.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// The minimum time between logins after rejected credentials or a fresh token. It protects etcd from
-/// repeated password checks.
+/// The minimum time between a login that succeeded or was rejected and the next one, unless etcd reports the
+/// token as invalid. It protects etcd from repeated password checks.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// etcd's messages for a token that is unknown, outdated or missing.
@@ -120,7 +120,8 @@ pub(crate) fn is_auth_failure(message: &str) -> bool {
     INVALID_TOKEN.iter().any(|words| message.contains(words)) || message.contains(DENIED)
 }
 
-/// Other failures of a login, such as a leader change, are transient: the next request must try again.
+/// Whether a login failed because of a wrong user name or password. Other failures, such as a leader change,
+/// are transient, so the next request logs in again.
 fn rejects_credentials(status: &Status) -> bool {
     status.message().contains("authentication failed")
 }

@@ -20,7 +20,8 @@ use std::os::unix::fs::OpenOptionsExt;
 const F_SETSIG: libc::c_int = 10;
 /// Descriptors below this number stay free for the guard's other work.
 const FIRST_READER: i32 = 64;
-/// Bounds the size of the descriptor table. Each process takes two.
+/// The upper bound for the guard's limit of open files, which keeps its descriptor table small. Each
+/// registered process takes two descriptors.
 const DESCRIPTORS_MAX: u64 = 1 << 15;
 
 /// The two signalling pipes and the processes registered with them; the [module documentation](self) explains
@@ -56,7 +57,7 @@ impl Broadcast {
             other => other,
         });
         if !new.is_empty() {
-            // A PID may have been reused between the listing and its registration.
+            // List the processes again, because a PID may have been reused before it was registered.
             pids = list();
         }
         self.readers.retain(|pid, _| pids.contains(pid));

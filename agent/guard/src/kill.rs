@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bounds the scans for processes that were forked while others were being stopped.
+/// The maximum number of scans for processes that were forked while others were being stopped.
 const SCANS_MAX: usize = 16;
 
 /// The error of a kill after which processes remain.
@@ -121,7 +121,7 @@ impl Instance {
         }
         let members =
             self.group.as_ref().and_then(|group| scan.record(group.processes())).unwrap_or_default();
-        // These members were started after /proc was listed.
+        // Add the cgroup members that were started after /proc was listed.
         let late: Vec<i32> = members.iter().copied().filter(|pid| !all.contains_key(pid)).collect();
         for pid in late {
             all.extend(scan.record(self.proc.stat(pid)).flatten().map(|stat| (pid, stat)));
@@ -212,7 +212,8 @@ impl Instance {
 
     /// Undoes [`suspend`](Instance::suspend).
     pub(crate) fn resume(&self) {
-        // Backends come last and without a further check: once they run, the caller gets little CPU time.
+        // Resume the backends last, and without verifying their identity again: once they run, the caller
+        // gets little CPU time.
         let backends = self.backends();
         for (pid, stat) in self.scan().left.into_iter().filter(|(pid, _)| !backends.contains(pid)) {
             let _ = self.signal(pid, Signal::CONT, |now| now.started == stat.started);
@@ -270,7 +271,8 @@ impl Instance {
             stopped.extend(self.children(child).into_iter().rev().filter(stop));
         }
         if stopped.is_empty() {
-            // Newest first: a guard that has died may not have registered those yet.
+            // Stop the highest PIDs first. They are usually the newest processes, which a guard that has died
+            // may not have registered for its automatic kill.
             let is_postgres = |pid| matches!(self.is_postgres(pid), Ok(Some(())));
             let found =
                 self.proc.pids().unwrap_or_default().into_iter().rev().filter(|pid| is_postgres(*pid));
@@ -301,7 +303,8 @@ impl Instance {
         }
         Ok(match self.proc.link(pid, "exe")? {
             Some(program) => is_program(&program).then_some(()),
-            // An exiting process loses this link before it detaches from shared memory.
+            // An exiting process loses its `exe` link before it detaches from shared memory, so fall back to
+            // the process name.
             None => self.proc.stat(pid)?.filter(|stat| stat.named_postgres).map(drop),
         })
     }

@@ -20,7 +20,8 @@ pub(crate) struct AgentMessage {
     pub request: Command,
     #[serde(default = "unversioned")]
     pub version: u32,
-    /// Microseconds from the kill deadline to the lease deadline. It may have changed since the guard started.
+    /// The time from the kill deadline to the lease deadline, in microseconds. The agent sends it because the
+    /// configuration may have changed since the guard started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kill_budget: Option<u64>,
 }

@@ -257,7 +257,7 @@ impl Guard {
     fn is_unused(&self) -> bool {
         let watches =
             self.postmaster.is_some() || self.state != State::Idle || self.pending_notification.is_some();
-        // Exiting with the watchdog device open would reset the host.
+        // Also wait for the watchdog thread, because exiting with the device still open would reset the host.
         self.agent.is_none() && !watches && self.watchdog.is_settled()
     }
 
@@ -325,7 +325,8 @@ impl Guard {
             while reader.next().is_ok() {}
         }
         if self.postmaster.is_none() || self.found_as_primary || self.state != State::Idle {
-            // In particular, an armed guard must not touch storage, which may hang past the deadline.
+            // Skip the check of `standby.signal`. An armed guard in particular must not access storage, which
+            // may hang past the kill deadline.
             return;
         }
         if !self.data_dir.join("standby.signal").exists() {

@@ -138,7 +138,7 @@ impl Watchdog {
                 std::thread::Builder::new().name("watchdog".to_owned()).spawn(move || channel.run(&config));
             has_thread = started.is_ok();
             if let Err(reason) = started {
-                // Requests then time out, exactly as with a hung device.
+                // Without the thread, requests to the watchdog time out, as with a hung device.
                 log::emit(&format!("{MISSING}: could not start the watchdog thread: {reason}"));
             }
         }
@@ -242,8 +242,8 @@ impl Channel {
                 (Some(reset_at), Some(open)) => {
                     open.extend(reset_at);
                     if !open.is_in_time() && !is_late(config, reset_at) {
-                        // The device's timeout exceeds the lease, as after `ttl` was lowered, so it would
-                        // never be pinged again.
+                        // The device's timeout exceeds a whole lease, for example because `ttl` was lowered.
+                        // No further ping would be allowed, so disable the device before it resets the host.
                         disable(&mut open.file);
                         (device, state) = (None, State::failed(too_slow(&config.device)));
                     }

@@ -327,7 +327,7 @@ fn no_primary_without_required_watchdog() {
     assert_eq!(agent.request(Request::Status).unwrap().armed, None);
 }
 
-/// This happens when a primary crashes just before its next lease renewal.
+/// Too little of the lease remains for the watchdog when a primary crashes just before its next renewal.
 #[test]
 fn start_rejected_for_short_lease_succeeds_after_renewal() {
     let (fixture, mut device) = Fixture::with_watchdog();
@@ -478,7 +478,7 @@ fn deadline_only_moves_forward_within_its_epoch() {
     assert!(agent.request(Request::Arm { epoch: 4, until: 5 }).unwrap_err().contains("passed"));
 }
 
-/// This happens when maintenance mode ends.
+/// The agent replaces `NEVER` with a finite deadline when maintenance mode ends.
 #[test]
 fn finite_deadline_replaces_never() {
     let fixture = Fixture::new();
@@ -524,7 +524,8 @@ fn manually_started_postmaster_runs_until_next_deadline() {
     assert!(!manual.wait().unwrap().success());
 }
 
-/// On a host with thousands of processes, a scan takes as long as the agent waits for a deadline extension.
+/// On a host with thousands of processes, a process scan would use up the time that the agent allows for a
+/// deadline extension.
 #[test]
 fn extends_deadline_without_process_scan() {
     let fixture = Fixture::new();
@@ -729,7 +730,7 @@ fn sessions_die_with_the_guard_without_an_agent() {
     let session = format!("{} -c 'while sleep 1; do :; done' &", fixture.dir.join("bin/postgres").display());
     agent.request(fixture.start(&format!("{session} {session} wait"), Some(1))).unwrap();
     fixture.wait_for(5);
-    // The guard registers new processes between two requests.
+    // Send two requests, because the guard registers new processes between one request and the next.
     agent.request(Request::Status).and_then(|_| agent.request(Request::Status)).unwrap();
     fixture.kill_guard();
     fixture.wait_for(0);

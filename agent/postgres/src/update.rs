@@ -66,7 +66,8 @@ impl Postgres {
     }
 }
 
-/// The password of a renamed role must not be set on the role with the old name.
+/// Replaces `role` with `new` unless their names differ, so that a renamed role's password is never set on
+/// the role with the old name.
 fn update_role(role: &mut User, new: &User) {
     if role.name == new.name {
         role.clone_from(new);

@@ -51,7 +51,8 @@ fn config(
     let algorithms = provider.signature_verification_algorithms;
     let mut trusted = if *check == ServerVerification::Nothing { Vec::new() } else { files.trusted()? };
     let webpki = match roots(&trusted) {
-        // Minimal systems have no CA certificates.
+        // Minimal systems have no CA certificates. That is no error if nothing is verified, or if the server
+        // can present this client's own certificate.
         empty if empty.is_empty() && (*check == ServerVerification::Nothing || identity.is_some()) => None,
         roots => {
             let webpki = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();

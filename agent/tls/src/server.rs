@@ -74,7 +74,8 @@ fn config((files, clients): &(Files, ClientAuth)) -> Result<ServerConfig, Error>
     let builder = if *clients == ClientAuth::Anybody {
         builder.with_no_client_auth()
     } else {
-        // The system's trust store would admit any client with a publicly issued certificate.
+        // Require a CA file, because the system's trust store would admit any client with a publicly issued
+        // certificate.
         if files.trusted.is_none() {
             return Err(Error::new(
                 files.identity_path(),

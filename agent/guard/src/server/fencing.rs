@@ -60,7 +60,8 @@ impl Guard {
         self.broadcast.iter().for_each(|broadcast| broadcast.stop());
         let suspended = self.instance.suspend();
         if suspended.is_complete() && self.stage != Stage::Signalled {
-            // No process can commit any more. Once they exit, they may keep the watchdog's thread from the CPU for seconds.
+            // All processes are stopped and cannot commit, so disable the watchdog before killing them. While
+            // they exit, they can starve the watchdog thread of CPU time for seconds.
             self.watchdog.close();
         }
         self.broadcast.iter().for_each(|broadcast| broadcast.kill());

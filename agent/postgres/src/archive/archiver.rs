@@ -1,4 +1,4 @@
-//! The running server's part: the slot that retains unarchived WAL, and the archiver process.
+//! Archiving on a running server: the replication slot that retains unarchived WAL, and the archiver process.
 
 use crate::archive::config::{Archive, blocking};
 use crate::archive::spool::copy_durably;
@@ -65,8 +65,11 @@ impl Archive {
         Ok(ArchiverStats { enabled, archived: count(1), failed: count(2), failing: text(3) })
     }
 
-    /// Creates the slot if needed and advances it to segment `from`. Returns the first segment that is safely retained:
-    /// a slot cannot move back, and only half of `max_slot_wal_keep_size` before segment `current` is relied on.
+    /// Creates the archive's replication slot if needed, and advances it to segment number `from`.
+    ///
+    /// Returns the number of the first segment that is safely retained. It can be higher than `from`, because
+    /// a slot cannot move back, and because WAL more than half of `max_slot_wal_keep_size` before segment
+    /// `current` does not count as safe.
     ///
     /// # Errors
     /// If a statement fails, as when all slots are in use.
@@ -90,7 +93,7 @@ impl Archive {
         Ok((restart / self.segment).max(current.saturating_sub(limit / 2 / self.segment)))
     }
 
-    /// Drops the slot, if it exists.
+    /// Drops the archive's replication slot, if it exists.
     ///
     /// # Errors
     /// If the statement fails.
@@ -115,7 +118,7 @@ impl Archive {
         let Some(pid) = row.into_iter().flatten().find_map(|pid| Pid::from_raw(pid.parse().ok()?)) else {
             return;
         };
-        // The process ID may have been reused, so it is checked after the handle is open.
+        // The process ID may have been reused, so open a pidfd first and then check the process title.
         let Ok(handle) = pidfd_open(pid, PidfdFlags::empty()) else { return };
         if fs::read(format!("/proc/{}/cmdline", pid.as_raw_pid()))
             .is_ok_and(|title| title.starts_with(b"postgres: "))

@@ -27,7 +27,8 @@ pub struct Archive {
     origin: Origin,
 }
 
-/// The generated configuration, and the modification times of the user's files.
+/// The inputs of the archive settings, kept to detect changes: the generated configuration text, and the
+/// modification times of the user's files.
 type Origin = (String, [Option<SystemTime>; 2]);
 
 impl Postgres {
@@ -76,7 +77,7 @@ impl Postgres {
     fn archive_origin(&self) -> Origin {
         let (wanted, mut base) = (self.desired_config(), self.setup().base_conf());
         if !base.exists() {
-            // An adopted data directory before its first start.
+            // An adopted data directory has no `postgresql.base.conf` until the agent first starts it.
             base = self.setup().data_dir.join("postgresql.conf");
         }
         let mut text = format!("include_if_exists {}\n", quoted(&base.to_string_lossy()));
@@ -140,7 +141,8 @@ pub fn history_name(timeline: u32) -> String {
     format!("{timeline:08X}.history")
 }
 
-/// Runs file operations off the event loop, and outside the queue that role changes wait for.
+/// Runs file operations on a blocking thread. They bypass the queue of configuration file writes, so that
+/// they cannot delay a promotion or demotion.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {

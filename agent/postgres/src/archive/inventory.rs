@@ -76,7 +76,8 @@ impl Archive {
 
     fn list(&self, examine: impl Fn(u64) -> bool) -> Result<Inventory, Error> {
         let (wal, spool) = (self.postgres.setup().wal_dir(), self.postgres.unarchived_dir()?);
-        // A file is spooled before it is marked as done, so the spool is read last.
+        // List the spool last. A file is spooled before it is marked as done, so this order never shows the
+        // mark without the spooled copy.
         let (present, status, spooled) =
             (file_names(&wal)?, file_names(&wal.join("archive_status"))?, file_names(&spool)?);
         let mut files = Vec::new();
@@ -102,7 +103,8 @@ impl Archive {
         Ok(Inventory { files, wal_free: wal_free / self.segment, spool_free: spool_free / self.segment })
     }
 
-    /// Whether size and page header are those of this segment of this cluster. A recycled file has an older address.
+    /// Whether the file is segment `number` of this cluster, judging by its size and first page header. A
+    /// recycled file still has an older WAL address in that header.
     fn is_segment(&self, path: &Path, number: u64) -> Result<bool, Error> {
         let mut header = [0; 32];
         let read = File::open(path).and_then(|mut file| {

@@ -8,7 +8,7 @@ use std::io::{self, BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use tokio::time::Instant;
 
-/// The archiving subcommands of pgBackRest and WAL-G, and their counterparts.
+/// The subcommands with which pgBackRest and WAL-G archive a file, each with the one that fetches it.
 const COUNTERPARTS: [(&str, &str); 2] = [("archive-push", "archive-get"), ("wal-push", "wal-fetch")];
 
 /// The exit codes for a missing file: that of most tools, and that of WAL-G.
@@ -77,7 +77,8 @@ impl Archive {
             }
             io::Result::Ok(())
         });
-        // The caller reports the file for as long as it differs.
+        // A failure is ignored here, because the caller keeps reporting the archived file while it differs
+        // from the local one.
         drop(tokio::time::timeout_at(deadline, rename).await);
     }
 

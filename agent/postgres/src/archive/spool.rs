@@ -29,7 +29,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 struct Retained {
     /// The first segment that the slot retains, as a file name without the timeline.
     from: Option<String>,
-    /// Complete segments of the elected history that are not known to be archived.
+    /// Complete segments of the cluster's history that are not known to be archived.
     pending: BTreeSet<String>,
 }
 
@@ -52,7 +52,8 @@ impl Postgres {
     }
 
     /// Spools unarchived WAL before the data directory is quarantined. Timelines after `diverged` are left
-    /// out: after a manual promotion their files may have the names of elected ones.
+    /// out: a manual promotion may have used a timeline number that the cluster also uses, and so the same
+    /// file names.
     ///
     /// # Errors
     /// If a file can be neither linked nor copied.
@@ -62,7 +63,8 @@ impl Postgres {
         blocking(move || {
             for name in postgres.at_risk()?.iter().filter(|name| name.get(..8) <= Some(&last)) {
                 create_directory(&spool)?;
-                // No server runs on this directory again, so a link is safe.
+                // A hard link is safe here, because no server will run on this directory and overwrite the
+                // file.
                 let (from, to) = (wal.join(name), spool.join(name));
                 if fs::hard_link(&from, &to).is_err() {
                     copy_durably(&from, &to, &|| false)?;
@@ -190,7 +192,8 @@ fn copy_bytes(from: &Path, to: &Path, is_cancelled: &impl Fn() -> bool) -> io::R
     loop {
         let read = source.read(&mut chunk)?;
         if read == 0 {
-            // A segment is renamed before it is reused, so this also detects recycling.
+            // Check by path that the source is unchanged. This also detects recycling, because PostgreSQL
+            // renames a segment before it reuses it.
             if fs::metadata(from)?.modified()? != written {
                 return Err(io::Error::other("the file changed during the copy"));
             }

@@ -43,7 +43,8 @@ impl Postgres {
         self.install_data_dir(&new, identity)
     }
 
-    /// Puts the bootstrap lines into a data directory that `initdb` has just created.
+    /// Writes the configured bootstrap lines, if any, to `pg_hba.conf` in a data directory that `initdb` has
+    /// just created.
     fn write_bootstrap_hba(&self, dir: &Path) -> Result<(), Error> {
         match self.options.bootstrap_hba.as_slice() {
             [] => Ok(()),

@@ -257,7 +257,8 @@ impl Line<'_> {
         let manager = line.strip_prefix("rmgr: ")?.split_whitespace().next()?;
         let (_, words) = line.split_once("desc: ")?;
         let own_xid = || line.split_once("tx:")?.1.split(',').next()?.trim().parse().ok();
-        // A prepared transaction is finished by another one, whose record names the prepared ID first.
+        // The description of a `COMMIT PREPARED` or `ROLLBACK PREPARED` record starts with the ID of the
+        // prepared transaction, which is not the record's own transaction ID.
         let (kind, rest) = words.split_once(' ')?;
         let finished = || rest.split(':').next()?.trim().parse().ok();
         match (manager, kind) {

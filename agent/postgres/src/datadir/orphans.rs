@@ -70,7 +70,8 @@ fn processes(data_dir: &Path, matches: fn(Pid, &Path) -> bool) -> Result<Vec<Pid
     let entries = fs::read_dir("/proc").and_then(Iterator::collect::<Result<Vec<_>, _>>).map_err(failed())?;
     let numbers = entries.into_iter().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let found = numbers.filter_map(Pid::from_raw).filter(|pid| matches(*pid, data_dir)).collect();
-    // An unreadable command line was taken for an exited process, so verify that command lines are readable.
+    // The scan treats a process with an unreadable command line as exited. Read this process's own, to verify
+    // that command lines can be read at all.
     fs::read("/proc/self/cmdline").map(|_| found).map_err(failed())
 }
 
@@ -91,7 +92,8 @@ fn is_rewinding(pid: Pid, data_dir: &Path) -> bool {
         && (program != "postgres" || has_argument(pid, OsStr::new("--single")))
 }
 
-/// The one of `programs` that the process executes, if it runs as this user.
+/// The entry of `programs` that the process is executing; `None` if there is none or another user owns the
+/// process.
 fn own_program(pid: Pid, programs: &[&'static str]) -> Option<&'static str> {
     let owner = fs::metadata(proc_path(pid, "")).ok()?.uid();
     // After a package upgrade, the kernel shows the executable of a running process as deleted.

@@ -28,7 +28,8 @@ impl Postgres {
         files::write(self.setup().data_dir.join(RECOVERED), marker.to_string().into_bytes()).await
     }
 
-    /// Crash recovery stays on the newest timeline that `pg_control` names, even if WAL of a later one was received.
+    /// The position at which crash recovery will end. It stays on the newest timeline that `pg_control`
+    /// names, even if WAL of a later timeline was received.
     async fn crash_recovery_end(&self, deadline: Instant) -> Result<Position, Error> {
         let control = self.setup().control(deadline).await?;
         let timeline = control.redo.timeline.max(control.recovery_end.timeline);
@@ -73,7 +74,8 @@ impl Postgres {
     pub(crate) async fn refuse_local_wal(&self, deadline: Instant) -> Result<(), Error> {
         let Some(received) = self.end_before_recovery()? else { return Ok(()) };
         let (settings, dir) = (&self.setup(), &self.setup().data_dir);
-        // Without the signal file, the caller has seen that report and has decided to start it.
+        // If `standby.signal` is already gone, the caller has seen the directory reported as promoted and has
+        // decided to start it anyway.
         if !settings.is_standby()?
             || settings.wal_end(&settings.control(deadline).await?, deadline).await? <= received
         {

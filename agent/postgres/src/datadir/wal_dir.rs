@@ -15,8 +15,9 @@ const OPTION: &str = "--waldir=";
 const LOST_AND_FOUND: &str = "lost+found";
 
 impl Settings {
-    /// The options of `initdb` or `pg_basebackup` with the WAL directory to use: the program's `own`, else that of the
-    /// replaced data directory, else that of the `other` program if it is usable on this host.
+    /// Returns `own`, the options of `initdb` or `pg_basebackup`, with the WAL directory to use. In order of
+    /// preference, that is the one named in `own`, that of the replaced data directory, or the one named in
+    /// `other` (the other program's options) if it is usable on this host.
     pub(crate) fn with_wal_dir(&self, own: &[String], other: &[String]) -> Result<Vec<String>, Error> {
         let named = |options: &[String]| {
             options.iter().rev().find_map(|it| it.strip_prefix(OPTION).map(PathBuf::from))
@@ -54,7 +55,9 @@ impl Settings {
     }
 }
 
-/// Follows a link whose target was renamed. PostgreSQL refuses a directory with `lost+found`, so a subdirectory is used.
+/// The path to use for the WAL directory `dir`. A dangling symbolic link resolves to its target, which a
+/// quarantine may have renamed. A directory with `lost+found`, which PostgreSQL refuses, resolves to its
+/// subdirectory `pg_wal`.
 fn resolve(dir: PathBuf) -> PathBuf {
     match fs::read_link(&dir) {
         Ok(target) if !dir.exists() => dir.with_file_name(target),

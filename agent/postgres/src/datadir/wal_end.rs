@@ -71,7 +71,7 @@ impl Settings {
         segment: u64,
         deadline: Instant,
     ) -> Result<Option<u64>, Error> {
-        // Printing the records would take twenty times as long as reading them.
+        // Use `--quiet`, because printing the records takes twenty times as long as reading them.
         let read = self.dump(from, end, segment).arg("--quiet").finish(deadline).await?;
         if let Some(last) = last_read(&read.err) {
             return self.last_printed(Position { lsn: last, ..from }, end, segment, deadline).await;
@@ -252,7 +252,7 @@ pub(crate) fn record(line: &str, segment: u64) -> Option<u64> {
     let (_, lengths) = line.split_once("len (rec/tot):")?;
     let (_, total) = lengths.split_once(',')?.0.split_once('/')?;
     let (_, at) = line.split_once("lsn: ")?;
-    // The length field of a record also has 32 bits.
+    // A WAL record stores its length in 32 bits, so a larger value is invalid.
     let length = total.trim().parse::<u32>().ok()?;
     let end = record_end(parse_lsn(at.split(',').next()?.trim())?, length.into(), segment)?;
     if line.contains("desc: SWITCH") { end.checked_next_multiple_of(segment) } else { Some(end) }

@@ -68,7 +68,8 @@ impl Postgres {
         let has_slot = use_slot
             && self.reserve_slot(source, deadline).await
             && !options.iter().any(|option| option == "--no-slot");
-        // Without either option it creates a temporary slot, and fails if none is free.
+        // Without `--slot` or `--no-slot`, `pg_basebackup` creates a temporary slot, and fails if none is
+        // free.
         let slot =
             if has_slot { format!("--slot={}", slot_name(&settings.name)) } else { "--no-slot".to_owned() };
         let backup = settings.program("pg_basebackup").arg("-D").arg(&new);

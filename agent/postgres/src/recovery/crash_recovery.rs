@@ -16,18 +16,22 @@ impl Postgres {
         if is_standby && self.end_before_recovery()?.is_none() {
             self.record_received_end(deadline).await?;
         }
-        // No server runs, and PostgreSQL would refuse to start if the process ID had been reused.
+        // Remove the stale lock file. PostgreSQL would refuse to start if the process ID in it had been
+        // reused.
         files::remove(&dir.join("postmaster.pid"))?;
         let _signal = SuspendedSignal::suspend(dir)?;
-        // The final checkpoints must not remove WAL. A prepared transaction may hold a lock on a catalog.
+        // `wal_keep_size` keeps the final checkpoints from removing WAL. `lock_timeout` keeps the session
+        // from waiting forever for a catalog that a prepared transaction has locked.
         let options = ["--single", "-c", "wal_keep_size=1000TB", "-c", "lock_timeout=1s"];
-        // The shutdown would queue the segment with the local WAL for the archive, under the name of the real one.
+        // Disable archiving on a standby. Recovery appends its own records to the last segment, and the
+        // shutdown would queue that file for archiving under the same name as the primary's segment.
         let no_archive = is_standby.then_some("--archive_mode=off");
         let single =
             settings.program("postgres").args(options).args(no_archive).arg("-D").arg(dir).arg("template1");
         let mut tracker = self.track("recover to the end of the WAL");
         let ended = single.watch(&mut tracker, deadline, |_, _| false).await?;
-        // The session starts after recovery. If it fails, as without template1, the shutdown is still clean.
+        // The single-user session starts only after recovery. If the session fails, for example because
+        // `template1` is missing, recovery has still succeeded if `pg_control` shows a clean shutdown.
         if ended.succeeded || settings.control(deadline).await?.clean_primary {
             return Ok(());
         }

@@ -67,7 +67,8 @@ impl Postgres {
         let ended = receive.arg("--no-sync").finish(deadline).await;
         drop(fs::remove_dir_all(directory));
         match ended? {
-            // The message may be translated, but only that for a missing segment names it.
+            // The server's message may be translated, so look for the segment name, which only the error for
+            // a missing segment contains.
             ended
                 if ended
                     .err

@@ -194,7 +194,7 @@ impl Setup {
         if !control.full_pages {
             return not("the server ran without full_page_writes");
         }
-        // Recovery would start at the position in the label, which can be arbitrarily old.
+        // Recovery would start at the position in `backup_label`, which can be arbitrarily old.
         if files::exists(&self.data_dir.join("backup_label"))? {
             return not("it is a base backup that was never started");
         }

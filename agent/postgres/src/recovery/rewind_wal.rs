@@ -58,7 +58,7 @@ impl Postgres {
             )));
         }
         if control.checkpoint.lsn < fork {
-            // pg_rewind has nothing to undo.
+            // The last checkpoint precedes the divergence point, so `pg_rewind` has nothing to undo.
             return Ok(());
         }
         let names = settings.query(source, "SELECT pg_ls_dir('pg_wal', true, false)", deadline).await?;
@@ -128,13 +128,15 @@ impl Collector<'_> {
                 match self.fetch(start, &name).await? {
                     Some(fetched) => link_or_copy(fetched, path.clone()).await?,
                     None if redo.is_some() => return Err(unavailable(&name)),
-                    // pg_rewind reads this part itself, and reports the missing segment.
+                    // Leave the error to `pg_rewind`, which reads the WAL back to the checkpoint record
+                    // itself and names the missing segment.
                     None => return Ok(()),
                 }
             }
             if start.lsn + segment <= self.fork {
                 let stashed = settings.wal_stash()?.join(&name);
-                // Across file systems, only a segment that pg_rewind will delete is worth a copy.
+                // If a hard link fails, as across file systems, copy the segment only if the source lacks it,
+                // because `pg_rewind` deletes only those.
                 if fs::hard_link(&path, &stashed).is_err() && !self.on_source.contains(&name) {
                     link_or_copy(path, stashed).await?;
                 }
@@ -150,8 +152,8 @@ impl Collector<'_> {
         Ok(())
     }
 
-    /// Recovery needs the source's version of the segment with the divergence point. Without it, PostgreSQL would read
-    /// the target's version and replay the diverged records.
+    /// Fetches the source's version of the segment that contains the divergence point, unless `pg_rewind`
+    /// will copy it. Without it, recovery would read the target's version and replay the diverged records.
     async fn collect_fork_segment(&mut self, history: &TimelineHistory) -> Result<(), Error> {
         let start = segment_start(history, self.fork / self.segment, self.segment);
         let name = segment_name(start.timeline, start.lsn, self.segment);
@@ -167,7 +169,8 @@ impl Collector<'_> {
         let (settings, end) = (self.settings, start.lsn + self.segment);
         let directory = settings.wal_dir().join(FETCHED_WAL);
         let path = directory.join(name);
-        // Beyond the divergence point, a file of the same name on the source is incomplete or recycled.
+        // Stream only segments that end by the divergence point. For a later one, the source's file of the
+        // same name is incomplete or recycled.
         if end <= self.fork && self.on_source.contains(name) {
             let (receive, _) = settings.receive_wal(self.source, start, end - 1, self.segment, &directory)?;
             receive.watch(&mut self.tracker, self.deadline, |_, _| false).await?.success()?;
@@ -175,7 +178,7 @@ impl Collector<'_> {
         }
         let Some(command) = &settings.restore_command else { return Ok(None) };
         fresh_dir(&directory)?;
-        // Relative, as PostgreSQL passes it: the command need not quote it.
+        // Pass a relative path, as PostgreSQL does, because `restore_command` may not quote `%p`.
         let relative = Path::new("pg_wal").join(FETCHED_WAL).join(name);
         let deadline = self.deadline.min(Instant::now() + settings.stall);
         let restored = settings.restore_segment(command, name, &relative, self.segment, deadline).await;
@@ -186,7 +189,8 @@ impl Collector<'_> {
 
     /// The redo point of the last checkpoint that starts in this segment, before the divergence point.
     async fn last_redo(&self, start: Position) -> Result<Option<u64>, Error> {
-        /// A checkpoint record that continues in the next segment ends within this many bytes of it.
+        /// How many bytes of the next segment are read, to complete a checkpoint record that crosses the
+        /// boundary.
         const OVERLAP: u64 = 512;
         let next = start.lsn + self.segment;
         let continues = self.settings.has_segment(start.timeline, next, self.segment)?;

@@ -10,7 +10,8 @@ use rustix::process::Signal;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// After this time a `restore_command` is ended even if that shuts the server down. The next start has no sources.
+/// How long a `restore_command` that cannot be interrupted safely may run before it is ended anyway. That may
+/// shut the server down, but it then restarts without streaming or archive restore.
 const RESTORE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// A process that adds WAL to a standby.
@@ -49,13 +50,16 @@ impl Postgres {
             let source = self.wal_source()?;
             match source {
                 _ if source != current.0 => current = (source, Instant::now()),
-                // Promotion reads the last record again, and panics if it finds a partly streamed copy of that segment.
+                // No more WAL is arriving. Remove a partly streamed first segment of a new timeline:
+                // promotion rereads the last WAL record, and panics if it opens that file instead of the
+                // parent timeline's complete one.
                 None if lasted >= SCAN_INTERVAL => {
                     return self.setup().remove_partial_segments(deadline).await;
                 }
                 _ if closed.elapsed() < BLOCKED_AFTER => {}
-                // The startup process does not stop the receiver while replay is paused or waits for a query. When it continues, it
-                // reads its settings before it requests another one.
+                // Terminate the WAL receiver, which the startup process does not do while replay is paused or
+                // waits for a query. The startup process rereads its settings before it would request a new
+                // receiver.
                 Some(WalSource::Receiver(receiver)) => receiver.signal(Signal::TERM),
                 Some(WalSource::Restore(shell)) if is_interruptible(shell) || lasted >= RESTORE_TIMEOUT => {
                     tracing::warn!("interrupting restore_command, which delays the election");

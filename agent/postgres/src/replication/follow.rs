@@ -25,9 +25,9 @@ impl Postgres {
     ) -> Result<(), Error> {
         let marker = self.setup().data_dir.join(SPOOL_PENDING);
         if files::exists(&marker)? {
-            // A standby silently recycles the WAL that it had not archived as a primary, once it receives new
-            // WAL. Until then it may become the primary again and archive that WAL itself, so the copy is
-            // made here and not at the start.
+            // Spool a former primary's unarchived WAL now, because a standby silently recycles it once new
+            // WAL arrives. This is not done at server start, because until now the node could have become the
+            // primary again and archived that WAL itself.
             self.spool_unarchived(deadline).await?;
             files::remove(&marker)?;
         }
@@ -35,9 +35,10 @@ impl Postgres {
         let settings = self.setup();
         files::off_thread(move || settings.write_passfile().map(drop)).await?;
         self.clean_auto_conf().await?;
-        // In synchronous mode a slot is required: without one, a dead connection that the source has not
-        // noticed would count in addition to the new one. The new primary has usually created the slot, and
-        // its commits are waiting, so streaming starts first.
+        // Synchronous mode requires a slot, which admits only one connection. Otherwise the source could
+        // count both a dead connection of this standby and the new one. Streaming starts before the attempt
+        // to create the slot, because the new primary has usually created it already and its commits are
+        // waiting.
         let needed = self.setup().synchronous;
         let slot = needed || self.try_create_slot(source, deadline).await;
         let walsender_options = self.setup().walsender_options(&self.desired_config());

@@ -16,7 +16,8 @@ use tokio::time::{Instant, sleep};
 /// The file that `pg_ctl promote` creates. The server removes it, also at each start.
 const PROMOTE_FILE: &str = "promote";
 
-/// Without SQL, replay that sleeps this long is taken to wait for a query. A pause ends by itself within a second.
+/// If SQL is unavailable, a startup process that sleeps this long is assumed to be waiting for a conflicting
+/// query. Paused replay is not mistaken for that, because promotion ends a pause within a second.
 const BLOCKED: Duration = Duration::from_millis(1200);
 
 /// The maximum number of timelines that a promotion may skip. Each one needs a file, and a corrupt record
@@ -103,7 +104,8 @@ impl Postgres {
         )))
     }
 
-    /// Terminates the sessions that replay waits for; without SQL, all client sessions.
+    /// Repeatedly terminates the sessions that block replay. If SQL is unavailable, it terminates all client
+    /// sessions.
     async fn end_conflicts(&self, deadline: Instant) -> Infallible {
         let mut waited = false;
         let mut read = (None, Instant::now());

@@ -13,18 +13,20 @@ use crate::version::Feature;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Startup options take precedence over `ALTER ROLE ... SET` and `ALTER DATABASE ... SET`. JIT compilation of the file
-/// list query of `pg_rewind` takes far longer than its execution.
+/// The startup options of SQL sessions on other members. They override `ALTER ROLE ... SET` and `ALTER
+/// DATABASE ... SET`. JIT is off because compiling the file list query of `pg_rewind` takes far longer than
+/// running it.
 const SESSION: &str = "-c jit=off -c role=none -c search_path=pg_catalog -c synchronous_commit=local \
     -c statement_timeout=0 -c lock_timeout=2s -c idle_session_timeout=0 -c idle_in_transaction_session_timeout=0 \
     -c default_transaction_read_only=off -c default_transaction_isolation=read\\ committed \
     -c client_encoding=SQL_ASCII -c local_preload_libraries=";
 
-/// A long transfer may pause for any time, for example on a slow disk. Both ends detect a dead peer by TCP keepalives.
+/// Connection options for long transfers. A transfer may pause for any time, for example on a slow disk, so
+/// `wal_sender_timeout` is off and both ends detect a dead peer by TCP keepalives.
 const TRANSFER: &str = " keepalives_idle=10 keepalives_interval=5 keepalives_count=6 options='-c wal_sender_timeout=0 \
     -c tcp_keepalives_idle=10 -c tcp_keepalives_interval=5 -c tcp_keepalives_count=6'";
 
-/// Connection errors that no other role or database avoids.
+/// Fragments of the connection errors for which trying another role or database is pointless.
 const UNREACHABLE: [&str; 3] =
     ["Is the server running", "could not translate host name", "the database system is"];
 
@@ -52,7 +54,8 @@ impl Setup {
     pub(crate) async fn rewind_login(&self, source: &Upstream, deadline: Instant) -> Result<String, Error> {
         let allowed =
             REWIND_FUNCTIONS.map(|call| format!("has_function_privilege({}, 'EXECUTE')", literal(call)));
-        // pg_rewind reads this catalog, and would wait for a lock on it indefinitely.
+        // Select from `pg_tablespace` to detect a lock on it: `pg_rewind` reads that catalog, and would wait
+        // indefinitely.
         let sql = format!("SELECT {} FROM pg_tablespace LIMIT 1", allowed.join(" AND "));
         let check = |answer: &str| match answer {
             "t" => Ok(()),

@@ -70,7 +70,8 @@ impl Postgres {
 
     async fn apply_and_verify(&self, required: &SyncStandbys, deadline: Instant) -> Result<(), Error> {
         let current = self.current_standby_names(deadline).await?;
-        // Only the shifted form is written until all backends know that commits wait.
+        // A value in the shifted form is left over from an unfinished change, so it does not prove that all
+        // backends know that commits must wait.
         let before = SyncStandbys::read(&current).filter(|before| before.text(Form::Shifted) != current);
         let waited = before.is_some() && requires_sync_standbys(&self.setup().data_dir);
         // If the old and new members are disjoint, every priority changes, so no intermediate step is needed.
@@ -78,7 +79,8 @@ impl Postgres {
         if required.needed > 0 && !(waited && priorities_change) {
             self.apply_form(required, Form::Shifted, deadline).await?;
             if !waited {
-                // The checkpointer reloads its configuration before it starts a checkpoint.
+                // Force a checkpoint, so that the checkpointer reloads its configuration and tells the
+                // backends that commits must wait.
                 self.checkpoint(deadline).await?;
             }
         }
@@ -127,7 +129,8 @@ impl Postgres {
         let deadline = self.step_deadline(deadline);
         // A value from `ALTER SYSTEM` would override the agent's file.
         self.clean_auto_conf().await?;
-        // After an automatic restart, clients would see commits that no standby has confirmed.
+        // Disable `restart_after_crash`: after an automatic restart, clients would see commits that no
+        // standby has confirmed.
         self.setup().write_sync_conf(&required.text(form), "restart_after_crash = off\n").await?;
         self.reload_and_wait(deadline).await?;
         while !self.is_in_effect(required, form, deadline).await? {
@@ -151,7 +154,8 @@ impl Postgres {
                 let column = |at: usize| row.get(at).and_then(Option::as_deref).unwrap_or_default();
                 Ok(column(0) == required.text(form) && senders_agree(required, form, column(1)))
             }
-            // No guarantee depends on when the WAL senders read an empty list.
+            // If no standby is required, the WAL senders need not be checked, because no guarantee depends on
+            // when they read the empty list.
             Err(_) if required.needed == 0 => Ok(self.current_standby_names(deadline).await?.is_empty()),
             Err(error) => Err(error),
         }

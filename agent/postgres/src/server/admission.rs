@@ -23,9 +23,11 @@ impl Postgres {
         );
         let ended =
             self.execute("terminate client sessions", &statement, self.brief_deadline(deadline)).await;
-        // The agent needs a connection slot to admit synchronous standbys.
+        // If all connection slots are taken, terminate the sessions of every role, because the agent needs a
+        // slot to set the synchronous standbys.
         let crowded = ended.is_err_and(|error| error.is_too_many_connections());
-        // Titles need no SQL, and also show the clients that are still logging in.
+        // Also find clients by process title, which needs no SQL and includes those that are still logging
+        // in.
         for client in self.children()?.into_iter().filter(|child| child.kind == Kind::Client) {
             if crowded || !roles.iter().any(|role| client.has_role(role)) {
                 client.process.signal(Signal::TERM);

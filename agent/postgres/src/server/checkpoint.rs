@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 
 const WHAT: &str = "checkpoint";
 
-/// After a checkpoint this short, the shutdown checkpoint has little to write.
+/// A checkpoint that finishes within this time leaves little for the shutdown checkpoint to write.
 const SHORT: Duration = Duration::from_secs(2);
 
 impl Postgres {
@@ -33,7 +33,8 @@ impl Postgres {
         }
     }
 
-    /// Repeats checkpoints until one is short, or is not a quarter shorter than the previous one.
+    /// Repeats checkpoints until one takes at most two seconds, or is less than 25% faster than the previous
+    /// one.
     ///
     /// # Errors
     /// As for [`Postgres::checkpoint`].

@@ -10,8 +10,10 @@ use std::fs;
 use tokio::time::Instant;
 use tokio_postgres::Config;
 
-/// Dropping, renaming, moving or copying a database locks it and then waits five seconds for other sessions to leave. Reading the lock
-/// table is expensive, so the statement texts are checked first.
+/// Lists the fallback databases, and checks whether a user's command is waiting for the agent to disconnect.
+///
+/// Dropping, renaming, moving or copying a database locks it and then waits five seconds for other sessions
+/// to leave. Reading the lock table is expensive, so the statement texts are checked first.
 const SESSIONS_QUERY: &str = "\
 SELECT (SELECT json_agg(datname) FROM (SELECT datname FROM pg_database
          WHERE datallowconn AND NOT datistemplate ORDER BY oid LIMIT 4) AS oldest),

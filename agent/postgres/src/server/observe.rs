@@ -78,7 +78,8 @@ impl Postgres {
         })
     }
 
-    /// A checkpoint that completes during the scan may remove the segment where it began, so the scan is then repeated.
+    /// Scans a running server's WAL for its end. The scan is repeated if a checkpoint completes meanwhile,
+    /// because that may remove the segment where the scan began.
     async fn live_wal_end(&self, deadline: Instant) -> Result<(ControlData, Position), Error> {
         let mut control = self.live_control(deadline).await?;
         loop {
@@ -91,7 +92,8 @@ impl Postgres {
         }
     }
 
-    /// A read that overlaps a write by the server fails the checksum.
+    /// Reads a running server's `pg_control`. It retries once, because a read that overlaps a write by the
+    /// server fails the checksum.
     async fn live_control(&self, deadline: Instant) -> Result<ControlData, Error> {
         match self.setup().intact_control(deadline).await? {
             Ok(control) => Ok(control),
@@ -99,13 +101,14 @@ impl Postgres {
         }
     }
 
-    /// A WAL receiver that crashed has not flushed its last segment.
+    /// Syncs the segment in which the WAL ends, because a WAL receiver that crashed may not have flushed it.
     async fn sync_segment(&self, end: Position, segment: u64) -> Result<(), Error> {
         let path =
             self.setup().wal_dir().join(segment_name(end.timeline, end.lsn.saturating_sub(1), segment));
         let failed = Error::io(format!("sync {}", path.display()));
         let synced = tokio::task::spawn_blocking(move || match File::open(path) {
-            // The position is a timeline switch or a redo point whose WAL has yet to arrive.
+            // The segment does not exist yet if `end` is a timeline switch or a redo point whose WAL has not
+            // arrived.
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             file => file?.sync_data(),
         });
@@ -113,7 +116,8 @@ impl Postgres {
     }
 }
 
-/// The title changes only when new WAL is flushed, but a segment is open from the first write on.
+/// Whether the WAL receiver has received any WAL. Its process title changes only when new WAL is flushed, so
+/// an open segment file also counts.
 fn has_received(receiver: &Child, segment: u64) -> bool {
     let open = fs::read_dir(format!("/proc/{}/fd", receiver.process.pid)).into_iter().flatten().flatten();
     let mut segments = open

@@ -8,7 +8,8 @@ use tokio::time::{Instant, timeout_at};
 use tokio_postgres::SimpleQueryMessage;
 
 impl Postgres {
-    /// The deadline for SQL that has an alternative. It has already passed if connection attempts are known to be blocked.
+    /// A shortened deadline for a query that has a fallback without SQL. It has already passed if connection
+    /// attempts are known to be blocked.
     pub fn brief_deadline(&self, deadline: Instant) -> Instant {
         self.pool.brief_deadline(deadline)
     }

@@ -171,8 +171,8 @@ impl Postgres {
             files::write(path, main).await?;
             self.edit_hba(|rules| *rules = hba).await?;
             self.restore_ident(ident).await?;
-            // The server may have loaded the bad values and be rejecting sessions. If it has exited, `error`
-            // already says why.
+            // Reload the restored files, because the server may have loaded the bad values and be rejecting
+            // sessions. If this fails because the server has exited, `error` already says why.
             let _ = self.reload();
             let transient = is_transient(&error) || self.postmaster_pid().is_none();
             return if transient { Ok(false) } else { Err(error) };
@@ -241,7 +241,7 @@ impl Postgres {
             let reader = self.setup().program("postgres").arg("-D").arg(data_dir);
             let effective = reader.args(["-c", &file, "-C", "data_directory"]).run(deadline).await?;
             if effective.trim_end() != data_dir.to_string_lossy() {
-                // This parameter would override the `-D` option.
+                // `data_directory` would override the `-D` option.
                 let effective = effective.trim_end();
                 return Err(Error::Unfit(format!(
                     "data_directory is set to {effective}; remove that line from PostgreSQL's configuration"
@@ -256,7 +256,8 @@ impl Postgres {
         let current = self.role_config();
         let other = if self.state().primary { Some(&desired) } else { desired.primary.as_ref() };
         if let Some(other) = other.filter(|other| other.pg_hba != current.pg_hba) {
-            // A mistake in the other role's lines must not first show during a failover.
+            // Also validate the `pg_hba` lines for the other role (primary or standby), so that a mistake in
+            // them is not first discovered during a failover.
             let before = self.append_trial_hba(&other.pg_hba).await?;
             self.check_hba(before, deadline).await?;
         }
@@ -273,8 +274,8 @@ impl Postgres {
     /// Has the server parse `pg_hba.conf` without loading it, and reports errors after the first `before`
     /// lines.
     async fn check_hba(&self, before: usize, deadline: Instant) -> Result<(), Error> {
-        // A line that has a `type` is valid, and its `error` is only a warning. Text after a colon may quote
-        // a secret.
+        // In `pg_hba_file_rules`, a line that has a `type` is valid, and its `error` is only a warning. Each
+        // message is cut at the first colon, because the rest may quote a secret.
         let included = self.included_file("hba_file");
         let query = format!(
             "SELECT string_agg(format('line %s: %s', coalesce(line_number || ' of ' || {included}, \

@@ -19,7 +19,8 @@ pub(crate) const REWIND_FUNCTIONS: [&str; 4] = [
     "pg_catalog.pg_read_binary_file(text, bigint, bigint, boolean)",
 ];
 
-/// The statements wait for no standby and no long lock, and fire no ordinary event trigger.
+/// Settings that keep role changes from waiting for a standby or a long-held lock, and from firing ordinary
+/// event triggers.
 const SESSION: &str = "SET LOCAL synchronous_commit = local; SET LOCAL lock_timeout = '1s'; \
                        SET LOCAL session_replication_role = replica;";
 
@@ -148,7 +149,8 @@ impl Postgres {
     }
 }
 
-/// A secret for `password`, unless the stored one matches. Key derivation is too slow for the event loop.
+/// A new SCRAM secret for `password`; `None` if there is no password or the stored secret matches. It runs on
+/// a blocking thread, because key derivation is too slow for the event loop.
 async fn new_secret(
     role: String,
     password: Option<String>,
@@ -167,8 +169,9 @@ fn identifier(name: &str) -> String {
 }
 
 impl Postgres {
-    /// In synchronous mode, restores the roles if the superuser has lost `LOGIN`. Only an existing session can, and after the next restart
-    /// no standby could be admitted without one.
+    /// In synchronous mode, restores the roles if the superuser has lost `LOGIN`. This needs a session that
+    /// is still open. After the next restart the agent would have none, and could not set the synchronous
+    /// standbys.
     pub async fn restore_login(&self, deadline: Instant) {
         if !self.setup().synchronous || self.pool.is_empty() {
             return;

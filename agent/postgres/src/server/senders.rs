@@ -18,14 +18,16 @@ const GRACE: Duration = Duration::from_secs(1);
 /// The shutdown waits this long for the list of logical senders.
 const LIST_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Limits the downtime that a lagging standby adds to a switchover.
+/// The maximum number of intervals that a shutdown waits for a lagging standby. It limits the downtime of a
+/// switchover.
 const CATCH_UP_INTERVALS: u32 = 6;
 
 const LOGICAL: &str = "SELECT string_agg(pid::text, ' ') FROM pg_stat_get_activity(NULL) \
                        WHERE backend_type = 'walsender' AND datid IS NOT NULL";
 
 impl Postgres {
-    /// The logical WAL senders. Without SQL: those whose title shows a command and no position.
+    /// The logical WAL senders. If SQL is unavailable, they are recognized by a process title that shows a
+    /// command but no LSN.
     pub(crate) async fn logical_senders(&self, deadline: Instant) -> Vec<Child> {
         let mut senders: Vec<_> =
             self.children_of_kind(Kind::WalSender).filter(|s| sent(s).is_none()).collect();

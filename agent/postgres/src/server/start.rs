@@ -78,7 +78,7 @@ impl Postgres {
         let mut title = (None, Instant::now());
         loop {
             if self.is_ready() {
-                // Opens the persistent sessions before clients can take all slots.
+                // Open the agent's persistent sessions now, before clients can take all connection slots.
                 if let Err(error) = self.check_connection(self.brief_deadline(deadline)).await {
                     tracing::debug!(%error, "PostgreSQL has started, but SQL is unavailable");
                 }
@@ -100,7 +100,8 @@ impl Postgres {
         }
     }
 
-    /// Whether a standby that has shown the same segment for this long has done all that it can without a source.
+    /// Whether a starting standby needs an upstream server to make progress. `unchanged` is how long the
+    /// title of its startup process has shown the same segment.
     async fn needs_source(&self, unchanged: Duration, deadline: Instant) -> bool {
         let idle = unchanged >= IDLE && self.startup().is_some_and(|(pid, _)| state(pid) == Some('S'));
         unchanged >= SOURCE_NEEDED_AFTER

@@ -52,7 +52,7 @@ pub(crate) struct Pool {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Used in turn, which keeps the catalog caches of all of them filled.
+    /// The idle sessions. They are used in rotation, so that each keeps its catalog caches filled.
     idle: VecDeque<Pooled>,
     busy: usize,
     /// When each pending attempt began, by database.

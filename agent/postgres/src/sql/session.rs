@@ -8,9 +8,10 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
-/// Options in the startup packet take precedence over `ALTER SYSTEM`, `ALTER ROLE` and `ALTER DATABASE`.
+/// The settings of the agent's sessions. They are sent in the startup packet, so they override `ALTER
+/// SYSTEM`, `ALTER ROLE` and `ALTER DATABASE`.
 const PINNED: &[&str] = &[
-    // Statements may contain password verifiers.
+    // Disable statement logging, because statements may contain password verifiers.
     "log_statement=none",
     "log_duration=off",
     "log_min_duration_statement=-1",
@@ -95,7 +96,8 @@ impl SqlError {
         Error::Sql { what, why: self.message, state: self.state }
     }
 
-    /// Whether a connection to another database may succeed: this is no error of authorization, resources or server state.
+    /// Whether a connection to another database may succeed. It cannot after an error of authorization,
+    /// resources or server state (SQLSTATE classes 28, 53 and 57).
     pub fn depends_on_database(&self) -> bool {
         self.state.as_ref().is_some_and(|state| !matches!(state.get(..2), Some("28" | "53" | "57")))
     }

@@ -11,7 +11,8 @@ pub(crate) fn secret_matches(secret: &str, role: &str, password: &str) -> bool {
         || matches_scram(secret, password) == Some(true)
 }
 
-/// The keys are defined in RFC 5802, section 3.
+/// Whether a SCRAM secret matches the password (RFC 5802, section 3); `None` if it is not a valid SCRAM
+/// secret.
 fn matches_scram(secret: &str, password: &str) -> Option<bool> {
     let fields: Vec<_> = secret.split(['$', ':']).collect();
     let ["SCRAM-SHA-256", iterations, salt, stored_key, server_key] = fields[..] else { return None };

@@ -10,7 +10,8 @@ use std::path::Path;
 /// group access if the directory has it. Elsewhere only the owner has access.
 pub(crate) fn for_file(path: &Path) -> u32 {
     let mode = |path: &Path| fs::metadata(path).map_or(0, |found| found.permissions().mode());
-    // The deepest files that the agent writes are in pg_wal/archive_status.
+    // Look for the data directory at most three levels up: the deepest files that the agent writes are in
+    // `pg_wal/archive_status`.
     let data_dir = path.ancestors().skip(1).take(3).find(|dir| dir.join("PG_VERSION").exists());
     0o600 | data_dir.map_or(0, |dir| mode(dir) & 0o040 | mode(path) & 0o066)
 }

@@ -112,7 +112,8 @@ fn restores_missing_wal_but_no_unelected_timeline() {
             let log = || fs::read_to_string(b.root.join("run/postgres.log")).unwrap();
             until("the standby has searched the archive", || log().matches("could not connect").count() > 2)
                 .await;
-            // Had the standby seen that file, it would request timeline 2 from its source when it reconnects.
+            // Had the standby restored that history file, it would request timeline 2 from its source when it
+            // reconnects.
             for source in [a.upstream(), unreachable, a.upstream()] {
                 a.run_sql("INSERT INTO t SELECT generate_series(1, 1000)").await;
                 b.postgres.follow(&source, &first_timeline(), soon()).await.unwrap();

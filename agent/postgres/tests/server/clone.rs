@@ -98,7 +98,7 @@ fn an_adopted_wal_directory_is_kept_across_re_clones() {
             fs::create_dir(&volume).unwrap();
             fs::rename(&link, &wal).unwrap();
             symlink(&wal, &link).unwrap();
-            // With the first mode, the WAL directory cannot be renamed.
+            // With mode 0o500 its parent is read-only, so the WAL directory cannot be renamed.
             for mode in [0o500, 0o700] {
                 fs::set_permissions(&volume, Permissions::from_mode(mode)).unwrap();
                 let segment = b.segments().remove(0);

@@ -299,7 +299,8 @@ pub fn stalling_proxy(source: &Node, bytes_max: u64) -> Upstream {
                 {
                     drop(near.shutdown(Shutdown::Both));
                 }
-                // Otherwise the thread for the other direction keeps both sockets open.
+                // At the byte limit the client sees a stall, because the thread for the other direction keeps
+                // both sockets open.
             });
         }
     });

@@ -125,7 +125,8 @@ fn missing_wal_is_detected_on_a_standby_that_cannot_start() {
             let b = disconnected_standby("e", &a).await;
             b.postgres.stop(&b.runner, soon()).await.unwrap();
             recycle_segment(&a, a.position().await.lsn).await;
-            // As after a rewind to a source that no longer has the WAL since the last common checkpoint.
+            // Remove the standby's WAL, to simulate a rewind to a source that no longer has the WAL since the
+            // last common checkpoint.
             b.segments().iter().for_each(|segment| fs::remove_file(segment).unwrap());
             let begun = b.postgres.start_standby(&b.runner, Instant::now() + Duration::from_secs(2)).await;
             assert!(begun.is_err() && b.runner.is_running());

@@ -62,7 +62,8 @@ fn rejected_configuration_changes_nothing() {
                 let refused = async |parameters: &[(&str, &str)], pg_hba: &[&str]| {
                     node.reconfigure_with(parameters, pg_hba).await.unwrap_err().to_string()
                 };
-                // A running server would accept the first two, and fail at its next start.
+                // A running server would survive a reload with the first two settings, but fail at its next
+                // start.
                 for (name, value) in
                     [("work_men", "1MB"), ("max_connections", "many"), ("work_mem", "1 barrel")]
                 {

@@ -75,7 +75,8 @@ fn crashed_primary_is_rewound_and_keeps_its_own_configuration() {
     }
 }
 
-/// Releases of `pg_rewind` before 2025 deleted this WAL, and the rewound server could not start.
+/// Releases of `pg_rewind` before 2025 deleted WAL that the source had recycled, even if recovery needed it.
+/// The rewound server then could not start.
 #[test]
 fn rewind_keeps_wal_that_the_source_has_recycled() {
     if as_postgres("rejoin::rewind_keeps_wal_that_the_source_has_recycled") {
@@ -178,13 +179,14 @@ fn rewind_refuses_an_unusable_source() {
 
             b.query("REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text) FROM rewinder");
             b.postgres.checkpoint(soon()).await.unwrap();
-            // Otherwise the rewind falls back to the superuser.
+            // Give the superuser a wrong password, so that the rewind cannot fall back to that role.
             let limited = a.with_settings(|settings| settings.superuser.password = Some("wrong".into()));
             let refused = unfit(limited.rewind(&b.upstream(), 2, never, soon()).await);
             assert!(refused.contains("may not read files") && refused.contains("GRANT EXECUTE"), "{refused}");
             assert_eq!(a.postgres.identity(), Some(json!({"copy": 1})), "the data directory is unchanged");
             b.postgres.prepare_roles(soon()).await.unwrap();
-            // The source's WAL ends at a segment boundary, and the source is idle.
+            // Make the source's WAL end at a segment boundary, and stop the background writer from adding to
+            // it.
             kill_process(process(&b, "background writer"), Signal::STOP).unwrap();
             b.query("SELECT pg_switch_wal()");
             a.postgres.rewind(&b.upstream(), 2, || Ok(()), soon()).await.unwrap();

@@ -1,5 +1,5 @@
-//! The parameters that the agent supplies. Tuning defaults yield to every source of the user's; only what replication
-//! cannot work without overrides the base configuration.
+//! The parameters that the agent supplies. Any setting by the user overrides the tuning defaults. Only the
+//! parameters that replication requires override the user's base configuration file.
 
 use crate::datadir::volume::is_mount_point;
 use crate::names::BASE_CONF;
@@ -14,7 +14,7 @@ use std::path::PathBuf;
 /// subscriptions, so they are removed after a promotion.
 pub(crate) const STANDBY_DEFAULTS: &str = "wal_receiver_timeout = '5s' # standby default\nwal_retrieve_retry_interval = '100ms' # standby default\n";
 
-/// Needed to monitor a standby, follow a new leader and rewind.
+/// The parameters needed to monitor a standby, follow a new leader and rewind.
 const REQUIRED: [(&str, &str); 3] =
     [("hot_standby", "on"), ("recovery_target_timeline", "latest"), ("wal_log_hints", "on")];
 
@@ -32,7 +32,9 @@ impl Settings {
     /// The lines that precede the base configuration.
     pub(crate) fn tuning_defaults(&self, primary: bool) -> String {
         let mut text = String::from("wal_keep_size = '128MB'\n");
-        // Syncing file by file can take longer than recovery. But syncfs misses a file system mounted at pg_wal.
+        // Prefer `syncfs` before crash recovery, because syncing file by file can take longer than the
+        // recovery itself. It is unsafe if `pg_wal` is a mount point, whose file system PostgreSQL would not
+        // sync.
         let wal = self.wal_dir();
         let mounted = !wal.is_symlink() && is_mount_point(&wal).unwrap_or(false);
         if !mounted && syncfs_is_reliable() {
@@ -48,7 +50,7 @@ impl Settings {
         if base.get("wal_level").is_some_and(|level| level.eq_ignore_ascii_case("minimal")) {
             required.insert("wal_level", "replica".to_owned());
         }
-        // PostgreSQL does not start with more slots on disk than it allows.
+        // PostgreSQL refuses to start if more slots exist on disk than `max_replication_slots` allows.
         let slots = fs::read_dir(self.data_dir.join("pg_replslot")).map_or(0, Iterator::count);
         for (name, least) in
             [("max_wal_senders", REPLICATION_MIN), ("max_replication_slots", REPLICATION_MIN.max(slots))]

@@ -114,8 +114,11 @@ impl Postgres {
         .await
     }
 
-    /// Agents that wrote the unmarked format applied `bootstrap.pg_hba` permanently, in preference to the dynamic
-    /// configuration. An upgrade must not change access, so those lines stay until the dynamic ones are edited.
+    /// Parses `pg_hba.conf`, including the older format that did not mark generated lines.
+    ///
+    /// Agents that wrote that format applied `bootstrap.pg_hba` permanently, in preference to the dynamic
+    /// configuration. An upgrade must not change access, so those lines stay until the dynamic ones are
+    /// edited.
     fn parse_hba(&self, text: &[u8]) -> Rules {
         let Some(found) = file::parse_unmarked(text) else { return Rules::parse(text) };
         let (wanted, mut bootstrap) = (self.desired_config(), to_lines(&self.options.bootstrap_hba));
@@ -148,7 +151,8 @@ impl Postgres {
         if !self.rejects_clients() {
             return format!("{OPEN}\n{agent}");
         }
-        // A member may need a rewind before clients can be admitted.
+        // Admit rewind connections even while clients are rejected, because a member may need a rewind before
+        // it can become a synchronous standby.
         let rewind = self.rewind_lines();
         format!(
             "{CLOSED}\n{agent}{rewind}local all all reject{GENERATED}\nhost all all all reject{GENERATED}\n"
@@ -161,7 +165,8 @@ impl Postgres {
         self.member_lines(&databases.join(","), &self.setup().rewind)
     }
 
-    /// The method `md5` uses SCRAM unless the role's stored secret is an MD5 hash.
+    /// The `pg_hba.conf` lines that admit `user` from the members' addresses. Their method `md5` uses SCRAM
+    /// unless the role's stored secret is an MD5 hash.
     fn member_lines(&self, databases: &str, user: &User) -> String {
         let cidr = |address: &IpAddr| format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 });
         let addresses: Vec<String> = match &self.state().members {

@@ -14,7 +14,8 @@ impl Postgres {
     pub(crate) async fn save_accepted_hba(&self) {
         let (desired, current) = (self.desired_config(), self.role_config());
         if !self.has_hba(&current.pg_hba) {
-            // The file has the fallback lines, or the configuration changed during the start.
+            // The server has not loaded the configured lines: it started with the fallback lines, or the
+            // configuration changed during the start.
             return;
         }
         self.state().rejected_hba = None;

@@ -115,7 +115,8 @@ impl Settings {
         }
         access(&directory, Access::WRITE_OK | Access::EXEC_OK).map_err(|error| error.to_string())?;
         let lock = self.socket_lock(&directory);
-        // A lock file can be empty after a power failure.
+        // A lock file that names no data directory counts as this instance's, because a power failure can
+        // leave it empty.
         let names_data_dir =
             |text: String| text.lines().nth(1).is_none_or(|dir| Path::new(dir) == self.data_dir);
         let is_own_lock = |found: fs::Metadata| {

@@ -45,7 +45,8 @@ impl Postgres {
             (false, true) => {
                 fs::rename(main, base).map_err(Error::io("rename postgresql.conf to postgresql.base.conf"))?
             }
-            // Debian keeps `postgresql.conf` outside the data directory.
+            // Create an empty base file if there is no `postgresql.conf`, as on Debian, which keeps it
+            // outside the data directory.
             (false, false) => files::write(base, Vec::new()).await?,
         }
         permissions::repair(dir);

@@ -102,7 +102,8 @@ pub(crate) fn state(pid: u32) -> Option<char> {
 
 fn classify(mut titled: Vec<(Process, String)>) -> Vec<Child> {
     titled.retain(|(_, title)| title.starts_with("postgres: "));
-    // The titles of auxiliary processes contain no further separator, so they show where the cluster name ends.
+    // Find where the cluster name ends, although it may itself contain ": ". In the title of an auxiliary
+    // process, the last ": " is the one after the cluster name.
     let prefix = titled.iter().filter_map(|(_, title)| title.rfind(": ")).min().unwrap_or_default() + 2;
     let children = titled.into_iter().map(|(process, title)| {
         let title = title.get(prefix..).unwrap_or_default().to_owned();

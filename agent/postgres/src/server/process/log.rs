@@ -39,7 +39,7 @@ impl Postgres {
         let dir = &self.setup().data_dir;
         let mut text = files::tail(&self.log_path(), TAIL_BYTES);
         let current = fs::read_to_string(dir.join(CURRENT_LOGFILES)).unwrap_or_default();
-        // With csvlog or jsonlog, the file for stderr is listed first.
+        // Read the first file listed, which is the stderr log if there is one besides csvlog or jsonlog.
         if let Some((_, path)) = current.lines().next().and_then(|line| line.split_once(' ')) {
             text += &files::tail(&dir.join(path), TAIL_BYTES);
         }
@@ -50,13 +50,15 @@ impl Postgres {
 /// PostgreSQL's file that names the log files of `logging_collector`. It remains after the server exits.
 pub(crate) const CURRENT_LOGFILES: &str = "current_logfiles";
 
-/// Skips earlier runs. Each begins with the version string, which is not translated.
+/// The part of the log after the latest server start. A start is recognized by the version string, which is
+/// not translated.
 fn since_start(text: &str) -> &str {
     let start = text.rsplit_once(", compiled by ").and_then(|(_, rest)| rest.split_once('\n'));
     start.map_or(text, |(_, rest)| rest)
 }
 
-/// Rejected connections are also `FATAL`, so a line is preferred whose process the postmaster reports at the end as `PID n`.
+/// The `FATAL` or `PANIC` line that best explains the server's exit. Rejected connections are also `FATAL`,
+/// so it prefers a line from a process that the postmaster later reports as `PID n`.
 fn fatal_line(text: &str) -> Option<&str> {
     let marks = |word| [format!("{word}:  "), format!(",{word},"), format!("\"error_severity\":\"{word}\"")];
     let marks: Vec<_> = SEVERITIES.split(' ').flat_map(marks).collect();

@@ -10,7 +10,8 @@ use rustix::process::Signal;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long further commands are interrupted after a reload. The startup process tries each timeline before it reads its settings.
+/// How long after a reload new `restore_command` processes are still interrupted. The startup process runs
+/// the command for each timeline before it rereads its settings.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
 
 /// Wraps a command so that it can be interrupted. PostgreSQL shuts down if the shell dies from a signal, but takes exit status 1 to
@@ -23,7 +24,8 @@ pub(crate) fn interruptible(command: &str) -> String {
 /// command.
 pub(crate) fn is_interruptible(shell: Process) -> bool {
     let caught = field(shell.pid, "status", "SigCgt").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
-    // Until it executes the shell, the child has the handlers of the startup process.
+    // Check the process name too: between fork and exec, the child still has the startup process's signal
+    // handlers.
     field(shell.pid, "status", "Name").is_some_and(|name| name != "postgres")
         && caught.is_some_and(|mask| mask & (1 << (Signal::USR2.as_raw() - 1)) != 0)
 }
@@ -37,7 +39,7 @@ pub(crate) fn interrupt_shell(shell: Process) {
 
 fn kill_descendants(parent: Process) {
     for child in children_of(parent.pid).ok().flatten().unwrap_or_default() {
-        // Otherwise a script would continue with its next step.
+        // Stop the child before killing its descendants, or a script would continue with its next step.
         child.signal(Signal::STOP);
         kill_descendants(child);
         child.signal(Signal::KILL);
