@@ -47,7 +47,7 @@ mod tests;
 const NOW: u64 = 1_000;
 /// A distance in ticks beyond any timeout. A time further ahead than this is never reached.
 const NEVER: u64 = 10_000;
-/// A revision higher than any rank.
+/// A revision higher than any that canonicalization assigns to a record.
 const NEWEST: u64 = 1_000;
 
 /// Rewrites a world into its canonical form.
@@ -170,13 +170,14 @@ fn normalize_rest(world: &mut World) {
 struct Revisions {
     of: BTreeMap<Key, Vec<u64>>,
     committed: Vec<u64>,
-    /// The rank of each answered write, in the same order.
+    /// The canonical revision (rank) of each write in `committed`, in the same order.
     ranks: Vec<u64>,
     /// The views already visited.
     views: Vec<Arc<View>>,
 }
 
-/// The record with whose revisions this record's revisions are compared.
+/// The key under which this record's revisions are ranked. WAL seals are ranked together with the quorum
+/// record, because elections compare their revisions.
 fn compared_with(key: &Key) -> &Key {
     if matches!(key, Key::Pledge(_)) { &Key::Rule } else { key }
 }
@@ -288,7 +289,8 @@ impl Names {
         Time(if moved > NOW + NEVER { NOW + 2 * NEVER } else { moved.max(floor) })
     }
 
-    /// One tick more than the maximum timer delay, or 0 if delays are unbounded and so cannot be observed.
+    /// The number of ticks beyond which all overdue deadlines are equivalent: one more than the maximum timer
+    /// delay. It is 0 if delays are unbounded, because it then does not matter how overdue a deadline is.
     fn lateness(&self) -> u64 {
         if self.late > NEVER { 0 } else { self.late + 1 }
     }

@@ -25,7 +25,7 @@ pub struct SearchResult {
     pub states: usize,
     /// The number of transitions.
     pub steps: usize,
-    /// The length of the longest shortest path.
+    /// The depth of the search: the number of steps from the initial state to the most distant state.
     pub depth: usize,
     /// The duration of the search in seconds.
     pub seconds: f64,

@@ -46,7 +46,8 @@ impl Engine {
         if second.violation.is_some() {
             return second;
         }
-        // Leave out the second run's other events, so that a sweep's coverage minimums stay per seed.
+        // Of the second run's events, count only the configuration changes. A sweep's minimum event counts
+        // assume one run per seed.
         let counts = &mut outcome.counts;
         counts.told.extend(second.counts.told.get_key_value(reconfiguration::LABEL));
         counts.virtual_us += second.counts.virtual_us;

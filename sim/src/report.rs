@@ -175,8 +175,8 @@ pub fn below_floor(counts: &Counts, seeds: u64) -> Vec<String> {
         missed.push(format!("{}: {changes}, at least {seeds} expected", reconfiguration::LABEL));
     }
     let waiting = counts.roles.get("(needs an operator)").copied().unwrap_or(0);
-    // Measured: 38 of 50,000 seeds, all after a manual promotion of the only eligible standby. Two of them
-    // are among the first 200, hence the constant allowance.
+    // In a measurement, 38 of 50,000 seeds ended waiting for an operator, all after a manual promotion of the
+    // only eligible standby. Two of them are among the first 200 seeds, so the limit allows two extra runs.
     if waiting > seeds / 500 + 2 {
         missed.push(format!("{waiting} runs ended waiting for an operator, more than one in 500"));
     }

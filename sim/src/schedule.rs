@@ -318,14 +318,16 @@ fn requests_lease(message: &Message) -> bool {
     txn.put.iter().any(|record| matches!(record, Record::Reign(_)))
 }
 
-/// The range of an operation's duration in microseconds, from the time measured on small instances upwards.
+/// The minimum and maximum simulated duration of an operation, in microseconds. The minimum is the time
+/// measured on a small real instance.
 fn duration(op: &Op) -> (u64, u64) {
     match op {
         Op::Look => (1_000, 20_000),
         Op::Initdb => (800_000, 2_000_000),
         Op::Clone(_) => (500_000, 5_000_000),
         Op::Rewind(_) => (200_000, 2_000_000),
-        // Includes measuring the directory and the WAL that would be lost with it.
+        // A quarantine can be slow, because the agent first measures the data directory and the WAL that
+        // would be lost with it.
         Op::SetAside => (1_000, 9_500_000),
         Op::StartStandby => (100_000, 500_000),
         Op::StartInPlace => (200_000, 900_000),

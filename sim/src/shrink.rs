@@ -33,8 +33,8 @@ pub fn shrink(engine: Engine, seed: u64, length_ms: u64) -> (Plan, Outcome) {
     (best, outcome)
 }
 
-/// Removes faults one at a time while the plan still fails. The value tree alone stops at the first fault it
-/// needs.
+/// Removes faults one at a time while the plan still fails. This is needed because proptest's own shrinking
+/// stops at the first fault that it cannot remove.
 fn remove_unneeded_faults(mut plan: Plan, fails: impl Fn(&Plan) -> bool) -> Plan {
     let without = |plan: &Plan, at| {
         let mut fewer = plan.clone();

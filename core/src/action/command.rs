@@ -154,7 +154,8 @@ fn outcome(state: &State, now: Time, change: &LeaderChange) -> Option<Reply> {
     if record.epoch > change.epoch && state.store.active_epoch() == record.epoch {
         return Some(Reply::SwitchedTo(record.holder.clone()));
     }
-    // Closing the WAL sources can take a restart and a long replay. The accepted loss must outlast that.
+    // Do not time out a manual failover while its election is in progress. Stopping WAL reception can take a
+    // restart and a long replay, and the operator's acceptance of data loss must stay valid until then.
     let electing = state.role.is_candidate() && (!state.operations.is_idle() || state.store.is_busy());
     if electing && !state.store.is_stale() && operator::is_loss_accepted(state, record.epoch) {
         return None;

@@ -9,7 +9,8 @@ use crate::state::State;
 use crate::types::{Span, Time};
 
 pub(crate) fn on_grant(state: &mut State, out: &mut Output, grant: FailsafeGrant) {
-    // A grant for an earlier, shorter TTL would end before this leader expects it to.
+    // Ignore a grant that was requested before the TTL changed. If the old TTL was shorter, the grant would
+    // end earlier than this leader assumes.
     if state.lease.epoch() == Some(grant.epoch) && state.settings.had_current_ttl(grant.asked) {
         state.lease.add_grant(grant.member, grant.asked);
         extend_lease(state, out);

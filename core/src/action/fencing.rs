@@ -60,7 +60,8 @@ pub(crate) fn update_mode(state: &mut State, out: &mut Output) {
         (FencingMode::Disabled, _, _) => {
             let deadline = out.now + duration;
             state.lease.limit(deadline);
-            // If the store was restored from a backup, the lease expires already.
+            // A store that was restored from a backup may already hold a lease with a finite TTL. There is
+            // then no record to rewrite, so the `Enabling` step is skipped.
             let mode =
                 if never_expires { FencingMode::Enabling(deadline - budget) } else { FencingMode::Enabled };
             state.lease.set_mode(mode);

@@ -27,7 +27,8 @@ pub(crate) fn begin(state: &mut State, out: &mut Output, epoch: Epoch, nonce: No
     fencing::arm(state, out);
 }
 
-/// Accepts a kill deadline that the previous agent of a resumed lease computed with a smaller `stop_budget`.
+/// Records the kill deadline that the previous agent left in the guard, if it is later than this agent's
+/// because that agent had a smaller `stop_budget`. The consistency checks then tolerate that deadline.
 fn inherit_kill_deadline(state: &mut State, epoch: Epoch, deadline: Time) {
     let longer = state.store.lease_record().map_or(Span::ZERO, |record| record.ttl - state.config().ttl);
     let (latest, budget) = (deadline + longer, state.config().stop_budget);
@@ -71,7 +72,8 @@ pub(crate) fn send_heartbeat(state: &mut State, out: &mut Output) {
     }
     let written = records.iter().map(Record::key).filter(|key| *key != Key::Reign);
     let relied_on = records.iter().flat_map(synchronous_members).map(|name| Key::Member(name.clone()));
-    // A member that reports a rollback rewrites the quorum record, which must fail the release of an outdated lease.
+    // A release also compares the quorum record. A member that reports a store rollback rewrites that record,
+    // so the release of a lease that the rollback brought back fails.
     let releasing = (records.iter().any(is_release) || lease::may_have_released(state)).then_some(Key::Rule);
     let others =
         written.chain(relied_on).chain(releasing).map(|key| (key.clone(), state.store.revision(&key)));

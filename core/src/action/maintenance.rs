@@ -13,7 +13,8 @@ use alloc::vec;
 /// Releases this member's own unexpiring lease if it cannot lead again, so that others can be elected. The caller has checked
 /// that PostgreSQL is not writable. Returns whether the release is due.
 pub(crate) fn release_abandoned_lease(state: &mut State, out: &mut Output) -> bool {
-    // A member that has never seen the epoch only shares the leader's name, or uses another data directory.
+    // The name alone does not prove that the lease is this member's. If it has never seen the lease's epoch,
+    // it only shares the leader's name or uses another data directory.
     let own =
         |record: &LeaseRecord| record.holder == *state.me() && state.local.highest_epoch() >= record.epoch;
     let Some(record) = state.store.lease_record().filter(|record| own(record) && record.released.is_none())

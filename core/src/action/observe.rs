@@ -128,7 +128,8 @@ fn on_failure(state: &mut State, out: &mut Output, op: &Op, failure: &Failure) {
         }
         Op::StartInPlace | Op::StartStandby => {
             if *op == Op::StartInPlace && *failure == Failure::TimedOut {
-                // The start timeout covers all attempts.
+                // The start timeout applies to all attempts together, so mark the remaining restarts as used
+                // up.
                 state.role.set_crash_restarts(state.config().restarts_max);
             }
             restart::on_start_result(state, out, Some(failure));

@@ -59,7 +59,8 @@ fn dispatch(state: &mut State, out: &mut Output, op: Op) {
 fn timeout(state: &State, op: &Op) -> Span {
     let config = state.config();
     match op {
-        // The adapter ends these when they stop making progress.
+        // These operations get a long timeout, because the agent aborts them itself when they stop making
+        // progress.
         Op::Clone(_)
         | Op::Rewind(_)
         | Op::Initdb

@@ -12,7 +12,9 @@ pub(crate) fn apply(state: &mut State, now: Time, config: &Config) {
         return;
     }
     if (new.acks, new.chosen, new.strict) != (old.acks, old.chosen, old.strict) {
-        // The verified position was not maintained under the old mode, and synchronous commits may begin before the next probe.
+        // The replication mode has changed. Forget the verified synchronous setting, which the old mode did
+        // not keep up to date, and assume that commits may be synchronous from now on, even before a probe
+        // shows it.
         state.replication.invalidate();
         state.lease.note_asynchronous_at(None);
     }

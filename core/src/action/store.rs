@@ -85,8 +85,9 @@ pub(crate) fn on_response(state: &mut State, now: Time, id: OpId, response: Resp
     }
 }
 
-/// Honors a failsafe grant that an earlier agent of this member may have given. Without early failover, the wait for lease
-/// expiry already does.
+/// Assumes that an earlier agent of this member has just given a failsafe grant, because grants are not
+/// persisted. This is only needed with early failover; otherwise the wait for lease expiry outlasts any such
+/// grant.
 fn assume_earlier_grant(state: &mut State, now: Time) {
     if let Some(record) = state.store.lease_record().filter(|record| record.suspect_after > Span::ZERO) {
         let grant = GivenGrant { epoch: record.epoch, until: now + record.ttl, end: Lsn(0) };
@@ -101,7 +102,8 @@ pub(crate) fn apply_records(state: &mut State, now: Time, records: Vec<Record>, 
     react_to_change(state, now, &before);
 }
 
-/// Applies a complete view, and halts if it reveals a rollback. `floor` is the revision known when it was requested.
+/// Applies a complete view of the store, and halts the node if the view reveals a rollback. `floor` is the
+/// store revision that the node knew when it requested the view.
 pub(crate) fn apply_view(state: &mut State, now: Time, view: View, floor: Revision) {
     let known = state.local.highest_epoch().max(state.store.epoch());
     if view.as_of < floor || (view.as_of >= state.store.view().as_of && view.epoch() < known) {

@@ -64,7 +64,8 @@ pub(crate) fn checkpoint_before_stop(state: &mut State, out: &mut Output) {
     if state.local.is_disk_full() {
         on_checkpoint(state, out);
     } else if state.operations.is_setting_sync_standbys() {
-        // That operation never finishes if the setting is overridden outside Primacy.
+        // Cancel the change of the synchronous standbys instead of waiting for it. It never finishes if the
+        // setting is overridden outside Primacy.
         operation::preempt(state, out, Op::Checkpoint);
     } else {
         operation::start(state, out, Op::Checkpoint);
@@ -90,7 +91,7 @@ pub(crate) fn on_checkpoint(state: &mut State, out: &mut Output) {
     };
     match switchover::target(state, Some(&target)) {
         Err(reason @ (Refusal::NotStreaming | Refusal::NotEligible)) if !exiting => {
-            // A newer request for another member is not refused.
+            // Refuse the stored request, unless it has since been replaced by one that names another member.
             let request = switchover::request(state)
                 .filter(|request| request.to.as_ref().is_none_or(|to| *to == target));
             request.iter().for_each(|request| refuse(state, out, request, reason));

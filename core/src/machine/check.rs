@@ -32,7 +32,8 @@ fn lease_invariants(state: &State, lease: &Lease, now: Time) {
     let latest = (kill_deadline + longer).max(state.settings.previous_kill_deadline().unwrap_or_default());
     let armed = state.fencing.deadline_for(lease.epoch).filter(|until| *until < NEVER);
     assert!(armed.is_none_or(|until| until <= latest), "the guard is armed beyond the kill deadline");
-    // A newer heartbeat in the view is an unconfirmed one, and the heartbeat in flight will then be refused.
+    // The published WAL end must not decrease. Compare only with the last confirmed heartbeat: if the view
+    // has a newer, unconfirmed one, the store will refuse the heartbeat in flight anyway.
     let published =
         state.store.heartbeat().filter(|heartbeat| heartbeat.revision == lease.heartbeat_revision());
     let published = published.filter(|_| state.store.active_epoch() == lease.epoch);

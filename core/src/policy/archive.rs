@@ -165,8 +165,9 @@ impl Ledger {
         (self.histories.0.max(1)..self.timeline.0).map(|below| Epoch(below + 1)).collect()
     }
 
-    /// Whether PostgreSQL may archive `timeline`. It archives that timeline's history file first, so `latest`
-    /// resolves to it if all lower numbers have theirs.
+    /// Whether PostgreSQL may start archiving `timeline`: every lower timeline number must have a history
+    /// file in the archive. PostgreSQL archives the timeline's own history file first, so a restore to
+    /// `latest` then finds it.
     pub fn may_open(&self, timeline: Epoch) -> bool {
         self.histories.0.max(1).saturating_add(1) >= timeline.0
     }

@@ -5,14 +5,14 @@ use crate::protocol::instance::PersistentState;
 use crate::protocol::view::View;
 use crate::types::{Lsn, Position, Span};
 
-/// The WAL of one server.
+/// The WAL positions of one server, and the free space on the volume that holds its WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalVolume {
     /// The redo point of the last checkpoint or restartpoint. Later WAL is kept without any slot.
     pub redo: Lsn,
     /// The end of the WAL.
     pub end: Lsn,
-    /// Bytes in a segment.
+    /// The WAL segment size in bytes.
     pub segment: u64,
     /// Free bytes on the file system.
     pub free: u64,
@@ -26,8 +26,9 @@ impl WalVolume {
             && self.end.0.saturating_sub(restart.0) > self.free
     }
 
-    /// How far a standby advances its slot for another member, given that member's slot on the leader. A rewind to this
-    /// server needs WAL from the redo point on, even if the member has received more.
+    /// The position to which a standby advances the replication slot that it keeps for another member.
+    /// `on_leader` is the position of that member's slot on the leader. The result never exceeds the redo
+    /// point, because a rewind to this server needs the WAL from there on.
     pub fn standby_target(&self, on_leader: Option<Lsn>) -> Lsn {
         on_leader.map_or(self.redo, |position| position.min(self.redo))
     }

@@ -72,7 +72,8 @@ impl Quorum {
         SyncStandbys { members, needed: self.needed() }
     }
 
-    /// Without members every positive number blocks commits, so it is normalized to 1.
+    /// The number of standbys that a commit waits for. Without members every positive number blocks commits,
+    /// so it is then normalized to 1.
     fn needed(&self) -> usize {
         if self.members.is_empty() { self.acks.min(1) } else { self.acks }
     }
@@ -98,7 +99,8 @@ impl Quorum {
         if self.acks > 0 { (self.members.len() + 1).saturating_sub(self.acks).max(1) } else { 1 }
     }
 
-    /// Whether at least `acks` members hold all earlier WAL, according to `has_all`.
+    /// Whether at least `acks` members satisfy `has_all`, which tells whether a member has flushed all WAL
+    /// written before the current synchronous setting took effect.
     pub(crate) fn is_backed(&self, has_all: &dyn Fn(&Name) -> bool) -> bool {
         self.members.keys().filter(|name| has_all(name)).count() >= self.acks
     }

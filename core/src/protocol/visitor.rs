@@ -11,10 +11,11 @@ use alloc::sync::Arc;
 
 /// Receives each relative value of a state, in a fixed order.
 pub trait StateVisitor {
-    /// A past time whose age matters up to `longest`.
+    /// Visits a time in the past. All ages beyond `longest` lead to the same decisions.
     fn past(&mut self, time: &mut Time, longest: Span);
-    /// The time of the last lease change, and the times at which the known state was requested from the
-    /// store. They only matter relative to `moments`, which are offsets from `seen`.
+    /// Visits `seen`, the time at which the node last saw the lease change, and `asked`, the times at which
+    /// it sent store reads. Decisions depend only on how these compare with `moments`, the delays after
+    /// `seen` at which a member may act.
     fn seen(&mut self, seen: &mut Time, asked: &mut [&mut Time], moments: &[Span]);
     /// The kill deadline that the guard has acknowledged. The epoch is irrelevant once the deadline has
     /// passed.
@@ -96,7 +97,8 @@ pub(crate) fn visit_lease_record(record: &mut LeaseRecord, visitor: &mut dyn Sta
     visitor.nonce(&mut record.nonce);
 }
 
-/// Clears the nonce: unless the store is restored, the revision already identifies a heartbeat.
+/// Visits a heartbeat and clears its nonce. The model checker never restores the store from a backup, so the
+/// revision alone identifies a heartbeat.
 pub(crate) fn visit_heartbeat(heartbeat: &mut Heartbeat, _: &mut dyn StateVisitor) {
     heartbeat.mark = Nonce(0);
 }

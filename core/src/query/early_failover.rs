@@ -65,10 +65,11 @@ pub(crate) fn leader_until(state: &State) -> Option<Time> {
     if !is_replaceable(state) {
         return Some(deadline);
     }
-    // The same relative margin for clock drift as for the TTL.
+    // Shorten the early failover timeout by a margin for clock drift, in the same proportion as the TTL.
     let drift = (config.suspect_after.0 * config.drift.0).div_ceil(config.ttl.0);
     let by_heartbeat = lease::confirmed_at(state)? + (config.suspect_after - Span(drift));
-    // Evaluated for the current quorum, because a smaller quorum can need other grants.
+    // Check the failsafe grants against the current quorum each time, because after the quorum shrinks,
+    // grants from other members may be needed to rule out an election.
     let by_grants = failsafe::covered_since(state, deadline)
         .map_or(by_heartbeat, |since| since + config.lease_duration());
     Some(by_heartbeat.max(by_grants).min(deadline))
@@ -88,7 +89,8 @@ pub(crate) fn failsafe_request(state: &State, now: Time) -> Option<FailsafeReque
     let useful = state.config().failsafe || is_replaceable(state);
     // Slightly longer than the heartbeat interval, so that no request is sent in normal operation.
     let interval = Span(heartbeat_interval(state).0 * 5 / 4);
-    // A heartbeat from before synchronous mode was turned on is not late by the shorter interval.
+    // Turning synchronous mode on can shorten the heartbeat interval. Count from that moment at the earliest,
+    // so that the last heartbeat before it does not appear overdue.
     let since = lease::confirmed_at(state)?.max(state.settings.synchronous_since().unwrap_or_default());
     let unconfirmed = failsafe::is_active(state) || now >= since + interval;
     let due = |name: &Name| lease.grants().get(name).is_none_or(|asked| now >= *asked + interval);

@@ -108,7 +108,8 @@ fn last_leader_time(state: &State, record: &LeaseRecord) -> Time {
     }
     match &record.released {
         Some(_) if was_never_activated(state, record) => after_turns(state, 0),
-        // The switchover's targets go first. If none takes over, the old leader continues.
+        // After a switchover, the old leader waits two turns so that the targets can claim the lease first.
+        // If none does, it leads again.
         Some(_) => after_turns(state, 2),
         // This host has rebooted, so a server left unfenced in maintenance mode is gone.
         None if record.holder == *state.me() => {

@@ -47,7 +47,8 @@ pub(crate) fn may_grant(state: &State, epoch: Epoch, nonce: Nonce, ttl: Span) ->
     let record = state.store.lease_record();
     let current = record
         .is_some_and(|record| (record.epoch, record.nonce) == (epoch, nonce) && record.released.is_none());
-    // The store may have been unreachable since this agent started.
+    // Without a cached lease record, check the epoch against the local lineage instead. The store may have
+    // been unreachable ever since this agent started.
     let known = current || (record.is_none() && state.local.lineage_ends_with(epoch, nonce));
     let longest = record.map_or(Span::ZERO, |record| record.ttl).max(state.config().ttl);
     let competes = state.role.is_candidate() || state.role.is_claiming() || state.lease.is_held();

@@ -44,7 +44,9 @@ pub(crate) fn due_record(state: &State) -> Option<LeaseRecord> {
     let ttl = match state.lease.mode()? {
         FencingMode::Enabled if wants_unfenced(state) => FOREVER,
         FencingMode::Enabling(requested) => {
-            // An agent with a longer TTL may have left a later deadline. Heartbeats catch up with it.
+            // The lease may expire again only when the guard's deadline is no later than this leader's kill
+            // deadline. An earlier agent with a longer TTL may have left a later one; further heartbeats then
+            // extend the lease up to it.
             let acknowledged = state.fencing.deadline_for(state.lease.epoch()?)?;
             if !(requested..=lease::kill_deadline(state)?).contains(&acknowledged) {
                 return None;

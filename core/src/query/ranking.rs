@@ -114,8 +114,9 @@ pub(crate) fn defers_until(state: &State, candidate: &Candidate) -> Time {
     if state.local.is_disk_full() { backoff.max(disk_full) } else { backoff }
 }
 
-/// The bytes that promoting this member would lose, normally measured against the published WAL end. If the last leader has also
-/// sealed, it has lost WAL itself; once all members have sealed, the best position is then the reference.
+/// The bytes of WAL that promoting this member would lose, normally measured against the leader's published
+/// WAL end. If every member has sealed its WAL, including the last leader, no WAL beyond the best seal exists
+/// any more, so the loss is measured against that seal instead.
 pub(crate) fn bytes_lost(state: &State, position: Position) -> u64 {
     let all = last_leader(state).into_iter().chain(other_electable(state));
     let seals: Option<Vec<_>> = all.map(|(name, data_dir)| seal_of(state, name, *data_dir)).collect();

@@ -96,7 +96,8 @@ fn wanted_quorum(state: &State, now: Time) -> Quorum {
 fn selection_order(state: &State, member: &Member) -> (bool, Reverse<u32>, bool, bool) {
     let Instance::Primary { acks, followers, .. } = state.instance() else { return Default::default() };
     let (current, lag_max) = (acks.members.contains(&member.name), state.config().sync_lag_max);
-    // A newcomer must meet half the limit, so that a standby near the limit does not flap.
+    // A standby that is not synchronous yet must be within half the lag limit, so that one near the limit is
+    // not repeatedly added and removed.
     let limit = if current { lag_max } else { lag_max / 2 };
     let furthest = followers.values().max().map_or(0, |flushed| flushed.0);
     let listed = state.store.quorum().is_some_and(|quorum| quorum.lists(&member.name, member.copy));

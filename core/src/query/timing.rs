@@ -46,7 +46,8 @@ pub(crate) fn may_switch(state: &State, sent: Time, now: Time) -> bool {
         return false;
     };
     let covered = widened(record, pending) == (record.ttl, record.suspect_after);
-    // A slower heartbeat could leave too little of a shorter lease to renew it.
+    // The new lease counts from when the heartbeat was sent. After a slow heartbeat, a shorter TTL could
+    // leave too little time for the next renewal.
     let recent = now.since(sent) <= pending.store_patience;
     let steady = if record.ttl == FOREVER { state.lease.is_unfenced() } else { state.lease.is_fenced() };
     covered && recent && steady && !state.role.is_demoting()

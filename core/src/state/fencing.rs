@@ -52,7 +52,7 @@ impl Fencing {
         self.retry_at = Time(0);
     }
 
-    /// Returns whether the loss is new.
+    /// Records that the guard process is gone. Returns false if that was already known.
     pub fn note_lost(&mut self) -> bool {
         self.armed = None;
         !core::mem::replace(&mut self.guard_lost, true)

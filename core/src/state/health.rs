@@ -17,7 +17,8 @@ pub(crate) struct PrimaryHealth {
     disk_full_backoff: Option<Backoff>,
 }
 
-/// Not updated while the health check is disabled, which keeps the model checker's state space small.
+/// The timestamps from which a hung primary is detected. They are not updated while the health check is
+/// disabled, which keeps the model checker's state space small.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 struct Liveness {

@@ -61,7 +61,7 @@ pub struct Lease {
 struct Unconfirmed {
     /// When the first of them was sent.
     sent: Time,
-    /// The quorum that the first one carried. The later ones carry none.
+    /// The quorum that the first of these heartbeats tried to write, if any. The later ones write no quorum.
     #[cfg_attr(feature = "serde", serde(rename = "rule"))]
     quorum: Option<Quorum>,
 }
@@ -72,7 +72,8 @@ struct Unconfirmed {
 pub(crate) struct SentHeartbeat {
     pub id: OpId,
     pub sent: Time,
-    /// The store revision known at sending.
+    /// The store revision that the node knew when it sent the heartbeat. A response with a lower revision
+    /// reveals a rollback of the store.
     pub floor: Revision,
     pub put: Vec<Record>,
 }
@@ -316,7 +317,8 @@ impl LeaderLease {
         }
     }
 
-    /// `useful` is the age beyond which a confirmed heartbeat no longer extends the lease.
+    /// Passes the lease's times, revisions and identifiers to `visitor`. `useful` is the age beyond which a
+    /// confirmed heartbeat no longer extends the lease.
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, useful: Span) {
         let Some(lease) = &mut self.lease else { return };
         visitor.nonce(&mut lease.nonce);

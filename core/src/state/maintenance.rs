@@ -31,7 +31,8 @@ impl Maintenance {
         self.leader_missing
     }
 
-    /// `interrupted` tells whether this node is in the middle of stopping or starting PostgreSQL.
+    /// Turns maintenance mode on or off. `interrupted` means that this node is in the middle of stopping or
+    /// starting PostgreSQL, so it must still bring the server up.
     pub fn set_requested(&mut self, requested: bool, interrupted: bool) {
         if requested != self.requested {
             *self = Maintenance { requested, must_recover: requested && interrupted, leader_missing: false };
@@ -47,7 +48,8 @@ impl Maintenance {
         self.must_recover = false;
     }
 
-    /// Returns whether the leader was not missing before and is now.
+    /// Records whether the unfenced leader has stopped sending heartbeats. Returns true if it has just gone
+    /// missing.
     pub fn set_leader_missing(&mut self, missing: bool) -> bool {
         !core::mem::replace(&mut self.leader_missing, missing) && missing
     }

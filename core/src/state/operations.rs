@@ -19,7 +19,8 @@ pub(crate) struct OperationRunner {
     escalation: Escalation,
 }
 
-/// The strongest measure taken since the state of the instance became unknown.
+/// How far the node has gone to resolve an unknown state of PostgreSQL: it first probes the instance, and
+/// then kills all its processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) enum Escalation {

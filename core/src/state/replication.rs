@@ -8,7 +8,8 @@ use alloc::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct SyncReplication {
-    /// `None` in asynchronous mode, and while the setting is changing.
+    /// The synchronous standby setting that all sessions are known to use. `None` in asynchronous mode, and
+    /// while the setting is changing.
     #[cfg_attr(feature = "serde", serde(rename = "since"))]
     verified: Option<VerifiedSetting>,
     /// The start of the grace period in which standbys may connect: the last promotion, start or heartbeat outage.

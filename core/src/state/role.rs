@@ -136,7 +136,7 @@ pub struct PrimaryState {
     /// The target of a switchover whose checkpoint is being written.
     #[cfg_attr(feature = "serde", serde(rename = "handing"))]
     switching_to: Option<Name>,
-    /// A refusal to write to the store.
+    /// A refused switchover request that still has to be written back to the store.
     refused: Option<Switchover>,
     /// WAL archiving was enabled and a checkpoint started.
     #[cfg_attr(feature = "serde", serde(rename = "settled"))]
@@ -303,7 +303,8 @@ impl RoleState {
         }
     }
 
-    /// `useful` is the age beyond which a successful claim leaves no time to promote.
+    /// Passes the role's times, revisions and identifiers to `visitor`. `useful` is the age beyond which a
+    /// successful claim leaves no time to promote.
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, useful: Span) {
         match &mut self.role {
             Role::Candidate(candidate) => {

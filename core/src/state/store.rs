@@ -40,7 +40,8 @@ pub(crate) struct StoreCache {
 pub(crate) struct StoreRequest {
     id: OpId,
     sent: Time,
-    /// If a read returns a lower epoch, its result predates a known change and the view stays stale.
+    /// The lowest epoch that a read must return to count as current. A lower one predates a change that the
+    /// node knows of, so the view stays stale.
     #[cfg_attr(feature = "serde", serde(rename = "doubt_below"))]
     min_epoch: Epoch,
     /// The revision known at sending. A response with a lower revision reveals a rollback of the store.
@@ -236,7 +237,8 @@ impl StoreCache {
         timers.add(self.retry_at, Timer::Again);
     }
 
-    /// `turns` are the delays after a lease change at which a member may act, in ascending order.
+    /// Passes the times, revisions and identifiers of the view and the request to `visitor`. `turns` are the
+    /// delays after a lease change at which a member may act, in ascending order.
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, turns: &[Span]) {
         visit_shared(&mut self.view, visitor);
         let mut reads: Vec<&mut Time> = self.last_read.iter_mut().collect();

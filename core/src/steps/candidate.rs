@@ -28,16 +28,19 @@ pub(super) fn step(state: &mut State, out: &mut Output, candidate: &Candidate) -
         return None;
     }
     if state.store.is_stale() {
-        // The leader may have returned, or the store may have been restored.
+        // Wait for a fresh read of the store: the leader may have returned, or the store may have been
+        // restored from a backup.
         return None;
     }
-    // The grounds can change during an early failover, and other grounds only apply once the lease has expired.
+    // Check the eligibility again. It can change during an early failover, and every kind other than election
+    // by WAL seals must wait until the lease has expired.
     let Some((grounds, from)) = election::eligibility(state) else { return Some(Role::Standby) };
     if out.now < from {
         return Some(withdraw(state, out, candidate));
     }
     if grounds == Eligibility::Complete {
-        // WAL of a later epoch arrived before streaming stopped.
+        // WAL of a later epoch arrived before streaming stopped. This member therefore has all acknowledged
+        // commits and needs no WAL seals.
         return claiming::begin(state, out, ClaimKind::Takeover(grounds));
     }
     let position = election::comparable_position(state, state.local.data()?);

@@ -23,7 +23,8 @@ pub(super) fn begin(state: &mut State, out: &mut Output, kind: ClaimKind) -> Opt
     let position = state.local.data()?.position;
     let electors = match kind {
         ClaimKind::Takeover(Eligibility::Pledged) => ranking::electors(state)?,
-        // Withdrawing the seal then also invalidates a delayed claim from an earlier agent.
+        // The claim compares this member's own WAL seal, so that a restarted agent that withdraws the seal
+        // also invalidates any claim of its predecessor that is still in flight.
         ClaimKind::Takeover(Eligibility::Listed | Eligibility::Consented) => {
             let own = Key::Pledge(state.me().clone());
             vec![(own.clone(), state.store.revision(&own))]

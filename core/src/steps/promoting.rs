@@ -28,7 +28,8 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
         return None;
     }
     match state.instance() {
-        // A manual promotion came first, and its timeline is indistinguishable from one begun on another server.
+        // The server was promoted manually before this node could promote it. Give up the lease, because that
+        // timeline cannot be told apart from one begun on another server.
         Instance::Primary { data, .. } if switch_point.is_some() => {
             out.emit(Event::UnorderedPromotion { position: data.position });
             demote::begin(state, out, DemotionReason::GivenUp);

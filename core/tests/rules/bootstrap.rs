@@ -277,7 +277,8 @@ fn first_start_retries_back_off() {
     assert_eq!(pauses, [ms(100), ms(200), ms(400)]);
 }
 
-/// The manually created timeline belongs to no epoch, but its number could be mistaken for one.
+/// A manual promotion aborts the bootstrap, because the number of its timeline could be mistaken for an
+/// epoch.
 #[test]
 fn manual_promotion_aborts_first_epoch() {
     let manually_promoted = Instance::Stopped { data: data(at(2, 150)), clean: true, signal: false };

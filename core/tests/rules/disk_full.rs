@@ -65,7 +65,8 @@ fn full_primary_stops_without_checkpoint() {
     );
 }
 
-/// Full primary `a` hands over to `b`, which streams but has no agent, so `a` is elected again.
+/// Primary `a`, whose disk is full, switches over to `b`. That standby streams but has no agent, so `a` is
+/// elected again.
 fn failed_handover(a: &mut Host) {
     assert_eq!(a.take_events(), [Event::LacksRoom { to: "b".into() }]);
     a.settle();

@@ -142,7 +142,8 @@ fn manual_failover_still_waits_for_expiry() {
     assert_eq!(b.store.epoch(), Epoch(3));
 }
 
-/// Without this delay, hosts that all stall occasionally would fail over repeatedly.
+/// Early failover is delayed after a new leader is activated. Otherwise hosts that all stall occasionally
+/// would fail over repeatedly.
 #[test]
 fn newly_activated_primary_gets_more_time() {
     let mut b = follower();

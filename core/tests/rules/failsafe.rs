@@ -266,7 +266,8 @@ fn no_grant_without_data_dir_in_sync_mode() {
     }
 }
 
-/// Otherwise a requester could block failover for an arbitrary time.
+/// A request for a grant longer than one TTL is refused, because it could block failover for an arbitrary
+/// time.
 #[test]
 fn grant_is_limited_to_one_ttl() {
     let mut b = Host::standby();
@@ -276,7 +277,8 @@ fn grant_is_limited_to_one_ttl() {
     }
 }
 
-/// The seal may belong to a data directory that has since been replaced.
+/// A member gives no grant while the store holds its WAL seal, even a seal from a data directory that has
+/// since been replaced.
 #[test]
 fn seal_in_store_also_prevents_grant() {
     let mut b = Host::standby();
@@ -289,7 +291,8 @@ fn seal_in_store_also_prevents_grant() {
     assert!(request_grant(&mut b, 2), "the seal is withdrawn");
 }
 
-/// Otherwise the shutdown would last as long as the store outage.
+/// A leader that is shutting down stops extending its lease in failsafe mode. Otherwise the shutdown would
+/// last as long as the store outage.
 #[test]
 fn stopping_leader_does_not_extend_lease() {
     let mut a = Host::primary_with(with_failsafe(config("a")));
@@ -375,7 +378,8 @@ fn new_agent_assumes_outstanding_grant() {
     assert_eq!(b.now, began + secs(5));
 }
 
-/// The claim of a crashed agent could otherwise be applied after its replacement has given a grant.
+/// A claim fails once the member's WAL seal has changed. Otherwise the claim of a crashed agent could be
+/// applied after the restarted agent has given a grant.
 #[test]
 fn claim_compares_own_seal() {
     let mut b = Host::standby();
@@ -421,7 +425,8 @@ fn long_absent_member_leaves_quorum_if_others_remain() {
     assert_eq!(listed(&a), "b c", "c is only temporarily at priority 0");
 }
 
-/// Otherwise the WAL written since the last heartbeat could be lost without an operator's acceptance.
+/// Lag is also measured against the WAL position in failsafe requests. Otherwise the WAL written since the
+/// last heartbeat could be lost without an operator's acceptance.
 #[test]
 fn lag_limit_uses_position_from_failsafe_request() {
     let mut b = Host::standby();

@@ -451,7 +451,8 @@ fn seal_older_than_quorum_record_does_not_count() {
     );
 }
 
-/// The new data directory may acknowledge commits again, and the old one's seal does not cover those.
+/// A re-cloned member may acknowledge commits again, so the WAL seal of its previous data directory no longer
+/// counts in an election.
 #[test]
 fn seal_of_previous_data_dir_does_not_count() {
     let mut b = sealed_candidate("b", |config| config);

@@ -109,7 +109,8 @@ fn replaces_absent_or_lagging_sync_standby() {
     }
 }
 
-/// The standby may have disconnected only briefly, to become a candidate.
+/// A synchronous standby that is not streaming is kept for a grace period, because it may have disconnected
+/// only briefly to take part in an election.
 #[test]
 fn keeps_sync_standby_during_grace_period() {
     let instance = |followers: &[_]| sync_primary(200, followers, sync_standbys(1, &["b"]));

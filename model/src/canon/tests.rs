@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// The number of steps in each random walk.
 const STEPS: usize = 300;
 
-/// The amount by which a disguise advances this host's clock, in ticks.
+/// The number of ticks by which `Disguise` shifts this host's clock forward.
 fn ahead(host: HostId) -> u64 {
     5_000 + 321 * u64::from(host)
 }

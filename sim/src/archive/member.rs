@@ -8,7 +8,8 @@ use primacy_core::store::View;
 use primacy_core::{DataDirId, Name, Node, Role};
 use std::collections::BTreeSet;
 
-/// Free disk space in segments; more than a run writes.
+/// The simulated free disk space, in WAL segments. It exceeds what any run writes, so it never limits
+/// retention.
 const FREE: u64 = 1 << 32;
 
 /// The archive state of one host. It survives restarts.
@@ -48,7 +49,7 @@ impl Member {
         let ended = self.unarchived(history).filter(|file| file.timeline.epoch < history.timeline());
         ended.for_each(|file| pending.insert(file.segment..file.segment + 1));
         self.pending = pending;
-        // The agent's view may be older than its WAL.
+        // Also retain segments of timelines that the agent's cached view of the store does not show yet.
         let unknown = self.held.iter().find(|file| file.timeline.epoch > history.timeline()).copied();
         let oldest = self.unarchived(history).take(1).chain(unknown).map(|file| file.segment).min();
         let from = retain_from(oldest, self.current, FREE);

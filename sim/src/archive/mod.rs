@@ -77,7 +77,8 @@ impl Archive {
         while drained.round(world)? || drained.round(world)? {}
         let (repository, timeline) = (&drained.repository, data.position().epoch);
         let latest = repository.latest();
-        // A foreign timeline is the default target until the next promotion.
+        // A timeline archived by a server outside the cluster stays the default recovery target until the
+        // next promotion. In that case, restore to the primary's timeline explicitly.
         let target = if latest > timeline && repository.is_foreign(latest) { timeline } else { latest };
         if target != timeline || repository.history(target).unwrap_or_default() != history_file(data) {
             return Err(format!("history file {latest} does not lead to the primary's timeline {timeline}"));

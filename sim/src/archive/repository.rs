@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 /// WAL records per segment.
 pub const SEGMENT: u64 = 32;
 
-/// The history of a timeline that no member shares.
+/// The contents of a history file written by a server outside the cluster. It matches no member's history.
 const FOREIGN: [Position; 1] = [Position { epoch: Epoch(0), lsn: Lsn(0) }];
 
 /// A complete WAL segment.

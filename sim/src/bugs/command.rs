@@ -110,7 +110,8 @@ fn run(
     all: &[Bug],
     options: &Options,
 ) -> Result<(usize, usize)> {
-    // The local table spares a second search when the committed one is out of date.
+    // Results are also kept in the build directory, so that a search need not be repeated on every run while
+    // the committed `results.md` is out of date.
     let (committed_path, local_path) =
         (definition::directory().join("results.md"), workspace.path("results.md"));
     let (mut committed, mut local) = (Results::read(&committed_path), Results::read(&local_path));

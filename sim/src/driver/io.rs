@@ -34,8 +34,8 @@ impl Clock for AgentTask {
 }
 
 impl Store for AgentTask {
-    /// Never times out by itself, so that the driver's own timeout is tested. A cancelled request stays in
-    /// flight and may still be applied.
+    /// Sends a store request and waits for the response. There is no timeout here, so that the driver's own
+    /// timeout is tested. A cancelled request stays in flight and may still be applied.
     async fn ask(&self, request: Request, until: Time) -> Response {
         let id = self.harness.next_op();
         self.process.inbox.borrow_mut().answers.insert(id, None);

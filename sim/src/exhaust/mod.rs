@@ -121,7 +121,7 @@ struct Search<'a> {
     end: u64,
     /// Every fault that can be injected, with its duration in milliseconds.
     faults: Vec<(FaultKind, u64)>,
-    /// The interval and offset of the steps that get single faults.
+    /// `(n, offset)`: single faults are injected only before every `n`th step, shifted by `offset` steps.
     every: (u64, u64),
     /// The pairs of faults, by the step of the first one.
     pairs: BTreeMap<u64, Vec<[ExtraFault; 2]>>,

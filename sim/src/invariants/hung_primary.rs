@@ -23,8 +23,9 @@ pub fn check(world: &World) -> Option<String> {
 
 fn hangs(world: &World) -> Option<String> {
     world.hosts.iter().find_map(|machine| {
-        // In the simulation, an operation on slow storage or a promotion with a replay backlog fails only
-        // late, so the node cannot detect a hang before that. A real agent aborts both by itself.
+        // Exempt operations on slow storage and promotions with a replay backlog. The simulation lets them
+        // run for a long time, during which the node cannot detect a hang. A real agent aborts both by
+        // itself.
         let promotes = machine.order.as_ref().is_some_and(|(_, operation)| {
             operation.op == Op::Promote && machine.clock.at(world.now) < operation.until + GRACE
         });

@@ -73,11 +73,13 @@ pub enum FaultKind {
     Paused,
     /// In maintenance mode, an operator stops PostgreSQL and later starts it again.
     WorkedOn(HostId),
-    /// Its primary keeps working, but the agent's statements time out.
+    /// The primary on this host keeps working, but the agent's SQL statements time out.
     PrimarySlow(HostId),
-    /// Its standby accepts no SQL. This outlasts the fault while there is no primary.
+    /// The standby on this host accepts no SQL connections. It recovers only when it streams from a primary,
+    /// which can be after the fault's planned end.
     StandbyWithoutSql(HostId),
-    /// A restored backup archives the next timeline, and the leader reserves that number.
+    /// A server restored from a backup archives the next timeline number. The leader reserves that number, so
+    /// that elections skip it.
     RestoreDrill,
 }
 

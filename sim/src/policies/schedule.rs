@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 
 const SECOND_US: i64 = 1_000_000;
 
-/// The delays, in microseconds, with which the manual promises that a scheduled action runs.
+/// The documented time window in which a scheduled action runs, in microseconds after its scheduled time.
 const WINDOW_US: RangeInclusive<i64> = 0..=30 * SECOND_US;
 
 #[derive(Clone, Debug, Default)]

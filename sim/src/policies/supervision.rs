@@ -95,7 +95,8 @@ fn check_crash_recovery(config: &Config, rng: &mut Rng) -> Result<(), &'static s
 #[derive(Clone, Debug, Default)]
 struct Stall {
     policy: ReplicationStall,
-    /// The connection is broken, whatever the world says.
+    /// This check has injected a broken connection, even if the simulated world shows the standby as
+    /// streaming.
     broken: bool,
     /// Since when every probe has found the standby not streaming, without a reconnection.
     unattended_since: Option<Time>,
@@ -112,7 +113,7 @@ impl Stall {
         let reconnected = self.policy.take_retry(now).is_some();
         if !matches!(instance, Instance::Standby { source: Some(_), streaming: false, .. }) {
             self.unattended_since = None;
-            // After a failed probe the stall may well continue.
+            // A reconnection after a failed probe is allowed, because the standby may still be stalled.
             let needless = reconnected && instance != Instance::Unknown;
             return if needless {
                 Err("reconnects a server that streams or must receive no WAL")

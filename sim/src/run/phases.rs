@@ -169,7 +169,8 @@ impl Run {
 
     /// Repairs all faults, except on the host `down`.
     fn repair(&mut self, down: Option<HostId>) {
-        // The succession phase repairs a second time, when the changes are already finished.
+        // Finish the configuration changes only on the first call. A run with a succession phase calls this
+        // function twice.
         if let Some(changes) = self.reconfiguration.as_mut().filter(|_| !self.schedule.calm) {
             changes.finish(self.world.now);
         }
@@ -191,7 +192,8 @@ impl Run {
     }
 
     fn require_successor(&mut self) {
-        // The write that makes the lease non-expiring may have been applied after its sender died.
+        // No successor is required under the non-expiring lease of maintenance mode. Check that again here,
+        // because the store may have applied the leader's write of that lease after the leader died.
         let pauses = self.world.has_non_expiring_lease();
         if let Some(successor) = succession::eligible_successor(&self.world).filter(|_| !pauses) {
             let successor = self.world.setup.name(successor);

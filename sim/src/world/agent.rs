@@ -177,7 +177,8 @@ impl World {
         }
     }
 
-    /// If the fault is armed, an operator requests a reinit as soon as a rewind fails.
+    /// If the fault `OperatorImpatient` is pending on this host, an operator requests a reinit as soon as a
+    /// rewind fails.
     fn reinit_after_failed_rewind(
         &mut self,
         host: HostId,
@@ -190,8 +191,8 @@ impl World {
         }
     }
 
-    /// Starts an operation, cancelling the previous one. If the fault is armed, the agent dies during a
-    /// rewind.
+    /// Starts an operation, cancelling the previous one. If it is a rewind and the fault `AgentDiesRewinding`
+    /// is pending on this host, the agent dies during it.
     fn start_operation(&mut self, host: HostId, id: OpId, operation: Operation, output: &mut StepOutput) {
         let rewinds = match &operation.op {
             Op::Rewind(from) => {

@@ -203,7 +203,8 @@ impl World {
                         && lease.epoch == *epoch
                         && lease.released.is_none()
                 });
-                // If the store names another lease, this is a delayed response from before the rollback.
+                // Exempt the epoch from the invariants only if the store holds this lease now. If it names
+                // another lease, the node acted on a delayed response from before the rollback.
                 if is_current && self.is_unwarned() {
                     self.record.unwarned.insert(*epoch);
                     self.record.retaken = true;

@@ -194,7 +194,8 @@ impl World {
         if self.setup.bounds.replicate && self.streams(host).is_some() {
             events.push(Event::Replicate(host));
         }
-        // An earlier probe result would have no effect, because the next heartbeat overrides it.
+        // Offer a leader probe only once the early failover timeout has passed. An earlier result would have
+        // no effect, because the next heartbeat overrides it.
         let due = |node: &Node| {
             let after = node.view().reign.as_ref().map_or(Span::ZERO, |lease| lease.suspect_after);
             node.lease().is_none()

@@ -193,7 +193,8 @@ pub enum Fault {
     StandbyLosesSql(HostId),
     /// SQL works again; on a standby only if it streams from a primary.
     SqlReturns(HostId),
-    /// A restored backup archives the next timeline, and the leader reserves that number.
+    /// A server restored from a backup archives the next timeline number. The leader reserves that number, so
+    /// that elections skip it.
     RestoreDrill,
 }
 

@@ -24,11 +24,11 @@ pub struct Host {
     pub clock: Clock,
     /// The agent's process.
     pub agent: Agent,
-    /// Armed fault: the agent freezes right after its next store request.
+    /// A pending fault: the agent will freeze right after its next store request.
     pub freezes_asking: bool,
-    /// Armed fault: the agent is killed during its next rewind.
+    /// A pending fault: the agent will be killed during its next rewind.
     pub dies_rewinding: bool,
-    /// Armed fault: an operator requests a reinit, without accepting data loss, when a rewind fails.
+    /// A pending fault: an operator will request a reinit, without accepting data loss, when a rewind fails.
     pub impatient: bool,
     /// Whether the last failover or reinit request to this host accepted data loss.
     pub consents: bool,
@@ -77,23 +77,25 @@ pub struct Host {
 /// A monotonic clock with its own rate. It keeps counting while the host is suspended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Clock {
-    /// The reading at true time 0. In a model, lost ticks are subtracted from it.
+    /// The time that this clock shows when the simulation's true time is 0: microseconds in the simulator,
+    /// ticks in the model checker. Each tick that the clock loses is subtracted from this value.
     pub offset: i64,
-    /// How much faster than true time it runs, in parts per million.
+    /// How much faster this clock runs than the simulation's true time, in parts per million. Negative if it
+    /// is slower.
     pub ppm: i64,
     /// The number of ticks until the clock may lose another tick (models only).
     pub rests: u8,
 }
 
 impl Clock {
-    /// The reading at true time `now`.
+    /// The time that this clock shows when the simulation's true time is `now`.
     pub fn at(&self, now: u64) -> Time {
         let now = now.cast_signed();
         let observed = now + now * self.ppm / 1_000_000 + self.offset;
         Time(u64::try_from(observed).unwrap_or(0))
     }
 
-    /// The first true time at which the reading is at least `time`.
+    /// The earliest true time of the simulation at which this clock shows `time` or later.
     pub fn when(&self, time: Time) -> u64 {
         let wanted = i64::try_from(time.0).unwrap_or(i64::MAX).saturating_sub(self.offset);
         if self.ppm == 0 {

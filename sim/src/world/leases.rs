@@ -9,10 +9,11 @@ use primacy_core::store::{LeaseRecord, View};
 use primacy_core::{Epoch, Name, Node, Role};
 
 impl World {
-    /// The store contents that the invariants treat as the truth: normally the current ones, but after a
-    /// rollback that lost the last epoch, those from before. The current contents count again once an epoch
-    /// is acquired from them without warning (however low its number, the previous leader must be gone by
-    /// then), or if they still hold the same lease.
+    /// The store contents that the invariants treat as the truth. These are normally the current contents.
+    /// After a rollback that lost the last epoch, they are the contents from before the rollback, with two
+    /// exceptions: the store still holds the same lease, or a node has acquired an epoch before any node
+    /// could report the rollback. In the second case the previous leader must be gone by then, however low
+    /// the new epoch's number is.
     pub fn history(&self) -> &View {
         let now = &self.store.view;
         let before = self.record.forgotten.as_ref().filter(|_| !self.record.retaken);

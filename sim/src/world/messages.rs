@@ -120,7 +120,8 @@ impl World {
         let (Request::Transact(txn), view) = (request, &self.store.view) else { return None };
         let (lease, quorum_record) =
             (view.reign.as_ref()?, view.rule.as_ref().filter(|quorum_record| quorum_record.quorum.acks > 0)?);
-        // Within 90% of the TTL, not even the fastest clock shows the lease as expired.
+        // Count a takeover as early only within 90% of the TTL, when not even the fastest clock can show the
+        // lease as expired.
         let lasts = || lease.released.is_none() && self.now < self.record.beaten + lease.ttl.0 / 10 * 9;
         txn.put.iter().find_map(|record| match record {
             Record::Reign(next)

@@ -70,8 +70,8 @@ impl World {
         let machine = &self.hosts[usize::from(envelope.host)];
         match &envelope.cargo {
             Message::Answer(..) => bounds.prompt && !envelope.stalled && machine.listens(),
-            // A delayed failsafe request has the same effect as a delayed grant, so only requests are
-            // delayed.
+            // Failsafe grants arrive at once. Delaying a grant has the same effect as delaying its request,
+            // so the model delays only requests.
             Message::Promise(_) => bounds.prompt && machine.listens(),
             Message::Ask(..) | Message::Plea { .. } => false,
             Message::Arm(..) | Message::News(WatchEvent::Changed(..)) => true,

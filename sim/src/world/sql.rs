@@ -33,7 +33,8 @@ impl World {
         !self.runs_primary(host) && self.cuts.insert(sql_link(host))
     }
 
-    /// Ends either fault. A standby needs WAL from a primary for that: the release of a lock, or a complete snapshot.
+    /// Lets the agent's SQL statements complete again. A standby recovers only while it streams from a
+    /// primary, because it must replay the release of a lock or a complete snapshot of running transactions.
     pub(crate) fn sql_returns(&mut self, host: HostId) -> bool {
         self.runs_primary(self.streams(host).unwrap_or(host)) && self.cuts.remove(&sql_link(host))
     }

@@ -60,8 +60,8 @@ pub fn epoch_losses(acks: &[Ack], missing: &Missing, elections: &[Election]) -> 
     }
     let with_loss = epochs.iter().filter(|(_, (lost, _))| !lost.is_empty());
     let loss = |(epoch, (lost, last_kept)): (&u32, &(Vec<&Ack>, Option<Timestamp>))| {
-        // Later epochs descend from the next epoch with a surviving row, so only elections up to it explain
-        // the loss.
+        // Only an election up to the next epoch that has a surviving row can explain the loss, because all
+        // later epochs descend from that one.
         let next = epochs.range(epoch + 1..).find(|(_, (_, kept))| kept.is_some()).map(|(next, _)| *next);
         let until = next.unwrap_or(u32::MAX);
         let between = |election: &&Election| election.epoch > *epoch && election.epoch <= until;

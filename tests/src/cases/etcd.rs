@@ -62,7 +62,8 @@ fn operate_through_relay(cluster: &Cluster, port: u16) -> Result<()> {
     second.wait_sql("SHOW work_mem", "7MB")?;
     first.cli(&["switchover", "--force", "--candidate", &second.name()])?.checked()?;
     assert_eq!(cluster.wait_healthy()?, second);
-    // Only members in the election quorum can take over.
+    // Give the new leader time to list the standbys in the election quorum, because only listed members can
+    // take over.
     std::thread::sleep(LATENCY * 8);
     second.crash()?;
     assert_eq!(cluster.wait_primary()?.sql("INSERT INTO t TABLE t RETURNING *")?, "42");

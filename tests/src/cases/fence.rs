@@ -177,7 +177,7 @@ fn start(node: &Node, privilege: Privilege) -> Result<[i32; 3]> {
     if privilege == Privilege::Cgroup {
         node.start()?;
     } else {
-        // Only the lab's service gets a delegated cgroup.
+        // Start the agent from a shell, because as a service of the lab it would get a delegated cgroup.
         node.sh(&format!("setsid {} agent {} >agent.log 2>&1 &", node.program(), node.config_file()))?;
     }
     node.wait_ok("/primary")?;

@@ -99,7 +99,8 @@ fn wal_reserved_before_promotion(cluster: &Cluster) -> Result<()> {
     )
 }
 
-/// Idle slots lose their xmin and keep their WAL, on a former primary and on the leader.
+/// An inactive replication slot has its `xmin` cleared but still retains WAL, both on a former primary and on
+/// the leader.
 fn idle_slot_xmin(cluster: &Cluster) -> Result<()> {
     const STATE: &str = "SELECT xmin IS NOT NULL, restart_lsn IS NOT NULL FROM pg_replication_slots";
     cluster.dcs(json!({ "slots": { "h1": { "type": "physical" }, "h2": { "type": "physical" } } }));

@@ -77,7 +77,8 @@ impl FirstBackup {
         Ok(restored)
     }
 
-    /// Waits for files while the archive makes progress. Returns those that did not arrive.
+    /// Waits until the `pending` files are in the archive, for as long as new files keep arriving. Returns
+    /// those that are still missing.
     fn drain(&self, mut pending: Vec<String>) -> Vec<String> {
         loop {
             let files = self.archive.files();

@@ -163,8 +163,8 @@ pub fn run(lab: &Lab, fault: &Fault, watch: &mut dyn FnMut(&Clients)) -> Result<
 
 /// The time for which the cluster must be healthy before a fault.
 const WARM_UP: Duration = Duration::from_millis(1_500);
-/// The warm-up in synchronous mode. It is longer because a newly promoted primary is not replaced before its
-/// lease expires.
+/// The time for which a cluster in synchronous mode must be healthy before a fault. It is longer because
+/// early failover stays disabled for a while after a promotion.
 const SYNC_WARM_UP: Duration = Duration::from_secs(10);
 /// The time for which the cluster must be healthy after a fault to count as recovered.
 pub(crate) const SETTLE_TIME: Duration = Duration::from_secs(2);

@@ -84,8 +84,8 @@ impl Machine {
     }
 
     fn power_on(&mut self, settings: &Settings) -> Result<()> {
-        // In a chroot that is not a mount point, `unshare` cannot make / private. Init then makes single
-        // mounts private.
+        // In a chroot whose root is not a mount point, `unshare` cannot make / private. Retry without that;
+        // the init process then makes /proc and /dev/shm private individually.
         let running = self.create_namespaces("private").or_else(|_| self.create_namespaces("unchanged"));
         let running = running.with_context(|| format!("start the init process of {}", self.host))?;
         // A `Shell` enters the host through this process.

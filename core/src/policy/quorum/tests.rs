@@ -33,7 +33,8 @@ fn rules(names: usize) -> impl Iterator<Item = (usize, usize)> + Clone {
 /// The state of a leader, its standbys and the store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
-    /// The number of commits written, of those acknowledged, and of those that must survive the leader.
+    /// The number of commits written. The next two fields count the commits that were acknowledged, and those
+    /// that must survive the loss of the leader.
     written: u8,
     acknowledged: u8,
     promised: u8,
