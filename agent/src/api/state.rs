@@ -40,6 +40,11 @@ pub(super) fn test_api(restapi: &str) -> Api {
          postgresql:\n  listen: 127.0.0.1:5432\n  data_dir: /data\n  authentication:\n    \
          superuser: {{username: p, password: p}}\n    replication: {{username: r, password: r}}\n"
     );
+    // The store client spawns tasks when it is created, and some callers have no runtime.
+    static RUNTIME: std::sync::LazyLock<tokio::runtime::Runtime> = std::sync::LazyLock::new(|| {
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
+    });
+    let _context = tokio::runtime::Handle::try_current().is_err().then(|| RUNTIME.enter());
     let status = StatusHandle::new().0;
     Api {
         restarts: RestartScheduler::load(status.clone(), std::path::Path::new("/nowhere")),

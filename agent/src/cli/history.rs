@@ -60,7 +60,9 @@ fn tables(changes: &[Value], losses: &[LossReport]) -> String {
         switches.add_row(cells(change));
     }
     if losses.is_empty() {
-        return format!("{switches}\nNo member has reported diverged transactions");
+        return format!(
+            "{switches}\nNo loss reported so far; a former primary reports its lost transactions when it rejoins"
+        );
     }
     let mut diverged = table(&LOSSES);
     for report in losses {
@@ -101,6 +103,8 @@ mod tests {
         assert_eq!(document["history"][0]["New Leader"], "b");
         assert_eq!(document["losses"].as_array().map(Vec::len), Some(1));
         assert_eq!(document["losses"][0]["end"], end);
-        assert!(tables(&changes, &[]).ends_with("No member has reported diverged transactions"));
+        assert!(tables(&changes, &[]).ends_with(
+            "No loss reported so far; a former primary reports its lost transactions when it rejoins"
+        ));
     }
 }

@@ -16,7 +16,7 @@ use crate::telemetry;
 use crate::telemetry::journal::Journal;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::effect::Reply;
-use primacy_core::event::NeedsOperator;
+use primacy_core::event::{Eligibility, NeedsOperator};
 use primacy_core::instance::Op;
 use primacy_core::{Command, Config, Event, FailsafeGrant, Input, Name, Node, ProbeResult, RequestId, Time};
 use primacy_driver::ExternalIo;
@@ -52,6 +52,8 @@ pub(super) struct AgentIo {
     failure_log: LogRateLimiter,
     /// Limits the log lines about failsafe mode, which a slow etcd can trigger at every heartbeat.
     failsafe_log: LogRateLimiter,
+    /// The log says that failsafe mode began, and not yet that it ended.
+    failsafe_logged: Cell<bool>,
     /// A new reason for manual intervention. It is logged with the next input unless an event reports it first.
     unreported: Cell<Option<NeedsOperator>>,
 }
@@ -89,6 +91,7 @@ impl AgentIo {
             published,
             failure_log: LogRateLimiter::default(),
             failsafe_log: LogRateLimiter::default(),
+            failsafe_logged: Cell::new(false),
             unreported: Cell::new(None),
         }
     }
@@ -108,6 +111,9 @@ impl AgentIo {
             self.unreported.replace(status.needs_operator.filter(|reason| known != Some(*reason)))
         {
             tracing::warn!("needs an operator: {reason}");
+        }
+        if !status.is_in_failsafe && self.failsafe_logged.take() && status.is_leader {
+            tracing::info!("etcd confirmed a heartbeat again; failsafe mode ended");
         }
         self.emit_role_change(previous.map(|node| node.role().label()), status.role);
         self.callbacks.update(status.service_role);
@@ -168,6 +174,13 @@ impl ExternalIo for AgentIo {
         }
         if !self.is_repetition(now, event) {
             telemetry::log_event(event);
+            self.failsafe_logged.set(self.failsafe_logged.get() || *event == Event::LivesOnPromises);
+        }
+        if matches!(event, Event::Stands { right: Eligibility::Listed, .. }) {
+            tracing::warn!(
+                "replication is asynchronous, so this failover loses any commit that had not reached this node; the old \
+                 primary reports them when it rejoins"
+            );
         }
         self.status.events.emit_core(event);
         if let Some(journal) = &self.journal {

@@ -5,7 +5,22 @@ use serde_json::json;
 
 use super::harness::{Case, Cluster, Signal, TIMEOUT, Target, wait_until};
 
-pub const CASES: &[Case] = &[Case::full("guard-overload", overload), Case::full("guard-stopped", stopped)];
+pub const CASES: &[Case] = &[
+    Case::full("guard-overload", overload),
+    Case::full("guard-stopped", stopped),
+    Case::full("guard-logs-fencing", logs_fencing),
+];
+
+/// The guard records that it fenced a primary whose agent had frozen.
+fn logs_fencing(cluster: &Cluster) -> Result<()> {
+    let [node] = cluster.start()?;
+    let log = node.home().join("data.run/guard.log");
+    node.signal(&[Target::Agent], Signal::Stop)?;
+    let text = "fencing: the leader lease was not renewed in time";
+    wait_until(text, TIMEOUT, || Ok(std::fs::read_to_string(&log)?.contains(text)))?;
+    ensure!(!node.try_run(&["pg_isready", "--timeout=1"])?.success, "PostgreSQL still answers");
+    Ok(())
+}
 
 /// A primary that the guard suspended early because of overload resumes when the lease is renewed.
 fn overload(cluster: &Cluster) -> Result<()> {

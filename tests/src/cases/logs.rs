@@ -46,6 +46,7 @@ fn failover_logs(cluster: &Cluster) -> Result<()> {
         expect_event(standby, "follows", &[&new.name(), "primary"])?;
     }
     expect_event(&old, "rewinds", &[&new.name(), "diverged", "rewind"])?;
+    ensure!(new.log().contains("this failover loses any commit"), "{new:?} does not warn of possible loss");
     let reports_loss = |line: &str| line.contains("1 transaction") && line.to_lowercase().contains("lost");
     ensure!(old.log().lines().any(reports_loss), "{old:?} does not report the lost transaction");
 

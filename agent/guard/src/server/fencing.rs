@@ -106,8 +106,19 @@ impl Guard {
     /// Starts a kill that the agent has not requested.
     pub(super) fn kill_unrequested(&mut self, reason: KillReason) {
         if self.pending_notification.is_none() {
+            let running = self.postmaster.is_some();
             self.pending_notification = Some(Notification::Killed(reason));
             self.continue_kill();
+            if running {
+                log::emit(match reason {
+                    KillReason::Fence => {
+                        "fencing: the leader lease was not renewed in time; killed PostgreSQL"
+                    }
+                    KillReason::Promotion => {
+                        "fencing: PostgreSQL was promoted without the leader lease; killed it"
+                    }
+                });
+            }
         }
     }
 

@@ -94,7 +94,8 @@ fn loss_spans_several_local_timelines() {
 
             let elsewhere = Position { timeline: 3, ..fork };
             let why = b.postgres.measure_loss(elsewhere, end, soon()).await.unwrap_err().to_string();
-            assert!(why.contains("is not in the history of the data directory, which ends at t4 "), "{why}");
+            assert!(why.contains("is not in the history of the data directory, which ends at "), "{why}");
+            assert!(why.contains(&end.to_string()), "{why}");
         });
     }
 }

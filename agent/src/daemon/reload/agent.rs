@@ -140,7 +140,7 @@ impl AgentReloader {
             && let Ok(changes) = self.apply(&self.last_valid_file.clone(), Some(section.clone())).await
             && !changes.applied.is_empty()
         {
-            let keys = changes.applied.join(", ");
+            let keys = changes.applied_names();
             tracing::warn!(
                 keys,
                 "the configuration file is invalid; applied the dynamic configuration to its last valid version"

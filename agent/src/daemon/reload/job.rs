@@ -36,12 +36,18 @@ pub(super) struct Changes {
 }
 
 impl Changes {
+    /// The applied keys as operators set them: `primacy edit-config` uses no `bootstrap.dcs.` prefix.
+    pub(super) fn applied_names(&self) -> String {
+        let names = self.applied.iter().map(|key| key.strip_prefix("bootstrap.dcs.").unwrap_or(key));
+        names.collect::<Vec<_>>().join(", ")
+    }
+
     /// Describes a successful reload. `delivered` is false if PostgreSQL could not be reached, and `pending_restart` holds
     /// the parameters that need a restart of PostgreSQL.
     pub(super) fn describe_success(&self, delivered: bool, pending_restart: &Value) -> String {
         let mut message = "configuration reloaded".to_owned();
         if !self.applied.is_empty() {
-            message += &format!("; applied {}", self.applied.join(", "));
+            message += &format!("; applied {}", self.applied_names());
         }
         if !delivered {
             message +=
@@ -66,7 +72,7 @@ impl Changes {
         if self.applied.is_empty() {
             return format!("configuration rejected; keeping the previous one: {error}");
         }
-        let applied = self.applied.join(", ");
+        let applied = self.applied_names();
         format!(
             "configuration reloaded in part: applied {applied}, but PostgreSQL keeps its previous settings: {error}"
         )

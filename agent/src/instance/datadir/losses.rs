@@ -31,6 +31,9 @@ pub struct LossReport {
     /// Synchronous mode was enabled when the divergence was found. Reports of older versions lack this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub synchronous: bool,
+    /// The server was promoted manually, so its last timeline may be shared with the leader and the range may be too large.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub upper_bound: bool,
     /// The WAL range and the transactions in it.
     #[serde(flatten)]
     pub loss: Loss,
@@ -44,6 +47,9 @@ impl fmt::Display for LossReport {
         let Loss { transactions, prepared, missing, .. } = &self.loss;
         let consequence = if transactions + prepared == 0 && missing.is_empty() {
             "No committed transaction is affected"
+        } else if self.upper_bound {
+            "This server was promoted manually, so some of these transactions may also exist on the primary; check \
+             each with txid_status() there before repeating it"
         } else if self.synchronous {
             "In synchronous mode, these commits were never acknowledged to a client, unless a session used \
              synchronous_commit below on or had its wait cancelled, an operator forced the failover, or the mode was \
@@ -106,7 +112,9 @@ pub(in crate::instance) async fn describe(
             Ok(loss) => {
                 let (member, at, synchronous) =
                     (aside.member.clone(), aside.at.clone(), ctx.settings().core.acks > 0);
-                emit(ctx, &LossReport { member, at, synchronous, loss: loss.clone() });
+                // Nonce 0 marks the timeline of a manual promotion.
+                let upper_bound = state.lineage.iter().any(|(_, nonce)| nonce.0 == 0);
+                emit(ctx, &LossReport { member, at, synchronous, upper_bound, loss: loss.clone() });
                 aside.loss = Some(loss);
             }
             Err(error) => tracing::warn!(
@@ -119,7 +127,7 @@ pub(in crate::instance) async fn describe(
 }
 
 fn emit(ctx: &Context, report: &LossReport) {
-    let message = format!("discarding diverged WAL that the new leader does not have: {report}");
+    let message = format!("discarding diverged WAL: {report}");
     match write(&directory(&ctx.data_dir), report) {
         Ok(path) => tracing::warn!(report = %path.display(), "{message}"),
         Err(error) => tracing::warn!(%error, "{message}. The report file could not be written"),
@@ -192,7 +200,13 @@ mod tests {
         let end = primacy_postgres::Position { timeline: 3, lsn: 0x500_8a10 };
         let commit = primacy_postgres::Commit { xid: 7, at: "now".into(), lsn: 1 };
         let loss = Loss { end, transactions: 1, listed: vec![commit], ..Loss::default() };
-        let report = LossReport { member: "a".into(), at: "2026".into(), synchronous: false, loss };
+        let report = LossReport {
+            member: "a".into(),
+            at: "2026".into(),
+            synchronous: false,
+            upper_bound: false,
+            loss,
+        };
         let path = write(&reports, &report).expect("written");
         assert_eq!(path, dir.join("data.losses/3-0000000005008A10.json"));
         write(&reports, &LossReport { at: "2027".into(), ..report.clone() }).expect("there already");
@@ -211,7 +225,8 @@ mod tests {
     fn wording_says_whether_commits_were_acknowledged() {
         let text = |synchronous, transactions| {
             let loss = Loss { transactions, ..Loss::default() };
-            let report = LossReport { member: "a".into(), at: "2026".into(), synchronous, loss };
+            let report =
+                LossReport { member: "a".into(), at: "2026".into(), synchronous, upper_bound: false, loss };
             let stored = serde_json::to_value(&report).expect("JSON");
             assert_eq!(stored.get("synchronous").is_some(), synchronous);
             serde_json::from_value::<LossReport>(stored).expect("a report").to_string()
@@ -220,5 +235,17 @@ mod tests {
         assert!(synchronous.contains("never acknowledged") && !synchronous.contains("lost"), "{synchronous}");
         assert!(text(false, 2).contains("are lost, and clients may have received an acknowledgement"));
         assert!(text(false, 0).ends_with("No committed transaction is affected"));
+    }
+
+    #[test]
+    fn report_after_a_manual_promotion_is_an_upper_bound() {
+        let loss = Loss { transactions: 2, ..Loss::default() };
+        let report =
+            LossReport { member: "a".into(), at: "2026".into(), synchronous: true, upper_bound: true, loss };
+        let text = report.to_string();
+        assert!(
+            text.contains("may also exist on the primary") && !text.contains("never acknowledged"),
+            "{text}"
+        );
     }
 }

@@ -17,7 +17,10 @@ pub async fn take_over(ctx: &Context, guard: &GuardClient) -> bool {
                 tracing::warn!(%error, "could not apply the synchronous mode to the running PostgreSQL");
             }
         } else {
-            tracing::info!(armed_epoch, "reattached to the guard; PostgreSQL is not running");
+            tracing::info!(
+                armed_epoch,
+                "reattached to the guard; PostgreSQL is not running (guard.log shows whether it was fenced)"
+            );
         }
         return false;
     }

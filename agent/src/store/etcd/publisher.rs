@@ -41,7 +41,9 @@ fn without_positions(mut member: Member) -> Member {
 
 /// The REST endpoint in `stored` if it differs from our own, which means that another agent uses this member's name.
 fn duplicate_agent(own: &Member, stored: Option<&Member>) -> Option<Endpoint> {
-    stored?.api_endpoint().filter(|endpoint| Some(endpoint) != own.api_endpoint().as_ref())
+    stored?
+        .api_endpoint()
+        .filter(|endpoint| own.api_endpoint().is_none_or(|own| own.address != endpoint.address))
 }
 
 /// The task that publishes one member.
@@ -251,6 +253,10 @@ mod tests {
         assert_eq!(duplicate_agent(&own, Some(&other)).expect("a duplicate").to_string(), "10.0.0.9:8008");
         assert_eq!(duplicate_agent(&own, Some(&own)), None);
         assert_eq!(duplicate_agent(&own, None), None);
+        let https = serde_json::to_string(&own).expect("JSON").replace("http://", "https://");
+        let https: Member = serde_json::from_str(&https).expect("a member key");
+        assert_ne!(https, own);
+        assert_eq!(duplicate_agent(&https, Some(&own)), None, "a reload has turned TLS on");
         assert_eq!(duplicate_agent(&own, Some(&Member::default())), None, "the key has no address");
     }
 

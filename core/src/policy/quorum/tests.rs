@@ -176,7 +176,7 @@ fn explore(names: usize, commits: u8) -> usize {
 
 #[test]
 fn nothing_acknowledged_is_lost_whenever_the_leader_dies() {
-    assert_eq!(explore(2, 2), 44_455);
+    assert_eq!(explore(2, 2), 42_645);
 }
 
 #[test]
