@@ -13,7 +13,7 @@ pub struct Bounds {
     pub late: u64,
     /// Store requests and responses may be lost.
     pub loss: bool,
-    /// Store requests are answered at once, unless they [stall](Event::Stall).
+    /// Store requests are answered at once, unless they stall (`Event::Stall`).
     pub prompt: bool,
     /// The maximum total number of faults of all enabled kinds, not counting lost ticks; `None` for no limit.
     pub troubles: Option<u8>,

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::harness::{Case, Cluster, Node, Shell, TIMEOUT, wait_until};
 
 pub const CASES: &[Case] = &[
-    Case::quick("members-only-access", members_only_access),
+    Case::full("members-only-access", members_only_access),
     Case::quick("refused-keys", refused_keys),
     Case::full("adopt-changes-nothing", adopt_changes_nothing),
     Case::full("settings-reach-successor", settings_reach_successor),

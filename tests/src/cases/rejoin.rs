@@ -7,7 +7,7 @@ use super::harness::{Case, Cluster, Node, TIMEOUT, wait_until};
 use crate::host::volume::Volume;
 
 pub const CASES: &[Case] = &[
-    Case::quick("wal_reserved_before_promotion", wal_reserved_before_promotion),
+    Case::full("wal_reserved_before_promotion", wal_reserved_before_promotion),
     Case::full("idle_slot_xmin", idle_slot_xmin),
     Case::full("slot_space_bound", slot_space_bound),
     Case::full("rewind_other_database", rewind_other_database),

@@ -36,7 +36,11 @@ pub fn create_dirs(path: &Path) -> std::io::Result<()> {
             .as_ref()
             .is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::AlreadyExists))
     };
-    attempts.take(100).find(|result| !lost_race(result)).unwrap_or_else(|| std::fs::create_dir_all(path))
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
+    attempts
+        .take_while(|_| std::time::Instant::now() < deadline)
+        .find(|result| !lost_race(result))
+        .unwrap_or_else(|| std::fs::create_dir_all(path))
 }
 
 /// The repository this program was built from.

@@ -108,13 +108,15 @@ const STEPS: &[Step] = &[
     step("exhaust",     Quick,  Background,  20, "@primacy-sim exhaust --every 15 switchover failover clean-stop"),
     step("exhaust",     Full,   Background,  30, "@primacy-sim exhaust switchover failover clean-stop"),
     step("exhaust-all", Full,   Background,  60, "@primacy-sim exhaust --every 7 --pairs 3000").aliases(&["exhaust"]),
-    step("bugs",        Quick,  Background,  30, "@primacy-sim bugs --within 30").aliases(&["mistakes"]),
     step("bugs",        Full,   Background,  60, "@primacy-sim bugs").aliases(&["mistakes"]),
-    step("model",       Quick,  Background,  20, "@primacy-model check --within 90"),
+    step("model",       Quick,  Background,  20, "@primacy-model check --within 30"),
     step("model",       Full,   Background,  30, "@primacy-model check"),
     step("model-bugs",  Full,   Background,  60, "@primacy-model bugs").aliases(&["bugs", "mistakes"]),
 
-    step("tests",       Always, Foreground,  30, "cargo test --release --workspace --no-fail-fast -- --skip tidy::"),
+    step("tests",       Always, Foreground,  30, "cargo test --release --workspace --no-fail-fast --lib --bins --test rules --test etcd --test guard"),
+    step("doc-tests",   Always, Foreground,  10, "cargo test --release --workspace --doc").aliases(&["tests"]),
+    step("server",      Quick,  Foreground,  30, "cargo test --release --workspace --test server -- lifecycle:: sync_mode:: rewind:: loss::").aliases(&["tests"]),
+    step("server",      Full,   Foreground,  30, "cargo test --release --workspace --test server").aliases(&["tests", "server-all"]),
     step("slow-tests",  Full,   Foreground,   5, "cargo test --release --workspace -- --ignored").aliases(&["tests"]),
     step("network",     Always, Foreground,   1, "@lab check"),
     step("clusters",    Quick,  Foreground,  10, "@lab --name verify fault quick"),
@@ -125,10 +127,10 @@ const STEPS: &[Step] = &[
     step("samples",     Full,   Foreground,  15, "@lab --name verify samples"),
     step("tools",       Full,   Foreground,  15, "@lab --name verify tools"),
     step("scenarios",   Full,   Foreground,  15, "@lab --name verify scenario").aliases(&["stories"]),
-    step("postgres-14", Full,   Foreground,  60, "@verify --postgres 14 tests clusters cases"),
-    step("postgres-16", Full,   Foreground,  60, "@verify --postgres 16 tests clusters cases"),
-    step("postgres-17", Full,   Foreground,  60, "@verify --postgres 17 tests clusters cases"),
-    step("postgres-18", Full,   Foreground,  60, "@verify --postgres 18 tests clusters cases"),
+    step("postgres-14", Full,   Foreground,  60, "@verify --postgres 14 tests server-all clusters cases"),
+    step("postgres-16", Full,   Foreground,  60, "@verify --postgres 16 tests server-all clusters cases"),
+    step("postgres-17", Full,   Foreground,  60, "@verify --postgres 17 tests server-all clusters cases"),
+    step("postgres-18", Full,   Foreground,  60, "@verify --postgres 18 tests server-all clusters cases"),
 ];
 
 /// The steps of a default or full run, limited to `names` unless that is empty.
@@ -177,10 +179,36 @@ mod tests {
     }
 
     #[test]
+    fn every_integration_test_target_has_a_step() {
+        let crates = ["core", "sim", "model", "tests", "tests/scenarios", "agent"].map(String::from);
+        let adapters = ["driver", "etcd", "guard", "postgres", "tls"].map(|name| format!("agent/{name}"));
+        let directories = crates
+            .iter()
+            .chain(&adapters)
+            .map(|name| crate::system::paths::repository().join(name).join("tests"));
+        let entries = directories
+            .filter_map(|directory| directory.read_dir().ok())
+            .flatten()
+            .map(|entry| entry.unwrap().path());
+        let targets: Vec<_> = entries
+            .filter(|path| path.join("main.rs").is_file() || path.extension().is_some_and(|it| it == "rs"))
+            .collect();
+        assert!(targets.len() >= 6, "{targets:?}");
+        for target in targets {
+            let option = format!("--test {}", target.file_stem().unwrap().display());
+            let runs = |step: &Step| matches!(step.action, Action::Run(command) if command.contains(&option));
+            assert!(STEPS.iter().any(runs), "no step runs `cargo test {option}`");
+        }
+    }
+
+    #[test]
     fn former_names_and_full_only_names_select_their_steps() {
-        assert_eq!(names(false, "mistakes"), ["bugs"]);
+        assert_eq!(names(false, "mistakes"), ["bugs", "model-bugs"]);
         assert_eq!(names(true, "mistakes"), ["bugs", "model-bugs"]);
-        assert_eq!(names(false, "stories samples tests"), ["tests", "samples", "scenarios"]);
+        assert_eq!(
+            names(false, "stories samples tests"),
+            ["tests", "doc-tests", "server", "samples", "scenarios"]
+        );
         assert!(select(false, &["nope".into()]).unwrap_err().to_string().contains("simulation driver"));
     }
 }

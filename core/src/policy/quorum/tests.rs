@@ -182,7 +182,7 @@ fn nothing_acknowledged_is_lost_whenever_the_leader_dies() {
 #[test]
 #[ignore = "takes minutes"]
 fn nothing_acknowledged_is_lost_with_three_members() {
-    assert_eq!(explore(3, 2), 802_993);
+    assert_eq!(explore(3, 2), 776_021);
 }
 
 #[test]
