@@ -68,7 +68,7 @@ impl Fixture {
         for part in ["run", "data", "bin"] {
             fs::create_dir_all(dir.join(part)).unwrap();
         }
-        fs::copy(fs::canonicalize("/bin/sh").unwrap(), dir.join("bin/postgres")).unwrap();
+        copy_program("/bin/sh".as_ref(), &dir.join("bin/postgres"));
         fs::write(dir.join("data/standby.signal"), "").unwrap();
         prepare(&dir);
         let guard = spawn(&dir);
@@ -572,7 +572,7 @@ fn kills_promotion_without_inotify_and_reports_degraded_fencing() {
     fixture.agent().request(Request::Status).unwrap();
     fixture.kill_guard();
     let [run, data, program] = ["run", "data", "bin/guard"].map(|part| fixture.dir.join(part));
-    fs::copy(std::env::current_exe().unwrap(), &program).unwrap();
+    copy_program(&std::env::current_exe().unwrap(), &program);
     fs::remove_dir_all(&run).unwrap();
     fs::create_dir(&run).unwrap();
     fs::set_permissions(&data, fs::Permissions::from_mode(0o300)).unwrap();
@@ -821,4 +821,10 @@ async fn a_guard_of_version_1_receives_only_requests_that_it_knows() {
     client.request(Request::Status, deadline).await.unwrap();
     assert!(client.fence(deadline).await.unwrap());
     assert_eq!(old.join().unwrap(), [Request::Status, Request::Kill]);
+}
+
+/// Copies an executable in a child process. If this process had the file open for writing, another test's
+/// fork could inherit the descriptor and make the exec fail with ETXTBSY.
+fn copy_program(from: &std::path::Path, to: &std::path::Path) {
+    assert!(std::process::Command::new("cp").args([from, to]).status().unwrap().success());
 }

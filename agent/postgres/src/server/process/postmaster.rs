@@ -99,7 +99,8 @@ mod tests {
         let (data, elsewhere, program) = (dir.join("data"), dir.join("elsewhere"), dir.join("postgres"));
         fs::create_dir_all(&data).unwrap();
         fs::create_dir_all(&elsewhere).unwrap();
-        fs::copy(fs::canonicalize("/bin/sleep").unwrap(), &program).unwrap();
+        // With `fs::copy`, another test's fork could inherit the open file and make the exec fail with ETXTBSY.
+        assert!(Command::new("cp").arg("/bin/sleep").arg(&program).status().unwrap().success());
         let sleep = std::path::Path::new("sleep");
         for (program, location, found) in
             [(program.as_path(), &data, true), (&program, &elsewhere, false), (sleep, &data, false)]
