@@ -26,7 +26,7 @@ pub(super) async fn authorize(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiResponse> {
-    if is_mutating(request.method()) {
+    if is_mutating(request.method()) && !is_join(&request) {
         let settings = api.settings.get();
         let client = request.extensions().get::<ClientInfo>().copied().unwrap_or_default();
         // `/failsafe` is exempt from the allowlist: the request proves its origin with the nonce of the
@@ -41,6 +41,11 @@ pub(super) async fn authorize(
         check_password(&settings.rest, request.headers())?;
     }
     Ok(next.run(request).await)
+}
+
+/// A joining host has no password or certificate yet and is not a member. The handler checks its join token instead.
+fn is_join(request: &Request) -> bool {
+    request.method() == Method::POST && request.uri().path() == "/join"
 }
 
 fn check_password(rest: &Rest, headers: &HeaderMap) -> Result<(), ApiResponse> {
