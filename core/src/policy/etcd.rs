@@ -1,0 +1,8 @@
+//! Decisions about the etcd cluster that the agents manage themselves.
+//!
+//! Each agent supervises one etcd member. It observes the cluster as a [`view::View`] and asks these policies for its next step.
+
+pub mod maintenance;
+pub mod membership;
+pub mod timing;
+pub mod view;

@@ -1,0 +1,264 @@
+//! Who joins and leaves the etcd cluster, and when.
+//!
+//! Agents act without a lock, on views that may be stale. Only three kinds of change touch the voters, and each keeps the quorum
+//! whichever others are applied before it:
+//!
+//! - a healthy learner is promoted;
+//! - a voter that does not answer is removed;
+//! - a voter that answers is removed while all the other voters are healthy.
+//!
+//! Two voters tolerate no failure and depend on two hosts, so they are less available than one. The second member therefore stays
+//! a learner until a third wants to join, which needs the only place that etcd has for a learner.
+
+use super::view::{Member, MemberId, View};
+use crate::types::{Span, Time};
+use alloc::string::String;
+use core::fmt;
+
+/// How long a learner may be unhealthy before it is removed, so that another node can join.
+pub const ABANDONED_AFTER: Span = Span::secs(60);
+
+/// The state of a node whose etcd is not running.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Local<'a> {
+    /// The node's name.
+    pub name: &'a str,
+    /// The peer URL of its etcd.
+    pub peer_url: &'a str,
+    /// Whether etcd's data directory contains a write-ahead log.
+    pub has_data: bool,
+    /// The member to which that data belongs, if the agent has recorded it.
+    pub identity: Option<Identity>,
+    /// Whether the operator has asked for a new cluster.
+    pub may_bootstrap: bool,
+    /// Whether the operator has made this node leave the cluster.
+    pub has_left: bool,
+}
+
+/// The member to which a data directory belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Identity {
+    /// The cluster's ID.
+    pub cluster_id: u64,
+    /// The member's ID.
+    pub member_id: MemberId,
+    /// Whether the member has been seen as a voter.
+    pub was_voter: bool,
+}
+
+/// A request to etcd. Afterwards, whether it succeeded or not, the agent observes the cluster and decides again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Add the local node as a learner.
+    AddLearner,
+    /// Make this learner a voter.
+    Promote(MemberId),
+    /// Remove this member.
+    Remove(MemberId),
+    /// Ask the leader to hand over to this voter.
+    MoveLeader(MemberId),
+}
+
+/// The next step of a node whose etcd is not running.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// Start etcd on its data.
+    Existing,
+    /// Start etcd as a new cluster of one member.
+    Bootstrap,
+    /// Start etcd without data, as this member of the existing cluster.
+    Join(MemberId),
+    /// Change the membership first.
+    Change(Change),
+    /// Set the data aside and decide again: it belongs to a learner that was removed.
+    DiscardData,
+    /// The operator has removed this member. It stays out until the operator sets its data aside.
+    Removed,
+    /// Decide again later.
+    Wait(Obstacle),
+    /// The node conflicts with a member, which only the operator can resolve.
+    Refuse(Obstacle),
+}
+
+/// The reason why a node cannot join or a member cannot be removed. Members are given by [`Member::label`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// No member answers.
+    Unreachable,
+    /// The cluster has no quorum.
+    NoQuorum,
+    /// This voter is unhealthy.
+    VoterDown(String),
+    /// This learner occupies the only place for one.
+    OtherLearner(String),
+    /// The member at this peer URL has the node's name.
+    DuplicateName(String),
+    /// This member has the node's peer URL.
+    DuplicateAddress(String),
+    /// The member is the only one that has the data.
+    LastVoter,
+    /// This learner is running, so its agent would add it again.
+    RunningLearner(String),
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreachable => write!(f, "no etcd member answers; check etcd3.hosts and the firewall"),
+            Self::NoQuorum => write!(
+                f,
+                "etcd has no quorum; start its other members, or run `primacy etcd recover` if they are lost"
+            ),
+            Self::VoterDown(name) => write!(
+                f,
+                "etcd member {name} is unhealthy; start it, or run `primacy etcd remove {name}` if it is lost"
+            ),
+            Self::OtherLearner(name) => write!(f, "{name} is joining etcd, which admits one node at a time"),
+            Self::DuplicateName(url) => write!(
+                f,
+                "the etcd member at {url} has the same name; choose another name, or remove that member with \
+                 `primacy etcd remove` if it is lost"
+            ),
+            Self::DuplicateAddress(name) => write!(
+                f,
+                "etcd member {name} has the same address and peer port; choose another port, or run \
+                 `primacy etcd remove {name}` if that member is lost"
+            ),
+            Self::LastVoter => write!(f, "this is the last voting etcd member; join another node first"),
+            Self::RunningLearner(name) => {
+                write!(
+                    f,
+                    "etcd member {name} is running and would join again; run `primacy etcd leave` on it"
+                )
+            }
+        }
+    }
+}
+
+/// The decisions that an agent makes by itself.
+#[derive(Clone, Debug, Default)]
+pub struct Membership {
+    /// The learner that has been unhealthy in every view since this time.
+    unhealthy_learner: Option<(MemberId, Time)>,
+}
+
+impl Membership {
+    /// Decides how to start the local etcd. `view` comes from the other members; it is `None` if none of them answers.
+    pub fn start(&mut self, now: Time, local: &Local<'_>, view: Option<&View>) -> Start {
+        if local.has_left {
+            return Start::Removed;
+        }
+        if local.has_data {
+            return restart(local, view);
+        }
+        match view {
+            None if local.may_bootstrap => Start::Bootstrap,
+            None => Start::Wait(Obstacle::Unreachable),
+            Some(view) => self.join(now, local, view),
+        }
+    }
+
+    /// Decides what the agent of the running member `me` does about the learner. Call it with every view.
+    pub fn tend(&mut self, now: Time, me: MemberId, view: &View) -> Option<Change> {
+        let is_abandoned = self.is_learner_abandoned(now, view);
+        let learner = view.learner()?;
+        let is_second_member = view.voters().count() == 1 && !learner.name.is_empty();
+        // Only the leader's agent removes, because another agent may be the one that is cut off.
+        let is_unwanted = has_duplicate_name(view, learner) || (is_abandoned && !is_second_member);
+        if is_unwanted && view.leader == Some(me) {
+            return Some(Change::Remove(learner.id));
+        }
+        (!is_second_member && is_promotable(view, learner)).then_some(Change::Promote(learner.id))
+    }
+
+    fn join(&mut self, now: Time, local: &Local<'_>, view: &View) -> Start {
+        let is_abandoned = self.is_learner_abandoned(now, view);
+        if view.leader.is_none() {
+            return Start::Wait(Obstacle::NoQuorum);
+        }
+        let own = view.members.iter().find(|member| member.peer_url == local.peer_url);
+        let namesake = view.members.iter().find(|it| it.name == local.name && it.peer_url != local.peer_url);
+        if let Some(namesake) = namesake {
+            // Even a member that is down keeps its name: it may only be rebooting.
+            return Start::Refuse(Obstacle::DuplicateName(namesake.peer_url.clone()));
+        }
+        if let Some(own) = own {
+            return match own.status {
+                None if own.name.is_empty() => Start::Join(own.id),
+                // A member that has lost its log has forgotten its votes, so it must not return under the same ID.
+                None if own.name == local.name => Start::Change(Change::Remove(own.id)),
+                _ => Start::Refuse(Obstacle::DuplicateAddress(own.label().into())),
+            };
+        }
+        // etcd adds no member, not even a learner, unless all voters are connected.
+        if let Some(voter) = view.voters().find(|voter| !view.is_healthy(voter)) {
+            return Start::Wait(Obstacle::VoterDown(voter.label().into()));
+        }
+        match view.learner() {
+            None => Start::Change(Change::AddLearner),
+            Some(learner) if is_promotable(view, learner) => Start::Change(Change::Promote(learner.id)),
+            Some(learner) if is_abandoned => Start::Change(Change::Remove(learner.id)),
+            Some(learner) => Start::Wait(Obstacle::OtherLearner(learner.label().into())),
+        }
+    }
+
+    fn is_learner_abandoned(&mut self, now: Time, view: &View) -> bool {
+        // A learner cannot catch up while the cluster has no leader, so that time does not count.
+        let unhealthy = view.learner().filter(|learner| view.leader.is_some() && !view.is_healthy(learner));
+        self.unhealthy_learner = unhealthy.map(|learner| match self.unhealthy_learner {
+            Some((id, since)) if id == learner.id => (id, since),
+            _ => (learner.id, now),
+        });
+        self.unhealthy_learner.is_some_and(|(_, since)| now.since(since) >= ABANDONED_AFTER)
+    }
+}
+
+/// Returns the next step towards the departure of the local member `me`, or `None` once it is no longer a member.
+pub fn leave(view: &View, me: MemberId) -> Result<Option<Change>, Obstacle> {
+    let leader = view.leader.ok_or(Obstacle::NoQuorum)?;
+    let Some(member) = view.member(me) else { return Ok(None) };
+    if member.is_learner || (member.status.is_none() && view.has_quorum_without(me)) {
+        return Ok(Some(Change::Remove(me)));
+    }
+    // A majority of the remaining voters would not be enough, because one of them may be leaving too.
+    if let Some(voter) = view.voters().find(|voter| voter.id != me && !view.is_healthy(voter)) {
+        return Err(Obstacle::VoterDown(voter.label().into()));
+    }
+    if leader != me {
+        return Ok(Some(Change::Remove(me)));
+    }
+    let learner = view.learner().filter(|learner| is_promotable(view, learner));
+    let step = view.successor(None).map(Change::MoveLeader).or(learner.map(|it| Change::Promote(it.id)));
+    step.map(Some).ok_or(Obstacle::LastVoter)
+}
+
+/// Returns the next step towards the removal of another node's member `id`, or `None` once it is no longer a member.
+pub fn remove(view: &View, id: MemberId) -> Result<Option<Change>, Obstacle> {
+    match view.member(id) {
+        Some(member) if member.is_learner && member.status.is_some() => {
+            Err(Obstacle::RunningLearner(member.label().into()))
+        }
+        _ => leave(view, id),
+    }
+}
+
+/// Decides for a node that has data. It starts unless a quorum of its own cluster says otherwise, since the others may need its vote.
+fn restart(local: &Local<'_>, view: Option<&View>) -> Start {
+    let (Some(identity), Some(view)) = (local.identity, view) else { return Start::Existing };
+    let is_authoritative = view.leader.is_some() && view.cluster_id == identity.cluster_id;
+    match view.member(identity.member_id) {
+        None if is_authoritative && identity.was_voter => Start::Removed,
+        None if is_authoritative => Start::DiscardData,
+        _ => Start::Existing,
+    }
+}
+
+/// etcd itself only checks that the learner once had most of the log, and would promote one that has died since.
+fn is_promotable(view: &View, learner: &Member) -> bool {
+    view.is_healthy(learner) && !has_duplicate_name(view, learner)
+}
+
+fn has_duplicate_name(view: &View, learner: &Member) -> bool {
+    !learner.name.is_empty() && view.voters().any(|voter| voter.name == learner.name)
+}
