@@ -269,3 +269,6 @@ fn snapshot(settings: &Settings, seen: &Observation<'_>) -> Option<Task> {
     let is_due = seen.snapshot_age.is_none_or(|age| age >= interval);
     (is_due && !me.is_learner && seen.view.is_healthy(me)).then_some(Task::Snapshot)
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,11 +1,14 @@
 //! Who joins and leaves the etcd cluster, and when.
 //!
 //! Agents act without a lock, on views that may be stale. Only three kinds of change touch the voters, and each keeps the quorum
-//! whichever others are applied before it:
+//! in whatever order concurrent ones are applied:
 //!
-//! - a healthy learner is promoted;
+//! - the learner is promoted while all members are healthy;
 //! - a voter that does not answer is removed;
-//! - a voter that answers is removed while all the other voters are healthy.
+//! - a voter that answers is removed while all other members are healthy.
+//!
+//! A removal that is delayed while further members fail and the voters change twice is left to etcd's strict
+//! reconfiguration check.
 //!
 //! Two voters tolerate no failure and depend on two hosts, so they are less available than one. The second member therefore stays
 //! a learner until a third wants to join, which needs the only place that etcd has for a learner.
@@ -88,8 +91,8 @@ pub enum Obstacle {
     Unreachable,
     /// The cluster has no quorum.
     NoQuorum,
-    /// This voter is unhealthy.
-    VoterDown(String),
+    /// This member does not answer or is behind.
+    Unhealthy(String),
     /// This learner occupies the only place for one.
     OtherLearner(String),
     /// The member at this peer URL has the node's name.
@@ -110,7 +113,7 @@ impl fmt::Display for Obstacle {
                 f,
                 "etcd has no quorum; start its other members, or run `primacy etcd recover` if they are lost"
             ),
-            Self::VoterDown(name) => write!(
+            Self::Unhealthy(name) => write!(
                 f,
                 "etcd member {name} is unhealthy; start it, or run `primacy etcd remove {name}` if it is lost"
             ),
@@ -193,7 +196,7 @@ impl Membership {
         }
         // etcd adds no member, not even a learner, unless all voters are connected.
         if let Some(voter) = view.voters().find(|voter| !view.is_healthy(voter)) {
-            return Start::Wait(Obstacle::VoterDown(voter.label().into()));
+            return Start::Wait(Obstacle::Unhealthy(voter.label().into()));
         }
         match view.learner() {
             None => Start::Change(Change::AddLearner),
@@ -221,9 +224,10 @@ pub fn leave(view: &View, me: MemberId) -> Result<Option<Change>, Obstacle> {
     if member.is_learner || (member.status.is_none() && view.has_quorum_without(me)) {
         return Ok(Some(Change::Remove(me)));
     }
-    // A majority of the remaining voters would not be enough, because one of them may be leaving too.
-    if let Some(voter) = view.voters().find(|voter| voter.id != me && !view.is_healthy(voter)) {
-        return Err(Obstacle::VoterDown(voter.label().into()));
+    // A majority of the remaining voters would not be enough: one of them may be leaving too, or the learner's promotion may be
+    // under way.
+    if let Some(other) = view.members.iter().find(|other| other.id != me && !view.is_healthy(other)) {
+        return Err(Obstacle::Unhealthy(other.label().into()));
     }
     if leader != me {
         return Ok(Some(Change::Remove(me)));
@@ -254,11 +258,15 @@ fn restart(local: &Local<'_>, view: Option<&View>) -> Start {
     }
 }
 
-/// etcd itself only checks that the learner once had most of the log, and would promote one that has died since.
+/// etcd itself only checks that the learner once had most of the log, and would promote one that has died since. The voters
+/// must be healthy too: a removal of the learner may be under way, and must not hit a voter on which the quorum depends.
 fn is_promotable(view: &View, learner: &Member) -> bool {
-    view.is_healthy(learner) && !has_duplicate_name(view, learner)
+    view.members.iter().all(|member| view.is_healthy(member)) && !has_duplicate_name(view, learner)
 }
 
 fn has_duplicate_name(view: &View, learner: &Member) -> bool {
     !learner.name.is_empty() && view.voters().any(|voter| voter.name == learner.name)
 }
+
+#[cfg(test)]
+mod tests;

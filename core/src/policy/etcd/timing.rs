@@ -154,3 +154,6 @@ impl Samples {
         self.0.values().filter(|window| window.len() >= SAMPLES_MIN).map(of_member).max()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,154 @@
+use super::super::view::sketch;
+use super::*;
+use alloc::format;
+use alloc::vec::Vec;
+use proptest::prelude::*;
+
+const LATER: Time = Time(ABANDONED_AFTER.0);
+
+fn node<'a>(name: &'a str, peer_url: &'a str) -> Local<'a> {
+    Local { name, peer_url, ..Local::default() }
+}
+
+fn start(local: Local<'_>, letters: &str) -> Start {
+    Membership::default().start(Time(0), &local, Some(&sketch(letters)))
+}
+
+#[test]
+fn bootstraps_only_on_request_and_never_beside_a_cluster() {
+    let decide = |local, view| Membership::default().start(Time(0), &local, view);
+    let first = Local { may_bootstrap: true, ..node("new", "new") };
+    assert_eq!(decide(node("new", "new"), None), Start::Wait(Obstacle::Unreachable));
+    assert_eq!(decide(first, None), Start::Bootstrap);
+    assert_eq!(decide(Local { has_data: true, ..first }, None), Start::Existing);
+    assert_eq!(start(first, "V"), Start::Change(Change::AddLearner));
+}
+
+#[test]
+fn second_member_votes_only_once_a_third_joins() {
+    assert_eq!(start(node("db2", "url2"), "Vu"), Start::Join(2));
+    assert_eq!(Membership::default().tend(Time(0), 1, &sketch("VL")), None);
+    assert_eq!(start(node("db3", "url3"), "VL"), Start::Change(Change::Promote(2)));
+    assert_eq!(start(node("db3", "url3"), "VV"), Start::Change(Change::AddLearner));
+    assert_eq!(Membership::default().tend(Time(0), 1, &sketch("VVL")), Some(Change::Promote(3)));
+}
+
+#[test]
+fn replaces_its_own_entry_but_no_other() {
+    assert_eq!(start(node("db3", "url3"), "VVv"), Start::Change(Change::Remove(3)));
+    assert_eq!(start(node("db3", "url3"), "VVV"), Start::Refuse(Obstacle::DuplicateAddress("db3".into())));
+    assert_eq!(start(node("new", "url3"), "VVv"), Start::Refuse(Obstacle::DuplicateAddress("db3".into())));
+    assert_eq!(start(node("db3", "new"), "VVv"), Start::Refuse(Obstacle::DuplicateName("url3".into())));
+    assert_eq!(start(node("new", "new"), "VVv"), Start::Wait(Obstacle::Unhealthy("db3".into())));
+}
+
+#[test]
+fn only_a_quorum_of_the_same_cluster_keeps_a_member_from_starting() {
+    let with = |cluster_id, was_voter| Local {
+        has_data: true,
+        identity: Some(Identity { cluster_id, member_id: 3, was_voter }),
+        ..node("db3", "url3")
+    };
+    assert_eq!(start(with(7, true), "VVv"), Start::Existing);
+    assert_eq!(start(with(7, true), "VV"), Start::Removed);
+    assert_eq!(start(with(7, false), "VV"), Start::DiscardData);
+    assert_eq!(start(with(8, true), "VV"), Start::Existing);
+    assert_eq!(start(Local { has_left: true, ..with(7, false) }, "VV"), Start::Removed);
+    let no_quorum = View { leader: None, ..sketch("VV") };
+    assert_eq!(Membership::default().start(Time(0), &with(7, true), Some(&no_quorum)), Start::Existing);
+}
+
+#[test]
+fn abandoned_learner_is_removed_by_the_leader_or_by_the_node_that_it_blocks() {
+    let tend = |me, letters| {
+        let mut membership = Membership::default();
+        assert_eq!(membership.tend(Time(0), me, &sketch(letters)), None);
+        membership.tend(LATER, me, &sketch(letters))
+    };
+    assert_eq!((tend(1, "VVl"), tend(1, "Vu")), (Some(Change::Remove(3)), Some(Change::Remove(2))));
+    assert_eq!((tend(2, "VVl"), tend(1, "Vl")), (None, None));
+    let (mut membership, view) = (Membership::default(), sketch("Vl"));
+    let mut join = |now| membership.start(now, &node("new", "new"), Some(&view));
+    assert_eq!(join(Time(0)), Start::Wait(Obstacle::OtherLearner("db2".into())));
+    assert_eq!(join(LATER), Start::Change(Change::Remove(2)));
+}
+
+#[test]
+fn learner_with_a_voters_name_is_removed() {
+    let mut view = sketch("VVL");
+    view.members[2].name = "db2".into();
+    assert_eq!(Membership::default().tend(Time(0), 1, &view), Some(Change::Remove(3)));
+    assert_eq!(Membership::default().tend(Time(0), 2, &view), None);
+}
+
+#[test]
+fn leader_hands_over_before_it_leaves() {
+    assert_eq!(leave(&sketch("VVV"), 1), Ok(Some(Change::MoveLeader(2))));
+    assert_eq!(leave(&sketch("VL"), 1), Ok(Some(Change::Promote(2))));
+    assert_eq!(leave(&sketch("V"), 1), Err(Obstacle::LastVoter));
+    assert_eq!(leave(&sketch("VVv"), 2), Err(Obstacle::Unhealthy("db3".into())));
+    assert_eq!(leave(&sketch("VV"), 3), Ok(None));
+    assert_eq!(remove(&sketch("VVv"), 3), Ok(Some(Change::Remove(3))));
+    assert_eq!(remove(&sketch("VL"), 2), Err(Obstacle::RunningLearner("db2".into())));
+}
+
+fn has_quorum(view: &View) -> bool {
+    view.voters().filter(|voter| voter.status.is_some()).count() * 2 > view.voters().count()
+}
+
+/// Every change that any agent or operator could request on this view.
+fn possible_changes(view: &View) -> Vec<Change> {
+    let mut changes = Vec::new();
+    for id in 1..=view.members.len() as u64 + 1 {
+        let (mut membership, name, url) = (Membership::default(), format!("db{id}"), format!("url{id}"));
+        for now in [Time(0), LATER] {
+            changes.extend(membership.tend(now, id, view));
+            if let Start::Change(change) = membership.start(now, &node(&name, &url), Some(view)) {
+                changes.push(change);
+            }
+        }
+        changes.extend([leave(view, id), remove(view, id)].into_iter().flatten().flatten());
+    }
+    changes
+}
+
+fn cluster() -> impl Strategy<Value = View> {
+    let voters = prop::collection::vec(prop::sample::select(&["V", "V", "v"][..]), 0..7);
+    (voters, prop::sample::select(&["", "L", "l", "u"][..]))
+        .prop_map(|(voters, learner)| sketch(&format!("V{}{learner}", voters.concat())))
+        .prop_filter("a cluster without quorum has no leader", has_quorum)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
+
+    /// etcd's own reconfiguration check is left out, so that it cannot hide a wrong decision.
+    #[test]
+    fn concurrent_changes_keep_the_quorum_in_any_order(
+        view in cluster(),
+        order in prop::collection::vec(any::<prop::sample::Index>(), 1..12),
+    ) {
+        let (changes, mut view) = (possible_changes(&view), view);
+        for index in order.iter().filter(|_| !changes.is_empty()) {
+            match *index.get(&changes) {
+                Change::Remove(id) => view.members.retain(|member| member.id != id),
+                Change::Promote(id) => view.members.iter_mut().for_each(|it| it.is_learner &= it.id != id),
+                Change::MoveLeader(id) => prop_assert_ne!(id, 1),
+                Change::AddLearner => {}
+            }
+            prop_assert!(has_quorum(&view), "{:?} from {:?}", view, changes);
+        }
+    }
+
+    #[test]
+    fn nothing_changes_without_a_leader(view in cluster()) {
+        prop_assert_eq!(possible_changes(&View { leader: None, ..view }), []);
+    }
+
+    #[test]
+    fn dead_member_can_always_be_removed(view in cluster()) {
+        for member in view.members.iter().filter(|member| member.status.is_none()) {
+            prop_assert_eq!(remove(&view, member.id), Ok(Some(Change::Remove(member.id))));
+        }
+    }
+}

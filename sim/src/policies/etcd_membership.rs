@@ -1,0 +1,228 @@
+//! Invariant I28: no change of etcd's membership costs the quorum, no member returns under its ID without its data, no two voters
+//! share a name, and every node becomes a member once the faults end.
+//!
+//! The agents decide with [`primacy_core::policy::etcd::membership`] against a model of etcd that has its own clock and hosts.
+//! Requests are delayed, so several are in flight, each from an older view. Hosts crash and lose their disks, and an operator
+//! removes members at random. Of etcd's strict reconfiguration check the model has only the refusal to remove the last voter.
+
+use crate::rng::Rng;
+use primacy_core::policy::etcd::membership::{self, Change, Identity, Local, Membership, Start};
+use primacy_core::policy::etcd::view::{Member, MemberId, Status, View};
+use primacy_core::{Span, Time};
+use std::collections::BTreeSet;
+
+/// The hosts' names. The last host is misconfigured with the name of another.
+const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "b"];
+const URLS: [&str; 6] = ["0", "1", "2", "3", "4", "5"];
+
+const STEP: Span = Span::secs(10);
+const STEPS_PER_ROUND: u32 = 6;
+/// The steps with faults, and the steps without faults that follow them.
+const PHASES: (u32, u32) = (70, 40);
+
+#[derive(Clone, Debug)]
+pub(super) struct Check {
+    rng: Rng,
+    step: u32,
+    hosts: Vec<Host>,
+    members: Vec<Entry>,
+    leader: MemberId,
+    last_id: MemberId,
+    requests: Vec<Request>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Host {
+    is_down: bool,
+    is_etcd_running: bool,
+    data: Option<Identity>,
+    policy: Membership,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    id: MemberId,
+    host: usize,
+    is_learner: bool,
+    has_started: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Request {
+    host: usize,
+    change: Change,
+    /// The members that have run at any time since the sender's view. No policy can foresee their failure.
+    seen_running: BTreeSet<MemberId>,
+    /// How often the voters have changed since it was sent. It times out at the second change.
+    overtaken: u32,
+}
+
+impl Check {
+    /// Starts with a cluster of one member.
+    pub(super) fn new(seed: u64) -> Check {
+        let mut rng = Rng::new(seed.rotate_left(28));
+        let mut hosts = vec![Host::default(); rng.between(2, NAMES.len() as u64) as usize];
+        hosts[0].data = Some(Identity { cluster_id: 1, member_id: 1, was_voter: true });
+        let members = vec![Entry { id: 1, host: 0, is_learner: false, has_started: true }];
+        Check { rng, step: 0, hosts, members, leader: 1, last_id: 1, requests: Vec::new() }
+    }
+
+    pub(super) fn advance(&mut self) -> Result<(), String> {
+        for _ in 0..STEPS_PER_ROUND {
+            self.step += 1;
+            let is_calm = self.step > PHASES.0;
+            for host in 0..self.hosts.len() {
+                if is_calm {
+                    self.hosts[host].is_down = false;
+                } else {
+                    self.inject_fault(host);
+                }
+                self.run_agent(host, is_calm)?;
+                if !self.requests.is_empty() && (is_calm || self.rng.permille(200)) {
+                    let index = self.rng.between(0, self.requests.len() as u64 - 1) as usize;
+                    let request = self.requests.swap_remove(index);
+                    self.apply(&request)?;
+                }
+            }
+            if self.step == PHASES.0 + PHASES.1 {
+                self.check_complete()?;
+                *self = Check::new(self.rng.next_u64());
+            }
+        }
+        Ok(())
+    }
+
+    fn inject_fault(&mut self, host: usize) {
+        if self.hosts[host].is_down {
+            self.hosts[host].is_down = !self.rng.permille(200);
+        } else if self.rng.permille(40) {
+            let data = self.hosts[host].data.filter(|_| !self.rng.permille(150));
+            self.hosts[host] = Host { is_down: true, data, ..Host::default() };
+        }
+        if self.rng.permille(50) {
+            let id = self.members[self.rng.between(0, self.members.len() as u64 - 1) as usize].id;
+            let decide = if self.rng.permille(500) { membership::leave } else { membership::remove };
+            if let Ok(Some(change)) = decide(&self.view(), id) {
+                self.send(host, change);
+            }
+        }
+    }
+
+    fn run_agent(&mut self, index: usize, is_calm: bool) -> Result<(), String> {
+        if self.hosts[index].is_down || self.requests.iter().any(|request| request.host == index) {
+            return Ok(());
+        }
+        let (now, view) = (Time(STEP.0 * u64::from(self.step)), self.view());
+        let host = &mut self.hosts[index];
+        if let Some(identity) = host.data.as_mut().filter(|_| host.is_etcd_running) {
+            // etcd exits when it has been removed.
+            let own = view.member(identity.member_id);
+            host.is_etcd_running = own.is_some();
+            identity.was_voter |= own.is_some_and(|own| !own.is_learner);
+            let change = host.policy.tend(now, identity.member_id, &view);
+            change.into_iter().for_each(|change| self.send(index, change));
+            return Ok(());
+        }
+        let (name, peer_url, identity) = (NAMES[index], URLS[index], host.data);
+        let local = Local { name, peer_url, has_data: identity.is_some(), identity, ..Local::default() };
+        let is_reachable = is_calm || !self.rng.permille(200);
+        match host.policy.start(now, &local, Some(&view).filter(|_| is_reachable)) {
+            Start::Bootstrap => return Err(format!("host {index} creates a second cluster")),
+            Start::Existing => host.is_etcd_running = true,
+            Start::Join(id) => {
+                let entry =
+                    self.members.iter_mut().find(|it| it.id == id && it.host == index && !it.has_started);
+                entry
+                    .ok_or_else(|| format!("host {index} starts member {id} without its data"))?
+                    .has_started = true;
+                host.data = Some(Identity { cluster_id: 1, member_id: id, was_voter: false });
+                host.is_etcd_running = true;
+            }
+            Start::Change(change) => self.send(index, change),
+            // In the case of `Removed`, the operator lets the node join again.
+            Start::DiscardData | Start::Removed => {
+                if identity.is_some_and(|it| view.member(it.member_id).is_some()) {
+                    return Err(format!("host {index} gives up the data of a member"));
+                }
+                host.data = None;
+            }
+            Start::Wait(_) | Start::Refuse(_) => {}
+        }
+        let running = self.running();
+        self.requests.iter_mut().for_each(|request| request.seen_running.extend(&running));
+        Ok(())
+    }
+
+    fn send(&mut self, host: usize, change: Change) {
+        self.requests.push(Request { host, change, seen_running: self.running(), overtaken: 0 });
+    }
+
+    fn apply(&mut self, request: &Request) -> Result<(), String> {
+        let running = self.running();
+        if !self.is_majority(&running) || request.overtaken >= 2 {
+            return Ok(());
+        }
+        let voters = self.voters().count();
+        match request.change {
+            Change::AddLearner if self.members.iter().any(|it| it.is_learner || it.host == request.host) => {}
+            Change::AddLearner => {
+                self.last_id += 1;
+                let (id, host) = (self.last_id, request.host);
+                self.members.push(Entry { id, host, is_learner: true, has_started: false });
+            }
+            Change::Promote(id) => self.members.iter_mut().for_each(|it| it.is_learner &= it.id != id),
+            Change::Remove(id) if self.voters().all(|voter| voter.id == id) => {}
+            Change::Remove(id) => self.members.retain(|member| member.id != id),
+            Change::MoveLeader(id) => self.leader = id,
+        }
+        if self.voters().count() != voters {
+            self.requests.iter_mut().for_each(|other| other.overtaken += 1);
+        }
+        if !self.is_majority(&request.seen_running) {
+            return Err(format!("{:?} leaves {:?} without a quorum", request.change, self.members));
+        }
+        if self.voters().map(|voter| NAMES[voter.host]).collect::<BTreeSet<_>>().len() < self.voters().count()
+        {
+            return Err(format!("{:?} gives two voters the same name", request.change));
+        }
+        Ok(())
+    }
+
+    /// Lost disks can cost the quorum for good, which needs `primacy etcd recover`.
+    fn check_complete(&self) -> Result<(), String> {
+        let (running, names) = (self.running(), BTreeSet::from_iter(&NAMES[..self.hosts.len()]).len());
+        let is_complete = running.len() == names && (names == 2 || self.voters().count() == names);
+        if self.is_majority(&running) && !is_complete {
+            return Err(format!("{names} nodes without faults remain at {:?}", self.members));
+        }
+        Ok(())
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &Entry> {
+        self.members.iter().filter(|member| !member.is_learner)
+    }
+
+    fn is_majority(&self, ids: &BTreeSet<MemberId>) -> bool {
+        self.voters().filter(|voter| ids.contains(&voter.id)).count() * 2 > self.voters().count()
+    }
+
+    fn running(&self) -> BTreeSet<MemberId> {
+        let ids = self.hosts.iter().filter(|host| host.is_etcd_running).filter_map(|host| host.data);
+        ids.map(|it| it.member_id).filter(|id| self.members.iter().any(|member| member.id == *id)).collect()
+    }
+
+    fn view(&mut self) -> View {
+        let running = self.running();
+        let candidates = self.voters().map(|voter| voter.id).filter(|id| running.contains(id));
+        let leader = candidates.min_by_key(|id| *id != self.leader).filter(|_| self.is_majority(&running));
+        self.leader = leader.unwrap_or_default();
+        let member = |entry: &Entry| Member {
+            id: entry.id,
+            name: if entry.has_started { NAMES[entry.host].into() } else { String::new() },
+            peer_url: URLS[entry.host].into(),
+            is_learner: entry.is_learner,
+            status: running.contains(&entry.id).then(|| Status { leader, ..Status::default() }),
+        };
+        View { cluster_id: 1, leader, members: self.members.iter().map(member).collect(), ..View::default() }
+    }
+}
