@@ -22,7 +22,7 @@
 //! | I18 | `needless_failover` | A primary is given up only if it is not working and has a live successor. |
 //! | I19 | `archive` | A default restore of the first backup reaches every archived commit of the elected history. |
 //! | I20 | `retention` | WAL and data directories are discarded only if they are not needed. |
-//! | I21 to I26 | `policies` | The core's pure policies keep their own guarantees. |
+//! | I21 to I26, I28, I29 | `policies` | The core's pure policies keep their own guarantees. |
 //! | I27 | `reconfiguration` | A new configuration applies in place, changes no role and shortens no held lease. |
 
 pub mod data_dir_integrity;

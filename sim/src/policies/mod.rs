@@ -4,6 +4,8 @@
 
 mod adopt;
 mod clone_source;
+mod etcd_maintenance;
+mod etcd_membership;
 mod retry;
 mod schedule;
 mod slots;
@@ -21,6 +23,8 @@ const INTERVAL_US: u64 = 2_000_000;
 pub(crate) struct Policies {
     adopt: adopt::Check,
     clone_source: clone_source::Check,
+    etcd_maintenance: etcd_maintenance::Check,
+    etcd_membership: etcd_membership::Check,
     retry: retry::Check,
     schedule: schedule::Check,
     slots: slots::Check,
@@ -35,6 +39,8 @@ impl Policies {
         Policies {
             adopt: adopt::Check::default(),
             clone_source: clone_source::Check::default(),
+            etcd_maintenance: etcd_maintenance::Check::new(seed),
+            etcd_membership: etcd_membership::Check::new(seed),
             retry: retry::Check::default(),
             schedule: schedule::Check::default(),
             slots: slots::Check::default(),
@@ -51,6 +57,8 @@ impl Policies {
         }
         self.next_round = world.now + INTERVAL_US;
         let violated = |id, name| move |description| Violation { id, what: format!("{name}: {description}") };
+        self.etcd_membership.advance().map_err(violated("I28", "etcd membership"))?;
+        self.etcd_maintenance.advance().map_err(violated("I29", "etcd maintenance"))?;
         let rng = &mut self.rng;
         self.adopt.advance(world, rng).map_err(violated("I21", "adoption"))?;
         self.clone_source.advance(world, rng).map_err(violated("I22", "clone source"))?;
