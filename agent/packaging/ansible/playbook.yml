@@ -1,0 +1,6 @@
+---
+- name: Deploy a Primacy cluster
+  hosts: primacy
+  become: true
+  roles:
+    - primacy

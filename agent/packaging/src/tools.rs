@@ -1,0 +1,76 @@
+//! Runs cargo and the packaging tools, and installs those at pinned versions.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+
+/// A program from crates.io.
+pub(crate) struct Tool {
+    name: &'static str,
+    version: &'static str,
+}
+
+pub(crate) const CARGO_DEB: Tool = Tool { name: "cargo-deb", version: "3.8.0" };
+pub(crate) const CARGO_GENERATE_RPM: Tool = Tool { name: "cargo-generate-rpm", version: "0.21.1" };
+
+impl Tool {
+    /// The tool from `PATH` if it has the pinned version, or else a private copy in `target/tools`.
+    pub(crate) fn command(&self) -> Result<Command> {
+        let root = target().join("tools");
+        let private = root.join("bin").join(self.name);
+        let is_pinned = |program: &Path| {
+            let version = run(Command::new(program).arg("--version"));
+            version.is_ok_and(|text| text.split_whitespace().any(|word| word == self.version))
+        };
+        if is_pinned(Path::new(self.name)) {
+            return Ok(Command::new(self.name));
+        }
+        if !is_pinned(&private) {
+            eprintln!("Installing {} {} into {}.", self.name, self.version, root.display());
+            let mut install = cargo();
+            run(install
+                .args(["install", "--locked", self.name, "--version", self.version, "--root"])
+                .arg(root))?;
+        }
+        Ok(Command::new(private))
+    }
+}
+
+/// Builds the agent with the `dist` profile, and returns its path.
+pub(crate) fn build_agent() -> Result<PathBuf> {
+    let mut build = cargo();
+    // Naming the package keeps the features that only the tests need out of the executable.
+    build.args(["build", "--locked", "--profile=dist", "--package=primacy", "--target-dir"]).arg(target());
+    run(build.current_dir(repository()).stderr(Stdio::inherit()))?;
+    Ok(target().join("dist/primacy"))
+}
+
+fn cargo() -> Command {
+    Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+}
+
+/// Runs a command and returns its stdout. If it fails, the error contains its stderr.
+pub(crate) fn run(command: &mut Command) -> Result<String> {
+    let program = command.get_program().display().to_string();
+    let output = command.stdin(Stdio::null()).output().with_context(|| format!("could not run {program}"))?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{program} failed ({}): {}", output.status, errors.trim());
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// The directory of this crate, with the units, scripts and metadata.
+pub(crate) fn sources() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+pub(crate) fn repository() -> &'static Path {
+    sources().ancestors().nth(2).expect("this crate is two levels below the repository")
+}
+
+/// The cargo target directory that contains this executable, or else the repository's `target`.
+pub(crate) fn target() -> PathBuf {
+    let own = std::env::current_exe().unwrap_or_default();
+    let built = own.ancestors().find(|directory| directory.join("CACHEDIR.TAG").exists());
+    built.map_or_else(|| repository().join("target"), Path::to_owned)
+}

@@ -1,0 +1,64 @@
+#!/bin/sh
+# Applies a package upgrade or removal to the systemd units that run the packaged executable.
+#
+#   units upgrade   switches each running agent and guard to the installed executable, without a restart
+#   units remove    stops each agent and its managed etcd, and disables the units
+set -u
+
+program=/usr/bin/primacy
+
+# Prints the units that match the arguments of `systemctl list-units`.
+units() {
+    systemctl list-units --full --plain --no-legend "$@" | cut -d ' ' -f 1
+}
+
+# Prints the command line of a unit, which a drop-in may have changed.
+command_of() {
+    systemctl show --property=ExecStart --value "$1" | sed -n 's/.* ; argv\[\]=\(.*\) ; ignore_errors=.*/\1/p'
+}
+
+# A unit of the same name in /etc/systemd/system may run another copy of Primacy.
+is_packaged() {
+    case $(command_of "$1") in "$program" | "$program "*) ;; *) return 1 ;; esac
+}
+
+upgrade() {
+    systemctl daemon-reload
+    status=0
+    for unit in $(units --state=active primacy.service 'primacy@*.service'); do
+        is_packaged "$unit" || continue
+        config=$(command_of "$unit")
+        config=${config#"$program "}
+        config=${config#agent }
+        "$program" upgrade -c "$config" && continue
+        echo "primacy: $unit may still run the previous version. See 'journalctl -u $unit'," \
+            "then repeat 'primacy upgrade -c $config'." >&2
+        status=1
+    done
+    return $status
+}
+
+remove() {
+    status=0
+    for unit in $(units --all primacy.service 'primacy@*.service'); do
+        is_packaged "$unit" || continue
+        systemctl stop "$unit" || status=1
+    done
+    # Agents stop first, because a leader needs etcd to release its lease.
+    for unit in $(units --state=active primacy-etcd.service 'primacy-etcd@*.service'); do
+        is_packaged "primacy${unit#primacy-etcd}" || continue
+        systemctl stop "$unit" || status=1
+    done
+    # A later installation must not bring back, at the next boot, a member that has left its cluster.
+    for link in /etc/systemd/system/*.wants/primacy.service /etc/systemd/system/*.wants/primacy@*.service; do
+        if [ -L "$link" ] && is_packaged "${link##*/}"; then
+            systemctl disable --quiet "${link##*/}" || status=1
+        fi
+    done
+    return $status
+}
+
+case ${1-} in
+upgrade | remove) [ ! -d /run/systemd/system ] || "$1" ;;
+*) echo "usage: $0 upgrade|remove" >&2 && exit 2 ;;
+esac
