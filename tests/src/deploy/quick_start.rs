@@ -1,0 +1,75 @@
+//! Follows the manual's quick start, with the commands on the page itself.
+
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+
+use super::cluster::MAIN;
+use super::hosts::{Hosts, in_parallel};
+use crate::system::paths;
+
+const PAGE: &str = "docs/getting-started/quick-start.md";
+
+/// The page's commands, from the first to `primacy list`.
+#[derive(Debug, PartialEq, Eq)]
+struct Commands<'a> {
+    /// The commands for each host, up to the last that runs apt.
+    install: Vec<&'a str>,
+    /// The remaining commands for each host.
+    prepare: Vec<&'a str>,
+    init: &'a str,
+    list: &'a str,
+}
+
+fn parse(page: &str) -> Result<Commands<'_>> {
+    let blocks = page.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let lines: Vec<&str> = blocks.flat_map(str::lines).collect();
+    let find = |text: &str| {
+        lines.iter().position(|line| line.contains(text)).with_context(|| format!("{PAGE} has no `{text}`"))
+    };
+    let (init, list) = (find("primacy init")?, find("primacy list")?);
+    let apt = lines[..init].iter().rposition(|line| line.contains("apt")).context("no command runs apt")?;
+    let between = lines.get(init + 1..list).context("`primacy list` comes before `primacy init`")?;
+    let only_joins = between.iter().all(|line| line.contains("primacy join"));
+    ensure!(only_joins, "this check cannot tell on which hosts to run {between:?}");
+    let (install, prepare) = (lines[..=apt].to_vec(), lines[apt + 1..init].to_vec());
+    Ok(Commands { install, prepare, init: lines[init], list: lines[list] })
+}
+
+/// The line that `init` or `token` prints for the other hosts.
+pub(super) fn join_line(output: &str) -> Result<&str> {
+    let line = output.lines().map(str::trim).find(|line| line.starts_with("sudo primacy join "));
+    line.with_context(|| format!("no join command in: {output}"))
+}
+
+pub(super) fn run(hosts: &Hosts) -> Result<String> {
+    let page =
+        std::fs::read_to_string(paths::repository().join(PAGE)).with_context(|| format!("read {PAGE}"))?;
+    let commands = parse(&page)?;
+    hosts.each(|host| host.sh_as_user(&commands.install.join("\n")))?;
+    let installed = Instant::now();
+    hosts.each(|host| host.sh_as_user(&commands.prepare.join("\n")))?;
+    let [first, others @ ..] = &hosts.all;
+    let output = first.sh_as_user(commands.init)?;
+    let join = join_line(&output)?;
+    in_parallel(others, |host| host.sh_as_user(join))?;
+    MAIN.wait_streaming(hosts)?;
+    let seconds = installed.elapsed().as_secs_f64();
+    let list = first.sh_as_user(commands.list)?;
+    ensure!(hosts.all.iter().all(|host| list.contains(&host.name)), "a member is missing:\n{list}");
+    Ok(format!("{seconds:.1} s after the installation"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_page_has_commands_that_the_check_can_follow() {
+        let page = std::fs::read_to_string(paths::repository().join(PAGE)).unwrap();
+        let commands = parse(&page).unwrap();
+        assert!(commands.install.iter().any(|line| line.contains(".deb")), "{commands:?}");
+        let extra = page.replacen(commands.list, &format!("reboot\n{}", commands.list), 1);
+        assert!(parse(&extra).unwrap_err().to_string().contains("reboot"));
+    }
+}
