@@ -44,7 +44,7 @@ fn main() -> ExitCode {
     if arguments.get(1).is_some_and(|first| first == "guard") {
         return primacy_guard::main(&arguments[2..]);
     }
-    let cli = Cli::parse_from(patroni::arguments(arguments));
+    let cli = Cli::parse_from(patroni::arguments(arguments.clone()));
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -53,6 +53,9 @@ fn main() -> ExitCode {
         }
     };
     let code = match cli.command {
+        Command::Agent { .. } if host::init::is_pid_1() => {
+            runtime.block_on(host::init::supervise(&arguments))
+        }
         Command::Agent { config } => runtime.block_on(daemon::main(config.as_deref())),
         other => ExitCode::from(runtime.block_on(cli::run(other)) as u8),
     };

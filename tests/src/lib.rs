@@ -5,6 +5,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
+//! | [`deploy`] | Checks of the packages and the Ansible role on Debian hosts with real systemd |
 //! | [`tools`] | Checks with HAProxy, PgBouncer, keepalived, patronictl and other third-party tools |
 //! | [`patroni`] | Checks with Patroni-style configuration files, and migration from and to Patroni |
 //! | [`cases`] | Regression cases for the whole agent, each on its own cluster |
@@ -22,6 +23,7 @@ pub mod analysis;
 pub mod cases;
 pub mod chaos;
 pub mod client;
+pub mod deploy;
 pub mod faults;
 pub mod host;
 pub mod lab;

@@ -2,6 +2,7 @@
 
 pub mod clock;
 pub mod directories;
+pub mod init;
 pub mod machine;
 pub mod random;
 pub mod systemd;

@@ -8,6 +8,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use primacy_tests::cases::{self, fence};
 use primacy_tests::chaos;
 use primacy_tests::chaos::interrupt::Interrupt;
+use primacy_tests::deploy;
 use primacy_tests::faults::report::{self, StatusLine};
 use primacy_tests::faults::{self, Fault, Outcome};
 use primacy_tests::lab::{Lab, Options, journals, rerun_as_root, run_internal_process};
@@ -129,6 +130,8 @@ enum LabCommand {
     Tools,
     /// Bootstraps and operates clusters with configuration files like Patroni's samples.
     Samples,
+    /// Installs the packages on three Debian hosts with real systemd, and operates the cluster.
+    Deploy(deploy::Arguments),
     /// Measures the agent's response times and memory use.
     #[command(visible_alias = "figures")]
     Benchmark,
@@ -173,6 +176,7 @@ fn run(arguments: Arguments, args: &[String]) -> Result<bool> {
     match arguments.run {
         LabCommand::Case { names, .. } if names.is_empty() => list_cases(),
         LabCommand::Fault { ids, .. } if ids.is_empty() => list(),
+        LabCommand::Deploy(arguments) => deploy::run(&arguments, &options, args),
         _ if !is_root() => {
             // Ctrl-C also reaches the child process. Ignore it here and wait for the child to exit.
             let _interrupt = Interrupt::listen()?;

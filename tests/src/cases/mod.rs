@@ -3,6 +3,7 @@
 mod archive;
 mod basics;
 mod config;
+mod container;
 mod election;
 mod etcd;
 pub mod fence;
@@ -31,6 +32,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("basics", basics::CASES),
     ("archive", archive::CASES),
     ("config", config::CASES),
+    ("container", container::CASES),
     ("election", election::CASES),
     ("etcd", etcd::CASES),
     ("guard", guard::CASES),

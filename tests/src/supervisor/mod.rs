@@ -7,7 +7,7 @@
 //! The program that starts a supervisor holds its stdin. Unless the supervisor has received
 //! [`protocol::Request::Detach`], it exits when stdin closes, so a lab never outlives an interrupted program.
 
-mod cgroup;
+pub(crate) mod cgroup;
 pub mod cleanup;
 mod machine;
 pub mod protocol;

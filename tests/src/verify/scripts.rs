@@ -1,11 +1,12 @@
-//! Lints the repository's shell scripts.
+//! Lints the repository's shell scripts, Ansible role and GitHub workflows.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
+use crate::system::command::capture;
 use crate::system::packages::{self, Requirement};
 use crate::system::paths;
 
@@ -15,6 +16,46 @@ pub(super) fn shellcheck() -> Result<Command> {
     let mut command = Command::new("shellcheck");
     command.arg("--format=gcc").args(find(&paths::repository())?);
     Ok(command)
+}
+
+/// Like [`shellcheck`], for the YAML of the Ansible role, the example configuration and the workflows.
+pub(super) fn yamllint() -> Result<Command> {
+    packages::install_for(&[Requirement { package: "yamllint", program: "yamllint" }])?;
+    // GitHub's key `on` looks like a boolean to yamllint.
+    let rules = "{extends: default, rules: {line-length: {max: 120}, document-start: disable, truthy: {check-keys: false}}}";
+    let mut command = Command::new("yamllint");
+    command.args(["--strict", "--format=parsable", "--config-data", rules]);
+    command.args([".github", "agent/packaging/ansible", "agent/packaging/primacy.yml.example"]);
+    Ok(command)
+}
+
+/// Like [`shellcheck`], for the Ansible role.
+pub(super) fn ansible_lint() -> Result<Command> {
+    packages::install_for(&[Requirement { package: "ansible-lint", program: "ansible-lint" }])?;
+    let mut command = Command::new("ansible-lint");
+    command.args(["--offline", "--strict", "agent/packaging/ansible/playbook.yml"]).env("LC_ALL", "C.UTF-8");
+    Ok(command)
+}
+
+/// Like [`shellcheck`], for the workflows. Debian has no actionlint, so it comes from conda-forge.
+pub(super) fn actionlint() -> Result<Command> {
+    let prefix = paths::target().join("actionlint");
+    let program = paths::program("actionlint").unwrap_or_else(|| prefix.join("bin/actionlint"));
+    if !program.exists() {
+        let micromamba = paths::program("micromamba").context("put actionlint or micromamba in PATH")?;
+        let mut install = Command::new(micromamba);
+        install.args([
+            "create",
+            "--yes",
+            "--quiet",
+            "--override-channels",
+            "--channel=conda-forge",
+            "--prefix",
+        ]);
+        install.arg(&prefix).arg("actionlint");
+        capture(install).context("install actionlint with micromamba")?;
+    }
+    Ok(Command::new(program))
 }
 
 /// The files below `directory` that end in `.sh` or start with a shell's `#!` line.

@@ -95,6 +95,9 @@ const STEPS: &[Step] = &[
     step("packages",    Always, Setup,       10, "").action(Action::InstallPackages).required(),
     step("format",      Always, Setup,        5, "cargo fmt --all --check -- --color never"),
     step("scripts",     Always, Setup,        5, "").action(Action::Prepare(scripts::shellcheck)),
+    step("yaml",        Always, Setup,        5, "").action(Action::Prepare(scripts::yamllint)).aliases(&["scripts"]),
+    step("ansible",     Full,   Setup,       10, "").action(Action::Prepare(scripts::ansible_lint)),
+    step("workflows",   Full,   Setup,       10, "").action(Action::Prepare(scripts::actionlint)),
     step("build",       Always, Setup,       40, "cargo build --release --workspace --all-targets").required(),
     step("tidy",        Always, Setup,        5, "cargo test --release --workspace --test tidy"),
     step("api",         Always, Setup,        5, "cargo build --release --workspace --test released_api"),
@@ -126,6 +129,7 @@ const STEPS: &[Step] = &[
     step("fence",       Full,   Foreground,  30, "@lab fence --load=idle,busy --kill=agent,guard,both"),
     step("samples",     Full,   Foreground,  15, "@lab --name verify samples"),
     step("tools",       Full,   Foreground,  15, "@lab --name verify tools"),
+    step("deploy",      Full,   Foreground,  60, "@lab --name verify deploy"),
     step("scenarios",   Full,   Foreground,  15, "@lab --name verify scenario").aliases(&["stories"]),
     step("postgres-14", Full,   Foreground,  60, "@verify --postgres 14 tests server-all clusters cases"),
     step("postgres-16", Full,   Foreground,  60, "@verify --postgres 16 tests server-all clusters cases"),
@@ -181,7 +185,8 @@ mod tests {
     #[test]
     fn every_integration_test_target_has_a_step() {
         let crates = ["core", "sim", "model", "tests", "tests/scenarios", "agent"].map(String::from);
-        let adapters = ["driver", "etcd", "guard", "postgres", "tls"].map(|name| format!("agent/{name}"));
+        let adapters =
+            ["driver", "etcd", "guard", "packaging", "postgres", "tls"].map(|name| format!("agent/{name}"));
         let directories = crates
             .iter()
             .chain(&adapters)
