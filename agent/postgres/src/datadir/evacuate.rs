@@ -1,0 +1,97 @@
+//! Moves a quarantined data directory to another volume. The original is deleted once the copy is complete and durable.
+
+use crate::datadir::external::{links, relink};
+use crate::datadir::manifest::{Manifest, QuarantinedDir, manifest_path, read_manifest_file};
+use crate::error::Error;
+use crate::format;
+use crate::handle::Postgres;
+use crate::names::{MOVING_WAL, PARTIAL_SUFFIX, QUARANTINE_SUFFIX};
+use crate::util::dirs::{CancelOnDrop, remove_all, rename_durably};
+use crate::util::files;
+use crate::util::layout::{is_reserved, with_suffix};
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::path::{Path, PathBuf};
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+impl Postgres {
+    /// Moves a quarantined data directory, with its WAL and tablespaces, to `DIR/SCOPE.NAME.aside-N`, and returns that
+    /// path. The agent never deletes it there.
+    ///
+    /// # Errors
+    /// If it cannot be copied or deleted. One complete copy exists at any time, and the call can be repeated.
+    pub async fn evacuate(
+        &self,
+        quarantined: &QuarantinedDir,
+        dir: &Path,
+        deadline: Instant,
+    ) -> Result<PathBuf, Error> {
+        let (settings, number) = (self.setup(), quarantined.seconds);
+        let target = dir.join(format!("{}.{}{QUARANTINE_SUFFIX}{number}", settings.scope, settings.name));
+        let manifest = Manifest { elsewhere: Vec::new(), ..quarantined.manifest.clone() };
+        if !files::exists(&target)? {
+            let partial = with_suffix(&target, PARTIAL_SUFFIX);
+            remove_all(partial.clone(), deadline).await?;
+            let (stop, from, to) = (CancelOnDrop::default(), quarantined.path.clone(), target.clone());
+            let (stopped, text) = (stop.flag(), serde_json::json!(format::versioned(&manifest)));
+            let copied = spawn_blocking(move || {
+                copy_data_dir(&from, &partial, &|| stopped() || Instant::now() >= deadline)?;
+                files::replace(&manifest_path(&to), format!("{text:#}").as_bytes())?;
+                rename_durably(&partial, &to)
+            });
+            copied.await.unwrap_or_else(|panic| Err(Error::io("copy a data directory")(panic.into())))?;
+        } else if read_manifest_file(&manifest_path(&target)).ok() != Some(manifest) {
+            return Err(Error::Unfit(format!(
+                "{} exists and is another copy; move it away",
+                target.display()
+            )));
+        }
+        self.remove_quarantined(quarantined, deadline).await?;
+        Ok(target)
+    }
+}
+
+/// Copies a data directory so that it depends on no other directory.
+fn copy_data_dir(from: &Path, to: &Path, is_cancelled: &impl Fn() -> bool) -> Result<(), Error> {
+    let copy = |from: &Path, to: &Path| {
+        let what = format!("copy {} to {}", from.display(), to.display());
+        copy_tree(from, to, is_cancelled).map_err(Error::io(what))
+    };
+    copy(from, to)?;
+    for (link, location) in links(from)? {
+        if link == Path::new("pg_wal") {
+            // An interrupted move may have put a part of the WAL there already.
+            copy(&location, &to.join(MOVING_WAL))?;
+            files::remove(&to.join(&link))?;
+            rename_durably(&to.join(MOVING_WAL), &to.join(&link))?;
+        } else {
+            let name = format!("tablespace-{}", link.file_name().unwrap_or_default().display());
+            copy(&location, &to.join(&name))?;
+            relink(to, &link, &Path::new("..").join(name))?;
+        }
+    }
+    files::sync_parent(&to.join("PG_VERSION"))
+}
+
+/// Copies and syncs a directory tree, without following symbolic links.
+fn copy_tree(from: &Path, to: &Path, is_cancelled: &impl Fn() -> bool) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let (kind, from, to) = (entry.file_type()?, entry.path(), to.join(entry.file_name()));
+        if is_cancelled() {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        if kind.is_dir() && !is_reserved(&entry.file_name()) {
+            copy_tree(&from, &to, is_cancelled)?;
+        } else if kind.is_symlink() {
+            symlink(fs::read_link(&from)?, &to)?;
+        } else if kind.is_file() {
+            fs::copy(&from, &to)?;
+            File::open(&to)?.sync_all()?;
+        }
+    }
+    File::open(to)?.sync_all()
+}

@@ -1,0 +1,198 @@
+//! Moves data into and out of a data directory that cannot be renamed, one entry at a time.
+//!
+//! Every move passes through `DATA_DIR.transit`, and there is one rule for recovery: the contents of that directory
+//! belong into the data directory. A quarantine therefore takes effect when the transit directory is renamed to its
+//! quarantine name, and a clone when it is renamed to the transit directory. `PG_VERSION` leaves first and arrives last,
+//! so no server starts on a part of the data.
+//!
+//! `pg_rewind` deletes all files that the source lacks, so it runs on the transit directory, without the work directory.
+//! For the same reason, and because `pg_basebackup` needs an empty location, a tablespace can be *staged* in its own work
+//! directory. Its symbolic link points there until its contents have moved up again.
+
+use crate::datadir::external::{links, move_tablespace, relink, tablespace_links};
+use crate::error::Error;
+use crate::names::{STAGED_SUFFIX, TRANSIT_SUFFIX, WORK_PARENT};
+use crate::util::dirs::{entry_names, is_empty, rename_durably};
+use crate::util::files;
+use crate::util::layout::{
+    create_work_dir, has_work_dir, inner_path, is_mount_point, is_reserved, side_path,
+};
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::path::{Path, PathBuf};
+
+const VERSION: &str = "PG_VERSION";
+const WAL: &str = "pg_wal";
+
+pub(crate) fn transit_dir(data_dir: &Path) -> PathBuf {
+    side_path(data_dir, TRANSIT_SUFFIX)
+}
+
+/// Whether the directory itself must stay where it is.
+pub(crate) fn is_fixed(data_dir: &Path) -> bool {
+    has_work_dir(data_dir) || is_mount_point(&data_dir.join(WAL))
+}
+
+/// Whether a data directory or tablespace location holds nothing of PostgreSQL's. It need not exist.
+pub(crate) fn is_vacant(dir: &Path) -> Result<bool, Error> {
+    if !dir.is_dir() {
+        return is_empty(dir);
+    }
+    Ok(entry_names(dir)?
+        .iter()
+        .all(|name| is_reserved(name) || name == WAL && is_mount_point(&dir.join(WAL))))
+}
+
+/// Moves the data to `to`, which must not exist.
+pub(crate) fn move_out(data_dir: &Path, to: &Path) -> Result<(), Error> {
+    if !is_fixed(data_dir) {
+        return rename_durably(data_dir, to);
+    }
+    let transit = Transit::enter(data_dir)?;
+    rename_durably(&transit.path, to)
+}
+
+/// Makes the complete data directory `from` the contents of `data_dir`, which must be vacant.
+pub(crate) fn move_in(from: &Path, data_dir: &Path) -> Result<(), Error> {
+    rename_durably(from, &transit_dir(data_dir))?;
+    finish_move(data_dir)
+}
+
+/// Finishes or undoes an interrupted move, so that the data directory is complete or vacant. Only the holder of the
+/// instance's lock may call it, and not during another operation.
+///
+/// # Errors
+/// If an entry cannot be moved. Nothing is overwritten, and the call can be repeated.
+pub fn finish_move(data_dir: &Path) -> Result<(), Error> {
+    let transit = transit_dir(data_dir);
+    if !transit.is_dir() {
+        return Ok(());
+    }
+    unstage_tablespaces(&transit)?;
+    remove_copied_work_dirs(&transit)?;
+    if !is_fixed(data_dir) {
+        // This also replaces an empty directory, but no other.
+        let what = format!("rename {} to {}", transit.display(), data_dir.display());
+        fs::rename(&transit, data_dir).map_err(Error::io(what))?;
+        return files::sync_parent(data_dir);
+    }
+    if fs::read_link(transit.join(WAL)).is_ok_and(|target| target == data_dir.join(WAL)) {
+        files::remove(&transit.join(WAL))?;
+    }
+    copy_mode(&transit, data_dir)?;
+    let mut names = entry_names(&transit)?;
+    names.sort_by_key(|name| name == VERSION);
+    for name in names.iter().filter(|name| !is_reserved(name)) {
+        rename_durably(&transit.join(name), &data_dir.join(name))?;
+    }
+    fs::remove_dir(&transit).map_err(Error::io(format!("remove {}", transit.display())))?;
+    files::sync_parent(&transit)
+}
+
+/// Data that has been moved to the transit directory. Dropping it moves back whatever is still there.
+pub(crate) struct Transit<'a> {
+    data_dir: &'a Path,
+    pub path: PathBuf,
+}
+
+impl<'a> Transit<'a> {
+    /// Moves the data out of reach of `pg_rewind`'s deletions; `None` if there is nothing to protect from them.
+    pub(crate) fn for_rewind(data_dir: &'a Path) -> Result<Option<Transit<'a>>, Error> {
+        let mut shared = Vec::new();
+        for (link, location) in tablespace_links(data_dir)? {
+            if location.is_dir() && entry_names(&location)?.iter().any(|name| is_reserved(name)) {
+                shared.push((link, location));
+            }
+        }
+        if shared.is_empty() && !has_work_dir(data_dir) {
+            return Ok(None);
+        }
+        let transit = Transit::enter(data_dir)?;
+        for (link, location) in shared {
+            let staged = create_staged_dir(&location)?;
+            relink(&transit.path, &link, &staged)?;
+            move_tablespace(&location, &staged)?;
+        }
+        Ok(Some(transit))
+    }
+
+    fn enter(data_dir: &'a Path) -> Result<Transit<'a>, Error> {
+        let path = transit_dir(data_dir);
+        if !is_fixed(data_dir) {
+            rename_durably(data_dir, &path)?;
+            return Ok(Transit { data_dir, path });
+        }
+        // A relative link would point elsewhere from a deeper directory.
+        for (link, location) in links(data_dir)? {
+            let is_relative = fs::read_link(data_dir.join(&link)).is_ok_and(|target| target.is_relative());
+            if is_relative && !location.starts_with(data_dir) {
+                relink(data_dir, &link, &location)?;
+            }
+        }
+        let failed = || Error::io(format!("create {}", path.display()));
+        // The mode is right from the start, because the data directory inherits it when the move is undone.
+        let mode = std::os::unix::fs::MetadataExt::mode(&data_dir.metadata().map_err(failed())?);
+        DirBuilder::new().mode(mode & 0o777).create(&path).map_err(failed())?;
+        let transit = Transit { data_dir, path: path.clone() };
+        copy_mode(data_dir, &path)?;
+        files::sync_parent(&path)?;
+        let mut names = entry_names(data_dir)?;
+        names.sort_by_key(|name| name != VERSION);
+        for name in names.iter().filter(|name| !is_reserved(name)) {
+            let (from, to) = (data_dir.join(name), path.join(name));
+            if name == WAL && is_mount_point(&from) {
+                symlink(&from, &to).map_err(failed())?;
+                files::sync_parent(&to)?;
+            } else {
+                rename_durably(&from, &to)?;
+            }
+        }
+        Ok(transit)
+    }
+}
+
+impl Drop for Transit<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = finish_move(self.data_dir) {
+            tracing::error!(%error, "could not move the data back into the data directory; retrying");
+        }
+    }
+}
+
+/// Creates the empty directory in which the tablespace at `location` is staged.
+pub(crate) fn create_staged_dir(location: &Path) -> Result<PathBuf, Error> {
+    let staged = inner_path(location, STAGED_SUFFIX);
+    create_work_dir(location)?;
+    if !is_empty(&staged)? {
+        return Err(Error::Unfit(format!("{} is not empty; move its contents away", staged.display())));
+    }
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(&staged);
+    created.map_err(Error::io(format!("create {}", staged.display())))?;
+    files::sync_parent(&staged)?;
+    Ok(staged)
+}
+
+fn unstage_tablespaces(dir: &Path) -> Result<(), Error> {
+    for (link, staged) in tablespace_links(dir)? {
+        let location = staged.ancestors().nth(3).filter(|it| inner_path(it, STAGED_SUFFIX) == staged);
+        let Some(location) = location else { continue };
+        move_tablespace(&staged, location)?;
+        relink(dir, &link, location)?;
+        drop(fs::remove_dir(staged.join(WORK_PARENT)));
+        drop(fs::remove_dir(&staged));
+    }
+    Ok(())
+}
+
+/// Removes the empty `.primacy` directories that PostgreSQL's programs have copied from a source with a work directory.
+pub(crate) fn remove_copied_work_dirs(dir: &Path) -> Result<(), Error> {
+    let locations = tablespace_links(dir)?.into_iter().map(|(_, location)| dir.join(location));
+    // This fails for a directory that is in use, because that is not empty.
+    locations.chain([dir.to_owned()]).for_each(|location| drop(fs::remove_dir(location.join(WORK_PARENT))));
+    Ok(())
+}
+
+fn copy_mode(from: &Path, to: &Path) -> Result<(), Error> {
+    let copied = from.metadata().and_then(|found| fs::set_permissions(to, found.permissions()));
+    copied.map_err(Error::io(format!("set the mode of {}", to.display())))
+}

@@ -1,0 +1,80 @@
+//! The keys of the `primacy` section that place the agent's files and govern a re-clone on a full volume.
+
+use super::errors::Errors;
+use super::postgres::Postgres;
+use super::raw;
+use primacy_core::policy::reclone_space::Consent;
+use std::path::PathBuf;
+
+/// Adds these keys to the settings of the instance, and checks its paths.
+pub(super) fn config(section: &raw::Primacy, mut postgres: Postgres, errors: &mut Errors) -> Postgres {
+    let mut directory = |key: &str, text: &Option<String>| {
+        let path: PathBuf =
+            PathBuf::from(text.as_ref().filter(|text| !text.is_empty())?).components().collect();
+        if path.is_relative() {
+            errors.push(format!("{key}: must be an absolute path"));
+        } else if path.starts_with(&postgres.data_dir) && postgres.data_dir.is_absolute() {
+            errors.push(format!("{key}: must be outside postgresql.data_dir, which a re-clone replaces"));
+        }
+        Some(path)
+    };
+    let run_dir = directory("primacy.run_dir", &section.run_dir);
+    let aside_dir = directory("primacy.aside.dir", &section.aside.dir);
+    for (key, path) in
+        [("postgresql.data_dir", Some(&postgres.data_dir)), ("primacy.run_dir", run_dir.as_ref())]
+    {
+        // PostgreSQL's lock files have one path on each line.
+        if path.is_some_and(|path| path.to_string_lossy().contains(char::is_control)) {
+            errors
+                .push(format!("{key}: the path must not contain a line break or another control character"));
+        }
+    }
+    (postgres.run_dir, postgres.aside_dir) = (run_dir, aside_dir);
+    postgres.delete_for_space = match section.aside.delete_for_space.as_deref() {
+        None | Some("never") => Consent::Never,
+        Some("redundant") => Consent::Redundant,
+        Some("always") => Consent::Always,
+        Some(other) => {
+            errors.push(format!(
+                "primacy.aside.delete_for_space: expected never, redundant or always, found {other:?}"
+            ));
+            Consent::Never
+        }
+    };
+    postgres
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Consent;
+    use crate::config::Settings;
+    use std::path::Path;
+
+    #[test]
+    fn reads_and_checks_the_keys() {
+        let parse = |primacy: &str| {
+            Settings::parse(&format!(
+                "{{scope: s, name: n, restapi: {{listen: localhost}}, etcd3: {{host: localhost}}, \
+                 postgresql: {{listen: localhost, data_dir: /srv/pg}}, primacy: {{{primacy}}}}}"
+            ))
+        };
+        assert_eq!(parse("").expect("valid").postgres.delete_for_space, Consent::Never);
+        let set = parse("run_dir: /srv/pg2/, aside: {dir: /b, delete_for_space: redundant}")
+            .expect("valid")
+            .postgres;
+        assert_eq!(
+            (set.run_dir().as_os_str(), set.delete_for_space),
+            ("/srv/pg2".as_ref(), Consent::Redundant)
+        );
+        assert_eq!(set.aside_dir.as_deref(), Some(Path::new("/b")));
+        for (keys, message) in [
+            ("run_dir: run", "primacy.run_dir: must be an absolute"),
+            ("run_dir: \"/a\\nb\"", "primacy.run_dir: the path must not contain a line break"),
+            ("aside: {dir: /srv/pg/old}", "primacy.aside.dir: must be outside"),
+            ("aside: {delete_for_space: sometimes}", "primacy.aside.delete_for_space: expected never"),
+        ] {
+            let error = parse(keys).expect_err(keys).to_string();
+            assert!(error.starts_with(message), "{error}");
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The one list of checks of a configuration against its host. A starting agent and `primacy validate` both run it, so
+//! whatever stops the agent also fails `validate`. No check changes anything.
+
+mod hba;
+mod ports;
+mod postgres_files;
+
+use super::formats;
+use crate::config::Settings;
+use crate::host::directories;
+use crate::instance::{preflight, state_file};
+use crate::store::StoreClient;
+use anyhow::{anyhow, ensure};
+
+/// What a starting agent does about a check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AtStart {
+    /// It exits if the check fails.
+    Stops,
+    /// It logs the failure, because a member that runs can still be of use, or be repaired without a restart.
+    Logs,
+    /// It makes the check later, once it has the dynamic configuration or has probed the data directory.
+    Later,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Check {
+    User,
+    Kernel,
+    Keys,
+    Warnings,
+    Programs,
+    DataVersion,
+    Directories,
+    Formats,
+    Etcd,
+    RestPort,
+    RestTls,
+    Certificates,
+    LogDir,
+    PostgresPort,
+    Parameters,
+    Hba,
+    DataDirectorySetting,
+    PostgresFiles,
+}
+
+/// Each check, with the name under which it is reported.
+const CHECKS: [(Check, &str, AtStart); 18] = [
+    (Check::User, "user", AtStart::Stops),
+    (Check::Kernel, "kernel", AtStart::Stops),
+    (Check::Keys, "keys", AtStart::Later),
+    (Check::Warnings, "configuration", AtStart::Later),
+    (Check::Programs, "programs", AtStart::Stops),
+    (Check::DataVersion, "data version", AtStart::Later),
+    (Check::Directories, "directories", AtStart::Stops),
+    (Check::Formats, "state files", AtStart::Stops),
+    (Check::Etcd, "etcd", AtStart::Stops),
+    (Check::RestPort, "REST port", AtStart::Stops),
+    (Check::RestTls, "REST TLS", AtStart::Stops),
+    (Check::Certificates, "certificates", AtStart::Logs),
+    (Check::LogDir, "log directory", AtStart::Logs),
+    (Check::PostgresPort, "PostgreSQL port", AtStart::Logs),
+    (Check::Parameters, "parameters", AtStart::Later),
+    (Check::Hba, "pg_hba", AtStart::Logs),
+    (Check::DataDirectorySetting, "data_directory", AtStart::Stops),
+    (Check::PostgresFiles, "PostgreSQL files", AtStart::Logs),
+];
+
+impl Check {
+    async fn run(self, settings: &Settings) -> anyhow::Result<()> {
+        let postgres = &settings.postgres;
+        match self {
+            Check::User => directories::check_user(),
+            Check::Kernel => primacy_guard::kernel::check().map_err(anyhow::Error::msg),
+            Check::Keys => preflight::check_keys(settings, !preflight::has_data(settings)),
+            Check::Warnings => settings.reject_warnings(|_| false).map_err(anyhow::Error::msg),
+            Check::Programs => preflight::check_version(settings).await.map(drop),
+            Check::DataVersion => preflight::check_data_version(settings).await.map(drop),
+            Check::Directories => {
+                directories::check(&postgres.data_dir, postgres.run_dir.as_deref(), postgres.port)
+            }
+            Check::Formats => {
+                let (data_dir, run_dir) = (directories::resolve(&postgres.data_dir)?, postgres.run_dir());
+                formats::check_files(&data_dir, &run_dir)?;
+                Ok(state_file::load(&data_dir, &run_dir).map(drop)?)
+            }
+            Check::Etcd => {
+                StoreClient::for_command(settings).map(drop).map_err(|why| anyhow!("etcd3: {why}"))
+            }
+            Check::RestPort => ports::check_rest(settings),
+            Check::RestTls => settings.rest.server().map(drop),
+            Check::Certificates => settings.rest.check_dates(),
+            Check::LogDir => settings.log.files.iter().try_for_each(|files| {
+                directories::check_writable("log.dir", &files.dir)?;
+                directories::check_files_writable("log.dir", [files.dir.join("primacy.log")])
+            }),
+            Check::PostgresPort => ports::check_postgres(settings),
+            Check::Parameters => preflight::check_options(settings).await,
+            Check::Hba => hba::check(settings),
+            Check::DataDirectorySetting => postgres_files::check_data_directory(postgres),
+            Check::PostgresFiles => postgres_files::check_access(settings),
+        }
+    }
+
+    /// The check whose failure would only be repeated by this one.
+    fn prerequisite(self) -> Option<Check> {
+        match self {
+            Check::DataVersion | Check::Parameters => Some(Check::Programs),
+            Check::Formats => Some(Check::Directories),
+            Check::Certificates => Some(Check::RestTls),
+            _ => None,
+        }
+    }
+}
+
+/// A check that has failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// The name of the check.
+    pub name: &'static str,
+    /// A starting agent exits because of it.
+    pub stops_agent: bool,
+    /// The problem and its remedy.
+    pub message: String,
+}
+
+/// Runs all checks with the permissions of this process.
+pub async fn findings(settings: &Settings, ignore_ports: bool) -> Vec<Finding> {
+    run(settings, |check, _| !(ignore_ports && matches!(check, Check::RestPort | Check::PostgresPort))).await
+}
+
+/// Runs the checks for a starting agent, and logs the failures that do not stop it.
+///
+/// # Errors
+/// One line for each failure that does.
+pub(super) async fn before_start(settings: &Settings) -> anyhow::Result<()> {
+    let found = run(settings, |_, at_start| at_start != AtStart::Later).await;
+    let (fatal, others): (Vec<_>, Vec<_>) = found.into_iter().partition(|finding| finding.stops_agent);
+    others.iter().for_each(|finding| tracing::error!(check = finding.name, "{}", finding.message));
+    let lines: Vec<_> = fatal.into_iter().map(|finding| finding.message).collect();
+    ensure!(lines.is_empty(), "{}", lines.join("\n"));
+    Ok(())
+}
+
+async fn run(settings: &Settings, is_wanted: impl Fn(Check, AtStart) -> bool) -> Vec<Finding> {
+    let (mut found, mut failed) = (Vec::new(), Vec::new());
+    for (check, name, at_start) in CHECKS {
+        if !is_wanted(check, at_start) || check.prerequisite().is_some_and(|it| failed.contains(&it)) {
+            continue;
+        }
+        if let Err(error) = check.run(settings).await {
+            failed.push(check);
+            found.push(Finding {
+                name,
+                stops_agent: at_start == AtStart::Stops,
+                message: format!("{error:#}"),
+            });
+            // With root's permissions, the results of the other checks would mislead.
+            if check == Check::User {
+                break;
+            }
+        }
+    }
+    found
+}

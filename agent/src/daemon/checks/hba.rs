@@ -1,0 +1,155 @@
+//! Checks the connection type and the authentication method of `pg_hba` lines. PostgreSQL does not start with a wrong one,
+//! and has no program that checks these lines without a running server.
+
+use crate::config::Settings;
+use crate::instance::preflight;
+use anyhow::ensure;
+use std::net::IpAddr;
+
+const TYPES: [&str; 6] = ["local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"];
+
+/// The directives of PostgreSQL 16 and later.
+const INCLUDES: [&str; 3] = ["include", "include_if_exists", "include_dir"];
+
+/// The methods that PostgreSQL has on Linux. `oauth` needs version 18.
+const METHODS: [&str; 13] = [
+    "scram-sha-256",
+    "md5",
+    "password",
+    "trust",
+    "reject",
+    "peer",
+    "ident",
+    "cert",
+    "gss",
+    "ldap",
+    "radius",
+    "pam",
+    "oauth",
+];
+
+pub(super) fn check(settings: &Settings) -> anyhow::Result<()> {
+    let postgres = &settings.postgres;
+    let mut lists = vec![
+        ("pg_hba", &postgres.hba),
+        ("pg_hba_primary", &postgres.primary.hba),
+        ("pg_hba_replica", &postgres.replica.hba),
+    ];
+    lists.extend((!preflight::has_data(settings)).then_some(("bootstrap.pg_hba", &postgres.bootstrap_hba)));
+    let problems =
+        lists.into_iter().flat_map(|(key, lines)| problems(lines).map(move |it| format!("{key}: {it}")));
+    let problems: Vec<_> = problems.collect();
+    ensure!(problems.is_empty(), "{}", problems.join("\n"));
+    Ok(())
+}
+
+fn problems(lines: &[String]) -> impl Iterator<Item = String> {
+    let (mut found, mut record) = (Vec::new(), String::new());
+    for (index, line) in
+        lines.iter().enumerate().flat_map(|(index, it)| it.lines().map(move |it| (index, it)))
+    {
+        if let Some(continued) = line.strip_suffix('\\') {
+            record += continued;
+            continue;
+        }
+        let problem = check_record(&fields(&(std::mem::take(&mut record) + line))).err();
+        found.extend(problem.map(|problem| format!("line {}: {problem}", index + 1)));
+    }
+    found.into_iter()
+}
+
+/// Splits a record at white space, except in double quotes and after the comma of a list.
+fn fields(record: &str) -> Vec<String> {
+    let (mut fields, mut is_quoted, mut has_ended) = (Vec::<String>::new(), false, true);
+    for character in record.chars() {
+        is_quoted ^= character == '"';
+        match character {
+            '#' if !is_quoted => break,
+            ' ' | '\t' | '\r' if !is_quoted => has_ended = fields.last().is_none_or(|it| !it.ends_with(',')),
+            _ => match fields.last_mut().filter(|_| !std::mem::take(&mut has_ended)) {
+                Some(field) => field.push(character),
+                None => {
+                    fields.push(character.into());
+                    has_ended = false;
+                }
+            },
+        }
+    }
+    fields.iter().map(|field| field.replace('"', "")).collect()
+}
+
+fn check_record(fields: &[String]) -> Result<(), String> {
+    // An option such as `ldapbindpasswd=...` may have slipped into the field.
+    let shown = |field: &str| format!("{:?}", field.split('=').next().unwrap_or_default());
+    let Some(kind) = fields.first().map(String::as_str).filter(|kind| !INCLUDES.contains(kind)) else {
+        return Ok(());
+    };
+    if !TYPES.contains(&kind) {
+        return Err(format!("unknown connection type {}; use one of {}", shown(kind), TYPES.join(", ")));
+    }
+    let has_mask =
+        fields.get(3).is_some_and(|it| it.split('%').next().unwrap_or(it).parse::<IpAddr>().is_ok());
+    let (position, syntax) = match (kind, has_mask) {
+        ("local", _) => (3, "local DATABASE USER METHOD"),
+        (_, false) => (4, "TYPE DATABASE USER ADDRESS METHOD"),
+        (_, true) => {
+            (5, "TYPE DATABASE USER ADDRESS MASK METHOD, or a prefix length such as /32 after the address")
+        }
+    };
+    match (kind, fields.get(position).map(String::as_str)) {
+        (_, None) => Err(format!("the authentication method is missing; expected {syntax}")),
+        // PostgreSQL reads such a field from a file.
+        (_, Some(method)) if method.starts_with('@') => Ok(()),
+        (_, Some(method)) if !METHODS.contains(&method) => {
+            Err(format!("unknown authentication method {}; use one of {}", shown(method), METHODS.join(", ")))
+        }
+        ("local", Some("gss")) => {
+            Err("gss does not work with the connection type local; use host".to_owned())
+        }
+        (_, Some("peer")) if kind != "local" => Err("peer needs the connection type local".to_owned()),
+        (_, Some("cert")) if kind != "hostssl" => Err("cert needs the connection type hostssl".to_owned()),
+        (_, Some(_)) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::problems;
+
+    fn problem(text: &str) -> String {
+        problems(&text.split('|').map(str::to_owned).collect::<Vec<_>>()).collect()
+    }
+
+    #[test]
+    fn accepts_the_syntax_that_postgresql_does() {
+        for text in [
+            "|  # comment|local all all peer map=x\r",
+            "host a, \"b c\",\"d#\" all 10.0.0.0/8 md5#why",
+            "hostssl all all 10.0.0.1 255.255.255.255 cert",
+            "host all all \\|  .example.com \"trust\"",
+            "host all all fe80::1%eth0 ffff:: ldap ldapprefix=\"cn = \"",
+            "include_dir hba.d",
+        ] {
+            assert_eq!(problem(text), "", "{text}");
+        }
+    }
+
+    #[test]
+    fn names_the_line_and_the_mistake_but_no_secret() {
+        for (text, expected) in [
+            ("local all all peer|hots all all all md5", "line 2: unknown connection type \"hots\""),
+            ("host all all all scram-sha256", "line 1: unknown authentication method \"scram-sha256\""),
+            ("host all all all MD5", "line 1: unknown authentication method"),
+            ("host all all 10.0.0.1 md5", "line 1: the authentication method is missing"),
+            ("local all all 10.0.0.1/32 md5", "line 1: unknown authentication method"),
+            ("host all all all peer", "line 1: peer needs"),
+            ("host all all all cert", "line 1: cert needs"),
+            (
+                "host all all ldap ldapbindpasswd=secret",
+                "line 1: unknown authentication method \"ldapbindpasswd\";",
+            ),
+        ] {
+            assert!(problem(text).starts_with(expected), "{text}: {}", problem(text));
+        }
+    }
+}
