@@ -42,6 +42,19 @@ pub const NEW_LINK: &str = "primacy-link.new";
 /// The extension of a file that is being written and will then be renamed.
 pub const TEMP_EXTENSION: &str = "primacy-new";
 
+// In a data directory or tablespace that cannot be renamed.
+
+/// The file system's directory for files that `fsck` has recovered.
+pub const LOST_AND_FOUND: &str = "lost+found";
+/// The directory that contains [`WORK_DIR`]. `pg_rewind` skips that name only below the top level.
+pub const WORK_PARENT: &str = ".primacy";
+/// The [work directory](crate::layout). PostgreSQL's programs and backup tools do not copy a directory of this name.
+pub const WORK_DIR: &str = "pgsql_tmp";
+/// In the work directory: the name to which the suffixes below are appended.
+pub const WORK_STEM: &str = "data";
+/// In the work directory of a tablespace: its contents during a clone or a rewind.
+pub const STAGED_SUFFIX: &str = ".staged";
+
 // Beside the data directory: suffixes of its name.
 
 /// The run directory, for sockets, logs and the agent's own state.
@@ -64,8 +77,17 @@ pub const STAGING_SUFFIX: &str = ".new-";
 pub const STAGING_MARKER: &str = "primacy-making";
 /// A quarantined data directory or tablespace. A number follows.
 pub const QUARANTINE_SUFFIX: &str = ".aside-";
+/// Data that belongs into the data directory, while it is being moved or rewound.
+pub const TRANSIT_SUFFIX: &str = ".transit";
+/// After the name of a quarantined tablespace or of a copy on another volume: it is not complete yet.
+pub const PARTIAL_SUFFIX: &str = ".partial";
 /// A quarantined data directory that is being deleted. A number follows.
 pub const REMOVING_SUFFIX: &str = ".removing-";
+
+// In the home directory of the data directory's owner.
+
+/// The parent of the run directories that cannot be beside their data directories.
+pub const HOME_RUN_DIRS: &str = ".local/state/primacy";
 
 // In the run directory.
 

@@ -1,12 +1,15 @@
-//! `POST /reinitialize`: re-clones this member. The old data directory is quarantined, not deleted.
+//! `POST /reinitialize`: re-clones this member. The old data directory is quarantined, and is deleted only if
+//! the request allows that and the clone needs its space.
 
 use super::request::OptionalBody;
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
+use crate::instance::space;
 use axum::extract::State;
 use axum::http::StatusCode;
 use primacy_core::effect::Reply;
 use primacy_core::event::NeedsOperator;
+use primacy_core::policy::reclone_space::Consent;
 use primacy_core::{Command, Node};
 use serde_json::Value;
 
@@ -16,16 +19,43 @@ pub(super) struct ReinitializeRequest {
     /// The operator accepts that the data directory holds WAL that the primary lacks.
     consent: bool,
     from_leader: bool,
+    /// Old data directories may be deleted if the clone needs their space: with `consent` all, otherwise the redundant ones.
+    delete_old_data: bool,
 }
 
 /// Starts the re-clone at once if the primary has all of this member's WAL. Otherwise the response describes the possible
 /// loss, and `"consent": true` accepts it.
 pub(super) async fn post(State(api): State<Api>, OptionalBody(body): OptionalBody) -> ApiResult {
-    let ReinitializeRequest { consent, from_leader } = parse(&body)?;
+    let ReinitializeRequest { consent, from_leader, delete_old_data } = parse(&body)?;
+    let granted = match (delete_old_data, consent) {
+        (false, _) => Consent::Never,
+        (true, false) => Consent::Redundant,
+        (true, true) => Consent::Always,
+    };
+    // While a clone runs, its own files would count against it. The core refuses the request then.
+    let is_waiting = api.status.lock().space_wait.is_some();
+    let is_busy = !is_waiting && api.status.lock().progress.is_some();
+    if !is_busy
+        && let Some(shortage) =
+            space::check_request(&api.settings, &api.status, &api.directory, granted).await
+    {
+        let hint = match delete_old_data && shortage.is_solved_by_loss {
+            true => ". To delete data that the leader may lack, repeat the request with \"consent\": true",
+            false => "",
+        };
+        return Err(ApiResponse::unavailable(shortage.reason + hint));
+    }
+    let earlier = api.status.lock().delete_for_space;
+    api.status.lock().delete_for_space = granted.max(earlier);
+    if is_waiting {
+        api.status.lock().copy_leader = from_leader;
+        return Ok(to_response(&Reply::Reinitializes, None));
+    }
     let previous = std::mem::replace(&mut api.status.lock().copy_leader, from_leader);
     let reply = api.status.command(Command::Reinit { consent }).await;
     if reply != Some(Reply::Reinitializes) {
-        api.status.lock().copy_leader = previous;
+        let mut status = api.status.lock();
+        (status.copy_leader, status.delete_for_space) = (previous, earlier);
     }
     let reply = reply.ok_or_else(ApiResponse::exiting)?;
     Ok(to_response(&reply, api.status.lock().node.as_ref().and_then(Node::needs_operator)))
@@ -42,11 +72,16 @@ pub(super) fn parse(body: &[u8]) -> Result<ReinitializeRequest, ApiResponse> {
     };
     let flag = body.get("from_leader").map(|value| value.to_string().trim_matches('"').to_lowercase());
     let from_leader = flag.is_some_and(|flag| ["true", "on", "yes", "1"].contains(&flag.as_str()));
-    match body.get("consent") {
-        None | Some(Value::Null) => Ok(ReinitializeRequest { consent: false, from_leader }),
-        Some(Value::Bool(consent)) => Ok(ReinitializeRequest { consent: *consent, from_leader }),
-        Some(_) => Err(bad_request("consent: true or false")),
-    }
+    let boolean = |name: &str| match body.get(name) {
+        None | Some(Value::Null) => Ok(false),
+        Some(Value::Bool(value)) => Ok(*value),
+        Some(_) => Err(bad_request(&format!("{name}: true or false"))),
+    };
+    Ok(ReinitializeRequest {
+        consent: boolean("consent")?,
+        from_leader,
+        delete_old_data: boolean("delete_old_data")?,
+    })
 }
 
 fn to_response(reply: &Reply, needs_operator: Option<NeedsOperator>) -> ApiResponse {
@@ -88,11 +123,11 @@ mod tests {
         assert_eq!(parse(b""), Ok(ReinitializeRequest::default()));
         assert_eq!(
             parse(b"{\"force\":true,\"from_leader\":\"On\"}"),
-            Ok(ReinitializeRequest { consent: false, from_leader: true })
+            Ok(ReinitializeRequest { from_leader: true, ..Default::default() })
         );
         assert_eq!(
-            parse(b"{\"consent\":true}"),
-            Ok(ReinitializeRequest { consent: true, from_leader: false })
+            parse(b"{\"consent\":true,\"delete_old_data\":true}"),
+            Ok(ReinitializeRequest { consent: true, from_leader: false, delete_old_data: true })
         );
         let bad_request = |body: &[u8]| parse(body).expect_err("a refusal");
         assert_eq!(bad_request(b"{\"consent\":1}").body, "consent: true or false");

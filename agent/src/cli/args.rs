@@ -36,7 +36,7 @@ pub enum Command {
     Validate {
         /// Configuration file or directory [default: PRIMACY_* and PATRONI_* environment variables]
         config: Option<PathBuf>,
-        /// Accepted for Patroni compatibility; a port in use is never an error
+        /// Do not check that the REST and PostgreSQL ports are free or held by this member
         #[arg(short = 'i', long)]
         ignore_listen_port: bool,
     },
@@ -411,6 +411,9 @@ pub struct ReinitArgs {
     /// Do not ask for confirmation, even if the member may have transactions that no other member has
     #[arg(long)]
     pub accept_loss: bool,
+    /// If the clone does not fit beside the old data, delete that; data that the leader may lack needs --accept-loss too
+    #[arg(long)]
+    pub delete_old_data: bool,
     /// Print the member's events until it follows the primary again
     #[arg(long)]
     pub wait: bool,

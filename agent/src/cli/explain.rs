@@ -5,7 +5,6 @@ use super::args::ExplainArgs;
 use super::cluster::settings;
 use super::failure::Failure;
 use super::terminal::print;
-use crate::host::directories;
 use crate::status::wait_reason::wait_reason;
 use crate::telemetry::journal::reader::{Moment, moment};
 use jiff::{SignedDuration, Timestamp};
@@ -17,8 +16,7 @@ use std::io::ErrorKind;
 
 pub fn run(args: &ExplainArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
-    let data_dir = directories::resolve(&settings.postgres.data_dir)?;
-    let run_dir = directories::run_dir_of(&data_dir);
+    let run_dir = settings.postgres.run_dir();
     let read = |name: &str| match fs::read(run_dir.join(name)) {
         Ok(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
         Err(none) if none.kind() == ErrorKind::NotFound => Ok(String::new()),

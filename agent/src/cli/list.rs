@@ -54,7 +54,11 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
             let scheduled = snapshot.contents.switchover.as_ref().map(switchover_footer).unwrap_or_default();
             let dynamic = snapshot.contents.dynamic.borrow();
             let paused = dynamic.as_ref().map(|stored| pause_footer(&stored.section)).unwrap_or_default();
-            table(&settings.scope, &rows, order) + &archive_errors(&rows) + &paused + &scheduled
+            table(&settings.scope, &rows, order)
+                + &archive_errors(&rows)
+                + &waits(&rows)
+                + &paused
+                + &scheduled
         }
         Output::Json => Value::Array(rows).to_string(),
         Output::Yaml => yaml(&rows)?,
@@ -108,7 +112,9 @@ fn rows(scope: &str, snapshot: &Snapshot, order: Order) -> Vec<Value> {
         let (name, state) = (&member["name"], &member["state"]);
         let mut row = json!({"Cluster": scope, "Member": name, "Host": host, "Role": role, "State": state});
         row["TL"] = member["timeline"].clone();
-        for (field, title) in [("progress", "Progress"), ("tags", "Tags"), ("guard", "Guard")] {
+        for (field, title) in
+            [("progress", "Progress"), ("tags", "Tags"), ("guard", "Guard"), ("waits", "Waits")]
+        {
             if !member[field].is_null() {
                 row[title] = member[field].clone();
             }
@@ -194,6 +200,12 @@ fn archive_errors(rows: &[Value]) -> String {
     let line = |row: &Value| {
         Some(format!("\n WAL archive on {}: {}", cell(&row["Member"]), row["Archive"]["error"].as_str()?))
     };
+    rows.iter().filter_map(line).collect()
+}
+
+fn waits(rows: &[Value]) -> String {
+    let line =
+        |row: &Value| Some(format!("\n {} is waiting: {}", cell(&row["Member"]), row["Waits"].as_str()?));
     rows.iter().filter_map(line).collect()
 }
 

@@ -39,7 +39,9 @@ use std::path::Path;
 pub async fn run(command: Command) -> Code {
     let result = match command {
         Command::Agent { .. } => unreachable!("main starts the agent"),
-        Command::Validate { config, .. } => validate::run(config.as_deref()).await,
+        Command::Validate { config, ignore_listen_port } => {
+            validate::run(config.as_deref(), ignore_listen_port).await
+        }
         Command::GenerateConfig(args) => generate::run(&args),
         Command::Completions { shell } => completions(shell),
         Command::Man { dir } => man(&dir),

@@ -24,12 +24,17 @@ pub async fn run(args: &ReinitArgs) -> Result<(), Failure> {
 }
 
 async fn reinit(args: &ReinitArgs, rest: &Rest, name: &str, address: &Endpoint) -> Result<(), Failure> {
-    let question = format!("Re-clone {name} and quarantine its present data directory?");
+    let question = match args.delete_old_data {
+        true => {
+            format!("Re-clone {name}, and delete its old data directories if the clone needs their space?")
+        }
+        false => format!("Re-clone {name} and quarantine its present data directory?"),
+    };
     if !args.force && !args.accept_loss && !confirmed(&question) {
         return Err(Failure::unconfirmed("--force"));
     }
     let request = async |consent: bool| {
-        let body = json!({"consent": consent, "from_leader": args.from_leader}).to_string();
+        let body = json!({"consent": consent, "from_leader": args.from_leader, "delete_old_data": args.delete_old_data}).to_string();
         let response = http::post(rest, address, "/reinitialize", &body).await;
         response.map_err(|error| Failure::request_failed(address, error))
     };

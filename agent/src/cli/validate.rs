@@ -4,23 +4,28 @@ use super::cluster::read_settings;
 use super::failure::Failure;
 use super::terminal::print;
 use crate::config::{Settings, Source, TTL_SECONDS};
-use crate::host::directories;
-use crate::instance::preflight;
+use crate::daemon::checks;
+use crate::host::{directories, service_user};
 use primacy_core::Span;
 use std::path::Path;
 
-pub async fn run(path: Option<&Path>) -> Result<(), Failure> {
-    let settings = read_settings(&Source::of(path))?;
-    preflight::check_keys(&settings, !preflight::has_data(&settings))?;
-    let bin_dir = preflight::check_data_version(&settings).await?;
-    directories::check_existing(&settings.postgres.data_dir, settings.postgres.port)?;
-    settings.rest.server()?;
-    settings.rest.check_dates()?;
-    primacy_guard::kernel::check().map_err(Failure::not_done)?;
-    settings.reject_warnings(|_| false).map_err(Failure::not_done)?;
-    preflight::check_options(&settings).await?;
+/// Runs the checks of a starting agent. Root runs them as the agent's user.
+pub async fn run(path: Option<&Path>, ignore_ports: bool) -> Result<(), Failure> {
+    let source = Source::of(path);
+    let settings = read_settings(&source)?;
+    let mut problems = Vec::new();
+    if let Some(user) = service_user::become_owner_of(&settings.postgres.data_dir)? {
+        eprintln!("note: checking as the user {user}, because the agent does not run as root");
+        problems.extend(source.read(None).err().map(|why| format!("as the user {user}: {why}")));
+    }
+    problems
+        .extend(checks::findings(&settings, ignore_ports).await.into_iter().map(|finding| finding.message));
+    if !problems.is_empty() {
+        return Err(Failure::not_done(problems.join("\n")));
+    }
     print_notes(&settings);
-    let (name, scope) = (&settings.name, &settings.scope);
+    let (name, scope, postgres) = (&settings.name, &settings.scope, &settings.postgres);
+    let bin_dir = directories::find_bin_dir(postgres.bin_dir.as_deref(), &postgres.data_dir)?;
     print(&format!("valid: member {name} of cluster {scope}, PostgreSQL programs in {}", bin_dir.display()))
 }
 
@@ -36,6 +41,23 @@ fn print_notes(settings: &Settings) {
         eprintln!(
             "note: pg_hba: your `local` lines do not apply to the superuser. Over the Unix socket only the agent's \
              operating system user can log in as the superuser; other users must connect over TCP"
+        );
+    }
+    let (postgres, run_dir) = (&settings.postgres, settings.postgres.run_dir());
+    if postgres.run_dir.is_none()
+        && run_dir.parent() != directories::resolve(&postgres.data_dir).unwrap_or_default().parent()
+    {
+        eprintln!(
+            "note: the run directory is {}, because it cannot be beside the data directory; primacy.run_dir sets another",
+            run_dir.display()
+        );
+    }
+    if let Some(path) =
+        postgres.former_conf.as_ref().filter(|path| !path.exists() && postgres.own_conf().is_none())
+    {
+        eprintln!(
+            "note: postgresql.config_dir: {} does not exist, so only the configuration in the data directory applies",
+            path.display()
         );
     }
     if settings.store.patroni_uses_v2 {

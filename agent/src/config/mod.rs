@@ -21,6 +21,7 @@ mod settings;
 mod shape;
 mod slots;
 mod source;
+mod storage;
 #[cfg(test)]
 mod tests;
 mod time;

@@ -3,6 +3,8 @@
 use super::address::{Address, address, connect_address, parse_port};
 use super::errors::Errors;
 use super::raw;
+use crate::host::directories;
+use primacy_core::policy::reclone_space::Consent;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
@@ -31,6 +33,12 @@ pub struct Postgres {
     pub port: u16,
     /// The data directory.
     pub data_dir: PathBuf,
+    /// `primacy.run_dir`; see [`Postgres::run_dir`] for the directory in effect.
+    pub run_dir: Option<PathBuf>,
+    /// The directory on another volume to which quarantined data is moved when a clone needs its space.
+    pub aside_dir: Option<PathBuf>,
+    /// The quarantined data that may be deleted when a clone needs its space.
+    pub delete_for_space: Consent,
     /// The directory of PostgreSQL's programs; `None` to search for them.
     pub bin_dir: Option<PathBuf>,
     /// The database the agent connects to.
@@ -64,6 +72,11 @@ pub struct Postgres {
 }
 
 impl Postgres {
+    /// The path of the run directory. It is the same for every user, and need not exist.
+    pub fn run_dir(&self) -> PathBuf {
+        directories::locate_run_dir(&self.data_dir, self.run_dir.as_deref())
+    }
+
     /// The user's base configuration file, unless it is in the data directory. `NAME.base.conf` is preferred,
     /// because Patroni renames the original file to that.
     pub fn own_conf(&self) -> Option<PathBuf> {
@@ -223,6 +236,9 @@ fn postgres(
         proxy,
         port,
         data_dir,
+        run_dir: None,
+        aside_dir: None,
+        delete_for_space: Consent::Never,
         bin_dir: absolute(section.bin_dir),
         database: section.database.unwrap_or_else(|| "postgres".to_owned()),
         former_conf,

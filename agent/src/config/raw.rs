@@ -59,6 +59,7 @@ pub(super) struct Primacy {
     /// A number of seconds, or a number with a unit.
     pub health_age: Option<String>,
     pub kill_budget: Option<String>,
+    pub run_dir: Option<String>,
     pub early_failover: Option<bool>,
     #[serde(deserialize_with = "or_empty")]
     pub source_addresses: Vec<String>,
@@ -70,6 +71,8 @@ pub(super) struct Aside {
     pub keep: Option<usize>,
     /// A number of seconds, or a number with a unit.
     pub max_age: Option<String>,
+    pub dir: Option<String>,
+    pub delete_for_space: Option<String>,
 }
 
 #[derive(Default, Deserialize)]

@@ -11,7 +11,7 @@ use super::slots::{self, Slots};
 use super::time::{DURATION_SYNTAX, parse_duration};
 use super::unsupported::{self, Prevents, Unsupported};
 use super::yaml::{check_unquoted_passwords, read};
-use super::{core_config, environment, known, literals, raw};
+use super::{core_config, environment, known, literals, raw, storage};
 use primacy_core::{Config, Name};
 use primacy_guard::watchdog::WatchdogConfig;
 use primacy_postgres::RetentionPolicy;
@@ -174,6 +174,7 @@ fn build(file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<
     let watchdog = watchdog(file.watchdog, &core, &mut errors);
     let slots = slots::config(&file.bootstrap.dcs, &mut ignored, &mut errors);
     let postgres = postgres::config(file.postgresql, &file.bootstrap, &mut errors);
+    let postgres = storage::config(&file.primacy, postgres, &mut errors);
     literals::check_names(&postgres, &mut errors);
     if !errors.0.is_empty() {
         return Err(Invalid(errors.0));

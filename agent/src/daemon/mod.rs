@@ -1,6 +1,7 @@
 //! The `primacy agent` command: builds the agent's components, connects them and runs the event loop.
 
 mod callbacks;
+pub mod checks;
 pub mod formats;
 mod io;
 mod reload;

@@ -1,9 +1,9 @@
 //! Checks and decisions that precede the event loop: host resources, the watchdog and the initial configuration.
 
-use super::formats;
+use super::checks;
 use crate::config::{Section, Settings, Source};
 use crate::host::directories;
-use crate::instance::{self, preflight};
+use crate::instance;
 use crate::status::StatusHandle;
 use anyhow::Context as _;
 use primacy_guard::kernel;
@@ -28,28 +28,19 @@ pub(super) struct HostResources {
 impl HostResources {
     /// Checks the host and acquires the resources, without touching the data directory or etcd.
     pub(super) async fn acquire(settings: &Settings) -> anyhow::Result<HostResources> {
-        directories::check_user()?;
-        kernel::check().map_err(anyhow::Error::msg)?;
+        checks::before_start(settings).await?;
         if !kernel::is_at_least(5, 8) {
             tracing::warn!(
                 "Linux before 5.8 limits fencing and the detection of mount points; see docs/concepts/fencing.md"
             );
         }
-        preflight::check_version(settings).await?;
-        let data_dir = directories::resolve(&settings.postgres.data_dir)?;
-        directories::check_owner(&data_dir)?;
-        let run_dir = directories::run_dir(&data_dir)?;
-        let lock = directories::lock(&run_dir)?;
-        formats::check_files(&data_dir, &run_dir)?;
-        directories::check_socket(&run_dir, settings.postgres.port)?;
+        let directories::Claim { data_dir, run_dir, lock } =
+            directories::claim(&settings.postgres.data_dir, settings.postgres.run_dir.as_deref())?;
         let listen = settings.rest.listen.to_string();
         let listener =
             tokio::net::TcpListener::bind(&listen).await.and_then(tokio::net::TcpListener::into_std);
         let listener = listener.with_context(|| format!("could not listen on {listen} (restapi.listen)"))?;
         let tls = settings.rest.server()?;
-        if let Err(error) = settings.rest.check_dates() {
-            tracing::error!("{error:#}");
-        }
         Ok(HostResources { data_dir, run_dir, lock, listener, tls })
     }
 }

@@ -1,78 +1,163 @@
 //! Resolves, checks and locks the directories of an instance before PostgreSQL is started in them.
 
 use anyhow::{Context, bail};
-use primacy_postgres::{Version, names};
-use rustix::fs::{Access, AtFlags, CWD, FlockOperation, StatxAttributes, StatxFlags, access, flock, statx};
+use primacy_postgres::{Version, layout, names};
+use rustix::fs::{Access, FlockOperation, access, flock};
 use rustix::process::geteuid;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+const LOCK: &str = "agent.lock";
+
+/// The directories of an instance, locked against other agents and commands.
+pub struct Claim {
+    /// The data directory, with symbolic links resolved.
+    pub data_dir: PathBuf,
+    /// The run directory.
+    pub run_dir: PathBuf,
+    /// Holds the lock for as long as it is open.
+    pub lock: File,
+}
+
+/// Creates and locks the run directory, and finishes an interrupted move of the data. `configured` is `primacy.run_dir`.
+pub fn claim(data_dir: &Path, configured: Option<&Path>) -> anyhow::Result<Claim> {
+    let (data_dir, run_dir) = create_all(data_dir, configured)?;
+    let lock = lock(&run_dir)?;
+    primacy_postgres::finish_move(&data_dir)?;
+    Ok(Claim { data_dir, run_dir, lock })
+}
+
+/// Checks and creates the agent's directories. Returns the paths of the data directory and of the run directory.
+pub fn create_all(data_dir: &Path, configured: Option<&Path>) -> anyhow::Result<(PathBuf, PathBuf)> {
+    let (data_dir, run_dir) = check_layout(data_dir, configured)?;
+    create("postgresql.data_dir", data_dir.parent().unwrap_or(&data_dir))?;
+    layout::prepare(&data_dir).context("postgresql.data_dir")?;
+    create("primacy.run_dir", &run_dir)?;
+    Ok((data_dir, run_dir))
+}
+
 /// The canonical path of a data directory, without symbolic links or a trailing slash. The run directory and
 /// the lock are derived from it, so every spelling must give the same result. The directory need not exist
-/// yet.
+/// yet, and nothing is created.
 pub fn resolve(data_dir: &Path) -> anyhow::Result<PathBuf> {
     let shown = data_dir.display();
-    let (Some(parent), Some(name)) = (data_dir.parent(), data_dir.file_name()) else {
+    if data_dir.file_name().is_none() {
         bail!(
             "postgresql.data_dir: {shown} cannot be a data directory; the path must end in a directory name"
         );
-    };
-    let resolved = match data_dir.canonicalize() {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            create(parent)?;
-            let path = parent.canonicalize().context("postgresql.data_dir")?.join(name);
-            if path.symlink_metadata().is_ok() {
-                bail!("postgresql.data_dir: {shown} is a dangling symbolic link");
-            }
-            path
-        }
-        result => result.with_context(|| format!("postgresql.data_dir: could not resolve {shown}"))?,
-    };
-    check_not_mounted(&resolved)?;
-    Ok(resolved)
+    }
+    canonical(data_dir).with_context(|| format!("postgresql.data_dir: could not resolve {shown}"))
 }
 
-fn check_not_mounted(resolved: &Path) -> anyhow::Result<()> {
-    if resolved.file_name().is_none() || is_mount_point(resolved) {
+fn canonical(path: &Path) -> anyhow::Result<PathBuf> {
+    match (path.canonicalize(), path.parent().zip(path.file_name())) {
+        (Err(error), Some((parent, name))) if error.kind() == ErrorKind::NotFound => {
+            let path = canonical(parent)?.join(name);
+            if path.is_symlink() {
+                bail!("{} is a dangling symbolic link", path.display());
+            }
+            Ok(path)
+        }
+        (result, _) => Ok(result?),
+    }
+}
+
+/// The path of the run directory, which holds the sockets, locks, journal and state. It is the same for every user and
+/// every spelling of the paths. Nothing is created.
+pub fn locate_run_dir(data_dir: &Path, configured: Option<&Path>) -> PathBuf {
+    let resolved = |path: &Path| canonical(path).unwrap_or_else(|_| path.to_owned());
+    configured.map_or_else(|| layout::run_dir(&resolved(data_dir)), resolved)
+}
+
+/// Checks that this user could claim the directories and start PostgreSQL in them. Nothing is created.
+pub fn check(data_dir: &Path, configured: Option<&Path>, port: u16) -> anyhow::Result<()> {
+    let (data_dir, run_dir) = check_layout(data_dir, configured)?;
+    if layout::server_socket_dir(&data_dir, &run_dir, port).is_none() {
         bail!(
-            "postgresql.data_dir: {} is a mount point, which cannot be renamed for a re-clone; use a subdirectory of it",
-            resolved.display()
+            "primacy.run_dir: {} is too long for PostgreSQL's socket; choose a path of at most 92 bytes",
+            run_dir.display()
         );
     }
     Ok(())
 }
 
-/// The agent's checks of an existing data directory, for `validate`: creates nothing, and any user can run it.
-pub fn check_existing(data_dir: &Path, port: u16) -> anyhow::Result<()> {
-    let Ok(resolved) = data_dir.canonicalize() else { return Ok(()) };
-    check_not_mounted(&resolved)?;
-    check_socket(&run_dir_of(&resolved), port)?;
-    let parent = resolved.parent().unwrap_or(&resolved);
-    let (owner, parent_dir) = (resolved.metadata()?.uid(), parent.metadata()?);
-    if owner == geteuid().as_raw() {
-        return check_owner(&resolved);
+fn check_layout(data_dir: &Path, configured: Option<&Path>) -> anyhow::Result<(PathBuf, PathBuf)> {
+    let data_dir = resolve(data_dir)?;
+    check_owner(&data_dir)?;
+    check_writable("postgresql.data_dir", &data_dir)?;
+    let (run_dir, default) = (locate_run_dir(&data_dir, configured), layout::run_dir(&data_dir));
+    check_writable("primacy.run_dir", &run_dir)?;
+    check_files_writable(
+        "primacy.run_dir",
+        [LOCK, "guard.lock", names::SERVER_LOG].map(|name| run_dir.join(name)),
+    )?;
+    if run_dir != default && default.join(names::IDENTITY).exists() {
+        bail!(
+            "primacy.run_dir: this member's state is in {}; stop the agent and PostgreSQL, and move that directory to {}",
+            default.display(),
+            run_dir.display()
+        );
     }
-    // The groups of the data directory's owner are unknown here, so assume that it can write to a parent
-    // directory that is writable by group or others.
-    if parent_dir.uid() != owner && parent_dir.mode() & 0o022 == 0 {
-        return Err(unwritable(owner, parent));
+    // Without `peer` authentication, every user who can reach the socket is a superuser.
+    if configured.is_some() && run_dir.metadata().is_ok_and(|found| found.mode() & 0o077 != 0) {
+        let shown = run_dir.display();
+        bail!(
+            "primacy.run_dir: other users can access {shown}; use a directory of its own, and run: chmod 0700 {shown}"
+        );
+    }
+    if layout::has_work_dir(&data_dir) {
+        check_writable("postgresql.data_dir", &layout::work_dir(&data_dir))?;
+    }
+    if layout::has_work_dir(&data_dir) || layout::needs_work_dir(&data_dir) {
+        check_nothing_beside(&data_dir)?;
+    }
+    Ok((data_dir, run_dir))
+}
+
+/// Refuses to overlook an interrupted operation or unarchived WAL from the time before the directory became a mount point.
+fn check_nothing_beside(data_dir: &Path) -> anyhow::Result<()> {
+    for suffix in [names::REWIND_MARKER_SUFFIX, names::TRANSIT_SUFFIX, names::SPOOL_SUFFIX] {
+        let path = layout::with_suffix(data_dir, suffix);
+        if path.is_file() || path.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+            bail!(
+                "postgresql.data_dir: {} can no longer be renamed, so the agent keeps its files inside it; move {} to {}",
+                data_dir.display(),
+                path.display(),
+                layout::inner_path(data_dir, suffix).display()
+            );
+        }
     }
     Ok(())
 }
 
-fn unwritable(user: u32, parent: &Path) -> anyhow::Error {
-    let parent = parent.display();
-    anyhow::anyhow!(
-        "postgresql.data_dir: user {user} cannot read and write {parent}, where data directories are created and set \
-         aside; run: chown {user} {parent}"
+/// Checks that this user can write in `dir`, or can create it. `key` is the setting that names it.
+pub fn check_writable(key: &str, dir: &Path) -> anyhow::Result<()> {
+    let (shown, user) = (dir.display(), geteuid().as_raw());
+    let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(dir);
+    if !existing.is_dir() {
+        bail!("{key}: {} is not a directory", existing.display());
+    }
+    let Err(error) = access(existing, Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK) else {
+        return Ok(());
+    };
+    let quoted = shlex::try_quote(&shown.to_string()).map(String::from).unwrap_or_default();
+    bail!(
+        "{key}: user {user} cannot read and write {}: {error}; run as root: install -d -m 0700 -o {user} {quoted}",
+        existing.display()
     )
 }
 
-fn is_mount_point(path: &Path) -> bool {
-    let stat = statx(CWD, path, AtFlags::empty(), StatxFlags::TYPE);
-    stat.is_ok_and(|stat| stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+/// Checks that this user can write those of the files that exist.
+pub fn check_files_writable(key: &str, paths: impl IntoIterator<Item = PathBuf>) -> anyhow::Result<()> {
+    match paths.into_iter().find(|path| path.exists() && access(path, Access::WRITE_OK).is_err()) {
+        Some(path) => {
+            let (shown, user) = (path.display(), geteuid().as_raw());
+            bail!("{key}: user {user} cannot write {shown}; run as root: chown {user} {shown}")
+        }
+        None => Ok(()),
+    }
 }
 
 /// Refuses to run as root: PostgreSQL would not start, and could not access the files that root creates.
@@ -85,8 +170,7 @@ pub fn check_user() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks the owner and mode that PostgreSQL requires of a data directory, and that the parent directory is
-/// writable, which is needed to set the data directory aside.
+/// Checks the owner and mode that PostgreSQL requires of a data directory.
 pub fn check_owner(data_dir: &Path) -> anyhow::Result<()> {
     let (shown, user) = (data_dir.display(), geteuid().as_raw());
     if let Ok(metadata) = data_dir.metadata() {
@@ -104,40 +188,6 @@ pub fn check_owner(data_dir: &Path) -> anyhow::Result<()> {
                 metadata.mode() & 0o7777
             );
         }
-    }
-    let parent_dir = data_dir.parent().unwrap_or(data_dir);
-    if access(parent_dir, Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK).is_err() {
-        return Err(unwritable(user, parent_dir));
-    }
-    Ok(())
-}
-
-/// Creates the run directory, which holds the sockets, locks and journal. It is beside the data directory, so
-/// that each instance has its own.
-pub fn run_dir(data_dir: &Path) -> anyhow::Result<PathBuf> {
-    let run_dir = run_dir_of(data_dir);
-    create(&run_dir)?;
-    Ok(run_dir)
-}
-
-/// The path of the run directory, without creating it.
-pub fn run_dir_of(data_dir: &Path) -> PathBuf {
-    let mut name = data_dir.as_os_str().to_owned();
-    name.push(names::RUN_SUFFIX);
-    PathBuf::from(name)
-}
-
-/// Checks that the path of PostgreSQL's socket in the run directory fits into the kernel's socket address.
-pub fn check_socket(run_dir: &Path, port: u16) -> anyhow::Result<()> {
-    const LONGEST: usize = 107;
-    let socket = run_dir.join(format!(".s.PGSQL.{port}"));
-    let length = socket.as_os_str().len();
-    if length > LONGEST {
-        bail!(
-            "postgresql.data_dir: use a shorter path; PostgreSQL's socket {} would be {length} bytes long, and the \
-             limit is {LONGEST}",
-            socket.display()
-        );
     }
     Ok(())
 }
@@ -194,18 +244,18 @@ fn check_programs(bin_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn create(dir: &Path) -> anyhow::Result<()> {
+fn create(key: &str, dir: &Path) -> anyhow::Result<()> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(dir)
-        .with_context(|| format!("postgresql.data_dir: could not create {}", dir.display()))
+        .with_context(|| format!("{key}: could not create {}", dir.display()))
 }
 
 /// Takes the exclusive lock on an instance. Two agents on one data directory would undo each other's
 /// operations.
 pub fn lock(run_dir: &Path) -> anyhow::Result<File> {
-    let path = run_dir.join("agent.lock");
+    let path = run_dir.join(LOCK);
     let open = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
     let mut file = open.with_context(|| format!("could not open {}", path.display()))?;
     if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
@@ -216,9 +266,14 @@ pub fn lock(run_dir: &Path) -> anyhow::Result<File> {
             path.display()
         );
     }
-    // The pid is only used in the error message above.
+    // The lock does not depend on the pid, which only identifies the holder.
     let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
     Ok(file)
+}
+
+/// The process that took the lock last. It may have exited since.
+pub fn lock_holder(run_dir: &Path) -> Option<u32> {
+    std::fs::read_to_string(run_dir.join(LOCK)).ok()?.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -253,10 +308,10 @@ mod tests {
         }
         if !geteuid().is_root() {
             assert!(refused(Path::new("/proc/1")).contains("chown -R"), "{}", refused(Path::new("/proc/1")));
+            let refusal = check(Path::new("/new/a b"), None, 5432).expect_err("root owns /").to_string();
             assert!(
-                refused(Path::new("/new")).contains("cannot read and write /"),
-                "{}",
-                refused(Path::new("/new"))
+                refusal.contains("cannot read and write /:") && refusal.ends_with("'/new/a b'"),
+                "{refusal}"
             );
         }
     }
@@ -285,6 +340,7 @@ mod tests {
         symlink("real/pg", dir.join("also")).expect("a link");
         assert_eq!(resolved("also"), dir.join("real/pg"));
         assert_eq!(resolved("new/er/pg"), dir.join("new/er/pg"));
+        assert!(!dir.join("new").exists());
         std::fs::remove_dir_all(dir).expect("the scratch folder");
     }
 
@@ -292,24 +348,28 @@ mod tests {
     fn rejects_unusable_paths() {
         let dir = scratch("refused");
         symlink("nowhere", dir.join("dangling")).expect("a link");
-        let refusal = |path: &Path| resolve(path).expect_err("an invalid path").to_string();
+        let refusal = |path: &Path| format!("{:#}", resolve(path).expect_err("an invalid path"));
         assert!(refusal(&dir.join("dangling")).contains("dangling symbolic link"));
         assert!(refusal(&dir.join("dangling/")).contains("dangling symbolic link"));
         assert!(refusal(Path::new("/")).contains("cannot be a data directory"));
         assert!(refusal(&dir.join("pg/..")).contains("cannot be a data directory"));
-        assert!(refusal(Path::new("/proc")).contains("use a subdirectory"));
+        assert!(refusal(&dir.join("dangling/pg")).contains("dangling symbolic link"));
         std::fs::remove_dir_all(dir).expect("the scratch folder");
     }
 
     #[test]
-    fn rejects_too_long_socket_paths() {
-        for (length, fits) in [(93, true), (94, false)] {
-            let run_dir = PathBuf::from(format!("/{}", "a".repeat(length - 1)));
-            let socket = run_dir.join(".s.PGSQL.5432");
-            assert_eq!(check_socket(&run_dir, 5432).is_ok(), fits, "{length}");
-            let address = std::os::unix::net::SocketAddr::from_pathname(socket);
-            assert_eq!(address.is_ok(), fits, "the kernel's limit differs at length {length}");
-        }
+    fn a_configured_run_directory_must_be_private_short_and_hold_the_state() {
+        let dir = scratch("configured");
+        let (data, run) = (dir.join("pg"), dir.join("link/run"));
+        let refusal = |run: &Path| check(&data, Some(run), 5432).expect_err("a refusal").to_string();
+        assert!(refusal(&dir.join("r".repeat(99))).contains("too long for PostgreSQL's socket"));
+        assert!(refusal(&dir.join("real")).contains("chmod 0700"));
+        let default = claim(&data, None).expect("the default").run_dir;
+        std::fs::write(default.join(names::IDENTITY), "{}").expect("a state file");
+        assert!(refusal(&run).contains("move that directory to"));
+        std::fs::rename(default, &run).expect("moved");
+        assert_eq!(claim(&data, Some(&run)).expect("the configured one").run_dir, dir.join("real/run"));
+        std::fs::remove_dir_all(dir).expect("the scratch folder");
     }
 
     #[test]
@@ -327,7 +387,7 @@ mod tests {
     #[test]
     fn lock_covers_all_spellings_of_a_path() {
         let dir = scratch("lock");
-        let held = |name: &str| lock(&run_dir(&resolve(&dir.join(name))?)?);
+        let held = |name: &str| claim(&dir.join(name), None).map(|claim| claim.lock);
         let first = held("real/pg").expect("the lock is free");
         assert!(held("link/pg/").expect_err("the first one holds it").to_string().contains("another agent"));
         drop(first);

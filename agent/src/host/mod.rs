@@ -5,4 +5,5 @@ pub mod directories;
 pub mod init;
 pub mod machine;
 pub mod random;
+pub mod service_user;
 pub mod systemd;

@@ -34,5 +34,5 @@ mod replication;
 mod timing;
 
 pub use adapter::{check_config, desired_config, reload_postgres, try_parameters};
-pub use datadir::{losses, offline, state_file};
+pub use datadir::{losses, offline, space, state_file};
 pub use manager::InstanceManager;

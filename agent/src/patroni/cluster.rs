@@ -84,8 +84,15 @@ fn cluster_member(name: &str, member: &Member, role: &str, end: Option<Lsn>) -> 
     if let Some(timeline) = member.number("timeline") {
         put("timeline", json!(timeline));
     }
-    let fields =
-        ["tags", "guard", "progress", "pending_restart", "pending_restart_reason", "scheduled_restart"];
+    let fields = [
+        "tags",
+        "guard",
+        "progress",
+        "waits",
+        "pending_restart",
+        "pending_restart_reason",
+        "scheduled_restart",
+    ];
     for field in fields {
         if let Some(value) = member.more.get(field) {
             put(field, value.clone());

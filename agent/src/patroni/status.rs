@@ -72,6 +72,9 @@ pub fn member(snapshot: &StatusSnapshot, settings: &Settings, now: Time) -> Memb
     if let Some(progress) = &snapshot.progress {
         more.insert("progress".to_owned(), json!(progress));
     }
+    if let Some(why) = &snapshot.space_wait {
+        more.insert("waits".to_owned(), json!(why));
+    }
     if let Some(archive) = &snapshot.archive {
         more.insert("archive".to_owned(), json!(archive));
     }
@@ -152,7 +155,8 @@ pub fn status(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64,
     if let Some(sync_role) = node.as_ref().and_then(|node| node.sync_role) {
         put(sync_role.as_str(), json!(true));
     }
-    if let Some(why) = snapshot.node.as_ref().and_then(|node| wait_reason(node, now, &settings.prefix)) {
+    let blocked = snapshot.node.as_ref().and_then(|node| wait_reason(node, now, &settings.prefix));
+    if let Some(why) = blocked.or_else(|| snapshot.space_wait.clone()) {
         put("waits", json!(why));
     }
     if let Some(reason) = node.as_ref().and_then(|node| node.needs_operator) {

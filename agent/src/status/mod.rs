@@ -12,6 +12,7 @@ use crate::status::events::Events;
 use crate::status::progress::ProgressReport;
 use crate::status::restart::ScheduledRestart;
 use primacy_core::effect::Reply;
+use primacy_core::policy::reclone_space::Consent;
 use primacy_core::{Command, Lsn, Node, Status, Time};
 use primacy_postgres::Timestamp;
 use serde_json::Value;
@@ -68,6 +69,10 @@ pub struct StatusSnapshot {
     pub notes: Notes,
     /// The next re-clone must copy from the leader, even if a standby has the `clonefrom` tag.
     pub copy_leader: bool,
+    /// The old data directories that the request for the present re-clone allows the agent to delete.
+    pub delete_for_space: Consent,
+    /// Set while a clone waits for disk space: the shortage and the operator's choices.
+    pub space_wait: Option<String>,
     /// `watchdog.mode` is `required`, but the device cannot be used.
     pub watchdog_failed: bool,
     /// The addresses from which this member connects to others, published for their `pg_hba.conf`.

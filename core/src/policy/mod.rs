@@ -7,6 +7,7 @@ pub mod etcd;
 pub mod lineage;
 pub mod quorum;
 pub mod rebuild;
+pub mod reclone_space;
 pub mod rejoin;
 pub mod retry;
 pub mod schedule;

@@ -6,6 +6,7 @@ mod adopt;
 mod clone_source;
 mod etcd_maintenance;
 mod etcd_membership;
+mod reclone_space;
 mod retry;
 mod schedule;
 mod slots;
@@ -25,6 +26,7 @@ pub(crate) struct Policies {
     clone_source: clone_source::Check,
     etcd_maintenance: etcd_maintenance::Check,
     etcd_membership: etcd_membership::Check,
+    reclone_space: reclone_space::Check,
     retry: retry::Check,
     schedule: schedule::Check,
     slots: slots::Check,
@@ -41,6 +43,7 @@ impl Policies {
             clone_source: clone_source::Check::default(),
             etcd_maintenance: etcd_maintenance::Check::new(seed),
             etcd_membership: etcd_membership::Check::new(seed),
+            reclone_space: reclone_space::Check::new(seed),
             retry: retry::Check::default(),
             schedule: schedule::Check::default(),
             slots: slots::Check::default(),
@@ -65,6 +68,7 @@ impl Policies {
         self.slots.advance(world, rng).map_err(violated("I23", "replication slots"))?;
         self.supervision.advance(world, rng).map_err(violated("I24", "supervision"))?;
         self.schedule.advance(world, rng).map_err(violated("I25", "schedule"))?;
+        self.reclone_space.advance().map_err(violated("I32", "space for a clone"))?;
         self.retry.advance(world, rng).map_err(violated("I26", "peer requests"))
     }
 }

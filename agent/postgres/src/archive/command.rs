@@ -10,7 +10,7 @@ use crate::names::ARCHIVING_SUFFIX;
 use crate::util::dirs::sibling_name;
 use crate::util::files;
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::time::Instant;
 
@@ -123,7 +123,8 @@ impl Archive {
         static STAGES: AtomicU64 = AtomicU64::new(0);
         let (parent, name) = self.stages()?;
         let path = format!("{name}/{}-{}", std::process::id(), STAGES.fetch_add(1, Ordering::Relaxed));
-        let stage = Stage { directory: parent.join(&path), relative: format!("../{path}") };
+        let above = parent.strip_prefix(&self.postgres.setup().data_dir).unwrap_or(Path::new(".."));
+        let stage = Stage { directory: parent.join(&path), relative: format!("{}/{path}", above.display()) };
         let status = stage.directory.join("archive_status");
         blocking(move || create_directory(&status)).await?;
         Ok(stage)

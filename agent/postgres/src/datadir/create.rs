@@ -1,14 +1,16 @@
-//! Creates a data directory in a staging directory beside its final path, so that it appears complete or not at all.
+//! Creates a data directory in a staging directory on the same file system, so that it appears complete or not at all.
 //!
 //! Only staging directories that the agent has marked as its own are ever deleted.
 
 use crate::datadir::external::clear_external;
 use crate::datadir::orphans::kill_creators;
+use crate::datadir::retention::PruneReport;
+use crate::datadir::transit::{finish_move, is_vacant, move_in};
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{IDENTITY, INITDB_PASSWORD, STAGING_MARKER, STAGING_SUFFIX};
-use crate::util::dirs::{is_empty, sibling_name};
-use crate::util::files;
+use crate::util::dirs::sibling_name;
+use crate::util::{files, layout};
 use serde_json::Value;
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
@@ -56,17 +58,19 @@ impl Postgres {
     /// directories of interrupted operations are removed first.
     pub(crate) async fn create_staging_dir(&self, deadline: Instant) -> Result<PathBuf, Error> {
         let dir = &self.setup().data_dir;
-        if !is_empty(dir)? {
+        finish_move(dir)?;
+        if !is_vacant(dir)? {
             return Err(Error::Unfit(format!(
                 "cannot create the data directory: {} is not empty",
                 dir.display()
             )));
         }
+        layout::prepare(dir)?;
         let (parent, prefix) = sibling_name(dir, STAGING_SUFFIX)?;
         fs::create_dir_all(&parent).map_err(Error::io(format!("create {}", parent.display())))?;
         self.finish_quarantine_moves()?;
         self.vacate_wal_dir().await?;
-        remove_staging_dirs(&parent, &prefix, deadline).await?;
+        self.remove_unfinished(deadline).await?;
         for number in std::process::id().. {
             let directory = parent.join(format!("{prefix}{number}"));
             match DirBuilder::new().mode(0o700).create(&directory) {
@@ -83,15 +87,24 @@ impl Postgres {
         Err(Error::Unfit(format!("found no unused directory name beside {}", dir.display())))
     }
 
-    /// Writes the identity file and atomically renames the finished data directory to its final path.
+    /// Frees the space that interrupted clones and deletions still occupy.
+    ///
+    /// # Errors
+    /// If their files cannot be deleted by the deadline.
+    pub async fn remove_unfinished(&self, deadline: Instant) -> Result<(), Error> {
+        let (parent, prefix) = sibling_name(&self.setup().data_dir, STAGING_SUFFIX)?;
+        remove_staging_dirs(&parent, &prefix, deadline).await?;
+        self.finish_removals(&mut PruneReport::default(), deadline).await
+    }
+
+    /// Writes the identity file and moves the finished data directory to its final path.
     pub(crate) fn install_data_dir(&self, new: &Path, identity: &Value) -> Result<(), Error> {
         files::replace(&new.join(IDENTITY), identity.to_string().as_bytes())?;
         let dir = &self.setup().data_dir;
         // Clear the tablespace list first, so that no cleanup empties tablespaces that are in use after the
         // rename.
         files::replace(&new.with_file_name(STAGING_MARKER), b"")?;
-        fs::rename(new, dir).map_err(Error::io(format!("rename {} to the data directory", new.display())))?;
-        files::sync_parent(dir)?;
+        move_in(new, dir)?;
         // Only the marker is left. If it cannot be removed, the next clone removes it.
         drop(new.parent().map(fs::remove_dir_all));
         self.setup().forget_wal_dir()

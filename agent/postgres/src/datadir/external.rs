@@ -9,17 +9,22 @@
 //! no server can start on the half-moved data. A symbolic link keeps its old target until that target has
 //! been moved, so the links show what remains to be done. An interrupted move is finished before the next
 //! clone.
+//!
+//! A tablespace location that cannot be renamed keeps its quarantined contents in its own work directory.
 
 use crate::datadir::manifest::{ExternalDir, Manifest};
-use crate::datadir::volume::is_mount_point;
 use crate::error::Error;
-use crate::names::{NEW_LINK, QUARANTINE_SUFFIX};
-use crate::util::dirs::{disk_usage, entry_names, is_empty, rename_no_replace};
+use crate::names::{NEW_LINK, PARTIAL_SUFFIX, QUARANTINE_SUFFIX};
+use crate::util::dirs::{disk_usage, entry_names, is_empty, rename_durably};
 use crate::util::files;
+use crate::util::layout::{
+    create_work_dir, has_work_dir, inner_path, is_mount_point, is_reserved, with_suffix,
+};
 use rustix::fs::{Access, access};
-use std::fs;
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 use tokio::time::Instant;
 
@@ -36,17 +41,25 @@ pub(crate) fn storage_dirs(dir: &Path) -> Result<Vec<PathBuf>, Error> {
     Ok([dir.to_owned(), dir.join("pg_wal")].into_iter().chain(elsewhere).collect())
 }
 
-/// The symbolic links in a data directory, each with its target. Dangling links are left out.
-fn links(dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, Error> {
-    let mut links = vec![PathBuf::from("pg_wal")];
+/// The symbolic links to tablespaces, relative to the data directory, each with its absolute but unresolved target.
+pub(crate) fn tablespace_links(dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, Error> {
     let directory = dir.join(TABLESPACES);
-    match fs::read_dir(&directory).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
-        Ok(entries) => {
-            links.extend(entries.iter().map(|entry| Path::new(TABLESPACES).join(entry.file_name())));
-        }
-        Err(none) if matches!(none.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
+    let entries = match fs::read_dir(&directory).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
+        Ok(entries) => entries,
+        Err(none) if matches!(none.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Vec::new(),
         Err(why) => return Err(Error::Io { what: format!("read {}", directory.display()), why }),
-    }
+    };
+    let with_target = |entry: &fs::DirEntry| {
+        let target = directory.join(fs::read_link(entry.path()).ok()?);
+        Some((Path::new(TABLESPACES).join(entry.file_name()), target))
+    };
+    Ok(entries.iter().filter_map(with_target).collect())
+}
+
+/// The symbolic links in a data directory, each with its target. Dangling links are left out.
+pub(crate) fn links(dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, Error> {
+    let mut links: Vec<_> = tablespace_links(dir)?.into_iter().map(|(link, _)| link).collect();
+    links.push(PathBuf::from("pg_wal"));
     links.sort();
     let mut found = Vec::new();
     for link in links {
@@ -65,8 +78,8 @@ fn links(dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, Error> {
     Ok(found)
 }
 
-/// The links and targets that must be moved with this data directory. Fails if a tablespace cannot be moved.
-/// A WAL directory that cannot be renamed is left out, and is vacated before the next clone.
+/// The links and targets that must be moved with this data directory. Fails if a tablespace contains files that are not
+/// PostgreSQL's. A WAL directory that cannot be renamed is left out, and is vacated before the next clone.
 pub(crate) fn movable_dirs(dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, Error> {
     let mut parts = Vec::new();
     let within = dir.canonicalize().map_err(Error::io(format!("access {}", dir.display())))?;
@@ -74,50 +87,40 @@ pub(crate) fn movable_dirs(dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, Error>
         if location.starts_with(&within) || is_empty(&location)? {
             continue;
         }
-        match move_obstacle(&link, &location)? {
-            None => parts.push((link, location)),
-            Some(why) if link.starts_with(TABLESPACES) => {
-                return Err(Error::Unfit(format!(
-                    "cannot quarantine {}: its tablespace at {} cannot be moved: {why}. Nothing was moved",
-                    dir.display(),
-                    location.display()
-                )));
-            }
-            Some(why) => {
-                tracing::debug!(location = %location.display(), why, "cannot rename the WAL directory")
-            }
+        if !link.starts_with(TABLESPACES) {
+            parts.extend(is_renamable(&location).then_some((link, location)));
+            continue;
         }
+        let is_foreign = |name: &&OsString| !is_reserved(name) && !is_version_dir(name);
+        if let Some(name) = entry_names(&location)?.iter().find(is_foreign) {
+            return Err(Error::Unfit(format!(
+                "cannot quarantine {}: its tablespace at {} cannot be moved: it contains {}, which is not part of a \
+                 tablespace; move that away. Nothing was moved",
+                dir.display(),
+                location.display(),
+                name.display()
+            )));
+        }
+        parts.push((link, location));
     }
     Ok(parts)
 }
 
-/// The reason why an external directory cannot be moved, with advice for the operator; `None` if it can be
-/// moved.
-fn move_obstacle(link: &Path, location: &Path) -> Result<Option<String>, Error> {
-    const ADVICE: &str = "move its contents elsewhere manually";
-    if is_mount_point(location)? {
-        return Ok(Some(format!(
-            "it is a mount point; {ADVICE}, and use a subdirectory of the mount point in future"
-        )));
-    }
-    let above = location.parent().unwrap_or(location);
-    if access(above, Access::WRITE_OK | Access::EXEC_OK).is_err() {
-        let above = above.display();
-        return Ok(Some(format!(
-            "{above} is not writable; give the agent's user write permission, or {ADVICE}"
-        )));
-    }
-    let names = entry_names(location)?.into_iter().map(|name| name.to_string_lossy().into_owned());
-    let foreign =
-        names.filter(|_| link.starts_with(TABLESPACES)).find(|name| !name.starts_with(VERSION_DIR_PREFIX));
-    Ok(foreign.map(|name| format!("it contains {name}, which is not part of a tablespace; move that away")))
+fn is_version_dir(name: &OsString) -> bool {
+    name.to_string_lossy().starts_with(VERSION_DIR_PREFIX)
 }
 
-/// The quarantine path of an external directory: beside the original, and so on the same file system.
-pub(crate) fn quarantine_path(location: &Path, number: u64) -> PathBuf {
-    let mut name = location.as_os_str().to_owned();
-    name.push(format!("{QUARANTINE_SUFFIX}{number}"));
-    PathBuf::from(name)
+fn is_renamable(location: &Path) -> bool {
+    let above = location.parent().unwrap_or(location);
+    !is_mount_point(location)
+        && !has_work_dir(location)
+        && access(above, Access::WRITE_OK | Access::EXEC_OK).is_ok()
+}
+
+/// The possible quarantine paths of an external directory, both on its file system: beside it, and in its work directory.
+pub(crate) fn quarantine_paths(location: &Path, number: u64) -> [PathBuf; 2] {
+    let suffix = format!("{QUARANTINE_SUFFIX}{number}");
+    [with_suffix(location, &suffix), inner_path(location, &suffix)]
 }
 
 /// The manifest entries for external directories that are about to be moved.
@@ -128,7 +131,9 @@ pub(crate) async fn external_dirs(
 ) -> Vec<ExternalDir> {
     let mut parts = Vec::new();
     for (link, from) in found {
-        let (to, bytes) = (quarantine_path(&from, number), disk_usage(from.clone(), deadline).await);
+        let [beside, inner] = quarantine_paths(&from, number);
+        let to = if is_renamable(&from) { beside } else { inner };
+        let bytes = disk_usage(from.clone(), deadline).await;
         parts.push(ExternalDir { link, from, to, bytes });
     }
     parts
@@ -146,29 +151,48 @@ pub(crate) fn move_external_dirs(data_dir: &Path, manifest: &Manifest) -> Result
                 // The directory was removed manually.
                 continue;
             }
-            rename_no_replace(&part.from, &part.to).map_err(Error::io(format!(
-                "move {} to {}",
-                part.from.display(),
-                part.to.display()
-            )))?;
+            if part.to.starts_with(&part.from) {
+                let partial = with_suffix(&part.to, PARTIAL_SUFFIX);
+                create_work_dir(&part.from)?;
+                let created = DirBuilder::new().recursive(true).mode(0o700).create(&partial);
+                created.map_err(Error::io(format!("create {}", partial.display())))?;
+                files::sync_parent(&partial)?;
+                move_tablespace(&part.from, &partial)?;
+                rename_durably(&partial, &part.to)?;
+            } else {
+                rename_durably(&part.from, &part.to)?;
+            }
             tracing::warn!(
                 from = %part.from.display(),
                 to = %part.to.display(),
                 "quarantined a tablespace or WAL directory with its data directory"
             );
-            files::sync_parent(&part.to)?;
         }
-        let new = data_dir.join(NEW_LINK);
-        files::remove(&new)?;
-        let linked = symlink(&part.to, &new).and_then(|()| fs::rename(&new, &link));
-        linked.map_err(Error::io(format!(
-            "point the symbolic link {} at {}",
-            link.display(),
-            part.to.display()
-        )))?;
-        files::sync_parent(&link)?;
+        relink(data_dir, &part.link, &part.to)?;
     }
     Ok(())
+}
+
+/// Moves the contents of a tablespace to another directory of its file system.
+pub(crate) fn move_tablespace(from: &Path, to: &Path) -> Result<(), Error> {
+    let names = entry_names(from)?;
+    names
+        .iter()
+        .filter(|name| is_version_dir(name))
+        .try_for_each(|it| rename_durably(&from.join(it), &to.join(it)))
+}
+
+/// Atomically points a symbolic link of a data directory at another target.
+pub(crate) fn relink(data_dir: &Path, link: &Path, target: &Path) -> Result<(), Error> {
+    let (new, link) = (data_dir.join(NEW_LINK), data_dir.join(link));
+    files::remove(&new)?;
+    let linked = symlink(target, &new).and_then(|()| fs::rename(&new, &link));
+    linked.map_err(Error::io(format!(
+        "point the symbolic link {} at {}",
+        link.display(),
+        target.display()
+    )))?;
+    files::sync_parent(&link)
 }
 
 /// Deletes the files that an unfinished clone has written outside its directory: in the tablespace locations
@@ -185,14 +209,14 @@ pub(crate) fn clear_external(data_dir: &Path, recorded: &[PathBuf]) -> io::Resul
 
 /// Deletes the entries whose names start with `prefix`. The directory itself stays, because the user may have
 /// created it.
-fn remove_entries(directory: &Path, prefix: &str) -> io::Result<()> {
+pub(crate) fn remove_entries(directory: &Path, prefix: &str) -> io::Result<()> {
     let entries = match fs::read_dir(directory) {
         Err(none) if none.kind() == ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
     for entry in entries {
         let entry = entry?;
-        if !entry.file_name().to_string_lossy().starts_with(prefix) {
+        if !entry.file_name().to_string_lossy().starts_with(prefix) || is_reserved(&entry.file_name()) {
             continue;
         }
         if entry.file_type()?.is_dir() {

@@ -1,12 +1,13 @@
 //! Inspects a data directory while PostgreSQL is not running, and reads and writes its identity file.
 
+use crate::datadir::orphans::kill_rewind_tools;
 use crate::datadir::timelines::TimelineHistory;
+use crate::datadir::transit::{finish_move, is_vacant, transit_dir};
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::Position;
 use crate::names::{IDENTITY, STANDBY_SIGNAL, SUSPENDED_SIGNAL};
 use crate::settings::Settings;
-use crate::util::dirs::is_empty;
 use crate::util::files;
 use crate::version::Version;
 use serde_json::Value;
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 /// The state of the path of the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataDirState {
-    /// The path does not exist, or is an empty directory.
+    /// The path does not exist, or is a directory without any file of PostgreSQL's or the user's.
     Absent,
     /// Files that the agent must not touch.
     Foreign(ForeignData),
@@ -69,13 +70,18 @@ pub struct DataDirInfo {
 }
 
 impl Postgres {
-    /// Inspects the data directory. PostgreSQL must not be running.
+    /// Inspects the data directory, after finishing an interrupted move. Neither PostgreSQL nor another operation may be
+    /// running.
     ///
     /// # Errors
     /// If the directory cannot be read.
     pub async fn inspect(&self, deadline: Instant) -> Result<DataDirState, Error> {
         let dir = &self.setup().data_dir;
-        if is_empty(dir)? {
+        if transit_dir(dir).is_dir() {
+            kill_rewind_tools(&transit_dir(dir), deadline).await?;
+            finish_move(dir)?;
+        }
+        if is_vacant(dir)? {
             return Ok(DataDirState::Absent);
         }
         let Some(version) = version_of(dir)? else {

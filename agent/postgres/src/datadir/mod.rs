@@ -2,15 +2,18 @@
 
 pub(crate) mod control;
 pub(crate) mod create;
+pub(crate) mod evacuate;
 pub(crate) mod external;
 pub(crate) mod inspect;
 pub(crate) mod loss;
+pub(crate) mod lost_found;
 pub(crate) mod manifest;
 pub(crate) mod orphans;
 pub(crate) mod quarantine;
 pub(crate) mod recovery_marker;
 pub(crate) mod retention;
 pub(crate) mod timelines;
+pub(crate) mod transit;
 pub(crate) mod volume;
 pub(crate) mod wal_dir;
 pub(crate) mod wal_end;

@@ -6,20 +6,23 @@
 //! | `DATA_DIR.aside-N.json` | its manifest, made durable before the directory is renamed |
 //! | `TABLESPACE.aside-N` | one of its tablespaces, beside the original location |
 //!
+//! In a directory that cannot be renamed, these names are in its [work directory](crate::layout).
+//!
 //! A crash between the two steps leaves a manifest without a directory, and the data directory in place. The
 //! next attempt uses another number. A quarantined directory without a readable manifest is never deleted
 //! automatically.
 
-use crate::datadir::external::{external_dirs, movable_dirs, move_external_dirs, quarantine_path};
+use crate::datadir::external::{external_dirs, movable_dirs, move_external_dirs, quarantine_paths};
 use crate::datadir::manifest::{
     Manifest, QuarantineInfo, QuarantinedDir, Uptime, manifest_path, read_manifest_file, unix_seconds,
 };
+use crate::datadir::transit::{is_vacant, move_out};
 use crate::datadir::wal_dir::move_contents;
 use crate::error::Error;
 use crate::format;
 use crate::handle::Postgres;
 use crate::names::{MOVING_WAL, PREVIOUS_WAL_DIR, QUARANTINE_SUFFIX, REMOVING_SUFFIX};
-use crate::util::dirs::{CancelOnDrop, disk_usage, entry_names, rename_no_replace, sibling_name};
+use crate::util::dirs::{CancelOnDrop, disk_usage, entry_names, sibling_name};
 use crate::util::files;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -57,7 +60,7 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<PathBuf, Error> {
         let dir = &self.setup().data_dir;
-        if !files::exists(dir)? {
+        if is_vacant(dir)? {
             return Err(Error::Unfit(format!("cannot quarantine {}: it does not exist", dir.display())));
         }
         let found = movable_dirs(dir)?;
@@ -77,8 +80,7 @@ impl Postgres {
             return Err(Error::Unfit(why.to_owned()));
         }
         self.setup().remember_wal_dir()?;
-        rename_no_replace(dir, &path).map_err(Error::io(format!("quarantine {}", dir.display())))?;
-        files::sync_parent(dir)?;
+        move_out(dir, &path)?;
         move_external_dirs(&path, &manifest)?;
         Ok(path)
     }
@@ -109,8 +111,9 @@ impl Postgres {
         for number in unix_seconds().max(highest).. {
             let path = parent.join(format!("{prefix}{number}"));
             let gone = parent.join(format!("{removing}{number}"));
-            let is_part_taken =
-                parts.iter().any(|(_, location)| is_taken(&quarantine_path(location, number)));
+            let is_part_taken = parts
+                .iter()
+                .any(|(_, location)| quarantine_paths(location, number).iter().any(|it| is_taken(it)));
             let is_one_taken = |path: &PathBuf| is_taken(path) || is_taken(&manifest_path(path));
             if ![&path, &gone].into_iter().any(is_one_taken) && !is_part_taken {
                 return Ok((path, number));
@@ -167,15 +170,21 @@ fn read_manifest(path: &Path, name: &str) -> Result<QuarantinedDir, String> {
 }
 
 impl Postgres {
+    /// The WAL directory that the next clone needs, if it still holds the WAL of this quarantined data directory.
+    pub(crate) fn occupied_wal_dir(&self, quarantined: &QuarantinedDir) -> Result<Option<PathBuf>, Error> {
+        let was_renamed = quarantined.manifest.elsewhere.iter().any(|part| part.link == Path::new("pg_wal"));
+        let previous = files::read(&self.setup().run_dir.join(PREVIOUS_WAL_DIR))?.map(PathBuf::from);
+        let target = quarantined.path.join("pg_wal").canonicalize().ok();
+        let is_unused = is_vacant(&self.setup().data_dir)?;
+        Ok(target.filter(|dir| is_unused && !was_renamed && Some(dir) == previous.as_ref()))
+    }
+
     /// Moves WAL into the most recently quarantined data directory, if its WAL directory could not be renamed
     /// because it is a mount point or its parent is read-only. An interrupted move resumes at the next call.
     pub(crate) async fn vacate_wal_dir(&self) -> Result<(), Error> {
         let Some(quarantined) = self.quarantined_dirs()?.pop() else { return Ok(()) };
         let (link, moving) = (quarantined.path.join("pg_wal"), quarantined.path.join(MOVING_WAL));
-        let was_renamed = quarantined.manifest.elsewhere.iter().any(|part| part.link == Path::new("pg_wal"));
-        let previous = files::read(&self.setup().run_dir.join(PREVIOUS_WAL_DIR))?.map(PathBuf::from);
-        let occupied = link.canonicalize().ok().filter(|dir| !was_renamed && Some(dir) == previous.as_ref());
-        if let Some(dir) = occupied {
+        if let Some(dir) = self.occupied_wal_dir(&quarantined)? {
             tracing::info!(from = %dir.display(), to = %link.display(), "moving old WAL out of the WAL directory");
             let (stop, to) = (CancelOnDrop::default(), moving.clone());
             let cancelled = stop.flag();

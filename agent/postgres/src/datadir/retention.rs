@@ -9,7 +9,7 @@
 //! 3. Its contents and its external directories are deleted.
 //! 4. The manifest is deleted.
 
-use crate::datadir::external::{quarantine_path, storage_dirs};
+use crate::datadir::external::{quarantine_paths, remove_entries, storage_dirs};
 use crate::datadir::manifest::{QuarantinedDir, manifest_path, read_manifest_file};
 use crate::error::Error;
 use crate::handle::Postgres;
@@ -181,12 +181,21 @@ impl Postgres {
         let (parent, prefix) = sibling_name(&self.setup().data_dir, REMOVING_SUFFIX)?;
         let to = manifest_path(&parent.join(format!("{prefix}{}", quarantined.seconds)));
         let what = || Error::io(format!("mark {} for deletion", quarantined.path.display()));
+        // Once the directory is gone, nothing would show that the files in the WAL directory were its own.
+        if let Some(wal) = self.occupied_wal_dir(quarantined)? {
+            remove_entries(&wal, "")
+                .map_err(Error::io(format!("delete the old WAL in {}", wal.display())))?;
+        }
         rename_no_replace(&manifest_path(&quarantined.path), &to).map_err(what())?;
         files::sync_parent(&to)
     }
 
     /// Performs the remaining steps for all directories that are marked for deletion.
-    async fn finish_removals(&self, report: &mut PruneReport, deadline: Instant) -> Result<(), Error> {
+    pub(crate) async fn finish_removals(
+        &self,
+        report: &mut PruneReport,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         let (parent, prefix) = sibling_name(&self.setup().data_dir, REMOVING_SUFFIX)?;
         let (_, aside) = sibling_name(&self.setup().data_dir, QUARANTINE_SUFFIX)?;
         let mut names = entry_names(&parent)?;
@@ -216,7 +225,8 @@ impl Postgres {
             remove_all(removing, deadline).await?;
             for part in manifest.elsewhere {
                 // Delete only paths that a quarantine can have created, whatever the manifest says.
-                if number.parse().is_ok_and(|number| part.to == quarantine_path(&part.from, number)) {
+                if number.parse().is_ok_and(|number| quarantine_paths(&part.from, number).contains(&part.to))
+                {
                     remove_all(part.to, deadline).await?;
                 }
             }

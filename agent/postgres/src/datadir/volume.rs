@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 impl Postgres {
-    /// The mount point of the file system that holds the data directory's parent, which must exist. The
+    /// The mount point of the file system that holds the data directory, whose parent must exist. The
     /// device number is not used because it can change at every boot.
     ///
     /// # Errors

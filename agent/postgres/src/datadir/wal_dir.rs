@@ -1,10 +1,12 @@
 //! A separate WAL directory (`waldir`): choosing it for a new data directory, and vacating it for a re-clone.
 
+use crate::datadir::lost_found::remove_if_empty;
 use crate::error::Error;
-use crate::names::PREVIOUS_WAL_DIR;
+use crate::names::{LOST_AND_FOUND, PREVIOUS_WAL_DIR};
 use crate::settings::Settings;
 use crate::util::dirs::{entry_names, is_empty};
 use crate::util::files;
+use crate::util::layout::is_mount_point;
 use rustix::fs::{Access, access};
 use std::fs::{self, File};
 use std::io;
@@ -12,21 +14,32 @@ use std::path::{Path, PathBuf};
 
 const OPTION: &str = "--waldir=";
 
-const LOST_AND_FOUND: &str = "lost+found";
-
 impl Settings {
-    /// Returns `own`, the options of `initdb` or `pg_basebackup`, with the WAL directory to use. In order of
-    /// preference, that is the one named in `own`, that of the replaced data directory, or the one named in
-    /// `other` (the other program's options) if it is usable on this host.
-    pub(crate) fn with_wal_dir(&self, own: &[String], other: &[String]) -> Result<Vec<String>, Error> {
+    /// The WAL directory for a new data directory, unless it gets an ordinary `pg_wal`. In order of preference, that is a
+    /// mount point at `pg_wal`, the one named in `own`, that of the replaced data directory, or the one named in `other`
+    /// (the other program's options) if it is usable on this host.
+    fn choose_wal_dir(&self, own: &[String], other: &[String]) -> Result<Option<PathBuf>, Error> {
+        if is_mount_point(&self.wal_dir()) {
+            return Ok(Some(self.wal_dir()));
+        }
         let named = |options: &[String]| {
             options.iter().rev().find_map(|it| it.strip_prefix(OPTION).map(PathBuf::from))
         };
         let previous = files::read(&self.run_dir.join(PREVIOUS_WAL_DIR))?.map(PathBuf::from);
         let chosen = named(own).or(previous).map(resolve);
-        let chosen = chosen.or_else(|| named(other).map(resolve).filter(|dir| is_usable(dir)));
+        Ok(chosen.or_else(|| named(other).map(resolve).filter(|dir| is_usable(dir))))
+    }
+
+    /// A path on the file system to which the next clone writes its WAL.
+    pub(crate) fn next_wal_dir(&self) -> Result<PathBuf, Error> {
+        Ok(self.choose_wal_dir(&self.basebackup, &self.initdb)?.unwrap_or_else(|| self.wal_dir()))
+    }
+
+    /// Returns `own`, the options of `initdb` or `pg_basebackup`, with the WAL directory to use.
+    pub(crate) fn with_wal_dir(&self, own: &[String], other: &[String]) -> Result<Vec<String>, Error> {
         let mut options: Vec<String> = own.iter().filter(|it| !it.starts_with(OPTION)).cloned().collect();
-        if let Some(dir) = chosen {
+        if let Some(dir) = self.choose_wal_dir(own, other)? {
+            remove_if_empty(&dir).map_err(Error::Unfit)?;
             if !is_empty(&dir)? {
                 return Err(Error::Unfit(format!(
                     "the WAL directory {} is not empty: move its contents away, or set another waldir in \
@@ -43,7 +56,9 @@ impl Settings {
     /// it.
     pub(crate) fn remember_wal_dir(&self) -> Result<(), Error> {
         match (self.wal_dir().canonicalize(), self.data_dir.canonicalize()) {
-            (Ok(wal), Ok(data)) if !wal.starts_with(&data) && self.run_dir.is_dir() => {
+            (Ok(wal), Ok(data))
+                if (!wal.starts_with(&data) || is_mount_point(&wal)) && self.run_dir.is_dir() =>
+            {
                 files::replace(&self.run_dir.join(PREVIOUS_WAL_DIR), wal.to_string_lossy().as_bytes())
             }
             (_, _) => Ok(()),

@@ -1,6 +1,7 @@
 //! Cloning another member with `pg_basebackup`.
 
 use crate::datadir::timelines::write_ancestors;
+use crate::datadir::transit::{create_staged_dir, is_vacant};
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{IDENTITY, SPOOL_PENDING, STAGING_MARKER, STANDBY_SIGNAL};
@@ -61,9 +62,18 @@ impl Postgres {
     ) -> Result<(), Error> {
         let settings = self.setup();
         let new = self.create_staging_dir(deadline).await?;
-        let options = settings.with_wal_dir(&settings.basebackup, &settings.initdb)?;
+        let mut options = settings.with_wal_dir(&settings.basebackup, &settings.initdb)?;
         settings.write_passfile()?;
-        let locations = self.source_tablespaces(source, deadline).await?;
+        let mut locations = self.source_tablespaces(source, deadline).await?;
+        for location in &mut locations {
+            // `pg_basebackup` refuses a location with `lost+found` or a work directory.
+            if !is_empty(location)? {
+                let staged = create_staged_dir(location)?;
+                let [old, new] = [&*location, &staged].map(|it| it.to_string_lossy().replace('=', "\\="));
+                options.push(format!("--tablespace-mapping={old}={new}"));
+                *location = staged;
+            }
+        }
         files::replace(&new.with_file_name(STAGING_MARKER), json!(locations).to_string().as_bytes())?;
         let has_slot = use_slot
             && self.reserve_slot(source, deadline).await
@@ -128,7 +138,7 @@ impl Postgres {
         };
         let locations: Vec<PathBuf> = locations.unwrap_or_default();
         for location in &locations {
-            if !is_empty(location)? {
+            if !is_vacant(location)? {
                 return Err(Error::Unfit(format!(
                     "cannot clone: the source has a tablespace at {0}, and {0} is \
                          not empty on this host; move its contents away",

@@ -13,6 +13,10 @@ impl Postgres {
     pub(crate) async fn recover(&self, deadline: Instant) -> Result<(), Error> {
         let (settings, dir) = (&self.setup(), &self.setup().data_dir);
         let is_standby = settings.is_standby()?;
+        // An adopted data directory with Debian's layout has no configuration until the agent first starts it.
+        if !files::exists(&dir.join("postgresql.conf"))? {
+            self.write_config().await?;
+        }
         if is_standby && self.end_before_recovery()?.is_none() {
             self.record_received_end(deadline).await?;
         }

@@ -5,3 +5,4 @@ pub(crate) mod crash_recovery;
 pub(crate) mod missing_wal;
 pub(crate) mod rewind;
 pub(crate) mod rewind_wal;
+pub(crate) mod space;

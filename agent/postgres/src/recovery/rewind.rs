@@ -12,6 +12,7 @@
 use crate::datadir::control::ControlData;
 use crate::datadir::external::storage_dirs;
 use crate::datadir::orphans::kill_rewind_tools;
+use crate::datadir::transit::{Transit, finish_move, remove_copied_work_dirs, transit_dir};
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, parse_lsn};
@@ -52,6 +53,8 @@ impl Postgres {
     /// If a process is still running at the deadline.
     pub async fn kill_orphans(&self, deadline: Instant) -> Result<(), Error> {
         kill_rewind_tools(&self.setup().data_dir, deadline).await?;
+        kill_rewind_tools(&transit_dir(&self.setup().data_dir), deadline).await?;
+        finish_move(&self.setup().data_dir)?;
         kill_rewind_tools(&self.setup().wal_dir().join(FETCHED_WAL), deadline).await?;
         remove_all(self.setup().wal_stash()?, deadline).await
     }
@@ -130,7 +133,10 @@ impl Postgres {
         control: &ControlData,
         deadline: Instant,
     ) -> Result<bool, Error> {
-        let rewind = self.setup().program("pg_rewind").arg("-D").arg(&self.setup().data_dir);
+        let data_dir = &self.setup().data_dir;
+        let transit = Transit::for_rewind(data_dir)?;
+        let target = transit.as_ref().map_or(data_dir, |transit| &transit.path);
+        let rewind = self.setup().program("pg_rewind").arg("-D").arg(target);
         // `pg_rewind` syncs file by file, which is slower than the `syncfs` that follows.
         let rewind = rewind.args(syncfs_is_reliable().then_some("--no-sync"));
         let rewind = rewind.args(["--progress", "--no-ensure-shutdown", "--source-server"]);
@@ -147,7 +153,12 @@ impl Postgres {
             changes |= copied;
             copied
         });
-        match ended.await {
+        let ended = ended.await;
+        drop(transit);
+        if let Err(why) = finish_move(data_dir).and_then(|()| remove_copied_work_dirs(data_dir)) {
+            return Err(if reads || changes { interrupted(why) } else { why });
+        }
+        match ended {
             Ok(ended) if ended.succeeded => Ok(changes),
             Ok(ended) if changes => Err(interrupted(ended.into_error())),
             // The connection failed, for example because the last connection slot was just taken. A retry may

@@ -5,6 +5,7 @@
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::format_lsn;
+use crate::util::layout::client_socket_dir;
 use bytes::BytesMut;
 use postgres_protocol::message::frontend;
 use std::io;
@@ -29,8 +30,10 @@ impl Postgres {
 
     async fn send_empty_feedback(&self, slot: &str, lsn: u64) -> io::Result<()> {
         let settings = self.setup();
-        let mut stream =
-            UnixStream::connect(settings.run_dir.join(format!(".s.PGSQL.{}", settings.port))).await?;
+        let mut stream = UnixStream::connect(
+            client_socket_dir(&settings.run_dir).join(format!(".s.PGSQL.{}", settings.port)),
+        )
+        .await?;
         let mut request = BytesMut::new();
         let user = settings.superuser.name.as_str();
         // The agent's own pg_hba.conf line asks for no password.

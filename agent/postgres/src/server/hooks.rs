@@ -3,6 +3,7 @@
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::util::child_process::Program;
+use crate::util::layout::client_socket_dir;
 use crate::util::quoting::conninfo;
 use tokio::time::Instant;
 
@@ -34,7 +35,7 @@ impl Postgres {
     ) -> Result<(), Error> {
         let settings = self.setup();
         let dsn = conninfo(&[
-            ("host", settings.run_dir.to_string_lossy().into_owned()),
+            ("host", client_socket_dir(&settings.run_dir).to_string_lossy().into_owned()),
             ("port", settings.port.to_string()),
             ("user", settings.superuser.name.clone()),
             ("dbname", "postgres".to_owned()),

@@ -240,7 +240,7 @@ impl Postgres {
             let file = format!("config_file={}", path.display());
             let reader = self.setup().program("postgres").arg("-D").arg(data_dir);
             let effective = reader.args(["-c", &file, "-C", "data_directory"]).run(deadline).await?;
-            if effective.trim_end() != data_dir.to_string_lossy() {
+            if std::fs::canonicalize(effective.trim_end_matches('\n')).ok() != data_dir.canonicalize().ok() {
                 // `data_directory` would override the `-D` option.
                 let effective = effective.trim_end();
                 return Err(Error::Unfit(format!(

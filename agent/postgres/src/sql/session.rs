@@ -2,6 +2,7 @@
 
 use crate::error::Error;
 use crate::settings::Settings;
+use crate::util::layout::client_socket_dir;
 use crate::version::Feature;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -66,7 +67,7 @@ pub(crate) fn session_config(settings: &Settings, database: &str, libraries: Lib
     let supported = VERSION_DEPENDENT.into_iter().filter(|(feature, _)| settings.has(*feature));
     options.extend(supported.map(|(_, option)| option));
     let mut config = Config::new();
-    config.host_path(&settings.run_dir).port(settings.port).dbname(database);
+    config.host_path(client_socket_dir(&settings.run_dir)).port(settings.port).dbname(database);
     config.user(&settings.superuser.name).application_name("primacy");
     config.options(format!("-c {}", options.join(" -c ")));
     if let Some(password) = &settings.superuser.password {

@@ -1,6 +1,8 @@
 //! Listing, measuring, renaming and removing directories.
 
 use crate::error::Error;
+use crate::util::files;
+use crate::util::layout::{is_reserved, side_path};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use std::ffi::{OsStr, OsString};
@@ -28,36 +30,73 @@ pub(crate) fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
+/// Like [`rename_no_replace`], and syncs both directories.
+pub(crate) fn rename_durably(from: &Path, to: &Path) -> Result<(), Error> {
+    rename_no_replace(from, to).map_err(Error::io(format!("move {} to {}", from.display(), to.display())))?;
+    files::sync_parent(to)?;
+    if from.parent() == to.parent() { Ok(()) } else { files::sync_parent(from) }
+}
+
 /// The disk usage of a directory in bytes; `None` if it cannot be measured by the deadline.
 pub(crate) async fn disk_usage(directory: PathBuf, deadline: Instant) -> Option<u64> {
     let stop = CancelOnDrop::default();
     let stopped = stop.flag();
-    spawn_blocking(move || bytes_in(&directory, &|| stopped() || Instant::now() >= deadline)).await.ok()?
+    let usage =
+        spawn_blocking(move || usage_in(&directory, None, &|| stopped() || Instant::now() >= deadline));
+    Some(usage.await.ok()??.allocated)
 }
 
-fn bytes_in(directory: &Path, is_cancelled: &impl Fn() -> bool) -> Option<u64> {
-    let mut bytes = 0;
+/// The size of a directory tree, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    /// The space that it occupies.
+    pub allocated: u64,
+    /// The sum of the lengths of its files.
+    pub length: u64,
+}
+
+impl Usage {
+    /// The space for files of this total length, if the file system compresses them as it did this tree.
+    pub(crate) fn scale(self, length: u64) -> u64 {
+        let scaled = (u128::from(length) * u128::from(self.allocated)).checked_div(self.length.into());
+        scaled.and_then(|scaled| u64::try_from(scaled).ok()).map_or(length, |scaled| scaled.min(length))
+    }
+}
+
+/// Measures a directory without the subdirectory `except`, the work directory and `lost+found`.
+pub(crate) fn usage_in(
+    directory: &Path,
+    except: Option<&Path>,
+    is_cancelled: &impl Fn() -> bool,
+) -> Option<Usage> {
+    let mut usage = Usage::default();
     for entry in fs::read_dir(directory).ok()? {
         let entry = entry.ok()?;
         if is_cancelled() {
             return None;
         }
         // Symbolic links are not followed: their targets are not moved with the directory.
-        let found = entry.metadata().ok()?;
-        bytes += found.blocks() * 512;
-        if found.is_dir() {
-            bytes += bytes_in(&entry.path(), is_cancelled)?;
+        let found = match entry.metadata() {
+            // A running server has removed the file.
+            Err(gone) if gone.kind() == ErrorKind::NotFound => continue,
+            found => found.ok()?,
+        };
+        let mut below = Usage::default();
+        if found.is_dir() && !is_reserved(&entry.file_name()) && except != Some(&entry.path()) {
+            below = usage_in(&entry.path(), except, is_cancelled)?;
         }
+        usage.allocated += found.blocks() * 512 + below.allocated;
+        usage.length += found.len() + below.length;
     }
-    Some(bytes)
+    Some(usage)
 }
 
-/// The parent of the data directory, and the data directory's name with a suffix appended.
-pub(crate) fn sibling_name(dir: &Path, what: &str) -> Result<(PathBuf, String), Error> {
-    let name = dir.file_name().map(OsStr::to_string_lossy);
-    match (dir.parent(), name) {
-        (Some(parent), Some(name)) => Ok((parent.to_owned(), format!("{name}{what}"))),
-        (_, _) => Err(Error::Unfit(format!(
+/// The directory and the name of the agent's [file](side_path) with this suffix.
+pub(crate) fn sibling_name(dir: &Path, suffix: &str) -> Result<(PathBuf, String), Error> {
+    let path = side_path(dir, suffix);
+    match (dir.file_name(), path.parent(), path.file_name().map(OsStr::to_string_lossy)) {
+        (Some(_), Some(parent), Some(name)) => Ok((parent.to_owned(), name.into_owned())),
+        _ => Err(Error::Unfit(format!(
             "{} cannot be a data directory: it has no parent directory",
             dir.display()
         ))),

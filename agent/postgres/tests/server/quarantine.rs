@@ -1,7 +1,9 @@
 //! Quarantined data directories: a crash loses none, and pruning deletes none that should be kept. These
 //! tests start no server.
 
-use primacy_postgres::{Instant, Position, Postgres, QuarantineInfo, RetentionPolicy, Settings};
+use primacy_postgres::{
+    Instant, Position, Postgres, QuarantineInfo, RetentionPolicy, Settings, finish_move, layout,
+};
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::Value;
 use std::fs;
@@ -307,12 +309,8 @@ async fn immovable_tablespace_prevents_the_quarantine() {
     let why = refused().await;
     assert!(why.contains(dir.path("space").to_str().unwrap()) && why.contains("it contains mine"), "{why}");
     fs::remove_file(dir.path("space/mine")).unwrap();
-    symlink("/proc", dir.path("data/pg_tblspc/16401")).unwrap();
-    let why = refused().await;
-    assert!(why.contains("/proc cannot be moved: it is a mount point"), "{why}");
     assert_eq!(dir.names(), before);
     // An empty tablespace location and a dangling link need not be moved.
-    fs::remove_file(dir.path("data/pg_tblspc/16401")).unwrap();
     fs::create_dir(dir.path("empty")).unwrap();
     symlink(dir.path("empty"), dir.path("data/pg_tblspc/16401")).unwrap();
     symlink("/nowhere", dir.path("data/pg_tblspc/16402")).unwrap();
@@ -365,4 +363,112 @@ async fn recent_directory_survives_a_forward_clock_jump() {
     let removed = dir.prune(keep).await.removed.len();
     // That directory is deleted only once the host has been up for an hour.
     assert!([before, is_up_for_an_hour()].map(usize::from).contains(&removed), "{removed}");
+}
+
+/// The files and links below a directory, with their contents or targets.
+fn tree(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    let mut found = Vec::new();
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        match fs::read_link(&path) {
+            Ok(target) => found.push((path, target.into_os_string().into_encoded_bytes())),
+            Err(_) if path.is_dir() => found.extend(tree(&path)),
+            Err(_) => found.push((path.clone(), fs::read(path).unwrap())),
+        }
+    }
+    found.sort();
+    found
+}
+
+impl TempDir {
+    /// Like [`TempDir::make_with_parts`], with a data directory and a tablespace that must stay where they are.
+    fn make_fixed(&self) {
+        self.make_with_parts();
+        fs::write(self.path("data/PG_VERSION"), "15").unwrap();
+        for dir in ["data", "space"] {
+            fs::create_dir_all(layout::work_dir(&self.path(dir))).unwrap();
+            fs::create_dir(self.path(dir).join("lost+found")).unwrap();
+            fs::write(self.path(dir).join("lost+found/#12"), "recovered").unwrap();
+        }
+    }
+}
+
+/// A quarantine, a rewind and the end of a clone pass through these states, in one direction or the other.
+#[test]
+fn a_move_that_is_interrupted_at_any_step_leaves_all_data_in_place() {
+    let dir = TempDir::new("transit");
+    dir.make_fixed();
+    let expected = tree(&dir.root);
+    let (data, space) = (dir.path("data"), dir.path("space"));
+    let (transit, staged) = (layout::inner_path(&data, ".transit"), layout::inner_path(&space, ".staged"));
+    let take = |name: &str| fs::rename(data.join(name), transit.join(name));
+    let link = transit.join("pg_tblspc/16400");
+    let steps: [&dyn Fn() -> std::io::Result<()>; 8] = [
+        &|| fs::create_dir(&transit),
+        &|| take("PG_VERSION"),
+        &|| take("pg_tblspc"),
+        &|| take("base"),
+        &|| take("pg_wal"),
+        &|| fs::create_dir_all(&staged),
+        &|| fs::remove_file(&link).and_then(|()| symlink(&staged, &link)),
+        &|| fs::rename(space.join("PG_15_1"), staged.join("PG_15_1")),
+    ];
+    for done in 0..=steps.len() {
+        steps[..done].iter().for_each(|step| step().unwrap());
+        finish_move(&data).unwrap();
+        assert_eq!(tree(&dir.root), expected, "after {done} steps");
+        assert!(!transit.exists());
+    }
+    // A file in the way is not overwritten, and the directory does not look complete meanwhile.
+    steps.iter().for_each(|step| step().unwrap());
+    fs::write(data.join("pg_wal"), "mine").unwrap();
+    finish_move(&data).unwrap_err();
+    assert!(!data.join("PG_VERSION").exists());
+    assert_eq!(fs::read(data.join("pg_wal")).unwrap(), b"mine");
+    fs::remove_file(data.join("pg_wal")).unwrap();
+    finish_move(&data).unwrap();
+    assert_eq!(tree(&dir.root), expected);
+}
+
+#[tokio::test]
+async fn directories_that_cannot_be_renamed_keep_their_quarantine_inside() {
+    let dir = TempDir::new("inside");
+    dir.make_fixed();
+    let path = dir.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
+    assert!(path.starts_with(layout::work_dir(&dir.path("data"))));
+    assert_eq!(dir.postgres.inspect(soon()).await.unwrap(), primacy_postgres::DataDirState::Absent);
+    let (expected, copy) = (tree(&dir.root), dir.postgres.quarantined_dirs().unwrap().remove(0));
+    assert_eq!(fs::read_to_string(path.join("pg_tblspc/16400/PG_15_1/file")).unwrap(), "space/PG_15_1");
+    // The crash came before or after the tablespace's contents were moved, and before its link was changed.
+    let space = &copy.manifest.elsewhere[0];
+    for is_moved in [true, false] {
+        let partial = layout::with_suffix(&space.to, ".partial");
+        fs::rename(&space.to, &partial).unwrap();
+        if !is_moved {
+            fs::rename(partial.join("PG_15_1"), space.from.join("PG_15_1")).unwrap();
+        }
+        fs::remove_file(path.join(&space.link)).unwrap();
+        symlink(&space.from, path.join(&space.link)).unwrap();
+        dir.prune(RetentionPolicy::default()).await;
+        assert_eq!(tree(&dir.root), expected);
+    }
+    dir.postgres.remove_quarantined(&copy, soon()).await.unwrap();
+    let left: Vec<_> = tree(&dir.root).into_iter().map(|(path, _)| path).collect();
+    assert_eq!(left, ["data/lost+found/#12", "space/lost+found/#12"].map(|name| dir.path(name)));
+}
+
+#[tokio::test]
+async fn an_evacuated_directory_is_complete_before_the_original_is_deleted() {
+    let (dir, other) = (TempDir::new("evacuate"), TempDir::new("evacuate-to"));
+    dir.make_fixed();
+    dir.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
+    let (before, copy) = (tree(&dir.root), dir.postgres.quarantined_dirs().unwrap().remove(0));
+    dir.postgres.evacuate(&copy, &other.root, Instant::now()).await.unwrap_err();
+    assert_eq!(tree(&dir.root), before);
+    assert!(other.names().iter().all(|name| name.ends_with(".partial")), "{:?}", other.names());
+    let moved = dir.postgres.evacuate(&copy, &other.root, soon()).await.unwrap();
+    assert_eq!((dir.postgres.quarantined_dirs().unwrap(), other.names().len()), (vec![], 2));
+    assert_eq!(tree(&dir.root).len(), 2, "only the files in lost+found are left");
+    assert_eq!(fs::read_to_string(moved.join("pg_tblspc/16400/PG_15_1/file")).unwrap(), "space/PG_15_1");
+    assert_eq!(fs::read_to_string(moved.join("pg_wal/file")).unwrap(), "wal");
+    assert_eq!(fs::read(moved.join("base/1/2")).unwrap().len(), 10_000);
 }

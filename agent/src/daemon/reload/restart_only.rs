@@ -34,6 +34,7 @@ const AGENT_KEYS: &[&str] = &[
 
 /// Exceptions to [`AGENT_KEYS`]: the listening socket stays open, and a role with a new name must be created first.
 const RESTART_KEYS: &[&str] = &[
+    "primacy.run_dir",
     "restapi.listen",
     "restapi.connect_address",
     "postgresql.authentication.superuser.username",
@@ -64,6 +65,7 @@ pub(super) fn keep_restart_only(new: &Settings, running: &Settings) -> Settings 
     postgres.connect = old.connect.clone();
     postgres.port = old.port;
     postgres.data_dir.clone_from(&old.data_dir);
+    postgres.run_dir.clone_from(&old.run_dir);
     postgres.bin_dir.clone_from(&old.bin_dir);
     postgres.database.clone_from(&old.database);
     postgres.former_conf.clone_from(&old.former_conf);

@@ -11,7 +11,7 @@ use crate::instance::convert::wal_position;
 use crate::status::Notes;
 use primacy_core::Position;
 use primacy_core::instance::Instance;
-use primacy_postgres::{Instant, Loss, QuarantineInfo, files, format, names};
+use primacy_postgres::{Instant, Loss, QuarantineInfo, files, format, layout, names};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
@@ -147,9 +147,7 @@ pub(in crate::instance) fn publish_existing(ctx: &Context) {
 }
 
 fn directory(data_dir: &Path) -> PathBuf {
-    let mut name = data_dir.as_os_str().to_owned();
-    name.push(names::LOSSES_SUFFIX);
-    PathBuf::from(name)
+    layout::side_path(data_dir, names::LOSSES_SUFFIX)
 }
 
 /// Writes a report durably. An existing report of the same WAL, written before an interruption, is kept.

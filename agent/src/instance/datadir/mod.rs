@@ -4,5 +4,6 @@
 pub mod losses;
 pub mod offline;
 pub mod retention;
+pub mod space;
 pub mod state_file;
 pub mod volume;

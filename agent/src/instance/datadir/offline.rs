@@ -36,10 +36,9 @@ pub struct OfflineInstance {
 /// If an agent or PostgreSQL is running on it, or if it is empty, incomplete or unreadable.
 pub async fn inspect(mut settings: Settings) -> anyhow::Result<OfflineInstance> {
     directories::check_user()?;
-    settings.postgres.data_dir = directories::resolve(&settings.postgres.data_dir)?;
-    directories::check_owner(&settings.postgres.data_dir)?;
-    let run_dir = directories::run_dir(&settings.postgres.data_dir)?;
-    let lock = directories::lock(&run_dir)?;
+    let directories::Claim { data_dir, run_dir, lock } =
+        directories::claim(&settings.postgres.data_dir, settings.postgres.run_dir.as_deref())?;
+    settings.postgres.data_dir = data_dir;
     let mut saved = state_file::load(&settings.postgres.data_dir, &run_dir)?;
     let dir = settings.postgres.data_dir.clone();
     let path = dir.display();

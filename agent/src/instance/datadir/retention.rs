@@ -19,6 +19,7 @@ pub async fn run(ctx: Context) {
     let (mut reported, mut next_error) = (BTreeSet::new(), Instant::now());
     loop {
         let until = Instant::now() + INTERVAL;
+        remove_lost_and_found(&ctx.postgres).await;
         // Pruning syncs directories, and the thread that sends heartbeats must not wait for the disk.
         let (runtime, postgres, keep) = (Handle::current(), ctx.postgres.clone(), ctx.settings().aside);
         let pruned =
@@ -58,11 +59,9 @@ pub async fn run(ctx: Context) {
     }
 }
 
-/// Logs an error if a clone as large as the newest set-aside directory would not fit. The clone is still
-/// attempted, because the source may have shrunk.
-pub fn warn_if_clone_may_not_fit(postgres: &Postgres) {
-    let newest = postgres.quarantined_dirs().ok().and_then(|dirs| dirs.last()?.manifest.bytes);
-    if let Some(short) = newest.and_then(|bytes| postgres.space_shortage(bytes).ok()?) {
-        tracing::error!("{short}");
-    }
+/// Removes each empty `lost+found`, which would make clones and rewinds of this member fail, and warns of the others.
+pub async fn remove_lost_and_found(postgres: &Postgres) {
+    let postgres = postgres.clone();
+    let warnings = spawn_blocking(move || postgres.remove_lost_and_found()).await.unwrap_or_default();
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
 }

@@ -5,7 +5,7 @@
 
 use primacy_core::DataDirId;
 use primacy_core::instance::PersistentState;
-use primacy_postgres::{files, format, names};
+use primacy_postgres::{files, format, layout, names};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -60,9 +60,7 @@ fn write(path: &Path, state: &PersistentState) -> io::Result<()> {
 /// The path of the marker for a rewind in progress. It is beside the data directory, because `pg_rewind`
 /// would overwrite a file inside.
 pub fn rewind_marker(data_dir: &Path) -> PathBuf {
-    let mut name = data_dir.as_os_str().to_owned();
-    name.push(names::REWIND_MARKER_SUFFIX);
-    PathBuf::from(name)
+    layout::side_path(data_dir, names::REWIND_MARKER_SUFFIX)
 }
 
 /// Durably records that a rewind begins, together with the state that the data directory will have
@@ -128,10 +126,14 @@ fn remedy(path: &Path) -> String {
              and from etcd"
         );
     }
+    let data = match path.ancestors().nth(3).filter(|dir| path.starts_with(layout::work_dir(dir))) {
+        Some(data_dir) => data_dir.join("*"),
+        None => path.with_extension(""),
+    };
     format!(
         "This file marks an interrupted rewind. Stop the agent, move {} and {file} away and start the agent to \
          re-clone",
-        path.with_extension("").display()
+        data.display()
     )
 }
 

@@ -1,24 +1,24 @@
 //! Clones the data directory from another member with `pg_basebackup`.
 //!
-//! If the volume cannot hold both the clone and the directories that were set aside, one of those is deleted: as late as
-//! possible, and only if the leader has all of its transactions.
+//! A directory that was set aside is deleted for the clone only with the operator's consent, and then as late as possible.
 
 use crate::host::clock::instant;
 use crate::instance::context::Context;
 use crate::instance::convert::{failure, state_failure};
-use crate::instance::datadir::{retention, state_file, volume};
+use crate::instance::datadir::space::{self, Room};
+use crate::instance::datadir::{state_file, volume};
 use crate::instance::timing::probe_deadline;
+use primacy_core::Name;
 use primacy_core::instance::{Failure, Operation};
-use primacy_core::store::View;
-use primacy_core::{Epoch, Lsn, Name, Position, rejoin};
-use primacy_postgres::{Error, Instant, QuarantinedDir, Upstream};
+use primacy_core::policy::reclone_space::Consent;
+use primacy_postgres::{Error, Instant, Upstream};
 use serde_json::Value;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 
-/// The bytes that must be free after a clone for the standby to run.
+/// The bytes that should be free after a clone for the standby to run.
 const RESERVE_BYTES: u64 = 128 << 20;
 
 /// While more bytes than this are free, no directory is deleted yet.
@@ -36,7 +36,9 @@ pub async fn clone(ctx: &Context, leader: &Name, operation: &Operation) -> Resul
     let identity = state_file::identity(&operation.saved).map_err(state_failure)?;
     let source = ctx.upstream(leader)?;
     ctx.postgres.wait_for_hba_access(&source, by.min(probe_deadline())).await;
-    retention::warn_if_clone_may_not_fit(&ctx.postgres);
+    ctx.postgres.remove_unfinished(by).await.map_err(failure)?;
+    let room = space::require_room(ctx, &source, operation).await?;
+    evacuate(ctx, &room, by).await.map_err(failure)?;
     let tagged = ctx.directory.lock().clone_source(&ctx.settings().name, operation.epoch);
     let leader_requested = ctx.status.lock().copy_leader;
     if let Some((standby, address)) = tagged.filter(|_| !leader_requested) {
@@ -44,41 +46,64 @@ pub async fn clone(ctx: &Context, leader: &Name, operation: &Operation) -> Resul
         // Reserve a slot on the leader now: the new standby will stream from it, and needs the WAL written
         // during the clone.
         ctx.postgres.reserve_slot(&source, by).await;
-        match clone_from(ctx, &address, &identity, by).await {
+        match clone_from(ctx, &address, &identity, &room, by).await {
             Ok(()) => return Ok(()),
             Err(error) => {
                 tracing::warn!(%error, "could not clone from {standby}; cloning from the leader {leader}")
             }
         }
     }
-    clone_from(ctx, &source, &identity, by).await.map_err(failure)?;
+    clone_from(ctx, &source, &identity, &room, by).await.map_err(failure)?;
     ctx.status.lock().copy_leader = false;
     Ok(())
 }
 
-/// Clones `source`, freeing disk space if necessary.
-async fn clone_from(ctx: &Context, source: &Upstream, identity: &Value, by: Instant) -> Result<(), Error> {
+/// Moves set-aside directories to the other volume.
+async fn evacuate(ctx: &Context, room: &Room, by: Instant) -> Result<(), Error> {
+    let Some(elsewhere) = ctx.settings().postgres.aside_dir.clone() else { return Ok(()) };
+    for dir in &room.evacuate {
+        let from = dir.path.display();
+        tracing::info!(%from, to = %elsewhere.display(), "moving a set-aside data directory to make room for the clone");
+        let to = ctx.postgres.evacuate(dir, &elsewhere, by).await?;
+        tracing::warn!(%from, to = %to.display(), "moved a set-aside data directory; delete it when you no longer need it");
+    }
+    Ok(())
+}
+
+/// Clones `source`, freeing disk space if that is necessary and allowed.
+async fn clone_from(
+    ctx: &Context,
+    source: &Upstream,
+    identity: &Value,
+    room: &Room,
+    by: Instant,
+) -> Result<(), Error> {
     let result = tokio::select! {
         biased;
         result = ctx.postgres.clone_from(source, identity, by) => result,
-        never = watch_space(ctx, by) => match never {},
+        never = watch_space(ctx, room, by) => match never {},
     };
     match result {
-        // The full volume may also be that of the WAL or of a tablespace, which `watch_space` does not measure.
-        Err(error) if error.to_string().contains("No space left on device") && !reclaim(ctx, by).await => {
+        // The estimate was too low, or another program has used the space.
+        Err(error)
+            if error.to_string().contains("No space left on device") && !reclaim(ctx, room, by).await =>
+        {
             let kept: Vec<_> =
                 ctx.postgres.quarantined_dirs()?.iter().map(|it| it.path.display().to_string()).collect();
-            if kept.is_empty() {
-                return Err(error);
-            }
-            Err(Error::Unfit(format!(
-                "{error}. Not deleted, because the leader may lack some of the data: {}. Save what you need and \
-                 delete it, or enlarge the volume",
-                kept.join(", ")
-            )))
+            let choice = match kept.join(", ") {
+                none if none.is_empty() => "Free some disk space".to_owned(),
+                kept => format!(
+                    "Not deleted without consent: {kept}. Free some disk space, move these directories away, or run \
+                     `primacy reinit --delete-old-data {}`",
+                    ctx.settings().name
+                ),
+            };
+            let reason = format!("not enough disk space for the clone: {error}. {choice}");
+            ctx.status.lock().space_wait = Some(reason.clone());
+            Err(Error::Unfit(reason))
         }
         Ok(()) => {
-            while has_less_free_than(ctx, RESERVE_BYTES).await && reclaim(ctx, by).await {}
+            while has_less_free_than(room, RESERVE_BYTES).await && reclaim(ctx, room, by).await {}
             Ok(())
         }
         Err(error) => Err(error),
@@ -86,37 +111,54 @@ async fn clone_from(ctx: &Context, source: &Upstream, identity: &Value, by: Inst
 }
 
 /// Frees space whenever the rest of the running clone would not fit.
-async fn watch_space(ctx: &Context, by: Instant) -> Infallible {
+async fn watch_space(ctx: &Context, room: &Room, by: Instant) -> Infallible {
     loop {
         tokio::time::sleep(SPACE_CHECK_INTERVAL).await;
         // The total is known only once the source sends data.
         let remaining =
             ctx.postgres.progress().and_then(|it| Some(it.total_bytes?.saturating_sub(it.done_bytes)));
         if let Some(remaining) = remaining
-            && has_less_free_than(ctx, (remaining + RESERVE_BYTES).min(PLENTY_BYTES)).await
+            && has_less_free_than(room, (remaining + RESERVE_BYTES).min(PLENTY_BYTES)).await
         {
-            reclaim(ctx, by).await;
+            reclaim(ctx, room, by).await;
         }
     }
 }
 
-async fn has_less_free_than(ctx: &Context, bytes: u64) -> bool {
-    let postgres = ctx.postgres.clone();
-    spawn_blocking(move || postgres.disk_space().is_ok_and(|space| space.free < bytes)).await.unwrap_or(false)
+/// Whether a volume that still holds a directory which is planned to be deleted has less free space than this.
+async fn has_less_free_than(room: &Room, bytes: u64) -> bool {
+    let (volumes, dirs) = (room.short.clone(), room.delete.clone());
+    let is_short = move || {
+        dirs.iter().any(|dir| dir.path.exists())
+            && volumes.iter().any(|volume| volume.free_now().is_some_and(|free| free < bytes))
+    };
+    spawn_blocking(is_short).await.unwrap_or(false)
 }
 
-/// Deletes the oldest redundant set-aside directory. Returns whether there was one.
-async fn reclaim(ctx: &Context, by: Instant) -> bool {
-    let Some(view) = ctx.with_node(|node| node.view().clone()) else { return false };
-    let (postgres, runtime) = (ctx.postgres.clone(), Handle::current());
+/// Deletes a set-aside directory that the operator's consent covers: the next one of the plan, or else the oldest,
+/// preferably a redundant one. Returns whether there was one.
+async fn reclaim(ctx: &Context, room: &Room, by: Instant) -> bool {
+    let consent = space::consent(ctx);
+    let view = ctx.with_node(|node| node.view().clone()).filter(|_| consent != Consent::Never);
+    let Some(view) = view else { return false };
+    let (postgres, runtime, planned) = (ctx.postgres.clone(), Handle::current(), room.delete.clone());
     let removed = spawn_blocking(move || {
-        let Some(dir) = postgres.quarantined_dirs()?.into_iter().find(|dir| is_redundant(&view, dir)) else {
+        // The leader may have changed since the plan was made, so each directory is judged again.
+        let dirs =
+            postgres.quarantined_dirs()?.into_iter().map(|dir| (space::is_redundant(&view, &dir), dir));
+        let dirs = dirs.filter(|(is_redundant, _)| consent.covers(*is_redundant));
+        let Some((is_redundant, dir)) =
+            dirs.min_by_key(|(is_redundant, dir)| (!planned.contains(dir), !is_redundant))
+        else {
             return Ok(false);
+        };
+        let content = match is_redundant {
+            true => "it holds no recoverable transaction that the leader lacks",
+            false => "an operator has accepted the loss of any transactions that the leader lacks",
         };
         tracing::warn!(
             path = %dir.path.display(),
-            "deleting a data directory that was set aside: the clone needs the space, and it holds no recoverable \
-             transaction that the leader lacks"
+            "deleting a data directory that was set aside: the clone needs the space, and {content}"
         );
         runtime.block_on(postgres.remove_quarantined(&dir, by)).map(|()| true)
     });
@@ -124,26 +166,4 @@ async fn reclaim(ctx: &Context, by: Instant) -> bool {
         tracing::warn!(%error, "could not free disk space for the clone");
         false
     })
-}
-
-/// Whether the set-aside directory holds no recoverable transaction that the leader lacks.
-fn is_redundant(view: &View, dir: &QuarantinedDir) -> bool {
-    let aside = &dir.manifest.aside;
-    if dir.was_started() {
-        return false;
-    }
-    if aside.partial {
-        // Among incomplete directories, only one left by an interrupted rewind has a `lineage`. It can be
-        // deleted, because the rewind had already reported its diverged transactions and was discarding them.
-        // The others are of unknown origin.
-        return !aside.lineage.is_empty();
-    }
-    let harmless =
-        aside.loss.as_ref().filter(|it| it.transactions + it.prepared == 0 && it.missing.is_empty());
-    let (Some(end), Ok(Some(saved))) =
-        (harmless.map(|it| it.fork).or(aside.end), state_file::read(&dir.path))
-    else {
-        return false;
-    };
-    rejoin::is_redundant(view, &saved, Position { epoch: Epoch(end.timeline), lsn: Lsn(end.lsn) })
 }

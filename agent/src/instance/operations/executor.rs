@@ -9,12 +9,13 @@ use crate::host::clock::{instant, now, sleep};
 use crate::instance::archive::Archiver;
 use crate::instance::context::Context;
 use crate::instance::convert::{failure, state_failure};
-use crate::instance::datadir::state_file;
+use crate::instance::datadir::{retention, state_file};
 use crate::instance::fencing::{GuardClient, GuardRunner};
 use crate::instance::monitor::Monitor;
 use crate::instance::replication::{Follower, SlotManager};
 use crate::instance::timing::RETRY_INTERVAL;
 use primacy_core::instance::{Failure, Instance, Op, Operation, PersistentState};
+use primacy_core::policy::reclone_space::Consent;
 use primacy_core::{Node, Span};
 use primacy_postgres::{SyncStandbys, files};
 use std::rc::Rc;
@@ -77,6 +78,15 @@ impl Executor {
             if !matches!(operation.op, Op::Look | Op::Stop) {
                 saved?;
             }
+        }
+        if matches!(operation.op, Op::StartStandby | Op::StartInPlace | Op::Follow(_) | Op::Promote) {
+            // The re-clone has ended or is no longer needed, and the consent was for that one only.
+            let mut status = self.ctx.status.lock();
+            (status.space_wait, status.delete_for_space) = (None, Consent::Never);
+        }
+        // A new primary is the source of rewinds once it has settled, and may have gained a tablespace since its start.
+        if matches!(operation.op, Op::StartStandby | Op::StartInPlace | Op::Settle | Op::Rewind(_)) {
+            retention::remove_lost_and_found(&self.ctx.postgres).await;
         }
         if now() >= operation.start_by {
             return Err(Failure::TooLate);

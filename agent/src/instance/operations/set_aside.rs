@@ -4,8 +4,9 @@ use super::rewind::report_deadline;
 use crate::host::clock::{instant, now};
 use crate::instance::context::Context;
 use crate::instance::convert::{failure, state_failure};
-use crate::instance::datadir::{losses, state_file};
+use crate::instance::datadir::{losses, space, state_file};
 use primacy_core::instance::{Failure, Instance, Operation};
+use primacy_core::policy::reclone_space::Consent;
 
 /// Renames the data directory, with a manifest that says why and what it contains.
 pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance) -> Result<(), Failure> {
@@ -16,6 +17,17 @@ pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance
     // that stays in place.
     if !still_wanted() {
         return Err(Failure::TooLate);
+    }
+    // While the member waits for space, usable data stays in place, in case the leader fails. With a consent to delete,
+    // the clone makes the check instead, because only the loss report shows whether the data is redundant.
+    if instance.data().is_some()
+        && space::consent(ctx) == Consent::Never
+        && let Some(leader) = space::leader(ctx)
+    {
+        space::require_room(ctx, &leader, operation).await?;
+        if !still_wanted() {
+            return Err(Failure::TooLate);
+        }
     }
     // Report no loss after an abandoned rewind: the whole timeline would count as diverged, and the actual
     // loss was reported before the rewind began.

@@ -3,7 +3,7 @@
 use super::maintenance;
 use crate::config::{Settings, StoreSettings};
 use crate::host::clock::duration;
-use crate::host::{directories, machine};
+use crate::host::machine;
 use crate::store::backend::{Backend, Entry, StoreError, Write};
 use crate::store::paths::Paths;
 use anyhow::Context as _;
@@ -53,9 +53,7 @@ impl EtcdClient {
     /// # Errors
     /// If a configured endpoint is invalid.
     pub fn for_command(settings: &Settings) -> Result<EtcdClient, StoreError> {
-        let data_dir = &settings.postgres.data_dir;
-        let data_dir = data_dir.canonicalize().unwrap_or_else(|_| data_dir.clone());
-        EtcdClient::new(config(&settings.store, &directories::run_dir_of(&data_dir)), &settings.prefix)
+        EtcdClient::new(config(&settings.store, &settings.postgres.run_dir()), &settings.prefix)
     }
 
     /// Creates a client with its own connection and without the agent's timeout limit. A connection is bound to the

@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::server::process::postmaster::find_postmaster;
 use crate::settings::{DesiredConfig, Settings};
-use crate::util::files;
+use crate::util::{files, layout};
 use rustix::fs::{Access, access};
 use rustix::process::geteuid;
 use std::fs;
@@ -44,8 +44,7 @@ impl Postgres {
             None => self.default_sockets().await,
         };
         let mut directories = Vec::new();
-        for name in named.split(',').map(|name| name.trim().trim_matches('"')).filter(|name| !name.is_empty())
-        {
+        for name in &split_list(&named) {
             match settings.socket_dir(name) {
                 Ok(directory) if directory == settings.run_dir || directories.contains(&directory) => {}
                 Ok(directory) => directories.push(directory),
@@ -83,15 +82,47 @@ impl Postgres {
     }
 }
 
+/// Splits a list of directories. An entry may be in double quotes, within which a quote is doubled.
+fn split_list(list: &str) -> Vec<String> {
+    let mut is_quoted = false;
+    let entries = list.split(|character| {
+        is_quoted ^= character == '"';
+        character == ',' && !is_quoted
+    });
+    let unquote = |entry: &str| match entry.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+        Some(inner) => inner.replace("\"\"", "\""),
+        None => entry.to_owned(),
+    };
+    entries.map(str::trim).map(unquote).filter(|entry| !entry.is_empty()).collect()
+}
+
 impl Settings {
+    /// The value of `unix_socket_directories` for these directories.
+    pub(crate) fn socket_list<'a>(&self, directories: impl IntoIterator<Item = &'a PathBuf>) -> String {
+        let entry = |directory: &PathBuf| {
+            let path = if *directory == self.run_dir { self.own_socket_dir() } else { directory.clone() };
+            let text = path.to_string_lossy();
+            let is_plain = !text.contains([',', '"']) && text.trim() == text;
+            if is_plain { text.into_owned() } else { format!("\"{}\"", text.replace('"', "\"\"")) }
+        };
+        directories.into_iter().map(entry).collect::<Vec<_>>().join(",")
+    }
+
+    /// The run directory as the postmaster names it.
+    fn own_socket_dir(&self) -> PathBuf {
+        layout::server_socket_dir(&self.data_dir, &self.run_dir, self.port)
+            .unwrap_or_else(|| self.run_dir.clone())
+    }
+
     /// The authentication method for the agent's own connections. It stays `peer` while a running server has
     /// a public socket from an earlier configuration.
     pub(crate) fn local_method(&self) -> &'static str {
         let is_open = || {
             let text = fs::read_to_string(self.data_dir.join("postmaster.pid")).unwrap_or_default();
             let first = text.lines().nth(4).filter(|directory| !directory.is_empty());
-            first.is_some_and(|directory| Path::new(directory) != self.run_dir)
-                && find_postmaster(&self.data_dir).is_some()
+            first.is_some_and(|directory| {
+                ![&self.run_dir, &self.own_socket_dir()].iter().any(|own| *own == Path::new(directory))
+            }) && find_postmaster(&self.data_dir).is_some()
         };
         if self.peer || is_open() { "peer" } else { "trust" }
     }
@@ -117,8 +148,11 @@ impl Settings {
         let lock = self.socket_lock(&directory);
         // A lock file that names no data directory counts as this instance's, because a power failure can
         // leave it empty.
-        let names_data_dir =
-            |text: String| text.lines().nth(1).is_none_or(|dir| Path::new(dir) == self.data_dir);
+        let names_data_dir = |text: String| {
+            text.lines()
+                .nth(1)
+                .is_none_or(|dir| Path::new(dir).canonicalize().ok() == self.data_dir.canonicalize().ok())
+        };
         let is_own_lock = |found: fs::Metadata| {
             found.is_file()
                 && found.uid() == geteuid().as_raw()

@@ -143,10 +143,9 @@ impl Postgres {
 
 impl Settings {
     fn paths_conf(&self, config: &DesiredConfig, sockets: &[PathBuf]) -> String {
-        let sockets: Vec<_> = sockets.iter().map(|directory| directory.to_string_lossy()).collect();
         let hba = quoted(&self.data_dir.join("pg_hba.conf").to_string_lossy());
         let mut text =
-            format!("unix_socket_directories = {}\nhba_file = {hba}\n", quoted(&sockets.join(",")));
+            format!("unix_socket_directories = {}\nhba_file = {hba}\n", quoted(&self.socket_list(sockets)));
         if !config.pg_ident.is_empty() {
             writeln!(text, "ident_file = {}", quoted(&self.ident_path().to_string_lossy()))
                 .expect("writing to a string");
@@ -177,8 +176,7 @@ impl Settings {
             parameters.insert("promote_trigger_file", "");
         }
         let sockets = sockets.iter().filter(|directory| **directory != self.run_dir);
-        let sockets: Vec<_> = sockets.map(|directory| directory.to_string_lossy()).collect();
-        let (port, sockets) = (self.port.to_string(), sockets.join(","));
+        let (port, sockets) = (self.port.to_string(), self.socket_list(sockets));
         parameters.insert("port", &port);
         parameters.insert("listen_addresses", &self.listen_addresses);
         parameters.insert("unix_socket_directories", &sockets);

@@ -3,6 +3,7 @@
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::server::process::children::state;
+use crate::util::layout::client_socket_dir;
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -22,7 +23,7 @@ impl Postgres {
     /// [`Error::TimedOut`] if it listens but does not reply, [`Error::Io`] if it does not listen.
     pub async fn ping(&self, deadline: Instant) -> Result<(), Error> {
         const WHAT: &str = "contact the postmaster";
-        let path = self.setup().run_dir.join(format!(".s.PGSQL.{}", self.setup().port));
+        let path = client_socket_dir(&self.setup().run_dir).join(format!(".s.PGSQL.{}", self.setup().port));
         let mut socket = match UnixStream::connect(path).await {
             // The listen queue is full.
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
