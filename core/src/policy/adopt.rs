@@ -2,6 +2,9 @@
 //!
 //! The first adopted data directory defines the cluster's history; see [`rebuild::adopted`]. Each later one gets a
 //! lineage that is compared with that history, and any WAL outside of it needs the operator's consent to be discarded.
+//! [`running`] takes over a cluster whose servers keep running.
+
+pub mod running;
 
 use super::{lineage, rebuild};
 use crate::protocol::instance::{Data, PersistentState};

@@ -3,6 +3,7 @@
 mod benchmark;
 mod cluster;
 pub(crate) mod ctl;
+pub(crate) mod install;
 mod migration;
 mod operations;
 mod responses;

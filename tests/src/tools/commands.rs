@@ -10,12 +10,9 @@ use anyhow::{Context, Result, ensure};
 use crate::lab::Lab;
 use crate::network::{CLIENT, NODES};
 use crate::patroni::ctl::{Member, PYTHON};
+use crate::patroni::install::python_tools;
 use crate::system::command::capture;
 use crate::system::paths;
-
-/// The Python packages that pip installs into `target/tools`.
-const PACKAGES: [&str; 4] =
-    ["patroni[etcd3]==4.1.*", "psycopg2-binary", "check-patroni==2.2.*", "prometheus-client==0.21.*"];
 
 /// The time after which a tool or a wait counts as hung.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,16 +26,7 @@ pub(crate) struct Tools<'a> {
 
 impl Tools<'_> {
     pub(super) fn install(lab: &Lab) -> Result<Tools<'_>> {
-        let directory = paths::target().join("tools");
-        let complete = directory.join("complete");
-        let packages = PACKAGES.join("\n");
-        if fs::read_to_string(&complete).ok().as_ref() != Some(&packages) {
-            let mut pip = Command::new(PYTHON);
-            pip.args(["-m", "pip", "install", "--upgrade", "--target"]).arg(&directory).args(PACKAGES);
-            capture(pip).context("install the Python packages")?;
-            fs::write(&complete, packages)?;
-            paths::chown_to_target_owner(&directory);
-        }
+        let directory = python_tools()?;
         Ok(Tools { lab, namespace: lab.namespace(CLIENT)?, directory })
     }
 

@@ -1,0 +1,13 @@
+//! Takes over an instance that another manager has configured.
+
+mod changes;
+mod leftovers;
+mod links;
+mod standby_names;
+mod survey;
+mod switch;
+
+pub use changes::ParameterChange;
+pub use leftovers::Leftovers;
+pub use standby_names::parse_standby_names;
+pub use survey::RunningServer;

@@ -1,0 +1,71 @@
+//! `primacy adopt --revert`: hands a member back to Patroni, after a complete or an unfinished adoption.
+
+use super::members;
+use super::report::Report;
+use super::source::Source;
+use crate::cli::adopt_args::AdoptArgs;
+use crate::cli::args::Cluster;
+use crate::cli::cluster::store_client;
+use crate::cli::failure::Failure;
+use crate::cli::terminal::print;
+use crate::instance::adoption::{self, Candidate, step_deadline};
+use crate::store::adoption::delete_records;
+use anyhow::Context as _;
+use primacy_core::policy::adopt::{self, running::Manager};
+use primacy_guard::client::{Client, Location};
+use primacy_guard::server::Options;
+
+pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
+    let mut report = Report::default();
+    let source = Source::read(cluster, &mut report).await?;
+    let settings = &source.settings;
+    let _lock = adoption::lock(settings)?;
+    let local = Candidate::examine(settings).await?;
+    if !source.is_paused() {
+        report.steps.push("the cluster is not paused; run `primacy pause`, then stop all agents".to_owned());
+    }
+    if source.system().is_some_and(|system| system != local.data.system) {
+        report
+            .blockers
+            .push("this server belongs to another cluster; correct scope or postgresql.data_dir".to_owned());
+    }
+    if adopt::cluster_exists(&source.snapshot.view) {
+        check_agents_stopped(&source, &args.exclude, &mut report).await;
+    }
+    report.require_clear()?;
+    // The records go first: once they are deleted, no agent can lead or follow in this cluster.
+    if !delete_records(&store_client(settings)?, &source.snapshot).await.map_err(Failure::write_failed)? {
+        return Err(Failure::not_done("the cluster's records changed meanwhile; stop all agents and retry"));
+    }
+    release_guard(&local).await.context("could not release the guard")?;
+    let released = local.postgres.release(local.server.as_ref(), step_deadline()).await;
+    released.context("could not release PostgreSQL; it is safe to repeat the command")?;
+    local.end()?;
+    print(&format!(
+        "{} no longer belongs to Primacy; once all members are reverted, start Patroni and run `patronictl resume`",
+        settings.name
+    ))
+}
+
+async fn check_agents_stopped(source: &Source, excluded: &[String], report: &mut Report) {
+    for (name, member) in source.keys.members() {
+        match members::manager(Some(&member.api_url)).await {
+            Manager::Running => report.steps.push(format!("an agent or Patroni is running on {name}; stop it")),
+            Manager::Unreachable if !excluded.contains(&name) => report.blockers.push(format!(
+                "{name} is unreachable and may still run its agent; if it is off for good, pass --exclude {name}"
+            )),
+            Manager::Unreachable | Manager::Stopped => {}
+        }
+    }
+}
+
+/// Ends the guard's supervision. It would otherwise kill a standby that Patroni promotes.
+async fn release_guard(local: &Candidate) -> anyhow::Result<()> {
+    let options = Options { run_dir: local.run_dir(), data_dir: local.data_dir(), watchdog: None };
+    let location = Location { program: primacy_guard::client::program()?, options };
+    anyhow::ensure!(
+        Client::attach(&location).await.is_none(),
+        "a guard supervises PostgreSQL; stop PostgreSQL first"
+    );
+    Ok(())
+}

@@ -1,0 +1,113 @@
+//! Reads the cluster that is to be adopted, and makes the checks that all kinds of adoption share.
+
+use super::access;
+use super::report::Report;
+use crate::cli::args::Cluster;
+use crate::cli::cluster::{read_store, settings, source, store_client};
+use crate::cli::failure::{Code, Failure};
+use crate::config::{Section, Settings, pause};
+use crate::instance::adoption::{Candidate, step_deadline};
+use crate::instance::{preflight, try_parameters};
+use crate::store::adoption::FormerKeys;
+use crate::store::snapshot::Snapshot;
+use primacy_core::SystemId;
+use primacy_core::policy::adopt::Refusal;
+use primacy_postgres::adoption::RunningServer;
+use std::path::PathBuf;
+
+/// The cluster as the store shows it, and this member's settings in it.
+pub struct Source {
+    /// The member's file, combined with the dynamic configuration if that is valid.
+    pub settings: Settings,
+    /// The v3 keyspace.
+    pub snapshot: Snapshot,
+    /// Patroni's keys.
+    pub keys: FormerKeys,
+    /// The dynamic configuration.
+    pub dynamic: Option<Section>,
+}
+
+impl Source {
+    /// Reads the store. An invalid dynamic configuration is a blocker.
+    pub async fn read(cluster: &Cluster, report: &mut Report) -> Result<Source, Failure> {
+        let settings = settings(cluster)?;
+        let snapshot = read_store(&settings).await?;
+        let keys = FormerKeys::read(&store_client(&settings)?, &settings, &snapshot).await;
+        let keys =
+            keys.map_err(|error| Failure(Code::Unreachable, format!("cannot read from the store: {error}")))?;
+        let invalid =
+            |error| format!("the key {}config is invalid ({error}); correct or remove it", settings.prefix);
+        let dynamic = report.check(keys.dynamic().map_err(invalid)).flatten();
+        let combined = dynamic.as_ref().and_then(|section| report.check(source(cluster).read(Some(section))));
+        Ok(Source { settings: combined.map_or(settings, |(settings, _)| settings), snapshot, keys, dynamic })
+    }
+
+    /// Whether the cluster is in maintenance mode.
+    pub fn is_paused(&self) -> bool {
+        self.dynamic.as_ref().is_some_and(|section| pause::details(section).is_some())
+    }
+
+    /// The system identifier in Patroni's `initialize` key.
+    pub fn system(&self) -> Option<SystemId> {
+        self.keys.text("initialize")?.parse().ok().map(SystemId)
+    }
+
+    /// Checks the configuration, and lists how it changes the local instance. `server` is the running server if the
+    /// adoption will not restart it. Returns the `pg_hba.conf` that the instance has used.
+    pub async fn compare(
+        &self,
+        local: &Candidate,
+        server: Option<&RunningServer>,
+        report: &mut Report,
+    ) -> PathBuf {
+        let (settings, postgres) = (&self.settings, &local.postgres);
+        report.check(preflight::check_keys(settings, false));
+        report.check(try_parameters(settings).await);
+        report.ignored.clone_from(&settings.ignored);
+        let config_file =
+            local.server.as_ref().map_or_else(|| former_config(settings), |it| it.config_file.clone());
+        let former = postgres.former_parameters(&config_file);
+        let changes = postgres.parameter_changes(&former, server, step_deadline()).await;
+        report.parameters = report.check(changes).unwrap_or_default();
+        let [hba, ident] = match &local.server {
+            Some(server) => [server.hba_file.clone(), server.ident_file.clone()],
+            None => {
+                [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")].map(|(parameter, name)| {
+                    let beside = Some(config_file.with_file_name(name)).filter(|path| path.exists());
+                    let named = former.get(parameter).map(|path| local.data_dir().join(path));
+                    named.or(beside).unwrap_or_else(|| local.data_dir().join(name))
+                })
+            }
+        };
+        access::compare(&settings.postgres, [&hba, &ident], self.dynamic.is_some(), report);
+        hba
+    }
+
+    /// The message for a data directory that cannot be adopted.
+    pub fn explain(&self, refusal: Refusal, local: &Candidate) -> String {
+        match refusal {
+            Refusal::OtherSystem(cluster) => format!(
+                "the data directory has system identifier {}, but the cluster in etcd has {cluster}; correct scope or \
+                 postgresql.data_dir",
+                local.data.system
+            ),
+            Refusal::PromotedManually => format!(
+                "this data directory belonged to a Primacy cluster and has since been promoted without Primacy. If you \
+                 moved the cluster to another manager on purpose, pause it and run `primacy adopt --revert` on all \
+                 members, which deletes their primacy.json and the keys below {}primacy/; then adopt them again",
+                self.settings.prefix
+            ),
+            Refusal::AlreadyManaged => {
+                "this data directory already belongs to a Primacy cluster; start its agent or, if \
+                 another manager has run it since, run `primacy adopt --revert` first"
+                    .to_owned()
+            }
+        }
+    }
+}
+
+/// The main configuration file of a stopped server.
+fn former_config(settings: &Settings) -> PathBuf {
+    let outside = settings.postgres.former_conf.clone().filter(|path| path.exists());
+    outside.unwrap_or_else(|| settings.postgres.data_dir.join("postgresql.conf"))
+}

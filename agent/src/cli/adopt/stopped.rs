@@ -1,0 +1,220 @@
+//! `primacy adopt` for a stopped server: its data directory starts a cluster, or joins the one in the store.
+
+use super::access;
+use super::report::Report;
+use super::source::Source;
+use crate::cli::adopt_args::AdoptArgs;
+use crate::cli::args::Cluster;
+use crate::cli::cluster::{settings, store_client};
+use crate::cli::failure::Failure;
+use crate::cli::offline::{is_listening, write_records};
+use crate::cli::terminal::{confirm_loss, print};
+use crate::config::{Address, Settings, pause};
+use crate::host::random;
+use crate::instance::adoption::Candidate;
+use crate::instance::offline::{self, OfflineInstance};
+use crate::instance::{archive, preflight, state_file};
+use crate::store::dynamic_config::{self, Change};
+use anyhow::Context as _;
+use primacy_core::instance::PersistentState;
+use primacy_core::policy::adopt::{self, FreshIds, Refusal};
+use primacy_core::{DataDirId, Nonce, rebuild};
+use primacy_postgres::adoption::Leftovers;
+use std::path::Path;
+
+pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
+    preflight::check_data_version(&settings(cluster)?).await?;
+    let mut report = Report::default();
+    let source = Source::read(cluster, &mut report).await?;
+    let (me, view) = (&source.settings.name, &source.snapshot.view);
+    let locked = if args.dry_run { None } else { Some(offline::inspect(source.settings.clone()).await?) };
+    let local = Candidate::examine(&source.settings).await?;
+    check(&source, &local, locked.as_ref().map_or(&local.saved, |instance| &instance.saved), &mut report)
+        .await;
+    let hba = source.compare(&local, None, &mut report).await;
+    describe_files(&local, &hba, &source.settings, &mut report);
+    let Some(instance) = locked else { return report.print(me) };
+    report.require_clear()?;
+    report.announce_changes();
+
+    let (data, joins) = (&instance.data, adopt::cluster_exists(view));
+    let fresh =
+        FreshIds { data_dir: DataDirId(random::nonzero_u64()?), nonce: Nonce(random::nonzero_u64()?) };
+    let state = adopt::adopted_state(view, &instance.saved, data, instance.standby, fresh);
+    if !joins {
+        confirm_loss(
+            args.accept_loss,
+            &warning(&source, &instance),
+            "Start the cluster from this data directory?",
+        )?;
+    } else if let Some(start) = adopt::loss_start(view, &state, data) {
+        let warning = format!(
+            "{me} has WAL from {start} to {} that the cluster lacks. Its transactions are discarded when {me} joins",
+            data.position
+        );
+        confirm_loss(args.accept_loss, &warning, "Discard them?")?;
+    }
+    prepare_files(&local, &hba, &source.settings)?;
+    if !joins {
+        return start_cluster(&source, &instance, &state).await;
+    }
+    save_state(&source.settings, &state).await?;
+    print(&format!("adopted the data directory of {me} into the cluster; start its agent"))
+}
+
+async fn check(source: &Source, local: &Candidate, saved: &PersistentState, report: &mut Report) {
+    let (view, postgres) = (&source.snapshot.view, &source.settings.postgres);
+    let other_system =
+        source.system().filter(|system| *system != local.data.system).map(Refusal::OtherSystem);
+    let refusal = adopt::check(view, saved, &local.data).err().or(other_system);
+    report.blockers.extend(refusal.map(|refusal| source.explain(refusal, local)));
+    let has_base =
+        ["postgresql.conf", "postgresql.base.conf"].iter().any(|name| postgres.data_dir.join(name).exists());
+    if !has_base && postgres.own_conf().is_none() {
+        report.blockers.push(format!(
+            "there is no postgresql.conf in {}; set postgresql.config_dir to the directory that contains it",
+            postgres.data_dir.display()
+        ));
+    }
+    if local.server.is_some() {
+        report.steps.push("PostgreSQL is running on this member; stop it".to_owned());
+    }
+    if !adopt::cluster_exists(view) {
+        check_members_stopped(source, report).await;
+    }
+}
+
+/// Looks for Patroni and PostgreSQL at each member's last known address. An unreachable member counts as stopped.
+async fn check_members_stopped(source: &Source, report: &mut Report) {
+    let (me, members) = (source.settings.name.as_str(), source.keys.members());
+    if source.keys.in_v2 && !members.is_empty() {
+        report.steps.push(
+            "members are still registered in etcd's v2 keyspace; stop Patroni on all nodes and wait for its ttl".to_owned(),
+        );
+    }
+    if members.keys().all(|name| name == me) {
+        // Patroni's member keys expire soon after it stops.
+        eprintln!(
+            "primacy: etcd lists no other members, so it was not checked that their PostgreSQL is stopped"
+        );
+    }
+    for (name, member) in &members {
+        if let Some(endpoint) = member.api_endpoint()
+            && is_listening(&endpoint.address).await
+        {
+            report.steps.push(format!("Patroni or the agent of {name} is running at {endpoint}; stop it"));
+        }
+        let Some((host, port)) = member.address().filter(|_| name != me) else { continue };
+        let address = Address { host, port };
+        if is_listening(&address).await {
+            report.steps.push(format!("PostgreSQL on {name} is running at {address}; stop it"));
+        }
+    }
+}
+
+/// Lists the changes that [`prepare_files`] makes.
+fn describe_files(local: &Candidate, hba: &Path, settings: &Settings, report: &mut Report) {
+    let own = local.data_dir().join("pg_hba.conf");
+    if hba.canonicalize().ok() != own.canonicalize().ok() {
+        report.files.push(format!(
+            "{} is copied to {}, which is used from then on",
+            hba.display(),
+            own.display()
+        ));
+    }
+    let Some(found) = report.check(local.postgres.leftovers()).flatten() else { return };
+    let Leftovers { manager, parameters, slots, .. } = &found;
+    let removed = parameters
+        .iter()
+        .map(|(file, name)| format!("{manager}'s {name} is removed from {}", file.display()));
+    report.files.extend(removed);
+    report.files.extend(slots.iter().map(|slot| format!("{manager}'s replication slot {slot} is dropped")));
+    if found.disables_alter_system {
+        report
+            .files
+            .push("postgresql.auto.conf becomes a regular file, which enables ALTER SYSTEM".to_owned());
+    }
+    let names = settings.postgres.parameters.get("synchronous_standby_names");
+    if names.is_some_and(|names| names.contains("stolon_") || names.contains("pgautofailover_")) {
+        report.blockers.push(format!(
+            "postgresql.parameters.synchronous_standby_names names standbys of {manager}, for which commits would wait \
+             forever; remove it, and set bootstrap.dcs.synchronous_mode instead"
+        ));
+    }
+}
+
+fn prepare_files(local: &Candidate, hba: &Path, settings: &Settings) -> anyhow::Result<()> {
+    access::save_replaced(&settings.postgres, hba)?;
+    if hba.exists() {
+        local.postgres.import_hba(hba)?;
+    }
+    Ok(local.postgres.leftovers()?.as_ref().map_or(Ok(()), Leftovers::remove)?)
+}
+
+/// Writes the records with which this data directory becomes the cluster's first primary.
+async fn start_cluster(
+    source: &Source,
+    instance: &OfflineInstance,
+    state: &PersistentState,
+) -> Result<(), Failure> {
+    let Source { settings, snapshot, keys, dynamic } = source;
+    let (me, data) = (&settings.name, &instance.data);
+    let used =
+        archive::highest_used(&instance.postgres, adopt::highest_timeline(data, keys.ended_timelines()))
+            .await;
+    let records = rebuild::adopted(used, me, state, data, settings.core.ttl, Nonce(random::nonzero_u64()?));
+    let records = records.ok_or_else(|| {
+        Failure::not_done(
+            "the timeline history of this data directory is incomplete; adopt another member first",
+        )
+    })?;
+    save_state(settings, state).await?;
+    if !instance.standby {
+        archive::record_adoption(&instance.postgres, data, state).await?;
+    }
+    if keys.in_v2 {
+        let (client, resumed) = (store_client(settings)?, dynamic.clone().map(pause::without));
+        if !keys.import(&client, snapshot, resumed.as_ref()).await.map_err(Failure::write_failed)? {
+            return Err(Failure::not_done("the cluster's keys changed meanwhile; stop all agents and retry"));
+        }
+    } else if dynamic.as_ref().is_some_and(|section| section.contains_key(pause::PAUSE)) {
+        end_pause(settings).await;
+    }
+    write_records(settings, snapshot, &records).await?;
+    print(&format!(
+        "created the cluster from the data directory of {me}; start its agent, then adopt the other members"
+    ))
+}
+
+/// The consequences and preconditions of starting the cluster from this data directory.
+fn warning(source: &Source, instance: &OfflineInstance) -> String {
+    let standby = if instance.standby { " It was a standby, so the last primary may have more." } else { "" };
+    let roles = match source.system() {
+        Some(_) => "",
+        None => ", and the roles in postgresql.authentication must exist with the configured passwords",
+    };
+    format!(
+        "The WAL of {} ends at {}.{standby} Transactions that only other members have will be lost, so adopt the last \
+         primary first. PostgreSQL and its previous manager must be stopped on all members{roles}",
+        source.settings.name, instance.data.position
+    )
+}
+
+async fn save_state(settings: &Settings, state: &PersistentState) -> anyhow::Result<()> {
+    state_file::store(&settings.postgres.data_dir, state)
+        .await
+        .context("could not record the adoption in the data directory")
+}
+
+/// Turns off the maintenance mode in which Patroni was stopped. While it is on, agents do not start PostgreSQL.
+async fn end_pause(settings: &Settings) {
+    let Ok(client) = store_client(settings) else { return };
+    if let Err(error) =
+        dynamic_config::change(&client, Change::Patch(pause::disable()), async |_, _| Ok(())).await
+    {
+        eprintln!(
+            "primacy: could not turn off Patroni's maintenance mode ({error}); PostgreSQL will not start until you run \
+             `primacy resume`"
+        );
+    }
+}

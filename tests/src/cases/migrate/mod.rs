@@ -1,0 +1,18 @@
+//! Cases for migrations from other managers, and back to Patroni.
+
+mod auto_failover;
+mod generated;
+mod load;
+mod patroni;
+mod running;
+mod stolon;
+
+use super::harness::Case;
+
+pub const CASES: &[Case] = &[
+    Case::full("migrate-patroni-async", running::asynchronous),
+    Case::full("migrate-patroni-sync", running::synchronous),
+    Case::full("migrate-back-to-patroni", running::back_to_patroni),
+    Case::full("migrate-stolon", stolon::adopt_keepers),
+    Case::full("migrate-pg-auto-failover", auto_failover::adopt_pair),
+];

@@ -1,0 +1,97 @@
+//! Runs Patroni on the nodes, with the configuration files of their agents.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::load::query;
+use crate::cases::harness::{Cluster, Job, Node, TIMEOUT, wait_until};
+use crate::patroni::ctl::PYTHON;
+use crate::patroni::install::python_tools;
+use crate::system::command::capture;
+use crate::system::paths;
+
+const DAEMON: &str =
+    "import os; open('patroni.pid', 'w').write(str(os.getpid())); from patroni.__main__ import main; main()";
+const CTL: &str = "from patroni.ctl import ctl; ctl()";
+
+/// Patroni, installed in a lab.
+pub struct Patroni {
+    environment: String,
+    running: Vec<(Node, Job)>,
+}
+
+impl Patroni {
+    /// Installs Patroni where the user postgres can read it, and shortens its intervals.
+    pub fn install(cluster: &Cluster) -> Result<Patroni> {
+        let directory = paths::lab_dir(&cluster.lab().name).join("python");
+        let mut copy = Command::new("cp");
+        copy.arg("-r").arg(python_tools()?).arg(&directory);
+        capture(copy)?;
+        cluster.dcs(json!({ "ttl": 30, "loop_wait": 1, "retry_timeout": 10 }));
+        Ok(Patroni { environment: format!("PYTHONPATH={}", directory.display()), running: Vec::new() })
+    }
+
+    /// Starts Patroni on the nodes, and waits until the others stream from the first.
+    pub fn start(&mut self, nodes: &[&Node]) -> Result<()> {
+        for (index, node) in nodes.iter().enumerate() {
+            let job = node.spawn(&["env", &self.environment, PYTHON, "-c", DAEMON, &node.config_file()])?;
+            self.running.push(((*node).clone(), job));
+            if index == 0 {
+                self.explain(node.wait_ok("/primary"))?;
+            }
+        }
+        self.wait_for_standbys(nodes[0], &nodes[1..])
+    }
+
+    /// Waits until `standbys` stream from `leader`, and Patroni knows that.
+    pub fn wait_for_standbys(&self, leader: &Node, standbys: &[&Node]) -> Result<()> {
+        self.explain(wait_until("the standbys stream under Patroni", TIMEOUT, || {
+            let members = leader.get("/cluster")?.body["members"].take();
+            let listed =
+                members.as_array().into_iter().flatten().filter(|member| member["state"] == "streaming");
+            let streaming =
+                query(leader, "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'")?;
+            Ok(leader.is_ok("/primary")
+                && listed.count() == standbys.len()
+                && streaming == standbys.len().to_string())
+        }))
+    }
+
+    /// Runs `patronictl`.
+    pub fn ctl(&self, node: &Node, args: &str) -> Result<()> {
+        let program = ["env", &self.environment, PYTHON, "-c", CTL, "-c", &node.config_file()];
+        let output = node.run(&program.into_iter().chain(args.split(' ')).collect::<Vec<_>>());
+        let output = self.explain(output)?;
+        ensure!(output.contains("Success"), "patronictl {args}: {output}");
+        Ok(())
+    }
+
+    /// Stops Patroni on one node as its service does, with SIGTERM to the main process.
+    pub fn stop(&mut self, node: &Node) -> Result<()> {
+        for (_, job) in self.running.extract_if(.., |(other, _)| other == node) {
+            node.sh("kill $(cat patroni.pid)")?;
+            job.wait(TIMEOUT)?;
+        }
+        Ok(())
+    }
+
+    /// Pauses the cluster, and stops Patroni everywhere.
+    pub fn pause_and_stop(&mut self, nodes: &[&Node]) -> Result<()> {
+        self.ctl(nodes[0], "pause --wait")?;
+        nodes.iter().try_for_each(|node| self.stop(node))
+    }
+
+    /// Adds the end of each Patroni's output to an error.
+    fn explain<T>(&self, result: Result<T>) -> Result<T> {
+        result.map_err(|error| {
+            let tail = |(node, job): &(Node, Job)| {
+                let text = job.text();
+                let lines = text.lines().skip(text.lines().count().saturating_sub(12));
+                lines.map(|line| format!("\n  {node:?}: {line}")).collect::<String>()
+            };
+            anyhow::anyhow!("{error:#}{}", self.running.iter().map(tail).collect::<String>())
+        })
+    }
+}

@@ -1,0 +1,247 @@
+//! Takes over real Patroni clusters under load, without restarting PostgreSQL.
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::load::{self, Load, ROWS, query};
+use super::patroni::Patroni;
+use crate::cases::harness::{Cluster, Job, Node, TIMEOUT, wait_until};
+use crate::network::{CLIENT, Rule, SUBNET};
+
+/// Patroni's keys are in the v2 keyspace, the files are laid out as on Debian, and the timeline is 2.
+pub fn asynchronous(cluster: &Cluster) -> Result<()> {
+    let _etcd = use_v2_keyspace(cluster)?;
+    let mut patroni = Patroni::install(cluster)?;
+    let [a, b, c] = cluster.nodes();
+    use_debian_layout(&a, &[&b, &c])?;
+    patroni.start(&[&a, &b, &c])?;
+    patroni.ctl(&a, "switchover --force --candidate h2")?;
+    patroni.wait_for_standbys(&b, &[&a, &c])?;
+    a.rest("PATCH", "/config", json!({ "postgresql": { "parameters": { "work_mem": "7MB" } } }))?;
+    load::create_tables(cluster, &b)?;
+    let (load, before) = (Load::start(cluster, &b)?, postmasters(&[&a, &b, &c])?);
+
+    patroni.pause_and_stop(&[&a, &b, &c])?;
+    adopt(&b, &[&a, &c])?;
+    start_and_resume(cluster, &[&a, &c, &b])?;
+    let rows = load.finish(&b)?.to_string();
+    ensure!(postmasters(&[&a, &b, &c])? == before, "a server was restarted");
+    ensure!(b.get("/patroni")?.body["timeline"] == 2, "the timeline has changed");
+    ensure!(query(&b, "SHOW work_mem")? == "7MB", "the dynamic configuration was lost");
+    // The running servers still read the files outside their data directories.
+    b.cli(&["edit-config", "--force", "--set", "ttl=5", "--pg", "work_mem=9MB"])?.checked()?;
+    for node in [&a, &b, &c] {
+        node.wait_sql("SHOW work_mem", "9MB")?;
+        node.wait_sql(ROWS, &rows)?;
+    }
+
+    b.crash()?;
+    cluster.wait_primary()?.wait_sql(ROWS, &rows)?;
+    b.start()?;
+    cluster.wait_healthy()?;
+    b.wait_sql(ROWS, &rows)?;
+    b.wait_sql("SHOW maintenance_work_mem", "77MB")
+}
+
+/// Patroni's keys are in the v3 keyspace. Each unsafe state is refused, and the adoption is killed at every stage.
+pub fn synchronous(cluster: &Cluster) -> Result<()> {
+    let mut patroni = Patroni::install(cluster)?;
+    cluster.dcs(json!({ "synchronous_mode": true }));
+    let [a, b, c] = cluster.nodes();
+    patroni.start(&[&a, &b, &c])?;
+    wait_until("a synchronous standby", TIMEOUT, || Ok(b.is_ok("/sync") || c.is_ok("/sync")))?;
+    load::create_tables(cluster, &a)?;
+    let (load, before) = (Load::start(cluster, &a)?, postmasters(&[&a, &b, &c])?);
+    let watch = r"SELECT 'names=' || current_setting('synchronous_standby_names') \watch 0.02";
+    let mut names = a.spawn(&["sh", "-c", r#"printf '%s\n' "$0" | psql -XAt"#, watch])?;
+
+    dry_runs_change_nothing(cluster, &a)?;
+    refused(&a, "is not paused")?;
+    patroni.ctl(&a, "pause --wait")?;
+    [&a, &b].into_iter().try_for_each(|node| patroni.stop(node))?;
+    refused(&b, "running on h3")?;
+    patroni.stop(&c)?;
+    adopt_with_interruptions(&b)?;
+    let early = b.try_run(&[&b.program(), "agent", &b.config_file()])?;
+    ensure!(!early.success && early.text.contains("adoption is not complete"), "{}", early.text);
+    refused(&a, "h3 is not prepared")?;
+    c.cli(&["adopt", "--running"])?.checked()?;
+    cluster.lab().set_rules(Rule::isolate(c.host))?;
+    refused(&a, "h3 is unreachable")?;
+    cluster.lab().set_rules(Vec::new())?;
+    adopt_with_interruptions(&a)?;
+    adopt(&a, &[&b])?;
+
+    // The leader's agent must keep waiting for a standby whose agent has not started.
+    a.start()?;
+    wait_until("a quorum", TIMEOUT, || {
+        Ok(cluster.etcdctl(&["get", "/service/lab/primacy/rule"])?.contains("acks"))
+    })?;
+    start_and_resume(cluster, &[&b, &c])?;
+    load.finish(&a)?;
+    ensure!(postmasters(&[&a, &b, &c])? == before, "a server was restarted");
+    ensure!(
+        names.is_running() && !names.text().contains("names=\n"),
+        "commits did not always wait for a standby"
+    );
+
+    a.cli(&["edit-config", "--force", "--set", "ttl=5"])?.checked()?;
+    let load = Load::start(cluster, &a)?;
+    a.crash()?;
+    let (acknowledged, leader) = (load.acknowledged()?, cluster.wait_primary()?);
+    let rows: u64 = leader.sql(ROWS)?.parse()?;
+    ensure!(rows >= acknowledged, "{rows} rows remain of {acknowledged}");
+    Ok(())
+}
+
+/// One server has been restarted by its guard, and two have not. None is restarted on the way back.
+pub fn back_to_patroni(cluster: &Cluster) -> Result<()> {
+    let mut patroni = Patroni::install(cluster)?;
+    cluster.dcs(json!({ "synchronous_mode": "quorum" }));
+    let [a, b, c] = cluster.nodes();
+    patroni.start(&[&a, &b, &c])?;
+    load::create_tables(cluster, &a)?;
+    patroni.pause_and_stop(&[&a, &b, &c])?;
+    adopt(&a, &[&b, &c])?;
+    start_and_resume(cluster, &[&a, &b, &c])?;
+    cluster.switchover(&a, &b)?;
+    cluster.wait_healthy()?;
+    let (load, before) = (Load::start(cluster, &b)?, postmasters(&[&a, &b, &c])?);
+
+    b.cli(&["pause"])?.checked()?;
+    a.stop()?;
+    let early = a.cli(&["adopt", "--revert"])?;
+    ensure!(!early.success && early.text.contains("running on h2"), "{}", early.text);
+    [&b, &c].into_iter().try_for_each(Node::stop)?;
+    for node in [&a, &b, &c] {
+        node.cli(&["adopt", "--revert"])?.checked()?;
+    }
+    patroni.start(&[&b, &a, &c])?;
+    patroni.ctl(&b, "resume --wait")?;
+    let rows = load.finish(&b)?.to_string();
+    ensure!(postmasters(&[&a, &b, &c])? == before, "a server was restarted");
+
+    // A guard that still supervised this standby would kill it at its promotion.
+    patroni.ctl(&b, "switchover --force --candidate h1")?;
+    patroni.wait_for_standbys(&a, &[&b, &c])?;
+    ensure!(postmasters(&[&a])?[0] == before[0], "the promoted server was restarted");
+    patroni.pause_and_stop(&[&a, &b, &c])?;
+    adopt(&a, &[&b, &c])?;
+    start_and_resume(cluster, &[&a, &b, &c])?;
+    a.wait_sql(ROWS, &rows)
+}
+
+fn adopt(primary: &Node, standbys: &[&Node]) -> Result<()> {
+    standbys
+        .iter()
+        .chain([&primary])
+        .try_for_each(|node| node.cli(&["adopt", "--running"])?.checked().map(drop))
+}
+
+/// Kills the command later and later, until it has time to finish.
+fn adopt_with_interruptions(node: &Node) -> Result<()> {
+    let mut seconds = 0.2;
+    loop {
+        let script = format!(
+            "timeout -s KILL {seconds:.3} {} adopt --running -c {}; echo $?",
+            node.program(),
+            node.config_file()
+        );
+        let output = node.run(&["sh", "-c", &script])?;
+        match output.lines().last() {
+            Some("0") => return Ok(()),
+            Some("137") => seconds *= 1.15,
+            _ => anyhow::bail!("a repeated adoption failed: {output}"),
+        }
+    }
+}
+
+fn start_and_resume(cluster: &Cluster, nodes: &[&Node]) -> Result<()> {
+    nodes.iter().try_for_each(|node| node.start())?;
+    let primary = cluster.wait_healthy()?;
+    primary.cli(&["resume"])?.checked().map(drop)
+}
+
+fn refused(node: &Node, reason: &str) -> Result<()> {
+    let output = node.cli(&["adopt", "--running"])?;
+    ensure!(!output.success && output.text.contains(reason), "expected {reason:?}: {}", output.text);
+    Ok(())
+}
+
+fn dry_runs_change_nothing(cluster: &Cluster, primary: &Node) -> Result<()> {
+    let state = || -> Result<[String; 2]> {
+        let keys = cluster.etcdctl(&["get", "--prefix", "--keys-only", "/service/"])?;
+        Ok([keys, primary.sh("ls -A . data; cat data/*.conf")?])
+    };
+    let before = state()?;
+    // Patroni has not read this file again, so it still applies the old lines and values.
+    primary.configure(json!({ "postgresql": {
+        "parameters": { "work_mem": "5MB", "shared_buffers": "40MB" },
+        "pg_ident": ["admins alice postgres"],
+    }}));
+    let report = primary.cli(&["adopt", "--running", "--dry-run"])?.checked()?;
+    let (now, later) = report.split_once("at the next restart").unwrap_or_default();
+    let expected = [
+        "is not paused",
+        "running on h1",
+        "running on h2",
+        "h3 is not prepared",
+        "work_mem: default -> '5MB'",
+    ];
+    ensure!(
+        expected.iter().all(|line| now.contains(line)) && !report.contains("max_connections"),
+        "{report}"
+    );
+    let expected =
+        ["shared_buffers: '32MB' -> '40MB'", "pg_hba + local all postgres peer", "pg_ident + admins"];
+    ensure!(expected.iter().all(|line| later.contains(line)), "{report}");
+    let report = primary.cli(&["adopt", "--dry-run"])?.checked()?;
+    ensure!(report.contains("PostgreSQL on h2 is running") && report.contains("work_mem"), "{report}");
+    primary.configure(json!({ "postgresql": { "parameters": { "work_men": "5MB" } } }));
+    let report = primary.cli(&["adopt", "--running", "--dry-run"])?;
+    ensure!(!report.success && report.text.contains("1 blocker"), "{}", report.text);
+    primary.configure(json!({ "postgresql": { "parameters": { "work_men": null } } }));
+    ensure!(state()? == before, "a dry run has changed something");
+    Ok(())
+}
+
+/// The process ID and start time of each postmaster.
+fn postmasters(nodes: &[&Node]) -> Result<Vec<String>> {
+    nodes.iter().map(|node| node.sh("sed -n '1p;3p' data/postmaster.pid")).collect()
+}
+
+fn use_v2_keyspace(cluster: &Cluster) -> Result<Job> {
+    let endpoint = format!("{}:2479", CLIENT.address());
+    cluster.configure(json!({ "etcd3": null, "etcd": { "host": endpoint } }));
+    let (url, peer) = (format!("http://{endpoint}"), "http://127.0.0.1:2480");
+    let command = format!(
+        "etcd --enable-v2 --listen-client-urls {url} --advertise-client-urls {url} --listen-peer-urls {peer} \
+         --initial-advertise-peer-urls {peer} --initial-cluster default={peer}"
+    );
+    let etcd = cluster.client().spawn(&command.split(' ').collect::<Vec<_>>())?;
+    wait_until("etcd is up", TIMEOUT, || {
+        cluster.etcdctl(&["get", "/"]).map(|_| etcd.text().contains("ready to serve"))
+    })?;
+    Ok(etcd)
+}
+
+/// Creates a cluster on `first`, and gives each node a configuration directory as `pg_createcluster` does. The
+/// `pg_hba.conf` in it has no line for the socket, and the configuration has no `pg_hba`.
+fn use_debian_layout(first: &Node, others: &[&Node]) -> Result<()> {
+    first.sh("initdb -N -k && rm data/*.conf && touch data/postgresql.auto.conf")?;
+    for node in others.iter().chain([&first]) {
+        node.configure(json!({ "postgresql": { "config_dir": node.home().join("etc"), "pg_hba": null } }));
+        node.sh(&format!(
+            r#"mkdir -p etc/conf.d && cd etc && touch pg_ident.conf
+            echo 'maintenance_work_mem = 77MB' > conf.d/memory.conf
+            printf '%s\n' 'host replication replicator {SUBNET} md5' 'host all all {SUBNET} trust' > pg_hba.conf
+            printf '%s\n' "data_directory = '$PGDATA'" "hba_file = '$PWD/pg_hba.conf'" \
+                "ident_file = '$PWD/pg_ident.conf'" "include_dir = 'conf.d'" > postgresql.conf"#
+        ))?;
+    }
+    first.sh(
+        "echo \"CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'lab-replication'; CREATE ROLE rewinder SUPERUSER LOGIN\" \
+         | postgres --single -D etc postgres",
+    )
+    .map(drop)
+}
