@@ -14,6 +14,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
+//! | [`adoption`] | taking over an instance from another manager |
 //! | `recovery` | clone, rewind, missing WAL |
 //! | `replication` | following, promotion, synchronous standbys, slots, queries to other members |
 //! | [`archive`] | the WAL archive, and the spool of unarchived WAL |
@@ -22,6 +23,7 @@
 //! | `handle`, `sql` | the shared state, and the pool of sessions |
 //! | `util` and the remaining files | settings, errors, [`names`] of files, durable writes, child processes, quoting |
 
+pub mod adoption;
 pub mod archive;
 mod compat;
 mod datadir;

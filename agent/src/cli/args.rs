@@ -1,5 +1,6 @@
 //! The commands and their options. The doc comments here are the text of `--help` and of the man pages.
 
+use super::adopt_args::{AdoptArgs, GenerateArgs};
 use crate::config::{parse_future_time, parse_time};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use jiff::Timestamp;
@@ -40,7 +41,7 @@ pub enum Command {
         #[arg(short = 'i', long)]
         ignore_listen_port: bool,
     },
-    /// Generate a configuration from a running PostgreSQL server
+    /// Generate a configuration from a running PostgreSQL server, or from a Stolon cluster specification
     GenerateConfig(GenerateArgs),
     /// List the members with their role, state and replication lag
     List(ListArgs),
@@ -90,11 +91,17 @@ pub enum Command {
     RebuildStore(RebuildArgs),
     /// Delete a stopped cluster's keys from etcd
     Remove(RemoveArgs),
-    /// Import an existing Patroni or standalone data directory
+    /// Take over a cluster from Patroni, Stolon or pg_auto_failover, or a standalone server
     ///
-    /// Stop Patroni and PostgreSQL on all members first. Run this on the last primary, start its agent, and
-    /// then run it on each standby.
-    Adopt(AdoptArgs),
+    /// With --running, pause and stop Patroni, run this on each standby and then on the primary, start the agents and
+    /// resume. Otherwise stop PostgreSQL on all members, run this on the last primary, start its agent, and then run
+    /// it on each standby.
+    Adopt {
+        #[command(flatten)]
+        cluster: Cluster,
+        #[command(flatten)]
+        args: AdoptArgs,
+    },
     /// Print a shell completion script
     Completions {
         /// The shell to generate the script for
@@ -107,19 +114,6 @@ pub enum Command {
     },
     /// Print this program's version and, given a cluster or member names, the members' versions
     Version(Members),
-}
-
-/// The arguments of `generate-config`.
-#[derive(Debug, Args)]
-pub struct GenerateArgs {
-    /// The file to create [default: stdout]
-    pub file: Option<PathBuf>,
-    /// libpq connection string for a superuser of the running server
-    #[arg(long, default_value = "dbname=postgres")]
-    pub dsn: String,
-    /// The etcd endpoints to put into the configuration
-    #[arg(long, value_name = "HOST:PORT,...", default_value = "127.0.0.1:2379")]
-    pub etcd: String,
 }
 
 /// The arguments that select a cluster.
@@ -425,16 +419,6 @@ pub struct RebuildArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// Confirm that all agents are stopped, and that transactions this member lacks may be lost
-    #[arg(long)]
-    pub accept_loss: bool,
-}
-
-/// The arguments of `adopt`.
-#[derive(Debug, Args)]
-pub struct AdoptArgs {
-    #[command(flatten)]
-    pub cluster: Cluster,
-    /// Confirm that all members are stopped, and that transactions the first adopted member lacks may be lost
     #[arg(long)]
     pub accept_loss: bool,
 }

@@ -2,7 +2,7 @@
 //! codes.
 
 mod adopt;
-mod adopt_access;
+mod adopt_args;
 mod args;
 mod cluster;
 mod dsn;
@@ -22,6 +22,7 @@ mod reinit;
 mod reload;
 mod remove;
 mod restart;
+mod stolon;
 mod switchover;
 mod terminal;
 mod validate;
@@ -65,7 +66,7 @@ pub async fn run(command: Command) -> Code {
         Command::Reinit(args) => reinit::run(&args).await,
         Command::RebuildStore(args) => rebuild::run(&args).await,
         Command::Remove(args) => remove::run(&args).await,
-        Command::Adopt(args) => adopt::run(&args).await,
+        Command::Adopt { cluster, args } => adopt::run(&cluster, &args).await,
     };
     match result {
         Ok(()) => Code::Done,

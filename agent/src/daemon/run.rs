@@ -12,7 +12,7 @@ use crate::control::restart::RestartScheduler;
 use crate::control::switchover::SwitchoverScheduler;
 use crate::host::clock::{BootClock, now};
 use crate::host::{machine, random, systemd};
-use crate::instance::{InstanceManager, preflight};
+use crate::instance::{InstanceManager, adoption, preflight};
 use crate::patroni;
 use crate::peer::client::{Credentials, PeerClient};
 use crate::status::StatusHandle;
@@ -63,6 +63,7 @@ async fn run(settings: Settings, source: Source, document: Value, signals: Signa
         HostResources::acquire(&settings).await?;
     let watchdog = startup::probe_watchdog(&settings, &data_dir, &run_dir);
     let client = StoreClient::for_agent(&settings, &run_dir)?;
+    adoption::check_start(&client, &settings, &run_dir).await?;
     let candidates = dynamic_config::at_start(&client, &run_dir).await;
     let chosen = startup::choose_dynamic_config(&source, candidates, &data_dir, &run_dir).await;
     let (as_read, document, dynamic) = chosen.unwrap_or((settings, document, None));

@@ -13,11 +13,12 @@
 //! | `operations`, `reconfigure` | perform one operation; apply changed settings between operations |
 //! | `monitor` | probes, hang detection, storage checks, progress |
 //! | `replication`, [`archive`] | the upstream connection, slots, member addresses; the WAL archive |
-//! | [`preflight`] | checks before anything is changed |
+//! | [`preflight`], [`adoption`] | checks before anything is changed; an instance that is being adopted |
 //! | `datadir`, `fencing` | the state file, loss reports, set-aside directories; the guard's client |
 //! | `context`, `adapter`, `convert`, `timing` | shared handles, adapter settings, type conversions, timeouts |
 
 mod adapter;
+pub mod adoption;
 pub mod archive;
 mod context;
 mod convert;

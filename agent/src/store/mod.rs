@@ -3,6 +3,7 @@
 //! Only [`etcd`] knows the store's protocol. The other modules are written against [`backend::Backend`], and the
 //! rest of the agent uses the store-neutral names exported here.
 
+pub mod adoption;
 pub mod backend;
 pub mod directory;
 pub mod dynamic_config;
@@ -14,7 +15,7 @@ pub mod snapshot;
 pub mod switchover;
 
 pub use backend::StoreError;
-pub use etcd::{EtcdClient as StoreClient, Membership, check_v2_before_adoption};
+pub use etcd::{EtcdClient as StoreClient, Membership};
 #[cfg(test)]
 pub use etcd::{saved_cluster_id, testing};
 pub use patroni_keys::Published;

@@ -3,6 +3,7 @@
 //! The checks only observe the world, so they add no states to the model checker.
 
 mod adopt;
+mod adopt_running;
 mod clone_source;
 mod etcd_maintenance;
 mod etcd_membership;
@@ -23,6 +24,7 @@ const INTERVAL_US: u64 = 2_000_000;
 #[derive(Clone, Debug)]
 pub(crate) struct Policies {
     adopt: adopt::Check,
+    adopt_running: adopt_running::Check,
     clone_source: clone_source::Check,
     etcd_maintenance: etcd_maintenance::Check,
     etcd_membership: etcd_membership::Check,
@@ -40,6 +42,7 @@ impl Policies {
     pub(crate) fn new(seed: u64) -> Policies {
         Policies {
             adopt: adopt::Check::default(),
+            adopt_running: adopt_running::Check::default(),
             clone_source: clone_source::Check::default(),
             etcd_maintenance: etcd_maintenance::Check::new(seed),
             etcd_membership: etcd_membership::Check::new(seed),
@@ -64,6 +67,7 @@ impl Policies {
         self.etcd_maintenance.advance().map_err(violated("I29", "etcd maintenance"))?;
         let rng = &mut self.rng;
         self.adopt.advance(world, rng).map_err(violated("I21", "adoption"))?;
+        self.adopt_running.advance(world, rng).map_err(violated("I31", "running adoption"))?;
         self.clone_source.advance(world, rng).map_err(violated("I22", "clone source"))?;
         self.slots.advance(world, rng).map_err(violated("I23", "replication slots"))?;
         self.supervision.advance(world, rng).map_err(violated("I24", "supervision"))?;

@@ -96,11 +96,10 @@ fn v2_keyspace(cluster: &Cluster) -> Result<()> {
     };
     refusal("still registered")?;
     v2("rm /service/lab/members/old")?;
-    refusal(r#"{"ttl":7}"#)?;
-    cluster.dcs(json!({ "ttl": 7 }));
     adopted.cli(&["adopt", "--accept-loss"])?.checked()?;
     adopted.start()?;
     adopted.wait_ok("/primary")?;
+    ensure!(adopted.get("/config")?.body["ttl"] == 7, "the dynamic configuration was not imported");
 
     unrelated.configure(json!({ "scope": "other" }));
     unrelated.start()?;

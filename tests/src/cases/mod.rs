@@ -12,6 +12,7 @@ mod guard;
 pub mod harness;
 mod health;
 mod logs;
+mod migrate;
 mod reconfigure;
 mod rejoin;
 mod sql;
@@ -43,6 +44,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("health", health::CASES),
     ("reconfigure", reconfigure::CASES),
     ("logs", logs::CASES),
+    ("migrate", migrate::CASES),
 ];
 
 /// The cases selected by names of cases or areas, `quick` or `all`.

@@ -1,9 +1,8 @@
 //! The state that the archive tasks share, and the part of it that survives a restart.
 
 use super::survey::{Survey, is_done, number};
-use crate::instance::datadir::offline::OfflineInstance;
 use primacy_core::archive::Ledger;
-use primacy_core::instance::PersistentState;
+use primacy_core::instance::{Data, PersistentState};
 use primacy_core::{DataDirId, Epoch};
 use primacy_postgres::archive::{ArchiverStats, Lookup};
 use primacy_postgres::{Error, Instant, Postgres, files, format};
@@ -128,11 +127,15 @@ impl State {
 ///
 /// # Errors
 /// If the state cannot be written.
-pub async fn record_adoption(offline: &OfflineInstance, saved: &PersistentState) -> anyhow::Result<()> {
-    let Some(&(timeline, nonce)) = saved.lineage.last().filter(|_| !offline.standby) else { return Ok(()) };
-    let consecutive = (1..).map(Epoch).take_while(|number| offline.data.forks.contains_key(number));
+pub async fn record_adoption(
+    postgres: &Postgres,
+    data: &Data,
+    saved: &PersistentState,
+) -> anyhow::Result<()> {
+    let Some(&(timeline, nonce)) = saved.lineage.last() else { return Ok(()) };
+    let consecutive = (1..).map(Epoch).take_while(|number| data.forks.contains_key(number));
     let mut ledger = Ledger::default();
     (ledger.timeline, ledger.nonce, ledger.histories) =
         (timeline, nonce, consecutive.last().unwrap_or_default());
-    Persistent { ledger, led: Some((timeline, saved.copy)), gap: None }.store(&offline.postgres).await
+    Persistent { ledger, led: Some((timeline, saved.copy)), gap: None }.store(postgres).await
 }

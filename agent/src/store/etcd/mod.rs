@@ -20,4 +20,4 @@ pub use client::EtcdClient;
 #[cfg(test)]
 pub use maintenance::saved_cluster_id;
 pub use membership::Membership;
-pub use v2::check_v2_before_adoption;
+pub use v2::read_v2_keys;

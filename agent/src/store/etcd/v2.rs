@@ -1,9 +1,9 @@
-//! Detects a Patroni cluster in etcd's v2 keyspace.
+//! Reads a Patroni cluster in etcd's v2 keyspace.
 //!
 //! With an `etcd` section Patroni uses API v2, whose keys are invisible through API v3. To the agent such a cluster looks like no
 //! cluster, and it would bootstrap a second one under the same name.
 
-use crate::config::{Section, Settings, StoreSettings};
+use crate::config::{Settings, StoreSettings};
 use crate::host::clock::now;
 use crate::http::Connection;
 use crate::telemetry::rate_limit::LogRateLimiter;
@@ -12,6 +12,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::FutureExt;
 use serde::Deserialize;
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
@@ -32,59 +33,32 @@ struct Node {
 }
 
 impl Node {
-    fn child(&self, name: &str) -> Option<&Node> {
-        self.nodes.iter().find(|node| node.key.rsplit('/').next() == Some(name))
-    }
-
-    fn value(&self, name: &str) -> Option<&str> {
-        self.child(name)?.value.as_deref()
-    }
-
     /// Whether any key exists at or below this node. Directories do not count, because they remain after
     /// their keys have expired.
     fn has_keys(&self) -> bool {
         self.value.is_some() || self.nodes.iter().any(Node::has_keys)
     }
 
-    /// Checks that `adopt` loses nothing of this cluster. `in_effect` is the dynamic configuration that it would use.
-    fn check_adoption(&self, system: &str, in_effect: &Section) -> Result<(), String> {
-        let found = format!("Patroni keeps this cluster in etcd's v2 keyspace ({})", self.key);
-        if let Some(other) = self.value("initialize").filter(|other| !["", system].contains(other)) {
-            return Err(format!(
-                "{found} as system {other}, but the data belong to system {system}: correct scope or postgresql.data_dir"
-            ));
-        }
-        if ["leader", "members"].iter().any(|name| self.child(name).is_some_and(Node::has_keys)) {
-            return Err(format!(
-                "{found}, and members are still registered there: stop Patroni on all nodes and wait for its ttl"
-            ));
-        }
-        let stored: Section =
-            serde_json::from_str(self.value("config").unwrap_or("{}")).map_err(|error| {
-                format!("{found}, and its key config is invalid ({error}): correct or remove it")
-            })?;
-        let lost: Section = stored
-            .into_iter()
-            .filter(|(key, value)| key != "pause" && in_effect.get(key) != Some(value))
-            .collect();
-        if lost.is_empty() {
-            return Ok(());
-        }
-        Err(format!(
-            "{found}, and its dynamic configuration would be lost. Put these settings under bootstrap.dcs, then run adopt again: {}",
-            serde_json::Value::Object(lost)
-        ))
+    /// Adds the values at and below this node to `found`, by their full key.
+    fn collect(self, found: &mut BTreeMap<String, String>) {
+        found.extend(self.value.map(|value| (self.key, value)));
+        self.nodes.into_iter().for_each(|node| node.collect(found));
     }
 }
 
-/// Checks that Patroni has left the v2 keyspace in a state that allows adopting the database with this system ID.
+/// The keys that Patroni has in the v2 keyspace, by their name below the cluster's prefix. Returns `None` if there are
+/// none, or if Patroni would use API v3 with these settings.
 ///
 /// # Errors
-/// Says what the operator must do first.
-pub async fn check_v2_before_adoption(settings: &Settings, system: &str) -> Result<(), String> {
-    let Some(keyspace) = Keyspace::of(settings) else { return Ok(()) };
-    let cluster = keyspace.find(&settings.prefix).await?;
-    cluster.map_or(Ok(()), |cluster| cluster.check_adoption(system, &settings.dynamic))
+/// If no etcd member answers.
+pub async fn read_v2_keys(settings: &Settings) -> Result<Option<BTreeMap<String, String>>, String> {
+    let Some(keyspace) = Keyspace::of(settings) else { return Ok(None) };
+    let Some(cluster) = keyspace.find(&settings.prefix).await? else { return Ok(None) };
+    let mut found = BTreeMap::new();
+    cluster.collect(&mut found);
+    let relative =
+        |(key, value): (String, String)| Some((key.strip_prefix(&settings.prefix)?.to_owned(), value));
+    Ok(Some(found.into_iter().filter_map(relative).collect()))
 }
 
 impl Keyspace {
@@ -172,8 +146,8 @@ async fn check_absent(keyspace: Keyspace, prefix: String) -> Result<(), String> 
     let why = match keyspace.find(&prefix).await {
         Ok(None) => return Ok(()),
         Ok(Some(_)) => format!(
-            "Patroni keeps this cluster in etcd's v2 keyspace ({prefix}); stop Patroni and run `primacy adopt` on its last \
-             primary, or use another scope"
+            "Patroni keeps this cluster in etcd's v2 keyspace ({prefix}); migrate it with `primacy adopt`, or use \
+             another scope"
         ),
         Err(why) => why,
     };
