@@ -102,9 +102,8 @@ impl Candidate {
 /// If an agent or another command holds the lock.
 pub fn lock(settings: &Settings) -> anyhow::Result<File> {
     directories::check_user()?;
-    let (_, data_dir, _) = open(settings)?;
-    directories::check_owner(&directories::resolve(&data_dir)?)?;
-    directories::lock(&directories::run_dir(&data_dir)?)
+    open(settings)?;
+    Ok(directories::claim(&settings.postgres.data_dir, settings.postgres.run_dir.as_deref())?.lock)
 }
 
 /// The adapter, the resolved data directory and the run directory.
@@ -114,7 +113,7 @@ fn open(settings: &Settings) -> anyhow::Result<(Postgres, PathBuf, PathBuf)> {
     let data_dir =
         data_dir.canonicalize().with_context(|| format!("postgresql.data_dir: {}", data_dir.display()))?;
     settings.postgres.data_dir.clone_from(&data_dir);
-    let run_dir = directories::run_dir_of(&data_dir);
+    let run_dir = settings.postgres.run_dir();
     Ok((adapter::create(&settings, run_dir.clone())?, data_dir, run_dir))
 }
 

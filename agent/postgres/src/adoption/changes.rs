@@ -119,7 +119,7 @@ impl Postgres {
         parameters.extend(retained(&settings.data_dir.join("postgresql.auto.conf")));
         let mut set = |name: &str, value: String| parameters.insert(name.to_owned(), value);
         let text = |path: &PathBuf| path.to_string_lossy().into_owned();
-        set("unix_socket_directories", sockets.iter().map(text).collect::<Vec<_>>().join(","));
+        set("unix_socket_directories", settings.socket_list(&sockets));
         set("hba_file", text(&settings.data_dir.join("pg_hba.conf")));
         set("restore_command", settings.restore_command.clone().filter(|_| !primary).unwrap_or_default());
         if !config.pg_ident.is_empty() {

@@ -6,6 +6,7 @@ use crate::cli::args::Cluster;
 use crate::cli::cluster::{read_store, settings, source, store_client};
 use crate::cli::failure::{Code, Failure};
 use crate::config::{Section, Settings, pause};
+use crate::daemon::checks;
 use crate::instance::adoption::{Candidate, step_deadline};
 use crate::instance::{preflight, try_parameters};
 use crate::store::adoption::FormerKeys;
@@ -63,6 +64,11 @@ impl Source {
         let (settings, postgres) = (&self.settings, &local.postgres);
         report.check(preflight::check_keys(settings, false));
         report.check(try_parameters(settings).await);
+        // An agent that cannot start would leave the adopted cluster without a manager.
+        let findings = checks::findings(settings, true).await.into_iter();
+        report.blockers.extend(
+            findings.filter(|found| found.stops_agent || found.name == "pg_hba").map(|found| found.message),
+        );
         report.ignored.clone_from(&settings.ignored);
         let config_file =
             local.server.as_ref().map_or_else(|| former_config(settings), |it| it.config_file.clone());
