@@ -21,9 +21,9 @@ pub(super) fn deb(hosts: &Hosts) -> Result<String> {
     check_files(host, "/usr")?;
     let refusal = host.sh("! systemctl start primacy 2>&1")?;
     ensure!(refusal.contains("Assertion failed"), "starting the unit without a configuration: {refusal}");
-    host.sh(
-        "apt-get satisfy --simulate --no-install-recommends \"$(dpkg-query -Wf '${Recommends}' primacy)\"",
-    )?;
+    // The image stands for a host on which apt has installed the recommended packages.
+    let plan = host.sh("apt-get satisfy --simulate \"$(dpkg-query -Wf '${Recommends}' primacy)\"")?;
+    ensure!(plan.contains(" 0 newly installed"), "the image lacks a recommended package: {plan}");
     Ok("systemd-analyze accepts the units".to_owned())
 }
 

@@ -26,12 +26,16 @@ fn postgres_cgroup(cluster: &Cluster, host: &Host) -> Result<String> {
 pub(super) fn doctor(hosts: &Hosts) -> Result<String> {
     let mut warnings = std::collections::BTreeSet::new();
     for host in &hosts.all {
-        // The exit code is 1 for warnings, which depend on the speed of the machine.
-        let report: Value = serde_json::from_str(&host.sh("primacy doctor -o json || [ $? = 1 ]")?)?;
-        for finding in report["findings"].as_array().with_context(|| format!("no findings in {report}"))? {
-            ensure!(finding["severity"] != "critical", "on {}: {finding}", host.name);
-            if finding["severity"] == "warning" {
-                warnings.insert(finding["check"].to_string());
+        // Warnings are only reported, because they depend on the speed and the free space of the machine.
+        let report: Value = serde_json::from_str(&host.sh("primacy doctor -o json || :")?)?;
+        for check in report["checks"].as_array().with_context(|| format!("no checks in {report}"))? {
+            ensure!(
+                check["status"] != "critical" && check["status"] != "unknown",
+                "on {}: {check}",
+                host.name
+            );
+            if check["status"] == "warning" {
+                warnings.insert(check["id"].to_string());
             }
         }
     }

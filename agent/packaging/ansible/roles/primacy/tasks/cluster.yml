@@ -1,11 +1,12 @@
 ---
 # Asking every host, and not only those of the play, keeps `--limit NEW_HOST` from creating a second cluster.
-- name: Look for existing members
+- name: Look for existing members  # noqa: run-once[task]
   ansible.builtin.stat:
     path: "{{ primacy_config_file }}"
     get_checksum: false
   delegate_to: "{{ item }}"
   loop: "{{ primacy_hosts }}"
+  run_once: true
   ignore_unreachable: true
   register: primacy_files
 

@@ -16,6 +16,7 @@
   block:
     - name: List the installed packages
       ansible.builtin.package_facts:
+        manager: apt
 
     - name: Install PostgreSQL and etcd without starting their services
       ansible.builtin.apt:
