@@ -148,6 +148,18 @@ impl Client {
         Ok(())
     }
 
+    /// Replaces the discovered members, for a caller that knows the cluster's member list.
+    pub fn set_others(&self, others: &[Endpoint]) {
+        let configured = &self.shared.endpoints;
+        let mut rotation = self.rotation();
+        rotation.retain(|(endpoint, _)| configured.contains(endpoint) || others.contains(endpoint));
+        for endpoint in others {
+            if rotation.iter().all(|(known, _)| known != endpoint) {
+                rotation.push((endpoint.clone(), Resolver::default()));
+            }
+        }
+    }
+
     /// The configured endpoints, in rotation order.
     pub fn endpoints(&self) -> &[Endpoint] {
         &self.shared.endpoints
@@ -395,14 +407,16 @@ impl Client {
     async fn choose_cluster(&self, end: Instant) -> Result<u64, Error> {
         let mut results = self.query_all_endpoints(end).await;
         results.sort_by_key(|(index, _)| *index);
+        let (earlier, count) = (self.shared.config.cluster, self.endpoints().len());
         let (mut responses, mut failed) = (Vec::new(), None);
         for (index, result) in results {
             match result {
-                Ok(id) => responses.push((self.endpoints()[index].clone(), id)),
+                Ok(id) if index < count => responses.push((self.endpoints()[index].clone(), id)),
+                Ok(id) if earlier == Some(id) => return Ok(id),
+                Ok(_) => {}
                 Err(error) => failed = failed.or(Some(error)),
             }
         }
-        let (earlier, count) = (self.shared.config.cluster, self.endpoints().len());
         if let (true, Some(error)) = (responses.is_empty(), failed) {
             // Discovered members never determine the cluster ID, but they can serve requests for the one that
             // is already known.
@@ -417,7 +431,7 @@ impl Client {
     }
 
     /// Queries the cluster ID of every configured endpoint, and returns the results with the endpoints'
-    /// indexes.
+    /// indexes. Discovered members are included if there is an earlier ID for them to confirm.
     ///
     /// Once one endpoint has responded, the others are awaited until twice its response time or half of
     /// `try_timeout` has elapsed since the start, whichever is longer.
@@ -425,10 +439,13 @@ impl Client {
         let started = Instant::now();
         let available = end.saturating_duration_since(started);
         let mut queries = JoinSet::new();
-        for index in 0..self.endpoints().len() {
+        let mut endpoints: Vec<_> = self.rotation().iter().map(|(endpoint, _)| endpoint.clone()).collect();
+        if self.shared.config.cluster.is_none() {
+            endpoints.truncate(self.endpoints().len());
+        }
+        for (index, endpoint) in endpoints.iter().enumerate() {
             // Using the current connection saves a handshake.
-            let current =
-                Some(self.connection()).filter(|current| *current.endpoint() == self.endpoints()[index]);
+            let current = Some(self.connection()).filter(|current| current.endpoint() == endpoint);
             let (connection, client) =
                 (current.unwrap_or_else(|| Arc::new(self.connection_to(index))), self.clone());
             let end =

@@ -131,7 +131,7 @@ pub(crate) fn kv_client(link: Link) -> KvClient<Link> {
     KvClient::new(link).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
-async fn range(link: Link, request: pb::RangeRequest) -> Result<Range, Status> {
+pub(crate) async fn range(link: Link, request: pb::RangeRequest) -> Result<Range, Status> {
     let response = kv_client(link).range(request).await?.into_inner();
     Ok(Range { header: Header::read(response.header)?, entries: KeyValue::read_all(response.kvs) })
 }

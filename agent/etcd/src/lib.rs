@@ -14,6 +14,7 @@
 //!   (now or later). When in doubt, the outcome is reported as unknown.
 //! - **Authentication.** With [`Config::user`], every request carries an auth token. An expired token is renewed
 //!   within the same attempt.
+//! - **Administration.** [`Admin`] sends membership and maintenance requests to one chosen member.
 //! - **Linearizable reads only.** There is no way to read a member's local, possibly stale, data.
 //!
 //! Dropping a call's future leaves the outcome of that call unknown. The crate needs a tokio runtime with I/O and
@@ -40,6 +41,7 @@
 //! # }
 //! ```
 
+mod admin;
 mod client;
 mod compare;
 mod compat;
@@ -62,6 +64,7 @@ mod timeouts;
 mod txn;
 mod watch;
 
+pub use admin::{Admin, Alarm, AlarmKind, SnapshotStream};
 pub use client::Client;
 pub use compare::{Compare, Is};
 pub use config::{Config, User};

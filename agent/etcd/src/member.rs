@@ -66,7 +66,7 @@ impl Client {
     }
 }
 
-async fn status(link: Link) -> Result<Status, tonic::Status> {
+pub(crate) async fn status(link: Link) -> Result<Status, tonic::Status> {
     let response = MaintenanceClient::new(link).status(pb::StatusRequest {}).await?.into_inner();
     Ok(Status {
         header: Header::read(response.header)?,
@@ -89,7 +89,7 @@ async fn member_list(link: Link) -> Result<Vec<Member>, tonic::Status> {
 }
 
 impl Member {
-    fn read(member: pb::Member) -> Member {
+    pub(crate) fn read(member: pb::Member) -> Member {
         Member {
             id: member.id,
             name: member.name,
