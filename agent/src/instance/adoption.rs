@@ -50,7 +50,7 @@ impl Candidate {
         let (postgres, data_dir, run_dir) = open(settings)?;
         directories::check_owner(&data_dir)?;
         let saved = state_file::load(&data_dir, &run_dir)?;
-        let server = postgres.survey(step_deadline()).await;
+        let server = postgres.running_server(step_deadline()).await;
         let server =
             server.context("could not query PostgreSQL; check postgresql.authentication.superuser")?;
         let (data, standby) = match &server {
@@ -134,7 +134,8 @@ pub async fn check_start(store: &impl Backend, settings: &Settings, run_dir: &Pa
     let (postgres, _, _) = open(settings)?;
     if postgres.postmaster_pid().is_some() {
         // A Patroni that was started again has replaced the configuration.
-        let is_own = postgres.survey(step_deadline()).await?.is_some_and(|server| server.has_own_config);
+        let is_own =
+            postgres.running_server(step_deadline()).await?.is_some_and(|server| server.has_own_config);
         ensure!(
             is_own && postgres.identity().is_some(),
             "the adoption of this member was interrupted or undone; stop Patroni and repeat `primacy adopt --running`"

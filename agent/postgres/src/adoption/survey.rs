@@ -103,7 +103,7 @@ impl Postgres {
     ///
     /// # Errors
     /// If the server refuses the superuser both on its socket and over TCP, or does not answer by the deadline.
-    pub async fn survey(&self, deadline: Instant) -> Result<Option<RunningServer>, Error> {
+    pub async fn running_server(&self, deadline: Instant) -> Result<Option<RunningServer>, Error> {
         if self.postmaster_pid().is_none() {
             return Ok(None);
         }
