@@ -1,0 +1,46 @@
+//! The read-only REST API of a witness.
+
+use super::response::ApiResponse;
+use crate::config::Settings;
+use crate::patroni;
+use crate::status::etcd::EtcdReport;
+use axum::Router;
+use axum::http::StatusCode;
+use axum::routing::get;
+use serde_json::json;
+use tokio::sync::watch;
+
+/// Every other path fails with 503, so that a load balancer never takes a witness for a database.
+pub fn router(settings: &Settings, report: &watch::Receiver<EtcdReport>) -> Router {
+    let route = |respond: fn(&Settings, &EtcdReport) -> ApiResponse| {
+        let (settings, report) = (settings.clone(), report.clone());
+        get(move || std::future::ready(respond(&settings, &report.borrow().clone())))
+    };
+    Router::new()
+        .route("/liveness", route(|_, _| ApiResponse::empty(StatusCode::OK)))
+        .route("/readiness", route(|_, report| ApiResponse::empty(readiness(report))))
+        .route("/patroni", route(status))
+        .route("/metrics", route(metrics))
+        .fallback(async || ApiResponse::unavailable("this node is a witness; it runs no PostgreSQL"))
+}
+
+fn readiness(report: &EtcdReport) -> StatusCode {
+    if report.is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+}
+
+fn status(settings: &Settings, report: &EtcdReport) -> ApiResponse {
+    let state = if report.is_healthy {
+        "running"
+    } else if report.is_running {
+        "starting"
+    } else {
+        "stopped"
+    };
+    let patroni = json!({"scope": settings.scope, "name": settings.name.as_str()});
+    ApiResponse::json(StatusCode::OK, &json!({"state": state, "role": "witness", "patroni": patroni}))
+}
+
+fn metrics(settings: &Settings, report: &EtcdReport) -> ApiResponse {
+    let body = patroni::witness_metrics(report, settings);
+    ApiResponse { code: StatusCode::OK, content_type: "text/plain; version=0.0.4; charset=utf-8", body }
+}

@@ -1,0 +1,75 @@
+//! `primacy etcd`: shows and administers etcd.
+
+mod recover;
+mod status;
+
+use super::args::Cluster;
+use super::cluster::settings;
+use super::etcd_args::{Config, EtcdCommand};
+use super::failure::{Code, Failure};
+use super::terminal::{confirmed, print};
+use crate::store::managed;
+
+pub async fn run(command: &EtcdCommand) -> Result<(), Failure> {
+    let read = |config: &Config| settings(&Cluster { config: config.config.clone(), scope: None });
+    match command {
+        EtcdCommand::Status { config, format } => status::run(&read(config)?, *format).await,
+        EtcdCommand::Leave { config, force } => {
+            let settings = read(config)?;
+            confirm(*force, &format!("Take {} out of the etcd cluster and stop its etcd?", settings.name))?;
+            report_removal(settings.name.as_str(), managed::leave(&settings).await?)
+        }
+        EtcdCommand::Remove { config, member, force } => {
+            let settings = read(config)?;
+            confirm(*force, &format!("Remove {member} from the etcd cluster?"))?;
+            let voters = managed::remove(&settings, member).await?.ok_or_else(|| {
+                Failure::not_done(format!(
+                    "etcd has no member {member:?}; `primacy etcd status` lists the members"
+                ))
+            })?;
+            report_removal(member, voters)
+        }
+        EtcdCommand::Snapshot { config, file } => {
+            let bytes = managed::save_snapshot(&read(config)?, file).await?;
+            print(&format!("saved {} ({})", file.display(), status::size(bytes)))
+        }
+        EtcdCommand::Defrag { config } => {
+            let report = |name: &str, before, after| {
+                // A closed stdout must not end the command while it holds etcd's maintenance lock.
+                let _ = print(&format!("{name}: {} -> {}", status::size(before), status::size(after)));
+            };
+            Ok(managed::defragment(&read(config)?, report).await?)
+        }
+        EtcdCommand::Recover { config, snapshot, accept_loss } => {
+            recover::run(&read(config)?, snapshot.as_deref(), *accept_loss).await
+        }
+        EtcdCommand::Stop { config } => match read(config)?.store.managed {
+            Some(etcd) if managed::stop(&etcd).await? => print("stopped etcd"),
+            Some(_) | None => Ok(()),
+        },
+    }
+}
+
+fn confirm(force: bool, question: &str) -> Result<(), Failure> {
+    if force || confirmed(question) { Ok(()) } else { Err(Failure::unconfirmed("--force")) }
+}
+
+fn report_removal(member: &str, voters: usize) -> Result<(), Failure> {
+    if voters == 2 {
+        eprintln!(
+            "warning: etcd has two voting members, and stops if either fails; join another node or a witness"
+        );
+    }
+    print(&format!("{member} is no longer an etcd member; voting members: {voters}"))
+}
+
+impl From<managed::Error> for Failure {
+    fn from(error: managed::Error) -> Failure {
+        let code = match error {
+            managed::Error::Unreachable(_) => Code::Unreachable,
+            managed::Error::Unknown(_) => Code::Unknown,
+            managed::Error::NotDone(_) => Code::NotDone,
+        };
+        Failure(code, error.to_string())
+    }
+}

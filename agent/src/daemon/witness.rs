@@ -1,0 +1,59 @@
+//! The agent of a witness: a node that runs an etcd member and no PostgreSQL.
+
+use super::signals::Signals;
+use crate::api;
+use crate::config::{Settings, Source};
+use crate::host::{directories, systemd};
+use crate::store::managed::Supervision;
+use crate::telemetry;
+use anyhow::Context;
+use primacy_tls::Server;
+use tokio::sync::watch;
+
+/// Supervises etcd until the agent is told to stop.
+pub(super) async fn run(settings: Settings, source: Source, signals: Signals) -> anyhow::Result<()> {
+    let Signals { shutdown: [mut terminate, mut interrupt], mut hangup, .. } = signals;
+    directories::check_user()?;
+    let listen = settings.rest.listen.to_string();
+    let listener = tokio::net::TcpListener::bind(&listen).await.and_then(tokio::net::TcpListener::into_std);
+    let listener = listener.with_context(|| format!("could not listen on {listen} (restapi.listen)"))?;
+    let tls = watch::Sender::new(settings.rest.server()?);
+    let etcd = Supervision::start(&settings).await?;
+    let router = api::witness::router(&settings, &etcd.report());
+    let gate =
+        api::start_router(listener, router, tls.subscribe()).context("could not start the REST API")?;
+    gate.open();
+
+    let version = env!("CARGO_PKG_VERSION");
+    tracing::info!(name = %settings.name, scope = settings.scope, version, "witness started");
+    systemd::notify_ready();
+    let mut replaced = std::pin::pin!(etcd.replaced());
+    loop {
+        tokio::select! {
+            _ = terminate.recv() => break,
+            _ = interrupt.recv() => break,
+            () = &mut replaced => break,
+            _ = hangup.recv() => if let Err(error) = reload(&source, &settings, &tls) {
+                tracing::error!("could not reload the configuration; keeping the previous one: {error:#}");
+            },
+        }
+    }
+    tracing::info!("shutting down; etcd keeps running");
+    systemd::notify_stopping();
+    gate.close().await;
+    etcd.finish().await
+}
+
+/// Applies the settings of the log and of the REST API's TLS.
+fn reload(source: &Source, running: &Settings, tls: &watch::Sender<Option<Server>>) -> anyhow::Result<()> {
+    let (new, _) = source.read(None).map_err(anyhow::Error::msg)?;
+    tls.send_replace(new.rest.server()?);
+    telemetry::reconfigure(&new.log);
+    tracing::info!("reloaded the configuration");
+    if (&new.name, new.witness, &new.store, &new.rest.listen)
+        != (&running.name, true, &running.store, &running.rest.listen)
+    {
+        tracing::warn!("changes of name, etcd3, primacy and restapi.listen need a restart of the agent");
+    }
+    Ok(())
+}

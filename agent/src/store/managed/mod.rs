@@ -1,0 +1,34 @@
+//! Managed etcd: the agent runs one etcd member on its host.
+//!
+//! The decisions are made by [`primacy_core::policy::etcd`]. These modules observe the cluster and carry them out.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | `handle` | the supervisor's thread, and its connection to the agent |
+//! | `launch`, `upkeep` | the supervisor while etcd is stopped, and while it runs |
+//! | `supervisor`, `sampler` | the state that those two share; latency measurements |
+//! | `commands`, `recovery` | the operations behind `primacy etcd` |
+//! | `observer`, `lock`, `snapshots` | requests to the cluster |
+//! | `process`, `command_line`, `program`, `local` | the etcd process and its files |
+
+mod command_line;
+mod commands;
+mod handle;
+mod launch;
+mod local;
+mod lock;
+mod observer;
+mod process;
+mod program;
+mod recovery;
+mod sampler;
+mod snapshots;
+mod supervisor;
+mod upkeep;
+
+pub use commands::{
+    Error, check_host, check_ports, defragment, leave, remove, running_timing, save_snapshot, stop,
+};
+pub use handle::Supervision;
+pub use program::find_program;
+pub use recovery::Recovery;

@@ -1,0 +1,200 @@
+//! Replaces an etcd cluster that has lost its quorum for good.
+//!
+//! The old keys are copied into a **new** cluster with another ID. etcd's `--force-new-cluster` would keep the ID, so
+//! agents could not tell the recovered cluster from old members that return, and it fails on a learner's data.
+//!
+//! The copy may be stale, so it never decides who leads: the lease and the quorum record of every PostgreSQL cluster are
+//! left out, and the caller supplies new ones for its own.
+
+use super::command_line::{Options, Origin};
+use super::local::{BOOTSTRAP, DATABASE, LEFT, LocalEtcd, create_dir, remove_tree};
+use super::observer::{TIMEOUT, replacement_key};
+use super::process::{Lifetime, Process};
+use super::program::find_program;
+use super::snapshots;
+use crate::config::{Address, Settings};
+use crate::host::random;
+use crate::store::etcd::roster::{Roster, RosterEntry};
+use crate::store::etcd::{EtcdClient, last_used_cluster_id};
+use crate::store::paths::Paths;
+use crate::store::snapshot::Snapshot;
+use anyhow::{Context, anyhow, bail, ensure};
+use primacy_core::policy::etcd::timing::Timeouts;
+use primacy_core::store::{Key, Record};
+use primacy_etcd::{Instant, KeyValue, Keys};
+use primacy_postgres::files;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The time limit for a temporary etcd to open its database.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A recovery in progress. No agent can start on this host while it exists.
+pub struct Recovery {
+    local: LocalEtcd,
+    _claim: File,
+}
+
+/// The old cluster's keys.
+#[derive(Default)]
+pub struct OldKeys {
+    /// The file that they were read from; `None` if this host has none.
+    pub source: Option<PathBuf>,
+    /// The keys of this PostgreSQL cluster.
+    pub cluster: Snapshot,
+    all: Vec<KeyValue>,
+}
+
+impl Recovery {
+    /// # Errors
+    /// If etcd is not managed, or the agent or etcd is running on this host.
+    pub fn begin(settings: &Settings) -> anyhow::Result<Recovery> {
+        let local = LocalEtcd::of(settings).context(
+            "this configuration has no primacy.etcd section; restore the external etcd, then run `primacy rebuild-store`",
+        )?;
+        let _claim = local.claim()?;
+        if Process::find(&local.config.data_dir)?.is_some() {
+            bail!("etcd is running on this host; run `primacy etcd stop` on every host first");
+        }
+        local.check_ports()?;
+        Ok(Recovery { local, _claim })
+    }
+
+    /// The name, if known, and the client address of each other member of the old cluster.
+    pub fn other_members(&self) -> Vec<(String, Address)> {
+        let known = self.local.roster().unwrap_or_default().members;
+        let known = known.into_iter().filter_map(|member| Some((member.name, member.endpoint?)));
+        let configured = self.local.settings.store.endpoints.iter().map(|text| (text.clone(), text.clone()));
+        let mut others: Vec<(String, Address)> = Vec::new();
+        for (name, endpoint) in known.chain(configured) {
+            let Ok(crate::config::Endpoint { address, .. }) = endpoint.parse() else { continue };
+            if address != self.local.config.client && others.iter().all(|(_, other)| *other != address) {
+                others.push((name, address));
+            }
+        }
+        others
+    }
+
+    /// Reads the old keys from `snapshot`, else from the local database, else from the newest automatic snapshot.
+    /// The file itself is not changed.
+    ///
+    /// # Errors
+    /// If the file is damaged.
+    pub async fn read(&self, snapshot: Option<&Path>) -> anyhow::Result<OldKeys> {
+        let own = Some(self.local.data().join(DATABASE)).filter(|path| snapshot.is_none() && path.exists());
+        let newest = snapshots::list(&self.local)?.pop();
+        let Some(source) = snapshot.map(Path::to_owned).or(own.clone()).or(newest) else {
+            return Ok(OldKeys::default());
+        };
+        let scratch = self.scratch()?;
+        let copy = scratch.join(DATABASE);
+        create_dir(copy.parent().unwrap_or(&scratch))?;
+        let read = async {
+            match own {
+                Some(_) => fs::copy(&source, &copy)
+                    .with_context(|| format!("could not copy {}", source.display()))?,
+                None => snapshots::extract(&source, &mut File::create(&copy)?)?,
+            };
+            // etcd serves reads from a database that it finds when it creates a cluster.
+            let keys = self.with_etcd(&scratch, async |client| {
+                let all = client.etcd.read(Keys::prefix(""), Instant::now() + TIMEOUT).await?.entries;
+                Ok(OldKeys { source: Some(source.clone()), cluster: Snapshot::read(client).await?, all })
+            });
+            keys.await.with_context(|| {
+                format!("could not read {}; pass another file with --snapshot", source.display())
+            })
+        };
+        let keys = read.await;
+        remove_tree(&scratch)?;
+        keys
+    }
+
+    /// Creates the new cluster with this host as its only member, and leaves it stopped. The old data is set
+    /// aside only once the new data is complete.
+    ///
+    /// # Errors
+    /// If etcd or the disk fails. The recovery can then be repeated.
+    pub async fn create(self, old: &OldKeys, records: &[Record]) -> anyhow::Result<()> {
+        let (local, scratch) = (&self.local, self.scratch()?);
+        let relative = Paths { prefix: "/".to_owned() };
+        let omitted = [Key::Reign, Key::Rule, Key::Switchover].map(|key| relative.of(&key));
+        let is_kept = |entry: &&KeyValue| {
+            entry.lease.is_none() && !omitted.iter().any(|end| entry.key.ends_with(end.as_bytes()))
+        };
+        let kept = old.all.iter().filter(is_kept).map(|entry| (entry.key.clone(), entry.value.clone()));
+        let replaced = local
+            .roster()
+            .map(|roster| roster.cluster_id)
+            .into_iter()
+            .chain(last_used_cluster_id(&local.settings));
+        let replaced = replaced.map(|id| (replacement_key(id).into_bytes(), local.name().into()));
+        let keys: Vec<(Vec<u8>, Vec<u8>)> = kept.chain(replaced).collect();
+        let header = self.with_etcd(&scratch, async |client| {
+            for (key, value) in keys {
+                client.etcd.put(key, value, None, Instant::now() + TIMEOUT).await?;
+            }
+            ensure!(
+                Snapshot::read(client).await?.write_records(client, records).await?,
+                "an agent is using the new etcd"
+            );
+            Ok(client.etcd.read(Keys::one("/"), Instant::now() + TIMEOUT).await?.header)
+        });
+        let header = header.await?;
+        let (name, endpoint) = (local.name().to_owned(), Some(local.config.client.to_string()));
+        let me = RosterEntry {
+            id: header.member_id,
+            name,
+            peer_url: local.peer_url(),
+            endpoint,
+            is_learner: false,
+        };
+        local.set_marker(BOOTSTRAP, false)?;
+        local.set_marker(LEFT, false)?;
+        local.set_data_aside()?;
+        let roster = Roster {
+            cluster_id: header.cluster_id,
+            member_id: Some(me.id),
+            was_voter: true,
+            members: vec![me],
+        };
+        roster.save(&local.config.data_dir)?;
+        fs::rename(&scratch, local.data())
+            .with_context(|| format!("could not rename {}", scratch.display()))?;
+        Ok(files::sync_parent(&scratch)?)
+    }
+
+    fn scratch(&self) -> anyhow::Result<PathBuf> {
+        let path = self.local.path("recovery");
+        remove_tree(&path)?;
+        create_dir(&path).map(|()| path)
+    }
+
+    /// Runs a new cluster of one member on `data` for the duration of `work`.
+    async fn with_etcd<T>(
+        &self,
+        data: &Path,
+        work: impl AsyncFnOnce(&EtcdClient) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let local = &self.local;
+        let (program, _) = find_program(&local.config)?;
+        let arguments = Options::new(local, Timeouts::DEFAULT).arguments(
+            local,
+            data,
+            Origin::New(random::nonzero_u64()?),
+        );
+        let client = EtcdClient::for_endpoint(&local.settings, &local.config.client)?;
+        // If the command is interrupted, no agent must take this etcd for the member.
+        let process = Process::spawn(&local.config.data_dir, Lifetime::Caller, &program, &arguments)?;
+        let started = async {
+            client.etcd.read(Keys::one("/"), Instant::now() + START_TIMEOUT).await?;
+            work(&client).await
+        };
+        let result = tokio::select! {
+            exit = process.exited() => return Err(anyhow!(exit)),
+            result = started => result,
+        };
+        process.stop().await?;
+        result
+    }
+}

@@ -1,0 +1,270 @@
+//! Keeps etcd running, and carries out the membership changes and maintenance tasks that the policies choose.
+
+use super::local::BOOTSTRAP;
+use super::lock::{Lock, TASK_TIMEOUT};
+use super::observer::{Answer, Observation, TIMEOUT};
+use super::snapshots;
+use super::supervisor::{INTERVAL, SHORT_INTERVAL, Supervisor};
+use crate::host::clock::now;
+use anyhow::bail;
+use primacy_core::Span;
+use primacy_core::policy::etcd::maintenance::{self, Maintenance, Task};
+use primacy_core::policy::etcd::membership::Change;
+use primacy_core::policy::etcd::view::MemberId;
+use primacy_etcd::{AlarmKind, Code, Error, Instant};
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The first and the longest delay before etcd is started again. It doubles while etcd keeps exiting.
+const RESTART_DELAY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
+
+/// How long etcd must have run for the delay to be reset.
+const STABLE_RUN: Duration = Duration::from_secs(60);
+
+/// How long a voter may be silent, while the others have a quorum without it, before it is restarted.
+const HANG_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// How long observations stay frequent after a start or a change of the members.
+const SETTLING_TIME: Duration = Duration::from_secs(15);
+
+/// The reason to stop etcd.
+enum Stop {
+    /// It is to be started again, or the policy is to decide anew whether it may run.
+    Restart,
+    /// Its cluster has been replaced by that of this member.
+    Replaced(Box<Answer>),
+}
+
+/// The supervisor, with the state that outlasts a restart of etcd.
+pub(super) struct Upkeep<'a> {
+    supervisor: Supervisor<'a>,
+    maintenance: Maintenance,
+    /// The lock of a restart, which is held until the member is healthy again.
+    restart_lock: Option<Lock>,
+}
+
+impl<'a> Upkeep<'a> {
+    pub fn new(supervisor: Supervisor<'a>) -> Upkeep<'a> {
+        Upkeep { supervisor, maintenance: Maintenance::default(), restart_lock: None }
+    }
+
+    /// Supervises etcd. It returns only after it has told a starting agent that etcd cannot run.
+    pub async fn run(mut self) {
+        let Err(error) = self.supervise().await;
+        if let Some(ready) = self.supervisor.outputs.ready.take() {
+            let _ = ready.send(Err(error));
+        }
+    }
+
+    async fn supervise(&mut self) -> anyhow::Result<Infallible> {
+        let mut delay = Duration::ZERO;
+        loop {
+            let process = self.supervisor.launch(delay > RESTART_DELAY.0).await?;
+            let started = Instant::now();
+            let ended = tokio::select! {
+                exit = process.exited() => Err(exit),
+                stop = self.tend() => Ok(stop),
+            };
+            self.supervisor.running = None;
+            match ended {
+                Ok(stop) => {
+                    let stopped = process.stop().await.and_then(|()| match stop {
+                        Stop::Restart => Ok(()),
+                        Stop::Replaced(replacement) => self.supervisor.switch_cluster(&replacement),
+                    });
+                    delay = stopped.map_or_else(|error| self.pause_after(&error), |()| Duration::ZERO);
+                }
+                Err(exit)
+                    if self.supervisor.outputs.ready.is_some() && self.supervisor.roster().is_none() =>
+                {
+                    bail!(exit)
+                }
+                Err(exit) => {
+                    self.supervisor.release_agent();
+                    let doubled = if started.elapsed() < STABLE_RUN { delay * 2 } else { Duration::ZERO };
+                    delay = doubled.clamp(RESTART_DELAY.0, RESTART_DELAY.1);
+                    tracing::warn!(restart_in_ms = delay.as_millis(), "{exit}");
+                    self.supervisor.outputs.report.send_modify(|report| {
+                        (report.is_running, report.is_healthy, report.is_leader) = (false, false, false);
+                        report.exits += 1;
+                    });
+                }
+            }
+            sleep(delay).await;
+        }
+    }
+
+    fn pause_after(&self, error: &anyhow::Error) -> Duration {
+        self.supervisor.report_problem(&format!("{error:#}"));
+        INTERVAL
+    }
+
+    /// Observes and acts until etcd has to be stopped.
+    async fn tend(&mut self) -> Stop {
+        let (mut last_answer, mut last_change) = (Instant::now(), Instant::now());
+        let started = Instant::now();
+        loop {
+            // The agent's client needs the cluster ID, which a new cluster has only once it answers.
+            let before = self.supervisor.roster();
+            if before.is_some() || started.elapsed() > SETTLING_TIME {
+                self.supervisor.release_agent();
+            }
+            let seen = self.supervisor.observe(TIMEOUT).await;
+            if let Some(replacement) = seen.replacement().await {
+                return Stop::Replaced(Box::new(replacement.clone()));
+            }
+            self.supervisor.remember(&seen, seen.local_id);
+            let roster = self.supervisor.roster();
+            if roster != before {
+                last_change = Instant::now();
+                self.supervisor.release_agent();
+            }
+            if let Some(me) = roster.and_then(|roster| roster.member_id) {
+                let member = seen.view.member(me);
+                let is_expendable =
+                    member.is_some_and(|it| !it.is_learner) && seen.view.has_quorum_without(me);
+                if seen.local_id.is_some() || !is_expendable {
+                    last_answer = Instant::now();
+                } else if last_answer.elapsed() > HANG_TIMEOUT {
+                    tracing::warn!(
+                        silent_s = last_answer.elapsed().as_secs(),
+                        "etcd does not answer; restarting it"
+                    );
+                    return Stop::Restart;
+                }
+                if seen.view.leader.is_some() && member.is_none() {
+                    tracing::warn!("the local etcd is no longer a member of its cluster; stopping it");
+                    return Stop::Restart;
+                }
+                if let Some(stop) = self.act(&seen, me).await {
+                    return stop;
+                }
+            }
+            sleep(if last_change.elapsed() < SETTLING_TIME { SHORT_INTERVAL } else { INTERVAL }).await;
+        }
+    }
+
+    async fn act(&mut self, seen: &Observation, me: MemberId) -> Option<Stop> {
+        self.check(seen, me);
+        if seen.view.member(me).is_some_and(|member| seen.view.is_healthy(member))
+            && let Some(lock) = self.restart_lock.take()
+        {
+            lock.release().await;
+        }
+        if let Some(change) = self.supervisor.membership.tend(now(), me, &seen.view) {
+            self.supervisor.change(seen, change).await;
+        }
+        let task = self.next_task(seen, me)?;
+        if !task.needs_lock() {
+            return self.perform(seen, me, task).await;
+        }
+        let lock = Lock::acquire(self.supervisor.local).await;
+        let lock = lock
+            .inspect_err(|error| tracing::debug!(%error, "could not take etcd's maintenance lock"))
+            .ok()??;
+        // The previous holder may have changed the cluster since the observation.
+        let seen = self.supervisor.observe(TIMEOUT).await;
+        let is_still_due = self.next_task(&seen, me) == Some(task);
+        let stop = if is_still_due { self.perform(&seen, me, task).await } else { None };
+        match stop {
+            Some(_) => self.restart_lock = Some(lock),
+            None => lock.release().await,
+        }
+        stop
+    }
+
+    /// Reports the faults that no task repairs.
+    fn check(&self, seen: &Observation, me: MemberId) {
+        let local = self.supervisor.local;
+        let registered = seen.view.member(me).map(|member| &member.peer_url);
+        let problem = if let Err(error) = local.set_marker(BOOTSTRAP, false) {
+            format!("{error:#}")
+        } else if seen.has_alarm("CORRUPT") {
+            "etcd has found corrupt data and rejects writes; see docs/operations/managed-etcd.md".to_owned()
+        } else if let Some(url) = registered.filter(|url| **url != local.peer_url()) {
+            format!(
+                "the other etcd members expect this one at {url}, not {}; restore primacy.etcd.address and peer_port, or \
+                 run `primacy etcd leave` and join again",
+                local.peer_url()
+            )
+        } else {
+            return;
+        };
+        self.supervisor.report_problem(&problem);
+    }
+
+    fn next_task(&mut self, seen: &Observation, me: MemberId) -> Option<Task> {
+        let span = |time: Duration| Span(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+        let (local, config) = (self.supervisor.local, &self.supervisor.local.config);
+        let settings = maintenance::Settings {
+            quota_bytes: config.quota_bytes,
+            retention: span(config.history),
+            snapshot_interval: config.snapshot_interval.map(span),
+        };
+        let observation = maintenance::Observation {
+            view: &seen.view,
+            me,
+            primary: seen.primary.as_deref(),
+            running: self.supervisor.running?,
+            wanted: self.supervisor.tuner.borrow_mut().decide(now()),
+            snapshot_age: snapshots::newest_age(local).map(span),
+        };
+        self.maintenance.next(now(), &settings, &observation)
+    }
+
+    async fn perform(&mut self, seen: &Observation, me: MemberId, task: Task) -> Option<Stop> {
+        let result = self.execute(seen, me, task).await;
+        if let Err(error) = &result {
+            tracing::warn!(?task, error = format!("{error:#}"), "etcd maintenance failed; retrying later");
+        }
+        self.maintenance.done(now(), task, result.is_ok());
+        matches!(task, Task::Restart(_) | Task::RestartUnstable(_)).then_some(Stop::Restart)
+    }
+
+    async fn execute(&mut self, seen: &Observation, me: MemberId, task: Task) -> anyhow::Result<()> {
+        let (supervisor, deadline) = (&self.supervisor, Instant::now() + TASK_TIMEOUT);
+        match task {
+            Task::Compact(revision) => match seen.leader()?.compact(revision.try_into()?, deadline).await {
+                // Another agent has compacted further.
+                Ok(()) | Err(Error::Refused { code: Code::OutOfRange, .. }) => {}
+                Err(error) => bail!(error),
+            },
+            Task::Defragment(id) | Task::Reclaim(id) => {
+                seen.admin(id)?.defragment(deadline).await?;
+                tracing::info!(member = seen.label(id), "defragmented an etcd member");
+            }
+            Task::MoveLeader(id) => {
+                supervisor.observer.apply(seen, Change::MoveLeader(id)).await?;
+                tracing::info!(member = seen.label(id), "moved etcd's leadership to another member");
+            }
+            Task::RemoveLearner(id) => {
+                supervisor.observer.apply(seen, Change::Remove(id)).await?;
+                tracing::warn!(member = seen.label(id), "removed an etcd learner whose database is full; it joins again");
+            }
+            Task::Restart(wanted) | Task::RestartUnstable(wanted) => {
+                let tuner = supervisor.tuner.borrow();
+                tracing::info!(
+                    round_trip_ms = tuner.round_trip().unwrap_or_default().0 / 1000,
+                    fsync_ms = tuner.fsync().unwrap_or_default().0 / 1000,
+                    election_ms = wanted.election.0 / 1000,
+                    "restarting etcd with timeouts that suit the measured latency"
+                );
+            }
+            Task::Snapshot => snapshots::save_automatic(supervisor.local, seen.admin(me)?).await?,
+            Task::Disarm => {
+                let leader = seen.leader()?;
+                for alarm in leader.alarms(deadline).await?.into_iter().filter(|it| it.kind == AlarmKind::NoSpace) {
+                    leader.disarm(alarm, deadline).await?;
+                }
+                tracing::warn!("etcd's database had reached its quota; freed space and cleared the NOSPACE alarm");
+            }
+            Task::ReportFull => supervisor.report_problem(
+                "etcd's live data does not fit its quota, so it rejects writes and no leader can be elected; delete keys \
+                 or raise primacy.etcd.quota_bytes on every host",
+            ),
+            other => bail!("{other:?} is not supported"),
+        }
+        Ok(())
+    }
+}
