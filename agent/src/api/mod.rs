@@ -18,9 +18,10 @@ mod serve;
 mod state;
 mod status;
 mod switchover;
+pub mod witness;
 
 pub use reload::NUMBERED;
-pub use serve::start;
+pub use serve::{start, start_router};
 pub use state::Api;
 
 /// Passes `body` to each parser of request bodies, and returns the status codes of those that reject it.

@@ -65,12 +65,17 @@ impl AcceptGate {
 /// # Errors
 /// If the thread cannot be created.
 pub fn start(listener: TcpListener, api: Api, tls: Tls) -> io::Result<AcceptGate> {
-    start_bounded(listener, api, tls, CONNECTIONS_MAX)
+    start_router(listener, router(api), tls)
+}
+
+/// Like [`start`], with other routes.
+pub fn start_router(listener: TcpListener, router: Router, tls: Tls) -> io::Result<AcceptGate> {
+    start_bounded(listener, router, tls, CONNECTIONS_MAX)
 }
 
 fn start_bounded(
     listener: TcpListener,
-    api: Api,
+    router: Router,
     tls: Tls,
     connections_max: usize,
 ) -> io::Result<AcceptGate> {
@@ -78,7 +83,7 @@ fn start_bounded(
     let serve = move || {
         loop {
             let served = catch_unwind(AssertUnwindSafe(|| {
-                serve(&listener, &api, &tls, connections_max, stage.clone())
+                serve(&listener, &router, &tls, connections_max, stage.clone())
             }));
             match served {
                 Ok(Ok(())) => return,
@@ -93,25 +98,24 @@ fn start_bounded(
 
 fn serve(
     listener: &TcpListener,
-    api: &Api,
+    router: &Router,
     tls: &Tls,
     connections_max: usize,
     stage: watch::Receiver<Stage>,
 ) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let listener = listener.try_clone()?;
-    runtime.block_on(accept(listener, api.clone(), tls.clone(), connections_max, stage))
+    runtime.block_on(accept(listener, router.clone(), tls.clone(), connections_max, stage))
 }
 
 async fn accept(
     listener: TcpListener,
-    api: Api,
+    router: Router,
     tls: Tls,
     connections_max: usize,
     mut stage: watch::Receiver<Stage>,
 ) -> io::Result<()> {
     let listener = tokio::net::TcpListener::from_std(listener)?;
-    let router = router(api);
     let mut connections = JoinSet::new();
     let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
     while *stage.borrow_and_update() != Stage::Closed {
@@ -224,7 +228,9 @@ mod tests {
         listener.set_nonblocking(true).expect("a socket that doesn't block");
         let address = listener.local_addr().expect("an address");
         let tls = api.settings.get().rest.server().expect("a certificate");
-        start_bounded(listener, api, watch::channel(tls).1, connections_max).expect("a thread").open();
+        start_bounded(listener, router(api), watch::channel(tls).1, connections_max)
+            .expect("a thread")
+            .open();
         address
     }
 

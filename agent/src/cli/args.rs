@@ -1,6 +1,7 @@
 //! The commands and their options. The doc comments here are the text of `--help` and of the man pages.
 
 use super::adopt_args::{AdoptArgs, GenerateArgs};
+use super::etcd_args::EtcdCommand;
 use crate::config::{parse_future_time, parse_time};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use jiff::Timestamp;
@@ -86,6 +87,9 @@ pub enum Command {
     Restart(RestartArgs),
     /// Re-clone a standby and quarantine its old data directory [default: this configuration's member]
     Reinit(ReinitArgs),
+    /// Show and administer etcd
+    #[command(subcommand)]
+    Etcd(EtcdCommand),
     /// Recreate the cluster's etcd keys from this member's data, after etcd was wiped or restored from a
     /// backup
     RebuildStore(RebuildArgs),

@@ -7,6 +7,8 @@ mod args;
 mod cluster;
 mod dsn;
 mod dynamic;
+mod etcd;
+mod etcd_args;
 mod events;
 mod explain;
 mod failover;
@@ -64,6 +66,7 @@ pub async fn run(command: Command) -> Code {
         Command::Reload(args) => reload::run(&args).await,
         Command::Restart(args) => restart::run(&args).await,
         Command::Reinit(args) => reinit::run(&args).await,
+        Command::Etcd(command) => etcd::run(&command).await,
         Command::RebuildStore(args) => rebuild::run(&args).await,
         Command::Remove(args) => remove::run(&args).await,
         Command::Adopt { cluster, args } => adopt::run(&cluster, &args).await,

@@ -23,6 +23,9 @@ pub async fn run(path: Option<&Path>, ignore_ports: bool) -> Result<(), Failure>
     if !problems.is_empty() {
         return Err(Failure::not_done(problems.join("\n")));
     }
+    if settings.witness {
+        return print(&format!("valid: witness {} of cluster {}", settings.name, settings.scope));
+    }
     print_notes(&settings);
     let (name, scope, postgres) = (&settings.name, &settings.scope, &settings.postgres);
     let bin_dir = directories::find_bin_dir(postgres.bin_dir.as_deref(), &postgres.data_dir)?;

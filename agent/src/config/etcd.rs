@@ -2,6 +2,7 @@
 
 use super::address::{Endpoint, parse_address};
 use super::errors::Errors;
+use super::managed_etcd::ManagedEtcd;
 use super::raw;
 use primacy_tls::{Client, Files, Secret, ServerVerification};
 
@@ -20,6 +21,10 @@ pub struct StoreSettings {
     pub patroni_uses_v2: bool,
     /// The TLS client for the v2 API, which uses HTTP/1.1.
     pub v2_tls: Option<Client>,
+    /// The files of `tls`.
+    pub tls_files: Option<Files>,
+    /// The etcd member that the agent runs on this host, if any.
+    pub managed: Option<ManagedEtcd>,
 }
 
 /// A user of the store.
@@ -75,6 +80,7 @@ pub(super) fn config(etcd3: raw::Etcd, etcd: raw::Etcd, errors: &mut Errors) -> 
     // Errors for `v2_tls` are ignored: `tls` below loads the same certificate files and reports them.
     let v2_tls = (encrypted && patroni_uses_v2)
         .then(|| Client::new(files.clone(), ServerVerification::Names, "http/1.1"));
+    let tls_files = encrypted.then(|| files.clone());
     let tls = encrypted.then(|| Client::new(files, ServerVerification::Names, "h2"));
     let tls = tls.and_then(|tls| tls.map_err(|error| errors.push(format!("{section}: TLS: {error}"))).ok());
     let discover_members = given.proxy.is_none() && given.use_proxies != Some(true);
@@ -85,6 +91,8 @@ pub(super) fn config(etcd3: raw::Etcd, etcd: raw::Etcd, errors: &mut Errors) -> 
         user,
         patroni_uses_v2,
         v2_tls: v2_tls.and_then(Result::ok),
+        tls_files,
+        managed: None,
     }
 }
 

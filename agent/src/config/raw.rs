@@ -63,6 +63,23 @@ pub(super) struct Primacy {
     pub early_failover: Option<bool>,
     #[serde(deserialize_with = "or_empty")]
     pub source_addresses: Vec<String>,
+    pub etcd: Option<ManagedEtcd>,
+    pub witness: Option<bool>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ManagedEtcd {
+    pub data_dir: Option<String>,
+    pub address: Option<String>,
+    pub listen: Option<String>,
+    pub client_port: Option<u64>,
+    pub peer_port: Option<u64>,
+    pub bin: Option<String>,
+    pub quota_bytes: Option<u64>,
+    pub history: Option<String>,
+    pub snapshot_interval: Option<String>,
+    pub snapshot_keep: Option<usize>,
 }
 
 #[derive(Default, Deserialize)]

@@ -11,7 +11,7 @@ use super::slots::{self, Slots};
 use super::time::{DURATION_SYNTAX, parse_duration};
 use super::unsupported::{self, Prevents, Unsupported};
 use super::yaml::{check_unquoted_passwords, read};
-use super::{core_config, environment, known, literals, raw, storage};
+use super::{core_config, environment, known, literals, managed_etcd, raw, storage};
 use primacy_core::{Config, Name};
 use primacy_guard::watchdog::WatchdogConfig;
 use primacy_postgres::RetentionPolicy;
@@ -34,6 +34,8 @@ pub struct Settings {
     pub store: StoreSettings,
     /// The REST API, as a server and as a client of other members.
     pub rest: Rest,
+    /// Whether this node runs only etcd. `postgres` then holds placeholders.
+    pub witness: bool,
     /// The local PostgreSQL instance.
     pub postgres: Postgres,
     /// Options for creating a data directory.
@@ -158,13 +160,14 @@ impl Settings {
     }
 }
 
-fn build(file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<Settings, Invalid> {
+fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<Settings, Invalid> {
     let mut errors = Errors::default();
+    let managed = managed_etcd::prepare(&mut file, document, &mut errors);
     let callbacks = commands::config(&file, &mut errors);
     let (scope, name) = scope_and_name(&file, &mut errors);
     let core = core_config::config(&name, &file, &mut errors);
     let rest = rest::config(file.restapi, file.ctl, &mut errors);
-    let store = etcd::config(file.etcd3, file.etcd, &mut errors);
+    let store = StoreSettings { managed, ..etcd::config(file.etcd3, file.etcd, &mut errors) };
     let loop_wait = file.bootstrap.dcs.loop_wait.unwrap_or(1).max(1);
     let sections = [&file.postgresql.basebackup, &file.bootstrap.dcs.postgresql.basebackup];
     let basebackup = basebackup_options(sections, &mut ignored);
@@ -176,6 +179,9 @@ fn build(file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<
     let postgres = postgres::config(file.postgresql, &file.bootstrap, &mut errors);
     let postgres = storage::config(&file.primacy, postgres, &mut errors);
     literals::check_names(&postgres, &mut errors);
+    if let Some(managed) = &store.managed {
+        managed_etcd::check(managed, &postgres, &rest, &mut errors);
+    }
     if !errors.0.is_empty() {
         return Err(Invalid(errors.0));
     }
@@ -185,6 +191,7 @@ fn build(file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<
         name: name.as_str().into(),
         store,
         rest,
+        witness: file.primacy.witness == Some(true),
         postgres,
         bootstrap: Bootstrap { initdb: file.bootstrap.initdb.list(), basebackup },
         dynamic: initial_dynamic(document, &core, loop_wait),

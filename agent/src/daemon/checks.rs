@@ -9,7 +9,7 @@ use super::formats;
 use crate::config::Settings;
 use crate::host::directories;
 use crate::instance::{preflight, state_file};
-use crate::store::StoreClient;
+use crate::store::{StoreClient, managed};
 use anyhow::{anyhow, ensure};
 
 /// What a starting agent does about a check.
@@ -34,6 +34,8 @@ enum Check {
     Directories,
     Formats,
     Etcd,
+    ManagedEtcd,
+    EtcdPorts,
     RestPort,
     RestTls,
     Certificates,
@@ -46,7 +48,7 @@ enum Check {
 }
 
 /// Each check, with the name under which it is reported.
-const CHECKS: [(Check, &str, AtStart); 18] = [
+const CHECKS: [(Check, &str, AtStart); 20] = [
     (Check::User, "user", AtStart::Stops),
     (Check::Kernel, "kernel", AtStart::Stops),
     (Check::Keys, "keys", AtStart::Later),
@@ -56,6 +58,8 @@ const CHECKS: [(Check, &str, AtStart); 18] = [
     (Check::Directories, "directories", AtStart::Stops),
     (Check::Formats, "state files", AtStart::Stops),
     (Check::Etcd, "etcd", AtStart::Stops),
+    (Check::ManagedEtcd, "managed etcd", AtStart::Later),
+    (Check::EtcdPorts, "etcd ports", AtStart::Later),
     (Check::RestPort, "REST port", AtStart::Stops),
     (Check::RestTls, "REST TLS", AtStart::Stops),
     (Check::Certificates, "certificates", AtStart::Logs),
@@ -88,6 +92,8 @@ impl Check {
             Check::Etcd => {
                 StoreClient::for_command(settings).map(drop).map_err(|why| anyhow!("etcd3: {why}"))
             }
+            Check::ManagedEtcd => managed::check_host(settings),
+            Check::EtcdPorts => managed::check_ports(settings),
             Check::RestPort => ports::check_rest(settings),
             Check::RestTls => settings.rest.server().map(drop),
             Check::Certificates => settings.rest.check_dates(),
@@ -101,6 +107,11 @@ impl Check {
             Check::DataDirectorySetting => postgres_files::check_data_directory(postgres),
             Check::PostgresFiles => postgres_files::check_access(settings),
         }
+    }
+
+    fn applies_to_witness(self) -> bool {
+        use Check::{Certificates, Etcd, EtcdPorts, LogDir, ManagedEtcd, RestPort, RestTls, User};
+        [User, Etcd, ManagedEtcd, EtcdPorts, RestPort, RestTls, Certificates, LogDir].contains(&self)
     }
 
     /// The check whose failure would only be repeated by this one.
@@ -127,7 +138,10 @@ pub struct Finding {
 
 /// Runs all checks with the permissions of this process.
 pub async fn findings(settings: &Settings, ignore_ports: bool) -> Vec<Finding> {
-    run(settings, |check, _| !(ignore_ports && matches!(check, Check::RestPort | Check::PostgresPort))).await
+    run(settings, |check, _| {
+        !(ignore_ports && matches!(check, Check::RestPort | Check::PostgresPort | Check::EtcdPorts))
+    })
+    .await
 }
 
 /// Runs the checks for a starting agent, and logs the failures that do not stop it.
@@ -146,6 +160,9 @@ pub(super) async fn before_start(settings: &Settings) -> anyhow::Result<()> {
 async fn run(settings: &Settings, is_wanted: impl Fn(Check, AtStart) -> bool) -> Vec<Finding> {
     let (mut found, mut failed) = (Vec::new(), Vec::new());
     for (check, name, at_start) in CHECKS {
+        if settings.witness && !check.applies_to_witness() {
+            continue;
+        }
         if !is_wanted(check, at_start) || check.prerequisite().is_some_and(|it| failed.contains(&it)) {
             continue;
         }

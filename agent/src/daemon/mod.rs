@@ -8,5 +8,6 @@ mod reload;
 mod run;
 mod signals;
 mod startup;
+mod witness;
 
 pub use run::main;

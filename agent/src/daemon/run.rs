@@ -17,6 +17,7 @@ use crate::patroni;
 use crate::peer::client::{Credentials, PeerClient};
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
+use crate::store::managed::Supervision;
 use crate::store::{Membership, StoreClient, dynamic_config};
 use crate::telemetry;
 use crate::telemetry::journal::Journal;
@@ -59,9 +60,13 @@ pub async fn main(config: Option<&Path>) -> ExitCode {
 }
 
 async fn run(settings: Settings, source: Source, document: Value, signals: Signals) -> anyhow::Result<()> {
+    if settings.witness {
+        return super::witness::run(settings, source, signals).await;
+    }
     let HostResources { data_dir, run_dir, lock: _lock, listener, tls } =
         HostResources::acquire(&settings).await?;
     let watchdog = startup::probe_watchdog(&settings, &data_dir, &run_dir);
+    let etcd = Supervision::start(&settings).await?;
     let client = StoreClient::for_agent(&settings, &run_dir)?;
     adoption::check_start(&client, &settings, &run_dir).await?;
     let candidates = dynamic_config::at_start(&client, &run_dir).await;
@@ -82,6 +87,7 @@ async fn run(settings: Settings, source: Source, document: Value, signals: Signa
     let live = LiveSettings::new(settings);
     let settings = live.get();
 
+    etcd.connect(&client, &status);
     spawn_schedulers(&client, &settings, &status, &directory);
     let member = patroni::member(&status.lock(), &settings, now());
     let Membership { store, published, publisher } = client.join(&live, &directory, member);
@@ -125,7 +131,7 @@ async fn run(settings: Settings, source: Source, document: Value, signals: Signa
     io.close(!exit.node.may_detach()).await;
     // If etcd does not take the last update in time, the member key expires instead.
     let _ = tokio::join!(timeout(FLUSH_TIMEOUT, publisher), gate.close());
-    Ok(())
+    etcd.finish().await
 }
 
 /// Starts the tasks that run scheduled switchovers and follow maintenance mode.

@@ -3,7 +3,7 @@
 use super::context::Context;
 use super::datadir::{losses, retention, state_file, volume};
 use super::fencing::{self, GuardClient};
-use super::monitor::{Monitor, log_rotation, progress};
+use super::monitor::{Monitor, progress};
 use super::operations::Executor;
 use super::reconfigure::Reconfigurer;
 use super::replication::{Follower, SlotManager, member_addresses};
@@ -62,7 +62,7 @@ impl InstanceManager {
         losses::publish_existing(&ctx);
         tokio::spawn(progress::publish(ctx.postgres.clone(), ctx.status.clone()));
         tokio::spawn(retention::run(ctx.clone()));
-        tokio::spawn(log_rotation::run(ctx.postgres.log_path()));
+        tokio::spawn(crate::telemetry::log_rotation::run(ctx.postgres.log_path()));
         let unmanaged = fencing::take_over(&ctx, &guard).await;
 
         let follower = Rc::new(Follower::new(ctx.clone()));

@@ -4,6 +4,7 @@
 use super::status::{VERSION, state, status};
 use crate::config::Settings;
 use crate::status::StatusSnapshot;
+use crate::status::etcd::EtcdReport;
 use primacy_core::{Status, Time};
 use serde_json::Value;
 use std::fmt::{Display, Write};
@@ -125,7 +126,21 @@ pub fn metrics(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64
     if let Some(status) = &snapshot.archive {
         archiving(&mut page, status);
     }
+    snapshot.etcd.iter().for_each(|report| managed_etcd(&mut page, report));
     page.text
+}
+
+/// Renders the metrics of a node that runs only etcd.
+pub fn witness_metrics(report: &EtcdReport, settings: &Settings) -> String {
+    let mut page = Page::new(settings);
+    managed_etcd(&mut page, report);
+    page.text
+}
+
+fn managed_etcd(page: &mut Page, report: &EtcdReport) {
+    for (name, kind, help, value) in report.metrics() {
+        page.put(&name, kind, help, value);
+    }
 }
 
 fn archiving(page: &mut Page, status: &crate::status::archive::ArchiveStatus) {

@@ -9,5 +9,5 @@ mod status;
 
 pub use arguments::{arguments, ctl_file};
 pub use cluster::{cluster, history, leader};
-pub use metrics::metrics;
+pub use metrics::{metrics, witness_metrics};
 pub use status::{member, role, state, status};

@@ -2,6 +2,7 @@
 //! channels for commands and reload requests.
 
 pub mod archive;
+pub mod etcd;
 pub mod events;
 pub mod progress;
 pub mod restart;
@@ -65,6 +66,8 @@ pub struct StatusSnapshot {
     pub scheduled_restart: Option<ScheduledRestart>,
     /// The state of WAL archiving, if it is enabled.
     pub archive: Option<ArchiveStatus>,
+    /// The state of the local etcd member, if the agent runs one.
+    pub etcd: Option<etcd::EtcdReport>,
     /// The records to publish in the store.
     pub notes: Notes,
     /// The next re-clone must copy from the leader, even if a standby has the `clonefrom` tag.

@@ -1,6 +1,6 @@
 //! The cluster's state in the distributed configuration store.
 //!
-//! Only [`etcd`] knows the store's protocol. The other modules are written against [`backend::Backend`], and the
+//! Only [`etcd`] and [`managed`] know the store's protocol. The other modules are written against [`backend::Backend`], and the
 //! rest of the agent uses the store-neutral names exported here.
 
 pub mod adoption;
@@ -8,6 +8,7 @@ pub mod backend;
 pub mod directory;
 pub mod dynamic_config;
 mod etcd;
+pub mod managed;
 pub mod paths;
 pub mod patroni_keys;
 pub mod records;
@@ -15,6 +16,8 @@ pub mod snapshot;
 pub mod switchover;
 
 pub use backend::StoreError;
+pub use etcd::health::{EtcdHealth, EtcdMember, EtcdStatus, etcd_health};
+pub use etcd::metrics::EtcdMetrics;
 pub use etcd::{EtcdClient as StoreClient, Membership};
 #[cfg(test)]
 pub use etcd::{saved_cluster_id, testing};

@@ -1,6 +1,6 @@
-//! Limits the size of `postgres.log` while PostgreSQL runs.
+//! Limits the size of the log of PostgreSQL or etcd while it runs.
 //!
-//! Every backend has the file open for appending, so it cannot be renamed. Its contents are copied and then removed in place.
+//! The server has the file open for appending, so it cannot be renamed. Its contents are copied and then removed in place.
 
 use crate::host::clock::now;
 use crate::telemetry::rate_limit::LogRateLimiter;

@@ -4,6 +4,7 @@ mod events;
 mod format;
 pub mod journal;
 mod log;
+pub mod log_rotation;
 pub mod rate_limit;
 mod rotation;
 mod writer;

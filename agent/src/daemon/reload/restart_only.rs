@@ -35,6 +35,8 @@ const AGENT_KEYS: &[&str] = &[
 /// Exceptions to [`AGENT_KEYS`]: the listening socket stays open, and a role with a new name must be created first.
 const RESTART_KEYS: &[&str] = &[
     "primacy.run_dir",
+    "primacy.etcd",
+    "primacy.witness",
     "restapi.listen",
     "restapi.connect_address",
     "postgresql.authentication.superuser.username",
@@ -49,6 +51,7 @@ pub(super) fn keep_restart_only(new: &Settings, running: &Settings) -> Settings 
     settings.name = running.name.clone();
     settings.prefix.clone_from(&running.prefix);
     settings.store = running.store.clone();
+    settings.witness = running.witness;
     settings.rest.listen = running.rest.listen.clone();
     settings.rest.connect = running.rest.connect.clone();
     // A reload does not change `paused`: the node learns of maintenance mode through a command.

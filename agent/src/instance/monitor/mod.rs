@@ -2,7 +2,6 @@
 
 mod exits;
 mod health;
-pub mod log_rotation;
 mod observation;
 mod probe;
 pub mod progress;

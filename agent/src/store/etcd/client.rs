@@ -1,7 +1,8 @@
 //! The connection to etcd, and the [`Backend`] operations on it.
 
 use super::maintenance;
-use crate::config::{Settings, StoreSettings};
+use super::roster::Roster;
+use crate::config::{Address, Settings, StoreSettings};
 use crate::host::clock::duration;
 use crate::host::machine;
 use crate::store::backend::{Backend, Entry, StoreError, Write};
@@ -24,7 +25,7 @@ pub(super) fn timeout_limit(core: &primacy_core::Config) -> Duration {
 /// A client for the keys of one cluster. Clones share the connection.
 #[derive(Clone, Debug)]
 pub struct EtcdClient {
-    pub(super) etcd: Client,
+    pub(in crate::store) etcd: Client,
     pub(super) paths: Paths,
 }
 
@@ -36,14 +37,18 @@ impl EtcdClient {
     /// If a configured endpoint is invalid.
     pub fn for_agent(settings: &Settings, run_dir: &Path) -> anyhow::Result<EtcdClient> {
         let mut config = config(&settings.store, run_dir);
-        let has_local_member = machine::sort_local_first(&mut config.endpoints);
+        let has_local_member =
+            settings.store.managed.is_some() || machine::sort_local_first(&mut config.endpoints);
         let client = EtcdClient::new(config, &settings.prefix).context("etcd3.hosts")?;
         client.etcd.limit_timeout(timeout_limit(&settings.core));
         if has_local_member {
             tokio::spawn(maintenance::prefer_local_member(client.etcd.clone()));
         }
         tokio::spawn(maintenance::monitor(client.etcd.clone(), run_dir.to_owned()));
-        tokio::spawn(maintenance::discover_members(client.etcd.clone()));
+        // The supervisor of a managed etcd supplies the members.
+        if settings.store.managed.is_none() {
+            tokio::spawn(maintenance::discover_members(client.etcd.clone()));
+        }
         Ok(client)
     }
 
@@ -54,6 +59,15 @@ impl EtcdClient {
     /// If a configured endpoint is invalid.
     pub fn for_command(settings: &Settings) -> Result<EtcdClient, StoreError> {
         EtcdClient::new(config(&settings.store, &settings.postgres.run_dir()), &settings.prefix)
+    }
+
+    /// Creates a client for the one member at `address`, whichever cluster it belongs to.
+    pub(in crate::store) fn for_endpoint(
+        settings: &Settings,
+        address: &Address,
+    ) -> Result<EtcdClient, StoreError> {
+        let config = Config { tls: settings.store.tls.clone(), ..Config::new([address.to_string()]) };
+        EtcdClient::new(config, &settings.prefix)
     }
 
     /// Creates a client with its own connection and without the agent's timeout limit. A connection is bound to the
@@ -71,16 +85,34 @@ impl EtcdClient {
     }
 }
 
+/// The ID of the etcd cluster that the agent on this host last used.
+pub(in crate::store) fn last_used_cluster_id(settings: &Settings) -> Option<u64> {
+    maintenance::saved_cluster_id(&settings.postgres.run_dir())
+}
+
 fn config(settings: &StoreSettings, run_dir: &Path) -> Config {
     let user = settings.user.clone().map(|user| User { name: user.name, password: user.password.0 });
-    Config {
+    let mut config = Config {
         others: settings.discover_members.then(Vec::new),
         try_timeout: ATTEMPT_TIMEOUT,
         cluster: maintenance::saved_cluster_id(run_dir),
         tls: settings.tls.clone(),
         user,
         ..Config::new(settings.endpoints.clone())
+    };
+    if let Some(managed) = &settings.managed {
+        let local = managed.client.to_string();
+        config.endpoints.retain(|endpoint| *endpoint != local);
+        // Configured endpoints stay in the rotation for good, but the members of a managed cluster change.
+        if let Some(roster) = Roster::load(&managed.data_dir) {
+            let others =
+                roster.voter_endpoints().into_iter().filter(|endpoint| endpoint.to_string() != local);
+            (config.endpoints, config.others, config.cluster) =
+                (Vec::new(), Some(others.collect()), Some(roster.cluster_id));
+        }
+        config.endpoints.insert(0, local);
     }
+    config
 }
 
 /// Converts etcd's representation of a key to the store-neutral one.

@@ -1,7 +1,7 @@
 //! Background tasks that concern etcd itself: member discovery, endpoint preference, saving the etcd cluster ID, and
 //! warnings about the database size.
 //!
-//! The agent never compacts etcd, because it cannot know how much history other users of a shared etcd need.
+//! The agent never compacts an external etcd, because it cannot know how much history other users of a shared etcd need.
 
 use primacy_etcd::{Client, Endpoint, Instant, Status};
 use primacy_postgres::files;

@@ -1,14 +1,17 @@
 //! The etcd v3 backend.
 
 mod client;
+pub(super) mod health;
 mod latency;
 mod lease;
 mod maintenance;
 mod membership;
+pub(super) mod metrics;
 #[cfg(test)]
 mod parity;
 mod publisher;
 mod record_store;
+pub(super) mod roster;
 #[cfg(test)]
 pub mod testing;
 #[cfg(test)]
@@ -17,6 +20,7 @@ mod v2;
 mod watch;
 
 pub use client::EtcdClient;
+pub(super) use client::last_used_cluster_id;
 #[cfg(test)]
 pub use maintenance::saved_cluster_id;
 pub use membership::Membership;
