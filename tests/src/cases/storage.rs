@@ -1,0 +1,19 @@
+//! Cases for storage layouts, full volumes and `primacy validate`.
+
+mod layouts;
+mod mounts;
+mod space;
+mod validate;
+
+use super::harness::Case;
+
+pub const CASES: &[Case] = &[
+    Case::full("mount_points", layouts::mount_points),
+    Case::full("cluster_in_mount_point", layouts::cluster_in_mount_point),
+    Case::full("parent_owned_by_root", layouts::parent_owned_by_root),
+    Case::full("long_and_odd_paths", layouts::long_and_odd_paths),
+    Case::full("debian_configuration", layouts::debian_configuration),
+    Case::full("reinit_half_full", space::reinit_half_full),
+    Case::full("reclone_waits_for_space", space::reclone_waits_for_space),
+    Case::full("validate_like_the_agent", validate::validate_like_the_agent),
+];
