@@ -16,6 +16,7 @@ mod migrate;
 mod reconfigure;
 mod rejoin;
 mod sql;
+mod storage;
 mod upgrade;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -38,6 +39,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("etcd", etcd::CASES),
     ("guard", guard::CASES),
     ("rejoin", rejoin::CASES),
+    ("storage", storage::CASES),
     ("sql", sql::CASES),
     ("formats", formats::CASES),
     ("upgrade", upgrade::CASES),

@@ -197,7 +197,7 @@ fn reclone_half_full(cluster: &Cluster) -> Result<()> {
     a.sql_in("postgres", &["CREATE TABLE t AS SELECT repeat('x', 1000) FROM generate_series(1, 50000)"])?;
     catch_up(&b, &a)?;
     leave_free(&b, 50)?;
-    ensure!(b.rest("POST", "/reinitialize", json!({}))?.code == 200);
+    ensure!(b.rest("POST", "/reinitialize", json!({ "delete_old_data": true }))?.code == 200);
     a.sql("INSERT INTO t VALUES ('y')")?;
     b.wait_log("moved the data directory aside")?;
     b.wait_sql("SELECT count(*) FROM t", "50001")?;
@@ -207,10 +207,11 @@ fn reclone_half_full(cluster: &Cluster) -> Result<()> {
 fn reclone_keeps_unique_data(cluster: &Cluster) -> Result<()> {
     cluster.dcs(json!({ "postgresql": { "use_pg_rewind": false } }));
     let [a, _] = failed_over(cluster)?;
+    a.configure(json!({ "primacy": { "aside": { "delete_for_space": "redundant" } } }));
     let _volume = small_volume(cluster, &a)?;
     leave_free(&a, 10)?;
     a.start()?;
-    a.wait_log("Not deleted, because the leader may lack")?;
+    a.wait_log("may have transactions that the leader lacks")?;
     a.sh("rm ballast")?;
     cluster.wait_healthy()?;
     ensure!(has_aside(&a)?, "the only copy of a transaction is gone");
