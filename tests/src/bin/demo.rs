@@ -66,7 +66,8 @@ fn demo(arguments: Arguments) -> Result<bool> {
     println!(
         "A client writes 40 rows per second to the primary. A second client on each host\nwrites only to that host, to detect split brain.\n"
     );
-    let options = Options { name: "demo".into(), agent: paths::agent(), dynamic: Vec::new() };
+    let options =
+        Options { name: "demo".into(), agent: paths::agent(), dynamic: Vec::new(), etcd: Default::default() };
     let lab = Lab::start(&options)?;
     let outcomes = run_steps(&lab).inspect_err(|_| save_logs(&lab))?;
     let passed = outcomes.iter().all(|outcome| outcome.problems.is_empty());

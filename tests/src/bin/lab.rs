@@ -11,7 +11,7 @@ use primacy_tests::chaos::interrupt::Interrupt;
 use primacy_tests::deploy;
 use primacy_tests::faults::report::{self, StatusLine};
 use primacy_tests::faults::{self, Fault, Outcome};
-use primacy_tests::lab::{Lab, Options, journals, rerun_as_root, run_internal_process};
+use primacy_tests::lab::{EtcdOptions, Lab, Options, journals, rerun_as_root, run_internal_process};
 use primacy_tests::network::{self, Host};
 use primacy_tests::patroni;
 use primacy_tests::system::command::is_root;
@@ -39,6 +39,8 @@ struct Arguments {
     /// The agent executable to test, instead of the release build [env: PRIMACY_LAB_AGENT].
     #[arg(long, global = true, value_name = "PATH")]
     agent: Option<PathBuf>,
+    #[command(flatten)]
+    etcd: EtcdOptions,
     #[command(subcommand)]
     run: LabCommand,
 }
@@ -82,7 +84,7 @@ enum LabCommand {
     },
     /// Injects faults one at a time and checks the result. Starts a temporary lab if none is running.
     Fault {
-        /// Fault names or short IDs, `quick` or `all`. Without an argument, lists the faults.
+        /// Fault names or short IDs, `quick`, `etcd` or `all`. Without an argument, lists the faults.
         #[arg(value_name = "FAULT")]
         ids: Vec<String>,
         /// The number of runs per fault.
@@ -184,7 +186,11 @@ fn run(arguments: Arguments, args: &[String]) -> Result<bool> {
         }
         LabCommand::Up { bare } => up(&options, bare),
         LabCommand::Status { json } => status(&options.name, json),
-        LabCommand::Fault { ids, times, json } => fault(&options, &faults::select(&ids)?, times, json),
+        LabCommand::Fault { ids, times, json } => {
+            let is_managed =
+                Lab::find(&options.name).map_or(options.etcd.is_managed, |lab| lab.has_managed_etcd());
+            fault(&options, &faults::select(&ids, is_managed)?, times, json)
+        }
         LabCommand::Case { names, logs } => {
             packages::check()?;
             Ok(print_totals(&cases::run(&cases::select(&names)?, &options, logs)))
@@ -220,6 +226,7 @@ fn options(arguments: &Arguments) -> Result<Options> {
         name: arguments.name.clone(),
         agent: arguments.agent.clone().unwrap_or_else(paths::agent),
         dynamic,
+        etcd: arguments.etcd.clone(),
     })
 }
 

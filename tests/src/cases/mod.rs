@@ -12,6 +12,7 @@ mod guard;
 pub mod harness;
 mod health;
 mod logs;
+mod managed_etcd;
 mod migrate;
 mod reconfigure;
 mod rejoin;
@@ -37,6 +38,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("container", container::CASES),
     ("election", election::CASES),
     ("etcd", etcd::CASES),
+    ("managed-etcd", managed_etcd::CASES),
     ("guard", guard::CASES),
     ("rejoin", rejoin::CASES),
     ("storage", storage::CASES),

@@ -1,4 +1,4 @@
-//! A client for etcd's JSON gateway: finds and moves the etcd leader, and reads and deletes keys.
+//! A client for etcd's JSON gateway: reports the members' status, moves the leader, and reads and changes keys.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -13,6 +13,9 @@ use crate::network::{Host, NODES, enter};
 const PORT: u16 = 2379;
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The time within which etcd must have a leader or all its members. Managed members join one at a time.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
+
 /// A client that connects to the lab's etcd members from one of its hosts.
 #[derive(Clone, Debug)]
 pub struct Etcd {
@@ -20,17 +23,29 @@ pub struct Etcd {
     pub namespace: PathBuf,
 }
 
+/// A member's report about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Member {
-    host: Host,
-    id: String,
-    leader: String,
+pub struct Member {
+    /// The member's host.
+    pub host: Host,
+    /// The member's ID.
+    pub id: u64,
+    /// The ID of the leader that it follows, or 0.
+    pub leader: u64,
+    /// Its Raft term.
+    pub term: u64,
+    /// Whether it replicates without voting.
+    pub is_learner: bool,
+    /// The revision of the key-value store.
+    pub revision: u64,
+    /// The size of its database file, in bytes.
+    pub db_size: u64,
 }
 
 impl Etcd {
     /// Waits until etcd has a leader, and returns its host.
     pub fn leader(&self) -> Result<Host> {
-        let end = Instant::now() + Duration::from_secs(20);
+        let end = Instant::now() + RECOVERY_TIMEOUT;
         loop {
             if let Some(leader) = leader_among(&self.members()?) {
                 return Ok(leader);
@@ -42,16 +57,18 @@ impl Etcd {
         }
     }
 
-    /// Waits until all members respond and a majority agrees on the leader.
+    /// Waits until all nodes have a voting member and these agree on the leader.
     pub fn wait_until_complete(&self) -> Result<()> {
-        let end = Instant::now() + Duration::from_secs(30);
+        let end = Instant::now() + RECOVERY_TIMEOUT;
         loop {
             let members = self.members()?;
-            if members.len() == NODES.len() && leader_among(&members).is_some() {
+            let follows = |member: &Member| !member.is_learner && member.leader == members[0].leader;
+            if members.len() == NODES.len() && members.iter().all(follows) && leader_among(&members).is_some()
+            {
                 return Ok(());
             }
             if Instant::now() > end {
-                bail!("only {} etcd members respond", members.len());
+                bail!("etcd is incomplete: {members:?}");
             }
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -66,7 +83,7 @@ impl Etcd {
         let members = self.members()?;
         let target =
             members.iter().find(|member| member.host == to).with_context(|| format!("{to} has no etcd"))?;
-        let body = json!({ "targetID": target.id });
+        let body = json!({ "targetID": target.id.to_string() });
         let path = "/v3/maintenance/transfer-leadership";
         let response = self.block_on(http::call(from, PORT, path, Some(&body), Duration::from_secs(5)))??;
         if response.code != 200 {
@@ -100,20 +117,46 @@ impl Etcd {
         Ok(found.iter().filter_map(|kv| Some((text(&kv["key"])?, text(&kv["value"])?))).collect())
     }
 
-    fn members(&self) -> Result<Vec<Member>> {
+    /// Writes a key through the member on `host`.
+    pub fn put(&self, host: Host, key: &str, value: &[u8]) -> Result<()> {
+        let body = json!({ "key": BASE64_STANDARD.encode(key), "value": BASE64_STANDARD.encode(value) });
+        let response =
+            self.block_on(http::call(host, PORT, "/v3/kv/put", Some(&body), Duration::from_secs(5)))??;
+        if response.code != 200 { bail!("etcd did not write {key}: {}", response.text) } else { Ok(()) }
+    }
+
+    /// The sorted names in the member list of the member on `host`.
+    pub fn member_names(&self, host: Host) -> Result<Vec<String>> {
+        let (path, body) = ("/v3/cluster/member/list", json!({}));
+        let response = self.block_on(http::call(host, PORT, path, Some(&body), Duration::from_secs(5)))??;
+        let members = response.body["members"].as_array().with_context(|| response.text.clone())?;
+        let mut names: Vec<String> =
+            members.iter().map(|it| it["name"].as_str().unwrap_or("").into()).collect();
+        names.sort();
+        Ok(names)
+    }
+
+    /// The mean duration of the write-ahead log's fsync calls since the member on `host` started.
+    pub fn mean_fsync(&self, host: Host) -> Result<Duration> {
+        let metrics = self.block_on(http::call(host, PORT, "/metrics", None, Duration::from_secs(5)))??.text;
+        let value = |suffix: &str| -> Result<f64> {
+            let name = format!("etcd_disk_wal_fsync_duration_seconds_{suffix} ");
+            Ok(metrics.lines().find_map(|line| line.strip_prefix(&name)).context(name.clone())?.parse()?)
+        };
+        Ok(Duration::from_secs_f64(value("sum")? / value("count")?.max(1.0)))
+    }
+
+    /// The member on `host`.
+    pub fn member(&self, host: Host) -> Result<Member> {
+        self.block_on(status(host))?.with_context(|| format!("the etcd of {host} does not respond"))
+    }
+
+    /// The members that respond.
+    pub fn members(&self) -> Result<Vec<Member>> {
         self.block_on(async {
             let mut members = Vec::new();
             for host in NODES {
-                let body = json!({});
-                let response =
-                    http::call(host, PORT, "/v3/maintenance/status", Some(&body), STATUS_TIMEOUT).await;
-                let Ok(response) = response else { continue };
-                let text = |value: &serde_json::Value| value.as_str().map(str::to_string);
-                let id = text(&response.body["header"]["member_id"]);
-                let leader = text(&response.body["leader"]);
-                if let (Some(id), Some(leader)) = (id, leader) {
-                    members.push(Member { host, id, leader });
-                }
+                members.extend(status(host).await);
             }
             members
         })
@@ -132,6 +175,22 @@ impl Etcd {
     }
 }
 
+async fn status(host: Host) -> Option<Member> {
+    let response = http::call(host, PORT, "/v3/maintenance/status", Some(&json!({})), STATUS_TIMEOUT).await;
+    let body = response.ok()?.body;
+    // The gateway writes 64-bit numbers as strings, and omits those that are zero.
+    let number = |value: &serde_json::Value| value.as_str()?.parse().ok();
+    Some(Member {
+        host,
+        id: number(&body["header"]["member_id"])?,
+        leader: number(&body["leader"]).unwrap_or(0),
+        term: number(&body["raftTerm"]).unwrap_or(0),
+        is_learner: body["isLearner"] == true,
+        revision: number(&body["header"]["revision"]).unwrap_or(0),
+        db_size: number(&body["dbSize"]).unwrap_or(0),
+    })
+}
+
 /// The member that a majority reports as the leader, provided that it also responded.
 fn leader_among(members: &[Member]) -> Option<Host> {
     members.iter().find_map(|candidate| {
@@ -145,7 +204,8 @@ mod tests {
     use super::*;
 
     fn member(host: u8, leader: u8) -> Member {
-        Member { host: Host(host), id: host.to_string(), leader: leader.to_string() }
+        let (id, leader) = (host.into(), leader.into());
+        Member { host: Host(host), id, leader, term: 2, is_learner: false, revision: 1, db_size: 0 }
     }
 
     #[test]

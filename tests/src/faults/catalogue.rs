@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use primacy_scenarios::Scenario;
 
 use super::context::{ETCD_PORTS, FaultContext};
+use super::etcd;
 use crate::host::Service;
 use crate::host::volume::Volume;
 use crate::lab::logs::RejoinMethod;
-use crate::network::{Action, Host, NODES, Peer, Rule};
+use crate::network::{Host, NODES, Rule};
 use crate::supervisor::protocol::Request;
 use crate::system::processes::{Signal, Target};
 use crate::system::time::Timestamp;
@@ -39,6 +40,11 @@ impl Fault {
     /// Whether the fault starts from empty hosts instead of a running cluster.
     pub fn starts_empty(&self) -> bool {
         self.name == "bootstrap"
+    }
+
+    /// Whether the fault can run only in a lab with managed etcd.
+    pub fn needs_managed_etcd(&self) -> bool {
+        self.id.starts_with("A7") || self.id == "A3-election"
     }
 }
 
@@ -198,16 +204,77 @@ pub const ALL: &[Fault] = &[
         |ctx| host_shut_down(ctx, false),
     )
     .rejoin_by(RejoinMethod::Rewind),
-    fault("etcd-leader-freeze", "A1", "etcd leader frozen for 10 s", NO_CHANGE, etcd_leader_freeze)
+    fault("etcd-leader-freeze", "A1", "etcd leader frozen for 10 s", NO_CHANGE, etcd::leader_freeze)
         .without_outage(),
     fault(
         "etcd-leader-partition",
         "A2",
         "host of the etcd leader and a standby partitioned for 10 s",
         NO_CHANGE,
-        etcd_leader_partition,
+        etcd::leader_partition,
     ),
-    fault("etcd-latency", "A3", "600 ms round trip between etcd members for 20 s", MAY_LOSE, etcd_latency),
+    fault(
+        "etcd-latency",
+        "A3",
+        "600 ms round trip between etcd members for at least 20 s",
+        MAY_LOSE,
+        etcd::latency,
+    ),
+    fault(
+        "etcd-election-under-latency",
+        "A3-election",
+        "600 ms each way between the hosts' etcd ports, and the etcd leader killed",
+        MAY_LOSE,
+        etcd::election_under_latency,
+    ),
+    fault(
+        "etcd-link-flapping",
+        "A4-etcd",
+        "all etcd traffic down 1.5 s and up 1.5 s, ten times",
+        NO_CHANGE,
+        etcd::link_flapping,
+    )
+    .without_outage(),
+    fault(
+        "etcd-slow-fsync",
+        "A5",
+        "each fsync of etcd takes 300 ms, for at least 20 s",
+        NO_CHANGE,
+        etcd::slow_fsync,
+    )
+    .without_outage(),
+    fault(
+        "etcd-member-data-loss",
+        "A7-disk",
+        "a standby's host returns without its etcd data",
+        NO_CHANGE,
+        etcd::member_data_loss,
+    )
+    .without_outage(),
+    fault(
+        "etcd-member-replacement",
+        "A7",
+        "a standby's etcd member is removed for good and a new one joins",
+        NO_CHANGE,
+        etcd::member_replacement,
+    )
+    .without_outage(),
+    fault(
+        "etcd-quorum-loss",
+        "A7-quorum",
+        "two etcd members lose their data, then primacy etcd recover",
+        MAY_MOVE,
+        etcd::quorum_loss,
+    )
+    .rejoin_by(RejoinMethod::Stream),
+    fault(
+        "etcd-snapshot-restore",
+        "A7-restore",
+        "etcd restored from a snapshot taken before a switchover",
+        MAY_MOVE,
+        etcd::snapshot_restore,
+    )
+    .rejoin_by(RejoinMethod::Stream),
     fault(
         "primary-link-flapping",
         "A4",
@@ -220,10 +287,10 @@ pub const ALL: &[Fault] = &[
         "store-wiped",
         "all etcd keys deleted, then restored with primacy rebuild-store",
         MAY_MOVE,
-        etcd_data_loss,
+        etcd::data_loss,
     )
     .rejoin_by(RejoinMethod::Stream),
-    fault("etcd-outage", "A6", "all etcd members down for 20 s", NO_CHANGE, etcd_outage).without_outage(),
+    fault("etcd-outage", "A6", "all etcd members down for 20 s", NO_CHANGE, etcd::outage).without_outage(),
     fault(
         "failover-accept-loss",
         "consent",
@@ -250,17 +317,26 @@ pub fn find(name: &str) -> Option<Fault> {
         .find(|fault| fault.name.eq_ignore_ascii_case(name) || fault.id.eq_ignore_ascii_case(name))
 }
 
-/// Resolves command-line arguments: names, short identifiers, `all` or `quick`.
-pub fn select(names: &[String]) -> Result<Vec<Fault>> {
+/// Resolves command-line arguments: names, short identifiers, `all`, `etcd` or `quick`.
+pub fn select(names: &[String], has_managed_etcd: bool) -> Result<Vec<Fault>> {
+    let possible = || ALL.iter().filter(|fault| has_managed_etcd || !fault.needs_managed_etcd());
     let mut selected = Vec::new();
     for name in names {
         match name.as_str() {
-            "all" => selected.extend(ALL),
+            "all" => selected.extend(possible()),
+            "etcd" => {
+                selected.extend(possible().filter(|fault| fault.name.contains("etcd") || fault.id == "A4"))
+            }
             "quick" => selected.extend(QUICK.iter().filter_map(|name| find(name))),
             name => selected.push(
                 find(name).with_context(|| format!("unknown fault {name}; `cargo lab fault` lists them"))?,
             ),
         }
+    }
+    if let Some(fault) =
+        selected.iter().find(|fault: &&Fault| fault.needs_managed_etcd() && !has_managed_etcd)
+    {
+        bail!("{} needs a lab that was started with --managed-etcd", fault.name);
     }
     Ok(selected)
 }
@@ -499,23 +575,6 @@ fn host_shut_down(ctx: &mut FaultContext, agent_first: bool) -> Result<()> {
     ctx.start(primary, Service::Agent)
 }
 
-fn etcd_leader_partition(ctx: &mut FaultContext) -> Result<()> {
-    let standby = ctx.other_than(ctx.primary()?);
-    ctx.place_etcd_leader(standby, true)?;
-    ctx.isolate(standby)?;
-    ctx.sleep(10);
-    ctx.heal()
-}
-
-fn etcd_latency(ctx: &mut FaultContext) -> Result<()> {
-    let action = Action::Delay { millis: 300 };
-    let rule = Rule { from: Peer::Any, to: Peer::Any, ports: vec![2380], action };
-    let at = ctx.lab.set_rules(vec![rule])?;
-    ctx.record(at, "etcd round trip delayed to 600 ms");
-    ctx.sleep(20);
-    ctx.heal()
-}
-
 fn flapping(ctx: &mut FaultContext) -> Result<()> {
     let host = ctx.primary()?;
     ctx.place_etcd_leader(host, true)?;
@@ -524,49 +583,6 @@ fn flapping(ctx: &mut FaultContext) -> Result<()> {
         std::thread::sleep(Duration::from_millis(1_500));
         ctx.heal()?;
         std::thread::sleep(Duration::from_millis(1_500));
-    }
-    Ok(())
-}
-
-fn etcd_leader_freeze(ctx: &mut FaultContext) -> Result<()> {
-    let leader = ctx.etcd()?.leader()?;
-    ctx.signal(leader, &[Target::Etcd], Signal::Stop)?;
-    ctx.sleep(10);
-    ctx.signal(leader, &[Target::Etcd], Signal::Continue)
-}
-
-fn etcd_outage(ctx: &mut FaultContext) -> Result<()> {
-    for host in NODES {
-        ctx.set_enabled(host, Service::Etcd, false)?;
-    }
-    for host in NODES {
-        ctx.signal(host, &[Target::Etcd], Signal::Kill)?;
-    }
-    ctx.sleep(20);
-    for host in NODES {
-        ctx.start(host, Service::Etcd)?;
-    }
-    Ok(())
-}
-
-/// After etcd loses its data, writes must stop until an operator runs `primacy rebuild-store`.
-fn etcd_data_loss(ctx: &mut FaultContext) -> Result<()> {
-    let primary = ctx.primary()?;
-    let at = Timestamp::now();
-    ctx.etcd()?.delete_prefix("/")?;
-    ctx.record(at, "all etcd keys deleted");
-    ctx.sleep(3);
-    ctx.expect_no_writes_after(at.plus(ctx.lease()?));
-    for host in NODES {
-        ctx.set_enabled(host, Service::Agent, false)?;
-        ctx.signal(host, &[Target::Agent], Signal::Terminate)?;
-    }
-    for host in NODES {
-        ctx.wait_for_agent_exit(host)?;
-    }
-    ctx.command(primary, &["rebuild-store", "--accept-loss"])?;
-    for host in NODES {
-        ctx.start(host, Service::Agent)?;
     }
     Ok(())
 }
@@ -619,6 +635,9 @@ pub fn wipe_cluster(ctx: &FaultContext) -> Result<()> {
     all(|host| Request::Power(host, false))?;
     all(Request::Wipe)?;
     all(|host| Request::Power(host, true))?;
+    if ctx.lab.has_managed_etcd() {
+        return ctx.lab.managed_etcd(NODES[0]).allow_bootstrap();
+    }
     ctx.etcd()?.wait_until_complete()
 }
 
@@ -637,13 +656,22 @@ mod tests {
     fn names_and_ids_each_select_their_own_fault() {
         for fault in ALL {
             for name in [fault.name, fault.id, &fault.id.to_uppercase()] {
-                let selected = select(&[name.to_owned()]).expect(name);
+                let selected = select(&[name.to_owned()], true).expect(name);
                 assert_eq!(selected.iter().map(|found| found.name).collect::<Vec<_>>(), [fault.name]);
             }
         }
         assert_eq!(find("b5-LEADER").map(|fault| fault.id), Some("B5-leader"));
         assert_eq!(find("B5").map(|fault| fault.name), Some("primary-host-loss"));
-        assert!(select(&["B99".to_owned()]).is_err());
+        assert!(select(&["B99".to_owned()], true).is_err());
+    }
+
+    #[test]
+    fn external_etcd_excludes_the_faults_of_managed_etcd() {
+        let has_restore = |managed| {
+            select(&["all".to_owned()], managed).expect("all").iter().any(|it| it.id == "A7-restore")
+        };
+        assert_eq!((has_restore(true), has_restore(false)), (true, false));
+        assert!(select(&["A7-restore".to_owned()], false).is_err());
     }
 
     #[test]
@@ -654,7 +682,7 @@ mod tests {
         for id in released.split(' ') {
             assert_eq!(find(id).map(|fault| fault.id), Some(id));
         }
-        let quick = select(&["quick".to_owned()]).expect("the quick faults");
+        let quick = select(&["quick".to_owned()], false).expect("the quick faults");
         assert_eq!(
             quick.iter().map(|fault| fault.id).collect::<Vec<_>>(),
             ["C1", "B1", "B3", "B5", "B6-leader", "C5"]

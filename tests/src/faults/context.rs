@@ -10,6 +10,7 @@ use serde_json::json;
 use crate::client::{Clients, Etcd, http};
 use crate::host::Service;
 use crate::lab::Lab;
+use crate::lab::shell::Shell;
 use crate::network::{Action, CLIENT, Host, NODES, Peer, Rule};
 use crate::supervisor::protocol::Request;
 use crate::system::processes::{Signal, Target};
@@ -239,20 +240,13 @@ impl FaultContext<'_> {
     /// Runs a `primacy` command, records it, and returns whether it succeeded and its output.
     fn primacy(&mut self, host: Host, args: &[&str]) -> Result<(bool, String)> {
         let directory = paths::lab_dir(&self.lab.name);
-        let output = Command::new("nsenter")
-            .arg(format!("--net={}", self.lab.namespace(host)?.display()))
-            .args(["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups"])
-            .arg(directory.join("bin/primacy"))
-            .args(args)
-            .arg("--config-file")
-            .arg(directory.join(host.to_string()).join("agent.yml"))
-            .stdin(Stdio::null())
-            .output()
-            .context("run nsenter")?;
-        let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-        let text = text.trim().to_owned();
-        self.record(Timestamp::now(), format!("primacy {} on {host}: {text}", args.join(" ")));
-        Ok((output.status.success(), text))
+        let program = directory.join("bin/primacy").display().to_string();
+        let file = format!("--config-file={}", directory.join(host.to_string()).join("agent.yml").display());
+        // Commands that read a PID file must run in the host's PID namespace.
+        let output =
+            Shell::new(&self.lab.name, host).try_run(&[&[program.as_str()], args, &[&file]].concat())?;
+        self.record(Timestamp::now(), format!("primacy {} on {host}: {}", args.join(" "), output.text));
+        Ok((output.success, output.text))
     }
 
     /// Switches to quorum mode with `acks` synchronous standbys, or to asynchronous mode if `acks` is 0.

@@ -2,11 +2,13 @@
 
 mod catalogue;
 mod context;
+mod etcd;
 pub mod injector;
 pub mod kind;
 pub mod report;
 mod run;
 pub mod scenario;
+mod slow_fsync;
 
 pub use catalogue::{ALL, Fault, find, select};
 pub use run::{Outcome, RECOVERY_TIMEOUT, prepare, rebuild, run};

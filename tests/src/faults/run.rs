@@ -10,12 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use super::catalogue::{Fault, Script, wipe_cluster};
 use super::context::{FaultContext, FaultEvent};
+use super::etcd::ELECTION_DEFAULT_MS;
 use super::scenario;
 use crate::analysis::{self, Loss, MIN_OUTAGE_SECONDS, Outage, Overlap, PrimaryPeriod, TwoWriters};
-use crate::client::{Ack, Clients, History, Missing, Reads};
+use crate::client::{Ack, Clients, Etcd, History, Missing, Reads};
 use crate::lab::Lab;
 use crate::lab::logs::{AgentLogs, RejoinMethod, aside_directories};
-use crate::network::Host;
+use crate::network::{CLIENT, Host};
 use crate::system::time::Timestamp;
 
 /// The time within which the cluster must become healthy, before and after a fault.
@@ -90,6 +91,9 @@ impl Outcome {
 pub fn prepare(lab: &Lab) -> Result<()> {
     let clients = Clients::start(lab)?;
     let ctx = FaultContext { lab, clients: &clients, events: Vec::new(), problems: Vec::new() };
+    if lab.has_managed_etcd() {
+        lab.start_agents()?;
+    }
     ctx.etcd()?.wait_until_complete()?;
     ctx.repair()?;
     wait_healthy(&clients, Timestamp::now(), Duration::ZERO).context("start the cluster")
@@ -111,6 +115,8 @@ pub fn run(lab: &Lab, fault: &Fault, watch: &mut dyn FnMut(&Clients)) -> Result<
     if empty {
         let clients = Clients::start(lab)?;
         wipe_cluster(&FaultContext { lab, clients: &clients, events: Vec::new(), problems: Vec::new() })?;
+    } else if has_raised_etcd_timeouts(lab)? {
+        rebuild(lab)?;
     }
     let clients = Clients::start(lab)?;
     watch(&clients);
@@ -133,6 +139,9 @@ pub fn run(lab: &Lab, fault: &Fault, watch: &mut dyn FnMut(&Clients)) -> Result<
     }
     let repaired = events.last().map_or_else(Timestamp::now, |record| record.at);
     if let Err(error) = wait_healthy(&clients, repaired, SETTLE_TIME) {
+        problems.push(format!("after the fault: {error:#}"));
+    }
+    if let Err(error) = (Etcd { namespace: lab.namespace(CLIENT)? }).wait_until_complete() {
         problems.push(format!("after the fault: {error:#}"));
     }
     let after = clients.nodes().primary();
@@ -159,6 +168,11 @@ pub fn run(lab: &Lab, fault: &Fault, watch: &mut dyn FnMut(&Clients)) -> Result<
     outcome.rejoin_methods = if outcome.healthy_at.is_some() { rejoin_methods } else { Vec::new() };
     outcome.problems = problems;
     Ok(outcome)
+}
+
+/// Whether an earlier fault has left managed etcd with longer timeouts, which would distort the next one.
+fn has_raised_etcd_timeouts(lab: &Lab) -> Result<bool> {
+    Ok(lab.etcd_election_timeouts()?.iter().any(|timeout_ms| *timeout_ms > ELECTION_DEFAULT_MS))
 }
 
 /// The time for which the cluster must be healthy before a fault.

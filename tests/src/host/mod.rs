@@ -5,6 +5,7 @@
 //! loss of a machine, and ensures that no process outlives the lab.
 
 pub mod init;
+pub mod managed_etcd;
 mod service;
 pub mod settings;
 pub mod volume;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+use super::managed_etcd::{self, ManagedEtcd};
 use super::service::{Service, Unit};
 use crate::network::{CLIENT, Host, NODES, SUBNET};
 use crate::system::paths;
@@ -39,6 +40,9 @@ impl Settings {
             [("", "root"), ("etcd", etcd_user()), ("postgres", "postgres"), ("run", "postgres")]
         {
             owned_directory(&directory.join(name), owner)?;
+        }
+        if let Some(etcd) = self.managed_etcd(host) {
+            etcd.install()?;
         }
         let file = self.agent_file(host);
         fs::write(&file, self.agent_yaml(host)).with_context(|| format!("write {}", file.display()))
@@ -83,6 +87,10 @@ impl Settings {
         }
     }
 
+    fn managed_etcd(&self, host: Host) -> Option<ManagedEtcd> {
+        managed_etcd::is_enabled(&self.root).then(|| ManagedEtcd::new(&self.root, host))
+    }
+
     fn agent_command(&self, host: Host) -> Vec<String> {
         let host_specific =
             Some(self.directory(host).join("primacy")).filter(|host_specific| host_specific.exists());
@@ -111,12 +119,12 @@ impl Settings {
             ("log-outputs", "stderr".into()),
         ];
         let options = options.into_iter().map(|(key, value)| format!("--{key}={value}"));
-        [String::from("etcd")].into_iter().chain(options).collect()
+        [self.root.join("bin/etcd").display().to_string()].into_iter().chain(options).collect()
     }
 
     fn agent_yaml(&self, host: Host) -> String {
         let (address, directory) = (host.address(), self.directory(host).display().to_string());
-        let endpoints: Vec<String> = NODES.iter().map(|node| format!("{}:2379", node.address())).collect();
+        let managed = self.managed_etcd(host).map(|etcd| format!("primacy:\n  etcd: {}\n", etcd.section()));
         let dynamic: String =
             self.dynamic.iter().map(|(key, value)| format!("    {key}: {value}\n")).collect();
         format!(
@@ -128,7 +136,7 @@ restapi:
   connect_address: {address}:8008
 etcd3:
   hosts: [{endpoints}]
-bootstrap:
+{managed}bootstrap:
   dcs:
 {dynamic}    postgresql:
       use_pg_rewind: true
@@ -158,7 +166,8 @@ postgresql:
     max_connections: 60
     log_line_prefix: '%m [%p] '
 ",
-            endpoints = endpoints.join(", "),
+            endpoints = ManagedEtcd::endpoints().join(", "),
+            managed = managed.unwrap_or_default(),
             programs = self.postgres_programs.display(),
         )
     }

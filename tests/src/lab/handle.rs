@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 
+use super::etcd_options::EtcdOptions;
+use crate::host::managed_etcd::{self, ManagedEtcd};
 use crate::host::{Service, init};
 use crate::network::{CLIENT, Host, NODES, Rule};
 use crate::supervisor::protocol::{Reply, Request, Status};
@@ -30,6 +32,8 @@ pub struct Options {
     pub agent: PathBuf,
     /// Dynamic configuration settings that override the agent's defaults at bootstrap.
     pub dynamic: Vec<(String, String)>,
+    /// How etcd is run.
+    pub etcd: EtcdOptions,
 }
 
 /// A running lab. If this program started it, dropping the handle shuts it down, unless it was detached.
@@ -42,11 +46,12 @@ pub struct Lab {
 }
 
 /// The log and configuration files of a host that [`Lab::save_logs`] copies.
-const SAVED_FILES: [&str; 8] = [
+const SAVED_FILES: [&str; 9] = [
     "postgres/pgbench.log",
     "postgres/restore.log",
     "agent.log",
     "etcd.log",
+    "etcd/etcd.log",
     "agent.yml",
     "postgres/data.run/postgres.log",
     "postgres/data.run/guard.log",
@@ -54,14 +59,15 @@ const SAVED_FILES: [&str; 8] = [
 ];
 
 impl Lab {
-    /// Starts a lab: network, hosts and etcd, but no agents yet.
+    /// Starts a lab: network, hosts and, unless it is managed, etcd, but no agents yet.
     pub fn start(options: &Options) -> Result<Lab> {
         Lab::launch(options, Lab::power_on)
     }
 
     /// Starts a lab with all hosts powered off.
     pub(crate) fn start_powered_off(options: &Options) -> Result<Lab> {
-        Lab::launch(options, Ok)
+        let etcd = EtcdOptions { is_managed: false, ..options.etcd.clone() };
+        Lab::launch(&Options { etcd, ..options.clone() }, Ok)
     }
 
     /// Powers a host on without etcd.
@@ -80,6 +86,10 @@ impl Lab {
         cleanup::clear(&options.name)?;
         let root = paths::lab_dir(&options.name);
         install_programs(&root, &options.agent)?;
+        options.etcd.install(&root.join("bin"))?;
+        if options.etcd.is_managed {
+            managed_etcd::enable(&root)?;
+        }
         let supervisor = spawn_supervisor(&root, options)?;
         let log = fs::File::open(root.join("supervisor.log")).context("open the supervisor's log")?;
         let lab = Lab::wait_for(&options.name, supervisor).and_then(prepare);
@@ -89,9 +99,35 @@ impl Lab {
 
     fn power_on(self) -> Result<Lab> {
         for host in NODES {
+            if self.has_managed_etcd() {
+                self.send(&Request::Service(host, Service::Etcd, false))?;
+            }
             self.request(Request::Power(host, true))?;
         }
+        if self.has_managed_etcd() {
+            self.managed_etcd(NODES[0]).allow_bootstrap()?;
+        }
         Ok(self)
+    }
+
+    /// Whether the lab was started with managed etcd.
+    pub fn has_managed_etcd(&self) -> bool {
+        managed_etcd::is_enabled(&paths::lab_dir(&self.name))
+    }
+
+    /// The files of the etcd member that a host's agent runs.
+    pub fn managed_etcd(&self, host: Host) -> ManagedEtcd {
+        ManagedEtcd::new(&paths::lab_dir(&self.name), host)
+    }
+
+    /// The election timeout of each running etcd process, in milliseconds.
+    pub fn etcd_election_timeouts(&self) -> Result<Vec<u64>> {
+        Ok(self
+            .status()?
+            .hosts
+            .iter()
+            .filter_map(|host| managed_etcd::election_timeout_ms(host.etcd?))
+            .collect())
     }
 
     /// Connects to a running lab.
@@ -121,9 +157,22 @@ impl Lab {
     }
 
     /// Sends a request to the supervisor and returns its reply. An error in the reply becomes an `Err`.
+    ///
+    /// With managed etcd, disabling the etcd service makes the agent's attempts to start etcd fail.
     pub fn request(&self, request: Request) -> Result<Reply> {
+        match request {
+            Request::Service(host, Service::Etcd, enabled) if self.has_managed_etcd() => {
+                let at = Timestamp::now();
+                self.managed_etcd(host).set_startable(enabled)?;
+                Ok(Reply { at, ..Reply::default() })
+            }
+            request => self.send(&request),
+        }
+    }
+
+    fn send(&self, request: &Request) -> Result<Reply> {
         let mut connection = self.connection.borrow_mut();
-        let text = serde_json::to_string(&request)?;
+        let text = serde_json::to_string(request)?;
         writeln!(connection.get_mut(), "{text}").context("send a request to the supervisor")?;
         let mut line = String::new();
         if connection.read_line(&mut line).context("read the supervisor's reply")? == 0 {

@@ -27,6 +27,7 @@ const REQUIRED: &[Requirement] = &[
     Requirement { package: "util-linux", program: "unshare" },
     Requirement { package: "util-linux", program: "nsenter" },
     Requirement { package: "util-linux", program: "setpriv" },
+    Requirement { package: "strace", program: "strace" },
     Requirement { package: "gcc", program: "cc" },
     Requirement { package: "openssl", program: "openssl" },
     Requirement { package: "pgbackrest", program: "pgbackrest" },
