@@ -171,7 +171,7 @@ fn primacy_metrics(page: &mut Page, snapshot: &StatusSnapshot, node: Option<&Sta
         "1 if this member needs manual intervention; see its log",
         needs_operator,
     );
-    let help = "1 if this member is blocked until other members return; see waits in GET /patroni";
+    let help = "1 if this member is blocked until other members return or disk space is freed; see waits in GET /patroni";
     page.flag("primacy_waits", help, !document["waits"].is_null());
     let help = "1 if fencing is degraded; see guard in GET /patroni";
     page.flag("primacy_guard_weak", help, snapshot.details.guard_weak.is_some());

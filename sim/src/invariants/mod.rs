@@ -24,6 +24,7 @@
 //! | I20 | `retention` | WAL and data directories are discarded only if they are not needed. |
 //! | I21 to I26, I28, I29 | `policies` | The core's pure policies keep their own guarantees. |
 //! | I27 | `reconfiguration` | A new configuration applies in place, changes no role and shortens no held lease. |
+//! | I32 | `policies` | A data directory is deleted for a clone only with consent. |
 
 pub mod data_dir_integrity;
 pub mod data_preservation;
