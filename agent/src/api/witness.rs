@@ -16,16 +16,17 @@ pub fn router(settings: &Settings, report: &watch::Receiver<EtcdReport>) -> Rout
         let (settings, report) = (settings.clone(), report.clone());
         get(move || std::future::ready(respond(&settings, &report.borrow().clone())))
     };
+    let supervisor = report.clone();
     Router::new()
-        .route("/liveness", route(|_, _| ApiResponse::empty(StatusCode::OK)))
-        .route("/readiness", route(|_, report| ApiResponse::empty(readiness(report))))
+        .route("/liveness", get(move || std::future::ready(check(supervisor.has_changed().is_ok()))))
+        .route("/readiness", route(|_, report| check(report.is_healthy)))
         .route("/patroni", route(status))
         .route("/metrics", route(metrics))
         .fallback(async || ApiResponse::unavailable("this node is a witness; it runs no PostgreSQL"))
 }
 
-fn readiness(report: &EtcdReport) -> StatusCode {
-    if report.is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+fn check(passed: bool) -> ApiResponse {
+    ApiResponse::empty(if passed { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE })
 }
 
 fn status(settings: &Settings, report: &EtcdReport) -> ApiResponse {

@@ -55,8 +55,8 @@ pub(super) async fn run(
     };
     let warning = format!(
         "The WAL of {me} ends at {}. Transactions that only other members have will be lost, so compare their positions \
-         first. {keys}. All other hosts{absent} must stay stopped until the agent of {me} is running: a majority of the old \
-         etcd members could elect a second primary",
+         first. {keys}. The other hosts{absent} must stay stopped until the agent of {me} is running and they can reach it: \
+         a majority of the old etcd members could elect a second primary",
         data.position
     );
     confirm_loss(

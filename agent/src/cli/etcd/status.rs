@@ -34,7 +34,10 @@ pub(super) async fn run(settings: &Settings, format: Format) -> Result<(), Failu
 
 /// Formats a number of bytes.
 pub(super) fn size(bytes: u64) -> String {
-    format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
+    match bytes >> 10 {
+        kib @ 0..1024 => format!("{kib} KiB"),
+        kib => format!("{:.1} MiB", kib as f64 / 1024.0),
+    }
 }
 
 fn milliseconds(time: Duration) -> f64 {

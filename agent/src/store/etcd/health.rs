@@ -2,6 +2,7 @@
 
 use super::client::EtcdClient;
 use super::metrics::EtcdMetrics;
+use super::roster::{Roster, RosterEntry};
 use crate::config::Settings;
 use crate::store::backend::StoreError;
 use futures_util::future::join_all;
@@ -81,8 +82,11 @@ pub async fn etcd_health(settings: &Settings) -> Result<EtcdHealth, StoreError> 
     let known = client.endpoints().iter().cloned().chain(client.config().others.into_iter().flatten());
     let mut answers = join_all(known.map(|endpoint| query(client.admin(&endpoint)))).await;
     let lists = join_all(answers.iter().filter(|answer| answer.status.is_ok()).map(member_list)).await;
-    let (has_quorum, list) =
-        lists.into_iter().flatten().min_by_key(|(has_quorum, _)| !has_quorum).unwrap_or_default();
+    let (has_quorum, list) = lists
+        .into_iter()
+        .flatten()
+        .min_by_key(|(has_quorum, _)| !has_quorum)
+        .unwrap_or_else(|| (false, last_known_members(settings)));
     let unasked = list.iter().filter(|member| !answers.iter().any(|answer| answer.is_from(member)));
     let unasked: Vec<_> = unasked.filter_map(client_endpoint).collect();
     answers.extend(join_all(unasked.iter().map(|endpoint| query(client.admin(endpoint)))).await);
@@ -96,6 +100,18 @@ pub async fn etcd_health(settings: &Settings) -> Result<EtcdHealth, StoreError> 
     let mut members = join_all(rows.map(|(member, answer)| describe(settings, member, answer))).await;
     members.sort_by(|a, b| (a.name.is_empty(), &a.name).cmp(&(b.name.is_empty(), &b.name)));
     Ok(EtcdHealth { has_quorum, members })
+}
+
+fn last_known_members(settings: &Settings) -> Vec<Member> {
+    let roster = settings.store.managed.as_ref().and_then(|managed| Roster::load(&managed.data_dir));
+    let member = |RosterEntry { id, name, peer_url, endpoint, is_learner }| Member {
+        id,
+        name,
+        peer_urls: vec![peer_url],
+        client_urls: Vec::from_iter(endpoint),
+        is_learner,
+    };
+    roster.unwrap_or_default().members.into_iter().map(member).collect()
 }
 
 /// The first address at which a member serves clients; `None` if it has never started.

@@ -11,7 +11,7 @@ use std::path::Path;
 
 const FILE: &str = "options.json";
 
-/// The Raft entries that etcd keeps in memory. Its default of 100,000 would make it the largest part of the agent.
+/// The Raft entries that etcd keeps in memory. The default of 100,000 is meant for a much higher write rate.
 const SNAPSHOT_COUNT: u32 = 10_000;
 
 /// How a member comes to its cluster.

@@ -88,6 +88,12 @@ impl Supervision {
                 let current = report.borrow_and_update().clone();
                 shared.lock().etcd = Some(current);
             }
+            if let Some(last) = &mut shared.lock().etcd {
+                tracing::error!(
+                    "etcd's supervisor has failed, so etcd is no longer restarted or maintained; restart the agent"
+                );
+                *last = EtcdReport::default();
+            }
         });
         let (replaced, status) = (self.replaced(), status.clone());
         tokio::spawn(async move {

@@ -6,7 +6,7 @@ use super::observer::{Observation, TIMEOUT};
 use super::process::{Lifetime, Process};
 use super::program::find_program;
 use super::supervisor::{INTERVAL, SHORT_INTERVAL, Supervisor};
-use crate::host::clock::now;
+use crate::host::clock::{duration, now};
 use crate::host::random;
 use crate::store::etcd::roster;
 use anyhow::bail;
@@ -14,9 +14,6 @@ use primacy_core::policy::etcd::membership::{Identity, Local, Obstacle, Start};
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 use tokio::time::sleep;
-
-/// How long a member with data waits for the others' opinion. They may be waiting for its vote.
-const BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Supervisor<'_> {
     /// Returns the etcd that an earlier agent has started, if it is still running.
@@ -75,10 +72,14 @@ impl Supervisor<'_> {
         if has_data {
             self.local.set_marker(BOOTSTRAP, false)?;
         }
-        let seen = self.observe(if has_data && is_hurried { BRIEF_TIMEOUT } else { TIMEOUT }).await;
+        // The others may be waiting for this member's vote. An election timeout is at least ten round trips.
+        let brief = duration(self.tuner.borrow_mut().decide(now()).election).min(TIMEOUT);
+        let seen = self.observe(if has_data && is_hurried { brief } else { TIMEOUT }).await;
         if self.roster().is_some() {
             if let Some(replacement) = seen.replacement().await {
-                self.switch_cluster(replacement)?;
+                self.switch_cluster(replacement).inspect_err(|_| {
+                    self.outputs.is_replaced.send_replace(true);
+                })?;
                 return Ok(Continue(Duration::ZERO));
             }
             self.remember(&seen, None);

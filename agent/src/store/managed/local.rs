@@ -115,7 +115,8 @@ impl LocalEtcd {
         }
         if !user.is_root() && access(existing, Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK).is_err()
         {
-            let (user, dir) = (user.as_raw(), dir.display());
+            let text = dir.to_string_lossy();
+            let (user, dir) = (user.as_raw(), shlex::try_quote(&text)?);
             bail!(
                 "primacy.etcd.data_dir: user {user} cannot write to {shown}, which belongs to user {owner}; run: \
                  mkdir -p {dir} && chown -R {user} {dir}"

@@ -151,8 +151,17 @@ impl Process {
 
     /// Ends etcd with SIGTERM or, if that takes too long, with SIGKILL.
     pub async fn stop(&self) -> anyhow::Result<()> {
+        self.end(&[Signal::TERM, Signal::KILL]).await
+    }
+
+    /// Ends etcd at once.
+    pub async fn kill(&self) -> anyhow::Result<()> {
+        self.end(&[Signal::KILL]).await
+    }
+
+    async fn end(&self, signals: &[Signal]) -> anyhow::Result<()> {
         let pid = self.pid.as_raw_nonzero();
-        for signal in [Signal::TERM, Signal::KILL] {
+        for &signal in signals {
             if self.is_running() {
                 match kill_process(self.pid, signal) {
                     Ok(()) | Err(rustix::io::Errno::SRCH) => {}

@@ -6,6 +6,7 @@ use anyhow::{Context, ensure};
 use primacy_etcd::{Admin, Instant};
 use primacy_postgres::files;
 use ring::digest::{Context as Hasher, SHA256, SHA256_OUTPUT_LEN};
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -13,11 +14,16 @@ use std::time::Duration;
 
 const DIR: &str = "snapshots";
 const PREFIX: &str = "etcd-";
+const NAME: &str = "etcd-%Y%m%dT%H%M%SZ.db";
 const PARTIAL_PREFIX: &str = ".partial-";
 
 /// The automatic snapshots, oldest first.
 pub(super) fn list(local: &LocalEtcd) -> anyhow::Result<Vec<PathBuf>> {
-    named(&local.path(DIR), PREFIX)
+    let mut paths = named(&local.path(DIR), PREFIX)?;
+    // The operator may keep other snapshots in the same directory.
+    let is_automatic = |name: &OsStr| jiff::civil::DateTime::strptime(NAME, name.as_encoded_bytes()).is_ok();
+    paths.retain(|path| path.file_name().is_some_and(is_automatic));
+    Ok(paths)
 }
 
 /// The age of the newest automatic snapshot. One that is dated in the future does not count.
@@ -27,8 +33,8 @@ pub(super) fn newest_age(local: &LocalEtcd) -> Option<Duration> {
 
 /// Saves an automatic snapshot and deletes the oldest ones.
 pub(super) async fn save_automatic(local: &LocalEtcd, admin: &Admin) -> anyhow::Result<()> {
-    let (dir, time) = (local.path(DIR), jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ"));
-    let path = dir.join(format!("{PREFIX}{time}.db"));
+    let dir = local.path(DIR);
+    let path = dir.join(jiff::Timestamp::now().strftime(NAME).to_string());
     create_dir(&dir)?;
     named(&dir, PARTIAL_PREFIX)?.iter().try_for_each(fs::remove_file)?;
     save(admin, &path).await?;
@@ -40,6 +46,7 @@ pub(super) async fn save_automatic(local: &LocalEtcd, admin: &Admin) -> anyhow::
 pub(super) async fn save(admin: &Admin, path: &Path) -> anyhow::Result<u64> {
     let failed = || format!("could not write {}", path.display());
     let path = std::path::absolute(path).with_context(failed)?;
+    ensure!(!path.exists(), "{} exists; choose another name", path.display());
     let dir = path.parent().with_context(failed)?;
     let mut file = tempfile::Builder::new().prefix(PARTIAL_PREFIX).tempfile_in(dir).with_context(failed)?;
     let mut stream = admin.snapshot(Instant::now() + TIMEOUT).await?;
@@ -75,4 +82,40 @@ pub(super) fn extract(snapshot: &Path, database: &mut impl Write) -> anyhow::Res
         "{shown} is damaged or is not an etcd snapshot: its checksum is wrong"
     );
     Ok(size)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Settings;
+    use crate::store::testing::TestStore;
+
+    #[tokio::test]
+    async fn keeps_the_newest_snapshots_and_the_files_of_the_operator() {
+        let (store, dir) = (TestStore::start().await, tempfile::tempdir().unwrap());
+        let etcd = format!("{{data_dir: '{}', snapshot_keep: 2}}", dir.path().display());
+        let file = format!(
+            "{{scope: s, name: w, restapi: {{listen: 'w:1'}}, primacy: {{witness: true, etcd: {etcd}}}}}"
+        );
+        let local = LocalEtcd::of(&Settings::parse(&file).unwrap()).unwrap();
+        create_dir(&local.path(DIR)).unwrap();
+        let [oldest, older, manual] = ["etcd-20200101T000000Z.db", "etcd-20210101T000000Z.db", "etcd-1.db"]
+            .map(|name| local.path(DIR).join(name));
+        [&oldest, &older, &manual].iter().for_each(|path| fs::write(path, "x").unwrap());
+
+        let client = store.client().etcd;
+        save_automatic(&local, &client.admin(&client.current_endpoint())).await.unwrap();
+        let [kept, new] = &list(&local).unwrap()[..] else { panic!("expected two snapshots") };
+        assert!(*kept == older && manual.exists() && !oldest.exists());
+        let status =
+            std::process::Command::new("etcdctl").args(["snapshot", "status"]).arg(new).output().unwrap();
+        assert!(status.status.success(), "{status:?}");
+
+        let mut bytes = fs::read(new).unwrap();
+        bytes[100] ^= 1;
+        fs::write(new, bytes).unwrap();
+        for damaged in [new, &manual] {
+            assert!(extract(damaged, &mut io::sink()).unwrap_err().to_string().contains("checksum"));
+        }
+    }
 }

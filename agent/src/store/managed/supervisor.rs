@@ -117,14 +117,14 @@ impl Supervisor<'_> {
     pub fn switch_cluster(&mut self, replacement: &Answer) -> anyhow::Result<()> {
         let (header, endpoint) = (replacement.status.header, replacement.admin.endpoint().to_string());
         tracing::warn!(%endpoint, "primacy etcd recover has replaced this member's etcd cluster; joining the new one");
-        // The agent must leave the old cluster even if the files cannot be changed.
-        self.outputs.is_replaced.send_replace(self.outputs.ready.is_none());
-        self.local.set_data_aside()?;
         let (name, peer_url) = (String::new(), String::new());
         let first =
             RosterEntry { id: header.member_id, name, peer_url, endpoint: Some(endpoint), is_learner: false };
-        self.set_roster(Roster { cluster_id: header.cluster_id, members: vec![first], ..Roster::default() });
-        Ok(())
+        let roster = Roster { cluster_id: header.cluster_id, members: vec![first], ..Roster::default() };
+        let result = self.local.set_data_aside().map(|()| self.set_roster(roster));
+        // The agent must leave the old cluster even if the files could not be changed.
+        self.outputs.is_replaced.send_replace(self.outputs.ready.is_none());
+        result
     }
 
     /// Makes a membership change. Returns whether etcd has confirmed it.

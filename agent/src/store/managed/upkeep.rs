@@ -69,10 +69,13 @@ impl<'a> Upkeep<'a> {
             self.supervisor.running = None;
             match ended {
                 Ok(stop) => {
-                    let stopped = process.stop().await.and_then(|()| match stop {
-                        Stop::Restart => Ok(()),
-                        Stop::Replaced(replacement) => self.supervisor.switch_cluster(&replacement),
-                    });
+                    let stopped = match stop {
+                        Stop::Restart => process.stop().await,
+                        // The old cluster may have a primary, which must lose it without delay.
+                        Stop::Replaced(other) => {
+                            process.kill().await.and_then(|()| self.supervisor.switch_cluster(&other))
+                        }
+                    };
                     delay = stopped.map_or_else(|error| self.pause_after(&error), |()| Duration::ZERO);
                 }
                 Err(exit)
