@@ -1,6 +1,5 @@
 //! Runs patronictl, check_patroni, etcdctl, psql and a Prometheus parser against a Primacy cluster.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};

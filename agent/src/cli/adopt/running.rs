@@ -21,18 +21,23 @@ use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{Member, Record};
 use primacy_core::{DataDirId, Name};
 use primacy_postgres::adoption::{RunningServer, parse_standby_names};
-use std::path::PathBuf;
 
 /// How often the transaction is attempted. Patroni's keys expire at about this time, which fails its comparison.
 const ATTEMPTS: usize = 4;
+
+/// The extent of the checks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Checks {
+    All,
+    /// Without the comparison of the configurations, which starts many processes.
+    Cluster,
+}
 
 /// The result of the checks.
 struct Plan {
     source: Source,
     local: Candidate,
     server: RunningServer,
-    /// The `pg_hba.conf` in use.
-    hba: PathBuf,
     state: PersistentState,
     /// The records that take over the cluster, if this is the primary and they are not written yet.
     records: Vec<Record>,
@@ -43,22 +48,20 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
     let settings = settings(cluster)?;
     let me = &settings.name;
     preflight::check_data_version(&settings).await?;
-    let report = plan(cluster, args).await?.report;
+    let checked = plan(cluster, args, Checks::All).await?;
     if args.dry_run {
-        return report.print(me);
+        return checked.report.print(me);
     }
-    report.require_clear()?;
-    let _lock = adoption::lock(&settings)?;
-    let checked = plan(cluster, args).await?;
     checked.report.require_clear()?;
+    let _lock = adoption::lock(&settings)?;
     checked.report.announce_changes();
     prepare(&checked).await.context("could not take over PostgreSQL; it is safe to repeat the command")?;
     for _ in 0..ATTEMPTS {
         // The decision is made again, because the preparation has taken time.
-        let plan = plan(cluster, args).await?;
+        let plan = plan(cluster, args, Checks::Cluster).await?;
         if let Some(blocker) = plan.report.blockers.iter().chain(&plan.report.steps).next() {
             return Err(Failure::not_done(format!(
-                "{blocker}, then repeat the command; the cluster was not taken over"
+                "the cluster changed during the adoption, which must be repeated: {blocker}"
             )));
         }
         if write(&plan).await? {
@@ -78,7 +81,7 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
     ))
 }
 
-async fn plan(cluster: &Cluster, args: &AdoptArgs) -> Result<Plan, Failure> {
+async fn plan(cluster: &Cluster, args: &AdoptArgs, checks: Checks) -> Result<Plan, Failure> {
     let mut report = Report::default();
     let source = Source::read(cluster, &mut report).await?;
     let local = Candidate::examine(&source.settings).await?;
@@ -101,7 +104,9 @@ async fn plan(cluster: &Cluster, args: &AdoptArgs) -> Result<Plan, Failure> {
         ));
     }
     report.blockers.extend(local.postgres.takeover_obstacles(&server));
-    let hba = source.compare(&local, Some(&server), &mut report).await;
+    if checks == Checks::All {
+        source.compare(&local, Some(&server), &mut report).await;
+    }
     for (used, own) in local.postgres.external_files(&server) {
         let (used, own) = (used.display(), own.display());
         report.files.push(format!(
@@ -127,7 +132,7 @@ async fn plan(cluster: &Cluster, args: &AdoptArgs) -> Result<Plan, Failure> {
         }
         Vec::new()
     });
-    Ok(Plan { source, local, server, hba, state, records, report })
+    Ok(Plan { source, local, server, state, records, report })
 }
 
 fn role(source: &Source, server: &RunningServer, patroni: &running::Cluster, report: &Report) -> Role {
@@ -157,7 +162,7 @@ fn kept_sync_standbys(settings: &Settings, server: &RunningServer) -> Option<pri
 async fn prepare(plan: &Plan) -> anyhow::Result<()> {
     let Plan { source, local, server, state, .. } = plan;
     local.begin()?;
-    super::access::save_replaced(&source.settings.postgres, &plan.hba)?;
+    super::access::save_replaced(&source.settings.postgres, &server.hba_file)?;
     let sync_standbys = kept_sync_standbys(&source.settings, server).unwrap_or_default();
     local.postgres.take_over(server, &sync_standbys, step_deadline()).await?;
     if !local.standby {

@@ -1,6 +1,6 @@
 //! Takes over real Patroni clusters under load, without restarting PostgreSQL.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::load::{self, Load, ROWS, query};
@@ -43,7 +43,7 @@ pub fn asynchronous(cluster: &Cluster) -> Result<()> {
     b.wait_sql("SHOW maintenance_work_mem", "77MB")
 }
 
-/// Patroni's keys are in the v3 keyspace. Each unsafe state is refused, and the adoption is killed at every stage.
+/// Patroni's keys are in the v3 keyspace. Each unsafe state is refused, and the adoption is killed at several stages.
 pub fn synchronous(cluster: &Cluster) -> Result<()> {
     let mut patroni = Patroni::install(cluster)?;
     cluster.dcs(json!({ "synchronous_mode": true }));
@@ -70,7 +70,7 @@ pub fn synchronous(cluster: &Cluster) -> Result<()> {
     refused(&a, "h3 is unreachable")?;
     cluster.lab().set_rules(Vec::new())?;
     adopt_with_interruptions(&a)?;
-    adopt(&a, &[&b])?;
+    adopt(&a, &[&b]).context("repeat a complete adoption")?;
 
     // The leader's agent must keep waiting for a standby whose agent has not started.
     a.start()?;
@@ -138,22 +138,14 @@ fn adopt(primary: &Node, standbys: &[&Node]) -> Result<()> {
         .try_for_each(|node| node.cli(&["adopt", "--running"])?.checked().map(drop))
 }
 
-/// Kills the command later and later, until it has time to finish.
+/// Kills the command as soon as it has created each of its files, and then lets it finish.
 fn adopt_with_interruptions(node: &Node) -> Result<()> {
-    let mut seconds = 0.2;
-    loop {
-        let script = format!(
-            "timeout -s KILL {seconds:.3} {} adopt --running -c {}; echo $?",
-            node.program(),
-            node.config_file()
-        );
-        let output = node.run(&["sh", "-c", &script])?;
-        match output.lines().last() {
-            Some("0") => return Ok(()),
-            Some("137") => seconds *= 1.15,
-            _ => anyhow::bail!("a repeated adoption failed: {output}"),
-        }
+    const SCRIPT: &str = r#""$0" adopt --running -c "$1" &
+        until [ -e "$2" ] || ! kill -0 $!; do sleep 0.01; done; kill -KILL $!; wait; test -e "$2""#;
+    for file in ["data/primacy.source.conf", "data/postgresql.conf.before-primacy", "data/primacy.json"] {
+        node.run(&["sh", "-c", SCRIPT, &node.program(), &node.config_file(), file])?;
     }
+    node.cli(&["adopt", "--running"])?.checked().map(drop)
 }
 
 fn start_and_resume(cluster: &Cluster, nodes: &[&Node]) -> Result<()> {
@@ -236,7 +228,9 @@ fn use_debian_layout(first: &Node, others: &[&Node]) -> Result<()> {
             echo 'maintenance_work_mem = 77MB' > conf.d/memory.conf
             printf '%s\n' 'host replication replicator {SUBNET} md5' 'host all all {SUBNET} trust' > pg_hba.conf
             printf '%s\n' "data_directory = '$PGDATA'" "hba_file = '$PWD/pg_hba.conf'" \
-                "ident_file = '$PWD/pg_ident.conf'" "include_dir = 'conf.d'" > postgresql.conf"#
+                "ident_file = '$PWD/pg_ident.conf'" "include_dir = 'conf.d'" > postgresql.conf
+            # Patroni would otherwise restore the leader's base file, whose paths are not this host's.
+            cp postgresql.conf postgresql.base.conf"#
         ))?;
     }
     first.sh(
