@@ -7,11 +7,14 @@ use super::unsupported;
 use super::yaml::{document, read};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
-use std::{env, fs};
+use std::{env, fs, io};
 
 /// Variables that hold the whole configuration if no file is given. The first one that is set is used, and
 /// the variables for single keys are then ignored.
 const TEXT_VARIABLES: [&str; 2] = ["PRIMACY_CONFIGURATION", "PATRONI_CONFIGURATION"];
+
+/// The file that the packages' service reads and that `primacy init` writes.
+pub const DEFAULT_PATH: &str = "/etc/primacy/primacy.yml";
 
 /// The location of a member's configuration.
 #[derive(Clone)]
@@ -22,9 +25,16 @@ pub struct Source {
 }
 
 impl Source {
-    /// A file or directory, or the environment if `path` is `None`.
+    /// A file or directory. If `path` is `None`, the environment if it names a cluster, else [`DEFAULT_PATH`] if it exists.
     pub fn of(path: Option<&Path>) -> Source {
-        Source { path: path.map(Path::to_owned), text: None }
+        let is_set = |name: &str| env::var(name).is_ok_and(|text| !text.trim().is_empty());
+        let default = || {
+            let in_environment =
+                TEXT_VARIABLES.into_iter().chain(["PRIMACY_SCOPE", "PATRONI_SCOPE"]).any(is_set);
+            // If the directory is not searchable, reading the file gives the more useful error.
+            Some(Path::new(DEFAULT_PATH)).filter(|path| !in_environment && path.try_exists().unwrap_or(true))
+        };
+        Source { path: path.or_else(default).map(Path::to_owned), text: None }
     }
 
     /// A source that keeps the present text of the file.
@@ -50,8 +60,8 @@ impl Source {
         }
         parse("", env::vars_os().collect()).map_err(|invalid| {
             format!(
-                "no configuration: pass a file (`primacy agent FILE`, `primacy validate FILE`; for other commands -c FILE \
-                 or PRIMACY_CONFIG). The environment variables alone are not sufficient:\n{invalid}"
+                "no configuration: create {DEFAULT_PATH} with `primacy init` or `primacy join`, or pass a file \
+                 (`primacy agent FILE`, `primacy validate FILE`; for other commands -c FILE or PRIMACY_CONFIG). The environment variables alone are not sufficient:\n{invalid}"
             )
         })
     }
@@ -98,7 +108,11 @@ impl Source {
 /// Reads a file, or merges the `.yml` and `.yaml` files of a directory in name order with [`patch`].
 fn text_at(path: &Path) -> Result<String, String> {
     let read = |path: &Path| {
-        fs::read_to_string(path).map_err(|error| format!("could not read {}: {error}", path.display()))
+        fs::read_to_string(path).map_err(|error| {
+            let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
+            let remedy = if is_denied { "; run the command with sudo, or as the agent's user" } else { "" };
+            format!("could not read {}: {error}{remedy}", path.display())
+        })
     };
     if !path.is_dir() {
         return read(path);

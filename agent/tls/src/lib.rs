@@ -1,7 +1,7 @@
 //! TLS clients and servers for the certificate setups that are common in PostgreSQL clusters.
 //!
 //! - **Certificate renewal.** [`Client`] and [`Server`] reload their files in the background every few
-//!   seconds while they are in use. They keep the previous certificates while a file is unreadable, or a new
+//!   seconds while they are in use, and at [`reload_all`]. They keep the previous certificates while a file is unreadable, or a new
 //!   certificate and its key do not match yet.
 //! - **One certificate for everything.** Many clusters use a single self-signed certificate as authority,
 //!   server and client. rustls rejects a CA certificate as a server certificate; this crate accepts it if it
@@ -22,5 +22,6 @@ mod verify;
 pub use client::{Client, ClientStream};
 pub use compat::*;
 pub use files::{Error, Files, Secret};
+pub use reloading::reload_all;
 pub use server::{ClientAuth, Server, ServerStream, has_client_certificate};
 pub use verify::ServerVerification;

@@ -1,13 +1,29 @@
 //! A value that is reloaded in the background from files that may be replaced at any time.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use crate::files::Error;
 
 /// The minimum interval between two background reloads.
 const AGE_MAX: Duration = Duration::from_secs(10);
+
+/// All values of this process, for [`reload_all`].
+static ALL: Mutex<Vec<Weak<dyn Reload>>> = Mutex::new(Vec::new());
+
+trait Reload: Send + Sync {
+    fn reload(&self);
+}
+
+/// Reloads the files of every client and server of this process, on the calling thread.
+///
+/// Otherwise the first connection after a long idle period uses the certificate from before that period, which may have
+/// expired. Errors are logged, and the previous certificates stay in use.
+pub fn reload_all() {
+    let all = ALL.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    all.iter().filter_map(Weak::upgrade).for_each(|value| value.reload());
+}
 
 /// A value with its source and its load function. Two values are equal if their sources are.
 pub(crate) struct Reloading<K, T> {
@@ -35,7 +51,11 @@ impl<K: Send + Sync + 'static, T: Send + Sync + 'static> Reloading<K, T> {
         let value = Arc::new(first);
         let state =
             Mutex::new(State { value, reloaded_at: Instant::now(), in_progress: false, last_error: None });
-        Reloading { shared: Arc::new(Shared { source, load, state }) }
+        let shared = Arc::new(Shared { source, load, state });
+        let mut all = ALL.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|value| value.strong_count() > 0);
+        all.push(Arc::<Shared<K, T>>::downgrade(&shared));
+        Reloading { shared }
     }
 
     /// Reloads the files on the calling thread.
@@ -62,7 +82,7 @@ impl<K: Send + Sync + 'static, T: Send + Sync + 'static> Reloading<K, T> {
     }
 }
 
-impl<K, T> Shared<K, T> {
+impl<K: Send + Sync, T: Send + Sync> Reload for Shared<K, T> {
     fn reload(&self) {
         let loaded = (self.load)(&self.source);
         let mut state = self.state();
@@ -80,7 +100,9 @@ impl<K, T> Shared<K, T> {
             }
         }
     }
+}
 
+impl<K, T> Shared<K, T> {
     fn state(&self) -> MutexGuard<'_, State<T>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,0 +1,68 @@
+//! `primacy init`: creates a cluster with this host as its first member.
+
+use super::failure::Failure;
+use super::provision::{Format, Invitation, Provisioned, StartArgs, duration, read_secret};
+use super::terminal::print;
+use crate::config::Section;
+use crate::host::account::Account;
+use crate::pki::Token;
+use crate::setup::Options;
+use crate::setup::init::{self, NewCluster};
+use jiff::Timestamp;
+use serde_json::json;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The arguments of `init`.
+#[derive(Debug, clap::Args)]
+pub struct InitArgs {
+    /// The cluster's name
+    #[arg(long, default_value = "main")]
+    scope: String,
+    /// The locale of the databases; every member must have it
+    #[arg(long, default_value = "C.UTF-8")]
+    locale: String,
+    /// How long the printed join token is valid
+    #[arg(long, default_value = "24h", value_name = "DURATION", value_parser = duration)]
+    token_ttl: Duration,
+    #[command(flatten)]
+    member: Options,
+    /// Use this external etcd instead of running one
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', conflicts_with_all = ["etcd_bin", "etcd_port", "etcd_peer_port"])]
+    etcd: Vec<String>,
+    /// The user of external etcd
+    #[arg(long, value_name = "NAME", requires_all = ["etcd", "etcd_password_file"])]
+    etcd_user: Option<String>,
+    /// A file with that user's password, or - for stdin
+    #[arg(long, value_name = "FILE", requires = "etcd_user")]
+    etcd_password_file: Option<PathBuf>,
+    #[command(flatten)]
+    start: StartArgs,
+}
+
+pub async fn run(args: &InitArgs) -> Result<(), Failure> {
+    let mut shared = Section::new();
+    if !args.etcd.is_empty() {
+        let mut etcd = json!({"hosts": args.etcd});
+        if let Some((user, file)) = args.etcd_user.as_ref().zip(args.etcd_password_file.as_ref()) {
+            (etcd["username"], etcd["password"]) = (json!(user), json!(read_secret(file)?));
+        }
+        shared.insert("etcd3".to_owned(), etcd);
+    }
+    let cluster = NewCluster { scope: args.scope.clone(), locale: args.locale.clone(), shared };
+    let installed = init::prepare(&Account::service()?, &args.member, cluster).await?;
+    let provisioned = Provisioned::start(&installed, &args.start).await?;
+    // No token of a new cluster has been revoked, so etcd need not be running.
+    let token = Token::issue(&installed.authority()?, 0, Timestamp::now(), args.token_ttl)?;
+    let invitation = Invitation { token, members: vec![installed.settings.rest.connect.clone()] };
+    print(&match args.start.output {
+        Format::Pretty => {
+            [provisioned.summary(), provisioned.connection_help(), invitation.text()].join("\n\n")
+        }
+        Format::Json => {
+            let objects = [provisioned.json(), invitation.json()].map(|value| value.as_object().cloned());
+            format!("{:#}", json!(objects.into_iter().flatten().flatten().collect::<Section>()))
+        }
+    })?;
+    Ok(installed.finish()?)
+}

@@ -1,0 +1,74 @@
+//! `primacy join`: adds this host to a cluster that `primacy init` has created.
+
+use super::failure::Failure;
+use super::provision::{Format, Provisioned, StartArgs, read_secret};
+use super::terminal::print;
+use crate::config::{Endpoint, Settings};
+use crate::host::account::Account;
+use crate::pki::Token;
+use crate::setup::Options;
+use crate::setup::join::{self, Application};
+use crate::setup::protocol::Ports;
+use crate::store::etcd_health;
+use std::path::PathBuf;
+
+/// The arguments of `join`.
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("credential").required(true))]
+pub struct JoinArgs {
+    /// The REST addresses of members; the first one that is running is used
+    #[arg(required = true, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = endpoint)]
+    members: Vec<Endpoint>,
+    /// The token that `primacy init` or `primacy token` has printed; other users of this host can see command lines
+    #[arg(long, group = "credential")]
+    token: Option<String>,
+    /// A file with the token, or - for stdin
+    #[arg(long, value_name = "FILE", group = "credential")]
+    token_file: Option<PathBuf>,
+    /// Run only etcd on this host, as the third vote for two database members
+    #[arg(long, conflicts_with_all = ["port", "data_dir", "bin_dir"])]
+    witness: bool,
+    /// Take over the name of a member that is down and will not return, as after rebuilding its host
+    #[arg(long)]
+    replace: bool,
+    #[command(flatten)]
+    member: Options,
+    #[command(flatten)]
+    start: StartArgs,
+}
+
+fn endpoint(text: &str) -> Result<Endpoint, &'static str> {
+    let host = text.trim().trim_start_matches("https://").trim_end_matches('/');
+    let has_port = host.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
+    let url = if has_port {
+        format!("https://{host}")
+    } else {
+        format!("https://{host}:{}", Ports::default().rest)
+    };
+    url.parse().map_err(|_| "expected HOST or HOST:PORT, with brackets around an IPv6 address")
+}
+
+pub async fn run(args: &JoinArgs) -> Result<(), Failure> {
+    let text = args.token_file.as_deref().map(read_secret).transpose()?.or_else(|| args.token.clone());
+    let token = Token::parse(&text.unwrap_or_default())?;
+    let application =
+        Application { members: args.members.clone(), token, witness: args.witness, replace: args.replace };
+    let installed = join::prepare(&Account::service()?, &args.member, &application).await?;
+    installed.finish()?;
+    let provisioned = Provisioned::start(&installed, &args.start).await?;
+    if args.start.output == Format::Json {
+        return print(&format!("{:#}", provisioned.json()));
+    }
+    print(&provisioned.summary())?;
+    if provisioned.is_started() && lacks_third_vote(&installed.settings).await {
+        print(
+            "Automatic failover needs a third host. Join another one; with --witness, it stores no database.",
+        )?;
+    }
+    Ok(())
+}
+
+async fn lacks_third_vote(settings: &Settings) -> bool {
+    settings.store.managed.is_some()
+        && etcd_health(settings).await.is_ok_and(|health| health.members.len() < 3)
+}

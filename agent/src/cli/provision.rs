@@ -1,0 +1,153 @@
+//! The parts that `init`, `join` and `token` share: starting the service, and the output.
+
+use super::failure::Failure;
+use crate::config::{Address, DEFAULT_PATH, parse_duration};
+use crate::pki::{CA_CERTIFICATE, Token};
+use crate::setup::{Installed, service};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::time::Duration;
+
+/// An output format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Format {
+    /// Readable text
+    Pretty,
+    /// JSON
+    Json,
+}
+
+/// The arguments that apply after the files have been written.
+#[derive(Debug, clap::Args)]
+pub struct StartArgs {
+    /// Only write the files; do not enable or start the systemd service
+    #[arg(long)]
+    no_start: bool,
+    /// How long to wait for the member to become ready, not counting the copy of the database
+    #[arg(long, default_value = "120s", value_name = "DURATION", value_parser = duration)]
+    timeout: Duration,
+    /// Output format
+    #[arg(short = 'o', long = "format", default_value = "pretty")]
+    pub output: Format,
+}
+
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let duration = parse_duration(text).filter(|duration| !duration.is_zero());
+    duration.ok_or_else(|| "expected a duration such as 90s, 30min, 24h or 7d".to_owned())
+}
+
+/// A member whose files exist, and whose service has been started if that was possible and wanted.
+pub struct Provisioned<'a> {
+    installed: &'a Installed,
+    unit: Option<String>,
+    /// What the member is, if it has been started.
+    role: Option<String>,
+}
+
+impl Provisioned<'_> {
+    pub async fn start<'a>(installed: &'a Installed, args: &StartArgs) -> Result<Provisioned<'a>, Failure> {
+        let unit = service::unit(installed);
+        let role = match unit.as_ref().filter(|_| !args.no_start) {
+            Some(unit) => Some(service::start(unit, &installed.settings, args.timeout).await?),
+            None => None,
+        };
+        Ok(Provisioned { installed, unit, role })
+    }
+
+    pub fn is_started(&self) -> bool {
+        self.role.is_some()
+    }
+
+    pub fn json(&self) -> Value {
+        let Installed { settings, config, is_new, .. } = self.installed;
+        json!({
+            "changed": is_new,
+            "scope": settings.scope,
+            "name": settings.name.as_str(),
+            "address": settings.rest.connect.host,
+            "config": config,
+            "unit": self.unit,
+            "started": self.is_started(),
+        })
+    }
+
+    /// The member's state, or how to start it.
+    pub fn summary(&self) -> String {
+        let Installed { settings, config, account, is_new } = self.installed;
+        let (name, scope) = (&settings.name, &settings.scope);
+        let command = match (&self.role, &self.unit) {
+            (Some(role), _) => return format!("{name} is {role} of cluster {scope}."),
+            (None, Some(unit)) => format!("sudo systemctl enable --now {unit}"),
+            (None, None) => {
+                let sudo = if account.is_other() { "sudo -u postgres " } else { "" };
+                format!("{sudo}primacy agent {}", quoted(&config.to_string_lossy()))
+            }
+        };
+        let start = if *is_new { "Start its agent" } else { "If its agent is not running, start it" };
+        format!("{name} is configured as a member of cluster {scope}. {start}:\n\n  {command}")
+    }
+
+    /// How to connect to the first member.
+    pub fn connection_help(&self) -> String {
+        let Installed { settings, config, account, .. } = self.installed;
+        let Address { host, port } = &settings.postgres.connect;
+        let path = quoted(&config.to_string_lossy());
+        let option = if config == Path::new(DEFAULT_PATH) { String::new() } else { format!(" -c {path}") };
+        let (sudo, psql) = match (account.is_other(), port) {
+            (true, 5432) => ("sudo ", "sudo -u postgres psql".to_owned()),
+            (true, _) => ("sudo ", format!("sudo -u postgres psql -p {port}")),
+            (false, _) => ("", format!("primacy query{option}")),
+        };
+        let ca = settings.pki.as_ref().map(|pki| pki.dir.join(CA_CERTIFICATE)).unwrap_or_default();
+        format!(
+            "To see the members, and to connect as the superuser:\n\n  {sudo}primacy list{option}\n  {psql}\n\n\
+             Applications need a role with a password, a copy of {}, and all members in `host`:\n\n  \
+             host={host} port={port} target_session_attrs=read-write sslmode=verify-full sslrootcert={CA_CERTIFICATE}",
+            ca.display()
+        )
+    }
+}
+
+/// A token with the members that accept it.
+pub struct Invitation {
+    pub token: Token,
+    pub members: Vec<Address>,
+}
+
+impl Invitation {
+    fn command(&self) -> String {
+        let members: Vec<String> = self.members.iter().map(ToString::to_string).collect();
+        format!("sudo primacy join {} --token {}", quoted(&members.join(",")), self.token.encode())
+    }
+
+    pub fn json(&self) -> Value {
+        let members: Vec<String> = self.members.iter().map(ToString::to_string).collect();
+        json!({"token": self.token.encode(), "members": members, "expires": self.token.expires(), "command": self.command()})
+    }
+
+    pub fn text(&self) -> String {
+        format!(
+            "To add a host, run this command on it. Keep the token secret; it expires at {}.\n\n{}",
+            self.token.expires(),
+            self.command()
+        )
+    }
+}
+
+/// Quotes a word for the shell, if it needs that.
+pub fn quoted(word: &str) -> String {
+    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "/_.,:-".contains(c));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+/// Reads a secret from a file, or from stdin if the path is `-`. A byte order mark and the final line break are dropped.
+pub fn read_secret(path: &Path) -> Result<String, Failure> {
+    let text = if path == Path::new("-") {
+        std::io::read_to_string(std::io::stdin())
+    } else {
+        std::fs::read_to_string(path)
+    };
+    let text =
+        text.map_err(|error| Failure::not_done(format!("could not read {}: {error}", path.display())))?;
+    Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
+}

@@ -1,0 +1,157 @@
+//! The cluster CA: its key, its self-signed certificate, and the certificates that it issues.
+
+use super::certificate::{Certificate, Pin};
+use super::{CA_CERTIFICATE, CA_KEY};
+use crate::host::files::{self, PRIVATE, PUBLIC};
+use crate::host::random;
+use anyhow::{Context as _, ensure};
+use jiff::{SignedDuration, Timestamp};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, PublicKeyData as _,
+};
+use ring::hmac;
+use std::ops::Range;
+use std::path::Path;
+use time::OffsetDateTime;
+
+/// The validity of the CA's certificate.
+pub(super) const CA_VALIDITY: SignedDuration = SignedDuration::from_hours(3_650 * 24);
+
+/// How long before its issue a certificate is valid, so that a host with a slow clock accepts it.
+pub(super) const BACKDATING: SignedDuration = SignedDuration::from_hours(1);
+
+/// The CA's key and certificate.
+pub struct Authority {
+    key: KeyPair,
+    pem: String,
+    pub(super) certificate: Certificate,
+}
+
+impl Authority {
+    /// Creates a CA with a new ECDSA P-256 key.
+    ///
+    /// # Errors
+    /// If the kernel provides no random numbers.
+    pub fn generate(now: Timestamp) -> anyhow::Result<Authority> {
+        let key = KeyPair::generate()?;
+        Authority::from_pem(&self_signed(&key, now - BACKDATING..now + CA_VALIDITY)?, &key.serialize_pem())
+    }
+
+    /// Parses a CA's certificate and key.
+    ///
+    /// # Errors
+    /// If either is malformed, or they do not belong together.
+    pub fn from_pem(certificate: &str, key: &str) -> anyhow::Result<Authority> {
+        let (pem, certificate) =
+            (certificate.to_owned(), Certificate::parse(certificate).context(CA_CERTIFICATE)?);
+        let key = KeyPair::from_pem(key).context(CA_KEY)?;
+        ensure!(pin_of(&key) == certificate.pin, "{CA_KEY} is not the key of {CA_CERTIFICATE}");
+        Ok(Authority { key, pem, certificate })
+    }
+
+    /// Reads the CA from `dir`.
+    ///
+    /// # Errors
+    /// If a file is unreadable or invalid.
+    pub fn load(dir: &Path) -> anyhow::Result<Authority> {
+        let (certificate, key) = (files::read(&dir.join(CA_CERTIFICATE))?, files::read(&dir.join(CA_KEY))?);
+        Authority::from_pem(&certificate, &key).with_context(|| {
+            format!("the cluster CA in {} is unusable; copy it from another member", dir.display())
+        })
+    }
+
+    /// Writes the CA to `dir`.
+    ///
+    /// # Errors
+    /// If a file cannot be written.
+    pub fn save(&self, dir: &Path) -> anyhow::Result<()> {
+        files::replace(&dir.join(CA_KEY), &self.key_pem(), PRIVATE)?;
+        files::replace(&dir.join(CA_CERTIFICATE), &self.pem, PUBLIC)
+    }
+
+    /// The pin of the CA's key.
+    pub fn pin(&self) -> Pin {
+        self.certificate.pin
+    }
+
+    /// The CA's certificate.
+    pub fn certificate_pem(&self) -> &str {
+        &self.pem
+    }
+
+    /// The CA's private key.
+    pub fn key_pem(&self) -> String {
+        self.key.serialize_pem()
+    }
+
+    /// The key that signs join tokens. It is derived from the CA's key, so all members have the same one.
+    pub(super) fn token_key(&self) -> hmac::Key {
+        let root = hmac::Key::new(hmac::HMAC_SHA256, self.key.serialized_der());
+        hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&root, b"primacy join token").as_ref())
+    }
+
+    /// A new certificate for the CA with the same key and name, so that it verifies all earlier certificates and the
+    /// earlier one verifies all later ones.
+    pub(super) fn extended(&self, now: Timestamp) -> anyhow::Result<String> {
+        let is_generated = self.certificate.subject == format!("CN={}", common_name(self.pin()));
+        ensure!(
+            is_generated && self.pem.matches("-----BEGIN").count() == 1,
+            "{CA_CERTIFICATE} is valid from {} until {}, and was not written by primacy init; replace it yourself",
+            self.certificate.not_before,
+            self.certificate.not_after
+        );
+        // The new period contains the old one, so that a wrong clock cannot shorten it.
+        let Certificate { not_before, not_after, .. } = self.certificate;
+        self_signed(&self.key, not_before.min(now - BACKDATING)..not_after.max(now + CA_VALIDITY))
+    }
+
+    /// Issues a server and client certificate for `key`.
+    pub(super) fn issue(
+        &self,
+        key: &KeyPair,
+        member: &str,
+        names: Vec<String>,
+        validity: Range<Timestamp>,
+    ) -> anyhow::Result<String> {
+        let mut params = params(member, names, validity)?;
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.use_authority_key_identifier_extension = true;
+        Ok(params.signed_by(key, &Issuer::from_ca_cert_pem(&self.pem, &self.key)?)?.pem())
+    }
+}
+
+pub(super) fn pin_of(key: &KeyPair) -> Pin {
+    Pin::of(&key.subject_public_key_info())
+}
+
+/// The CA's name is derived from its key, so that a client can trust the CAs of several clusters.
+fn common_name(pin: Pin) -> String {
+    let id: String = pin.0[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("Primacy cluster CA {id}")
+}
+
+fn self_signed(key: &KeyPair, validity: Range<Timestamp>) -> anyhow::Result<String> {
+    let mut params = params(&common_name(pin_of(key)), Vec::new(), validity)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    Ok(params.self_signed(key)?.pem())
+}
+
+fn params(
+    subject: &str,
+    names: Vec<String>,
+    validity: Range<Timestamp>,
+) -> anyhow::Result<CertificateParams> {
+    let mut params = CertificateParams::new(names)?;
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, subject);
+    // The default serial number is derived from the key, which a renewal keeps.
+    params.serial_number = Some(random::nonzero_u64()?.into());
+    params.not_before = OffsetDateTime::from_unix_timestamp(validity.start.as_second())?;
+    params.not_after = OffsetDateTime::from_unix_timestamp(validity.end.as_second())?;
+    Ok(params)
+}

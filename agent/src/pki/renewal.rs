@@ -1,0 +1,211 @@
+//! Renews this member's certificate, and the CA's, when half of their validity has passed.
+//!
+//! A renewal keeps the keys. It replaces a single file, so no reader can find a certificate and a key that do not match.
+
+use super::authority::{Authority, BACKDATING, CA_VALIDITY, pin_of};
+use super::certificate::Certificate;
+use super::{CA_CERTIFICATE, MEMBER_CERTIFICATE, MEMBER_KEY};
+use crate::config::live::LiveSettings;
+use crate::config::{Pki, Settings};
+use crate::host::files::{self, PRIVATE, PUBLIC};
+use anyhow::Context as _;
+use jiff::{SignedDuration, Timestamp};
+use primacy_postgres::Postgres;
+use rcgen::KeyPair;
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+
+/// The longest interval between two checks. It limits how long a certificate is wrong after the clock has been corrected.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How often the TLS files are reloaded if there is no cluster CA.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Creates this member's key and certificate with the CA in `pki.dir`.
+///
+/// # Errors
+/// If the CA cannot be read or a file cannot be written.
+pub fn issue_first(pki: &Pki, member: &str, now: Timestamp) -> anyhow::Result<()> {
+    files::replace(&pki.dir.join(MEMBER_KEY), &KeyPair::generate()?.serialize_pem(), PRIVATE)?;
+    renew(pki, member, now).map(drop)
+}
+
+/// Issues this member's certificate if it is missing, due for renewal, or does not match the settings. Returns whether it
+/// did. This blocks on file I/O.
+fn renew(pki: &Pki, member: &str, now: Timestamp) -> anyhow::Result<bool> {
+    let authority = Authority::load(&pki.dir)?;
+    let key = member_key(pki)?;
+    let (path, names) = (pki.dir.join(MEMBER_CERTIFICATE), names(pki));
+    let validity = SignedDuration::try_from(pki.validity)?;
+    let is_current = files::read(&path).and_then(|pem| Certificate::parse(&pem)).is_ok_and(|found| {
+        let matches = found.pin == pin_of(&key)
+            && found.issuer == authority.certificate.subject
+            && found.names == names;
+        matches && !is_due(&found, validity, now) && found.not_after <= now + validity + validity / 2
+    });
+    if !is_current {
+        let pem =
+            authority.issue(&key, member, names.into_iter().collect(), now - BACKDATING..now + validity)?;
+        files::replace(&path, &pem, PUBLIC)?;
+        tracing::info!(path = %path.display(), expires = %format!("{:.0}", now + validity), "renewed this member's certificate");
+    }
+    if let Err(error) = renew_authority(pki, &authority, now) {
+        tracing::error!("could not renew the certificate of the cluster CA: {error:#}");
+    }
+    Ok(!is_current)
+}
+
+fn renew_authority(pki: &Pki, authority: &Authority, now: Timestamp) -> anyhow::Result<()> {
+    let old = &authority.certificate;
+    if is_due(old, old.not_after.duration_since(old.not_before).min(CA_VALIDITY), now) {
+        let path = pki.dir.join(CA_CERTIFICATE);
+        files::replace(&path, &authority.extended(now)?, PUBLIC)?;
+        tracing::warn!(
+            path = %path.display(),
+            previous_expiry = %old.not_after,
+            "renewed the certificate of the cluster CA; before the previous one expires, restart etcd on this host and \
+             copy the file to the clients that verify servers"
+        );
+    }
+    Ok(())
+}
+
+/// Whether less than half of `validity` is left, or the certificate was issued while the clock was ahead.
+fn is_due(certificate: &Certificate, validity: SignedDuration, now: Timestamp) -> bool {
+    certificate.not_after.duration_since(now) < validity / 2 || now < certificate.not_before
+}
+
+fn member_key(pki: &Pki) -> anyhow::Result<KeyPair> {
+    let path = pki.dir.join(MEMBER_KEY);
+    if path.try_exists()? {
+        let key = KeyPair::from_pem(&files::read(&path)?);
+        return key.with_context(|| format!("{} is unusable; delete it to get a new key", path.display()));
+    }
+    let key = KeyPair::generate()?;
+    files::replace(&path, &key.serialize_pem(), PRIVATE)?;
+    Ok(key)
+}
+
+/// The names to certify, with addresses in their canonical spelling.
+fn names(pki: &Pki) -> BTreeSet<String> {
+    let names = pki.names.iter().map(String::as_str).chain(["localhost", "127.0.0.1", "::1"]);
+    names.map(|name| name.parse::<IpAddr>().map_or_else(|_| name.to_owned(), |ip| ip.to_string())).collect()
+}
+
+/// Renews a certificate that has expired while the agent was down. Call this before any TLS connection.
+pub async fn renew_at_start(settings: &Settings) {
+    // The agent is about to refuse to run as root, and must not leave files of root in the user's directory.
+    if settings.pki.is_some() && !geteuid().is_root() {
+        check(settings).await;
+    }
+}
+
+/// Renews the certificate whenever it is due, and makes the agent and `postgres` use it. etcd reads the file at each
+/// handshake. Never ends.
+pub async fn keep_renewed(live: LiveSettings, postgres: Option<Postgres>) {
+    let mut changes = live.subscribe();
+    // An earlier agent may have ended between a renewal and the reload.
+    let mut needs_reload = live.get().pki.is_some();
+    loop {
+        let settings = live.get();
+        needs_reload |= check(&settings).await;
+        if let Some(postgres) = postgres.clone().filter(|_| needs_reload) {
+            // A server that is not running reads the certificate when it starts.
+            let reload = move || {
+                postgres.postmaster_pid().and_then(Pid::from_raw).map(|pid| kill_process(pid, Signal::HUP))
+            };
+            needs_reload = !matches!(spawn_blocking(reload).await, Ok(None | Some(Ok(()))));
+        }
+        let interval =
+            settings.pki.as_ref().map_or(RELOAD_INTERVAL, |pki| CHECK_INTERVAL.min(pki.validity / 20));
+        let _ = tokio::time::timeout(interval, changes.changed()).await;
+    }
+}
+
+/// Returns whether a certificate was issued. Errors are logged, and the next check tries again.
+async fn check(settings: &Settings) -> bool {
+    let (pki, member) = (settings.pki.clone(), settings.name.to_string());
+    let work = move || {
+        let renewed = pki.map_or(Ok(false), |pki| renew(&pki, &member, Timestamp::now()));
+        // Also without a cluster CA: a client that connects rarely must not keep a replaced certificate until it expires.
+        primacy_tls::reload_all();
+        renewed.unwrap_or_else(|error| {
+            tracing::error!("could not check or renew this member's certificate: {error:#}");
+            false
+        })
+    };
+    spawn_blocking(work).await.unwrap_or(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::path::Path;
+    use std::process::Command;
+
+    fn days(count: i64) -> SignedDuration {
+        SignedDuration::from_hours(24 * count)
+    }
+
+    fn member(dir: &Path, now: Timestamp) -> Pki {
+        Authority::generate(now).and_then(|authority| authority.save(dir)).expect("a CA");
+        Pki::new(dir.to_owned(), vec!["db1".to_owned(), "2001:DB8:0::1".to_owned()])
+    }
+
+    /// Whether OpenSSL accepts the member's certificate for `host` at the time `at`.
+    fn verifies(pki: &Pki, ca: &str, host: &str, at: Timestamp) -> bool {
+        let mut openssl = Command::new("openssl");
+        openssl.args([
+            "verify",
+            "-x509_strict",
+            "-purpose",
+            "sslserver",
+            "-verify_hostname",
+            host,
+            "-CAfile",
+            ca,
+        ]);
+        openssl.args(["-attime", &at.as_second().to_string(), MEMBER_CERTIFICATE]).current_dir(&pki.dir);
+        openssl.output().expect("openssl").status.success()
+    }
+
+    #[test]
+    fn renews_after_half_the_validity_and_after_a_change() {
+        let (dir, now) = (tempfile::tempdir().expect("a directory"), Timestamp::now());
+        let mut pki = member(dir.path(), now);
+        let renewed = |pki: &Pki, day| renew(pki, "db1", now + days(day)).expect("a check");
+        assert_eq!([0, 0, 44, 46, 46].map(|day| renewed(&pki, day)), [true, false, false, true, false]);
+        assert!(verifies(&pki, CA_CERTIFICATE, "db1", now + days(135)));
+        assert!(!verifies(&pki, CA_CERTIFICATE, "db1", now + days(137)));
+        assert!(renewed(&pki, 1), "the clock has been set back");
+        assert!(!verifies(&pki, CA_CERTIFICATE, "pg.example.com", now + days(1)));
+        pki.names.push("pg.example.com".to_owned());
+        assert!(renewed(&pki, 1) && verifies(&pki, CA_CERTIFICATE, "pg.example.com", now + days(1)));
+        pki.validity = Duration::from_secs(60);
+        assert!(renewed(&pki, 1) && !renewed(&pki, 1));
+        std::fs::remove_file(pki.dir.join(MEMBER_KEY)).expect("removed");
+        assert!(renewed(&pki, 1), "a new key needs a new certificate");
+    }
+
+    #[test]
+    fn extended_ca_and_its_previous_certificate_verify_the_same_members() {
+        let (dir, now) = (tempfile::tempdir().expect("a directory"), Timestamp::now());
+        let pki = member(dir.path(), now);
+        let before = Authority::load(&pki.dir).expect("the CA");
+        std::fs::write(pki.dir.join("old.crt"), before.certificate_pem()).expect("a copy");
+        let ca_after = |day| {
+            renew(&pki, "db1", now + days(day)).expect("a check");
+            Authority::load(&pki.dir).expect("the CA")
+        };
+        assert_eq!(ca_after(1_800).certificate_pem(), before.certificate_pem());
+        assert_eq!(ca_after(1_900).pin(), before.pin());
+        let accepted = |day| ["old.crt", CA_CERTIFICATE].map(|ca| verifies(&pki, ca, "db1", now + days(day)));
+        ca_after(2_000);
+        assert_eq!(accepted(2_000), [true, true]);
+        ca_after(3_700);
+        assert_eq!(accepted(3_700), [false, true]);
+    }
+}

@@ -1,0 +1,163 @@
+//! Builds a member's configuration from the part that the whole cluster shares and the part that describes its host.
+
+use super::member::Member;
+use crate::config::{Section, Settings, patch};
+use crate::pki::{CA_CERTIFICATE, MEMBER_CERTIFICATE, MEMBER_KEY};
+use anyhow::anyhow;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use serde_json::{Value, json};
+use std::net::IpAddr;
+
+/// The keys that a joining member does not inherit.
+const HOST_KEYS: &[(&str, &[&str])] = &[
+    ("", &["name", "tags", "watchdog"]),
+    ("/restapi", &["listen", "connect_address", "certfile", "keyfile", "keyfile_password", "cafile"]),
+    ("/ctl", &["cacert", "certfile", "keyfile", "keyfile_password"]),
+    ("/postgresql", &["listen", "connect_address", "proxy_address", "data_dir", "bin_dir", "pgpass"]),
+    ("/postgresql", &["config_dir", "config_base_name", "custom_conf", "authentication"]),
+    ("/postgresql/parameters", &["ssl_cert_file", "ssl_key_file"]),
+    ("/primacy", &["source_addresses", "run_dir", "witness"]),
+    ("/primacy/etcd", &["data_dir", "address", "listen", "client_port", "peer_port", "bin"]),
+    ("/primacy/tls", &["dir"]),
+];
+
+/// The shared part of a new cluster's configuration, with new passwords.
+pub(super) fn new_cluster(scope: &str, locale: &str) -> anyhow::Result<Section> {
+    let login = |username: &str| anyhow::Ok(json!({"username": username, "password": password()?}));
+    Ok(section(json!({
+        "scope": scope,
+        "restapi": {"authentication": login("primacy")?},
+        "postgresql": {"authentication": {
+            "superuser": login("postgres")?,
+            "replication": login("replicator")?,
+            "rewind": login("rewinder")?,
+        }},
+        "bootstrap": {
+            "dcs": {
+                "synchronous_mode": "quorum",
+                "postgresql": {
+                    "use_pg_rewind": true,
+                    "pg_hba": ["local all all peer", "hostssl all all all scram-sha-256"],
+                },
+            },
+            "initdb": ["data-checksums", {"encoding": "UTF8"}, {"locale": locale}],
+        },
+    })))
+}
+
+/// 128 random bits in hexadecimal, which need no quoting in a URL or a password file.
+fn password() -> anyhow::Result<String> {
+    let bytes = ring::rand::generate::<[u8; 16]>(&ring::rand::SystemRandom::new());
+    let bytes = bytes.map_err(|_| anyhow!("could not get random bytes from the kernel"))?.expose();
+    Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
+}
+
+/// The shared part of a running member's `document`. Credentials come from `settings`, because environment variables may
+/// have supplied them.
+pub(super) fn shared(mut document: Value, settings: &Settings, for_witness: bool) -> Section {
+    for (pointer, keys) in HOST_KEYS {
+        if let Some(section) = document.pointer_mut(pointer).and_then(Value::as_object_mut) {
+            section.retain(|key, _| !keys.contains(&key.as_str()));
+        }
+    }
+    if let Some(names) = document.pointer_mut("/primacy/tls/names").and_then(Value::as_array_mut) {
+        let own = [settings.name.as_str(), &settings.rest.connect.host, &settings.postgres.connect.host];
+        names.retain(|name| name.as_str().is_some_and(|name| !own.contains(&name)));
+    }
+    let mut shared = section(document);
+    let [superuser, replication, rewind] = settings
+        .postgres
+        .logins()
+        .map(|login| json!({"username": login.username, "password": login.password}));
+    let logins = json!({"superuser": superuser, "replication": replication, "rewind": rewind});
+    patch(&mut shared, section(json!({"scope": settings.scope, "postgresql": {"authentication": logins}})));
+    if let Some((username, password)) = settings.rest.authentication.as_deref().and_then(basic_credentials) {
+        let login = json!({"username": username, "password": password});
+        patch(&mut shared, section(json!({"restapi": {"authentication": login}})));
+    }
+    if let Some(user) = &settings.store.user {
+        patch(&mut shared, section(json!({"etcd3": {"username": user.name, "password": user.password.0}})));
+    }
+    if for_witness {
+        shared.retain(|key, _| key != "postgresql" && key != "bootstrap");
+    }
+    shared
+}
+
+fn basic_credentials(header: &str) -> Option<(String, String)> {
+    let text = String::from_utf8(BASE64_STANDARD.decode(header.strip_prefix("Basic ")?).ok()?).ok()?;
+    text.split_once(':').map(|(username, password)| (username.to_owned(), password.to_owned()))
+}
+
+/// The complete configuration of `member`, whose address is `ip`.
+pub(super) fn complete(shared: &Section, member: &Member, ip: IpAddr) -> Section {
+    let [ca, certificate, key] =
+        [CA_CERTIFICATE, MEMBER_CERTIFICATE, MEMBER_KEY].map(|name| member.tls_dir().join(name));
+    let mut own = json!({
+        "scope": shared.get("scope"),
+        "name": member.name,
+        "restapi": {"listen": member.at(member.ports.rest), "certfile": certificate, "keyfile": key, "cafile": ca},
+        "etcd3": {},
+    });
+    if let Some(postgres) = &member.postgres {
+        let address = member.at(member.ports.postgres);
+        let listen = if ip.is_loopback() { address.clone() } else { format!("127.0.0.1,{address}") };
+        let login =
+            |key: &str| shared.get("postgresql").map(|section| &section["authentication"]["superuser"][key]);
+        own["postgresql"] = json!({
+            "listen": listen,
+            "connect_address": address,
+            "data_dir": postgres.data_dir,
+            "bin_dir": postgres.bin_dir,
+            "parameters": {"ssl": "on", "ssl_cert_file": certificate, "ssl_key_file": key},
+            "authentication": {"superuser": {
+                "username": login("username"), "password": login("password"), "sslmode": "verify-full", "sslrootcert": ca,
+            }},
+        });
+    } else {
+        own["primacy"]["witness"] = json!(true);
+    }
+    if let Some(etcd) = &member.etcd {
+        let local = member.at(member.ports.etcd);
+        let hosts: Vec<_> =
+            [&local].into_iter().chain(etcd.others.iter().filter(|other| **other != local)).collect();
+        own["etcd3"] =
+            json!({"hosts": hosts, "protocol": "https", "cacert": ca, "cert": certificate, "key": key});
+        own["primacy"]["etcd"] = json!({
+            "data_dir": member.etcd_dir(),
+            "address": member.address,
+            "client_port": member.ports.etcd,
+            "peer_port": member.ports.etcd_peer,
+            "bin": etcd.bin,
+        });
+    }
+    for (key, path) in &member.store_files {
+        own["etcd3"]["protocol"] = json!("https");
+        own["etcd3"][key] = json!(path);
+    }
+    let inherited = shared.get("primacy").and_then(|section| section["tls"]["names"].as_array());
+    let mut names: Vec<Value> = member.pki().names.into_iter().map(Value::from).collect();
+    let more: Vec<Value> =
+        inherited.into_iter().flatten().filter(|name| !names.contains(name)).cloned().collect();
+    names.extend(more);
+    own["primacy"]["tls"] = json!({"dir": member.tls_dir(), "names": names});
+    let mut own = section(own);
+    fill(&mut own, shared);
+    own
+}
+
+/// Adds the keys of `defaults` that `section` lacks.
+fn fill(section: &mut Section, defaults: &Section) {
+    for (key, default) in defaults {
+        match (section.get_mut(key), default) {
+            (Some(Value::Object(nested)), Value::Object(defaults)) => fill(nested, defaults),
+            (Some(_), _) => {}
+            (None, _) => drop(section.insert(key.clone(), default.clone())),
+        }
+    }
+}
+
+pub(super) fn section(value: Value) -> Section {
+    if let Value::Object(section) = value { section } else { Section::new() }
+}

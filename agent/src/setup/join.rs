@@ -1,0 +1,113 @@
+//! Creates a further member from the offer of a running one.
+
+use super::client::{Refusal, Session};
+use super::install::{Installed, Origin, Plan};
+use super::member::{Cluster, Options};
+use super::protocol::{Offer, Request};
+use super::{address, document};
+use crate::config::{Address, Endpoint};
+use crate::host::account::Account;
+use crate::pki::{Authority, Token};
+use anyhow::{Context as _, bail, ensure};
+use primacy_postgres::Version;
+use std::net::IpAddr;
+
+/// The cluster to join, and in which capacity.
+pub struct Application {
+    /// The REST endpoints of members, which are tried in order.
+    pub members: Vec<Endpoint>,
+    /// The join token.
+    pub token: Token,
+    /// Run only etcd.
+    pub witness: bool,
+    /// Take over the name of a member that is down.
+    pub replace: bool,
+}
+
+/// Writes the new member's files, or returns those of an earlier `join` to the same cluster.
+///
+/// # Errors
+/// If no member admits this one, or the host is unsuitable or already has another member or data.
+pub async fn prepare(
+    account: &Account,
+    options: &Options,
+    application: &Application,
+) -> anyhow::Result<Installed> {
+    let config = options.config_path(account)?;
+    if let Some(installed) = Installed::read(account, &config)? {
+        return resume(installed, options, application);
+    }
+    let (session, mut request, (address, ip), offer) = first_offer(options, application).await?;
+    let scope =
+        offer.shared.get("scope").and_then(|scope| scope.as_str()).context("the offer names no cluster")?;
+    note!("joining cluster {scope} through {} as {} at {address}", session.endpoint.address, request.name);
+    let version = Some(Version::parse(&offer.postgres_version)?);
+    let cluster = Cluster { scope, ports: offer.ports, version, managed_etcd: offer.managed_etcd.clone() };
+    let member = options.resolve(account, address, cluster, application.witness)?;
+    let document = document::complete(&offer.shared, &member, ip);
+    let authority = Authority::from_pem(&offer.ca, &offer.ca_key)?;
+    let plan = Plan { account: account.clone(), config, member, ip, document };
+    plan.check().await?;
+    request.claim = true;
+    if let Err(Refusal::Final(error) | Refusal::Unavailable(error)) = session.request(&request).await {
+        return Err(error.context(format!("{} did not reserve the name", session.endpoint.address)));
+    }
+    plan.write(&authority, Origin::Join)
+}
+
+/// The token is not verified, so that a configuration management tool can repeat the command after it has expired.
+fn resume(installed: Installed, options: &Options, application: &Application) -> anyhow::Result<Installed> {
+    let (config, settings) = (installed.config.display(), &installed.settings);
+    let (name, scope) = (&settings.name, &settings.scope);
+    ensure!(
+        settings.pki.is_some() && installed.authority()?.pin() == application.token.pin,
+        "{config} configures member {name} of another cluster, {scope}, and is left unchanged; for a second cluster on \
+         this host, pass another file with -c"
+    );
+    installed.check_identity(options.name.as_deref(), options.address.as_deref())?;
+    let kind = if settings.witness { "a witness" } else { "a database member" };
+    ensure!(
+        settings.witness == application.witness,
+        "{config} configures {name} as {kind}, and is left unchanged"
+    );
+    note!("{config} already configures {name} as {kind} of cluster {scope}");
+    Ok(installed)
+}
+
+/// Asks the members in turn, without reserving the name. Also returns this host's address.
+async fn first_offer(
+    options: &Options,
+    application: &Application,
+) -> anyhow::Result<(Session, Request, (String, IpAddr), Offer)> {
+    let Application { members, token, witness, replace } = application;
+    let (name, given) = (options.member_name()?, options.address.as_deref().map(address::check).transpose()?);
+    let mut failures = String::new();
+    for endpoint in members {
+        let error = match Session::open(endpoint, token.pin).await {
+            Err(error) => error,
+            Ok(session) => {
+                let (host, ip) = given.clone().unwrap_or((session.local_ip.to_string(), session.local_ip));
+                ensure!(
+                    !ip.is_loopback() || session.local_ip.is_loopback(),
+                    "--address: the other members cannot reach the loopback address {host}"
+                );
+                let port = options.rest_port.unwrap_or(session.rest_port);
+                let request = Request {
+                    token: token.encode(),
+                    name: name.clone(),
+                    address: Address { host: host.clone(), port }.to_string(),
+                    witness: *witness,
+                    replace: *replace,
+                    claim: false,
+                };
+                match session.request(&request).await {
+                    Ok(offer) => return Ok((session, request, (host, ip), offer)),
+                    Err(Refusal::Final(error)) => return Err(error),
+                    Err(Refusal::Unavailable(error)) => error,
+                }
+            }
+        };
+        failures += &format!("\n  {}: {error:#}", endpoint.address);
+    }
+    bail!("no member admitted this host, and nothing was changed:{failures}")
+}

@@ -1,0 +1,30 @@
+//! Creates the files of a new member for `primacy init`, `primacy join` and `primacy playground`.
+//!
+//! Every check comes before the first write, and the configuration file is written last. A command that is interrupted
+//! earlier has started nothing and begins again; one that is interrupted later only has to start the agent.
+
+/// Tells the operator about a step or a choice, on stderr. A closed stderr must not interrupt the command.
+macro_rules! note {
+    ($($format:tt)*) => {{
+        use std::io::Write as _;
+        let _ = writeln!(std::io::stderr(), $($format)*);
+    }};
+}
+
+mod address;
+pub mod admission;
+mod client;
+mod document;
+pub mod init;
+mod install;
+pub mod join;
+mod member;
+pub mod playground;
+mod ports;
+mod programs;
+pub mod protocol;
+mod render;
+pub mod service;
+
+pub use install::Installed;
+pub use member::Options;

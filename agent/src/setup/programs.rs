@@ -1,0 +1,78 @@
+//! Chooses the PostgreSQL installation and the etcd program. They run as the agent's user, never as root.
+
+use crate::host::account::Account;
+use crate::host::directories::find_bin_dir;
+use anyhow::{Context as _, bail, ensure};
+use primacy_postgres::{Instant, Version};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+/// Returns `given`, or else the first of the installation on the `PATH` and the packaged ones, newest first, that has the
+/// `required` version.
+pub(super) fn postgres(
+    account: &Account,
+    given: Option<&Path>,
+    required: Option<Version>,
+) -> anyhow::Result<(PathBuf, Version)> {
+    account.block_on(async || {
+        let candidates = given.map_or_else(installations, |dir| vec![dir.to_owned()]);
+        let mut rejected = Vec::new();
+        for dir in candidates {
+            match version(&dir).await {
+                Ok(version) if required.is_none_or(|required| required == version) => return Ok((dir, version)),
+                Ok(version) => rejected.push(format!("\n  {} has PostgreSQL {version}", dir.display())),
+                Err(error) => rejected.push(format!("\n  {error:#}")),
+            }
+        }
+        let found = rejected.concat();
+        match required {
+            Some(version) => bail!(
+                "the cluster runs PostgreSQL {version}, and all members need that major version; install it, or pass its \
+                 directory with --bin-dir{found}"
+            ),
+            None => bail!("found no usable PostgreSQL server; install it, or pass its directory with --bin-dir{found}"),
+        }
+    })
+}
+
+async fn version(dir: &Path) -> anyhow::Result<Version> {
+    let dir = find_bin_dir(Some(dir), Path::new(""))?;
+    Ok(Version::of_binaries(&dir, Instant::now() + Duration::from_secs(30)).await?)
+}
+
+fn installations() -> Vec<PathBuf> {
+    let mut packaged: Vec<PathBuf> = Version::all()
+        .flat_map(|major| {
+            [format!("/usr/pgsql-{major}/bin").into(), format!("/usr/lib/postgresql/{major}/bin").into()]
+        })
+        .collect();
+    packaged.reverse();
+    packaged.retain(|dir| dir.join("initdb").is_file());
+    let on_path = on_path("initdb").and_then(|path| path.parent().map(Path::to_owned));
+    on_path
+        .filter(|dir| !packaged.first().is_some_and(|newest| newest == dir))
+        .into_iter()
+        .chain(packaged)
+        .collect()
+}
+
+/// Returns `given`, or else the `etcd` on the `PATH`, if it runs.
+pub(super) fn etcd(account: &Account, given: Option<&Path>) -> anyhow::Result<PathBuf> {
+    account.run(|| {
+        let program = given.map(Path::to_owned).or_else(|| on_path("etcd")).context(
+            "found no etcd on the PATH; install it (the Debian package is etcd-server), or pass its path with --etcd-bin",
+        )?;
+        let program = std::path::absolute(program)?;
+        let output = Command::new(&program).arg("--version").env_clear().output();
+        let output = output.with_context(|| format!("could not run {}", program.display()))?;
+        let why = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "{} --version failed: {}", program.display(), why.trim());
+        Ok(program)
+    })
+}
+
+fn on_path(program: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).map(|dir| dir.join(program)).find(|file| file.is_file())
+}

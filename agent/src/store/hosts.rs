@@ -1,0 +1,88 @@
+//! The records of `primacy join`: the names that hosts have claimed, and the number of token revocations.
+
+use super::backend::{Backend, StoreError, Write};
+use primacy_postgres::format;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The record of a host that has joined, or has begun to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// The member name.
+    pub name: String,
+    /// The `host:port` of the member's REST API.
+    pub address: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Tokens {
+    revocations: u32,
+}
+
+/// Reads the claim to `name`, and the revision of its key.
+///
+/// # Errors
+/// If the store is unreachable or the record is unreadable.
+pub async fn claim_to(store: &impl Backend, name: &str) -> Result<(Option<Claim>, i64), StoreError> {
+    read(store, claim_key(store, name)).await
+}
+
+/// Writes a claim. Returns false if its key no longer has `revision`.
+///
+/// # Errors
+/// If the store did not confirm the write.
+pub async fn claim(store: &impl Backend, claim: &Claim, revision: i64) -> Result<bool, StoreError> {
+    write(store, claim_key(store, &claim.name), claim, revision).await
+}
+
+/// How often the cluster's join tokens have been revoked.
+///
+/// # Errors
+/// If the store is unreachable or the record is unreadable.
+pub async fn revocations(store: &impl Backend) -> Result<u32, StoreError> {
+    let (tokens, _) = read::<Tokens>(store, store.paths().note("tokens")).await?;
+    Ok(tokens.map_or(0, |tokens| tokens.revocations))
+}
+
+/// Revokes all join tokens that have been issued so far.
+///
+/// # Errors
+/// If the store did not confirm the write.
+pub async fn revoke_tokens(store: &impl Backend) -> Result<(), StoreError> {
+    let key = store.paths().note("tokens");
+    loop {
+        let (tokens, revision) = read::<Tokens>(store, key.clone()).await?;
+        let revocations = tokens.map_or(1, |tokens| tokens.revocations.saturating_add(1));
+        if write(store, key.clone(), &Tokens { revocations }, revision).await? {
+            return Ok(());
+        }
+    }
+}
+
+/// PostgreSQL ignores case in `synchronous_standby_names`, so names that differ only in case share a key.
+fn claim_key(store: &impl Backend, name: &str) -> String {
+    store.paths().note(&format!("hosts/{}", name.to_ascii_lowercase()))
+}
+
+async fn read<T: DeserializeOwned>(
+    store: &impl Backend,
+    key: String,
+) -> Result<(Option<T>, i64), StoreError> {
+    let Some(entry) = store.get(key.clone(), REQUEST_TIMEOUT).await? else { return Ok((None, 0)) };
+    let record =
+        format::decode(&entry.value).map_err(|error| StoreError::new(format!("{key}: {error}"), false))?;
+    Ok((Some(record), entry.revision))
+}
+
+async fn write(
+    store: &impl Backend,
+    key: String,
+    record: &impl Serialize,
+    revision: i64,
+) -> Result<bool, StoreError> {
+    let value = format::encode(record).expect("the records are JSON objects");
+    store.compare_and_swap(vec![(key.clone(), revision)], vec![Write::Put(key, value)], REQUEST_TIMEOUT).await
+}
