@@ -120,3 +120,13 @@ async fn recreated_cluster_replaces_earlier_one() {
     client.read("/a", soon()).await.expect("a read");
     assert_eq!(client.cluster(soon()).await, Ok(id_of(&recreated).await));
 }
+
+#[tokio::test]
+async fn known_member_outvotes_a_foreign_cluster_at_the_only_configured_endpoint() {
+    let (ours, foreign) = tokio::join!(Cluster::start(1), Cluster::start(1));
+    let id = ours.client().cluster(soon()).await.expect("the ID");
+    let others = Some(vec![ours.endpoint(0).clone()]);
+    let client =
+        Client::adaptive(Config { others, cluster: Some(id), ..foreign.config(&[0]) }).expect("a client");
+    assert_eq!(client.read("/a", soon()).await.expect("the known member answers").header.cluster_id, id);
+}

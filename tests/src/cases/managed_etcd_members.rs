@@ -1,0 +1,119 @@
+//! Cases in which a member of a managed etcd cannot join, is down, or returns after a recovery.
+
+use std::net::TcpListener;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::harness::{Case, Cluster, Signal, TIMEOUT, Target, wait_until};
+use super::managed_etcd::manage;
+use crate::client::Etcd;
+
+pub const CASES: &[Case] = &[
+    Case::full("managed-etcd-join-conflicts", join_conflicts),
+    Case::full("managed-etcd-join-interrupted", join_interrupted),
+    Case::full("managed-etcd-local-member-down", local_member_down),
+    Case::full("managed-etcd-old-majority", old_majority),
+];
+
+fn join_conflicts(cluster: &Cluster) -> Result<()> {
+    let etcd = manage(cluster, json!({}))?;
+    let [first] = cluster.start()?;
+    let [_, second] = cluster.nodes();
+    let is_alone = || Ok::<_, anyhow::Error>(etcd.member_names(first.host)? == [first.name()]);
+
+    second.configure(json!({ "name": first.name() }));
+    second.start()?;
+    second.wait_log("has the same name")?;
+    second.crash()?;
+    second.configure(json!({ "name": second.name() }));
+    ensure!(is_alone()?);
+
+    let on_second = Etcd { namespace: cluster.lab().namespace(second.host)? };
+    let other_program = on_second.block_on(async { TcpListener::bind("0.0.0.0:2380") })??;
+    second.start()?;
+    second.wait_log("primacy.etcd.peer_port")?;
+    ensure!(is_alone()?);
+
+    drop(other_program);
+    assert_eq!(cluster.wait_healthy()?, first);
+    wait_until("the second member", TIMEOUT, || Ok(etcd.member_names(first.host)? == [first.name(), second.name()]))
+}
+
+/// The third host is lost, with all its files, between its addition and the first start of its etcd.
+fn join_interrupted(cluster: &Cluster) -> Result<()> {
+    let etcd = manage(cluster, json!({}))?;
+    let [first, _] = cluster.start()?;
+    let [.., third] = cluster.nodes::<3>();
+    let files = cluster.lab().managed_etcd(third.host);
+    files.set_startable(false)?;
+    third.start()?;
+    third.wait_log("etcd exited with code 1")?;
+    third.crash()?;
+    assert_eq!(etcd.member_names(first.host)?.len(), 3);
+    etcd.put(first.host, "/probe", b"x")?;
+
+    files.wipe()?;
+    files.set_startable(true)?;
+    third.start()?;
+    etcd.wait_until_complete()?;
+    assert_eq!(cluster.wait_healthy()?, first);
+    Ok(())
+}
+
+/// The first host's file names only its own member, as after `primacy init`.
+fn local_member_down(cluster: &Cluster) -> Result<()> {
+    let etcd = manage(cluster, json!({}))?;
+    let [first] = cluster.nodes();
+    cluster.configure(json!({ "etcd3": { "hosts": [format!("{}:2379", first.host.address())] } }));
+    let [first, second, _] = cluster.start()?;
+    etcd.wait_until_complete()?;
+    wait_until("the agent knows all members", TIMEOUT, || {
+        Ok(first.get("/metrics")?.body.lines().any(|it| it.starts_with("primacy_etcd_voters") && it.ends_with(" 3")))
+    })?;
+    cluster.lab().managed_etcd(first.host).set_startable(false)?;
+    first.signal(&[Target::Etcd], Signal::Kill)?;
+    first.wait_log("etcd exited with code 1")?;
+    cluster.switchover(&first, &second)?;
+
+    first.stop()?;
+    let status = first.cli(&["etcd", "status"])?;
+    ensure!(status.success && status.text.contains("unreachable"), "{}", status.text);
+    first.start()?;
+    assert_eq!(cluster.wait_healthy()?, second);
+    cluster.switchover(&second, &first)?;
+    ensure!(first.processes()?.etcd.is_none());
+    Ok(())
+}
+
+/// The operator starts the lost hosts too early. Their cluster must give way as soon as they see the recovered one.
+fn old_majority(cluster: &Cluster) -> Result<()> {
+    let etcd = manage(cluster, json!({}))?;
+    let [first, second, third] = cluster.start()?;
+    etcd.wait_until_complete()?;
+    first.sql("CREATE TABLE t AS SELECT 'before' AS era")?;
+    third.wait_sql("SELECT era FROM t", "before")?;
+    third.stop()?;
+    third.cli(&["etcd", "stop"])?.checked()?;
+    let refused = third.cli(&["etcd", "recover", "--accept-loss"])?;
+    ensure!(!refused.success && refused.text.contains("is running"), "{}", refused.text);
+
+    first.crash()?;
+    second.crash()?;
+    let unconfirmed = third.cli(&["etcd", "recover"])?;
+    ensure!(!unconfirmed.success && unconfirmed.text.contains("second primary"), "{}", unconfirmed.text);
+    third.cli(&["etcd", "recover", "--accept-loss"])?.checked()?;
+    first.start()?;
+    second.start()?;
+    cluster.wait_primary()?.sql("INSERT INTO t VALUES ('old cluster')")?;
+
+    third.start()?;
+    for node in [&first, &second] {
+        node.wait_log("the etcd cluster has been replaced")?;
+    }
+    third.wait_ok("/primary")?;
+    assert_eq!(cluster.wait_healthy()?, third);
+    etcd.wait_until_complete()?;
+    third.sql("INSERT INTO t VALUES ('recovered')")?;
+    [first, second].iter().try_for_each(|node| node.wait_sql("SELECT string_agg(era, ',' ORDER BY era) FROM t", "before,recovered"))
+}
