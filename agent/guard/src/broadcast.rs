@@ -8,12 +8,14 @@
 //! Linux releases the files of an exiting process from the highest descriptor down. The writers take the two highest, so the
 //! readers still exist at that moment, and SIGSTOP comes before SIGKILL.
 
+use crate::exec::adopt;
 use rustix::io::fcntl_dupfd_cloexec;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::OpenOptionsExt;
 
 /// From `asm-generic/fcntl.h`.
@@ -33,6 +35,21 @@ pub(crate) struct Broadcast {
     readers: BTreeMap<i32, [OwnedFd; 2]>,
 }
 
+/// The descriptors of a [`Broadcast`], for the guard's next program.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Handover {
+    /// The writer and the drain of each pipe.
+    stop: [RawFd; 2],
+    kill: [RawFd; 2],
+    readers: BTreeMap<i32, [RawFd; 2]>,
+}
+
+impl Handover {
+    pub(crate) fn descriptors(&self) -> impl Iterator<Item = RawFd> {
+        [&self.stop, &self.kill].into_iter().chain(self.readers.values()).flatten().copied()
+    }
+}
+
 impl Broadcast {
     /// Creates the pipes. Also changes this process's soft limit of open files.
     pub(crate) fn new() -> io::Result<Broadcast> {
@@ -46,6 +63,26 @@ impl Broadcast {
         let highest = i32::try_from(limit).map_err(io::Error::other)? - 1;
         let (stop, kill) = (Pipe::new(libc::SIGSTOP, highest)?, Pipe::new(libc::SIGKILL, highest - 1)?);
         Ok(Broadcast { stop, kill, readers: BTreeMap::new() })
+    }
+
+    pub(crate) fn hand_over(&self) -> Handover {
+        let [stop, kill] =
+            [&self.stop, &self.kill].map(|pipe| [pipe.writer.as_raw_fd(), pipe.drain.as_raw_fd()]);
+        let readers = self.readers.iter().map(|(pid, pair)| (*pid, pair.each_ref().map(AsRawFd::as_raw_fd)));
+        Handover { stop, kill, readers: readers.collect() }
+    }
+
+    /// Takes over the pipes of the previous program. A failure signals the registered processes, like any drop.
+    pub(crate) fn resume(from: Handover) -> io::Result<Broadcast> {
+        let pipe = |[writer, drain]: [RawFd; 2], signal| {
+            io::Result::Ok(Pipe { writer: adopt(writer)?.into(), drain: adopt(drain)?.into(), signal })
+        };
+        let (stop, kill) = (pipe(from.stop, libc::SIGSTOP)?, pipe(from.kill, libc::SIGKILL)?);
+        let mut broadcast = Broadcast { stop, kill, readers: BTreeMap::new() };
+        for (pid, [stop, kill]) in from.readers {
+            broadcast.readers.insert(pid, [adopt(stop)?, adopt(kill)?]);
+        }
+        Ok(broadcast)
     }
 
     /// Registers exactly the processes that `list` returns.

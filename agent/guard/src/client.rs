@@ -1,9 +1,11 @@
 //! The agent's connection to the guard: starts a guard if necessary, sends requests, and detects the guard's
 //! exit.
 
+use crate::exec::Executable;
 use crate::proc::Proc;
-use crate::protocol::{AgentMessage, Command, GuardMessage, Response, VERSION};
+use crate::protocol::{AgentMessage, Command, FORMATS_OPTION, GuardMessage, Response, Upgrade, VERSION};
 use crate::server::{LOG, Options, SOCKET};
+use crate::socket::ShortPath;
 use crate::wire::{Notification, Request, Status};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -65,6 +67,8 @@ struct Shared {
     waiting: BTreeMap<u64, (Instant, oneshot::Sender<Response>)>,
     version: Option<u32>,
     armed: Option<(u32, u64)>,
+    /// The last request for an upgrade.
+    upgrade: Option<u64>,
 }
 
 fn locked(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
@@ -90,7 +94,8 @@ impl Drop for Client {
 impl Client {
     /// Connects to a running guard. Returns `None` if no guard is listening.
     pub async fn attach(location: &Location) -> Option<(Client, mpsc::UnboundedReceiver<Event>)> {
-        let stream = UnixStream::connect(location.options.run_dir.join(SOCKET)).await.ok()?;
+        let stream =
+            UnixStream::connect(ShortPath::new(&location.options.run_dir, SOCKET).ok()?.path()).await.ok()?;
         Some(Client::new(stream, location.options.watchdog.as_ref().map(|config| config.beyond)))
     }
 
@@ -143,7 +148,10 @@ impl Client {
         match stat.map(|stat| stat.state) {
             Some('R') => true,
             Some('S' | 'D') => {
-                locked(&self.shared).waiting.values().all(|(sent, _)| sent.elapsed() < BLOCKED_MAX)
+                let shared = locked(&self.shared);
+                // A guard that is loading its new program has a timer that kills it if that takes too long.
+                shared.upgrade.is_some_and(|id| shared.waiting.contains_key(&id))
+                    || shared.waiting.values().all(|(sent, _)| sent.elapsed() < BLOCKED_MAX)
             }
             _ => false,
         }
@@ -156,6 +164,41 @@ impl Client {
     pub async fn fence(&self, deadline: Instant) -> Result<bool, Error> {
         let command = if self.version() >= 2 { Command::Fence } else { Command::V1(Request::Kill) };
         Ok(self.send(command, deadline).await?.left != Some(true))
+    }
+
+    /// Whether the guard can be [upgraded](Client::upgrade) while it runs.
+    pub fn can_upgrade(&self) -> bool {
+        self.version() >= 3
+    }
+
+    /// The guard's PID, if the kernel has reported it.
+    pub fn pid(&self) -> Option<u32> {
+        self.pid.map(i32::cast_unsigned)
+    }
+
+    /// Makes the guard execute another program, and waits until that has taken over.
+    ///
+    /// # Errors
+    /// See [`Error`]. After a refusal, the guard continues with its old program.
+    pub async fn upgrade(&self, upgrade: Upgrade, deadline: Instant) -> Result<Status, Error> {
+        if !self.can_upgrade() {
+            return Err(Error::Refused("its release has no live upgrade".to_owned()));
+        }
+        self.send(Command::Upgrade(upgrade), deadline).await
+    }
+
+    /// Makes the guard stop supervising PostgreSQL for good, so that another program can manage it. If the guard started the
+    /// postmaster, it stays as its idle parent until that exits; killing it would still kill the postmaster.
+    ///
+    /// # Errors
+    /// See [`Error`]. The guard refuses while it has a kill deadline.
+    pub async fn release(&self, deadline: Instant) -> Result<(), Error> {
+        // The first answer reveals the guard's version.
+        self.request(Request::Status, deadline).await?;
+        if self.version() < 3 {
+            return Err(Error::Refused("its release cannot leave PostgreSQL running".to_owned()));
+        }
+        self.send(Command::Release, deadline).await.map(drop)
     }
 
     /// Sends a request and waits for the reply.
@@ -172,6 +215,9 @@ impl Client {
         let sent = timeout_at(deadline, async {
             let mut writer = self.writer.lock().await;
             writer.1 += 1;
+            if matches!(request, Command::Upgrade(_)) {
+                locked(&self.shared).upgrade = Some(writer.1);
+            }
             let message =
                 AgentMessage { id: writer.1, request, version: VERSION, kill_budget: self.kill_budget };
             let mut line = serde_json::to_vec(&message).map_err(|_| Error::Gone)?;
@@ -205,17 +251,28 @@ async fn start(location: &Location, deadline: Instant) -> Result<(), Error> {
     }
 }
 
-/// The path of this program's executable.
+/// Runs `executable` as a guard that only reports which handover formats it reads. The guard cannot do this itself,
+/// because it treats all its children as PostgreSQL.
 ///
-/// After an upgrade, Linux reports the running file as "(deleted)". The suffix is removed, so the path names
-/// the new executable.
+/// # Errors
+/// Describes why the executable cannot take over from a running guard.
+pub async fn check_executable(executable: &Executable, deadline: Instant) -> Result<Upgrade, String> {
+    let mut probe = tokio::process::Command::new(&executable.path);
+    probe.args(["guard", FORMATS_OPTION]).env_clear().stdin(Stdio::null()).kill_on_drop(true);
+    let output = timeout_at(deadline, probe.output()).await.map_err(|_| "it did not finish in time")?;
+    let output = output.map_err(|error| format!("it cannot be executed: {error}"))?;
+    match serde_json::from_slice(&output.stdout) {
+        Ok(formats) if output.status.success() => Ok(Upgrade { executable: executable.clone(), formats }),
+        _ => Err(format!("it is damaged, or of a release without live upgrades ({})", output.status)),
+    }
+}
+
+/// The path of this program's executable. After an upgrade, it names the new executable.
 ///
 /// # Errors
 /// Fails if `/proc` cannot be read.
 pub fn program() -> std::io::Result<PathBuf> {
-    let path = std::env::current_exe()?;
-    let replaced = path.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map(PathBuf::from);
-    Ok(replaced.unwrap_or(path))
+    crate::exec::program()
 }
 
 /// The launcher's work: starts the guard and returns without waiting for it.

@@ -13,6 +13,7 @@
 //! - [`watchdog`] drives the optional watchdog device, which resets the host if the guard fails.
 //! - [`client`] is the agent's side of the connection.
 //! - [`wire`] defines the messages, one line of JSON each; [`protocol`] adds versioning.
+//! - [`exec`] replaces the program of a running guard or agent, and [`socket`] addresses their sockets.
 //! - [`kernel`] checks the required kernel features.
 //!
 //! The guard's rules, most important first:
@@ -31,6 +32,7 @@ pub mod cgroup;
 pub mod client;
 mod clock;
 mod compat;
+pub mod exec;
 pub mod kernel;
 pub mod kill;
 mod load;
@@ -39,6 +41,7 @@ mod priority;
 pub mod proc;
 pub mod protocol;
 pub mod server;
+pub mod socket;
 pub mod watchdog;
 pub mod wire;
 
@@ -46,8 +49,13 @@ pub use clock::now_us;
 
 /// The entry point of `primacy guard`. Must be called before any async runtime is started.
 ///
-/// If the first argument is `--launch`, this only starts the guard as a separate process and returns.
+/// If the first argument is `--launch`, this only starts the guard as a separate process and returns. With
+/// `--handover-formats`, it prints the forms of a running guard's state that this program can take over.
 pub fn main(arguments: &[std::ffi::OsString]) -> std::process::ExitCode {
+    if arguments == [protocol::FORMATS_OPTION] {
+        println!("[{}]", protocol::HANDOVER_FORMAT);
+        return std::process::ExitCode::SUCCESS;
+    }
     let launch = arguments.first().is_some_and(|first| first == "--launch");
     let ended = match server::Options::read(arguments) {
         None => Err(std::io::Error::other(

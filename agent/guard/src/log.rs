@@ -10,8 +10,9 @@ use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::mem;
+use std::os::fd::{AsRawFd, RawFd};
 use std::panic;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ const LINES_MAX: usize = 64;
 const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
 static LOG: Log = Log::new();
+/// The log file, once it has been moved away from stderr.
+static FILE: OnceLock<File> = OnceLock::new();
 
 /// Logs a message. Write errors are ignored, because the guard must keep running without a log.
 pub(crate) fn emit(message: &str) {
@@ -32,9 +35,9 @@ pub(crate) fn emit(message: &str) {
 pub(crate) fn start() {
     // The guard's memory is locked, so the thread's stack is kept small.
     let thread = thread::Builder::new().name("log".to_owned()).stack_size(64 << 10);
-    let file = own_stderr();
-    let write = move |line: &str| match &file {
-        Ok(file) => drop((&*file).write_all(line.as_bytes())),
+    let file = own_stderr().map(|file| FILE.get_or_init(|| file));
+    let write = move |line: &str| match file {
+        Ok(mut file) => drop(file.write_all(line.as_bytes())),
         Err(_) => write(line),
     };
     if let Err(reason) = thread.spawn(|| LOG.run(write)) {
@@ -53,6 +56,11 @@ pub(crate) fn start() {
 /// Waits up to `timeout` for all queued lines to be written.
 pub(crate) fn flush(timeout: Duration) {
     LOG.flush(timeout);
+}
+
+/// The log file's descriptor, for the guard's next program.
+pub(crate) fn descriptor() -> Option<RawFd> {
+    FILE.get().map(AsRawFd::as_raw_fd)
 }
 
 /// Moves the log file to a private descriptor and points stderr at `/dev/null`.

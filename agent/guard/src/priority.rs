@@ -1,5 +1,6 @@
 //! Scheduling priority for fencing, which competes for the CPU with the processes that it has to stop.
 
+use serde::{Deserialize, Serialize};
 use std::io;
 
 /// The shortest time slice that Linux 6.12 and later grant, in nanoseconds. It needs no privilege, and lets a thread run sooner
@@ -7,7 +8,7 @@ use std::io;
 const SHORT_SLICE: u64 = 100_000;
 
 /// The scheduling attributes of a thread: the kernel's `struct sched_attr`.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[repr(C)]
 pub(crate) struct Priority {
     size: u32,

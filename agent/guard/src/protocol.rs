@@ -3,11 +3,19 @@
 //! Version 1 is [`wire`](crate::wire). Its peers ignore unknown fields, but close the socket on an unknown message. A later
 //! version may therefore add fields freely, and sends a new request only to a guard that has announced support for it.
 
+use crate::exec::Executable;
 use crate::wire::{Notification, Request, Status};
 use serde::{Deserialize, Serialize};
 
 /// The protocol version of this build.
-pub const VERSION: u32 = 2;
+pub const VERSION: u32 = 3;
+
+/// The form of the state that a guard of this build passes to its next program. Increase it if an earlier release would
+/// misread the state.
+pub(crate) const HANDOVER_FORMAT: u32 = 1;
+
+/// The option of `primacy guard` that prints the handover formats that the program reads, as a JSON array.
+pub(crate) const FORMATS_OPTION: &str = "--handover-formats";
 
 fn unversioned() -> u32 {
     1
@@ -31,10 +39,22 @@ pub(crate) struct AgentMessage {
 pub(crate) enum Command {
     /// Since version 2. Like [`Request::Kill`], but succeeds once every process has received SIGKILL.
     Fence,
+    /// Since version 3. The guard executes another program, which then answers.
+    Upgrade(Upgrade),
+    /// Since version 3. The guard stops supervising, and leaves PostgreSQL running.
+    Release,
     #[serde(untagged)]
     V1(Request),
     #[serde(untagged)]
     Unknown(serde_json::Value),
+}
+
+/// An executable that has been [seen to run](crate::client::check_executable) as a guard.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Upgrade {
+    pub(crate) executable: Executable,
+    /// The handover formats that it reads.
+    pub(crate) formats: Vec<u32>,
 }
 
 /// A line from the guard.

@@ -2,20 +2,24 @@
 //! can block.
 
 mod fencing;
+mod handover;
 mod options;
 
 use crate::broadcast::Broadcast;
 use crate::cgroup;
 use crate::cgroup::Group;
 use crate::clock::now_us;
+use crate::exec;
 use crate::kill::{Instance, STILL_EXITING};
 use crate::load::Load;
 use crate::log;
 use crate::priority::Priority;
 use crate::proc::Proc;
-use crate::protocol::{self, AgentMessage, GuardMessage, Response, VERSION};
+use crate::protocol::{self, AgentMessage, GuardMessage, Response, Upgrade, VERSION};
+use crate::socket::ShortPath;
 use crate::watchdog::Watchdog;
 use crate::wire::{KillReason, Notification, Request, Start, Status};
+use handover::Handover;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FlockOperation, flock, inotify};
 use rustix::io::Errno;
@@ -61,8 +65,11 @@ const LINE_MAX: usize = 1 << 16;
 /// # Errors
 /// Fails if another guard holds the lock, or if the run directory cannot be used.
 pub fn run(options: &Options) -> io::Result<()> {
-    // Signals sent to the agent's terminal or process group must not reach the guard.
-    warn_on_error("start a new session", rustix::process::setsid().map(drop));
+    let handover = Handover::inherited()?;
+    if handover.is_none() {
+        // Signals sent to the agent's terminal or process group must not reach the guard.
+        warn_on_error("start a new session", rustix::process::setsid().map(drop));
+    }
     let own = rustix::process::getpid();
     warn_on_error(
         "become the subreaper of PostgreSQL's orphans",
@@ -75,11 +82,15 @@ pub fn run(options: &Options) -> io::Result<()> {
         std::fs::write("/proc/self/oom_score_adj", "-900"),
     );
     install_signal_handlers();
-    let lock = lock(&options.run_dir)?;
-    let mut guard = Guard::new(options, lock)?;
+    exec::release_signals();
+    let mut guard = match handover {
+        Some(handover) => Guard::resume(options, handover)?,
+        None => Guard::new(options, lock(&options.run_dir)?)?,
+    };
     log::start();
+    handover::set_alarm(0);
     let mut unused_since = now_us();
-    while now_us() < unused_since + IDLE_EXIT_US {
+    while now_us() < unused_since + IDLE_EXIT_US && !guard.released {
         guard.run_once();
         if !guard.is_unused() {
             unused_since = now_us();
@@ -88,8 +99,11 @@ pub fn run(options: &Options) -> io::Result<()> {
         }
     }
     // Release the lock before flushing the log, so that the next guard can start at once.
+    let released = guard.released;
     drop(guard);
     log::flush(LOG_FLUSH_TIMEOUT);
+    // The kernel kills a postmaster that the guard has started as soon as the guard exits.
+    while released && !matches!(wait(WaitOptions::empty()), Err(Errno::CHILD)) {}
     Ok(())
 }
 
@@ -158,7 +172,7 @@ enum Stage {
 struct Guard {
     data_dir: PathBuf,
     watchdog: Watchdog,
-    _lock: File,
+    lock: File,
     listener: UnixListener,
     agent: Option<Agent>,
     state: State,
@@ -192,6 +206,10 @@ struct Guard {
     registration_failed: bool,
     /// The priority and the limit of open files before the guard changed its own. PostgreSQL starts with these.
     inherited: (Priority, Rlimit),
+    /// A request for an upgrade, with its identifier. It waits until the requests that were read with it are answered.
+    upgrade: Option<(u64, Upgrade)>,
+    /// PostgreSQL was left to another manager, which ends the event loop.
+    released: bool,
 }
 
 /// The descriptors that `poll` reported as ready.
@@ -204,6 +222,10 @@ struct Ready {
 fn add<'a>(fds: &mut Vec<PollFd<'a>>, fd: PollFd<'a>) -> usize {
     fds.push(fd);
     fds.len() - 1
+}
+
+fn new_timer() -> io::Result<OwnedFd> {
+    Ok(timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?)
 }
 
 struct Agent {
@@ -219,10 +241,10 @@ impl Guard {
         let broadcast = Broadcast::new();
         warn_on_error("arrange for sessions to be killed if the guard dies", broadcast.as_ref().map(drop));
         let proc = Arc::new(Proc::open()?);
-        let socket = options.run_dir.join(SOCKET);
+        let socket = ShortPath::new(&options.run_dir, SOCKET)?;
         // This guard holds the lock, so an existing socket is stale.
-        drop(std::fs::remove_file(&socket));
-        let listener = UnixListener::bind(&socket)?;
+        drop(std::fs::remove_file(socket.path()));
+        let listener = UnixListener::bind(socket.path())?;
         listener.set_nonblocking(true)?;
         let group = cgroup::prepare(&options.data_dir).map(Arc::new);
         let instance = Instance::new(&options.data_dir, group.as_ref().ok().cloned(), proc.clone())
@@ -230,7 +252,7 @@ impl Guard {
         Ok(Guard {
             data_dir: options.data_dir.clone(),
             watchdog: Watchdog::new(options.watchdog.clone()),
-            _lock: lock,
+            lock,
             listener,
             agent: None,
             state: State::Idle,
@@ -241,7 +263,7 @@ impl Guard {
             postmaster: None,
             started_manually: false,
             found_as_primary: false,
-            timer: timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?,
+            timer: new_timer()?,
             promotion_watch: None,
             watch_error: None,
             stage: Stage::Running,
@@ -251,6 +273,8 @@ impl Guard {
             broadcast: broadcast.ok(),
             registration_failed: false,
             inherited,
+            upgrade: None,
+            released: false,
         })
     }
 
@@ -281,7 +305,13 @@ impl Guard {
         if ready.agent {
             self.read_requests();
         }
+        if self.released {
+            return;
+        }
         self.register_processes();
+        if let Some((request, upgrade)) = self.upgrade.take() {
+            self.upgrade(request, &upgrade);
+        }
     }
 
     /// Waits for an event, for at most a second, so that orphans are reaped regularly.
@@ -434,8 +464,9 @@ impl Guard {
             if let Some(budget) = message.kill_budget {
                 self.watchdog.set_kill_budget(budget);
             }
-            let reply = self.handle(message.request);
-            self.send(&GuardMessage::Answer(message.id, reply));
+            if let Some(reply) = self.handle(message.id, message.request) {
+                self.send(&GuardMessage::Answer(message.id, reply));
+            }
         }
     }
 
@@ -461,8 +492,9 @@ impl Guard {
         }
     }
 
-    fn handle(&mut self, command: protocol::Command) -> Response {
-        use protocol::Command::{Fence, Unknown, V1};
+    /// Carries out a request, and returns the reply unless that comes later.
+    fn handle(&mut self, id: u64, command: protocol::Command) -> Option<Response> {
+        use protocol::Command::{Fence, Release, Unknown, Upgrade, V1};
         let left = match command {
             V1(Request::Status) => Ok(None),
             V1(Request::Look) => Ok(Some(self.any_left())),
@@ -473,12 +505,31 @@ impl Guard {
                 other => other.map(|_| None),
             },
             Fence => self.kill_on_demand().map(|gone| Some(!gone)),
-            Unknown(_) => return Response::Unsupported { version: VERSION },
+            Release => self.release().map(|()| None),
+            Upgrade(upgrade) => {
+                self.upgrade = Some((id, upgrade));
+                return None;
+            }
+            Unknown(_) => return Some(Response::Unsupported { version: VERSION }),
         };
-        left.map_or_else(Response::Refused, |left| Response::Status {
+        Some(left.map_or_else(Response::Refused, |left| Response::Status {
             status: Status { left, ..self.status() },
             version: VERSION,
-        })
+        }))
+    }
+
+    fn release(&mut self) -> Result<(), String> {
+        let has_deadline = matches!(self.state, State::Armed { until, .. } if until < NEVER);
+        if has_deadline || self.stage != Stage::Running || self.pending_notification.is_some() {
+            return Err("PostgreSQL is under a kill deadline; turn maintenance mode on first".to_owned());
+        }
+        if !self.watchdog.is_settled() {
+            return Err("the watchdog device is not responding".to_owned());
+        }
+        self.broadcast.iter_mut().for_each(Broadcast::clear);
+        self.released = true;
+        log::emit("released PostgreSQL to another manager; it is no longer fenced");
+        Ok(())
     }
 
     /// Whether any PostgreSQL process remains.

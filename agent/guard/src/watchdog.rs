@@ -8,11 +8,13 @@
 //! A separate thread owns the device, so that a hung driver cannot keep the guard from killing PostgreSQL.
 
 use crate::clock::now_us;
+use crate::exec::adopt;
 use crate::log;
 use rustix::fs::Access;
+use serde::{Deserialize, Serialize};
 use std::fs::{self, File, OpenOptions};
-use std::io::Write;
-use std::os::fd::AsRawFd;
+use std::io::{self, Write};
+use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
@@ -107,9 +109,26 @@ struct Shared {
     /// The number of requests that the thread has completed. `state` is the result of the last one.
     done: u64,
     state: State,
+    /// The open device after the last completed request.
+    device: Option<Device<RawFd>>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The watchdog's state, for the guard's next program. The device stays open, because closing and opening it would each
+/// postpone the reset.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Handover {
+    reset_at: Option<u64>,
+    state: State,
+    device: Option<Device<RawFd>>,
+}
+
+impl Handover {
+    pub(crate) fn descriptor(&self) -> Option<RawFd> {
+        self.device.map(|device| device.file)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 enum State {
     /// The device is closed.
     #[default]
@@ -131,11 +150,36 @@ impl State {
 
 impl Watchdog {
     pub(crate) fn new(config: Option<WatchdogConfig>) -> Watchdog {
-        let (channel, mut has_thread) = (Arc::new(Channel::default()), false);
+        Watchdog::start(config, Shared::default(), None)
+    }
+
+    /// Continues with the device of the previous program.
+    pub(crate) fn resume(config: Option<WatchdogConfig>, from: Handover) -> io::Result<Watchdog> {
+        let device = from.device.map(|device| adopt(device.file).map(|file| device.with(File::from(file))));
+        let Handover { reset_at, state, .. } = from;
+        let shared = Shared { reset_at, state, device: from.device, ..Shared::default() };
+        Ok(Watchdog::start(config, shared, device.transpose()?))
+    }
+
+    /// Describes the state for the next program. It stays valid until the next request, because the thread then only pings.
+    pub(crate) fn hand_over(&self) -> Result<Handover, String> {
+        let busy = |shared: &mut Shared| self.has_thread && shared.done < shared.requested;
+        let waited = self.channel.changed.wait_timeout_while(self.channel.shared(), REQUEST_TIMEOUT, busy);
+        let (shared, wait) = waited.unwrap_or_else(PoisonError::into_inner);
+        if wait.timed_out() {
+            return Err("the watchdog device is not responding".to_owned());
+        }
+        Ok(Handover { reset_at: shared.reset_at, state: shared.state.clone(), device: shared.device })
+    }
+
+    fn start(config: Option<WatchdogConfig>, shared: Shared, device: Option<Device>) -> Watchdog {
+        let channel = Arc::new(Channel { shared: Mutex::new(shared), changed: Condvar::new() });
+        let mut has_thread = false;
         if let Some(config) = config.clone() {
-            let channel = channel.clone();
-            let started =
-                std::thread::Builder::new().name("watchdog".to_owned()).spawn(move || channel.run(&config));
+            let (channel, state) = (channel.clone(), channel.shared().state.clone());
+            let started = std::thread::Builder::new()
+                .name("watchdog".to_owned())
+                .spawn(move || channel.run(&config, device, state));
             has_thread = started.is_ok();
             if let Err(reason) = started {
                 // Without the thread, requests to the watchdog time out, as with a hung device.
@@ -224,9 +268,8 @@ impl Channel {
     }
 
     /// The watchdog thread's loop: carries out the guard's requests and pings the device in between.
-    fn run(&self, config: &WatchdogConfig) {
-        let mut device: Option<Device> = None;
-        let (mut state, mut done) = (State::Off, 0);
+    fn run(&self, config: &WatchdogConfig, mut device: Option<Device>, mut state: State) {
+        let mut done = 0;
         // A previous guard that was killed may have left the watchdog running.
         let mut leftover = true;
         loop {
@@ -265,6 +308,7 @@ impl Channel {
             (leftover, done) = (false, requested);
             let mut shared = self.shared();
             shared.done = done;
+            shared.device = device.as_ref().map(|open| open.with(open.file.as_raw_fd()));
             // If the device blocked and a newer request has arrived meanwhile, this state is out of date.
             if shared.requested == done {
                 shared.state = state.clone();
@@ -300,15 +344,22 @@ enum Unusable {
 }
 
 /// An open watchdog device. Closing it without the magic character `V` resets the host.
-#[derive(Debug)]
-struct Device {
-    file: File,
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Device<F = File> {
+    file: F,
     /// The device's timeout in microseconds.
     timeout: u64,
     /// When the host is reset unless the device is disabled first, in microseconds since boot.
     reset_at: u64,
     /// Whether the device rounds timeouts up. Its timeout is then never increased again.
     coarse: bool,
+}
+
+impl<F> Device<F> {
+    /// The same device, with another handle to its file.
+    fn with<G>(&self, file: G) -> Device<G> {
+        Device { file, timeout: self.timeout, reset_at: self.reset_at, coarse: self.coarse }
+    }
 }
 
 impl Device {

@@ -1,5 +1,7 @@
 //! Tests the guard as a real process. A copy of the shell named `postgres` stands in for PostgreSQL.
 
+mod upgrade;
+
 use primacy_guard::kill::Instance;
 use primacy_guard::now_us;
 use primacy_guard::proc::Proc;
@@ -718,7 +720,7 @@ fn an_unknown_request_is_answered_as_unsupported() {
     agent.stream.write_all(b"{\"id\":7,\"version\":9,\"request\":{\"later\":{\"x\":1}}}\n").unwrap();
     let mut line = String::new();
     agent.reader.read_line(&mut line).unwrap();
-    assert_eq!(line, "{\"answer\":[7,{\"unsupported\":{\"version\":2}}]}\n");
+    assert_eq!(line, "{\"answer\":[7,{\"unsupported\":{\"version\":3}}]}\n");
     agent.request(Request::Status).unwrap();
 }
 

@@ -32,13 +32,20 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long responses in progress may take once the gate is closed.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// A connection that is still open after this long is taken for an idle or streaming one, and does not delay a pause.
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The server's current TLS configuration, or `None` for plain HTTP.
 type Tls = watch::Receiver<Option<Server>>;
 
 /// Controls whether the server accepts connections. While it does not, they wait in the kernel's listen
 /// queue.
 #[derive(Clone)]
-pub struct AcceptGate(watch::Sender<Stage>);
+pub struct AcceptGate {
+    stage: watch::Sender<Stage>,
+    /// Has a receiver for each new connection, and one while the server may accept another.
+    busy: watch::Sender<()>,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
@@ -50,13 +57,19 @@ enum Stage {
 impl AcceptGate {
     /// Starts accepting connections, unless the gate has been closed.
     pub fn open(&self) {
-        self.0.send_modify(|stage| *stage = Stage::Open.max(*stage));
+        self.stage.send_modify(|stage| *stage = Stage::Open.max(*stage));
+    }
+
+    /// Stops accepting connections until the gate is opened again, and waits for the responses to the latest ones.
+    pub async fn pause(&self) {
+        self.stage.send_modify(|stage| *stage = if *stage == Stage::Open { Stage::Pending } else { *stage });
+        let _ = timeout(FIRST_RESPONSE_TIMEOUT * 2, self.busy.closed()).await;
     }
 
     /// Stops accepting connections permanently, and waits briefly for the responses in progress.
     pub async fn close(&self) {
-        self.0.send_replace(Stage::Closed);
-        let _ = timeout(DRAIN_TIMEOUT, self.0.closed()).await;
+        self.stage.send_replace(Stage::Closed);
+        let _ = timeout(DRAIN_TIMEOUT, self.stage.closed()).await;
     }
 }
 
@@ -80,10 +93,12 @@ fn start_bounded(
     connections_max: usize,
 ) -> io::Result<AcceptGate> {
     let (gate, stage) = watch::channel(Stage::Pending);
+    let gate = AcceptGate { stage: gate, busy: watch::Sender::default() };
+    let busy = gate.busy.clone();
     let serve = move || {
         loop {
             let served = catch_unwind(AssertUnwindSafe(|| {
-                serve(&listener, &router, &tls, connections_max, stage.clone())
+                serve(&listener, &router, &tls, connections_max, stage.clone(), &busy)
             }));
             match served {
                 Ok(Ok(())) => return,
@@ -93,7 +108,7 @@ fn start_bounded(
             std::thread::sleep(RETRY_DELAY);
         }
     };
-    std::thread::Builder::new().name("rest".to_owned()).spawn(serve).map(|_| AcceptGate(gate))
+    std::thread::Builder::new().name("rest".to_owned()).spawn(serve).map(|_| gate)
 }
 
 fn serve(
@@ -102,10 +117,11 @@ fn serve(
     tls: &Tls,
     connections_max: usize,
     stage: watch::Receiver<Stage>,
+    busy: &watch::Sender<()>,
 ) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let listener = listener.try_clone()?;
-    runtime.block_on(accept(listener, router.clone(), tls.clone(), connections_max, stage))
+    runtime.block_on(accept(listener, router.clone(), tls.clone(), connections_max, stage, busy))
 }
 
 async fn accept(
@@ -114,12 +130,15 @@ async fn accept(
     tls: Tls,
     connections_max: usize,
     mut stage: watch::Receiver<Stage>,
+    busy: &watch::Sender<()>,
 ) -> io::Result<()> {
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let mut connections = JoinSet::new();
     let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
     while *stage.borrow_and_update() != Stage::Closed {
-        let open = *stage.borrow() == Stage::Open;
+        // Subscribe before reading the stage, so that a pause cannot miss a connection that is about to be accepted.
+        let busy = Some(busy.subscribe()).filter(|_| *stage.borrow() == Stage::Open);
+        let open = busy.is_some();
         let accepted = tokio::select! {
             biased;
             Ok(()) = stage.changed() => continue,
@@ -142,11 +161,8 @@ async fn accept(
                 {
                     oldest.abort();
                 }
-                oldest_first.push_back(connections.spawn(serve_connection(
-                    stream,
-                    router.clone(),
-                    tls.clone(),
-                )));
+                let connection = serve_connection(stream, router.clone(), tls.clone());
+                oldest_first.push_back(connections.spawn(hold_at_first(busy, connection)));
             }
             Err(error) => {
                 tracing::warn!(%error, "could not accept a REST API connection; check the limit on open files");
@@ -156,6 +172,15 @@ async fn accept(
     }
     while connections.join_next().await.is_some() {}
     Ok(())
+}
+
+/// Runs `connection`, and keeps `token` until that ends or [`FIRST_RESPONSE_TIMEOUT`] has passed.
+async fn hold_at_first<T>(token: T, connection: impl Future<Output = ()>) {
+    let mut connection = std::pin::pin!(connection);
+    if timeout(FIRST_RESPONSE_TIMEOUT, &mut connection).await.is_err() {
+        drop(token);
+        connection.await;
+    }
 }
 
 async fn serve_connection(stream: TcpStream, router: Router, mut tls: Tls) {

@@ -18,6 +18,7 @@ use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::effect::Reply;
 use primacy_core::event::{Eligibility, NeedsOperator};
 use primacy_core::instance::Op;
+use primacy_core::status::ServiceRole;
 use primacy_core::{Command, Config, Event, FailsafeGrant, Input, Name, Node, ProbeResult, RequestId, Time};
 use primacy_driver::ExternalIo;
 use serde_json::json;
@@ -56,9 +57,12 @@ pub(super) struct AgentIo {
     failsafe_logged: Cell<bool>,
     /// A new reason for manual intervention. It is logged with the next input unless an event reports it first.
     unreported: Cell<Option<NeedsOperator>>,
+    /// The node is finding its role after a live upgrade. Callbacks and the member key keep the previous state meanwhile.
+    resuming: Cell<bool>,
 }
 
 impl AgentIo {
+    /// `resumed` is the role of the previous program after a live upgrade.
     pub(super) fn new(
         status: StatusHandle,
         directory: Directory,
@@ -66,7 +70,7 @@ impl AgentIo {
         peers: PeerClient,
         (commands, config_changes): (Commands, UnboundedReceiver<ConfigChange>),
         journal: Option<Journal>,
-        published: watch::Sender<Published>,
+        (published, resumed): (watch::Sender<Published>, Option<ServiceRole>),
     ) -> AgentIo {
         let (peers, live) = (Rc::new(peers), settings.clone());
         let command_for = move |event: &str| live.get().callbacks.get(event).cloned();
@@ -75,6 +79,7 @@ impl AgentIo {
                 command_for,
                 &settings.get().scope,
                 status.reloads_completed.subscribe(),
+                resumed.unwrap_or(ServiceRole::Down),
             ),
             failsafe: FailsafeClient::new(Rc::clone(&peers)),
             successors: SuccessorFinder::new(status.clone(), directory.clone(), Rc::clone(&peers)),
@@ -93,7 +98,23 @@ impl AgentIo {
             failsafe_log: LogRateLimiter::default(),
             failsafe_logged: Cell::new(false),
             unreported: Cell::new(None),
+            resuming: Cell::new(resumed.is_some()),
         }
+    }
+
+    /// Publishes the node's state again after a live upgrade.
+    pub(super) fn stop_resuming(&self) {
+        self.resuming.set(false);
+        let node = self.status.lock().node.clone();
+        if let Some(node) = node {
+            self.emit_role_change(None, node.role().label());
+            self.publish(now(), &node);
+        }
+    }
+
+    /// Waits briefly until the journal is written.
+    pub(super) fn flush_journal(&self) {
+        self.journal.iter().for_each(Journal::flush);
     }
 
     /// Publishes the node's new state to REST, the event feed, callbacks and the member key.
@@ -114,6 +135,9 @@ impl AgentIo {
         }
         if !status.is_in_failsafe && self.failsafe_logged.take() && status.is_leader {
             tracing::info!("etcd confirmed a heartbeat again; failsafe mode ended");
+        }
+        if self.resuming.get() {
+            return;
         }
         self.emit_role_change(previous.map(|node| node.role().label()), status.role);
         self.callbacks.update(status.service_role);
@@ -149,9 +173,7 @@ impl AgentIo {
     /// Ends the event feed and flushes the journal. Runs the `on_stop` callback if `postgres_stopped` is set.
     pub(super) async fn close(self, postgres_stopped: bool) {
         self.status.events.close();
-        if let Some(journal) = &self.journal {
-            journal.flush();
-        }
+        self.flush_journal();
         // Dropping the sender starts the last update of the member key, which then overlaps with the callback.
         drop(self.published);
         self.callbacks.finish(postgres_stopped).await;

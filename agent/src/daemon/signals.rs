@@ -17,13 +17,16 @@ impl Signals {
     pub(super) fn install() -> anyhow::Result<Signals> {
         let install =
             |kind, name| signal(kind).with_context(|| format!("could not install the {name} handler"));
-        Ok(Signals {
+        let signals = Signals {
             shutdown: [
                 install(SignalKind::terminate(), "SIGTERM")?,
                 install(SignalKind::interrupt(), "SIGINT")?,
             ],
             hangup: install(SignalKind::hangup(), "SIGHUP")?,
-        })
+        };
+        // A live upgrade keeps these signals pending until the new program can handle them.
+        primacy_guard::exec::release_signals();
+        Ok(signals)
     }
 }
 

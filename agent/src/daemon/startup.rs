@@ -1,6 +1,7 @@
 //! Checks and decisions that precede the event loop: host resources, the watchdog and the initial configuration.
 
 use super::checks;
+use super::upgrade::Held;
 use crate::config::{Section, Settings, Source};
 use crate::host::directories;
 use crate::instance;
@@ -10,24 +11,28 @@ use primacy_guard::kernel;
 use primacy_guard::server::Options;
 use primacy_tls::Server;
 use serde_json::Value;
-use std::fs::File;
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The resources that the agent holds exclusively on its host.
 pub(super) struct HostResources {
-    /// The data directory, with symbolic links resolved.
-    pub(super) data_dir: PathBuf,
-    pub(super) run_dir: PathBuf,
-    /// Keeps a second agent from managing the same data directory for as long as it is open.
-    pub(super) lock: File,
+    pub(super) held: Held,
     pub(super) listener: TcpListener,
     pub(super) tls: Option<Server>,
 }
 
 impl HostResources {
-    /// Checks the host and acquires the resources, without touching the data directory or etcd.
+    /// Acquires the resources, or takes them over in a live upgrade, without touching the data directory or etcd.
     pub(super) async fn acquire(settings: &Settings) -> anyhow::Result<HostResources> {
+        let held = match Held::inherited()? {
+            Some(held) => held,
+            None => HostResources::check_and_claim(settings).await?,
+        };
+        let listener = held.rest.try_clone()?;
+        Ok(HostResources { held, listener, tls: settings.rest.server()? })
+    }
+
+    async fn check_and_claim(settings: &Settings) -> anyhow::Result<Held> {
         checks::before_start(settings).await?;
         if !kernel::is_at_least(5, 8) {
             tracing::warn!(
@@ -36,13 +41,15 @@ impl HostResources {
         }
         let directories::Claim { data_dir, run_dir, lock } =
             directories::claim(&settings.postgres.data_dir, settings.postgres.run_dir.as_deref())?;
-        let listen = settings.rest.listen.to_string();
-        let listener =
-            tokio::net::TcpListener::bind(&listen).await.and_then(tokio::net::TcpListener::into_std);
-        let listener = listener.with_context(|| format!("could not listen on {listen} (restapi.listen)"))?;
-        let tls = settings.rest.server()?;
-        Ok(HostResources { data_dir, run_dir, lock, listener, tls })
+        Held::new(data_dir, run_dir, lock, listen(settings).await?)
     }
+}
+
+/// Opens the REST API's socket.
+pub(super) async fn listen(settings: &Settings) -> anyhow::Result<TcpListener> {
+    let listen = settings.rest.listen.to_string();
+    let listener = tokio::net::TcpListener::bind(&listen).await.and_then(tokio::net::TcpListener::into_std);
+    listener.with_context(|| format!("could not listen on {listen} (restapi.listen)"))
 }
 
 /// Tests the configured watchdog device. Call this before any slow step: a device that a killed guard left running would

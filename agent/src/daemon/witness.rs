@@ -1,6 +1,8 @@
 //! The agent of a witness: a node that runs an etcd member and no PostgreSQL.
 
 use super::signals::Signals;
+use super::startup::listen;
+use super::upgrade::{Held, Upgrader, socket};
 use crate::api;
 use crate::config::{Settings, Source};
 use crate::host::{directories, systemd};
@@ -14,22 +16,32 @@ use tokio::sync::watch;
 pub(super) async fn run(settings: Settings, source: Source, signals: Signals) -> anyhow::Result<()> {
     let Signals { shutdown: [mut terminate, mut interrupt], mut hangup, .. } = signals;
     directories::check_user()?;
-    let listen = settings.rest.listen.to_string();
-    let listener = tokio::net::TcpListener::bind(&listen).await.and_then(tokio::net::TcpListener::into_std);
-    let listener = listener.with_context(|| format!("could not listen on {listen} (restapi.listen)"))?;
+    let inherited = Held::inherited()?;
+    let listener = match &inherited {
+        Some(held) => held.rest.try_clone()?,
+        None => listen(&settings).await?,
+    };
     let tls = watch::Sender::new(settings.rest.server()?);
     let etcd = Supervision::start(&settings).await?;
+    let held = match inherited {
+        Some(held) => held,
+        None => {
+            let dir = socket::directory(&settings);
+            Held::new(dir.clone(), dir.clone(), directories::lock(&dir)?, listener.try_clone()?)?
+        }
+    };
     let router = api::witness::router(&settings, &etcd.report());
     let gate =
         api::start_router(listener, router, tls.subscribe()).context("could not start the REST API")?;
-    gate.open();
 
     let version = env!("CARGO_PKG_VERSION");
     tracing::info!(name = %settings.name, scope = settings.scope, version, "witness started");
     systemd::notify_ready();
     let mut replaced = std::pin::pin!(etcd.replaced());
+    let mut upgrader = std::pin::pin!(Upgrader::new(held, &settings, gate.clone(), None).run());
     loop {
         tokio::select! {
+            never = &mut upgrader => match never {},
             _ = terminate.recv() => break,
             _ = interrupt.recv() => break,
             () = &mut replaced => break,

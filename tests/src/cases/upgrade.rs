@@ -36,9 +36,12 @@ fn rolling(cluster: &Cluster) -> Result<()> {
     println!("  the new agent takes over a running primary and its old guard");
     let before = old.processes()?;
     old.install_tested_agent()?;
+    refuses_live_upgrade(&old, "the running agent is of a release without live upgrades")?;
+    assert_eq!(old.processes()?.agent, before.agent);
     old.signal(&[Target::Agent], Signal::Kill)?;
     std::thread::sleep(Duration::from_secs(TTL + 1));
     assert_eq!(cluster.wait_healthy()?, old);
+    refuses_live_upgrade(&old, "did not upgrade the guard: it is of a release without live upgrades")?;
     let after = old.processes()?;
     assert_ne!(after.agent, before.agent);
     assert_eq!((after.guard, after.postmaster), (before.guard, before.postmaster));
@@ -94,6 +97,12 @@ fn start_released(cluster: &Cluster) -> Result<[Node; 3]> {
     cluster.start()
 }
 
+fn refuses_live_upgrade(node: &Node, reason: &str) -> Result<()> {
+    let output = node.cli(&["upgrade"])?;
+    ensure!(!output.success && output.text.contains(reason), "{}", output.text);
+    Ok(())
+}
+
 fn restart_upgraded(cluster: &Cluster, node: &Node) -> Result<()> {
     node.install_tested_agent()?;
     node.stop()?;
@@ -120,7 +129,7 @@ fn survive_without_etcd(cluster: &Cluster, clients: &Clients, leader: &Node) -> 
     cluster.lab().signal(CLIENT, &[Target::Etcd], Signal::Continue).map(drop)
 }
 
-fn wait_for_writes(clients: &Clients, node: &Node) -> Result<()> {
+pub(super) fn wait_for_writes(clients: &Clients, node: &Node) -> Result<()> {
     let since = Timestamp::now();
     wait_until(&format!("{node:?} acknowledges writes"), TIMEOUT, || {
         Ok(clients.with_history(|history| {
@@ -129,7 +138,7 @@ fn wait_for_writes(clients: &Clients, node: &Node) -> Result<()> {
     })
 }
 
-fn check_writes(clients: Clients) -> Result<()> {
+pub(super) fn check_writes(clients: Clients) -> Result<()> {
     let (history, missing) = clients.finish()?;
     let missing = missing?;
     ensure!(missing.is_empty(), "{} of {} acknowledged rows are lost", missing.len(), history.acks.len());

@@ -2,6 +2,7 @@
 
 use crate::kill::Instance;
 use crate::proc::Proc;
+use crate::socket::ShortPath;
 use crate::watchdog::WatchdogConfig;
 use std::ffi::OsString;
 use std::os::unix::net::UnixStream;
@@ -36,7 +37,9 @@ impl Options {
     /// Returns the reason why the device is unusable.
     pub fn try_watchdog(&self) -> Result<(), String> {
         let Some(config) = &self.watchdog else { return Ok(()) };
-        let guarded = UnixStream::connect(self.run_dir.join(SOCKET)).is_ok();
+        let guarded = ShortPath::new(&self.run_dir, SOCKET)
+            .and_then(|socket| UnixStream::connect(socket.path()))
+            .is_ok();
         let instance = || Proc::open().map(|proc| Instance::new(&self.data_dir, None, Arc::new(proc)));
         let left = guarded || instance().map_or(true, |instance| instance.any_left());
         if left { Ok(()) } else { config.probe() }

@@ -148,7 +148,7 @@ impl GuardClient {
         self.connected().filter(|client| client.is_busy(&self.proc)).map(|client| state(client.armed()))
     }
 
-    fn connected(&self) -> Option<Rc<Client>> {
+    pub(super) fn connected(&self) -> Option<Rc<Client>> {
         self.connection.borrow().as_ref().map(|connection| connection.client.clone())
     }
 

@@ -3,6 +3,7 @@
 mod client;
 mod runner;
 mod takeover;
+mod upgrade;
 
 pub use client::GuardClient;
 pub use runner::{GuardRunner, environment};

@@ -59,7 +59,8 @@ fn utf8_only(
 
 fn is_for_postgres(name: &str) -> bool {
     const PREFIXES: [&str; 3] = ["PATRONI_", "PRIMACY_", "KUBERNETES_"];
-    const NAMES: [&str; 4] = ["NOTIFY_SOCKET", "PGDATA", "PGPORT", "PGHOST"];
+    const NAMES: [&str; 5] =
+        [primacy_guard::exec::STATE_VARIABLE, "NOTIFY_SOCKET", "PGDATA", "PGPORT", "PGHOST"];
     !PREFIXES.iter().any(|prefix| name.starts_with(prefix)) && !NAMES.contains(&name)
 }
 
