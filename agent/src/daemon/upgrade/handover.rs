@@ -71,12 +71,7 @@ pub struct Held {
 
 impl Held {
     /// The resources of an agent that has just started. `lock` is its lock on `run_dir`.
-    pub fn new(
-        data_dir: PathBuf,
-        run_dir: PathBuf,
-        lock: File,
-        rest: TcpListener,
-    ) -> anyhow::Result<Held> {
+    pub fn new(data_dir: PathBuf, run_dir: PathBuf, lock: File, rest: TcpListener) -> anyhow::Result<Held> {
         let control = socket::bind(&run_dir)
             .with_context(|| format!("could not create {}", run_dir.join(socket::NAME).display()))?;
         Ok(Held { data_dir, run_dir, rest, predecessor: None, lock, control, requester: None })

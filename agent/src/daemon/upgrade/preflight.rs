@@ -51,7 +51,8 @@ pub(super) fn fixed_settings(settings: &Settings) -> FixedSettings {
 pub async fn answer(source: &Source) -> anyhow::Result<String> {
     let (settings, _) = source.read(None).map_err(anyhow::Error::msg)?;
     let findings = checks::findings(&settings, true).await.into_iter();
-    let fatal: Vec<_> = findings.filter(|finding| finding.stops_agent).map(|finding| finding.message).collect();
+    let fatal: Vec<_> =
+        findings.filter(|finding| finding.stops_agent).map(|finding| finding.message).collect();
     ensure!(fatal.is_empty(), "{}", fatal.join("\n"));
     managed::check_host(&settings)?;
     if !settings.witness {
