@@ -1,0 +1,77 @@
+//! Inspects this host. Each agent does so for `GET /diagnostics`, and `primacy doctor` for the host that it runs on.
+
+use super::limits::read_files;
+use super::{certificates, services};
+use crate::config::Settings;
+use crate::doctor::facts::{HostReport, Volume};
+use crate::host::machine;
+use futures_util::future::join_all;
+use rustix::fs::statvfs;
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+
+/// The body of `GET /diagnostics`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Diagnostics {
+    /// The wall clock before the inspection, in milliseconds since 1970.
+    pub started_ms: i64,
+    /// The wall clock after it.
+    pub finished_ms: i64,
+    pub host: HostReport,
+}
+
+pub(super) fn clock_ms() -> i64 {
+    jiff::Timestamp::now().as_millisecond()
+}
+
+/// Inspects this host, and records its clock.
+pub async fn diagnostics(settings: &Settings) -> Diagnostics {
+    let started_ms = clock_ms();
+    let host = inspect(settings).await;
+    Diagnostics { started_ms, finished_ms: clock_ms(), host }
+}
+
+/// Whether `settings` are those of a member on this host. A command may use the file of any member.
+pub(super) async fn is_this_host(settings: &Settings) -> bool {
+    let mut address = [settings.rest.connect.to_string()];
+    read_files(move || Ok(machine::sort_local_first(&mut address))).await.unwrap_or(false)
+}
+
+pub(super) async fn inspect(settings: &Settings) -> HostReport {
+    let (certificates, volumes, competitors) =
+        tokio::join!(certificates::inspect(settings), volumes(settings), services::competitors(settings));
+    HostReport { rest_is_open: settings.rest.is_open(), certificates, volumes, competitors }
+}
+
+/// The volumes of PostgreSQL's data, WAL and tablespaces and of managed etcd, each once.
+async fn volumes(settings: &Settings) -> Vec<Volume> {
+    let mut paths = Vec::new();
+    if !settings.witness {
+        let data_dir = &settings.postgres.data_dir;
+        let links = data_dir.join("pg_tblspc");
+        let list = move || Ok(links.read_dir().into_iter().flatten().flatten().map(|it| it.path()).collect());
+        paths.extend([data_dir.clone(), data_dir.join("pg_wal")]);
+        paths.extend::<Vec<_>>(read_files(list).await.unwrap_or_default());
+    }
+    paths.extend(settings.store.managed.as_ref().map(|managed| managed.data_dir.clone()));
+    let mut measured = join_all(paths.into_iter().map(measure)).await;
+    let mut seen = std::collections::BTreeSet::new();
+    measured.retain(|(device, _)| device.is_none_or(|device| seen.insert(device)));
+    measured.into_iter().map(|(_, volume)| volume).collect()
+}
+
+/// Returns the volume of `path` with its device number. A directory that does not exist yet is on its parent's volume.
+async fn measure(path: PathBuf) -> (Option<u64>, Volume) {
+    let target = path.clone();
+    let measured = read_files(move || {
+        let mut attempts = target.ancestors().map(|at| Ok((rustix::fs::stat(at)?.st_dev, statvfs(at)?)));
+        let found = attempts.find(|result| !matches!(result, Err(Errno::NOENT)));
+        let (device, stats) = found.unwrap_or(Err(Errno::NOENT)).map_err(|error| error.to_string())?;
+        let used = stats.f_blocks.saturating_sub(stats.f_bfree);
+        Ok((device, (stats.f_bavail * stats.f_frsize, used * stats.f_frsize)))
+    });
+    let measured = measured.await;
+    let device = measured.as_ref().ok().map(|(device, _)| *device);
+    (device, Volume { path, space: measured.map(|(_, space)| space) })
+}

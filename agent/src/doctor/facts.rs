@@ -1,0 +1,215 @@
+//! The observations that the rules judge.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// An observation, or the reason why it could not be made.
+pub type Fact<T> = Result<T, String>;
+
+/// Everything that one run has observed.
+#[derive(Clone, Debug)]
+pub struct Facts {
+    /// This host's wall clock, in seconds since 1970.
+    pub now: i64,
+    /// The version of this program.
+    pub version: String,
+    /// The member that etcd names as the leader, if any.
+    pub leader: Fact<Option<String>>,
+    /// The dynamic configuration.
+    pub config: Fact<ClusterConfig>,
+    /// All known members that run PostgreSQL.
+    pub members: Vec<Member>,
+    /// The hosts of those members, and this host if it is a witness.
+    pub hosts: Vec<Host>,
+    /// The etcd cluster.
+    pub etcd: Etcd,
+}
+
+/// The cluster-wide settings that the rules need.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterConfig {
+    /// Whether commits wait for a standby.
+    pub is_synchronous: bool,
+    /// Set in maintenance mode: its end time and its reason, where given.
+    pub maintenance: Option<(Option<String>, Option<String>)>,
+    /// The `ttl` in effect.
+    pub timing: Timing,
+    /// Longer values of `ttl` to recommend, in ascending order.
+    pub longer_timings: Vec<Timing>,
+}
+
+/// A `ttl` with the timeout of etcd requests that results from it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Timing {
+    pub ttl_seconds: u64,
+    pub request_timeout: Duration,
+}
+
+/// A member of the PostgreSQL cluster.
+#[derive(Clone, Debug)]
+pub struct Member {
+    pub name: String,
+    /// Whether its member key exists, which its agent must keep renewing; `None` if etcd did not answer.
+    pub is_registered: Option<bool>,
+    /// Its `GET /patroni` document.
+    pub status: Fact<MemberStatus>,
+}
+
+/// The fields of `GET /patroni` that the rules need.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct MemberStatus {
+    pub state: String,
+    pub role: String,
+    pub replication_state: Option<String>,
+    pub server_version: Option<u32>,
+    pub needs_operator: Option<String>,
+    pub waits: Option<String>,
+    pub guard: Option<String>,
+    pub watchdog_failed: bool,
+    pub failsafe_mode_is_active: bool,
+    pub pending_restart_reason: BTreeMap<String, serde_json::Value>,
+    /// The roles and databases that bypass synchronous replication.
+    pub synchronous_commit: Vec<String>,
+    pub archive: Option<Archive>,
+    pub checksums: Option<Checksums>,
+    pub tags: serde_json::Value,
+    pub xlog: serde_json::Value,
+    pub primacy: serde_json::Value,
+}
+
+/// The `archive` field of `GET /patroni`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Archive {
+    pub pending_files: u64,
+    pub lag_seconds: u64,
+    pub error: Option<String>,
+}
+
+/// The `checksums` field of `GET /patroni`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Checksums {
+    pub enabled: bool,
+    pub failures: u64,
+    pub last_failure: Option<String>,
+}
+
+/// The host of a member or of a witness.
+#[derive(Clone, Debug)]
+pub struct Host {
+    /// The member's name.
+    pub name: String,
+    pub report: Fact<HostReport>,
+    /// The lower and upper bound, in milliseconds, of the time by which its clock is ahead of this host's.
+    pub clock_offset_ms: Fact<(i64, i64)>,
+}
+
+/// An agent's description of its host. Agents of different releases exchange it, so a new field needs a default.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct HostReport {
+    /// Whether the REST API accepts changes from any client.
+    pub rest_is_open: bool,
+    pub certificates: Vec<Certificate>,
+    pub volumes: Vec<Volume>,
+    /// `None` if the host does not run systemd.
+    pub competitors: Option<Fact<Vec<Competitor>>>,
+}
+
+/// A certificate file that the configuration names.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Certificate {
+    pub path: PathBuf,
+    /// Whether the file holds trusted certificate authorities instead of this member's own certificate.
+    pub is_authority: bool,
+    /// The first and last second of its validity, since 1970.
+    pub validity: Fact<(i64, i64)>,
+}
+
+/// The file system of a directory with PostgreSQL's or etcd's data.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Volume {
+    pub path: PathBuf,
+    /// The bytes that are available, and the bytes in use.
+    pub space: Fact<(u64, u64)>,
+}
+
+/// A systemd unit that would interfere with the agent, and is running or starts at boot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Competitor {
+    pub unit: String,
+    pub conflict: Conflict,
+    pub is_running: bool,
+    /// The `start.conf` through which Debian's `postgresql.service` starts the unit, if it does.
+    pub start_conf: Option<PathBuf>,
+}
+
+/// The way in which a [`Competitor`] interferes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Conflict {
+    /// It starts PostgreSQL on this member's data directory.
+    DataDirectory,
+    /// It starts another PostgreSQL on this member's port.
+    Port,
+    /// It is another failover manager.
+    Manager,
+    /// It starts an etcd on the ports of the managed one.
+    Etcd,
+}
+
+/// The etcd cluster.
+#[derive(Clone, Debug)]
+pub struct Etcd {
+    /// Whether the agents run it.
+    pub is_managed: bool,
+    /// How long managed etcd keeps its history.
+    pub retention: Option<Duration>,
+    /// The Raft election timeout. Only that of managed etcd is known.
+    pub election_timeout: Option<Duration>,
+    /// The duration of the fastest of a few linearizable reads from this host.
+    pub read_latency: Fact<Duration>,
+    pub members: Fact<Vec<EtcdMember>>,
+}
+
+/// A member of the etcd cluster.
+#[derive(Clone, Debug)]
+pub struct EtcdMember {
+    pub name: String,
+    pub is_learner: bool,
+    /// Whether it runs on this host.
+    pub is_local: bool,
+    pub status: Fact<EtcdStatus>,
+    pub metrics: Fact<EtcdMetrics>,
+}
+
+/// An etcd member's answer to a status request.
+#[derive(Clone, Debug, Default)]
+pub struct EtcdStatus {
+    pub version: String,
+    pub has_leader: bool,
+    pub alarms: Vec<String>,
+}
+
+/// Values from an etcd member's `/metrics`. Counters begin at the start of its process.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct EtcdMetrics {
+    pub uptime_seconds: f64,
+    pub quota_bytes: f64,
+    pub size_bytes: f64,
+    pub in_use_bytes: f64,
+    pub revision: f64,
+    /// 0 if etcd has never compacted.
+    pub compacted_revision: f64,
+    pub puts: f64,
+    pub leader_changes: f64,
+    /// The histogram of WAL fsyncs: upper bounds in seconds, ascending up to infinity, with cumulative counts.
+    pub fsync_buckets: Vec<(f64, f64)>,
+    /// The number and mean duration of the WAL fsyncs while doctor was watching.
+    pub recent_fsyncs: (u64, Duration),
+    /// The duration of the fastest of a few status requests from this host.
+    pub round_trip: Duration,
+}

@@ -1,0 +1,167 @@
+//! Rules for the cluster as a whole: its leader, its members and its modes.
+
+use super::subjects::{NO_MEMBER, answering, same_version};
+use crate::doctor::facts::{Facts, Member, MemberStatus};
+use crate::doctor::outcome::Outcome;
+
+fn is_primary(status: &MemberStatus) -> bool {
+    status.role == "primary"
+}
+
+fn is_streaming(status: &MemberStatus) -> bool {
+    status.replication_state.as_deref() == Some("streaming")
+}
+
+pub(super) fn leader(facts: &Facts) -> Vec<Outcome> {
+    let primaries: Vec<_> = answering(facts).filter(|(_, it)| is_primary(it)).map(|(name, _)| name).collect();
+    let answers = |name: &str| answering(facts).any(|(other, _)| other == name);
+    let all_answer = !facts.members.is_empty() && facts.members.iter().all(|member| member.status.is_ok());
+    vec![match (primaries.as_slice(), &facts.leader) {
+        ([name], _) => Outcome::ok(format!("{name} is the primary")),
+        ([_, _, ..], _) => Outcome::critical(
+            format!("more than one member reports itself as the primary: {}", primaries.join(", ")),
+            "if a second run shows the same, stop the agent that `primacy list` does not show as the leader, and \
+             save the logs of both",
+        ),
+        ([], Ok(Some(name))) if !answers(name) => {
+            Outcome::unknown(format!("etcd names {name} as the leader, but its agent does not answer"))
+        }
+        ([], Err(_)) if !all_answer => Outcome::unknown("neither etcd nor a primary answered"),
+        ([], _) => Outcome::critical(
+            match answering(facts).find_map(|(_, status)| status.waits.as_ref()) {
+                Some(reason) => format!("no member is the primary: {reason}"),
+                None => "no member is the primary".to_owned(),
+            },
+            "start the members and etcd members that are down; if the last leader is lost, run `primacy failover` \
+             (docs/operations/runbook.md, \"No leader is elected\")",
+        ),
+    }]
+}
+
+pub(super) fn members(facts: &Facts) -> Vec<Outcome> {
+    let outcomes = facts.members.iter().map(|it| member(it).about(&it.name));
+    let incomplete = facts.leader.as_ref().err().map(Outcome::unknown);
+    outcomes.chain(incomplete).collect()
+}
+
+fn member(member: &Member) -> Outcome {
+    let name = &member.name;
+    let status = match (&member.status, member.is_registered) {
+        (Ok(status), _) => status,
+        (Err(reason), Some(true)) => {
+            return Outcome::warning(
+                format!("it is registered in etcd, but {reason}"),
+                "check its agent, restapi.connect_address and the firewall; load balancers and failsafe mode need the \
+                 REST API",
+            );
+        }
+        (Err(reason), _) => {
+            return Outcome::warning(
+                format!("it is down: {reason}"),
+                format!("start its host and its agent; if it was removed on purpose, pass --skip all:{name}"),
+            );
+        }
+    };
+    let events = format!("see `primacy events --member {name}`");
+    if let Some(reason) = &status.needs_operator {
+        Outcome::critical(format!("it needs an operator: {reason}"), "follow docs/operations/runbook.md")
+    } else if let Some(reason) = &status.waits {
+        Outcome::warning(reason, "provide what it waits for; see docs/operations/runbook.md")
+            .critical_if(status.role != "replica")
+    } else if status.failsafe_mode_is_active {
+        Outcome::warning(
+            "it runs in failsafe mode, in which no failover is possible",
+            "restore its access to etcd",
+        )
+    } else if member.is_registered == Some(false) {
+        Outcome::warning(
+            "its agent answers, but is not registered in etcd",
+            format!("check its connection to etcd, and {events}"),
+        )
+    } else if status.state != "running" {
+        Outcome::warning(
+            format!("PostgreSQL is not ready (state: {})", status.state),
+            format!("wait if `primacy list` shows progress; otherwise {events} and its PostgreSQL log"),
+        )
+    } else if status.xlog["paused"] == true {
+        Outcome::warning("WAL replay is paused", "run `SELECT pg_wal_replay_resume()` on it")
+    } else if is_primary(status) || is_streaming(status) {
+        Outcome::ok(if is_primary(status) { "primary" } else { "streaming" })
+    } else {
+        Outcome::warning(
+            "it does not stream from a primary",
+            format!("{events} and docs/operations/troubleshooting.md, \"A standby does not stream\""),
+        )
+    }
+}
+
+pub(super) fn redundancy(facts: &Facts) -> Vec<Outcome> {
+    let is_candidate = |status: &MemberStatus| {
+        let excluded = status.tags["nofailover"] == true
+            || status.tags["failover_priority"].as_i64().is_some_and(|priority| priority <= 0);
+        is_streaming(status) && !excluded && !status.watchdog_failed
+    };
+    let candidates: Vec<_> =
+        answering(facts).filter(|(_, it)| is_candidate(it)).map(|(name, _)| name).collect();
+    let may_stream = |member: &Member| member.status.is_err() && member.is_registered != Some(false);
+    vec![if !candidates.is_empty() {
+        Outcome::ok(format!("standbys that can take over: {}", candidates.join(", ")))
+    } else if facts.members.is_empty() {
+        Outcome::unknown(NO_MEMBER)
+    } else if facts.members.iter().any(may_stream) {
+        Outcome::unknown("not all members answered")
+    } else {
+        Outcome::warning(
+            "no streaming standby can take over if the primary fails",
+            "repair a standby, remove its nofailover tag, or add one (`primacy token` prints the command)",
+        )
+    }]
+}
+
+pub(super) fn replication(facts: &Facts) -> Vec<Outcome> {
+    let bypassing: Vec<_> =
+        answering(facts).flat_map(|(_, status)| status.synchronous_commit.clone()).collect();
+    vec![match &facts.config {
+        Err(reason) => Outcome::unknown(reason),
+        Ok(config) if !config.is_synchronous => Outcome::warning(
+            "replication is asynchronous, so a failover can lose acknowledged commits",
+            "run `primacy edit-config --set synchronous_mode=quorum`, or accept the risk with --skip \
+             cluster.replication",
+        ),
+        Ok(_) if !bypassing.is_empty() => Outcome::warning(
+            format!("synchronous_commit bypasses synchronous replication for {}", bypassing.join("; ")),
+            "use ALTER ROLE or ALTER DATABASE ... RESET synchronous_commit, unless a failover may lose those commits",
+        ),
+        Ok(_) => Outcome::ok("replication is synchronous"),
+    }]
+}
+
+pub(super) fn maintenance(facts: &Facts) -> Vec<Outcome> {
+    vec![match facts.config.as_ref().map(|config| &config.maintenance) {
+        Err(reason) => Outcome::unknown(reason),
+        Ok(None) => Outcome::ok("maintenance mode is off"),
+        Ok(Some((until, reason))) => {
+            let end = until.as_ref().map_or("with no end time".to_owned(), |until| format!("until {until}"));
+            let reason = reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+            Outcome::warning(
+                format!("maintenance mode is on {end}{reason}, so there is no automatic failover"),
+                "run `primacy resume` when the work is done",
+            )
+        }
+    }]
+}
+
+pub(super) fn versions(facts: &Facts) -> Vec<Outcome> {
+    let agents = facts.members.iter().map(|member| {
+        let version = member.status.clone().and_then(|status| {
+            status.primacy["version"].as_str().map(str::to_owned).ok_or("it does not run Primacy".to_owned())
+        });
+        (member.name.as_str(), version)
+    });
+    let own = answering(facts).next().map(|_| ("this command", Ok(facts.version.clone())));
+    same_version(
+        "Primacy",
+        agents.chain(own),
+        "install one version on all hosts, and run `primacy upgrade` on each",
+    )
+}

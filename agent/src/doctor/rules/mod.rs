@@ -1,0 +1,95 @@
+//! Judges the facts. Nothing here performs I/O or reads a clock.
+
+mod cluster;
+mod etcd;
+mod etcd_storage;
+mod host;
+mod postgres;
+mod subjects;
+#[cfg(test)]
+mod tests;
+
+use super::facts::Facts;
+use super::outcome::Outcome;
+
+type Rule = fn(&Facts) -> Vec<Outcome>;
+
+/// All checks. Monitoring systems match the identifiers, so they never change.
+const CHECKS: &[(&str, Rule)] = &[
+    ("cluster.leader", cluster::leader),
+    ("cluster.members", cluster::members),
+    ("cluster.redundancy", cluster::redundancy),
+    ("cluster.replication", cluster::replication),
+    ("cluster.maintenance", cluster::maintenance),
+    ("cluster.versions", cluster::versions),
+    ("postgres.fencing", postgres::fencing),
+    ("postgres.archive", postgres::archive),
+    ("postgres.checksums", postgres::checksums),
+    ("postgres.restart", postgres::restart),
+    ("postgres.versions", postgres::versions),
+    ("host.rest", host::rest),
+    ("host.certificates", host::certificates),
+    ("host.services", host::services),
+    ("host.disk", host::disk),
+    ("host.clock", host::clock),
+    ("etcd.members", etcd::members),
+    ("etcd.redundancy", etcd::redundancy),
+    ("etcd.alarms", etcd::alarms),
+    ("etcd.latency", etcd::latency),
+    ("etcd.elections", etcd::elections),
+    ("etcd.fsync", etcd_storage::fsync),
+    ("etcd.compaction", etcd_storage::compaction),
+    ("etcd.quota", etcd_storage::quota),
+    ("etcd.versions", etcd::versions),
+];
+
+/// Excludes checks from the verdict: `ID` or `GROUP`, optionally followed by `:SUBJECT`, or `all:SUBJECT`.
+#[derive(Clone, Debug)]
+pub struct Skip {
+    checks: String,
+    subject: Option<String>,
+}
+
+impl Skip {
+    /// # Errors
+    /// If `text` names no check.
+    pub fn parse(text: &str) -> Result<Skip, String> {
+        let (checks, subject) = text.split_once(':').map_or((text, None), |(id, name)| (id, Some(name)));
+        let skip = Skip { checks: checks.to_owned(), subject: subject.map(str::to_owned) };
+        if CHECKS.iter().any(|(id, _)| skip.names(id)) {
+            return Ok(skip);
+        }
+        let known: Vec<_> = CHECKS.iter().map(|(id, _)| *id).collect();
+        Err(format!("--skip: there is no check {checks:?}; the checks are {}", known.join(", ")))
+    }
+
+    fn names(&self, id: &str) -> bool {
+        self.checks == id
+            || (self.checks == "all" && self.subject.is_some())
+            || id.split('.').next() == Some(&self.checks)
+    }
+
+    fn covers(&self, outcome: &Outcome) -> bool {
+        self.names(outcome.id) && (self.subject.is_none() || self.subject == outcome.subject)
+    }
+}
+
+/// Runs all checks. Each yields at least one outcome.
+pub fn judge(facts: &Facts, skips: &[Skip]) -> Vec<Outcome> {
+    let mut all = Vec::new();
+    for (id, rule) in CHECKS {
+        let mut outcomes = rule(facts);
+        if outcomes.is_empty() {
+            outcomes.push(Outcome::unknown(subjects::NO_MEMBER));
+        }
+        for outcome in outcomes {
+            let outcome = Outcome { id, ..outcome };
+            all.push(if skips.iter().any(|skip| skip.covers(&outcome)) {
+                Outcome { id, subject: outcome.subject, ..Outcome::skipped("excluded with --skip") }
+            } else {
+                outcome
+            });
+        }
+    }
+    all
+}
