@@ -3,7 +3,7 @@
 use super::args::{ListArgs, Output};
 use super::cluster::{read_cluster, settings};
 use super::failure::Failure;
-use super::terminal::{cell, check_write, print, tsv, yaml};
+use super::terminal::{cell, check_write, print, printable, tsv, yaml};
 use crate::config::{Address, Section, pause};
 use crate::patroni;
 use crate::status::progress::ProgressReport;
@@ -54,11 +54,7 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
             let scheduled = snapshot.contents.switchover.as_ref().map(switchover_footer).unwrap_or_default();
             let dynamic = snapshot.contents.dynamic.borrow();
             let paused = dynamic.as_ref().map(|stored| pause_footer(&stored.section)).unwrap_or_default();
-            table(&settings.scope, &rows, order)
-                + &archive_errors(&rows)
-                + &waits(&rows)
-                + &paused
-                + &scheduled
+            table(&settings.scope, &rows, order) + &problems(&rows) + &paused + &scheduled
         }
         Output::Json => Value::Array(rows).to_string(),
         Output::Yaml => yaml(&rows)?,
@@ -71,7 +67,7 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
 /// The archive lag, in seconds, from which the list shows it. A smaller lag is normal.
 const ARCHIVE_LAG_SHOWN_SECONDS: u64 = 10;
 
-const COLUMNS: [&str; 15] = [
+const COLUMNS: [&str; 16] = [
     "Member",
     "Host",
     "Role",
@@ -87,6 +83,16 @@ const COLUMNS: [&str; 15] = [
     "Tags",
     "Guard",
     "Archive",
+    "Needs operator",
+];
+
+/// The fields of a member in `GET /cluster` that are copied to a column if they are set.
+const OPTIONAL_FIELDS: [(&str, &str); 5] = [
+    ("progress", "Progress"),
+    ("tags", "Tags"),
+    ("guard", "Guard"),
+    ("waits", "Waits"),
+    ("needs_operator", "Needs operator"),
 ];
 
 /// One object for each member, with patronictl's column names as keys. Lags are in MiB, rounded up.
@@ -112,9 +118,7 @@ fn rows(scope: &str, snapshot: &Snapshot, order: Order) -> Vec<Value> {
         let (name, state) = (&member["name"], &member["state"]);
         let mut row = json!({"Cluster": scope, "Member": name, "Host": host, "Role": role, "State": state});
         row["TL"] = member["timeline"].clone();
-        for (field, title) in
-            [("progress", "Progress"), ("tags", "Tags"), ("guard", "Guard"), ("waits", "Waits")]
-        {
+        for (field, title) in OPTIONAL_FIELDS {
             if !member[field].is_null() {
                 row[title] = member[field].clone();
             }
@@ -148,9 +152,8 @@ fn rows(scope: &str, snapshot: &Snapshot, order: Order) -> Vec<Value> {
 /// The columns to show. Optional columns are omitted if no member has a value for them.
 fn columns(rows: &[Value]) -> Vec<&'static str> {
     let is_shown = |column: &&str| match *column {
-        "Progress" | "Pending restart" | "Scheduled restart" | "Tags" | "Guard" | "Archive" => {
-            rows.iter().any(|row| !row[*column].is_null())
-        }
+        "Progress" | "Pending restart" | "Scheduled restart" | "Tags" | "Guard" | "Archive"
+        | "Needs operator" => rows.iter().any(|row| !row[*column].is_null()),
         _ => true,
     };
     COLUMNS.into_iter().filter(is_shown).collect()
@@ -163,6 +166,8 @@ fn cells(row: &Value, columns: &[&str]) -> Vec<String> {
             let error = if archive["error"].is_string() { "error, " } else { "" };
             format!("{error}{} pending, {} s", archive["pending_files"], archive["lag_seconds"])
         }
+        // The reason is too long for a cell, and follows the table.
+        Value::String(reason) if *column == "Needs operator" && !reason.is_empty() => "yes".to_owned(),
         other => cell(other),
     };
     columns.iter().map(shown).collect()
@@ -196,17 +201,22 @@ fn table(scope: &str, rows: &[Value], order: Order) -> String {
     format!("Cluster: {scope}\n{table}")
 }
 
-fn archive_errors(rows: &[Value]) -> String {
-    let line = |row: &Value| {
-        Some(format!("\n WAL archive on {}: {}", cell(&row["Member"]), row["Archive"]["error"].as_str()?))
-    };
-    rows.iter().filter_map(line).collect()
-}
-
-fn waits(rows: &[Value]) -> String {
-    let line =
-        |row: &Value| Some(format!("\n {} is waiting: {}", cell(&row["Member"]), row["Waits"].as_str()?));
-    rows.iter().filter_map(line).collect()
+/// The lines below the table that report a missing leader, members that wait or need an operator, and archive errors.
+fn problems(rows: &[Value]) -> String {
+    let mut lines = Vec::new();
+    if rows.iter().all(|row| row["Role"] != "Leader") {
+        lines.push("The cluster has no leader; `primacy doctor` shows the reason".to_owned());
+    }
+    for row in rows {
+        let member = cell(&row["Member"]);
+        let reason = row["Needs operator"].as_str().filter(|reason| !reason.is_empty());
+        lines.extend(reason.map(|reason| format!("{member} needs an operator: {reason}")));
+        lines.extend(row["Waits"].as_str().map(|reason| format!("{member} is waiting: {reason}")));
+        lines.extend(
+            row["Archive"]["error"].as_str().map(|error| format!("WAL archive on {member}: {error}")),
+        );
+    }
+    lines.iter().map(|line| format!("\n {}", printable(line))).collect()
 }
 
 /// patronictl's line about maintenance mode, extended by its end time and reason.
@@ -248,6 +258,19 @@ mod tests {
         let drawn = table("x", &rows, Order::LeaderFirst);
         assert!(drawn.contains("| b ") && drawn.contains("| + a "), "{drawn}");
         assert!(table("x", &rows, Order::ByName).contains("| a "));
+    }
+
+    #[test]
+    fn missing_leader_and_halted_member_are_named() {
+        let mut snapshot = Snapshot::default();
+        snapshot.contents.update_member("a", br#"{"state": "stopped", "needs_operator": "no pg_control"}"#);
+        snapshot.contents.update_member("b", b"{}");
+        let leaderless = rows("x", &snapshot, Order::ByName);
+        assert_eq!(leaderless[0]["State"], "stopped");
+        assert!(problems(&leaderless).starts_with("\n The cluster has no leader"));
+        assert!(tsv_table(&leaderless).contains("\tyes\n"));
+        snapshot.contents.leader = Some(("b".to_owned(), None));
+        assert_eq!(problems(&rows("x", &snapshot, Order::ByName)), "\n a needs an operator: no pg_control");
     }
 
     #[test]

@@ -29,6 +29,13 @@ pub fn cell(value: &Value) -> String {
     }
 }
 
+/// Escapes control characters, so that text from another program stays on its line and cannot control the terminal.
+pub fn printable(text: &str) -> String {
+    text.chars()
+        .map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() })
+        .collect()
+}
+
 /// Formats a table as tab-separated values, with a header line.
 pub fn tsv(columns: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let rows = rows.into_iter().map(|cells| format!("\n{}", cells.join("\t")));

@@ -92,6 +92,7 @@ fn cluster_member(name: &str, member: &Member, role: &str, end: Option<Lsn>) -> 
         "pending_restart",
         "pending_restart_reason",
         "scheduled_restart",
+        "needs_operator",
     ];
     for field in fields {
         if let Some(value) = member.more.get(field) {
