@@ -79,7 +79,7 @@ impl Provisioned<'_> {
             (Some(role), _) => return format!("{name} is {role} of cluster {scope}."),
             (None, Some(unit)) => format!("sudo systemctl enable --now {unit}"),
             (None, None) => {
-                let sudo = if account.is_other() { "sudo -u postgres " } else { "" };
+                let sudo = if account.is_other() { "sudo -Hu postgres " } else { "" };
                 format!("{sudo}primacy agent {}", quoted(&config.to_string_lossy()))
             }
         };

@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How long the operator waits for a clone without an explanation.
+const NOTICE_DELAY: Duration = Duration::from_secs(15);
+
 /// The number of restarts after which the agent is assumed to fail for good.
 const RESTARTS_MAX: u64 = 3;
 
@@ -56,7 +59,7 @@ pub(super) async fn wait_until_ready(
     limit: Duration,
     mut is_running: impl FnMut() -> anyhow::Result<()>,
 ) -> anyhow::Result<String> {
-    let (mut since, mut last) = (Instant::now(), String::new());
+    let (mut since, mut notice_at) = (Instant::now(), Some(Instant::now() + NOTICE_DELAY));
     loop {
         let state = match state(settings).await {
             Ok(ready) => return Ok(ready.to_owned()),
@@ -64,7 +67,7 @@ pub(super) async fn wait_until_ready(
         };
         if state == CLONING {
             since = Instant::now();
-            if last != state {
+            if notice_at.take_if(|at| *at <= since).is_some() {
                 note!("copying the database; Ctrl-C stops waiting, and `primacy list` shows the progress");
             }
         }
@@ -75,7 +78,6 @@ pub(super) async fn wait_until_ready(
             settings.name,
             limit.as_secs()
         );
-        last = state;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -96,7 +98,8 @@ async fn state(settings: &Settings) -> Result<&'static str, String> {
     if settings.store.managed.is_some() {
         let health = etcd_health(settings).await.map_err(|error| error.to_string())?;
         // The second etcd member stays a learner until there is a third.
-        let votes = |is_learner: bool| !is_learner || health.members.len() != 3;
+        let running = health.members.iter().filter(|member| member.status.is_ok()).count();
+        let votes = |is_learner: bool| !is_learner || running != 3;
         let mut own = health.members.iter().filter(|member| member.name == settings.name.as_str());
         if !own.any(|member| member.status.is_ok() && votes(member.is_learner)) {
             return Err("its etcd member has not joined".to_owned());

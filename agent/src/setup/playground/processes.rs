@@ -45,6 +45,8 @@ impl Agents {
                     .any(|prefix| name.to_string_lossy().starts_with(prefix))
             });
             agent.env_clear().envs(inherited).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+            // libpq fails if it cannot look for client certificates in the home directory, which may be root's.
+            agent.env("HOME", playground);
             // In its own process group, the agent does not get the terminal's signals.
             let agent = agent
                 .process_group(0)
