@@ -9,6 +9,7 @@
 //! |---|---|
 //! | [`cli`], [`daemon`] | subcommands; startup, reload and shutdown of the agent |
 //! | [`api`] | the REST API |
+//! | [`setup`], [`pki`] | the files of a new member; the cluster CA, certificate renewal and join tokens |
 //! | [`control`] | switchovers, restarts, maintenance mode and their schedules |
 //! | [`instance`], [`peer`] | operations on the local PostgreSQL; requests to other members |
 //! | [`patroni`] | Patroni's documents, metrics and command lines |
@@ -28,6 +29,8 @@ mod http;
 mod instance;
 mod patroni;
 mod peer;
+mod pki;
+mod setup;
 mod status;
 mod store;
 mod telemetry;

@@ -8,6 +8,7 @@ mod events;
 mod failover;
 mod failsafe;
 mod health;
+mod join;
 mod reinitialize;
 mod reload;
 mod request;

@@ -7,7 +7,8 @@ use super::request::{OptionalBody, Params};
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use super::{
-    auth, dynamic, events, failover, failsafe, health, reinitialize, reload, restart, status, switchover,
+    auth, dynamic, events, failover, failsafe, health, join, reinitialize, reload, restart, status,
+    switchover,
 };
 use axum::Router;
 use axum::extract::{FromRequest as _, Query, Request, State};
@@ -34,6 +35,7 @@ pub(super) fn router(api: Api) -> Router {
         ("/restart", resource().post(restart::post).delete(restart::delete)),
         ("/reinitialize", resource().post(reinitialize::post)),
         ("/reload", resource().post(reload::post)),
+        ("/join", resource().get(join::get).post(join::post)),
     ];
     let mut router = Router::new();
     for (path, methods) in resources {

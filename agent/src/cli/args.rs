@@ -28,15 +28,29 @@ pub struct Cli {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Create a cluster with this host as its first member, and print the command that adds other hosts
+    ///
+    /// Writes a configuration with generated passwords, a cluster CA and quorum commit. As root on a systemd host, it
+    /// also enables the service and waits for the primary. It can be repeated after an error or an interruption.
+    Init(super::init::InitArgs),
+    /// Add this host to a cluster, as a standby or a witness
+    ///
+    /// `primacy init` and `primacy token` print the complete command. It can be repeated at any time.
+    Join(super::join::JoinArgs),
+    /// Print the command that adds a host, with a new join token
+    Token(super::token::TokenArgs),
+    /// Run a disposable cluster of three members on this machine until Ctrl-C
+    Playground(super::playground::PlaygroundArgs),
     /// Run the agent that manages this host's PostgreSQL
     Agent {
         /// Configuration file or directory, in Patroni's format [default: PRIMACY_* and PATRONI_* environment
-        /// variables]
+        /// variables, then /etc/primacy/primacy.yml]
         config: Option<PathBuf>,
     },
     /// Check a configuration and its requirements on this host, without changing anything
     Validate {
-        /// Configuration file or directory [default: PRIMACY_* and PATRONI_* environment variables]
+        /// Configuration file or directory [default: PRIMACY_* and PATRONI_* environment variables, then
+        /// /etc/primacy/primacy.yml]
         config: Option<PathBuf>,
         /// Do not check that the REST and PostgreSQL ports are free or held by this member
         #[arg(short = 'i', long)]
@@ -124,7 +138,7 @@ pub enum Command {
 #[derive(Debug, Args)]
 pub struct Cluster {
     /// Configuration file of any member [default: PATRONICTL_CONFIG_FILE, then the agent's environment
-    /// variables]
+    /// variables, then /etc/primacy/primacy.yml]
     #[arg(short = 'c', long = "config-file", env = "PRIMACY_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// The cluster's name; if given, it must match the configuration

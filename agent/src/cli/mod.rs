@@ -15,9 +15,13 @@ mod failover;
 mod failure;
 mod generate;
 mod history;
+mod init;
+mod join;
 mod list;
 mod offline;
 mod pause;
+mod playground;
+mod provision;
 mod query;
 mod rebuild;
 mod reinit;
@@ -27,6 +31,7 @@ mod restart;
 mod stolon;
 mod switchover;
 mod terminal;
+mod token;
 mod validate;
 mod version;
 
@@ -45,6 +50,10 @@ pub async fn run(command: Command) -> Code {
         Command::Validate { config, ignore_listen_port } => {
             validate::run(config.as_deref(), ignore_listen_port).await
         }
+        Command::Init(args) => init::run(&args).await,
+        Command::Join(args) => join::run(&args).await,
+        Command::Token(args) => token::run(&args).await,
+        Command::Playground(args) => playground::run(&args).await,
         Command::GenerateConfig(args) => generate::run(&args),
         Command::Completions { shell } => completions(shell),
         Command::Man { dir } => man(&dir),

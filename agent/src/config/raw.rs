@@ -61,6 +61,7 @@ pub(super) struct Primacy {
     pub kill_budget: Option<String>,
     pub run_dir: Option<String>,
     pub early_failover: Option<bool>,
+    pub tls: Option<super::pki::Raw>,
     #[serde(deserialize_with = "or_empty")]
     pub source_addresses: Vec<String>,
     pub etcd: Option<ManagedEtcd>,

@@ -4,6 +4,7 @@ use super::commands::{self, CallbackCommands};
 use super::errors::{Errors, Invalid};
 use super::etcd::{self, StoreSettings};
 use super::log::{self, Log};
+use super::pki::{self, Pki};
 use super::postgres::{self, Postgres};
 use super::rest::{self, Rest};
 use super::section::Section;
@@ -38,6 +39,8 @@ pub struct Settings {
     pub witness: bool,
     /// The local PostgreSQL instance.
     pub postgres: Postgres,
+    /// Certificate renewal with the cluster CA, if there is one.
+    pub pki: Option<Pki>,
     /// Options for creating a data directory.
     pub bootstrap: Bootstrap,
     /// The configuration of the failover protocol.
@@ -173,6 +176,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
     let basebackup = basebackup_options(sections, &mut ignored);
     let log = log::config(&file.log, &mut errors);
     let source_addresses = source_addresses(&file.primacy.source_addresses, &mut errors);
+    let pki = pki::config(file.primacy.tls.as_ref(), &mut errors);
     let aside = retention(&file.primacy.aside, &mut errors);
     let watchdog = watchdog(file.watchdog, &core, &mut errors);
     let slots = slots::config(&file.bootstrap.dcs, &mut ignored, &mut errors);
@@ -193,6 +197,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
         rest,
         witness: file.primacy.witness == Some(true),
         postgres,
+        pki,
         bootstrap: Bootstrap { initdb: file.bootstrap.initdb.list(), basebackup },
         dynamic: initial_dynamic(document, &core, loop_wait),
         core,
@@ -279,7 +284,7 @@ fn basebackup_options(sections: [&raw::Options; 2], ignored: &mut Vec<String>) -
 
 /// Whether `text` is a valid member name. The primary identifies standbys by `application_name`, which
 /// PostgreSQL truncates and sanitizes. A member whose name is altered that way could never be elected.
-pub(super) fn is_member_name(text: &str) -> bool {
+pub fn is_member_name(text: &str) -> bool {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
     (1..=63).contains(&text.len()) && text.chars().all(allowed)
 }

@@ -15,6 +15,7 @@ use crate::host::{machine, random, systemd};
 use crate::instance::{InstanceManager, adoption, preflight};
 use crate::patroni;
 use crate::peer::client::{Credentials, PeerClient};
+use crate::pki;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
 use crate::store::managed::Supervision;
@@ -60,7 +61,9 @@ pub async fn main(config: Option<&Path>) -> ExitCode {
 }
 
 async fn run(settings: Settings, source: Source, document: Value, signals: Signals) -> anyhow::Result<()> {
+    pki::renew_at_start(&settings).await;
     if settings.witness {
+        tokio::spawn(pki::keep_renewed(LiveSettings::new(settings.clone()), None));
         return super::witness::run(settings, source, signals).await;
     }
     let HostResources { data_dir, run_dir, lock: _lock, listener, tls } =
@@ -96,6 +99,7 @@ async fn run(settings: Settings, source: Source, document: Value, signals: Signa
     let (node, journal) = create_node(&settings, &instance, &run_dir)?;
     let restarts = RestartScheduler::load(status.clone(), &run_dir);
     tokio::spawn(restarts.clone().run());
+    tokio::spawn(pki::keep_renewed(live.clone(), Some(instance.postgres())));
 
     let (core, config_changes) = mpsc::unbounded_channel();
     let credentials = watch::Sender::new(Credentials::load(&settings.rest));

@@ -1,7 +1,9 @@
 //! Facilities of the local host.
 
+pub mod account;
 pub mod clock;
 pub mod directories;
+pub mod files;
 pub mod init;
 pub mod machine;
 pub mod random;

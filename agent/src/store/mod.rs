@@ -8,6 +8,7 @@ pub mod backend;
 pub mod directory;
 pub mod dynamic_config;
 mod etcd;
+pub mod hosts;
 pub mod managed;
 pub mod paths;
 pub mod patroni_keys;
