@@ -25,7 +25,7 @@ pub const CASES: &[Case] = &[
 const MIB: u64 = 1 << 20;
 
 /// Makes the nodes run etcd with these further settings, and lets the first one create the cluster.
-fn manage(cluster: &Cluster, settings: Value) -> Result<Etcd> {
+pub(super) fn manage(cluster: &Cluster, settings: Value) -> Result<Etcd> {
     for node in cluster.nodes::<3>() {
         let member = cluster.lab().managed_etcd(node.host);
         member.install()?;

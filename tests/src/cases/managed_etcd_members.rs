@@ -37,7 +37,9 @@ fn join_conflicts(cluster: &Cluster) -> Result<()> {
 
     drop(other_program);
     assert_eq!(cluster.wait_healthy()?, first);
-    wait_until("the second member", TIMEOUT, || Ok(etcd.member_names(first.host)? == [first.name(), second.name()]))
+    wait_until("the second member", TIMEOUT, || {
+        Ok(etcd.member_names(first.host)? == [first.name(), second.name()])
+    })
 }
 
 /// The third host is lost, with all its files, between its addition and the first start of its etcd.
@@ -69,7 +71,11 @@ fn local_member_down(cluster: &Cluster) -> Result<()> {
     let [first, second, _] = cluster.start()?;
     etcd.wait_until_complete()?;
     wait_until("the agent knows all members", TIMEOUT, || {
-        Ok(first.get("/metrics")?.body.lines().any(|it| it.starts_with("primacy_etcd_voters") && it.ends_with(" 3")))
+        Ok(first
+            .get("/metrics")?
+            .body
+            .lines()
+            .any(|it| it.starts_with("primacy_etcd_voters") && it.ends_with(" 3")))
     })?;
     cluster.lab().managed_etcd(first.host).set_startable(false)?;
     first.signal(&[Target::Etcd], Signal::Kill)?;
@@ -115,5 +121,7 @@ fn old_majority(cluster: &Cluster) -> Result<()> {
     assert_eq!(cluster.wait_healthy()?, third);
     etcd.wait_until_complete()?;
     third.sql("INSERT INTO t VALUES ('recovered')")?;
-    [first, second].iter().try_for_each(|node| node.wait_sql("SELECT string_agg(era, ',' ORDER BY era) FROM t", "before,recovered"))
+    [first, second].iter().try_for_each(|node| {
+        node.wait_sql("SELECT string_agg(era, ',' ORDER BY era) FROM t", "before,recovered")
+    })
 }

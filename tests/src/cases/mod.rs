@@ -13,6 +13,7 @@ pub mod harness;
 mod health;
 mod logs;
 mod managed_etcd;
+mod managed_etcd_members;
 mod migrate;
 mod reconfigure;
 mod rejoin;
@@ -39,6 +40,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("election", election::CASES),
     ("etcd", etcd::CASES),
     ("managed-etcd", managed_etcd::CASES),
+    ("managed-etcd-members", managed_etcd_members::CASES),
     ("guard", guard::CASES),
     ("rejoin", rejoin::CASES),
     ("storage", storage::CASES),
