@@ -22,7 +22,7 @@ mod switchover;
 pub mod witness;
 
 pub use reload::NUMBERED;
-pub use serve::{start, start_router};
+pub use serve::{AcceptGate, start, start_router};
 pub use state::Api;
 
 /// Passes `body` to each parser of request bodies, and returns the status codes of those that reject it.

@@ -99,6 +99,10 @@ pub enum Command {
     /// The primary restarts last. It restarts first if the pending changes only lower limits such as
     /// max_connections.
     Restart(RestartArgs),
+    /// Make this host's running agent and guard switch to the installed executable
+    ///
+    /// PostgreSQL keeps running in its role, and no session ends. Run this as root or as the agent's user.
+    Upgrade(super::upgrade::UpgradeArgs),
     /// Re-clone a standby and quarantine its old data directory [default: this configuration's member]
     Reinit(ReinitArgs),
     /// Show and administer etcd

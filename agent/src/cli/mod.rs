@@ -32,6 +32,7 @@ mod stolon;
 mod switchover;
 mod terminal;
 mod token;
+mod upgrade;
 mod validate;
 mod version;
 
@@ -74,6 +75,7 @@ pub async fn run(command: Command) -> Code {
         Command::EditConfig(args) => dynamic::edit(&args).await,
         Command::Reload(args) => reload::run(&args).await,
         Command::Restart(args) => restart::run(&args).await,
+        Command::Upgrade(args) => upgrade::run(&args).await,
         Command::Reinit(args) => reinit::run(&args).await,
         Command::Etcd(command) => etcd::run(&command).await,
         Command::RebuildStore(args) => rebuild::run(&args).await,

@@ -34,6 +34,16 @@ enum State {
     Exiting,
 }
 
+impl From<ServiceRole> for State {
+    fn from(role: ServiceRole) -> State {
+        match role {
+            ServiceRole::Primary => State::Primary,
+            ServiceRole::Replica => State::Replica,
+            ServiceRole::Down => State::Down,
+        }
+    }
+}
+
 /// A handle to the task that runs the callbacks.
 pub struct Callbacks {
     states: watch::Sender<State>,
@@ -43,27 +53,23 @@ pub struct Callbacks {
 
 impl Callbacks {
     /// Starts the task. `command_for` is called for each event, so that reloads take effect. `reloads` counts the
-    /// successful reloads.
+    /// successful reloads. `reported` is the role for which an earlier program has already run the callbacks.
     pub fn start(
         command_for: impl Fn(&str) -> Option<Vec<String>> + Send + Sync + 'static,
         scope: &str,
         reloads: watch::Receiver<u64>,
+        reported: ServiceRole,
     ) -> Callbacks {
-        let (states, receiver) = watch::channel(State::Down);
+        let (states, receiver) = watch::channel(State::from(reported));
         let restarts = watch::Sender::default();
         let runner = Runner { command_for: Box::new(command_for), scope: scope.to_owned(), running: None };
-        let task = tokio::spawn(runner.run(receiver, restarts.subscribe(), reloads));
+        let task = tokio::spawn(runner.run(reported.into(), receiver, restarts.subscribe(), reloads));
         Callbacks { states, restarts, task }
     }
 
     /// Records the node's current service role. `None` keeps the previous one.
     pub fn update(&self, role: Option<ServiceRole>) {
-        match role {
-            Some(ServiceRole::Primary) => self.enter(State::Primary),
-            Some(ServiceRole::Replica) => self.enter(State::Replica),
-            Some(ServiceRole::Down) => self.enter(State::Down),
-            None => {}
-        }
+        role.into_iter().for_each(|role| self.enter(role.into()));
     }
 
     /// Triggers `on_restart` after a restart that an operator requested.
@@ -129,11 +135,13 @@ struct Runner {
 impl Runner {
     async fn run(
         mut self,
+        initial: State,
         mut states: watch::Receiver<State>,
         mut restarts: watch::Receiver<u64>,
         mut reloads: watch::Receiver<u64>,
     ) {
         let mut reported = LastReported::default();
+        reported.next(initial);
         loop {
             tokio::select! {
                 Ok(()) = states.changed() => {
@@ -236,7 +244,8 @@ mod tests {
         let script =
             format!("[ \"$2\" = primary ] && sleep 60; sleep 0.2; echo \"$@\" >> {}", file.display());
         let words = ["sh", "-c", &script, "sh"].map(String::from).to_vec();
-        let callbacks = Callbacks::start(move |_| Some(words.clone()), "batman", watch::channel(0).1);
+        let callbacks =
+            Callbacks::start(move |_| Some(words.clone()), "batman", watch::channel(0).1, ServiceRole::Down);
         for state in [State::Primary, State::Down] {
             callbacks.enter(state);
             tokio::time::sleep(Duration::from_millis(500)).await;

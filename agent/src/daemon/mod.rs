@@ -8,6 +8,7 @@ mod reload;
 mod run;
 mod signals;
 mod startup;
+pub mod upgrade;
 mod witness;
 
 pub use run::main;

@@ -4,6 +4,7 @@ use super::io::AgentIo;
 use super::reload::{AgentReloader, PostgresReloader, ReloadTargets};
 use super::signals::{Signals, shut_down_on};
 use super::startup::{self, HostResources};
+use super::upgrade::{Held, LeaseExtension, Member, Upgrader};
 use crate::api::{self, Api};
 use crate::config::live::LiveSettings;
 use crate::config::{Settings, Source};
@@ -66,8 +67,8 @@ async fn run(settings: Settings, source: Source, document: Value, signals: Signa
         tokio::spawn(pki::keep_renewed(LiveSettings::new(settings.clone()), None));
         return super::witness::run(settings, source, signals).await;
     }
-    let HostResources { data_dir, run_dir, lock: _lock, listener, tls } =
-        HostResources::acquire(&settings).await?;
+    let HostResources { held, listener, tls } = HostResources::acquire(&settings).await?;
+    let (data_dir, run_dir, before) = (held.data_dir.clone(), held.run_dir.clone(), held.predecessor.clone());
     let watchdog = startup::probe_watchdog(&settings, &data_dir, &run_dir);
     let etcd = Supervision::start(&settings).await?;
     let client = StoreClient::for_agent(&settings, &run_dir)?;
@@ -79,20 +80,21 @@ async fn run(settings: Settings, source: Source, document: Value, signals: Signa
     startup::log_config_warnings(&as_read);
 
     let ((status, commands), directory) = (StatusHandle::new(), Directory::default());
-    let mut settings = as_read.clone();
-    // Only the dynamic configuration can start maintenance mode, because `primacy resume` cannot change a file.
-    settings.core.paused &= dynamic.is_some();
-    settings.core.machine = machine::id(&run_dir)?;
-    settings.postgres.data_dir = data_dir;
+    let mut settings = on_this_host(&as_read, dynamic.is_some(), &held)?;
     if let Err(why) = watchdog {
         startup::disable_watchdog(&mut settings, &status, &why);
     }
     let live = LiveSettings::new(settings);
+    let (core, config_changes) = mpsc::unbounded_channel();
+    let lease =
+        LeaseExtension::new(live.clone(), core.clone(), before.as_ref().and_then(|it| it.lease_needed));
     let settings = live.get();
 
     etcd.connect(&client, &status);
     spawn_schedulers(&client, &settings, &status, &directory);
-    let member = patroni::member(&status.lock(), &settings, now());
+    let resumed = before.as_ref().map(|before| before.role());
+    let member =
+        before.map_or_else(|| patroni::member(&status.lock(), &settings, now()), |before| before.key);
     let Membership { store, published, publisher } = client.join(&live, &directory, member);
     let instance =
         InstanceManager::start(live.clone(), run_dir.clone(), status.clone(), directory.clone()).await?;
@@ -101,7 +103,6 @@ async fn run(settings: Settings, source: Source, document: Value, signals: Signa
     tokio::spawn(restarts.clone().run());
     tokio::spawn(pki::keep_renewed(live.clone(), Some(instance.postgres())));
 
-    let (core, config_changes) = mpsc::unbounded_channel();
     let credentials = watch::Sender::new(Credentials::load(&settings.rest));
     let peers = PeerClient::new(&settings.scope, credentials.subscribe());
     let targets =
@@ -112,11 +113,10 @@ async fn run(settings: Settings, source: Source, document: Value, signals: Signa
         restarts,
         settings: live.clone(),
         source: source.clone(),
-        store: client,
+        store: client.clone(),
     };
     let gate =
         api::start(listener, api, targets.server_tls.subscribe()).context("could not start the REST API")?;
-    gate.open();
 
     let (jobs, queue) = mpsc::unbounded_channel();
     let postgres =
@@ -129,13 +129,29 @@ async fn run(settings: Settings, source: Source, document: Value, signals: Signa
     let version = env!("CARGO_PKG_VERSION");
     tracing::info!(name = %settings.name, scope = settings.scope, version, "agent started");
     systemd::notify_ready();
-    let io = AgentIo::new(status, directory, live, peers, (commands, config_changes), journal, published);
-    let exit = primacy_driver::run(node, &BootClock, &store, &instance, &io).await;
+    let (inputs, published) = ((commands, config_changes), (published, resumed));
+    let io = AgentIo::new(status.clone(), directory, live.clone(), peers, inputs, journal, published);
+    let member =
+        Member { status, settings: live, store: client, io: &io, guard: instance.guard_client(), lease };
+    let exit = tokio::select! {
+        exit = primacy_driver::run(node, &BootClock, &store, &instance, &io) => exit,
+        never = Upgrader::new(held, &settings, gate.clone(), Some(member)).run() => match never {},
+    };
     // In maintenance mode the agent exits and leaves PostgreSQL running.
     io.close(!exit.node.may_detach()).await;
     // If etcd does not take the last update in time, the member key expires instead.
     let _ = tokio::join!(timeout(FLUSH_TIMEOUT, publisher), gate.close());
     etcd.finish().await
+}
+
+/// Completes the configured settings with the facts of this host.
+fn on_this_host(as_read: &Settings, has_dynamic: bool, held: &Held) -> anyhow::Result<Settings> {
+    let mut settings = as_read.clone();
+    // Only the dynamic configuration can start maintenance mode, because `primacy resume` cannot change a file.
+    settings.core.paused &= has_dynamic;
+    settings.core.machine = machine::id(&held.run_dir)?;
+    settings.postgres.data_dir.clone_from(&held.data_dir);
+    Ok(settings)
 }
 
 /// Starts the tasks that run scheduled switchovers and follow maintenance mode.

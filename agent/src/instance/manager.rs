@@ -87,6 +87,11 @@ impl InstanceManager {
         self.ctx.postgres.clone()
     }
 
+    /// The connection to the guard, for a live upgrade.
+    pub fn guard_client(&self) -> &GuardClient {
+        &self.guard
+    }
+
     /// Loads the state that the core starts from.
     ///
     /// # Errors

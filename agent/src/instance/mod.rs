@@ -36,4 +36,5 @@ mod timing;
 
 pub use adapter::{check_config, desired_config, reload_postgres, try_parameters};
 pub use datadir::{losses, offline, space, state_file};
+pub use fencing::GuardClient;
 pub use manager::InstanceManager;

@@ -11,6 +11,7 @@ mod formats;
 mod guard;
 pub mod harness;
 mod health;
+mod live_upgrade;
 mod logs;
 mod managed_etcd;
 mod managed_etcd_members;
@@ -47,6 +48,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("sql", sql::CASES),
     ("formats", formats::CASES),
     ("upgrade", upgrade::CASES),
+    ("live", live_upgrade::CASES),
     ("health", health::CASES),
     ("reconfigure", reconfigure::CASES),
     ("logs", logs::CASES),
