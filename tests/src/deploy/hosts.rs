@@ -147,6 +147,7 @@ impl Host {
     fn create(&self, bridge: &str) -> Result<()> {
         let Host { name, address, namespace, .. } = self;
         ip(&format!("netns add {namespace}"))?;
+        ip(&format!("-n {namespace} link set lo up"))?;
         ip(&format!("-n {bridge} link add {name} type veth peer name eth0 netns {namespace}"))?;
         ip(&format!("-n {bridge} link set {name} master bridge0 up"))?;
         ip(&format!("-n {namespace} address add {address}/24 dev eth0"))?;
