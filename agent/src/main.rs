@@ -10,6 +10,7 @@
 //! | [`cli`], [`daemon`] | subcommands; startup, reload and shutdown of the agent |
 //! | [`api`] | the REST API |
 //! | [`setup`], [`pki`] | the files of a new member; the cluster CA, certificate renewal and join tokens |
+//! | [`doctor`] | health checks of hosts, cluster and etcd |
 //! | [`control`] | switchovers, restarts, maintenance mode and their schedules |
 //! | [`instance`], [`peer`] | operations on the local PostgreSQL; requests to other members |
 //! | [`patroni`] | Patroni's documents, metrics and command lines |
@@ -22,6 +23,7 @@ mod cli;
 mod config;
 mod control;
 mod daemon;
+mod doctor;
 #[cfg(test)]
 mod fuzz;
 mod host;

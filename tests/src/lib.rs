@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`deploy`] | Checks of the packages and the Ansible role on Debian hosts with real systemd |
 //! | [`tools`] | Checks with HAProxy, PgBouncer, keepalived, patronictl and other third-party tools |
+//! | [`watchdog`] | The watchdog against the kernel's `softdog` in a QEMU guest |
 //! | [`patroni`] | Checks with Patroni-style configuration files, and migration from and to Patroni |
 //! | [`cases`] | Regression cases for the whole agent, each on its own cluster |
 //! | [`chaos`] | Random, overlapping faults generated from a seed |
@@ -34,3 +35,4 @@ pub mod system;
 pub mod tally;
 pub mod tools;
 pub mod verify;
+pub mod watchdog;

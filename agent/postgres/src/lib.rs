@@ -64,6 +64,7 @@ pub use lsn::Position;
 pub use recovery::space::{CopySpace, SpaceSurvey, VolumeSpace};
 pub use replication::slot_retention::{SlotReport, SlotState};
 pub use runner::Runner;
+pub use server::checksums::ChecksumStatus;
 pub use server::config::defaults::WALSENDER_DEFAULTS;
 pub use server::config::parser::parameters_in;
 pub use server::config::sockets::runs_as;

@@ -1,4 +1,4 @@
-//! Access control for requests that change something: the allowlist, then the client certificate, then the password.
+//! Access control for requests that change something or describe the host: the allowlist, then the client certificate, then the password.
 
 use super::request::{CLIENT_TIMEOUT, ClientInfo};
 use super::response::ApiResponse;
@@ -20,15 +20,21 @@ pub(super) fn is_mutating(method: &Method) -> bool {
     [Method::POST, Method::PATCH, Method::PUT, Method::DELETE].contains(method)
 }
 
-/// Middleware that rejects a mutating request from an unauthorized client before its body is read.
+/// The part of a path that selects the resource.
+pub(super) fn first_segment(path: &str) -> &str {
+    path.split('/').nth(1).unwrap_or_default()
+}
+
+/// Middleware that rejects such a request from an unauthorized client before its body is read.
 pub(super) async fn authorize(
     State(api): State<Api>,
     request: Request,
     next: Next,
 ) -> Result<Response, ApiResponse> {
-    if is_mutating(request.method()) && !is_join(&request) {
+    let describes_host = first_segment(request.uri().path()) == "diagnostics";
+    if (is_mutating(request.method()) || describes_host) && !is_join(&request) {
         let settings = api.settings.get();
-        let client = request.extensions().get::<ClientInfo>().copied().unwrap_or_default();
+        let client = request.extensions().get::<ClientInfo>().cloned().unwrap_or_default();
         // `/failsafe` is exempt from the allowlist: the request proves its origin with the nonce of the
         // leader's lease, and checking the allowlist may need DNS, which can fail together with etcd.
         let is_exempt = request.uri().path() == "/failsafe";

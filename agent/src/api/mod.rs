@@ -2,7 +2,9 @@
 //!
 //! `serve` accepts connections, `routes` maps requests to handlers, and `auth` guards every request that changes something.
 
+mod audit;
 mod auth;
+mod diagnostics;
 mod dynamic;
 mod events;
 mod failover;

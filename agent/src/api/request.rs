@@ -7,6 +7,7 @@ use axum::http::{StatusCode, header};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -21,11 +22,13 @@ pub(super) const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) type Params = Query<Vec<(String, String)>>;
 
 /// The identity of the client's connection, attached to each request as an extension.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ClientInfo {
     pub(super) address: Option<IpAddr>,
     /// The client presented a TLS certificate that passed verification.
     pub(super) has_certificate: bool,
+    /// The subject of that certificate, for the log.
+    pub(super) subject: Option<Arc<str>>,
 }
 
 /// A body that may be absent. Rejects with 413 if it is too large, and with 408 if it arrives too slowly.

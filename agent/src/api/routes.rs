@@ -7,8 +7,8 @@ use super::request::{OptionalBody, Params};
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use super::{
-    auth, dynamic, events, failover, failsafe, health, join, reinitialize, reload, restart, status,
-    switchover,
+    audit, auth, diagnostics, dynamic, events, failover, failsafe, health, join, reinitialize, reload,
+    restart, status, switchover,
 };
 use axum::Router;
 use axum::extract::{FromRequest as _, Query, Request, State};
@@ -27,6 +27,7 @@ pub(super) fn router(api: Api) -> Router {
         ("/metrics", resource().get(status::metrics)),
         ("/liveness", resource().get(health::liveness)),
         ("/readiness", resource().get(health::readiness)),
+        ("/diagnostics", resource().get(diagnostics::get)),
         ("/events", resource().get(events::get)),
         ("/config", resource().get(dynamic::get).patch(dynamic::change).put(dynamic::change)),
         ("/failsafe", resource().get(failsafe::get).post(failsafe::post)),
@@ -46,6 +47,7 @@ pub(super) fn router(api: Api) -> Router {
     router
         .fallback(unrouted)
         .layer(from_fn_with_state(api.clone(), auth::authorize))
+        .layer(from_fn_with_state(api.clone(), audit::record))
         .layer(map_response_with_state(api.clone(), add_extra_headers))
         .with_state(api)
 }
@@ -110,6 +112,7 @@ mod tests {
             ("GET /cluster/any/%FF", [200, 200]),
             ("GET /patronix", [503, 503]),
             ("GET /switchover", [503, 503]),
+            ("GET /diagnostics/", [401, 200]),
             ("GET /config", [502, 502]),
             ("HEAD /patroni", [503, 503]),
             ("HEAD /events", [503, 503]),

@@ -1,6 +1,7 @@
 //! Accepts connections to the REST API on a separate thread, so that no load on the API can delay the lease
 //! renewal.
 
+use super::audit::certificate_subject;
 use super::request::{CLIENT_TIMEOUT, ClientInfo};
 use super::routes::router;
 use super::state::Api;
@@ -194,11 +195,12 @@ async fn serve_connection(stream: TcpStream, router: Router, mut tls: Tls) {
     let address = stream.peer_addr().ok().map(|peer| peer.ip().to_canonical());
     let server = tls.borrow_and_update().clone();
     let Some(server) = server else {
-        return serve_http(stream, router, ClientInfo { address, has_certificate: false }, tls).await;
+        return serve_http(stream, router, ClientInfo { address, ..ClientInfo::default() }, tls).await;
     };
     match timeout(CLIENT_TIMEOUT, server.accept(stream)).await {
         Ok(Ok(stream)) => {
-            let client = ClientInfo { address, has_certificate: has_client_certificate(&stream) };
+            let (has_certificate, subject) = (has_client_certificate(&stream), certificate_subject(&stream));
+            let client = ClientInfo { address, has_certificate, subject };
             serve_http(stream, router, client, tls).await;
         }
         Ok(Err(error)) => tracing::debug!(%error, "TLS handshake with a REST API client failed"),
@@ -214,7 +216,7 @@ async fn serve_http(
 ) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
-        request.extensions_mut().insert(client);
+        request.extensions_mut().insert(client.clone());
         router.call(request)
     });
     let mut http = http1::Builder::new();

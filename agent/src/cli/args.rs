@@ -62,6 +62,8 @@ pub enum Command {
     List(ListArgs),
     /// List the members as a tree, with the leader first
     Topology(ListArgs),
+    /// Check the hosts, the cluster and etcd, and give a remedy for each finding
+    Doctor(DoctorArgs),
     /// Print the connection string of the primary or of another member
     Dsn(DsnArgs),
     /// Run SQL with psql on the primary or on another member
@@ -166,6 +168,27 @@ pub struct FormatArgs {
     /// Output format
     #[arg(short = 'o', visible_short_alias = 'f', long = "format", default_value = "pretty")]
     pub output: Output,
+}
+
+const DOCTOR_EXIT_CODES: &str = "\
+Exit codes, as for a Nagios plugin:
+  0  no finding
+  1  at least one warning
+  2  at least one critical finding
+  3  no finding, but a check could not run";
+
+/// The arguments of `doctor`.
+#[derive(Debug, Args)]
+#[command(after_help = DOCTOR_EXIT_CODES)]
+pub struct DoctorArgs {
+    #[command(flatten)]
+    pub shown: FormatArgs,
+    /// Also show the checks that passed or were skipped
+    #[arg(short = 'v', long)]
+    pub verbose: bool,
+    /// Ignore a check (etcd.fsync), a group (etcd), or either for one member (host.disk:db3, all:db3)
+    #[arg(long, value_name = "CHECK[:MEMBER],...", value_delimiter = ',')]
+    pub skip: Vec<String>,
 }
 
 /// The arguments of `list` and `topology`.

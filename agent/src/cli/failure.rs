@@ -6,13 +6,15 @@ use crate::store::dynamic_config::ChangeError;
 use std::fmt::Display;
 use std::io::Write as _;
 
-/// The exit code of a command. Code 2, for an invalid command line, is produced by clap.
+/// The exit code of a command. clap also exits with 2, for an invalid command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
     /// The command succeeded.
     Done = 0,
     /// The command was refused or failed.
     NotDone = 1,
+    /// `doctor` has made a critical finding.
+    Critical = 2,
     /// The request may or may not have taken effect.
     Unknown = 3,
     /// Neither the store nor a member could be reached.

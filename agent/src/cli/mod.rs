@@ -5,6 +5,7 @@ mod adopt;
 mod adopt_args;
 mod args;
 mod cluster;
+mod doctor;
 mod dsn;
 mod dynamic;
 mod etcd;
@@ -61,6 +62,7 @@ pub async fn run(command: Command) -> Code {
         Command::Version(of) => version::run(&of).await,
         Command::List(args) => list::list(&args, list::Order::ByName).await,
         Command::Topology(args) => list::list(&args, list::Order::LeaderFirst).await,
+        Command::Doctor(args) => return doctor::run(&args).await,
         Command::Dsn(args) => dsn::run(&args).await,
         Command::Query(args) => query::run(&args).await,
         Command::History(args) => history::history(&args).await,

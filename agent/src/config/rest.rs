@@ -139,6 +139,13 @@ impl Rest {
         self.tls.iter().chain([&self.client_tls]).try_for_each(Files::check_dates).context("restapi: TLS")
     }
 
+    /// Whether any client may send requests that change something.
+    pub fn is_open(&self) -> bool {
+        let admits_all = self.allowlist == Allowlist::default()
+            || self.allowlist.networks.iter().any(|network| network.prefix_len() == 0);
+        self.authentication.is_none() && self.clients == ClientAuth::Anybody && admits_all
+    }
+
     /// The URL at which other hosts reach `path` on this member.
     pub fn url(&self, path: &str) -> String {
         let scheme = if self.tls.is_some() { "https" } else { "http" };

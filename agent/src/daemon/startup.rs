@@ -79,6 +79,13 @@ pub(super) fn disable_watchdog(settings: &mut Settings, status: &StatusHandle, w
 
 pub(super) fn log_config_warnings(settings: &Settings) {
     settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    if settings.rest.is_open() {
+        tracing::warn!(
+            listen = %settings.rest.listen,
+            "the REST API is unauthenticated: any client that reaches it can switch over, restart or re-clone; set \
+             restapi.authentication (docs/operations/tls.md)"
+        );
+    }
     if !settings.ignored.is_empty() {
         tracing::warn!(
             keys = settings.ignored.join(", "),

@@ -177,6 +177,10 @@ fn primacy_metrics(page: &mut Page, snapshot: &StatusSnapshot, node: Option<&Sta
     page.flag("primacy_guard_weak", help, snapshot.details.guard_weak.is_some());
     let help = "Roles and databases whose synchronous_commit setting bypasses synchronous replication";
     page.put("primacy_opted_out", "gauge", help, snapshot.opted_out.len());
+    if let Some(checksums) = snapshot.checksums.as_ref().filter(|checksums| checksums.enabled) {
+        let help = "Data pages that failed their checksum since PostgreSQL's statistics were reset";
+        page.put("primacy_checksum_failures_total", "counter", help, checksums.failures);
+    }
     let help = "Members whose failsafe grants keep this member primary while etcd is unreachable";
     page.put("primacy_promises", "gauge", help, node.map_or(0, |node| node.failsafe_grantors.len()));
     if let Some(node) = node {

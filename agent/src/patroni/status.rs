@@ -8,6 +8,7 @@ use crate::store::directory::Member;
 use primacy_core::instance::Instance;
 use primacy_core::status::{MemberRole, PostgresState};
 use primacy_core::{Lsn, Node, Status, Time};
+use primacy_postgres::ChecksumStatus;
 use serde_json::{Map, Value, json};
 
 /// The Patroni version that the agent reports. Patroni members treat older versions differently.
@@ -65,6 +66,9 @@ pub fn member(snapshot: &StatusSnapshot, settings: &Settings, now: Time) -> Memb
     }
     if node.as_ref().is_some_and(|node| node.is_paused) {
         more.insert("pause".to_owned(), json!(true));
+    }
+    if let Some(reason) = node.as_ref().and_then(|node| node.needs_operator) {
+        more.insert("needs_operator".to_owned(), json!(reason.to_string()));
     }
     if snapshot.details.guard_weak.is_some() {
         more.insert("guard".to_owned(), json!("weak"));
@@ -140,6 +144,9 @@ pub fn status(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64,
     if let Some(archive) = &snapshot.archive {
         put("archive", archive.summary());
     }
+    if let Some(checksums) = &snapshot.checksums {
+        put("checksums", checksum_summary(checksums));
+    }
     let instance = snapshot.node.as_ref().map(Node::instance);
     if let Some(data) = instance.and_then(Instance::data) {
         put("xlog", xlog(snapshot, data.position.lsn, instance));
@@ -196,6 +203,10 @@ pub fn status(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64,
     put("patroni", json!({"version": VERSION, "scope": settings.scope, "name": settings.name}));
     put("primacy", json!({"version": env!("CARGO_PKG_VERSION"), "candidacy": candidacy::encode(snapshot)}));
     Value::Object(status)
+}
+
+fn checksum_summary(status: &ChecksumStatus) -> Value {
+    json!({"enabled": status.enabled, "failures": status.failures, "last_failure": status.last_failure})
 }
 
 fn xlog(snapshot: &StatusSnapshot, end: Lsn, instance: Option<&Instance>) -> Value {

@@ -15,7 +15,7 @@ use crate::status::restart::ScheduledRestart;
 use primacy_core::effect::Reply;
 use primacy_core::policy::reclone_space::Consent;
 use primacy_core::{Command, Lsn, Node, Status, Time};
-use primacy_postgres::Timestamp;
+use primacy_postgres::{ChecksumStatus, Timestamp};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -68,6 +68,8 @@ pub struct StatusSnapshot {
     pub archive: Option<ArchiveStatus>,
     /// The state of the local etcd member, if the agent runs one.
     pub etcd: Option<etcd::EtcdReport>,
+    /// PostgreSQL's checksum statistics, while it runs and reports them.
+    pub checksums: Option<ChecksumStatus>,
     /// The records to publish in the store.
     pub notes: Notes,
     /// The next re-clone must copy from the leader, even if a standby has the `clonefrom` tag.

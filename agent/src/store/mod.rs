@@ -19,7 +19,7 @@ pub mod switchover;
 pub use backend::StoreError;
 pub use etcd::health::{EtcdHealth, EtcdMember, EtcdStatus, etcd_health};
 pub use etcd::metrics::EtcdMetrics;
-pub use etcd::{EtcdClient as StoreClient, Membership};
+pub use etcd::{EtcdClient as StoreClient, Membership, timeout_limit};
 #[cfg(test)]
 pub use etcd::{saved_cluster_id, testing};
 pub use patroni_keys::Published;

@@ -104,6 +104,8 @@ enum LabCommand {
     },
     /// Checks that a primary with many sessions commits nothing after its lease deadline.
     Fence(fence::Arguments),
+    /// Tests the watchdog against the kernel's softdog in a QEMU guest, which it installs.
+    Watchdog,
     /// Runs scenarios from tests/scenarios on real processes and checks the result.
     Scenario {
         /// Scenario names. Without an argument, runs all that the lab supports.
@@ -196,6 +198,7 @@ fn run(arguments: Arguments, args: &[String]) -> Result<bool> {
             Ok(print_totals(&cases::run(&cases::select(&names)?, &options, logs)))
         }
         LabCommand::Fence(arguments) => Ok(print_totals(&fence::run(&arguments, &options)?)),
+        LabCommand::Watchdog => Ok(print_totals(&primacy_tests::watchdog::run()?)),
         LabCommand::Scenario { names, times } => {
             fault(&options, &faults::scenario::named(&names)?, times, false)
         }

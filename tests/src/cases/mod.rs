@@ -4,6 +4,7 @@ mod archive;
 mod basics;
 mod config;
 mod container;
+mod doctor;
 mod election;
 mod etcd;
 pub mod fence;
@@ -38,6 +39,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("archive", archive::CASES),
     ("config", config::CASES),
     ("container", container::CASES),
+    ("doctor", doctor::CASES),
     ("election", election::CASES),
     ("etcd", etcd::CASES),
     ("managed-etcd", managed_etcd::CASES),

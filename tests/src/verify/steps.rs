@@ -127,6 +127,7 @@ const STEPS: &[Step] = &[
     step("cases",       Quick,  Foreground,  30, "@lab case quick"),
     step("cases",       Full,   Foreground, 120, "@lab case all"),
     step("fence",       Full,   Foreground,  30, "@lab fence --load=idle,busy --kill=agent,guard,both"),
+    step("watchdog",    Full,   Foreground,  30, "@lab watchdog"),
     step("samples",     Full,   Foreground,  15, "@lab --name verify samples"),
     step("tools",       Full,   Foreground,  15, "@lab --name verify tools"),
     step("deploy",      Full,   Foreground,  60, "@lab --name verify deploy"),

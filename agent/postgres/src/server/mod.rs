@@ -2,6 +2,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod checkpoint;
+pub(crate) mod checksums;
 pub(crate) mod config;
 pub(crate) mod databases;
 pub(crate) mod hooks;

@@ -1,5 +1,6 @@
 //! Probes the local instance, by SQL if possible and otherwise through its files and processes.
 
+use super::checksums::ChecksumWatch;
 use super::exits::Exits;
 use super::health::HealthCheck;
 use super::observation;
@@ -40,6 +41,7 @@ pub struct Monitor {
     guard: Rc<GuardClient>,
     follower: Rc<Follower>,
     health: HealthCheck,
+    checksums: ChecksumWatch,
     exits: RefCell<Exits>,
     last: RefCell<Instance>,
     /// An operation may have changed the synchronous standbys or the role since `last` was observed.
@@ -60,6 +62,7 @@ impl Monitor {
             ctx,
             guard,
             follower,
+            checksums: ChecksumWatch::default(),
             exits: RefCell::default(),
             last: RefCell::new(Instance::Unknown),
             last_is_outdated: Cell::new(false),
@@ -156,6 +159,7 @@ impl Monitor {
             }
         }
         self.health.check_storage(&instance);
+        self.checksums.observe(&self.ctx, &instance);
         self.follower.observe(&instance, details.paused);
         self.ctx.status.lock().details = Details { guard_weak: self.guard.degradation(), ..details };
         if !observation::same_state(&self.last.replace(instance.clone()), &instance) {

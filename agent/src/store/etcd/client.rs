@@ -18,7 +18,7 @@ use std::time::Duration;
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(350);
 
 /// The limit to which the attempt timeout may grow: the client must leave a member before the core gives up.
-pub(super) fn timeout_limit(core: &primacy_core::Config) -> Duration {
+pub fn timeout_limit(core: &primacy_core::Config) -> Duration {
     duration(core.store_patience - Span::millis(50))
 }
 

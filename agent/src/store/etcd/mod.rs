@@ -19,8 +19,8 @@ mod tests;
 mod v2;
 mod watch;
 
-pub use client::EtcdClient;
 pub(super) use client::last_used_cluster_id;
+pub use client::{EtcdClient, timeout_limit};
 #[cfg(test)]
 pub use maintenance::saved_cluster_id;
 pub use membership::Membership;
