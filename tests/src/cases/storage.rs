@@ -13,6 +13,7 @@ pub const CASES: &[Case] = &[
     Case::full("parent_owned_by_root", layouts::parent_owned_by_root),
     Case::full("long_and_odd_paths", layouts::long_and_odd_paths),
     Case::full("debian_configuration", layouts::debian_configuration),
+    Case::full("debian_adoption", layouts::debian_adoption),
     Case::full("reinit_half_full", space::reinit_half_full),
     Case::full("reclone_waits_for_space", space::reclone_waits_for_space),
     Case::full("validate_like_the_agent", validate::validate_like_the_agent),

@@ -93,6 +93,9 @@ impl Postgres {
     /// If their files cannot be deleted by the deadline.
     pub async fn remove_unfinished(&self, deadline: Instant) -> Result<(), Error> {
         let (parent, prefix) = sibling_name(&self.setup().data_dir, STAGING_SUFFIX)?;
+        if !files::exists(&parent)? {
+            return Ok(());
+        }
         remove_staging_dirs(&parent, &prefix, deadline).await?;
         self.finish_removals(&mut PruneReport::default(), deadline).await
     }

@@ -28,8 +28,7 @@ impl Postgres {
         dir: &Path,
         deadline: Instant,
     ) -> Result<PathBuf, Error> {
-        let (settings, number) = (self.setup(), quarantined.seconds);
-        let target = dir.join(format!("{}.{}{QUARANTINE_SUFFIX}{number}", settings.scope, settings.name));
+        let target = self.evacuated_path(quarantined, dir);
         let manifest = Manifest { elsewhere: Vec::new(), ..quarantined.manifest.clone() };
         if !files::exists(&target)? {
             let partial = with_suffix(&target, PARTIAL_SUFFIX);
@@ -50,6 +49,23 @@ impl Postgres {
         }
         self.remove_quarantined(quarantined, deadline).await?;
         Ok(target)
+    }
+
+    /// Frees the space in `dir` that interrupted calls of [`Postgres::evacuate`] still occupy.
+    ///
+    /// # Errors
+    /// If their files cannot be deleted by the deadline.
+    pub async fn remove_partial_copies(&self, dir: &Path, deadline: Instant) -> Result<(), Error> {
+        for quarantined in self.quarantined_dirs()? {
+            remove_all(with_suffix(&self.evacuated_path(&quarantined, dir), PARTIAL_SUFFIX), deadline)
+                .await?;
+        }
+        Ok(())
+    }
+
+    fn evacuated_path(&self, quarantined: &QuarantinedDir, dir: &Path) -> PathBuf {
+        let (settings, number) = (self.setup(), quarantined.seconds);
+        dir.join(format!("{}.{}{QUARANTINE_SUFFIX}{number}", settings.scope, settings.name))
     }
 }
 

@@ -11,14 +11,13 @@
 
 use crate::datadir::external::{links, move_tablespace, relink, tablespace_links};
 use crate::error::Error;
-use crate::names::{STAGED_SUFFIX, TRANSIT_SUFFIX, WORK_PARENT};
-use crate::util::dirs::{entry_names, is_empty, rename_durably};
+use crate::names::{LOST_AND_FOUND, STAGED_SUFFIX, TRANSIT_SUFFIX, WORK_PARENT};
+use crate::util::dirs::{entry_names, is_empty, rename_durably, rename_no_replace};
 use crate::util::files;
-use crate::util::layout::{
-    create_work_dir, has_work_dir, inner_path, is_mount_point, is_reserved, side_path,
-};
+use crate::util::layout::{create_work_dir, inner_path, is_mount_point, is_reserved, side_path};
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder};
-use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 const VERSION: &str = "PG_VERSION";
@@ -30,7 +29,11 @@ pub(crate) fn transit_dir(data_dir: &Path) -> PathBuf {
 
 /// Whether the directory itself must stay where it is.
 pub(crate) fn is_fixed(data_dir: &Path) -> bool {
-    has_work_dir(data_dir) || is_mount_point(&data_dir.join(WAL))
+    has_reserved(data_dir) || is_mount_point(&data_dir.join(WAL))
+}
+
+fn has_reserved(dir: &Path) -> bool {
+    [WORK_PARENT, LOST_AND_FOUND].iter().any(|name| dir.join(name).exists())
 }
 
 /// Whether a data directory or tablespace location holds nothing of PostgreSQL's. It need not exist.
@@ -68,10 +71,16 @@ pub fn finish_move(data_dir: &Path) -> Result<(), Error> {
     if !transit.is_dir() {
         return Ok(());
     }
+    if transit.join(VERSION).exists() && data_dir.join(VERSION).exists() {
+        return Err(Error::Unfit(format!(
+            "{} holds data from an interrupted move, but {} has been filled since; move one of them away",
+            transit.display(),
+            data_dir.display()
+        )));
+    }
     unstage_tablespaces(&transit)?;
     remove_copied_work_dirs(&transit)?;
-    if !is_fixed(data_dir) {
-        // This also replaces an empty directory, but no other.
+    if !is_fixed(data_dir) && is_empty(data_dir)? {
         let what = format!("rename {} to {}", transit.display(), data_dir.display());
         fs::rename(&transit, data_dir).map_err(Error::io(what))?;
         return files::sync_parent(data_dir);
@@ -80,12 +89,10 @@ pub fn finish_move(data_dir: &Path) -> Result<(), Error> {
         files::remove(&transit.join(WAL))?;
     }
     copy_mode(&transit, data_dir)?;
-    let mut names = entry_names(&transit)?;
-    names.sort_by_key(|name| name == VERSION);
-    for name in names.iter().filter(|name| !is_reserved(name)) {
-        rename_durably(&transit.join(name), &data_dir.join(name))?;
-    }
-    fs::remove_dir(&transit).map_err(Error::io(format!("remove {}", transit.display())))?;
+    move_entries(&transit, data_dir, |name| name != VERSION)?;
+    move_entries(&transit, data_dir, |name| name == VERSION)?;
+    // The data directory's own reserved entries never leave it, so any that are left were copied from a source.
+    fs::remove_dir_all(&transit).map_err(Error::io(format!("remove {}", transit.display())))?;
     files::sync_parent(&transit)
 }
 
@@ -100,11 +107,11 @@ impl<'a> Transit<'a> {
     pub(crate) fn for_rewind(data_dir: &'a Path) -> Result<Option<Transit<'a>>, Error> {
         let mut shared = Vec::new();
         for (link, location) in tablespace_links(data_dir)? {
-            if location.is_dir() && entry_names(&location)?.iter().any(|name| is_reserved(name)) {
+            if has_reserved(&location) {
                 shared.push((link, location));
             }
         }
-        if shared.is_empty() && !has_work_dir(data_dir) {
+        if shared.is_empty() && !has_reserved(data_dir) {
             return Ok(None);
         }
         let transit = Transit::enter(data_dir)?;
@@ -131,22 +138,13 @@ impl<'a> Transit<'a> {
         }
         let failed = || Error::io(format!("create {}", path.display()));
         // The mode is right from the start, because the data directory inherits it when the move is undone.
-        let mode = std::os::unix::fs::MetadataExt::mode(&data_dir.metadata().map_err(failed())?);
+        let mode = data_dir.metadata().map_err(failed())?.mode();
         DirBuilder::new().mode(mode & 0o777).create(&path).map_err(failed())?;
         let transit = Transit { data_dir, path: path.clone() };
         copy_mode(data_dir, &path)?;
         files::sync_parent(&path)?;
-        let mut names = entry_names(data_dir)?;
-        names.sort_by_key(|name| name != VERSION);
-        for name in names.iter().filter(|name| !is_reserved(name)) {
-            let (from, to) = (data_dir.join(name), path.join(name));
-            if name == WAL && is_mount_point(&from) {
-                symlink(&from, &to).map_err(failed())?;
-                files::sync_parent(&to)?;
-            } else {
-                rename_durably(&from, &to)?;
-            }
-        }
+        move_entries(data_dir, &path, |name| name == VERSION)?;
+        move_entries(data_dir, &path, |name| name != VERSION)?;
         Ok(transit)
     }
 }
@@ -177,8 +175,12 @@ fn unstage_tablespaces(dir: &Path) -> Result<(), Error> {
         let location = staged.ancestors().nth(3).filter(|it| inner_path(it, STAGED_SUFFIX) == staged);
         let Some(location) = location else { continue };
         move_tablespace(&staged, location)?;
+        // Anything else was copied from the source's tablespace location.
+        for path in entry_names(&staged)?.iter().map(|name| staged.join(name)) {
+            let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+            removed.map_err(Error::io(format!("remove {}", path.display())))?;
+        }
         relink(dir, &link, location)?;
-        drop(fs::remove_dir(staged.join(WORK_PARENT)));
         drop(fs::remove_dir(&staged));
     }
     Ok(())
@@ -190,6 +192,17 @@ pub(crate) fn remove_copied_work_dirs(dir: &Path) -> Result<(), Error> {
     // This fails for a directory that is in use, because that is not empty.
     locations.chain([dir.to_owned()]).for_each(|location| drop(fs::remove_dir(location.join(WORK_PARENT))));
     Ok(())
+}
+
+/// Durably moves the entries that `is_wanted` selects, except for the reserved ones.
+fn move_entries(from: &Path, to: &Path, is_wanted: impl Fn(&OsStr) -> bool) -> Result<(), Error> {
+    for name in entry_names(from)?.iter().filter(|name| !is_reserved(name) && is_wanted(name)) {
+        let (from, to) = (from.join(name), to.join(name));
+        let failed = Error::io(format!("move {} to {}", from.display(), to.display()));
+        let is_mounted = name == WAL && is_mount_point(&from);
+        if is_mounted { symlink(&from, &to) } else { rename_no_replace(&from, &to) }.map_err(failed)?;
+    }
+    [to, from].iter().try_for_each(|dir| files::sync_parent(&dir.join(VERSION)))
 }
 
 fn copy_mode(from: &Path, to: &Path) -> Result<(), Error> {

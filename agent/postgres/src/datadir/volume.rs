@@ -4,8 +4,7 @@
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::util::dirs::sibling_name;
-use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-use std::io;
+use crate::util::layout;
 use std::path::{Path, PathBuf};
 
 impl Postgres {
@@ -26,9 +25,8 @@ impl Postgres {
 
 /// Whether a file system is mounted at exactly this path.
 pub(crate) fn is_mount_point(path: &Path) -> Result<bool, Error> {
-    let status = statx(CWD, path, AtFlags::empty(), StatxFlags::TYPE).map_err(io::Error::from);
-    let status = status.map_err(Error::io(format!("access {}", path.display())))?;
-    Ok(status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+    let path = path.canonicalize().map_err(Error::io(format!("access {}", path.display())))?;
+    Ok(layout::is_mount_point(&path))
 }
 
 #[cfg(test)]

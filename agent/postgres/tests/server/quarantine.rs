@@ -424,7 +424,9 @@ fn a_move_that_is_interrupted_at_any_step_leaves_all_data_in_place() {
     finish_move(&data).unwrap_err();
     assert!(!data.join("PG_VERSION").exists());
     assert_eq!(fs::read(data.join("pg_wal")).unwrap(), b"mine");
-    fs::remove_file(data.join("pg_wal")).unwrap();
+    fs::rename(data.join("pg_wal"), data.join("PG_VERSION")).unwrap();
+    assert!(finish_move(&data).unwrap_err().to_string().contains("has been filled since"));
+    fs::remove_file(data.join("PG_VERSION")).unwrap();
     finish_move(&data).unwrap();
     assert_eq!(tree(&dir.root), expected);
 }
@@ -465,6 +467,8 @@ async fn an_evacuated_directory_is_complete_before_the_original_is_deleted() {
     dir.postgres.evacuate(&copy, &other.root, Instant::now()).await.unwrap_err();
     assert_eq!(tree(&dir.root), before);
     assert!(other.names().iter().all(|name| name.ends_with(".partial")), "{:?}", other.names());
+    dir.postgres.remove_partial_copies(&other.root, soon()).await.unwrap();
+    assert_eq!(other.names(), [""; 0]);
     let moved = dir.postgres.evacuate(&copy, &other.root, soon()).await.unwrap();
     assert_eq!((dir.postgres.quarantined_dirs().unwrap(), other.names().len()), (vec![], 2));
     assert_eq!(tree(&dir.root).len(), 2, "only the files in lost+found are left");

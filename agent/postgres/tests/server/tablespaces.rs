@@ -57,6 +57,18 @@ fn data_with_a_tablespace_can_be_re_cloned_repeatedly() {
                 assert_eq!(aside.len(), round, "{aside:?}");
             }
 
+            // `lost+found` keeps its files, and a readable one that is copied from the source does not replace it.
+            let recovered = |node: &Node| node.root.join("data/lost+found/#12");
+            for (node, text) in [(&a, "a"), (&b, "b")] {
+                fs::create_dir_all(node.root.join("data/lost+found")).unwrap();
+                fs::write(recovered(node), text).unwrap();
+            }
+            b.postgres.clone_from(&a.upstream(), &json!({}), soon()).await.unwrap();
+            assert!(b.root.join("data/PG_VERSION").exists());
+            assert_eq!(b.postgres.remove_lost_and_found().len(), 1);
+            b.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
+            assert_eq!(fs::read_to_string(recovered(&b)).unwrap(), "b");
+
             // Files that the agent did not create are reported and kept.
             fs::create_dir_all(b.root.join("space/precious")).unwrap();
             let cloned = b.postgres.clone_from(&a.upstream(), &json!({}), soon()).await;

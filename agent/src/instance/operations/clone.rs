@@ -37,6 +37,11 @@ pub async fn clone(ctx: &Context, leader: &Name, operation: &Operation) -> Resul
     let source = ctx.upstream(leader)?;
     ctx.postgres.wait_for_hba_access(&source, by.min(probe_deadline())).await;
     ctx.postgres.remove_unfinished(by).await.map_err(failure)?;
+    if let Some(dir) = &ctx.settings().postgres.aside_dir
+        && let Err(error) = ctx.postgres.remove_partial_copies(dir, by).await
+    {
+        tracing::warn!(%error, "could not delete an incomplete copy in primacy.aside.dir");
+    }
     let room = space::require_room(ctx, &source, operation).await?;
     evacuate(ctx, &room, by).await.map_err(failure)?;
     let tagged = ctx.directory.lock().clone_source(&ctx.settings().name, operation.epoch);

@@ -211,29 +211,46 @@ pub(super) fn long_and_odd_paths(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+fn private_debian_dirs(node: &Node) -> Result<()> {
+    as_root(node, "mkdir -p /run/postgresql", &[])?;
+    let dirs = ["/etc/postgresql", "/var/log/postgresql", "/run/postgresql"];
+    dirs.iter().try_for_each(|dir| mount_private(node, Path::new(dir)))
+}
+
+/// Runs `pg_createcluster`, sets `work_mem` in `conf.d`, and returns the cluster's version and name.
+fn create_debian_cluster(cluster: &Cluster, node: &Node, name: &str, memory: &str) -> Result<String> {
+    // `pg_createcluster` knows only Debian's own packages.
+    let major = node.sh("ls /usr/lib/postgresql | sort -n | tail -1")?;
+    let etc = format!("/etc/postgresql/{major}/{name}");
+    private_debian_dirs(node)?;
+    as_root(node, &format!("pg_createcluster {major} {name} -p 5432 -d \"$1\" -- -N -k"), &[&node.data()])?;
+    node.sh(&format!("echo 'work_mem = {memory}' > {etc}/conf.d/memory.conf"))?;
+    node.configure(json!({ "postgresql": { "config_dir": etc } }));
+    cluster.configure(json!({ "postgresql": { "bin_dir": format!("/usr/lib/postgresql/{major}/bin") } }));
+    Ok(format!("{major} {name}"))
+}
+
+/// A cluster from `pg_createcluster` is adopted with its data and settings, and is cloned to a member without `/etc`.
+pub(super) fn debian_adoption(cluster: &Cluster) -> Result<()> {
+    let [a, b] = cluster.nodes();
+    let name = create_debian_cluster(cluster, &a, "main", "5MB")?;
+    let control = format!("pg_ctlcluster --skip-systemctl-redirect {name}");
+    a.sh(&format!("{control} start; psql -h /run/postgresql -c 'CREATE TABLE t (n int)'; {control} stop"))?;
+    a.cli(&["adopt", "--accept-loss"])?.checked()?;
+    cluster.start::<2>()?;
+    fail_over(cluster, &a, &b)?;
+    private_debian_dirs(&a)?;
+    rewind(&a, &b)?;
+    a.wait_sql("SHOW work_mem", "5MB")
+}
+
 /// `pg_createcluster` has made a different configuration on two members, and the third has none.
 pub(super) fn debian_configuration(cluster: &Cluster) -> Result<()> {
     let [a, b, c] = cluster.nodes();
-    let mount = |node: &Node| {
-        as_root(node, "mkdir -p /run/postgresql", &[])?;
-        let dirs = ["/etc/postgresql", "/var/log/postgresql", "/run/postgresql"];
-        dirs.iter().try_for_each(|dir| mount_private(node, Path::new(dir)))
-    };
-    // `pg_createcluster` knows only Debian's own packages.
-    let major = a.sh("ls /usr/lib/postgresql | sort -n | tail -1")?;
-    let bin_dir = format!("/usr/lib/postgresql/{major}/bin");
     for (node, name, memory) in [(&a, "main", "5MB"), (&b, "other", "6MB")] {
-        mount(node)?;
-        let etc = format!("/etc/postgresql/{major}/{name}");
-        as_root(
-            node,
-            &format!("pg_createcluster {major} {name} -p 5432 -d \"$1\" -- -N -k"),
-            &[&node.data()],
-        )?;
-        node.sh(&format!("echo 'work_mem = {memory}' > {etc}/conf.d/memory.conf; rm -r data"))?;
-        node.configure(json!({ "postgresql": { "config_dir": etc } }));
+        create_debian_cluster(cluster, node, name, memory)?;
+        node.sh("rm -r data")?;
     }
-    cluster.configure(json!({ "postgresql": { "bin_dir": bin_dir } }));
     let checksums = "find /etc/postgresql -type f | sort | xargs cat | cksum";
     let before = a.sh(checksums)?;
 
@@ -246,7 +263,7 @@ pub(super) fn debian_configuration(cluster: &Cluster) -> Result<()> {
     cluster.start::<2>()?;
     a.sql("CREATE TABLE t (n int)")?;
     fail_over(cluster, &a, &b)?;
-    mount(&a)?;
+    private_debian_dirs(&a)?;
     rewind(&a, &b)?;
     reinit(&a, &b)?;
     c.start()?;
