@@ -73,7 +73,7 @@ fn local_member_down(cluster: &Cluster) -> Result<()> {
     wait_until("the agent knows all members", TIMEOUT, || {
         Ok(first
             .get("/metrics")?
-            .body
+            .text
             .lines()
             .any(|it| it.starts_with("primacy_etcd_voters") && it.ends_with(" 3")))
     })?;

@@ -105,8 +105,7 @@ impl Options {
             format!("--election-timeout={}", self.election_ms),
             format!("--snapshot-count={SNAPSHOT_COUNT}"),
         ]);
-        let fixed =
-            ["--pre-vote=true", "--enable-grpc-gateway=false", "--logger=zap", "--log-outputs=stderr"];
+        let fixed = ["--pre-vote=true", "--logger=zap", "--log-outputs=stderr"];
         arguments.extend(fixed.map(str::to_owned));
         arguments
     }
