@@ -19,6 +19,9 @@ pub const UNSTABLE_AFTER: Span = Span::secs(15);
 /// The delay between two members' restarts without the lock.
 const STAGGER: Span = Span::secs(5);
 
+/// How long the leader lets the followers restart before it hands over for its own restart. They need a stable leader for that.
+const FOLLOWERS_FIRST: Span = Span::secs(30);
+
 /// The pause after a failed task, and after an attempt to clear NOSPACE that did not free enough.
 const RETRY_AFTER: Span = Span::secs(10);
 
@@ -104,6 +107,8 @@ pub struct Maintenance {
     unstable_since: Option<Time>,
     /// Since when the local member has been the leader on the primary's host.
     colocated_since: Option<Time>,
+    /// Since when the local member has been the leader with outdated timeouts.
+    outdated_since: Option<Time>,
     /// The time of the last handover, and the pause after it.
     handover: Option<(Time, Span)>,
     /// A revision and when it was current. The next compaction goes up to it.
@@ -177,6 +182,8 @@ impl Maintenance {
         let is_colocated =
             is_leader && view.member(seen.me).is_some_and(|me| Some(&*me.name) == seen.primary);
         self.colocated_since = is_colocated.then(|| self.colocated_since.unwrap_or(now));
+        let is_outdated = is_leader && seen.wanted != seen.running;
+        self.outdated_since = is_outdated.then(|| self.outdated_since.unwrap_or(now));
         if !(view.no_space && is_leader) {
             self.reclaimed = None;
         }
@@ -196,10 +203,9 @@ impl Maintenance {
         if seen.wanted == seen.running || !seen.view.has_quorum_without(seen.me) {
             return None;
         }
-        if seen.view.leader == Some(seen.me) {
-            self.hand_over(now, seen)
-        } else {
-            Some(Task::Restart(seen.wanted))
+        match self.outdated_since {
+            Some(since) => self.hand_over(now, seen).filter(|_| now.since(since) >= FOLLOWERS_FIRST),
+            None => Some(Task::Restart(seen.wanted)),
         }
     }
 

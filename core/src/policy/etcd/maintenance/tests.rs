@@ -89,6 +89,12 @@ fn restarts_without_the_lock_only_to_raise_the_timeouts_of_an_unstable_cluster()
 }
 
 #[test]
+fn leader_lets_the_followers_restart_first() {
+    let mut agent = Agent { wanted: SLOW, ..Agent::new("VVV", 1) };
+    assert_eq!((agent.within(30), agent.within(1)), (None, Some(Task::MoveLeader(2))));
+}
+
+#[test]
 fn handovers_become_rarer_while_leadership_returns_to_the_primary() {
     let mut agent = Agent { primary: Some("db1"), ..Agent::new("VVV", 1) };
     let seconds = [(); 4].map(|()| {
