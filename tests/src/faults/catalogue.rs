@@ -241,8 +241,7 @@ pub const ALL: &[Fault] = &[
         "each fsync of etcd takes 300 ms, for at least 20 s",
         NO_CHANGE,
         etcd::slow_fsync,
-    )
-    .without_outage(),
+    ),
     fault(
         "etcd-member-data-loss",
         "A7-disk",

@@ -68,7 +68,9 @@ pub(super) fn data_loss(ctx: &mut FaultContext) -> Result<()> {
 }
 
 pub(super) fn latency(ctx: &mut FaultContext) -> Result<()> {
-    let at = ctx.lab.set_rules(between_nodes(&[2380], Action::Delay { millis: 300 }))?;
+    // An agent that manages etcd is meant to see the latency too, as it does between distant hosts.
+    let ports = if ctx.lab.has_managed_etcd() { &ETCD_PORTS[..] } else { &[2380] };
+    let at = ctx.lab.set_rules(between_nodes(ports, Action::Delay { millis: 300 }))?;
     ctx.record(at, "etcd round trip delayed to 600 ms");
     if ctx.lab.has_managed_etcd() {
         expect_tuning(ctx, 600)?;
@@ -146,9 +148,20 @@ pub(super) fn link_flapping(ctx: &mut FaultContext) -> Result<()> {
     Ok(())
 }
 
-/// Agents that manage etcd must name the cause and raise the election timeouts.
+/// The primary must keep running. Agents that manage etcd must name the cause and raise the election timeouts.
 pub(super) fn slow_fsync(ctx: &mut FaultContext) -> Result<()> {
     let (logs, is_managed) = (AgentLogs::from_now(&ctx.lab.name), ctx.lab.has_managed_etcd());
+    let primary = ctx.primary()?;
+    let postmaster = |ctx: &FaultContext| -> Result<Option<i32>> {
+        Ok(ctx
+            .lab
+            .status()?
+            .hosts
+            .iter()
+            .find(|status| status.host == primary)
+            .and_then(|status| status.postmaster))
+    };
+    let before = postmaster(ctx)?;
     let (mut disk, start) = (SlowFsync::new(Duration::from_millis(300)), Instant::now());
     ctx.record(Timestamp::now(), "each fsync of etcd delayed by 300 ms");
     wait_until("the election timeouts are raised", TUNING_TIMEOUT, || {
@@ -169,6 +182,7 @@ pub(super) fn slow_fsync(ctx: &mut FaultContext) -> Result<()> {
         Timestamp::now(),
         format!("fsync no longer delayed; election timeouts {timeouts:?} ms"),
     );
+    ensure!(postmaster(ctx)? == before, "the primary was stopped");
     let is_named = |text: &str| text.lines().any(|line| line.contains("WARN") && line.contains("fsync"));
     ensure!(
         !is_managed || logs.texts().iter().any(|(_, text)| is_named(text)),
