@@ -124,6 +124,7 @@ const STEPS: &[Step] = &[
     step("network",     Always, Foreground,   1, "@lab check"),
     step("clusters",    Quick,  Foreground,  10, "@lab --name verify fault quick"),
     step("clusters",    Full,   Foreground,  60, "@lab --name verify fault all --times 3"),
+    step("managed-etcd", Full,  Foreground,  60, "@lab --name verify --managed-etcd fault etcd bootstrap primary-host-loss host-shutdown switchover"),
     step("cases",       Quick,  Foreground,  30, "@lab case quick"),
     step("cases",       Full,   Foreground, 120, "@lab case all"),
     step("fence",       Full,   Foreground,  30, "@lab fence --load=idle,busy --kill=agent,guard,both"),
