@@ -21,7 +21,7 @@ pub(super) fn replacement_key(old_cluster_id: u64) -> String {
 
 /// Keeps a connection to each member that answers.
 pub(super) struct Observer {
-    pub client: Client,
+    client: Client,
     local: Endpoint,
     peer_url: String,
     configured: Vec<Endpoint>,

@@ -3,19 +3,21 @@
 use super::local::LocalEtcd;
 use crate::config::Endpoint;
 use crate::host::clock::now;
+use crate::http::Connection;
 use crate::store::etcd::metrics::{EtcdMetrics, Histogram};
 use crate::store::etcd::roster::{Roster, RosterEntry};
 use crate::telemetry::rate_limit::LogRateLimiter;
 use futures_util::future::join_all;
+use hyper::Method;
 use primacy_core::Span;
 use primacy_core::policy::etcd::timing::Tuner;
-use primacy_etcd::{Admin, Client, Instant};
+use primacy_tls::{Client, ServerVerification};
 use std::cell::RefCell;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -25,8 +27,11 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 /// The time between two reads of a member's metrics while its disk is fast. Each costs etcd several milliseconds.
 const METRICS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A mean fsync time from which a member is sampled in every round.
-const SUSPECT_FSYNC: Duration = Duration::from_millis(50);
+/// The time between two samples of a short round trip. Each costs a TLS handshake.
+const ROUND_TRIP_INTERVAL: Duration = Duration::from_secs(3);
+
+/// A round trip or mean fsync time from which that value is sampled in every round.
+const SUSPECT_DELAY: Duration = Duration::from_millis(50);
 
 /// A mean fsync time that is logged.
 const SLOW_FSYNC: Duration = Duration::from_millis(100);
@@ -34,8 +39,7 @@ const SLOW_FSYNC: Duration = Duration::from_millis(100);
 /// The state of the measurements of one member.
 struct Probe {
     member: RosterEntry,
-    /// A connection over which the member has answered.
-    connection: Option<Admin>,
+    round_trip_due: Instant,
     fsyncs: Option<Histogram>,
     metrics_due: Instant,
     warnings: LogRateLimiter,
@@ -44,7 +48,6 @@ struct Probe {
 /// Feeds `tuner` with samples of the members in `roster`.
 pub(super) async fn run(
     local: &LocalEtcd,
-    client: Client,
     roster: watch::Receiver<Option<Roster>>,
     tuner: &RefCell<Tuner>,
 ) -> Infallible {
@@ -55,26 +58,36 @@ pub(super) async fn run(
         for member in members.into_iter().filter(|member| member.endpoint.is_some()) {
             if probes.iter().all(|probe| probe.member != member) {
                 let (metrics_due, warnings) = (Instant::now(), LogRateLimiter::default());
-                probes.push(Probe { member, connection: None, fsyncs: None, metrics_due, warnings });
+                probes.push(Probe {
+                    member,
+                    round_trip_due: metrics_due,
+                    fsyncs: None,
+                    metrics_due,
+                    warnings,
+                });
             }
         }
-        let samples = join_all(probes.iter_mut().map(|probe| probe.sample(local, &client, tuner)));
+        let samples = join_all(probes.iter_mut().map(|probe| probe.sample(local, tuner)));
         tokio::join!(samples, sleep(INTERVAL));
     }
 }
 
 impl Probe {
-    async fn sample(&mut self, local: &LocalEtcd, client: &Client, tuner: &RefCell<Tuner>) {
+    async fn sample(&mut self, local: &LocalEtcd, tuner: &RefCell<Tuner>) {
         let span = |time: Duration| Span(time.as_micros() as u64);
-        let is_remote = self.member.peer_url != local.peer_url();
-        if is_remote && let Some(round_trip) = self.round_trip(client).await {
+        if self.member.peer_url != local.peer_url() && Instant::now() >= self.round_trip_due {
+            // The metrics of a host that does not answer would only time out as well.
+            let Ok(Some(round_trip)) = timeout(TIMEOUT, self.round_trip(local)).await else { return };
             tuner.borrow_mut().record_round_trip(now(), &self.member.name, span(round_trip));
+            if round_trip < SUSPECT_DELAY {
+                self.round_trip_due = Instant::now() + ROUND_TRIP_INTERVAL;
+            }
         }
-        if (is_remote && self.connection.is_none()) || Instant::now() < self.metrics_due {
+        if Instant::now() < self.metrics_due {
             return;
         }
         let fsync = self.fsync(local).await;
-        if fsync.is_none_or(|mean| mean < SUSPECT_FSYNC) {
+        if fsync.is_none_or(|mean| mean < SUSPECT_DELAY) {
             self.metrics_due = Instant::now() + METRICS_INTERVAL;
         }
         let Some(mean) = fsync else { return };
@@ -89,25 +102,26 @@ impl Probe {
         }
     }
 
-    /// Times a status request over an open connection. A member that has not been part of a quorum since its start
-    /// answers none, so the TCP handshake is timed instead; etcd logs each of those as a rejected connection.
-    async fn round_trip(&mut self, client: &Client) -> Option<Duration> {
+    /// Times the TCP handshake with the member's peer port. The kernel answers it, so it depends neither on etcd's quorum
+    /// nor on its disk.
+    async fn round_trip(&self, local: &LocalEtcd) -> Option<Duration> {
+        let peer = Endpoint::from_url(&self.member.peer_url)?;
+        let addresses: Vec<_> = lookup_host(peer.address.to_string()).await.ok()?.collect();
         let started = Instant::now();
-        if let Some(open) = self.connection.take() {
-            open.status(started + TIMEOUT).await.ok()?;
-            self.connection = Some(open);
-            return Some(started.elapsed());
+        let stream = TcpStream::connect(&addresses[..]).await.ok()?;
+        let round_trip = started.elapsed();
+        // etcd logs a warning for each connection that ends before its TLS handshake.
+        let files = local.settings.store.tls_files.clone();
+        if let Some(Ok(tls)) = files.map(|files| Client::new(files, ServerVerification::Names, "http/1.1")) {
+            let request = async move {
+                Connection::over(Some(&tls), &peer, stream)
+                    .await?
+                    .fetch(Method::GET, "/version", None, "")
+                    .await
+            };
+            tokio::spawn(timeout(TIMEOUT, request));
         }
-        let (admin, peer) =
-            (client.admin(&self.member.endpoint()?), Endpoint::from_url(&self.member.peer_url)?);
-        let handshake = async {
-            let address = lookup_host(peer.address.to_string()).await.ok()?.next()?;
-            let resolved = Instant::now();
-            TcpStream::connect(address).await.ok().map(|_| resolved.elapsed())
-        };
-        let (status, handshake) = tokio::join!(admin.status(started + TIMEOUT), timeout(TIMEOUT, handshake));
-        self.connection = status.is_ok().then_some(admin);
-        handshake.ok()?
+        Some(round_trip)
     }
 
     /// The mean fsync time since the previous call.
