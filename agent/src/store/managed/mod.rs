@@ -30,5 +30,4 @@ pub use commands::{
     Error, check_host, check_ports, defragment, leave, remove, running_timing, save_snapshot, stop,
 };
 pub use handle::Supervision;
-pub use program::find_program;
 pub use recovery::Recovery;

@@ -15,7 +15,7 @@ const OLDEST_VERSION: (u32, u32) = (3, 4);
 ///
 /// # Errors
 /// If it is missing, cannot be run or is too old.
-pub fn find_program(config: &ManagedEtcd) -> anyhow::Result<(PathBuf, String)> {
+pub(super) fn find_program(config: &ManagedEtcd) -> anyhow::Result<(PathBuf, String)> {
     let path = locate(&config.bin).with_context(|| {
         format!(
             "primacy.etcd.bin: {} was not found; install etcd 3.4 or later (Debian and Ubuntu: apt install etcd-server), \
