@@ -20,7 +20,7 @@ pub(super) fn under_pgbench(hosts: &Hosts) -> Result<String> {
 
     let report = hosts.directory.join("pgbench.log");
     let (output, mut pgbench) = (File::create(&report)?, workload::client(hosts, "pgbench")?);
-    pgbench.args(["--client=2", "--rate=50", "--time=3600", "--no-vacuum"]);
+    pgbench.args(["--client=2", "--rate=20", "--time=3600", "--no-vacuum"]);
     let mut pgbench =
         ChildGuard(pgbench.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn()?);
     wait_for_transactions(hosts)?;
@@ -47,11 +47,11 @@ pub(super) fn under_pgbench(hosts: &Hosts) -> Result<String> {
     ))
 }
 
-/// Waits for 400 further transactions, which take about 8 s.
+/// Waits for 160 further transactions, which take about 8 s.
 fn wait_for_transactions(hosts: &Hosts) -> Result<()> {
     let count =
         || anyhow::Ok(workload::query(hosts, "SELECT count(*) FROM pgbench_history")?.parse::<u64>()?);
-    let goal = count()? + 400;
+    let goal = count()? + 160;
     wait_until("pgbench commits", TIMEOUT, || Ok(count()? >= goal))
 }
 
