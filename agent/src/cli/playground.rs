@@ -55,8 +55,8 @@ The playground is running. Ctrl-C stops it and deletes all its data. In another 
   export PRIMACY_CONFIG={config}
   primacy list
   psql 'postgresql://postgres:{password}@{}/postgres?target_session_attrs=read-write'
-  primacy switchover --candidate db2 --force
-  kill -9 $(cat {dir}/db2/agent.pid)    # a failover; the agent restarts after {} s
+  primacy switchover --force
+  kill -9 $(cat {dir}/primary/agent.pid)    # a failover; the agent restarts after {} s
   primacy history
   tail -f {dir}/db?/agent.log
 ",

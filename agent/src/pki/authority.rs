@@ -8,9 +8,10 @@ use anyhow::{Context as _, ensure};
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PublicKeyData as _,
+    KeyPair, KeyUsagePurpose, PublicKeyData as _, SanType,
 };
 use ring::hmac;
+use std::net::IpAddr;
 use std::ops::Range;
 use std::path::Path;
 use time::OffsetDateTime;
@@ -114,7 +115,11 @@ impl Authority {
         names: Vec<String>,
         validity: Range<Timestamp>,
     ) -> anyhow::Result<String> {
-        let mut params = params(member, names, validity)?;
+        let mut params = params(member, names.clone(), validity)?;
+        // Before PostgreSQL 15, libpq looks for an IP address only among the DNS names.
+        for address in names.into_iter().filter(|name| name.parse::<IpAddr>().is_ok()) {
+            params.subject_alt_names.push(SanType::DnsName(address.try_into()?));
+        }
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =

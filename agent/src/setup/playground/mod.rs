@@ -14,6 +14,7 @@ use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 use serde_json::json;
 use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -114,6 +115,12 @@ impl Playground {
         .await
     }
 
+    /// Points the link `primary` to that member's directory, so that the suggested commands stay valid.
+    fn link_primary(&self, name: &str) -> anyhow::Result<()> {
+        let (staged, link) = (self.dir.join("primary.new"), self.dir.join("primary"));
+        self.account.run(|| Ok(symlink(name, &staged).and_then(|()| std::fs::rename(&staged, link))?))
+    }
+
     fn log(&self, name: &str) -> String {
         let log =
             self.account.run(|| files::read(&self.dir.join(name).join(processes::LOG))).unwrap_or_default();
@@ -126,7 +133,7 @@ impl Playground {
     /// # Errors
     /// If an agent cannot be started.
     pub async fn supervise(&mut self) -> anyhow::Result<()> {
-        let (mut primary, mut restarts) = (NAMES[0].to_owned(), Vec::new());
+        let (mut primary, mut restarts) = (String::new(), Vec::new());
         loop {
             for config in self.agents.exited() {
                 note!(
@@ -146,6 +153,7 @@ impl Playground {
                     && primary != settings.name.as_str()
                 {
                     primary = settings.name.to_string();
+                    self.link_primary(&primary)?;
                     note!("{primary} is the primary");
                 }
             }
