@@ -1,0 +1,21 @@
+//! Cases for `primacy init`, `join`, `token` and `playground`, and for certificate renewal.
+
+mod bad_input;
+mod lifecycle;
+mod member;
+mod playground;
+
+use super::harness::Case;
+
+pub const CASES: &[Case] = &[
+    Case::full("init-join-replace", lifecycle::init_join_replace),
+    Case::quick("init-external-etcd", lifecycle::external_etcd),
+    Case::full("certificate-renewal", lifecycle::renewal),
+    Case::full("replace-ca", lifecycle::replace_ca),
+    Case::full("init-refusals", bad_input::init_refusals),
+    Case::full("join-refusals", bad_input::join_refusals),
+    Case::full("init-join-interrupted", bad_input::interrupted),
+    Case::full("init-as-root", bad_input::as_root),
+    Case::full("playground", playground::failover_and_cleanup),
+    Case::full("playground-aborted", playground::aborted),
+];
