@@ -19,6 +19,7 @@ mod managed_etcd_members;
 mod migrate;
 mod reconfigure;
 mod rejoin;
+mod setup;
 mod sql;
 mod storage;
 mod upgrade;
@@ -47,6 +48,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("guard", guard::CASES),
     ("rejoin", rejoin::CASES),
     ("storage", storage::CASES),
+    ("setup", setup::CASES),
     ("sql", sql::CASES),
     ("formats", formats::CASES),
     ("upgrade", upgrade::CASES),

@@ -30,6 +30,9 @@ const REQUIRED: &[Requirement] = &[
     Requirement { package: "strace", program: "strace" },
     Requirement { package: "gcc", program: "cc" },
     Requirement { package: "openssl", program: "openssl" },
+    Requirement { package: "curl", program: "curl" },
+    Requirement { package: "strace", program: "strace" },
+    Requirement { package: "faketime", program: "faketime" },
     Requirement { package: "pgbackrest", program: "pgbackrest" },
     Requirement { package: "pgbouncer", program: "pgbouncer" },
 ];
