@@ -33,6 +33,7 @@ use rustix::time::{
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -173,6 +174,7 @@ struct Guard {
     data_dir: PathBuf,
     watchdog: Watchdog,
     lock: File,
+    lock_path: PathBuf,
     listener: UnixListener,
     agent: Option<Agent>,
     state: State,
@@ -208,7 +210,7 @@ struct Guard {
     inherited: (Priority, Rlimit),
     /// A request for an upgrade, with its identifier. It waits until the requests that were read with it are answered.
     upgrade: Option<(u64, Upgrade)>,
-    /// PostgreSQL was left to another manager, which ends the event loop.
+    /// The data directory is left to another manager or guard, which ends the event loop.
     released: bool,
 }
 
@@ -253,6 +255,7 @@ impl Guard {
             data_dir: options.data_dir.clone(),
             watchdog: Watchdog::new(options.watchdog.clone()),
             lock,
+            lock_path: options.run_dir.join(LOCK),
             listener,
             agent: None,
             state: State::Idle,
@@ -297,6 +300,11 @@ impl Guard {
         self.kill_if_promoted();
         if ready.postmaster && self.postmaster.is_some() && self.pending_notification.is_none() {
             self.postmaster_ended();
+        }
+        if self.is_superseded() {
+            log::emit("exiting: the run directory was removed or replaced");
+            self.released = true;
+            return;
         }
         self.adopt_manual_postmaster();
         if ready.listener {
@@ -364,12 +372,29 @@ impl Guard {
         }
     }
 
+    /// Whether this guard has nothing to supervise, and its lock file is gone. No agent can reach it then, and it would take
+    /// the PostgreSQL of a new member at the same path for its own. Accesses storage only without a kill deadline.
+    fn is_superseded(&self) -> bool {
+        let busy = self.agent.is_some() || self.postmaster.is_some() || self.pending_notification.is_some();
+        if busy || self.has_deadline() || !self.watchdog.is_settled() {
+            return false;
+        }
+        match (self.lock_path.metadata(), self.lock.metadata()) {
+            (Ok(current), Ok(own)) => (current.dev(), current.ino()) != (own.dev(), own.ino()),
+            (Err(error), _) => error.kind() == io::ErrorKind::NotFound,
+            (Ok(_), Err(_)) => false,
+        }
+    }
+
+    fn has_deadline(&self) -> bool {
+        matches!(self.state, State::Armed { until, .. } if until < NEVER)
+    }
+
     /// Adopts a postmaster that an operator started in maintenance mode, so that it can be fenced too.
     ///
     /// Skipped while a kill deadline is pending, because reading `postmaster.pid` may block on hung storage.
     fn adopt_manual_postmaster(&mut self) {
-        let fenced = matches!(self.state, State::Armed { until, .. } if until < NEVER);
-        if self.postmaster.is_none() && !fenced {
+        if self.postmaster.is_none() && !self.has_deadline() {
             self.postmaster = self.instance.postmaster();
             self.started_manually = self.postmaster.is_some();
             self.found_as_primary = self.started_manually && !self.data_dir.join("standby.signal").exists();
@@ -519,8 +544,7 @@ impl Guard {
     }
 
     fn release(&mut self) -> Result<(), String> {
-        let has_deadline = matches!(self.state, State::Armed { until, .. } if until < NEVER);
-        if has_deadline || self.stage != Stage::Running || self.pending_notification.is_some() {
+        if self.has_deadline() || self.stage != Stage::Running || self.pending_notification.is_some() {
             return Err("PostgreSQL is under a kill deadline; turn maintenance mode on first".to_owned());
         }
         if !self.watchdog.is_settled() {

@@ -617,6 +617,25 @@ fn a_new_agent_replaces_the_old_one() {
     assert_eq!(new.request(Request::Status).unwrap().armed, before);
 }
 
+/// A new member was created at the same path, and its own guard has started a standby.
+#[test]
+fn a_guard_without_its_run_directory_leaves_the_next_postgres_alone() {
+    let mut fixture = Fixture::new();
+    fixture.agent().request(Request::Status).unwrap();
+    fs::remove_dir_all(fixture.dir.join("run")).unwrap();
+    fs::create_dir(fixture.dir.join("run")).unwrap();
+    let mut old = std::mem::replace(&mut fixture.guard, spawn(&fixture.dir));
+    fixture.agent().request(fixture.start("echo $$ > postmaster.pid; sleep 66; :", None)).unwrap();
+    let until = Instant::now() + Duration::from_secs(20);
+    while old.try_wait().unwrap().is_none() && Instant::now() < until {
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    let exited = old.try_wait().unwrap();
+    old.kill().unwrap();
+    assert_eq!((old.wait().unwrap().success(), exited.is_some()), (true, true));
+    fixture.wait_for(2);
+}
+
 #[test]
 fn a_second_guard_is_refused() {
     let fixture = Fixture::new();

@@ -4,7 +4,7 @@
 //! the sessions when it dies. No code watches the deadline between the two event loops. An interval timer covers that
 //! time: it survives `execve`, and its signal kills the guard, and with it PostgreSQL, no later than the kill deadline.
 
-use super::{Agent, Guard, Options, Stage, State, new_timer};
+use super::{Agent, Guard, LOCK, Options, Stage, State, new_timer};
 use crate::broadcast::{self, Broadcast};
 use crate::clock::now_us;
 use crate::exec::{self, HeldSignals, adopt};
@@ -145,6 +145,7 @@ impl Guard {
             data_dir: options.data_dir.clone(),
             watchdog: Watchdog::resume(options.watchdog.clone(), from.watchdog)?,
             lock: adopt(from.lock)?.into(),
+            lock_path: options.run_dir.join(LOCK),
             listener: adopt(from.listener)?.into(),
             agent: agent.transpose()?.map(|(stream, buffer)| Agent { stream, buffer }),
             state: from.armed.map_or(State::Idle, |(epoch, until)| State::Armed { epoch, until }),
