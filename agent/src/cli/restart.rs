@@ -1,12 +1,16 @@
 //! `primacy restart`: restarts PostgreSQL on one member at a time.
 
-use super::args::{RestartArgs, Role};
-use super::cluster::{members, read_cluster, settings_and_names};
+use super::args::{Members, Role};
+use super::cluster::{members, read_cluster, settings_and_names, source, store_client};
 use super::failure::{Code, Failure};
 use super::terminal::{confirmed, print};
-use crate::config::{Endpoint, Rest, Settings};
+use crate::config::{Endpoint, Rest, Settings, parse_time};
+use crate::control::restart::parse_version;
+use crate::control::rolling::{Rollout, Selection, Stopped};
 use crate::http;
-use crate::store::directory::Member;
+use crate::store::directory::{Contents, Member};
+use clap::Args;
+use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -15,6 +19,34 @@ use tokio::time::{sleep, timeout};
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The arguments of `restart`.
+#[derive(Debug, Args)]
+pub struct RestartArgs {
+    #[command(flatten)]
+    pub of: Members,
+    /// Restart only members with this role
+    #[arg(short = 'r', long, default_value = "any")]
+    pub role: Role,
+    /// Restart only members with a changed parameter that requires a restart
+    #[arg(long)]
+    pub pending: bool,
+    /// Restart only members whose running PostgreSQL is older than this version
+    #[arg(long, value_name = "VERSION")]
+    pub pg_version: Option<String>,
+    /// Restart the standbys, then switch over instead of restarting the primary in place
+    #[arg(long, conflicts_with = "scheduled")]
+    pub rolling: bool,
+    /// Schedule it for this time, such as 2026-12-24T03:00+01:00; local time if it has no offset
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    pub scheduled: Option<Timestamp>,
+    /// How long to wait for each member; a restart that takes longer continues in the background
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
+    pub timeout: u32,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub force: bool,
+}
 
 pub async fn run(args: &RestartArgs) -> Result<(), Failure> {
     let (settings, named) = settings_and_names(&args.of)?;
@@ -27,6 +59,9 @@ pub async fn run(args: &RestartArgs) -> Result<(), Failure> {
         ));
     }
     let mut members = members(&contents, &named, args.role)?;
+    if args.rolling {
+        return roll(args, &contents, members.into_iter().map(|(name, _)| name).collect()).await;
+    }
     if members.last().is_some_and(|(name, _)| only_lowers_limits(&contents.members[name])) {
         members.rotate_right(1);
     }
@@ -41,6 +76,28 @@ pub async fn run(args: &RestartArgs) -> Result<(), Failure> {
         return Err(Failure::unconfirmed("--force"));
     }
     restart_in_order(args, &settings, &members).await
+}
+
+async fn roll(args: &RestartArgs, contents: &Contents, names: Vec<String>) -> Result<(), Failure> {
+    args.pg_version.as_deref().map(parse_version).transpose().map_err(Failure::not_done)?;
+    let dynamic = contents.dynamic.borrow().clone().map(|stored| stored.section);
+    let (settings, _) = source(&args.of.cluster).read(dynamic.as_ref()).map_err(Failure::not_done)?;
+    let question = format!("Restart PostgreSQL on {}, with a switchover if the primary restarts?", names.join(", "));
+    if !args.force && !confirmed(&question) {
+        return Err(Failure::unconfirmed("--force"));
+    }
+    let (names, older_than) = (Some(names.into_iter().collect()), args.pg_version.clone());
+    let (store, selection) = (store_client(&settings)?, Selection { names, pending: args.pending, older_than });
+    let mut rollout = Rollout::new(&store, &settings, selection, Duration::from_secs(args.timeout.into()));
+    // A failure to print must not interrupt the restart.
+    match rollout.run(|step| drop(print(step))).await {
+        Ok(0) => print("no member needs a restart"),
+        Ok(_) => print("rolling restart complete: all members are running and replicating"),
+        Err(Stopped { reason, outcome_unknown }) => Err(Failure(
+            if outcome_unknown { Code::Unknown } else { Code::NotDone },
+            format!("{reason}. The rolling restart has stopped; run it again to continue"),
+        )),
+    }
 }
 
 async fn restart_in_order(

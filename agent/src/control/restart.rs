@@ -3,6 +3,7 @@
 //! A scheduled restart is saved in the run directory, so that it survives a restart of the agent. A failed attempt is
 //! repeated until the restart is overdue.
 
+use super::leave_sync::LeavingSync;
 use super::schedule::{describe, report, wall_time};
 use crate::host::clock::now;
 use crate::patroni;
@@ -13,7 +14,6 @@ use primacy_core::effect::Reply;
 use primacy_core::policy::schedule::{CancelReason, Decision, Restart};
 use primacy_core::{Command, Node, Role};
 use primacy_postgres::{files, format};
-use serde_json::Value;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -215,11 +215,9 @@ fn decide(restart: &ScheduledRestart, snapshot: &StatusSnapshot, now: Timestamp)
 /// # Errors
 /// If the restart was refused or failed, or its outcome is unknown.
 pub async fn execute(status: &StatusHandle) -> Result<String, String> {
+    let _leaving = LeavingSync::begin(status).await;
     let error = match status.command(Command::Restart).await {
-        Some(Reply::Restarted) => {
-            status.lock().pending_restart = Some(Value::Null);
-            return Ok("restarted successfully".to_owned());
-        }
+        Some(Reply::Restarted) => return Ok("restarted successfully".to_owned()),
         Some(Reply::NotStarted(error)) => format!("restart failed: {error}"),
         Some(Reply::NoStore) => {
             "etcd is unreachable; in maintenance mode, restarting the primary requires etcd".to_owned()

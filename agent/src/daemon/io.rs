@@ -21,6 +21,7 @@ use primacy_core::instance::Op;
 use primacy_core::status::ServiceRole;
 use primacy_core::{Command, Config, Event, FailsafeGrant, Input, Name, Node, ProbeResult, RequestId, Time};
 use primacy_driver::ExternalIo;
+use primacy_postgres::Timestamp;
 use serde_json::json;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -59,6 +60,10 @@ pub(super) struct AgentIo {
     unreported: Cell<Option<NeedsOperator>>,
     /// The node is finding its role after a live upgrade. Callbacks and the member key keep the previous state meanwhile.
     resuming: Cell<bool>,
+    /// The start time of the postmaster to which the snapshot's pending parameters apply.
+    postmaster: RefCell<Option<Timestamp>>,
+    /// The value of [`StatusHandle::leaving_sync`] that was last passed to the node.
+    is_leaving_sync: Cell<bool>,
 }
 
 impl AgentIo {
@@ -99,6 +104,8 @@ impl AgentIo {
             failsafe_logged: Cell::new(false),
             unreported: Cell::new(None),
             resuming: Cell::new(resumed.is_some()),
+            postmaster: RefCell::default(),
+            is_leaving_sync: Cell::new(false),
         }
     }
 
@@ -122,6 +129,11 @@ impl AgentIo {
         let mut snapshot = self.status.lock();
         let previous = snapshot.node.replace(node.clone());
         snapshot.last_input = now;
+        if let Some(started) = &snapshot.details.postmaster_start_time
+            && self.postmaster.replace(Some(started.clone())).is_some_and(|before| before != *started)
+        {
+            snapshot.pending_restart = None;
+        }
         let member = patroni::member(&snapshot, &self.settings.get(), now);
         let notes = snapshot.notes.clone();
         drop(snapshot);
@@ -260,7 +272,19 @@ impl ExternalIo for AgentIo {
     }
 
     async fn next_config(&self) -> Arc<Config> {
-        let change = receive(&self.config_changes).await;
+        let mut leaving_sync = self.status.leaving_sync.subscribe();
+        let change = tokio::select! {
+            biased;
+            change = receive(&self.config_changes) => change,
+            true = async { leaving_sync.wait_for(|leaving| *leaving != self.is_leaving_sync.get()).await.is_ok() } => {
+                let mut config = self.settings.get().core.clone();
+                self.is_leaving_sync.set(!self.is_leaving_sync.get());
+                if self.is_leaving_sync.get() {
+                    config.sync_priority = 0;
+                }
+                ConfigChange { config: Arc::new(config), applied: oneshot::channel().0 }
+            }
+        };
         let config = Arc::clone(&change.config);
         self.current_change.set(Some(change));
         config

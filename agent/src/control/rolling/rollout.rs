@@ -1,0 +1,216 @@
+//! Runs one rolling restart: observes the cluster, asks the policy, and sends its step to a member.
+
+use super::observation::Observation;
+use super::selection::{Selection, pending_parameters};
+use crate::config::Settings;
+use crate::http;
+use crate::store::StoreClient;
+use primacy_core::policy::rolling_restart::{Cluster, Member, Mode, Obstacle, Step, next};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// How long the members' pending parameters must stay the same before the first step. Members apply a change of the
+/// configuration at slightly different times, and the order depends on all of them.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+/// By how much a member's response may come later than the timeout that it was given.
+const RESPONSE_MARGIN: Duration = Duration::from_secs(25);
+
+/// The reason why a rolling restart ended early. No further member was restarted.
+#[derive(Debug)]
+pub struct Stopped {
+    /// The message for the operator.
+    pub reason: String,
+    /// The last request may still take effect.
+    pub outcome_unknown: bool,
+}
+
+impl From<String> for Stopped {
+    fn from(reason: String) -> Stopped {
+        Stopped { reason, outcome_unknown: false }
+    }
+}
+
+/// For each member, the reasons for which it was last restarted. Having the same reasons again ends the rollout.
+pub(super) type Attempts = BTreeMap<String, Value>;
+
+/// One rolling restart.
+pub struct Rollout<'a> {
+    store: &'a StoreClient,
+    /// Includes the dynamic configuration.
+    settings: &'a Settings,
+    selection: Selection,
+    /// The time limit for each request and for each wait.
+    timeout: Duration,
+    /// Started by the leader's agent: it ends when this member stops leading, or in maintenance mode.
+    pub(super) automatic: bool,
+    pub(super) attempts: Attempts,
+    /// Each member's postmaster start time when it was first seen. A member that disappears later counts as down.
+    first_seen: BTreeMap<String, Value>,
+    /// The start time of the running primary, and a WAL position after that start.
+    primary_start: (Value, u64),
+    switched_over: bool,
+}
+
+impl<'a> Rollout<'a> {
+    /// Prepares a rolling restart. `settings` must include the dynamic configuration.
+    pub fn new(store: &'a StoreClient, settings: &'a Settings, selection: Selection, timeout: Duration) -> Rollout<'a> {
+        let (attempts, first_seen, primary_start) = Default::default();
+        let (automatic, switched_over) = (false, false);
+        Rollout { store, settings, selection, timeout, automatic, attempts, first_seen, primary_start, switched_over }
+    }
+
+    /// Runs to the end, passes each step to `report`, and returns the number of steps.
+    ///
+    /// # Errors
+    /// At the first request that fails, or wait that times out.
+    pub async fn run(&mut self, report: impl Fn(&str)) -> Result<usize, Stopped> {
+        let (mut steps, mut waiting_since) = (0, Instant::now());
+        let mut settled = (Vec::new(), Instant::now());
+        loop {
+            let obstacle = match Observation::read(self.store, &self.settings.rest).await {
+                Err(error) => format!("etcd cannot be read: {error}"),
+                Ok(seen) if self.automatic && seen.leader() != Some(self.settings.name.as_str()) => return Ok(steps),
+                Ok(seen) => {
+                    self.remember(&seen);
+                    let pending: Vec<_> = seen.statuses.values().map(|it| it["pending_restart_reason"].clone()).collect();
+                    if pending != settled.0 {
+                        settled = (pending, Instant::now());
+                    }
+                    let names: Vec<String> = self.first_seen.keys().cloned().collect();
+                    let members: Vec<_> = names.iter().map(|name| self.member(&seen, name)).collect();
+                    let (primary, standbys): (Vec<_>, Vec<_>) =
+                        members.into_iter().partition(|member| seen.leader() == Some(member.name));
+                    match next(&self.cluster(&seen, primary.first().copied(), &standbys)) {
+                        Step::Wait(Obstacle::OnHold) => return Ok(steps),
+                        Step::Wait(obstacle) => describe(obstacle),
+                        _ if steps == 0 && settled.1.elapsed() < SETTLE_TIME => {
+                            sleep(POLL_INTERVAL).await;
+                            continue;
+                        }
+                        Step::Done => return Ok(steps),
+                        step => {
+                            self.perform(&seen, step, &report).await?;
+                            (steps, waiting_since) = (steps + 1, Instant::now());
+                            continue;
+                        }
+                    }
+                }
+            };
+            if waiting_since.elapsed() >= self.timeout {
+                return Err(format!("{obstacle} after {} s; check `primacy list`", self.timeout.as_secs()).into());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn remember(&mut self, seen: &Observation) {
+        for (name, status) in &seen.statuses {
+            let first = self.first_seen.entry(name.clone()).or_default();
+            if first.is_null() {
+                first.clone_from(&status["postmaster_start_time"]);
+            }
+        }
+        let (start, position) = (&seen.primary()["postmaster_start_time"], seen.primary()["xlog"]["location"].as_u64());
+        if let Some(position) = position.filter(|_| *start != self.primary_start.0) {
+            self.primary_start = (start.clone(), position);
+        }
+    }
+
+    fn member<'n>(&self, seen: &Observation, name: &'n str) -> Member<'n> {
+        let status = seen.status(name);
+        let restarted = self.first_seen.get(name) != Some(&status["postmaster_start_time"]);
+        let need = self.selection.need(name, status, restarted);
+        Member {
+            due: need.due,
+            lowers_limit: need.lowers_limit,
+            raises: need.raises,
+            attempted: self.attempts.get(name) == Some(&self.reasons(seen, name)),
+            knows_limits: status["xlog"]["replayed_location"].as_u64() >= Some(self.primary_start.1),
+            ..seen.member(name)
+        }
+    }
+
+    /// Everything on which the effect of a member's restart depends.
+    fn reasons(&self, seen: &Observation, name: &str) -> Value {
+        let status = seen.status(name);
+        let depends_on_primary = self.selection.need(name, status, false).lowers_limit && seen.leader() != Some(name);
+        let primary = depends_on_primary.then(|| &seen.primary()["postmaster_start_time"]);
+        json!([status["pending_restart_reason"], status["server_version"], primary])
+    }
+
+    fn cluster<'c>(&self, seen: &Observation, primary: Option<Member<'c>>, standbys: &'c [Member<'c>]) -> Cluster<'c> {
+        let (core, postgres) = (&self.settings.core, &self.settings.postgres);
+        let mode = match (core.acks, core.chosen) {
+            (0, _) => Mode::Asynchronous,
+            (count, true) => Mode::Fixed(count),
+            (_, false) => Mode::Quorum,
+        };
+        let by_role = |name| [&postgres.primary, &postgres.replica].iter().any(|role| role.parameters.contains_key(name));
+        let belongs_to_role = pending_parameters(seen.primary()).any(|(name, _)| by_role(name));
+        let switchover_helps = !self.switched_over && !belongs_to_role;
+        Cluster { primary, standbys, mode, switchover_helps, on_hold: self.automatic && seen.is_paused() }
+    }
+
+    async fn perform(&mut self, seen: &Observation, step: Step<'_>, report: &impl Fn(&str)) -> Result<(), Stopped> {
+        let leader = seen.leader().unwrap_or_default();
+        let (name, path, body) = match step {
+            Step::Restart(name) => {
+                let role = if name == leader { "primary" } else { "replica" };
+                report(&format!("restarting the {} {name}", if name == leader { "primary" } else { "standby" }));
+                let mut body = self.selection.conditions();
+                (body["role"], body["timeout"]) = (json!(role), json!(self.timeout.as_secs()));
+                (name, "/restart", body)
+            }
+            Step::Switchover(candidate) => {
+                report(&format!("switching over from {leader} to {candidate}, which restarts {leader}"));
+                self.switched_over = true;
+                (leader, "/switchover", json!({"leader": leader, "candidate": candidate}))
+            }
+            Step::Stuck(name) => return Err(stuck(name, seen.status(name)).into()),
+            Step::Done | Step::Wait(_) => return Ok(()),
+        };
+        let endpoint = seen.endpoint(name).ok_or_else(|| format!("{name} has published no REST address"))?;
+        let (rest, limit) = (&self.settings.rest, self.timeout + RESPONSE_MARGIN);
+        let response = http::post_within(rest, &endpoint, path, &body.to_string(), limit).await;
+        // A request that had no effect may be repeated.
+        let is_refusal = |text: &str| ["conditions", "in progress on"].iter().any(|words| text.contains(words));
+        match &response {
+            Err(http::Error::NotSent(_)) | Ok((400..=499, _)) => {}
+            Ok((_, text)) if is_refusal(text) => {}
+            _ => drop(self.attempts.insert(name.to_owned(), self.reasons(seen, name))),
+        }
+        let (reason, outcome_unknown) = match response {
+            Ok((200, _)) => return Ok(()),
+            Ok((_, text)) => (text.clone(), text.contains("status unknown") || text.contains("still starting")),
+            Err(error) => (error.to_string(), matches!(error, http::Error::Unknown(_))),
+        };
+        Err(Stopped { reason: format!("{name}: {reason}"), outcome_unknown })
+    }
+}
+
+fn describe(obstacle: Obstacle<'_>) -> String {
+    match obstacle {
+        Obstacle::OnHold => "the cluster is in maintenance mode".to_owned(),
+        Obstacle::NoPrimary => "the cluster has no primary".to_owned(),
+        Obstacle::Unavailable(name) => format!("{name} is not running or not streaming"),
+        Obstacle::NotListed(name) => format!("{name} is not an eligible or synchronous standby again"),
+        Obstacle::Replaying(name) => format!("{name} has not replayed the primary's lower limits"),
+    }
+}
+
+fn stuck(name: &str, status: &Value) -> String {
+    let parameters: Vec<&str> = pending_parameters(status).map(|(parameter, _)| parameter.as_str()).collect();
+    let version = status["server_version"].as_u64().unwrap_or_default();
+    if parameters.is_empty() {
+        format!("{name} still runs PostgreSQL {}.{} after its restart; install the new version on it", version / 10_000, version % 10_000)
+    } else {
+        format!(
+            "{name} still waits for a restart for {} after its restart; check its configuration, in which a limit such as \
+             max_connections must not be lower than on the primary",
+            parameters.join(", ")
+        )
+    }
+}
