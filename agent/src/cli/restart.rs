@@ -82,12 +82,14 @@ async fn roll(args: &RestartArgs, contents: &Contents, names: Vec<String>) -> Re
     args.pg_version.as_deref().map(parse_version).transpose().map_err(Failure::not_done)?;
     let dynamic = contents.dynamic.borrow().clone().map(|stored| stored.section);
     let (settings, _) = source(&args.of.cluster).read(dynamic.as_ref()).map_err(Failure::not_done)?;
-    let question = format!("Restart PostgreSQL on {}, with a switchover if the primary restarts?", names.join(", "));
+    let question =
+        format!("Restart PostgreSQL on {}, with a switchover if the primary restarts?", names.join(", "));
     if !args.force && !confirmed(&question) {
         return Err(Failure::unconfirmed("--force"));
     }
     let (names, older_than) = (Some(names.into_iter().collect()), args.pg_version.clone());
-    let (store, selection) = (store_client(&settings)?, Selection { names, pending: args.pending, older_than });
+    let (store, selection) =
+        (store_client(&settings)?, Selection { names, pending: args.pending, older_than });
     let mut rollout = Rollout::new(&store, &settings, selection, Duration::from_secs(args.timeout.into()));
     // A failure to print must not interrupt the restart.
     match rollout.run(|step| drop(print(step))).await {

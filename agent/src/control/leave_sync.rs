@@ -44,12 +44,14 @@ fn is_listed(node: &Node) -> bool {
 
 /// Whether every commit waits for this member.
 fn is_needed(node: &Node) -> bool {
-    is_listed(node) && node.view().rule.as_ref().is_some_and(|record| record.quorum.members.len() <= record.quorum.acks)
+    is_listed(node)
+        && node.view().rule.as_ref().is_some_and(|record| record.quorum.members.len() <= record.quorum.acks)
 }
 
 fn has_substitute(node: &Node) -> bool {
     let Some(record) = &node.view().rule else { return false };
     let mut others = node.view().members.values().filter(|member| member.name != record.leader);
     // In quorum mode the leader lists every standby that streams, so an unlisted one is down.
-    node.config().chosen && others.any(|member| member.may_acknowledge() && !record.quorum.members.contains_key(&member.name))
+    node.config().chosen
+        && others.any(|member| member.may_acknowledge() && !record.quorum.members.contains_key(&member.name))
 }

@@ -217,7 +217,11 @@ fn decide(restart: &ScheduledRestart, snapshot: &StatusSnapshot, now: Timestamp)
 pub async fn execute(status: &StatusHandle) -> Result<String, String> {
     let _leaving = LeavingSync::begin(status).await;
     let error = match status.command(Command::Restart).await {
-        Some(Reply::Restarted) => return Ok("restarted successfully".to_owned()),
+        Some(Reply::Restarted) => {
+            // A parameter can still be pending, so the new server is asked again.
+            status.lock().pending_restart = None;
+            return Ok("restarted successfully".to_owned());
+        }
         Some(Reply::NotStarted(error)) => format!("restart failed: {error}"),
         Some(Reply::NoStore) => {
             "etcd is unreachable; in maintenance mode, restarting the primary requires etcd".to_owned()

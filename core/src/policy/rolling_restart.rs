@@ -101,7 +101,8 @@ pub fn next<'a>(cluster: &Cluster<'a>) -> Step<'a> {
         return Step::Wait(Obstacle::Unavailable(member.name));
     }
     let primary_first = primary.due && primary.lowers_limit;
-    let standbys = cluster.standbys.iter().filter(|standby| standby.due && (standby.raises || !primary_first));
+    let standbys =
+        cluster.standbys.iter().filter(|standby| standby.due && (standby.raises || !primary_first));
     // A synchronous standby goes last, so that its role moves at most once.
     let standby = standbys.min_by_key(|standby| (!standby.attempted, standby.listed, standby.name));
     let Some(member) = standby.or(primary.due.then_some(primary)) else { return Step::Done };
@@ -144,7 +145,16 @@ mod tests {
 
     fn due(name: &str) -> Member<'_> {
         let (available, due, knows_limits, may_acknowledge, listed) = (true, true, true, true, true);
-        Member { name, available, due, knows_limits, may_acknowledge, listed, priority: 1, ..Member::default() }
+        Member {
+            name,
+            available,
+            due,
+            knows_limits,
+            may_acknowledge,
+            listed,
+            priority: 1,
+            ..Member::default()
+        }
     }
 
     fn done(name: &str) -> Member<'_> {
@@ -152,14 +162,23 @@ mod tests {
     }
 
     fn cluster<'a>(primary: Member<'a>, standbys: &'a [Member<'a>]) -> Cluster<'a> {
-        Cluster { primary: Some(primary), standbys, mode: Mode::Quorum, switchover_helps: true, on_hold: false }
+        Cluster {
+            primary: Some(primary),
+            standbys,
+            mode: Mode::Quorum,
+            switchover_helps: true,
+            on_hold: false,
+        }
     }
 
     #[test]
     fn standbys_go_first_and_the_best_one_takes_over() {
         assert_eq!(next(&cluster(due("a"), &[due("b"), due("c")])), Step::Restart("b"));
         assert_eq!(next(&cluster(due("a"), &[done("b"), due("c")])), Step::Restart("c"));
-        assert_eq!(next(&cluster(due("a"), &[done("b"), Member { priority: 2, ..done("c") }])), Step::Switchover("c"));
+        assert_eq!(
+            next(&cluster(due("a"), &[done("b"), Member { priority: 2, ..done("c") }])),
+            Step::Switchover("c")
+        );
         assert_eq!(next(&cluster(done("c"), &[done("a"), done("b")])), Step::Done);
     }
 
@@ -168,14 +187,20 @@ mod tests {
         let nofailover = Member { priority: 0, may_acknowledge: false, listed: false, ..done("b") };
         assert_eq!(next(&cluster(due("a"), &[])), Step::Restart("a"));
         assert_eq!(next(&cluster(due("a"), &[nofailover])), Step::Restart("a"));
-        assert_eq!(next(&Cluster { switchover_helps: false, ..cluster(due("a"), &[done("b")]) }), Step::Restart("a"));
+        assert_eq!(
+            next(&Cluster { switchover_helps: false, ..cluster(due("a"), &[done("b")]) }),
+            Step::Restart("a")
+        );
     }
 
     #[test]
     fn a_limit_is_raised_on_standbys_first_and_lowered_on_the_primary_first() {
         let lowers = |name| Member { lowers_limit: true, ..due(name) };
         assert_eq!(next(&cluster(lowers("a"), &[lowers("b")])), Step::Restart("a"));
-        assert_eq!(next(&cluster(lowers("a"), &[Member { raises: true, ..lowers("b") }])), Step::Restart("b"));
+        assert_eq!(
+            next(&cluster(lowers("a"), &[Member { raises: true, ..lowers("b") }])),
+            Step::Restart("b")
+        );
         let behind = [Member { knows_limits: false, ..lowers("b") }];
         assert_eq!(next(&cluster(done("a"), &behind)), Step::Wait(Obstacle::Replaying("b")));
         assert_eq!(next(&cluster(done("a"), &[lowers("b")])), Step::Restart("b"));
@@ -187,7 +212,10 @@ mod tests {
         assert_eq!(next(&cluster(due("a"), &down)), Step::Wait(Obstacle::Unavailable("b")));
         let unlisted = [Member { listed: false, ..done("b") }, due("c")];
         for mode in [Mode::Quorum, Mode::Asynchronous, Mode::Fixed(2)] {
-            assert_eq!(next(&Cluster { mode, ..cluster(due("a"), &unlisted) }), Step::Wait(Obstacle::NotListed("b")));
+            assert_eq!(
+                next(&Cluster { mode, ..cluster(due("a"), &unlisted) }),
+                Step::Wait(Obstacle::NotListed("b"))
+            );
         }
         let spare = [due("b"), Member { listed: false, ..due("c") }];
         assert_eq!(next(&Cluster { mode: Mode::Fixed(1), ..cluster(due("a"), &spare) }), Step::Restart("c"));
@@ -199,6 +227,9 @@ mod tests {
         assert_eq!(next(&cluster(due("a"), &useless)), Step::Stuck("c"));
         assert_eq!(next(&cluster(Member { attempted: true, ..due("a") }, &[])), Step::Stuck("a"));
         assert_eq!(next(&Cluster { on_hold: true, ..cluster(due("a"), &[]) }), Step::Wait(Obstacle::OnHold));
-        assert_eq!(next(&Cluster { primary: None, ..cluster(due("a"), &[]) }), Step::Wait(Obstacle::NoPrimary));
+        assert_eq!(
+            next(&Cluster { primary: None, ..cluster(due("a"), &[]) }),
+            Step::Wait(Obstacle::NoPrimary)
+        );
     }
 }

@@ -76,7 +76,8 @@ impl Check {
             let (server, rng) = (&mut self.servers[index], &mut self.rng);
             let has_room = self.mode != Mode::Fixed(listed) && index != self.primary;
             server.up = if server.up { !rng.permille(10) } else { rng.permille(600) };
-            server.listed = server.up && (server.listed || server.promotable && has_room && rng.permille(500));
+            server.listed =
+                server.up && (server.listed || server.promotable && has_room && rng.permille(500));
             if server.up && rng.permille(500) {
                 server.replayed = limits;
             }
@@ -112,7 +113,9 @@ impl Check {
             Step::Done if self.servers.iter().all(|server| server.running == self.wanted) => Ok(true),
             Step::Done => Err("it ended although a member runs with the old settings".to_owned()),
             Step::Stuck(name) if self.servers[index(name)].incurable => Ok(true),
-            Step::Stuck(name) => Err(format!("it gave up on {name}, which a restart in the right order would cure")),
+            Step::Stuck(name) => {
+                Err(format!("it gave up on {name}, which a restart in the right order would cure"))
+            }
             _ if on_hold => Err("it restarts a member in maintenance mode".to_owned()),
             Step::Restart(name) => self.restart(index(name), self.primary).map(|()| false),
             Step::Switchover(name) if self.servers[index(name)].listed => {
@@ -134,7 +137,9 @@ impl Check {
             && spares().any(|(_, spare)| spare.promotable)
             && !spares().any(|(_, spare)| spare.listed)
         {
-            return Err(format!("commits would block while {name} restarts, although another standby streams"));
+            return Err(format!(
+                "commits would block while {name} restarts, although another standby streams"
+            ));
         }
         self.servers[self.primary].replayed = self.servers[self.primary].running;
         self.primary = primary;
@@ -150,7 +155,11 @@ impl Check {
             return Err(format!("it keeps restarting {name}"));
         }
         let needed = self.servers[primary].running;
-        match self.servers.iter().position(|server| server.running.iter().zip(&needed).any(|(has, needs)| has < needs)) {
+        match self
+            .servers
+            .iter()
+            .position(|server| server.running.iter().zip(&needed).any(|(has, needs)| has < needs))
+        {
             Some(at) => Err(format!("{} is left with a lower limit or version than its primary", NAMES[at])),
             None => Ok(()),
         }

@@ -11,7 +11,11 @@ use serde_json::{Value, json};
 
 use super::harness::{Case, Cluster, Job, Node, Signal, TIMEOUT, Target, wait_until};
 use super::upgrade::{check_writes, wait_for_writes};
-use crate::client::Clients;
+use crate::client::{Clients, Etcd};
+use crate::host::Service;
+use crate::host::managed_etcd::ManagedEtcd;
+use crate::network::CLIENT;
+use crate::supervisor::protocol::Request;
 
 pub const CASES: &[Case] = &[
     Case::full("live-upgrade", under_writes),
@@ -19,6 +23,7 @@ pub const CASES: &[Case] = &[
     Case::full("live-upgrade-refused", refused),
     Case::full("live-upgrade-slow", slow),
     Case::full("live-upgrade-waits", waits),
+    Case::full("live-upgrade-witness", witness),
 ];
 
 /// Clients, load balancers and callbacks notice nothing, and the upgraded guard fences.
@@ -137,6 +142,41 @@ fn waits(cluster: &Cluster) -> Result<()> {
     upgrade(&node)?;
     node.cli(&["resume"])?.checked()?;
     close_session(&node, session)
+}
+
+/// Managed etcd keeps running, and the new agents supervise it.
+fn witness(cluster: &Cluster) -> Result<()> {
+    let nodes = cluster.nodes::<3>();
+    for node in &nodes {
+        let member = cluster.lab().managed_etcd(node.host);
+        member.install()?;
+        node.configure(json!({ "etcd3": { "hosts": ManagedEtcd::endpoints() }, "primacy": { "etcd": member.section() } }));
+    }
+    let [primary, standby, witness] = &nodes;
+    cluster.lab().managed_etcd(primary.host).allow_bootstrap()?;
+    witness.configure(
+        json!({ "postgresql": null, "bootstrap": null, "watchdog": null, "primacy": { "witness": true } }),
+    );
+    cluster.start::<2>()?;
+    // The harness would wait for a started node to stream.
+    cluster.lab().request(Request::Service(witness.host, Service::Agent, true))?;
+    let etcd = Etcd { namespace: cluster.lab().namespace(CLIENT)? };
+    etcd.wait_until_complete()?;
+    let processes = || {
+        nodes.iter().map(|node| node.processes().map(|it| (it.agent, it.etcd))).collect::<Result<Vec<_>>>()
+    };
+    let (session, before) = (open_session(primary)?, processes()?);
+    nodes.iter().try_for_each(install_copy)?;
+    upgrade(standby)?;
+    upgrade(primary)?;
+    passes_throughout(witness, "/liveness", || witness.cli(&["upgrade"])?.checked().map(drop))?;
+    let running = fs::metadata(format!("/proc/{}/exe", before[2].0.context("no witness")?))?;
+    assert_eq!((processes()?, running.ino()), (before.clone(), fs::metadata(witness.program())?.ino()));
+    witness.signal(&[Target::Etcd], Signal::Kill)?;
+    wait_until("a new etcd", TIMEOUT, || {
+        Ok(witness.processes()?.etcd.is_some_and(|new| Some(new) != before[2].1))
+    })?;
+    close_session(primary, session)
 }
 
 /// Upgrades a node, and checks that the same processes now run the installed file.

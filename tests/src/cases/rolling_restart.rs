@@ -26,10 +26,16 @@ fn by_command(cluster: &Cluster) -> Result<()> {
     set(&nodes[0], &["max_connections=120"])?;
     let steps = roll(&nodes[0], &["--pending"])?;
     let switchover = format!("switching over from h1 to {first}, which restarts h1");
-    assert_eq!(steps, [format!("restarting the standby {first}"), format!("restarting the standby {second}"), switchover]);
+    assert_eq!(
+        steps,
+        [format!("restarting the standby {first}"), format!("restarting the standby {second}"), switchover]
+    );
     all_show(&nodes, "max_connections", "120")?;
     let log = nodes.iter().find(|node| node.name() == second).expect("a member").log();
-    ensure!(log.contains("handed the synchronous role over"), "{second} restarted as the synchronous standby");
+    ensure!(
+        log.contains("handed the synchronous role over"),
+        "{second} restarted as the synchronous standby"
+    );
     assert_eq!(roll(&nodes[0], &["--pending"])?, Vec::<String>::new());
 
     println!("  one limit is lowered and another is raised");
@@ -38,7 +44,10 @@ fn by_command(cluster: &Cluster) -> Result<()> {
     assert_eq!((steps.len(), &steps[2]), (5, &format!("restarting the primary {first}")));
     all_show(&nodes, "max_connections", "90")?;
     all_show(&nodes, "max_locks_per_transaction", "100")?;
-    ensure!(!nodes.iter().any(|node| node.log().contains("WAL replay is paused")), "a standby had too low a limit");
+    ensure!(
+        !nodes.iter().any(|node| node.log().contains("WAL replay is paused")),
+        "a standby had too low a limit"
+    );
     wait_for_writes(&clients, &cluster.wait_healthy()?)?;
     check_writes(clients)
 }
@@ -65,7 +74,8 @@ fn stops(cluster: &Cluster) -> Result<()> {
 fn automatic(cluster: &Cluster) -> Result<()> {
     cluster.dcs(json!({ "synchronous_mode": "quorum", "primacy": { "automatic_restart": true } }));
     let nodes = cluster.start::<2>()?;
-    let postmasters = || nodes.iter().map(|node| Ok(node.processes()?.postmaster)).collect::<Result<Vec<_>>>();
+    let postmasters =
+        || nodes.iter().map(|node| Ok(node.processes()?.postmaster)).collect::<Result<Vec<_>>>();
     let stay_up = || {
         let before = postmasters()?;
         std::thread::sleep(Duration::from_secs(6));

@@ -40,10 +40,12 @@ impl AutomaticRestart {
             let pending = self.pending();
             // A member keeps its entry until it runs without pending parameters, so that it is not restarted in a loop.
             attempts.retain(|name, _| pending.contains_key(name) || !self.is_running(name));
-            if pending.is_empty() || !self.is_in_charge() || (pending == retry.0 && Instant::now() < retry.1) {
+            if pending.is_empty() || !self.is_in_charge() || (pending == retry.0 && Instant::now() < retry.1)
+            {
                 continue;
             }
-            let (settings, selection) = (self.settings.get(), Selection { pending: true, ..Selection::default() });
+            let (settings, selection) =
+                (self.settings.get(), Selection { pending: true, ..Selection::default() });
             let mut rollout = Rollout::new(&self.client, &settings, selection, STEP_TIMEOUT);
             (rollout.automatic, rollout.attempts) = (true, attempts);
             let result = tokio::select! {
@@ -70,7 +72,9 @@ impl AutomaticRestart {
     fn pending(&self) -> BTreeMap<String, Value> {
         let contents = self.directory.lock();
         let members = contents.members.iter();
-        members.filter_map(|(name, key)| Some((name.clone(), key.more.get("pending_restart_reason")?.clone()))).collect()
+        members
+            .filter_map(|(name, key)| Some((name.clone(), key.more.get("pending_restart_reason")?.clone())))
+            .collect()
     }
 
     fn is_running(&self, name: &str) -> bool {
@@ -79,7 +83,8 @@ impl AutomaticRestart {
 
     fn is_in_charge(&self) -> bool {
         let status = self.status.lock().status(now());
-        self.settings.get().automatic_restart && status.is_some_and(|status| status.is_primary && !status.is_paused)
+        self.settings.get().automatic_restart
+            && status.is_some_and(|status| status.is_primary && !status.is_paused)
     }
 
     async fn switched_off(&self) {

@@ -33,7 +33,12 @@ impl Observation {
     }
 
     pub fn is_paused(&self) -> bool {
-        self.snapshot.contents.dynamic.borrow().as_ref().is_some_and(|stored| pause::details(&stored.section).is_some())
+        self.snapshot
+            .contents
+            .dynamic
+            .borrow()
+            .as_ref()
+            .is_some_and(|stored| pause::details(&stored.section).is_some())
     }
 
     pub fn endpoint(&self, name: &str) -> Option<Endpoint> {
@@ -54,7 +59,8 @@ impl Observation {
     pub fn member<'a>(&self, name: &'a str) -> Member<'a> {
         let (status, view) = (self.status(name), &self.snapshot.view);
         let mut senders = self.primary()["replication"].as_array().into_iter().flatten();
-        let sender = senders.find(|sender| sender["application_name"] == name && sender["state"] == "streaming");
+        let sender =
+            senders.find(|sender| sender["application_name"] == name && sender["state"] == "streaming");
         let serves = if self.leader() == Some(name) {
             status["role"] == "primary"
         } else {
@@ -62,7 +68,8 @@ impl Observation {
         };
         // The record lists a standby before PostgreSQL counts its acknowledgements.
         let acknowledges = sender.is_some_and(|sender| sender["sync_state"] != "async");
-        let quorum = view.rule.as_ref().filter(|record| record.epoch == view.epoch()).map(|record| &record.quorum);
+        let quorum =
+            view.rule.as_ref().filter(|record| record.epoch == view.epoch()).map(|record| &record.quorum);
         let (key, record) = (Name::from(name), view.members.get(&Name::from(name)));
         Member {
             name,
@@ -70,7 +77,9 @@ impl Observation {
             available: serves && status["state"] == "running" && status["primacy"]["restartable"] != false,
             priority: record.map_or(0, |record| record.priority),
             may_acknowledge: record.is_some_and(|record| record.may_acknowledge()),
-            listed: quorum.is_some_and(|quorum| quorum.members.contains_key(&key) && (quorum.acks == 0 || acknowledges)),
+            listed: quorum.is_some_and(|quorum| {
+                quorum.members.contains_key(&key) && (quorum.acks == 0 || acknowledges)
+            }),
             ..Member::default()
         }
     }

@@ -56,10 +56,25 @@ pub struct Rollout<'a> {
 
 impl<'a> Rollout<'a> {
     /// Prepares a rolling restart. `settings` must include the dynamic configuration.
-    pub fn new(store: &'a StoreClient, settings: &'a Settings, selection: Selection, timeout: Duration) -> Rollout<'a> {
+    pub fn new(
+        store: &'a StoreClient,
+        settings: &'a Settings,
+        selection: Selection,
+        timeout: Duration,
+    ) -> Rollout<'a> {
         let (attempts, first_seen, primary_start) = Default::default();
         let (automatic, switched_over) = (false, false);
-        Rollout { store, settings, selection, timeout, automatic, attempts, first_seen, primary_start, switched_over }
+        Rollout {
+            store,
+            settings,
+            selection,
+            timeout,
+            automatic,
+            attempts,
+            first_seen,
+            primary_start,
+            switched_over,
+        }
     }
 
     /// Runs to the end, passes each step to `report`, and returns the number of steps.
@@ -72,10 +87,13 @@ impl<'a> Rollout<'a> {
         loop {
             let obstacle = match Observation::read(self.store, &self.settings.rest).await {
                 Err(error) => format!("etcd cannot be read: {error}"),
-                Ok(seen) if self.automatic && seen.leader() != Some(self.settings.name.as_str()) => return Ok(steps),
+                Ok(seen) if self.automatic && seen.leader() != Some(self.settings.name.as_str()) => {
+                    return Ok(steps);
+                }
                 Ok(seen) => {
                     self.remember(&seen);
-                    let pending: Vec<_> = seen.statuses.values().map(|it| it["pending_restart_reason"].clone()).collect();
+                    let pending: Vec<_> =
+                        seen.statuses.values().map(|it| it["pending_restart_reason"].clone()).collect();
                     if pending != settled.0 {
                         settled = (pending, Instant::now());
                     }
@@ -100,7 +118,9 @@ impl<'a> Rollout<'a> {
                 }
             };
             if waiting_since.elapsed() >= self.timeout {
-                return Err(format!("{obstacle} after {} s; check `primacy list`", self.timeout.as_secs()).into());
+                return Err(
+                    format!("{obstacle} after {} s; check `primacy list`", self.timeout.as_secs()).into()
+                );
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -113,7 +133,8 @@ impl<'a> Rollout<'a> {
                 first.clone_from(&status["postmaster_start_time"]);
             }
         }
-        let (start, position) = (&seen.primary()["postmaster_start_time"], seen.primary()["xlog"]["location"].as_u64());
+        let (start, position) =
+            (&seen.primary()["postmaster_start_time"], seen.primary()["xlog"]["location"].as_u64());
         if let Some(position) = position.filter(|_| *start != self.primary_start.0) {
             self.primary_start = (start.clone(), position);
         }
@@ -136,30 +157,46 @@ impl<'a> Rollout<'a> {
     /// Everything on which the effect of a member's restart depends.
     fn reasons(&self, seen: &Observation, name: &str) -> Value {
         let status = seen.status(name);
-        let depends_on_primary = self.selection.need(name, status, false).lowers_limit && seen.leader() != Some(name);
+        let depends_on_primary =
+            self.selection.need(name, status, false).lowers_limit && seen.leader() != Some(name);
         let primary = depends_on_primary.then(|| &seen.primary()["postmaster_start_time"]);
         json!([status["pending_restart_reason"], status["server_version"], primary])
     }
 
-    fn cluster<'c>(&self, seen: &Observation, primary: Option<Member<'c>>, standbys: &'c [Member<'c>]) -> Cluster<'c> {
+    fn cluster<'c>(
+        &self,
+        seen: &Observation,
+        primary: Option<Member<'c>>,
+        standbys: &'c [Member<'c>],
+    ) -> Cluster<'c> {
         let (core, postgres) = (&self.settings.core, &self.settings.postgres);
         let mode = match (core.acks, core.chosen) {
             (0, _) => Mode::Asynchronous,
             (count, true) => Mode::Fixed(count),
             (_, false) => Mode::Quorum,
         };
-        let by_role = |name| [&postgres.primary, &postgres.replica].iter().any(|role| role.parameters.contains_key(name));
+        let by_role = |name| {
+            [&postgres.primary, &postgres.replica].iter().any(|role| role.parameters.contains_key(name))
+        };
         let belongs_to_role = pending_parameters(seen.primary()).any(|(name, _)| by_role(name));
         let switchover_helps = !self.switched_over && !belongs_to_role;
         Cluster { primary, standbys, mode, switchover_helps, on_hold: self.automatic && seen.is_paused() }
     }
 
-    async fn perform(&mut self, seen: &Observation, step: Step<'_>, report: &impl Fn(&str)) -> Result<(), Stopped> {
+    async fn perform(
+        &mut self,
+        seen: &Observation,
+        step: Step<'_>,
+        report: &impl Fn(&str),
+    ) -> Result<(), Stopped> {
         let leader = seen.leader().unwrap_or_default();
         let (name, path, body) = match step {
             Step::Restart(name) => {
                 let role = if name == leader { "primary" } else { "replica" };
-                report(&format!("restarting the {} {name}", if name == leader { "primary" } else { "standby" }));
+                report(&format!(
+                    "restarting the {} {name}",
+                    if name == leader { "primary" } else { "standby" }
+                ));
                 let mut body = self.selection.conditions();
                 (body["role"], body["timeout"]) = (json!(role), json!(self.timeout.as_secs()));
                 (name, "/restart", body)
@@ -176,7 +213,8 @@ impl<'a> Rollout<'a> {
         let (rest, limit) = (&self.settings.rest, self.timeout + RESPONSE_MARGIN);
         let response = http::post_within(rest, &endpoint, path, &body.to_string(), limit).await;
         // A request that had no effect may be repeated.
-        let is_refusal = |text: &str| ["conditions", "in progress on"].iter().any(|words| text.contains(words));
+        let is_refusal =
+            |text: &str| ["conditions", "in progress on"].iter().any(|words| text.contains(words));
         match &response {
             Err(http::Error::NotSent(_)) | Ok((400..=499, _)) => {}
             Ok((_, text)) if is_refusal(text) => {}
@@ -184,7 +222,9 @@ impl<'a> Rollout<'a> {
         }
         let (reason, outcome_unknown) = match response {
             Ok((200, _)) => return Ok(()),
-            Ok((_, text)) => (text.clone(), text.contains("status unknown") || text.contains("still starting")),
+            Ok((_, text)) => {
+                (text.clone(), text.contains("status unknown") || text.contains("still starting"))
+            }
             Err(error) => (error.to_string(), matches!(error, http::Error::Unknown(_))),
         };
         Err(Stopped { reason: format!("{name}: {reason}"), outcome_unknown })
@@ -205,7 +245,11 @@ fn stuck(name: &str, status: &Value) -> String {
     let parameters: Vec<&str> = pending_parameters(status).map(|(parameter, _)| parameter.as_str()).collect();
     let version = status["server_version"].as_u64().unwrap_or_default();
     if parameters.is_empty() {
-        format!("{name} still runs PostgreSQL {}.{} after its restart; install the new version on it", version / 10_000, version % 10_000)
+        format!(
+            "{name} still runs PostgreSQL {}.{} after its restart; install the new version on it",
+            version / 10_000,
+            version % 10_000
+        )
     } else {
         format!(
             "{name} still waits for a restart for {} after its restart; check its configuration, in which a limit such as \

@@ -30,7 +30,8 @@ impl Selection {
         let pending = pending_parameters(status).filter(|_| self.pending || self.older_than.is_none());
         let number = |value: &Value| value.as_str()?.parse::<u64>().ok();
         let limits = pending.filter(|(parameter, _)| is_hot_standby_limit(parameter));
-        let lowered: Vec<bool> = limits.map(|(_, it)| number(&it["new_value"]) < number(&it["old_value"])).collect();
+        let lowered: Vec<bool> =
+            limits.map(|(_, it)| number(&it["new_value"]) < number(&it["old_value"])).collect();
         let wanted = self.older_than.as_deref().and_then(|version| parse_version(version).ok());
         let is_older = wanted.map(|wanted| status["server_version"].as_u64() < Some(wanted.into()));
         let lowers_limit = lowered.contains(&true);
@@ -66,8 +67,14 @@ mod tests {
     fn limits_are_compared_as_numbers() {
         let pending = Selection { pending: true, ..Selection::default() };
         let need = |parameter, old, new| pending.need("a", &status(parameter, old, new), true);
-        assert_eq!(need("max_connections", "100", "90"), Need { due: true, lowers_limit: true, raises: false });
-        assert_eq!(need("max_connections", "90", "100"), Need { due: true, lowers_limit: false, raises: true });
+        assert_eq!(
+            need("max_connections", "100", "90"),
+            Need { due: true, lowers_limit: true, raises: false }
+        );
+        assert_eq!(
+            need("max_connections", "90", "100"),
+            Need { due: true, lowers_limit: false, raises: true }
+        );
         assert_eq!(need("shared_buffers", "128MB", "32MB"), Need { due: true, ..Need::default() });
         assert!(!pending.need("a", &json!({}), false).due);
     }
@@ -75,13 +82,20 @@ mod tests {
     #[test]
     fn all_conditions_must_hold() {
         let (idle, lowered) = (json!({"server_version": 150_018}), status("max_connections", "100", "90"));
-        let older = |version: &str| Selection { older_than: Some(version.to_owned()), ..Selection::default() };
-        assert_eq!(older("15.19").need("a", &lowered, true), Need { due: true, lowers_limit: false, raises: true });
+        let older =
+            |version: &str| Selection { older_than: Some(version.to_owned()), ..Selection::default() };
+        assert_eq!(
+            older("15.19").need("a", &lowered, true),
+            Need { due: true, lowers_limit: false, raises: true }
+        );
         assert!(!older("15.18").need("a", &lowered, false).due);
         assert!(!Selection { pending: true, ..older("15.19") }.need("a", &idle, false).due);
-        assert!(!Selection { names: Some(["b".to_owned()].into()), ..older("15.19") }.need("a", &idle, false).due);
+        assert!(
+            !Selection { names: Some(["b".to_owned()].into()), ..older("15.19") }.need("a", &idle, false).due
+        );
         let all = Selection::default();
-        let due = [(&idle, false), (&idle, true), (&lowered, true)].map(|(status, done)| all.need("a", status, done).due);
+        let due = [(&idle, false), (&idle, true), (&lowered, true)]
+            .map(|(status, done)| all.need("a", status, done).due);
         assert_eq!(due, [true, false, true]);
     }
 }
