@@ -99,8 +99,8 @@ pub enum Command {
     /// Restart PostgreSQL on one member at a time [default: all members]
     ///
     /// The primary restarts last. It restarts first if the pending changes only lower limits such as
-    /// max_connections.
-    Restart(RestartArgs),
+    /// max_connections. With --rolling, a switchover takes the place of the primary's restart.
+    Restart(super::restart::RestartArgs),
     /// Make this host's running agent and guard switch to the installed executable
     ///
     /// PostgreSQL keeps running in its role, and no session ends. Run this as root or as the agent's user.
@@ -407,31 +407,6 @@ pub struct ReloadArgs {
     #[arg(short = 'r', long, default_value = "any")]
     pub role: Role,
     /// Accepted for patronictl compatibility; the command never asks for confirmation
-    #[arg(long)]
-    pub force: bool,
-}
-
-/// The arguments of `restart`.
-#[derive(Debug, Args)]
-pub struct RestartArgs {
-    #[command(flatten)]
-    pub of: Members,
-    /// Restart only members with this role
-    #[arg(short = 'r', long, default_value = "any")]
-    pub role: Role,
-    /// Restart only members with a changed parameter that requires a restart
-    #[arg(long)]
-    pub pending: bool,
-    /// Restart only members whose running PostgreSQL is older than this version
-    #[arg(long, value_name = "VERSION")]
-    pub pg_version: Option<String>,
-    /// Schedule it for this time, such as 2026-12-24T03:00+01:00; local time if it has no offset
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    pub scheduled: Option<Timestamp>,
-    /// How long to wait for each member; a restart that takes longer continues in the background
-    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
-    pub timeout: u32,
-    /// Do not ask for confirmation
     #[arg(long)]
     pub force: bool,
 }

@@ -101,7 +101,8 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (COUNT, "bootstrap.dcs", &["primary_stop_timeout", "master_stop_timeout"]),
     (Kind::Used(Shape::Integer), "bootstrap.dcs", &["maximum_lag_on_syncnode"]),
     (Kind::Used(Shape::Names), "bootstrap.dcs", &["slots", "permanent_slots", "permanent_replication_slots"]),
-    (Section, "bootstrap.dcs", &["postgresql"]),
+    (Section, "bootstrap.dcs", &["postgresql", "primacy"]),
+    (Kind::Used(Shape::Flag), "bootstrap.dcs.primacy", &["automatic_restart"]),
     (
         Ignored,
         "bootstrap.dcs",

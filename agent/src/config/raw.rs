@@ -83,6 +83,13 @@ pub(super) struct ManagedEtcd {
     pub snapshot_keep: Option<usize>,
 }
 
+/// Cluster-wide settings that Patroni does not have.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct DynamicPrimacy {
+    pub automatic_restart: Option<bool>,
+}
+
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Aside {
@@ -224,6 +231,8 @@ fn option(name: &str, value: &Value) -> Option<String> {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Dcs {
+    #[serde(deserialize_with = "or_empty")]
+    pub primacy: DynamicPrimacy,
     pub ttl: Option<u64>,
     pub loop_wait: Option<u64>,
     /// A number of seconds, or a number with a unit.

@@ -47,6 +47,8 @@ pub struct Settings {
     pub core: Config,
     /// Patroni's `loop_wait`: the interval of routine checks.
     pub loop_wait: Duration,
+    /// The leader runs a rolling restart when a parameter needs one.
+    pub automatic_restart: bool,
     /// The member's tags, which are published unchanged in its member key.
     pub tags: Section,
     /// The dynamic configuration that the first primary writes to the store.
@@ -203,6 +205,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
         core,
         loop_wait: Duration::from_secs(loop_wait),
         tags: document["tags"].as_object().cloned().unwrap_or_default(),
+        automatic_restart: file.bootstrap.dcs.primacy.automatic_restart == Some(true),
         callbacks,
         log,
         aside,

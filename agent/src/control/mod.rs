@@ -1,7 +1,9 @@
 //! Operator actions and their schedules. [`primacy_core::policy::schedule`] decides when a scheduled action is due.
 
+mod leave_sync;
 pub mod pause;
 pub mod restart;
+pub mod rolling;
 mod schedule;
 pub mod switchover;
 mod validate;

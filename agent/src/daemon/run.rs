@@ -10,6 +10,7 @@ use crate::config::live::LiveSettings;
 use crate::config::{Settings, Source};
 use crate::control::pause::PauseWatcher;
 use crate::control::restart::RestartScheduler;
+use crate::control::rolling::AutomaticRestart;
 use crate::control::switchover::SwitchoverScheduler;
 use crate::host::clock::{BootClock, now};
 use crate::host::{machine, random, systemd};
@@ -91,7 +92,7 @@ async fn run(settings: Settings, source: Source, document: Value, signals: Signa
     let settings = live.get();
 
     etcd.connect(&client, &status);
-    spawn_schedulers(&client, &settings, &status, &directory);
+    spawn_schedulers(&client, &live, &status, &directory);
     let resumed = before.as_ref().map(|before| before.role());
     let member =
         before.map_or_else(|| patroni::member(&status.lock(), &settings, now()), |before| before.key);
@@ -154,9 +155,17 @@ fn on_this_host(as_read: &Settings, has_dynamic: bool, held: &Held) -> anyhow::R
     Ok(settings)
 }
 
-/// Starts the tasks that run scheduled switchovers and follow maintenance mode.
-fn spawn_schedulers(client: &StoreClient, settings: &Settings, status: &StatusHandle, directory: &Directory) {
+/// Starts the tasks that run scheduled switchovers and automatic restarts, and follow maintenance mode.
+fn spawn_schedulers(client: &StoreClient, live: &LiveSettings, status: &StatusHandle, directory: &Directory) {
     let (client, status, directory) = (client.clone(), status.clone(), directory.clone());
+    let settings = live.get();
+    let restart = AutomaticRestart {
+        client: client.clone(),
+        settings: live.clone(),
+        status: status.clone(),
+        directory: directory.clone(),
+    };
+    tokio::spawn(restart.run());
     let pause = PauseWatcher { client: client.clone(), directory: directory.clone(), status: status.clone() };
     tokio::spawn(pause.run(settings.core.paused));
     tokio::spawn(SwitchoverScheduler { client, me: settings.name.clone(), status, directory }.run());

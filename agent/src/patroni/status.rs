@@ -201,7 +201,10 @@ pub fn status(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64,
         put("tags", Value::Object(tags));
     }
     put("patroni", json!({"version": VERSION, "scope": settings.scope, "name": settings.name}));
-    put("primacy", json!({"version": env!("CARGO_PKG_VERSION"), "candidacy": candidacy::encode(snapshot)}));
+    let restartable =
+        snapshot.pending_restart.is_some() && node.as_ref().is_some_and(|node| !node.is_restarting);
+    let (version, candidacy) = (env!("CARGO_PKG_VERSION"), candidacy::encode(snapshot));
+    put("primacy", json!({"version": version, "candidacy": candidacy, "restartable": restartable}));
     Value::Object(status)
 }
 

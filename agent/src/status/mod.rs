@@ -36,6 +36,8 @@ pub struct StatusHandle {
     pub reloads_completed: watch::Sender<u64>,
     /// The store revision of the last dynamic configuration that the node has applied or the agent has rejected.
     pub config_revision: watch::Sender<i64>,
+    /// This standby is about to restart, and asks the leader to choose another synchronous standby.
+    pub leaving_sync: watch::Sender<bool>,
     snapshot: Arc<Mutex<StatusSnapshot>>,
     commands: mpsc::UnboundedSender<(Command, oneshot::Sender<Reply>)>,
 }
@@ -142,6 +144,7 @@ impl StatusHandle {
             reload_requests: watch::Sender::default(),
             reloads_completed: watch::Sender::default(),
             config_revision: watch::Sender::default(),
+            leaving_sync: watch::Sender::default(),
             snapshot: Arc::default(),
             commands,
         };

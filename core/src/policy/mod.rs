@@ -10,6 +10,7 @@ pub mod rebuild;
 pub mod reclone_space;
 pub mod rejoin;
 pub mod retry;
+pub mod rolling_restart;
 pub mod schedule;
 pub mod signals;
 pub mod slots;

@@ -9,6 +9,7 @@ mod etcd_maintenance;
 mod etcd_membership;
 mod reclone_space;
 mod retry;
+mod rolling_restart;
 mod schedule;
 mod slots;
 mod supervision;
@@ -30,6 +31,7 @@ pub(crate) struct Policies {
     etcd_membership: etcd_membership::Check,
     reclone_space: reclone_space::Check,
     retry: retry::Check,
+    rolling_restart: rolling_restart::Check,
     schedule: schedule::Check,
     slots: slots::Check,
     supervision: supervision::Check,
@@ -48,6 +50,7 @@ impl Policies {
             etcd_membership: etcd_membership::Check::new(seed),
             reclone_space: reclone_space::Check::new(seed),
             retry: retry::Check::default(),
+            rolling_restart: rolling_restart::Check::new(seed),
             schedule: schedule::Check::default(),
             slots: slots::Check::default(),
             supervision: supervision::Check::default(),
@@ -65,6 +68,7 @@ impl Policies {
         let violated = |id, name| move |description| Violation { id, what: format!("{name}: {description}") };
         self.etcd_membership.advance().map_err(violated("I28", "etcd membership"))?;
         self.etcd_maintenance.advance().map_err(violated("I29", "etcd maintenance"))?;
+        self.rolling_restart.advance().map_err(violated("I30", "rolling restart"))?;
         let rng = &mut self.rng;
         self.adopt.advance(world, rng).map_err(violated("I21", "adoption"))?;
         self.adopt_running.advance(world, rng).map_err(violated("I31", "running adoption"))?;

@@ -19,6 +19,7 @@ mod managed_etcd_members;
 mod migrate;
 mod reconfigure;
 mod rejoin;
+mod rolling_restart;
 mod setup;
 mod sql;
 mod storage;
@@ -53,6 +54,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("formats", formats::CASES),
     ("upgrade", upgrade::CASES),
     ("live", live_upgrade::CASES),
+    ("rolling", rolling_restart::CASES),
     ("health", health::CASES),
     ("reconfigure", reconfigure::CASES),
     ("logs", logs::CASES),

@@ -77,19 +77,18 @@ impl PostgresReloader {
     /// Runs until the agent exits.
     pub async fn run(mut self, mut jobs: UnboundedReceiver<Job>) {
         let mut request = 0;
+        let mut last_round = Instant::now();
         loop {
-            let is_idle = self.undelivered.is_none()
-                && !self.postgres.is_deferred()
-                && self.status.lock().pending_restart.is_some();
-            let interval = if is_idle { IDLE_INTERVAL } else { RETRY_INTERVAL };
-            let (changes, delivery) = match timeout(interval, jobs.recv()).await {
+            let (changes, delivery) = match timeout(RETRY_INTERVAL, jobs.recv()).await {
                 Ok(Some(job)) => {
                     request = job.request;
                     (job.result.clone().unwrap_or_default(), self.process(job).await)
                 }
                 Ok(None) => return,
+                Err(_) if self.is_idle() && last_round.elapsed() < IDLE_INTERVAL => continue,
                 Err(_) => (Changes::default(), self.retry().await),
             };
+            last_round = Instant::now();
             // An error means that PostgreSQL is down or busy. The last known value then stays.
             let pending_restart = self.postgres.pending_restart(deadline()).await;
             if let Ok(parameters) = &pending_restart {
@@ -100,6 +99,12 @@ impl PostgresReloader {
                 self.report(request, &changes, &delivery, &pending_restart.unwrap_or_default());
             }
         }
+    }
+
+    fn is_idle(&self) -> bool {
+        self.undelivered.is_none()
+            && !self.postgres.is_deferred()
+            && self.status.lock().pending_restart.is_some()
     }
 
     /// Returns `None` if there is nothing to report.
