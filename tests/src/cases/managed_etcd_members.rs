@@ -22,11 +22,12 @@ fn join_conflicts(cluster: &Cluster) -> Result<()> {
     let [_, second] = cluster.nodes();
     let is_alone = || Ok::<_, anyhow::Error>(etcd.member_names(first.host)? == [first.name()]);
 
+    let own_name = second.name();
     second.configure(json!({ "name": first.name() }));
     second.start()?;
     second.wait_log("has the same name")?;
     second.crash()?;
-    second.configure(json!({ "name": second.name() }));
+    second.configure(json!({ "name": own_name }));
     ensure!(is_alone()?);
 
     let on_second = Etcd { namespace: cluster.lab().namespace(second.host)? };
