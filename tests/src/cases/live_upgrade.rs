@@ -82,8 +82,9 @@ fn guard_dies(cluster: &Cluster) -> Result<()> {
     wait_until("PostgreSQL is gone", TIMEOUT, || Ok(node.processes()?.postmaster.is_none()))
 }
 
-/// A broken executable or configuration changes nothing.
+/// A broken executable or configuration changes nothing. The final upgrade also shows that the shortest lease suffices.
 fn refused(cluster: &Cluster) -> Result<()> {
+    cluster.dcs(json!({ "ttl": 3 }));
     let [node] = cluster.start()?;
     let (session, before) = (open_session(&node)?, (pids(&node)?, executables(&node)?));
     let is_refused = |reason: &str| {

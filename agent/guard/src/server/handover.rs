@@ -22,7 +22,8 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The least time before the kill deadline at which a handover may begin, in microseconds.
+/// The least time before the kill deadline at which a handover may begin, in microseconds. The agent extends the lease
+/// first, so this holds with any `ttl`.
 const TIME_NEEDED_US: u64 = 3_000_000;
 /// The longest time that the new program may take to start, in microseconds.
 const START_TIMEOUT_US: u64 = 10_000_000;
