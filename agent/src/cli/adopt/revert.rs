@@ -63,9 +63,6 @@ async fn check_agents_stopped(source: &Source, excluded: &[String], report: &mut
 async fn release_guard(local: &Candidate) -> anyhow::Result<()> {
     let options = Options { run_dir: local.run_dir(), data_dir: local.data_dir(), watchdog: None };
     let location = Location { program: primacy_guard::client::program()?, options };
-    anyhow::ensure!(
-        Client::attach(&location).await.is_none(),
-        "a guard supervises PostgreSQL; stop PostgreSQL first"
-    );
-    Ok(())
+    let Some((guard, _)) = Client::attach(&location).await else { return Ok(()) };
+    Ok(guard.release(step_deadline()).await?)
 }

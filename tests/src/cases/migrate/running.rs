@@ -8,7 +8,7 @@ use super::patroni::Patroni;
 use crate::cases::harness::{Cluster, Job, Node, TIMEOUT, wait_until};
 use crate::network::{CLIENT, Rule, SUBNET};
 
-/// Patroni's keys are in the v2 keyspace, the files are laid out as on Debian, and the timeline is 2.
+/// Patroni's keys are in the v2 keyspace, the files are laid out as on Debian, and the timeline is above 1.
 pub fn asynchronous(cluster: &Cluster) -> Result<()> {
     let _etcd = use_v2_keyspace(cluster)?;
     let mut patroni = Patroni::install(cluster)?;
@@ -20,13 +20,15 @@ pub fn asynchronous(cluster: &Cluster) -> Result<()> {
     a.rest("PATCH", "/config", json!({ "postgresql": { "parameters": { "work_mem": "7MB" } } }))?;
     load::create_tables(cluster, &b)?;
     let (load, before) = (Load::start(cluster, &b)?, postmasters(&[&a, &b, &c])?);
+    let timeline = b.get("/patroni")?.body["timeline"].take();
+    ensure!(timeline.as_u64() > Some(1), "the timeline is {timeline}");
 
     patroni.pause_and_stop(&[&a, &b, &c])?;
     adopt(&b, &[&a, &c])?;
     start_and_resume(cluster, &[&a, &c, &b])?;
     let rows = load.finish(&b)?.to_string();
     ensure!(postmasters(&[&a, &b, &c])? == before, "a server was restarted");
-    ensure!(b.get("/patroni")?.body["timeline"] == 2, "the timeline has changed");
+    ensure!(b.get("/patroni")?.body["timeline"] == timeline, "the timeline has changed");
     ensure!(query(&b, "SHOW work_mem")? == "7MB", "the dynamic configuration was lost");
     // The running servers still read the files outside their data directories.
     b.cli(&["edit-config", "--force", "--set", "ttl=5", "--pg", "work_mem=9MB"])?.checked()?;
