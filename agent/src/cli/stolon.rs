@@ -150,6 +150,8 @@ fn dynamic(spec: &mut Spec, dropped: &mut Vec<String>) -> anyhow::Result<Section
             dropped.push(format!("maxSynchronousStandbys: commits always wait for the minimum of {least}"));
         }
     }
+    let restarts = spec.take::<bool>("automaticPgRestart")?.filter(|automatic| *automatic);
+    set("primacy", restarts.map(|automatic| json!({"automatic_restart": automatic})));
     let slots = spec.take::<Vec<String>>("additionalMasterReplicationSlots")?.unwrap_or_default();
     let slots: Section =
         slots.iter().map(|name| (format!("stolon_{name}"), json!({"type": "physical"}))).collect();
@@ -243,7 +245,7 @@ mod tests {
             "maxSynchronousStandbys": 3, "maxStandbys": 4, "additionalWalSenders": null, "usePgrewind": true,
             "additionalMasterReplicationSlots": ["barman"], "initMode": "new", "proxyTimeout": "15s", "later": 1,
             "pgParameters": {"port": "1", "log_line_prefix": "%m 'x' "}, "defaultSUReplAccessMode": "strict", "pgHBA": [],
-            "deadKeeperRemovalInterval": "48h0m0s", "newConfig": {"encoding": "UTF8", "dataChecksums": true},
+            "automaticPgRestart": true, "deadKeeperRemovalInterval": "48h0m0s", "newConfig": {"encoding": "UTF8", "dataChecksums": true},
         });
         let input = json!({
             "formatVersion": 1, "cluster": {"spec": spec}, "keepers": {"k1": {"status": {"canBeMaster": false}}},
@@ -260,6 +262,7 @@ mod tests {
             ["%m 'x' ", "15"]
         );
         assert_eq!(postgres.hba, ["local postgres stolon md5", "local replication repluser md5"]);
+        assert!(settings.automatic_restart);
         assert!(settings.slots.permanent.iter().eq(["stolon_barman"]));
         assert_eq!(settings.bootstrap.initdb, ["encoding=UTF8", "data-checksums"]);
         let keys: Vec<_> = dropped.iter().filter_map(|line| line.split(':').next()).collect();

@@ -5,7 +5,8 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, lsn_as_text};
 use crate::settings::Upstream;
-use crate::util::quoting::conninfo;
+use crate::util::password::secret_matches;
+use crate::util::quoting::{conninfo, literal};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -112,6 +113,27 @@ impl Postgres {
             .map_err(|error| Error::Unfit(format!("cannot parse the state of the server: {error}")))?;
         server.forks = self.setup().timeline_history(server.timeline)?;
         Ok(Some(server))
+    }
+
+    /// The configured roles that the leader's agent will create, or whose password it will change.
+    ///
+    /// # Errors
+    /// If the server cannot be queried.
+    pub async fn differing_roles(&self, deadline: Instant) -> Result<BTreeSet<String>, Error> {
+        let settings = self.setup();
+        let users = [&settings.superuser, &settings.replication, &settings.rewind];
+        let query = format!(
+            "SELECT json_object_agg(rolname, rolpassword) FROM pg_authid WHERE rolname IN ({})",
+            users.map(|user| literal(&user.name)).join(", ")
+        );
+        let json = self.query_unconfigured(&query, deadline).await?;
+        let secrets: BTreeMap<String, Option<String>> = serde_json::from_str(&json).unwrap_or_default();
+        let differing = users.into_iter().filter(|user| match (secrets.get(&user.name), &user.password) {
+            (Some(Some(secret)), Some(password)) => !secret_matches(secret, &user.name, password),
+            (Some(_), None) => false,
+            (Some(None), Some(_)) | (None, _) => true,
+        });
+        Ok(differing.map(|user| user.name.clone()).collect())
     }
 
     pub(super) fn listeners(&self) -> Listeners {

@@ -86,6 +86,15 @@ impl Source {
             }
         };
         access::compare(&settings.postgres, [&hba, &ident], self.dynamic.is_some(), report);
+        if local.server.is_some() {
+            let roles = report.check(postgres.differing_roles(step_deadline()).await).unwrap_or_default();
+            let line = |role| {
+                format!(
+                    "role {role} is created, or gets the password in the leader's postgresql.authentication"
+                )
+            };
+            report.access.extend(roles.into_iter().map(line));
+        }
         hba
     }
 

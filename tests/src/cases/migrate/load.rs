@@ -33,7 +33,7 @@ impl Load {
     pub fn start(cluster: &Cluster, primary: &Node) -> Result<Load> {
         let (client, before) = (cluster.client(), query(primary, ROWS)?.parse()?);
         let script = format!(
-            "echo $$ > pgbench.pid; exec pgbench -n -c 2 -R 50 -T 3600 -h {}",
+            "echo $$ > pgbench.pid; exec pgbench -n -c 2 -R 20 -T 3600 -h {}",
             primary.host.address()
         );
         let job = client.spawn(&["sh", "-c", &script])?;

@@ -23,6 +23,9 @@ pub fn asynchronous(cluster: &Cluster) -> Result<()> {
     let timeline = b.get("/patroni")?.body["timeline"].take();
     ensure!(timeline.as_u64() > Some(1), "the timeline is {timeline}");
 
+    let report = b.cli(&["adopt", "--running", "--dry-run"])?.checked()?;
+    println!("{report}");
+    ensure!(report.contains("role rewinder") && !report.contains("role replicator"), "{report}");
     patroni.pause_and_stop(&[&a, &b, &c])?;
     adopt(&b, &[&a, &c])?;
     start_and_resume(cluster, &[&a, &c, &b])?;
