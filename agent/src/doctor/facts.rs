@@ -125,6 +125,8 @@ pub struct Certificate {
     pub path: PathBuf,
     /// Whether the file holds trusted certificate authorities instead of this member's own certificate.
     pub is_authority: bool,
+    /// Set if the agent renews it: the validity of a new one, in seconds.
+    pub renewed_for: Option<i64>,
     /// The first and last second of its validity, since 1970.
     pub validity: Fact<(i64, i64)>,
 }

@@ -32,7 +32,9 @@ pub(super) async fn inspect(settings: &Settings) -> Vec<Certificate> {
             let validity = if is_authority { of_bundle(&parsed, &issuers) } else { of_chain(&parsed) };
             validity.ok_or_else(|| "the file has no PEM certificate".to_owned())
         });
-        Certificate { path, is_authority, validity }
+        let pki = settings.pki.as_ref().filter(|pki| !is_authority && path.parent() == Some(&pki.dir));
+        let renewed_for = pki.and_then(|pki| pki.validity.as_secs().try_into().ok());
+        Certificate { path, is_authority, renewed_for, validity }
     };
     files.into_iter().map(describe).collect()
 }

@@ -1,6 +1,6 @@
 //! Inspects this host. Each agent does so for `GET /diagnostics`, and `primacy doctor` for the host that it runs on.
 
-use super::limits::read_files;
+use super::limits::{HOST_TIMEOUT, read_files};
 use super::{certificates, services};
 use crate::config::Settings;
 use crate::doctor::facts::{HostReport, Volume};
@@ -10,6 +10,8 @@ use rustix::fs::statvfs;
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
 
 /// The body of `GET /diagnostics`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -34,14 +36,20 @@ pub async fn diagnostics(settings: &Settings) -> Diagnostics {
 
 /// Whether `settings` are those of a member on this host. A command may use the file of any member.
 pub(super) async fn is_this_host(settings: &Settings) -> bool {
-    let mut address = [settings.rest.connect.to_string()];
-    read_files(move || Ok(machine::sort_local_first(&mut address))).await.unwrap_or(false)
+    let address = settings.rest.connect.to_string();
+    let is_local = |address: String| machine::sort_local_first(&mut [address]);
+    let resolves_to_local = async {
+        lookup_host(&address).await.into_iter().flatten().any(|resolved| is_local(resolved.to_string()))
+    };
+    is_local(address.clone()) || timeout(HOST_TIMEOUT, resolves_to_local).await.unwrap_or(false)
 }
 
 pub(super) async fn inspect(settings: &Settings) -> HostReport {
     let (certificates, volumes, competitors) =
         tokio::join!(certificates::inspect(settings), volumes(settings), services::competitors(settings));
-    HostReport { rest_is_open: settings.rest.is_open(), certificates, volumes, competitors }
+    // A witness has no request that changes anything.
+    let rest_is_open = !settings.witness && settings.rest.is_open();
+    HostReport { rest_is_open, certificates, volumes, competitors }
 }
 
 /// The volumes of PostgreSQL's data, WAL and tablespaces and of managed etcd, each once.

@@ -62,6 +62,9 @@ pub(super) async fn query(
     let (members, mut hosts): (Vec<_>, Vec<_>) = answers.into_iter().unzip();
     if let Some(local) = local {
         add_local_report(&mut hosts, me, local);
+    } else if settings.witness {
+        let reason = "the address of this witness is not one of this host's".to_owned();
+        hosts.push(Host { name: me.to_owned(), report: Err(reason.clone()), clock_offset_ms: Err(reason) });
     }
     (members, hosts)
 }

@@ -35,14 +35,20 @@ pub(super) fn certificates(facts: &Facts) -> Vec<Outcome> {
 }
 
 fn certificate(certificate: &Certificate, now: i64) -> Outcome {
-    let (kind, notice, remedy) = if certificate.is_authority {
-        let remedy =
-            "add a new CA certificate to this file on all hosts, then reissue the members' certificates";
-        ("CA certificate", AUTHORITY_WARNING, remedy)
-    } else {
-        let remedy = "replace the file and run `primacy reload`; if `primacy init` or `join` issued it, see the \
-                      agent's log for the reason why it was not renewed";
-        ("certificate", CERTIFICATE_WARNING, remedy)
+    let kind = if certificate.is_authority { "CA certificate" } else { "certificate" };
+    let (notice, urgent, remedy) = match certificate.renewed_for {
+        // The agent renews at half of the validity, which may be short on purpose.
+        Some(validity) => (
+            CERTIFICATE_WARNING.min(validity / 3),
+            CERTIFICATE_CRITICAL.min(validity / 10),
+            "start the agent, which renews it; if it is running, its log has the reason for the failure",
+        ),
+        None if certificate.is_authority => (
+            AUTHORITY_WARNING,
+            CERTIFICATE_CRITICAL,
+            "add a new CA certificate to this file on all hosts, then reissue the members' certificates",
+        ),
+        None => (CERTIFICATE_WARNING, CERTIFICATE_CRITICAL, "replace the file, and run `primacy reload`"),
     };
     let name = format!("the {kind} {}", certificate.path.display());
     let (first, last) = match &certificate.validity {
@@ -57,7 +63,7 @@ fn certificate(certificate: &Certificate, now: i64) -> Outcome {
         Outcome::critical(format!("{name} expired {} ago", distance(last)), remedy)
     } else if last - now < notice {
         Outcome::warning(format!("{name} expires in {}", distance(last)), remedy)
-            .critical_if(last - now < CERTIFICATE_CRITICAL)
+            .critical_if(last - now < urgent)
     } else {
         Outcome::ok(format!("{name} expires in {}", distance(last)))
     }

@@ -23,6 +23,7 @@ fn host(name: &str) -> Host {
         certificates: vec![Certificate {
             path: "/c".into(),
             is_authority: false,
+            renewed_for: None,
             validity: Ok((0, NOW + 60 * DAY)),
         }],
         volumes: vec![Volume { path: "/d".into(), space: Ok((50 * GB, 50 * GB)) }],
@@ -178,9 +179,21 @@ fn certificates_warn_earlier_for_an_authority() {
         (false, (0, NOW - 1), "CRITICAL host.certificates"),
         (false, (NOW + 1, NOW + 365 * DAY), "CRITICAL host.certificates"),
     ] {
-        let certificate = Certificate { path: "/c".into(), is_authority, validity: Ok(validity) };
+        let certificate =
+            Certificate { path: "/c".into(), is_authority, renewed_for: None, validity: Ok(validity) };
         assert_eq!(findings(|it| report(it).certificates = vec![certificate]), expected, "{validity:?}");
     }
+}
+
+#[test]
+fn short_lived_certificate_is_reported_only_if_its_renewal_is_overdue() {
+    let with = |hours_left: i64| {
+        findings(|it| {
+            let certificate = &mut report(it).certificates[0];
+            (certificate.renewed_for, certificate.validity) = (Some(DAY), Ok((0, NOW + hours_left * 3_600)));
+        })
+    };
+    assert_eq!([with(12), with(7), with(2)], ["", "WARNING host.certificates", "CRITICAL host.certificates"]);
 }
 
 #[test]
