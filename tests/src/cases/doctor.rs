@@ -10,6 +10,7 @@ use crate::network::{Action, CLIENT, Peer, Rule};
 use crate::system::packages::{self, Requirement};
 
 pub const CASES: &[Case] = &[
+    Case::full("doctor-fresh", fresh),
     Case::full("doctor-cluster", cluster_findings),
     Case::full("doctor-storage", storage_findings),
     Case::full("doctor-outages", outages),
@@ -17,8 +18,11 @@ pub const CASES: &[Case] = &[
     Case::full("doctor-rest", rest),
 ];
 
-/// The checks that the lab's single etcd member and the load of this machine can fail.
-const LAB: &str = "--skip=etcd.redundancy,etcd.fsync,etcd.latency,host.disk,postgres.fencing";
+/// Skips the checks that depend on this machine: on its disk, and on its support for cgroups.
+const MACHINE: &str = "--skip=etcd.fsync,host.disk,postgres.fencing";
+
+/// Also skips the finding about the lab's single etcd member.
+const LAB: &str = "--skip=etcd.fsync,host.disk,postgres.fencing,etcd.redundancy";
 
 /// Runs doctor behind the words of `wrapper`. Returns its JSON, after checking that the exit code matches.
 fn doctor(node: &Node, wrapper: &str, options: &str) -> Result<Value> {
@@ -65,6 +69,35 @@ fn with_password(cluster: &Cluster) {
     cluster.configure(
         json!({ "restapi": { "authentication": { "username": "admin", "password": "lab-rest" } } }),
     );
+}
+
+/// The cluster of the quick start has no finding on any host, and then reports the loss of its witness.
+fn fresh(cluster: &Cluster) -> Result<()> {
+    let [first, second, witness] = cluster.nodes();
+    let set_up = |node: &Node, words: &[&str]| {
+        let (name, address) = (node.name(), node.host.address().to_string());
+        let options = ["--dir", "state", "--name", &name, "--address", &address];
+        node.run(&[&[node.program().as_str()], words, &options].concat())?;
+        std::fs::write(node.config_file(), std::fs::read(node.home().join("state/primacy.yml"))?)?;
+        node.start()
+    };
+    set_up(&first, &["init"])?;
+    expect(&first, &[("warning cluster.redundancy", ""), ("warning etcd.redundancy", "witness")])?;
+    let token: Value = serde_json::from_str(&first.cli(&["token", "-o", "json"])?.checked()?)?;
+    let address = format!("{}:8008", first.host.address());
+    let join = ["join", &address, "--token", token["token"].as_str().context("no token")?];
+    wait_until("there is a primary", TIMEOUT, || Ok(first.cli(&["dsn"])?.success))?;
+    set_up(&second, &join)?;
+    set_up(&witness, &[&join[..], &["--witness"]].concat())?;
+    for node in [&first, &second, &witness] {
+        expect_none(node, MACHINE)?;
+    }
+    let text = witness.cli(&["doctor", "--verbose"])?.text;
+    ensure!(text.contains("host.rest on h1, h2, h3"), "the witness does not check all hosts: {text}");
+    witness.crash()?;
+    let expected =
+        [("warning etcd.members h3", "primacy etcd remove h3"), ("warning etcd.redundancy", "2 of 3")];
+    expect(&first, &expected).map(drop)
 }
 
 /// Each finding appears on another member's host too, and ends with its remedy.

@@ -147,7 +147,15 @@ await watchdog_is active
 stop_agent
 survive shutdown inactive
 
+# The last trial runs with the upgraded guard, and so also shows that it still controls the device.
 start_primary
+cp /usr/local/bin/primacy /usr/local/bin/new
+echo >> /usr/local/bin/new
+mv /usr/local/bin/new /usr/local/bin/primacy
+primacy upgrade -c /run/primacy.yml | grep 'agent and guard' || fail "could not upgrade"
+sleep $((ttl * 2))
+survive upgrade active
+
 while sleep 0.05; do
     echo "SELECT 'committed' FROM pg_current_xact_id();"
 done | as_postgres "$(cat /etc/bin_dir)/psql" -XAtq -h /run/db | while read -r line; do say "$line"; done &

@@ -29,12 +29,13 @@ const TTL: f64 = 5.0;
 const TIMEOUT: u64 = 1_500;
 
 /// The trials in which the guest must not be reset, each with its meaning.
-const SURVIVALS: [(&str, &str); 5] = [
+const SURVIVALS: [(&str, &str); 6] = [
     ("nowayout", "a device that cannot be disabled is refused and never opened"),
     ("renewal", "no reset while the lease is renewed"),
     ("fencing", "no reset after the guard has fenced the primary of a frozen agent"),
     ("maintenance", "no reset in maintenance mode, with a frozen agent"),
     ("shutdown", "no reset after the agent has stopped"),
+    ("upgrade", "no reset during or after a live upgrade"),
 ];
 
 /// Boots the guest and judges its trials. Its console is saved beside the lab's other reports.
