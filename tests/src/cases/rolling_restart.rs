@@ -17,7 +17,7 @@ pub const CASES: &[Case] = &[
 
 /// Limits are raised with a switchover and lowered without one. The synchronous standby hands its role over first.
 fn by_command(cluster: &Cluster) -> Result<()> {
-    cluster.dcs(json!({ "synchronous_mode": "on", "synchronous_mode_strict": true }));
+    cluster.mode("on");
     let nodes = cluster.start::<3>()?;
     let clients = Clients::start(&cluster.lab())?;
     wait_for_writes(&clients, &nodes[0])?;
