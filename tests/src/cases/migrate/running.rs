@@ -24,7 +24,6 @@ pub fn asynchronous(cluster: &Cluster) -> Result<()> {
     ensure!(timeline.as_u64() > Some(1), "the timeline is {timeline}");
 
     let report = b.cli(&["adopt", "--running", "--dry-run"])?.checked()?;
-    println!("{report}");
     ensure!(report.contains("role rewinder") && !report.contains("role replicator"), "{report}");
     patroni.pause_and_stop(&[&a, &b, &c])?;
     adopt(&b, &[&a, &c])?;
