@@ -10,11 +10,10 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::harness::{Case, Cluster, Job, Node, Signal, TIMEOUT, Target, wait_until};
+use super::managed_etcd::manage;
 use super::upgrade::{check_writes, wait_for_writes};
-use crate::client::{Clients, Etcd};
+use crate::client::Clients;
 use crate::host::Service;
-use crate::host::managed_etcd::ManagedEtcd;
-use crate::network::CLIENT;
 use crate::supervisor::protocol::Request;
 
 pub const CASES: &[Case] = &[
@@ -147,21 +146,14 @@ fn waits(cluster: &Cluster) -> Result<()> {
 
 /// Managed etcd keeps running, and the new agents supervise it.
 fn witness(cluster: &Cluster) -> Result<()> {
-    let nodes = cluster.nodes::<3>();
-    for node in &nodes {
-        let member = cluster.lab().managed_etcd(node.host);
-        member.install()?;
-        node.configure(json!({ "etcd3": { "hosts": ManagedEtcd::endpoints() }, "primacy": { "etcd": member.section() } }));
-    }
+    let (etcd, nodes) = (manage(cluster, json!({}))?, cluster.nodes::<3>());
     let [primary, standby, witness] = &nodes;
-    cluster.lab().managed_etcd(primary.host).allow_bootstrap()?;
     witness.configure(
         json!({ "postgresql": null, "bootstrap": null, "watchdog": null, "primacy": { "witness": true } }),
     );
     cluster.start::<2>()?;
     // The harness would wait for a started node to stream.
     cluster.lab().request(Request::Service(witness.host, Service::Agent, true))?;
-    let etcd = Etcd { namespace: cluster.lab().namespace(CLIENT)? };
     etcd.wait_until_complete()?;
     let processes = || {
         nodes.iter().map(|node| node.processes().map(|it| (it.agent, it.etcd))).collect::<Result<Vec<_>>>()
