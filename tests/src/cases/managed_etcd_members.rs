@@ -16,6 +16,9 @@ pub const CASES: &[Case] = &[
     Case::full("managed-etcd-old-majority", old_majority),
 ];
 
+/// With no etcd member to spare, a busy machine could otherwise let the lease expire.
+const TTL_SECONDS: u64 = 20;
+
 fn join_conflicts(cluster: &Cluster) -> Result<()> {
     let etcd = manage(cluster, json!({}))?;
     let [first] = cluster.start()?;
@@ -45,6 +48,7 @@ fn join_conflicts(cluster: &Cluster) -> Result<()> {
 
 /// The third host is lost, with all its files, between its addition and the first start of its etcd.
 fn join_interrupted(cluster: &Cluster) -> Result<()> {
+    cluster.dcs(json!({ "ttl": TTL_SECONDS }));
     let etcd = manage(cluster, json!({}))?;
     let [first, _] = cluster.start()?;
     let [.., third] = cluster.nodes::<3>();
@@ -66,6 +70,7 @@ fn join_interrupted(cluster: &Cluster) -> Result<()> {
 
 /// The first host's file names only its own member, as after `primacy init`.
 fn local_member_down(cluster: &Cluster) -> Result<()> {
+    cluster.dcs(json!({ "ttl": TTL_SECONDS }));
     let etcd = manage(cluster, json!({}))?;
     let [first] = cluster.nodes();
     cluster.configure(json!({ "etcd3": { "hosts": [format!("{}:2379", first.host.address())] } }));

@@ -8,14 +8,23 @@ use super::cluster::settings;
 use super::etcd_args::{Config, EtcdCommand};
 use super::failure::{Code, Failure};
 use super::terminal::{confirmed, print};
+use crate::host::service_user;
 use crate::store::managed;
 
 pub async fn run(command: &EtcdCommand) -> Result<(), Failure> {
     let read = |config: &Config| settings(&Cluster { config: config.config.clone(), scope: None });
+    // Root must not write to, or take a process ID from, a directory in which the agent's user can place links.
+    let read_as_owner = |config: &Config| {
+        let settings = read(config)?;
+        if let Some(etcd) = settings.store.managed.as_ref().filter(|etcd| etcd.data_dir.exists()) {
+            service_user::become_owner_of(&etcd.data_dir)?;
+        }
+        Ok::<_, Failure>(settings)
+    };
     match command {
         EtcdCommand::Status { config, format } => status::run(&read(config)?, *format).await,
         EtcdCommand::Leave { config, force } => {
-            let settings = read(config)?;
+            let settings = read_as_owner(config)?;
             confirm(*force, &format!("Take {} out of the etcd cluster and stop its etcd?", settings.name))?;
             report_removal(settings.name.as_str(), managed::leave(&settings).await?)
         }
@@ -41,9 +50,9 @@ pub async fn run(command: &EtcdCommand) -> Result<(), Failure> {
             Ok(managed::defragment(&read(config)?, report).await?)
         }
         EtcdCommand::Recover { config, snapshot, accept_loss } => {
-            recover::run(&read(config)?, snapshot.as_deref(), *accept_loss).await
+            recover::run(&read_as_owner(config)?, snapshot.as_deref(), *accept_loss).await
         }
-        EtcdCommand::Stop { config } => match read(config)?.store.managed {
+        EtcdCommand::Stop { config } => match read_as_owner(config)?.store.managed {
             Some(etcd) if managed::stop(&etcd).await? => print("stopped etcd"),
             Some(_) | None => Ok(()),
         },

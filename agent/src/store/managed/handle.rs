@@ -141,7 +141,7 @@ async fn supervise(local: &LocalEtcd, mut outputs: Outputs) {
     let timeouts =
         Options::load(&local.config.data_dir).map_or(Timeouts::DEFAULT, |options| options.timeouts());
     let tuner = RefCell::new(Tuner::new(timeouts));
-    let sampler = sampler::run(local, outputs.roster.subscribe(), &tuner);
+    let sampler = sampler::run(local, outputs.roster.subscribe(), outputs.report.subscribe(), &tuner);
     let supervisor = Supervisor {
         local,
         observer,

@@ -111,7 +111,6 @@ impl Process {
         drop(pid_file);
         // SAFETY: the closure only makes system calls, and does not allocate.
         unsafe { command.pre_exec(detach_and_lock) };
-        #[expect(clippy::zombie_processes, reason = "`exited` reaps the process by its pid")]
         let child = command.spawn().with_context(|| format!("could not start {}", program.display()))?;
         // The lock identifies the process. The number is for operators and for `reap_previous`.
         let _ = fs::write(&pid_path, format!("{}\n", child.id()));

@@ -4,6 +4,7 @@ use super::local::LocalEtcd;
 use crate::config::Endpoint;
 use crate::host::clock::now;
 use crate::http::Connection;
+use crate::status::etcd::EtcdReport;
 use crate::store::etcd::metrics::{EtcdMetrics, Histogram};
 use crate::store::etcd::roster::{Roster, RosterEntry};
 use crate::telemetry::rate_limit::LogRateLimiter;
@@ -24,11 +25,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit of a sample. A member that does not answer delays the others' samples by as much.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The time between two reads of a member's metrics while its disk is fast. Each costs etcd several milliseconds.
-const METRICS_INTERVAL: Duration = Duration::from_secs(10);
-
-/// The time between two samples of a short round trip. Each costs a TLS handshake.
-const ROUND_TRIP_INTERVAL: Duration = Duration::from_secs(3);
+/// The time between two samples of a short delay. Each costs a TLS handshake, and etcd renders all of its metrics. The
+/// tuner needs five samples in two minutes.
+const IDLE_INTERVAL: Duration = Duration::from_secs(20);
 
 /// A round trip or mean fsync time from which that value is sampled in every round.
 const SUSPECT_DELAY: Duration = Duration::from_millis(50);
@@ -49,6 +48,7 @@ struct Probe {
 pub(super) async fn run(
     local: &LocalEtcd,
     roster: watch::Receiver<Option<Roster>>,
+    report: watch::Receiver<EtcdReport>,
     tuner: &RefCell<Tuner>,
 ) -> Infallible {
     let mut probes: Vec<Probe> = Vec::new();
@@ -67,6 +67,10 @@ pub(super) async fn run(
                 });
             }
         }
+        // Latency may be the reason why there is no quorum.
+        if !report.borrow().has_quorum {
+            probes.iter_mut().for_each(|probe| probe.round_trip_due = Instant::now());
+        }
         let samples = join_all(probes.iter_mut().map(|probe| probe.sample(local, tuner)));
         tokio::join!(samples, sleep(INTERVAL));
     }
@@ -80,7 +84,7 @@ impl Probe {
             let Ok(Some(round_trip)) = timeout(TIMEOUT, self.round_trip(local)).await else { return };
             tuner.borrow_mut().record_round_trip(now(), &self.member.name, span(round_trip));
             if round_trip < SUSPECT_DELAY {
-                self.round_trip_due = Instant::now() + ROUND_TRIP_INTERVAL;
+                self.round_trip_due = Instant::now() + IDLE_INTERVAL;
             }
         }
         if Instant::now() < self.metrics_due {
@@ -88,7 +92,7 @@ impl Probe {
         }
         let fsync = self.fsync(local).await;
         if fsync.is_none_or(|mean| mean < SUSPECT_DELAY) {
-            self.metrics_due = Instant::now() + METRICS_INTERVAL;
+            self.metrics_due = Instant::now() + IDLE_INTERVAL;
         }
         let Some(mean) = fsync else { return };
         tuner.borrow_mut().record_fsync(now(), &self.member.name, span(mean));

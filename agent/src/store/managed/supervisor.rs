@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
-/// The time between two observations while nothing is changing.
+/// The time between two observations while a fault lasts.
 pub(super) const INTERVAL: Duration = Duration::from_secs(2);
 
 /// The time between two observations while a member is joining or starting.

@@ -28,6 +28,9 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long observations stay frequent after a start or a change of the members.
 const SETTLING_TIME: Duration = Duration::from_secs(15);
 
+/// The time between two observations while all members are healthy.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The reason to stop etcd.
 enum Stop {
     /// It is to be started again, or the policy is to decide anew whether it may run.
@@ -144,7 +147,21 @@ impl<'a> Upkeep<'a> {
                     return stop;
                 }
             }
-            sleep(if last_change.elapsed() < SETTLING_TIME { SHORT_INTERVAL } else { INTERVAL }).await;
+            sleep(self.interval(&seen, last_change.elapsed() < SETTLING_TIME)).await;
+        }
+    }
+
+    /// The time until the next observation.
+    fn interval(&self, seen: &Observation, has_changed_recently: bool) -> Duration {
+        let view = &seen.view;
+        let is_healthy = view.leader.is_some() && view.members.iter().all(|member| view.is_healthy(member));
+        if is_healthy && !view.no_space && !has_changed_recently {
+            // Compaction needs an observation in each period.
+            IDLE_INTERVAL.min(self.supervisor.local.config.history)
+        } else if has_changed_recently && (!is_healthy || view.learner().is_some()) {
+            SHORT_INTERVAL
+        } else {
+            INTERVAL
         }
     }
 
