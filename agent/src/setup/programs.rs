@@ -51,7 +51,7 @@ fn installations() -> Vec<PathBuf> {
     packaged.retain(|dir| dir.join("initdb").is_file());
     let on_path = on_path("initdb").and_then(|path| path.parent().map(Path::to_owned));
     on_path
-        .filter(|dir| !packaged.first().is_some_and(|newest| newest == dir))
+        .filter(|dir| packaged.first().is_none_or(|newest| newest != dir))
         .into_iter()
         .chain(packaged)
         .collect()
