@@ -9,7 +9,8 @@ use crate::cases::harness::{Cluster, Job, Node, TIMEOUT, wait_until};
 
 /// The processes and System V segments of the host, and the files in the playground's `TMPDIR`.
 fn leftovers(node: &Node) -> Result<String> {
-    node.sh("grep -lxE 'primacy.*|postgres|etcd|initdb|pg_.*' /proc/[0-9]*/comm || :; tail -n +2 /proc/sysvipc/shm; ls -A tmp /dev/shm | grep -v '^$\\|:$' || :")
+    node.sh("grep -lxE 'primacy.*|postgres|etcd|initdb|pg_.*' /proc/[0-9]*/comm || :; \
+         tail -n +2 /proc/sysvipc/shm; ls -A tmp /dev/shm | grep -v '^$\\|:$' || :")
 }
 
 fn start(node: &Node, options: &[&str]) -> Result<Job> {
