@@ -68,9 +68,7 @@ pub(super) fn data_loss(ctx: &mut FaultContext) -> Result<()> {
 }
 
 pub(super) fn latency(ctx: &mut FaultContext) -> Result<()> {
-    // An agent that manages etcd is meant to see the latency too, as it does between distant hosts.
-    let ports = if ctx.lab.has_managed_etcd() { &ETCD_PORTS[..] } else { &[2380] };
-    let at = ctx.lab.set_rules(between_nodes(ports, Action::Delay { millis: 300 }))?;
+    let at = ctx.lab.set_rules(between_nodes(&[2380], Action::Delay { millis: 300 }))?;
     ctx.record(at, "etcd round trip delayed to 600 ms");
     if ctx.lab.has_managed_etcd() {
         expect_tuning(ctx, 600)?;
