@@ -31,6 +31,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::signal::unix::Signal;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
@@ -68,6 +69,16 @@ async fn run(settings: Settings, source: Source, document: Value, signals: Signa
         tokio::spawn(pki::keep_renewed(LiveSettings::new(settings.clone()), None));
         return super::witness::run(settings, source, signals).await;
     }
+    run_member(settings, source, document, signals).await
+}
+
+/// Runs the agent of a member that has a database.
+async fn run_member(
+    settings: Settings,
+    source: Source,
+    document: Value,
+    signals: Signals,
+) -> anyhow::Result<()> {
     let HostResources { held, listener, tls } = HostResources::acquire(&settings).await?;
     let (data_dir, run_dir, before) = (held.data_dir.clone(), held.run_dir.clone(), held.predecessor.clone());
     let watchdog = startup::probe_watchdog(&settings, &data_dir, &run_dir);
@@ -119,17 +130,13 @@ async fn run(settings: Settings, source: Source, document: Value, signals: Signa
     let gate =
         api::start(listener, api, targets.server_tls.subscribe()).context("could not start the REST API")?;
 
-    let (jobs, queue) = mpsc::unbounded_channel();
     let postgres =
         PostgresReloader::new(instance.postgres(), live.clone(), status.clone(), run_dir, dynamic.clone());
-    tokio::spawn(postgres.run(queue));
-    let reloader = AgentReloader::new(source, (as_read, document), dynamic, targets, status.clone());
-    tokio::spawn(reloader.run(signals.hangup, directory.clone(), jobs));
+    let agent = AgentReloader::new(source, (as_read, document), dynamic, targets, status.clone());
+    spawn_reloaders(agent, postgres, signals.hangup, &directory);
     tokio::spawn(shut_down_on(signals.shutdown, status.clone()));
 
-    let version = env!("CARGO_PKG_VERSION");
-    tracing::info!(name = %settings.name, scope = settings.scope, version, "agent started");
-    systemd::notify_ready();
+    announce_start(&settings);
     let (inputs, published) = ((commands, config_changes), (published, resumed));
     let io = AgentIo::new(status.clone(), directory, live.clone(), peers, inputs, journal, published);
     let member =
@@ -143,6 +150,19 @@ async fn run(settings: Settings, source: Source, document: Value, signals: Signa
     // If etcd does not take the last update in time, the member key expires instead.
     let _ = tokio::join!(timeout(FLUSH_TIMEOUT, publisher), gate.close());
     etcd.finish().await
+}
+
+fn announce_start(settings: &Settings) {
+    let version = env!("CARGO_PKG_VERSION");
+    tracing::info!(name = %settings.name, scope = settings.scope, version, "agent started");
+    systemd::notify_ready();
+}
+
+/// Starts the tasks that apply configuration changes to the agent and then to PostgreSQL.
+fn spawn_reloaders(agent: AgentReloader, postgres: PostgresReloader, hangup: Signal, directory: &Directory) {
+    let (jobs, queue) = mpsc::unbounded_channel();
+    tokio::spawn(postgres.run(queue));
+    tokio::spawn(agent.run(hangup, directory.clone(), jobs));
 }
 
 /// Completes the configured settings with the facts of this host.
