@@ -58,7 +58,10 @@ impl Cluster {
                     && status["timeline"] == statuses[primary]["timeline"]
             };
             ensure!(statuses.iter().filter(streams).count() == hosts.len() - 1, "{statuses:?}");
-            ensure!(statuses.iter().any(|status| status["quorum_standby"] == true), "no quorum standby");
+            // A sole standby, which must acknowledge every commit, reports itself as synchronous.
+            let acknowledges =
+                |status: &Value| status["quorum_standby"] == true || status["sync_standby"] == true;
+            ensure!(statuses.iter().any(acknowledges), "no standby acknowledges commits");
             Ok(Some(hosts[primary]))
         })
     }
