@@ -96,7 +96,7 @@ const STEPS: &[Step] = &[
     step("format",      Always, Setup,        5, "cargo fmt --all --check -- --color never"),
     step("scripts",     Always, Setup,        5, "").action(Action::Prepare(scripts::shellcheck)),
     step("yaml",        Always, Setup,        5, "").action(Action::Prepare(scripts::yamllint)).aliases(&["scripts"]),
-    step("ansible",     Full,   Setup,       10, "").action(Action::Prepare(scripts::ansible_lint)),
+    step("ansible",     Always, Setup,       10, "").action(Action::Prepare(scripts::ansible_lint)),
     step("workflows",   Full,   Setup,       10, "").action(Action::Prepare(scripts::actionlint)),
     step("build",       Always, Setup,       40, "cargo build --release --workspace --all-targets").required(),
     step("tidy",        Always, Setup,        5, "cargo test --release --workspace --test tidy"),
