@@ -113,6 +113,8 @@ pub enum Command {
     /// Recreate the cluster's etcd keys from this member's data, after etcd was wiped or restored from a
     /// backup
     RebuildStore(RebuildArgs),
+    /// Record that members have been removed for good, so that doctor does not report them as down
+    Forget(Members),
     /// Delete a stopped cluster's keys from etcd
     Remove(RemoveArgs),
     /// Take over a cluster from Patroni, Stolon or pg_auto_failover, or a standalone server

@@ -14,6 +14,7 @@ mod events;
 mod explain;
 mod failover;
 mod failure;
+mod forget;
 mod generate;
 mod history;
 mod init;
@@ -81,6 +82,7 @@ pub async fn run(command: Command) -> Code {
         Command::Reinit(args) => reinit::run(&args).await,
         Command::Etcd(command) => etcd::run(&command).await,
         Command::RebuildStore(args) => rebuild::run(&args).await,
+        Command::Forget(args) => forget::run(&args).await,
         Command::Remove(args) => remove::run(&args).await,
         Command::Adopt { cluster, args } => adopt::run(&cluster, &args).await,
     };

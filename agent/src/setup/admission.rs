@@ -132,6 +132,9 @@ async fn reserve(
             claim.name
         )));
     }
+    if request.replace && request.witness {
+        hosts::mark_removed(store, &claim.name).await.map_err(store_failed)?;
+    }
     if request.replace && settings.store.managed.is_some() {
         managed::remove(settings, &claim.name).await.map_err(store_failed)?;
     }

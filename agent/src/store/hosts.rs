@@ -1,6 +1,8 @@
-//! The records of `primacy join`: the names that hosts have claimed, and the number of token revocations.
+//! The records of joining and leaving hosts: claimed names, removed databases, and the number of token revocations.
 
 use super::backend::{Backend, StoreError, Write};
+use super::records;
+use primacy_core::store::View;
 use primacy_postgres::format;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -15,6 +17,11 @@ pub struct Claim {
     pub name: String,
     /// The `host:port` of the member's REST API.
     pub address: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Removal {
+    name: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -36,6 +43,34 @@ pub async fn claim_to(store: &impl Backend, name: &str) -> Result<(Option<Claim>
 /// If the store did not confirm the write.
 pub async fn claim(store: &impl Backend, claim: &Claim, revision: i64) -> Result<bool, StoreError> {
     write(store, claim_key(store, &claim.name), claim, revision).await
+}
+
+/// Records that the database of member `name` is gone for good. Elections ignore this record.
+///
+/// # Errors
+/// If the store did not confirm the write.
+pub async fn mark_removed(store: &impl Backend, name: &str) -> Result<(), StoreError> {
+    let key = removal_key(store, name);
+    loop {
+        let (_, revision) = read::<Removal>(store, key.clone()).await?;
+        if write(store, key.clone(), &Removal { name: name.to_owned() }, revision).await? {
+            return Ok(());
+        }
+    }
+}
+
+/// Whether `name` was [marked as removed](mark_removed) after its agent last wrote its member record in `view`.
+///
+/// # Errors
+/// If the store is unreachable or the record is unreadable.
+pub async fn is_removed(store: &impl Backend, view: &View, name: &str) -> Result<bool, StoreError> {
+    let (_, marked) = read::<Removal>(store, removal_key(store, name)).await?;
+    let record = view.members.iter().find(|(known, _)| known.as_str() == name);
+    Ok(record.is_some_and(|(_, record)| record.revision < records::revision(marked)))
+}
+
+fn removal_key(store: &impl Backend, name: &str) -> String {
+    store.paths().note(&format!("removed/{name}"))
 }
 
 /// How often the cluster's join tokens have been revoked.

@@ -135,12 +135,15 @@ fn cluster_findings(cluster: &Cluster) -> Result<()> {
     let skewed = findings(&doctor(&first, "env DONT_FAKE_MONOTONIC=1 faketime -f +30s", LAB)?);
     ensure!(skewed.len() == 1 && skewed[0].starts_with("warning host.clock h2"), "{skewed:?}");
 
+    ensure!(first.cli(&["forget", "h2"])?.checked().is_err(), "a running member was forgotten");
     second.stop()?;
     expect(
         &first,
         &[("warning cluster.members h2", "down"), ("warning cluster.redundancy", "no streaming")],
     )?;
     expect_none(&first, &format!("{LAB},cluster.redundancy,all:h2"))?;
+    first.cli(&["forget", "h2"])?.checked()?;
+    expect_none(&first, &format!("{LAB},cluster.redundancy"))?;
     std::fs::remove_file(second.data().join("global/pg_control"))?;
     second.start()?;
     expect(

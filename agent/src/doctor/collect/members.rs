@@ -37,10 +37,11 @@ pub(super) async fn ask_own_agent(settings: &Settings) -> Cached {
     Cached { endpoints: endpoints.collect(), dynamic: dynamic.and_then(|it| serde_json::from_value(it).ok()) }
 }
 
-/// Queries every member that etcd knows or has known, or without etcd those in `cached`.
+/// Queries every member that etcd knows or has known, except the `removed` ones, or without etcd those in `cached`.
 pub(super) async fn query(
     settings: &Settings,
     snapshot: Option<&Snapshot>,
+    removed: &[String],
     cached: Cached,
 ) -> (Vec<Member>, Vec<Host>) {
     let mut endpoints = snapshot.map_or(cached.endpoints, |snapshot| {
@@ -48,6 +49,7 @@ pub(super) async fn query(
         let running = snapshot.contents.members.iter().map(|(name, key)| (name.clone(), key.api_endpoint()));
         recorded.chain(running).collect()
     });
+    endpoints.retain(|name, _| !removed.contains(name));
     let me = settings.name.as_str();
     if !settings.witness {
         endpoints.entry(me.to_owned()).or_default().get_or_insert_with(|| settings.rest.endpoint());

@@ -13,7 +13,8 @@ use crate::config::{Section, Settings, Source, pause};
 use crate::host::clock::duration;
 use crate::store::backend::Backend as _;
 use crate::store::snapshot::Snapshot;
-use crate::store::{StoreClient, timeout_limit};
+use crate::store::{StoreClient, hosts, timeout_limit};
+use futures_util::future::join_all;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
@@ -38,8 +39,14 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
             Err(reason) => cached.dynamic.clone().map(Some).ok_or_else(|| reason.clone()),
         };
         let latency = async { read_latency(snapshot.as_ref().and(client.as_ref())?).await };
-        let (members, latency) =
-            tokio::join!(members::query(settings, snapshot.as_ref().ok(), cached), latency);
+        let members = async {
+            let removed = match (&client, &snapshot) {
+                (Ok(client), Ok(snapshot)) => removed_members(client, snapshot).await,
+                _ => Vec::new(),
+            };
+            members::query(settings, snapshot.as_ref().ok(), &removed, cached).await
+        };
+        let (members, latency) = tokio::join!(members, latency);
         let leader = snapshot.map(|snapshot| snapshot.contents.leader.map(|(name, _)| name));
         (leader, dynamic, members, latency)
     };
@@ -67,6 +74,16 @@ async fn read_store(client: &Fact<StoreClient>) -> Fact<Snapshot> {
     let read = timeout(STORE_TIMEOUT, Snapshot::read(client.as_ref()?)).await;
     let read = read.map_err(|_| no_answer(STORE_TIMEOUT)).and_then(|read| read.map_err(|it| it.to_string()));
     read.map_err(|reason| format!("cannot read from etcd: {reason}"))
+}
+
+/// The members that are down because they were removed. One whose record cannot be read is reported as down.
+async fn removed_members(client: &StoreClient, snapshot: &Snapshot) -> Vec<String> {
+    let recorded = snapshot.view.members.keys().map(ToString::to_string);
+    let down = recorded.filter(|name| !snapshot.contents.members.contains_key(name));
+    let checks = down.map(async |name| {
+        hosts::is_removed(client, &snapshot.view, &name).await.unwrap_or(false).then_some(name)
+    });
+    join_all(checks).await.into_iter().flatten().collect()
 }
 
 /// Times a few reads on the open connection. The fastest shows the network and etcd, without this host's load.

@@ -58,7 +58,9 @@ fn member(member: &Member) -> Outcome {
         (Err(reason), _) => {
             return Outcome::warning(
                 format!("it is down: {reason}"),
-                format!("start its host and its agent; if it was removed on purpose, pass --skip all:{name}"),
+                format!(
+                    "start its host and its agent; if it was removed on purpose, run `primacy forget {name}`"
+                ),
             );
         }
     };
