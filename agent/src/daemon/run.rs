@@ -21,7 +21,7 @@ use crate::pki;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
 use crate::store::managed::Supervision;
-use crate::store::{Membership, StoreClient, dynamic_config};
+use crate::store::{Membership, StoreClient, dynamic_config, hosts};
 use crate::telemetry;
 use crate::telemetry::journal::Journal;
 use anyhow::Context;
@@ -186,9 +186,17 @@ fn spawn_schedulers(client: &StoreClient, live: &LiveSettings, status: &StatusHa
         directory: directory.clone(),
     };
     tokio::spawn(restart.run());
+    tokio::spawn(clear_removal(client.clone(), settings.name.to_string()));
     let pause = PauseWatcher { client: client.clone(), directory: directory.clone(), status: status.clone() };
     tokio::spawn(pause.run(settings.core.paused));
     tokio::spawn(SwitchoverScheduler { client, me: settings.name.clone(), status, directory }.run());
+}
+
+/// Undoes an earlier `primacy forget` of this member, as soon as etcd answers.
+async fn clear_removal(client: StoreClient, name: String) {
+    while hosts::clear_removal(&client, &name).await.is_err() {
+        tokio::time::sleep(Duration::from_secs(30)).await;
+    }
 }
 
 /// Creates the node from its persistent state, and opens the journal.

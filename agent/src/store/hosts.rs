@@ -59,6 +59,18 @@ pub async fn mark_removed(store: &impl Backend, name: &str) -> Result<(), StoreE
     }
 }
 
+/// Deletes the [removal](mark_removed) of a member that has returned.
+///
+/// # Errors
+/// If the store did not confirm the write.
+pub async fn clear_removal(store: &impl Backend, name: &str) -> Result<(), StoreError> {
+    let key = removal_key(store, name);
+    if store.get(key.clone(), REQUEST_TIMEOUT).await?.is_some() {
+        store.compare_and_swap(Vec::new(), vec![Write::Delete(key)], REQUEST_TIMEOUT).await?;
+    }
+    Ok(())
+}
+
 /// Whether `name` was [marked as removed](mark_removed) after its agent last wrote its member record in `view`.
 ///
 /// # Errors

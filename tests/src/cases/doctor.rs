@@ -150,6 +150,12 @@ fn cluster_findings(cluster: &Cluster) -> Result<()> {
         &first,
         &[("critical cluster.members h2", "needs an operator"), ("unknown postgres.checksums h2", "")],
     )?;
+    ensure!(
+        cluster
+            .etcdctl(&["get", "--prefix", "--keys-only", "/"])?
+            .lines()
+            .all(|key| !key.contains("/removed/"))
+    );
     first.stop()?;
     expect(&first, &[("critical cluster.leader", "primacy failover")])?;
     let list = first.cli(&["list"])?.checked()?;
