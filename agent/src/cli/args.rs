@@ -2,11 +2,13 @@
 
 use super::adopt_args::{AdoptArgs, GenerateArgs};
 use super::etcd_args::EtcdCommand;
+use super::provision;
 use crate::config::{parse_future_time, parse_time};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use jiff::Timestamp;
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -38,7 +40,7 @@ pub enum Command {
     /// `primacy init` and `primacy token` print the complete command. It can be repeated at any time.
     Join(super::join::JoinArgs),
     /// Print the command that adds a host, with a new join token
-    Token(super::token::TokenArgs),
+    Token(TokenArgs),
     /// Run a disposable cluster of three members on this machine until Ctrl-C
     Playground(super::playground::PlaygroundArgs),
     /// Run the agent that manages this host's PostgreSQL
@@ -100,11 +102,11 @@ pub enum Command {
     ///
     /// The primary restarts last. It restarts first if the pending changes only lower limits such as
     /// max_connections. With --rolling, a switchover takes the place of the primary's restart.
-    Restart(super::restart::RestartArgs),
+    Restart(RestartArgs),
     /// Make this host's running agent and guard switch to the installed executable
     ///
     /// PostgreSQL keeps running in its role, and no session ends. Run this as root or as the agent's user.
-    Upgrade(super::upgrade::UpgradeArgs),
+    Upgrade(UpgradeArgs),
     /// Re-clone a standby and quarantine its old data directory [default: this configuration's member]
     Reinit(ReinitArgs),
     /// Show and administer etcd
@@ -160,6 +162,65 @@ pub struct Members {
     pub cluster: Cluster,
     /// Member names
     pub members: Vec<String>,
+}
+
+/// The arguments of `restart`.
+#[derive(Debug, Args)]
+pub struct RestartArgs {
+    #[command(flatten)]
+    pub of: Members,
+    /// Restart only members with this role
+    #[arg(short = 'r', long, default_value = "any")]
+    pub role: Role,
+    /// Restart only members with a changed parameter that requires a restart
+    #[arg(long)]
+    pub pending: bool,
+    /// Restart only members whose running PostgreSQL is older than this version
+    #[arg(long, value_name = "VERSION")]
+    pub pg_version: Option<String>,
+    /// Restart the standbys, then switch over instead of restarting the primary in place
+    #[arg(long, conflicts_with = "scheduled")]
+    pub rolling: bool,
+    /// Schedule it for this time, such as 2026-12-24T03:00+01:00; local time if it has no offset
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    pub scheduled: Option<Timestamp>,
+    /// How long to wait for each member; a restart that takes longer continues in the background
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
+    pub timeout: u32,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub force: bool,
+}
+
+/// The arguments of `token`.
+#[derive(Debug, Args)]
+pub struct TokenArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// How long the token is valid
+    #[arg(long, default_value = "24h", value_name = "DURATION", value_parser = provision::duration)]
+    pub ttl: Duration,
+    /// Revoke all tokens that have been issued, instead of printing a new one
+    #[arg(long, conflicts_with = "ttl")]
+    pub revoke: bool,
+    /// Output format
+    #[arg(short = 'o', long = "format", default_value = "pretty")]
+    pub output: provision::Format,
+}
+
+/// The arguments of `upgrade`.
+#[derive(Debug, Args)]
+pub struct UpgradeArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// How long to wait for a clone, rewind, restart, switchover or callback in progress
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
+    pub timeout: u32,
+    /// Used by the running agent: check that this executable can replace an agent with the command line after `--`
+    #[arg(long, hide = true)]
+    pub preflight: bool,
+    #[arg(last = true, hide = true, requires = "preflight")]
+    pub agent: Vec<OsString>,
 }
 
 /// The arguments of commands with a choice of output format.

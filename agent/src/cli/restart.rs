@@ -1,16 +1,14 @@
 //! `primacy restart`: restarts PostgreSQL on one member at a time.
 
-use super::args::{Members, Role};
+use super::args::{RestartArgs, Role};
 use super::cluster::{members, read_cluster, settings_and_names, source, store_client};
 use super::failure::{Code, Failure};
 use super::terminal::{confirmed, print};
-use crate::config::{Endpoint, Rest, Settings, parse_time};
+use crate::config::{Endpoint, Rest, Settings};
 use crate::control::restart::parse_version;
 use crate::control::rolling::{Rollout, Selection, Stopped};
 use crate::http;
 use crate::store::directory::{Contents, Member};
-use clap::Args;
-use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -19,34 +17,6 @@ use tokio::time::{sleep, timeout};
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// The arguments of `restart`.
-#[derive(Debug, Args)]
-pub struct RestartArgs {
-    #[command(flatten)]
-    pub of: Members,
-    /// Restart only members with this role
-    #[arg(short = 'r', long, default_value = "any")]
-    pub role: Role,
-    /// Restart only members with a changed parameter that requires a restart
-    #[arg(long)]
-    pub pending: bool,
-    /// Restart only members whose running PostgreSQL is older than this version
-    #[arg(long, value_name = "VERSION")]
-    pub pg_version: Option<String>,
-    /// Restart the standbys, then switch over instead of restarting the primary in place
-    #[arg(long, conflicts_with = "scheduled")]
-    pub rolling: bool,
-    /// Schedule it for this time, such as 2026-12-24T03:00+01:00; local time if it has no offset
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    pub scheduled: Option<Timestamp>,
-    /// How long to wait for each member; a restart that takes longer continues in the background
-    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
-    pub timeout: u32,
-    /// Do not ask for confirmation
-    #[arg(long)]
-    pub force: bool,
-}
 
 pub async fn run(args: &RestartArgs) -> Result<(), Failure> {
     let (settings, named) = settings_and_names(&args.of)?;

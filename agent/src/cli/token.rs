@@ -1,31 +1,14 @@
 //! `primacy token`: prints the command that adds a host, with a new token.
 
-use super::args::Cluster;
+use super::args::TokenArgs;
 use super::cluster::{read_cluster, settings, store_client};
 use super::failure::Failure;
-use super::provision::{Format, Invitation, duration};
+use super::provision::{Format, Invitation};
 use super::terminal::print;
 use crate::pki::{Authority, Token};
 use crate::store::hosts;
 use jiff::Timestamp;
 use serde_json::json;
-use std::time::Duration;
-
-/// The arguments of `token`.
-#[derive(Debug, clap::Args)]
-pub struct TokenArgs {
-    #[command(flatten)]
-    cluster: Cluster,
-    /// How long the token is valid
-    #[arg(long, default_value = "24h", value_name = "DURATION", value_parser = duration)]
-    ttl: Duration,
-    /// Revoke all tokens that have been issued, instead of printing a new one
-    #[arg(long, conflicts_with = "ttl")]
-    revoke: bool,
-    /// Output format
-    #[arg(short = 'o', long = "format", default_value = "pretty")]
-    output: Format,
-}
 
 pub async fn run(args: &TokenArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;

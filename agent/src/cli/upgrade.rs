@@ -1,6 +1,6 @@
 //! `primacy upgrade`: makes the running agent and guard switch to the installed executable.
 
-use super::args::{Cli, Cluster, Command};
+use super::args::{Cli, Command, UpgradeArgs};
 use super::cluster::settings;
 use super::failure::{Code, Failure};
 use super::terminal::print;
@@ -8,10 +8,9 @@ use crate::config::Source;
 use crate::daemon::upgrade::preflight;
 use crate::daemon::upgrade::socket::{self, Report, Request};
 use crate::patroni;
-use clap::{Args, Parser as _};
+use clap::Parser as _;
 use primacy_guard::socket::ShortPath;
 use rustix::fs::{Mode, OFlags};
-use std::ffi::OsString;
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -26,21 +25,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The time for the agent's checks and for both handovers, in addition to `--timeout`.
 const WORK_TIMEOUT: Duration = Duration::from_secs(240);
 const REPORT_BYTES_MAX: u64 = 1 << 20;
-
-/// The arguments of `upgrade`.
-#[derive(Debug, Args)]
-pub struct UpgradeArgs {
-    #[command(flatten)]
-    pub cluster: Cluster,
-    /// How long to wait for a clone, rewind, restart, switchover or callback in progress
-    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
-    pub timeout: u32,
-    /// Used by the running agent: check that this executable can replace an agent with the command line after `--`
-    #[arg(long, hide = true)]
-    pub preflight: bool,
-    #[arg(last = true, hide = true, requires = "preflight")]
-    pub agent: Vec<OsString>,
-}
 
 pub async fn run(args: &UpgradeArgs) -> Result<(), Failure> {
     if args.preflight {

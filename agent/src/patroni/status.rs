@@ -201,11 +201,18 @@ pub fn status(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64,
         put("tags", Value::Object(tags));
     }
     put("patroni", json!({"version": VERSION, "scope": settings.scope, "name": settings.name}));
-    let restartable =
-        snapshot.pending_restart.is_some() && node.as_ref().is_some_and(|node| !node.is_restarting);
-    let (version, candidacy) = (env!("CARGO_PKG_VERSION"), candidacy::encode(snapshot));
-    put("primacy", json!({"version": version, "candidacy": candidacy, "restartable": restartable}));
+    let is_idle = node.as_ref().is_some_and(|node| !node.is_restarting);
+    put("primacy", extensions(snapshot, is_idle));
     Value::Object(status)
+}
+
+/// The fields that other agents read. `is_idle` says that no restart is in progress.
+fn extensions(snapshot: &StatusSnapshot, is_idle: bool) -> Value {
+    json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "candidacy": candidacy::encode(snapshot),
+        "restartable": snapshot.pending_restart.is_some() && is_idle,
+    })
 }
 
 fn checksum_summary(status: &ChecksumStatus) -> Value {
