@@ -157,10 +157,14 @@ fn host(text: &str, errors: &mut Errors) -> String {
     match host.parse::<IpAddr>() {
         Ok(address) if !address.is_unspecified() => {}
         Err(_) if is_name => {}
-        Ok(_) | Err(_) => errors.push(format!(
-            "primacy.etcd.address: expected the host name or IP address, without a port, at which other members reach \
-             this host, found {text:?}"
-        )),
+        Ok(_) | Err(_) => {
+            errors.push(format!(
+                "primacy.etcd.address: expected the host name or IP address, without a port, at which other members \
+                 reach this host, found {text:?}"
+            ));
+            // A valid name keeps the keys that default to this one from repeating the error.
+            return "localhost".to_owned();
+        }
     }
     host.to_owned()
 }

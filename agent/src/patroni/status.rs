@@ -212,6 +212,7 @@ fn extensions(snapshot: &StatusSnapshot, is_idle: bool) -> Value {
         "version": env!("CARGO_PKG_VERSION"),
         "candidacy": candidacy::encode(snapshot),
         "restartable": snapshot.pending_restart.is_some() && is_idle,
+        "config_revision": snapshot.pending_revision,
     })
 }
 

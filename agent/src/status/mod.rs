@@ -64,6 +64,8 @@ pub struct StatusSnapshot {
     /// PostgreSQL parameters that need a restart, with their old and new values. JSON null if there are none; `None` until
     /// PostgreSQL has been queried.
     pub pending_restart: Option<Value>,
+    /// The store revision of the dynamic configuration that `pending_restart` reflects.
+    pub pending_revision: i64,
     /// The scheduled restart, until it starts.
     pub scheduled_restart: Option<ScheduledRestart>,
     /// The state of WAL archiving, if it is enabled.

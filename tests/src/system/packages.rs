@@ -31,7 +31,6 @@ const REQUIRED: &[Requirement] = &[
     Requirement { package: "gcc", program: "cc" },
     Requirement { package: "openssl", program: "openssl" },
     Requirement { package: "curl", program: "curl" },
-    Requirement { package: "strace", program: "strace" },
     Requirement { package: "faketime", program: "faketime" },
     Requirement { package: "pgbackrest", program: "pgbackrest" },
     Requirement { package: "pgbouncer", program: "pgbouncer" },
@@ -176,8 +175,11 @@ mod tests {
                 "etcd-client",
                 "iproute2",
                 "util-linux",
+                "strace",
                 "gcc",
                 "openssl",
+                "curl",
+                "faketime",
                 "pgbackrest",
                 "pgbouncer"
             ]

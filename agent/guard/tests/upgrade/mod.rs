@@ -57,6 +57,8 @@ fn the_new_program_keeps_the_deadline_and_the_watchdog() {
     let new = install_guard(&fixture);
     let (mut agent, before) = start_primary(&fixture, 6_000);
     skip_probe(&mut device);
+    // The device gets its timeout before the upgrade, and only pings afterwards.
+    read_until(&mut device, b'\n');
     assert_eq!(upgrade(&mut agent, &new, 1), Ok(before));
     assert_eq!(FileId::of_process(fixture.guard.id()).unwrap(), new.id);
     assert_eq!(fixture.instance().processes().len(), 2);

@@ -16,6 +16,11 @@ pub(super) struct Observation {
     pub statuses: BTreeMap<String, Value>,
 }
 
+/// An agent of an earlier release reports no revision, and cannot be waited for.
+fn is_outdated(status: &Value, revision: i64) -> bool {
+    status["primacy"]["config_revision"].as_i64().is_some_and(|applied| applied < revision)
+}
+
 impl Observation {
     pub async fn read(store: &StoreClient, rest: &Rest) -> Result<Observation, ReadError> {
         let snapshot = Snapshot::read(store).await?;
@@ -39,6 +44,12 @@ impl Observation {
             .borrow()
             .as_ref()
             .is_some_and(|stored| pause::details(&stored.section).is_some())
+    }
+
+    /// A member whose pending parameters do not reflect the current dynamic configuration yet.
+    pub fn outdated_member(&self) -> Option<&str> {
+        let revision = self.snapshot.contents.dynamic.borrow().as_ref()?.revision;
+        self.statuses.iter().find(|(_, status)| is_outdated(status, revision)).map(|(name, _)| name.as_str())
     }
 
     pub fn endpoint(&self, name: &str) -> Option<Endpoint> {
@@ -82,5 +93,18 @@ impl Observation {
             }),
             ..Member::default()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_a_member_with_an_older_revision_is_waited_for() {
+        let with = |applied: i64| json!({"primacy": {"config_revision": applied}});
+        let statuses = [with(6), with(7), with(8), json!({"primacy": {}}), Value::Null];
+        assert_eq!(statuses.map(|status| is_outdated(&status, 7)), [true, false, false, false, false]);
     }
 }

@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// How long the members' pending parameters must stay the same before the first step. Members apply a change of the
-/// configuration at slightly different times, and the order depends on all of them.
+/// How long the members' pending parameters must stay the same before the first step. Members reload their
+/// configuration files at slightly different times, and the order depends on all of them.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// By how much a member's response may come later than the timeout that it was given.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(25);
@@ -104,6 +104,10 @@ impl<'a> Rollout<'a> {
                     match next(&self.cluster(&seen, primary.first().copied(), &standbys)) {
                         Step::Wait(Obstacle::OnHold) => return Ok(steps),
                         Step::Wait(obstacle) => describe(obstacle),
+                        _ if seen.outdated_member().is_some() => {
+                            let name = seen.outdated_member().unwrap_or_default();
+                            format!("{name} has not applied the dynamic configuration")
+                        }
                         _ if steps == 0 && settled.1.elapsed() < SETTLE_TIME => {
                             sleep(POLL_INTERVAL).await;
                             continue;

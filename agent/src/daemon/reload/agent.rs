@@ -108,6 +108,7 @@ impl AgentReloader {
             let _ = jobs.send(Job {
                 trigger,
                 request,
+                revision: *self.status.config_revision.borrow(),
                 file,
                 last_valid_file: self.last_valid_file.clone(),
                 result,

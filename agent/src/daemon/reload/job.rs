@@ -9,6 +9,8 @@ pub struct Job {
     pub(super) trigger: Trigger,
     /// The number of the last reload requested over REST, by which a client finds its result in the event feed.
     pub(super) request: u64,
+    /// The store revision of the last dynamic configuration that the first stage has processed.
+    pub(super) revision: i64,
     /// The configuration file as the first stage read it.
     pub(super) file: Source,
     /// The last version of the file that was valid.

@@ -76,12 +76,12 @@ impl PostgresReloader {
 
     /// Runs until the agent exits.
     pub async fn run(mut self, mut jobs: UnboundedReceiver<Job>) {
-        let mut request = 0;
+        let (mut request, mut revision) = (0, 0);
         let mut last_round = Instant::now();
         loop {
             let (changes, delivery) = match timeout(RETRY_INTERVAL, jobs.recv()).await {
                 Ok(Some(job)) => {
-                    request = job.request;
+                    (request, revision) = (job.request, job.revision);
                     (job.result.clone().unwrap_or_default(), self.process(job).await)
                 }
                 Ok(None) => return,
@@ -92,7 +92,8 @@ impl PostgresReloader {
             // An error means that PostgreSQL is down or busy. The last known value then stays.
             let pending_restart = self.postgres.pending_restart(deadline()).await;
             if let Ok(parameters) = &pending_restart {
-                self.status.lock().pending_restart = Some(parameters.clone());
+                let mut status = self.status.lock();
+                (status.pending_restart, status.pending_revision) = (Some(parameters.clone()), revision);
             }
             self.check_effective_settings().await;
             if let Some(delivery) = delivery {

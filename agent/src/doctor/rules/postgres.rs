@@ -93,7 +93,7 @@ pub(super) fn restart(facts: &Facts) -> Vec<Outcome> {
         }
         Outcome::warning(
             format!("a restart is pending for {}", parameters.join(", ")),
-            "run `primacy restart --pending`",
+            "run `primacy restart --rolling --pending`",
         )
     })
 }
