@@ -26,7 +26,7 @@ pub struct Registration {
     /// The standby's statement.
     #[serde(flatten)]
     pub standby: running::Registration,
-    /// The address of its REST API, which Patroni's member key no longer tells once it has expired.
+    /// The address of its REST API, saved here because Patroni's member key expires.
     pub api_url: String,
 }
 

@@ -156,7 +156,7 @@ impl Supervisor<'_> {
     fn explain(&self, seen: &Observation, obstacle: &Obstacle) -> String {
         if let Some(other) = seen.foreign.first() {
             return format!(
-                "{} belongs to etcd cluster {:x}, not {:x}; correct etcd3.hosts or, if the cluster was created anew, delete \
+                "{} belongs to etcd cluster {:x}, not {:x}; correct etcd3.hosts or, if the cluster was recreated, delete \
                  {} and restart the agent",
                 other.admin.endpoint(),
                 other.status.header.cluster_id,

@@ -96,7 +96,7 @@ impl Supervisor<'_> {
         seen
     }
 
-    /// Saves the member list of an observation with a quorum. `member_id` is the local member, if it is known anew.
+    /// Saves the member list of an observation with a quorum. `member_id` is the local member, if this observation identified it.
     pub fn remember(&mut self, seen: &Observation, member_id: Option<u64>) {
         if seen.view.leader.is_none() {
             return;

@@ -33,7 +33,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The reason to stop etcd.
 enum Stop {
-    /// It is to be started again, or the policy is to decide anew whether it may run.
+    /// The local etcd must be restarted, if the membership policy still allows it to run.
     Restart,
     /// Its cluster has been replaced by that of this member.
     Replaced(Box<Answer>),
