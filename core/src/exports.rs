@@ -12,7 +12,7 @@ pub use crate::protocol::status::Status;
 pub use crate::protocol::timer::Timer;
 pub use crate::state::role::Role;
 pub use crate::types::{
-    Config, ConfigError, DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, OpId, Position,
+    Config, ConfigError, DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, OpId, Options, Position,
     RequestId, Revision, Span, SystemId, Time,
 };
 

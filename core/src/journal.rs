@@ -5,7 +5,7 @@ use crate::node::Node;
 use crate::protocol::event::Event;
 use crate::protocol::input::Input;
 use crate::protocol::instance::PersistentState;
-use crate::types::{Config, Incarnation, Time};
+use crate::types::{Config, Incarnation, Options, Time};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -40,6 +40,15 @@ pub struct ConfigChange {
     pub config: Config,
 }
 
+/// The node's options in a start line or a [`ConfigChange`] line.
+#[derive(serde::Deserialize)]
+#[non_exhaustive]
+pub struct RecordedOptions {
+    /// The defaults if the line has none.
+    #[serde(default)]
+    pub options: Options,
+}
+
 /// The arguments with which an agent created its node.
 #[derive(serde::Deserialize)]
 pub struct Start {
@@ -59,7 +68,7 @@ impl Start {
 }
 
 /// Identifies the core's behaviour. Increase it in a release whose core can react differently to the same inputs.
-pub const CORE_VERSION: u32 = 2;
+pub const CORE_VERSION: u32 = 3;
 
 /// The fields of a start or snapshot line that identify the writer, readable even if the rest of the line is not.
 #[derive(serde::Deserialize)]

@@ -19,7 +19,7 @@ use crate::query::{
 use crate::state::State;
 use crate::state::lease::Lease;
 use crate::state::role::Role;
-use crate::types::{Config, Incarnation, Lsn, Name, Time};
+use crate::types::{Config, Incarnation, Lsn, Name, Options, Time};
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -47,6 +47,13 @@ impl Node {
         self
     }
 
+    /// Sets the [`Options`] of a node that has not handled an input yet.
+    #[must_use]
+    pub fn with_options(mut self, options: Options) -> Node {
+        self.state.settings.set_options(options);
+        self
+    }
+
     /// Processes an input and returns the effects to perform. `now` must never decrease.
     #[must_use]
     pub fn handle(&mut self, now: Time, input: Input) -> Vec<Effect> {
@@ -60,7 +67,13 @@ impl Node {
     /// `demote_lead` and `suspect_after`) until a heartbeat has published a lease that covers them.
     #[must_use]
     pub fn reconfigure(&mut self, now: Time, config: Arc<Config>) -> Vec<Effect> {
-        machine::reconfigure(&mut self.state, now, &config)
+        self.reconfigure_with(now, &config, self.options().clone())
+    }
+
+    /// Like [`reconfigure`](Node::reconfigure), and replaces the [`Options`] in the same step.
+    #[must_use]
+    pub fn reconfigure_with(&mut self, now: Time, config: &Config, options: Options) -> Vec<Effect> {
+        machine::reconfigure(&mut self.state, now, config, options)
     }
 
     /// The next time after `now` at which the node needs [`Input::Wake`], and the reason.
@@ -102,6 +115,11 @@ impl Node {
     /// The settings in effect.
     pub fn config(&self) -> &Config {
         self.state.config()
+    }
+
+    /// The options in effect.
+    pub fn options(&self) -> &Options {
+        self.state.options()
     }
 
     /// The cached records of the store.

@@ -8,11 +8,10 @@ use crate::world::Transition;
 use crate::world::agent::{CONFIG_LABEL, input_label};
 use anyhow::{Context, Result, bail};
 use primacy_core::effect::Effect;
-use primacy_core::journal::{CORE_VERSION, ConfigChange, Header, Line};
-use primacy_core::{Event, Node, Time};
+use primacy_core::journal::{CORE_VERSION, ConfigChange, Header, Line, RecordedOptions};
+use primacy_core::{Event, Node, Options, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
-use std::sync::Arc;
 deprecated_aliases!(journal);
 /// The replay state of one agent process.
 struct AgentReplay {
@@ -67,11 +66,17 @@ impl ReplayReport {
             }
             let invalid = || format!("line {number} is not a journal entry{note}");
             let ConfigKey { config } = serde_json::from_str(line).with_context(invalid)?;
+            let RecordedOptions { options, .. } = serde_json::from_str(line).with_context(invalid)?;
             let before = self.wrong.len();
             if config.is_some() {
-                self.config_change(&mut agent, serde_json::from_str(line).with_context(invalid)?, number);
+                self.config_change(
+                    &mut agent,
+                    serde_json::from_str(line).with_context(invalid)?,
+                    options,
+                    number,
+                );
             } else {
-                self.line(&mut agent, serde_json::from_str(line).with_context(invalid)?, number);
+                self.line(&mut agent, serde_json::from_str(line).with_context(invalid)?, options, number);
             }
             self.wrong[before..].iter_mut().for_each(|difference| difference.push_str(&note));
         }
@@ -94,11 +99,11 @@ impl ReplayReport {
         lines
     }
 
-    fn line(&mut self, agent: &mut Option<AgentReplay>, line: Line, number: u64) {
+    fn line(&mut self, agent: &mut Option<AgentReplay>, line: Line, options: Options, number: u64) {
         if let Some(start) = line.start {
             self.lives += 1;
             *agent = Some(AgentReplay {
-                node: start.node(),
+                node: start.node().with_options(options),
                 started: None,
                 emitted: VecDeque::new(),
                 saw_input: true,
@@ -144,13 +149,19 @@ impl ReplayReport {
         }
     }
 
-    fn config_change(&mut self, agent: &mut Option<AgentReplay>, change: ConfigChange, number: u64) {
+    fn config_change(
+        &mut self,
+        agent: &mut Option<AgentReplay>,
+        change: ConfigChange,
+        options: Options,
+        number: u64,
+    ) {
         let Some(agent) = agent else {
             self.passed_over += 1;
             return;
         };
         let ConfigChange { t: now, config } = change;
-        self.call(agent, now, CONFIG_LABEL, number, |node| node.reconfigure(now, Arc::new(config)));
+        self.call(agent, now, CONFIG_LABEL, number, |node| node.reconfigure_with(now, &config, options));
     }
 
     /// Replays one call into the core, of the input kind `kind`, and queues the events that the journal must show next.
@@ -248,6 +259,7 @@ mod tests {
     use primacy_core::store::View;
     use primacy_core::{Config, Incarnation, Input, Span};
     use serde_json::json;
+    use std::sync::Arc;
 
     /// The journal of a node that finds a foreign data directory, with `extra` appended.
     fn text(extra: Option<&str>) -> String {

@@ -4,7 +4,8 @@ use primacy_core::effect::Reply;
 use primacy_core::instance::{Observation, Operation, OperationResult};
 use primacy_core::store::{Request, Response, WatchEvent};
 use primacy_core::{
-    Command, Config, Epoch, Event, FailsafeGrant, Guard, Input, Node, ProbeResult, RequestId, Span, Time,
+    Command, Config, Epoch, Event, FailsafeGrant, Guard, Input, Node, Options, ProbeResult, RequestId, Span,
+    Time,
 };
 use std::future::{Future, pending};
 use std::sync::Arc;
@@ -70,6 +71,11 @@ pub trait ExternalIo {
     /// Waits for a validated configuration to pass to [`Node::reconfigure`]. By default there is never one.
     fn next_config(&self) -> impl Future<Output = Arc<Config>> {
         pending()
+    }
+    /// The options that belong to the configuration that [`next_config`](ExternalIo::next_config) has just returned. `None`, the
+    /// default, keeps the node's options.
+    fn changed_options(&self) -> Option<Options> {
+        None
     }
     /// Like [`handled`](ExternalIo::handled), for a configuration change. A leader adopts new lease
     /// timings only with its next heartbeat, so [`Node::config`] may still show the old ones.

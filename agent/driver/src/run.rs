@@ -34,7 +34,8 @@ where
                 effects
             }
             Next::Config(config) => {
-                let effects = node.reconfigure(now, config);
+                let options = io.changed_options().unwrap_or_else(|| node.options().clone());
+                let effects = node.reconfigure_with(now, &config, options);
                 io.reconfigured(now, &node);
                 effects
             }

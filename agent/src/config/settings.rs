@@ -13,7 +13,7 @@ use super::time::{DURATION_SYNTAX, parse_duration};
 use super::unsupported::{self, Prevents, Unsupported};
 use super::yaml::{check_unquoted_passwords, read};
 use super::{core_config, environment, known, literals, managed_etcd, raw, storage};
-use primacy_core::{Config, Name};
+use primacy_core::{Config, Name, Options};
 use primacy_guard::watchdog::WatchdogConfig;
 use primacy_postgres::RetentionPolicy;
 use serde_json::{Value, json};
@@ -84,6 +84,11 @@ pub struct Bootstrap {
 }
 
 impl Settings {
+    /// The settings of the failover protocol that are not part of [`core`](Settings::core).
+    pub fn options(&self) -> Options {
+        Options::default()
+    }
+
     /// Treats [warnings](Settings::warnings) as errors, except the `tolerated` ones.
     ///
     /// # Errors

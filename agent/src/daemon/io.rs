@@ -19,7 +19,9 @@ use primacy_core::effect::Reply;
 use primacy_core::event::{Eligibility, NeedsOperator};
 use primacy_core::instance::Op;
 use primacy_core::status::ServiceRole;
-use primacy_core::{Command, Config, Event, FailsafeGrant, Input, Name, Node, ProbeResult, RequestId, Time};
+use primacy_core::{
+    Command, Config, Event, FailsafeGrant, Input, Name, Node, Options, ProbeResult, RequestId, Time,
+};
 use primacy_driver::ExternalIo;
 use primacy_postgres::Timestamp;
 use serde_json::json;
@@ -290,12 +292,16 @@ impl ExternalIo for AgentIo {
         config
     }
 
+    fn changed_options(&self) -> Option<Options> {
+        Some(self.settings.get().options())
+    }
+
     fn reconfigured(&self, now: Time, node: &Node) {
         let Some(ConfigChange { config, applied }) = self.current_change.take() else { return };
         // Record the requested configuration, which a replay of the journal needs, and not `node.config()`,
         // which may still have the previous lease timings.
         if let Some(journal) = &self.journal {
-            journal.config(now, &config);
+            journal.config(now, &config, node.options());
         }
         self.publish(now, node);
         let _ = applied.send(());

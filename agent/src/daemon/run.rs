@@ -207,10 +207,10 @@ fn create_node(
 ) -> anyhow::Result<(Node, Option<Journal>)> {
     let incarnation = Incarnation(random::nonzero_u64()?);
     let state = instance.persistent_state()?;
-    let config = Arc::new(settings.core.clone());
+    let (config, options) = (Arc::new(settings.core.clone()), settings.options());
     let path = run_dir.join("journal.jsonl");
-    let journal = Journal::open(&path, &config, incarnation, &state).inspect_err(|error| {
+    let journal = Journal::open(&path, &config, &options, incarnation, &state).inspect_err(|error| {
         tracing::warn!(path = %path.display(), %error, "could not open the journal; primacy explain will not cover this run");
     });
-    Ok((Node::new(config, incarnation, state).with_peer_queries(true), journal.ok()))
+    Ok((Node::new(config, incarnation, state).with_peer_queries(true).with_options(options), journal.ok()))
 }

@@ -5,7 +5,7 @@ pub mod reader;
 
 use super::writer::NonBlockingWriter;
 use primacy_core::journal::CORE_VERSION;
-use primacy_core::{Config, Event, Incarnation, Input, Node, Time};
+use primacy_core::{Config, Event, Incarnation, Input, Node, Options, Time};
 use primacy_postgres::format;
 use serde_json::json;
 use std::cell::Cell;
@@ -29,6 +29,7 @@ impl Journal {
     pub fn open(
         path: &Path,
         config: &Config,
+        options: &Options,
         boot: Incarnation,
         saved: &impl serde::Serialize,
     ) -> std::io::Result<Journal> {
@@ -39,6 +40,7 @@ impl Journal {
         };
         let mut line = header();
         line["start"] = json!({"boot": boot, "config": config, "saved": saved});
+        line["options"] = json!(options);
         journal.write(&line);
         Ok(journal)
     }
@@ -61,8 +63,8 @@ impl Journal {
     }
 
     /// Records a call of `Node::reconfigure`. It must precede the events that the call produces.
-    pub fn config(&self, now: Time, config: &Config) {
-        self.write(&json!({"t": now, "config": config}));
+    pub fn config(&self, now: Time, config: &Config, options: &Options) {
+        self.write(&json!({"t": now, "config": config, "options": options}));
     }
 
     /// Records an event.
@@ -139,10 +141,16 @@ mod tests {
     fn replay_applies_configuration_changes() {
         let path = std::env::temp_dir().join(format!("primacy-journal-{}.jsonl", std::process::id()));
         let config = |ttl| Config::new("a".into(), Span::secs(ttl));
-        let journal =
-            Journal::open(&path, &config(5), Incarnation(1), &PersistentState::default()).expect("a file");
+        let journal = Journal::open(
+            &path,
+            &config(5),
+            &Options::default(),
+            Incarnation(1),
+            &PersistentState::default(),
+        )
+        .expect("a file");
         journal.write(&json!({"t": 1_000_000, "input": "wake"}));
-        journal.config(Time(11_000_000), &config(30));
+        journal.config(Time(11_000_000), &config(30), &Options::default());
         journal.writer.flush(std::time::Duration::from_secs(20));
         let text = std::fs::read_to_string(&path).expect("the journal");
         std::fs::remove_file(path).expect("removed");

@@ -14,7 +14,7 @@ use crate::protocol::transaction::{Response, WatchEvent};
 use crate::query::{lease, maintenance};
 use crate::state::State;
 use crate::steps;
-use crate::types::{Config, Epoch, OpId, Span, Time};
+use crate::types::{Config, Epoch, OpId, Options, Span, Time};
 use alloc::vec::Vec;
 
 /// More role changes than this for one input indicate a loop.
@@ -27,8 +27,11 @@ pub(crate) fn handle(state: &mut State, now: Time, input: Input) -> Vec<Effect> 
     run(state, now, |state, out| apply(state, out, input))
 }
 
-pub(crate) fn reconfigure(state: &mut State, now: Time, config: &Config) -> Vec<Effect> {
-    run(state, now, |state, _| reconfigure::apply(state, now, config))
+pub(crate) fn reconfigure(state: &mut State, now: Time, config: &Config, options: Options) -> Vec<Effect> {
+    run(state, now, |state, _| {
+        state.settings.set_options(options);
+        reconfigure::apply(state, now, config);
+    })
 }
 
 fn run(state: &mut State, now: Time, input: impl FnOnce(&mut State, &mut Output)) -> Vec<Effect> {

@@ -20,7 +20,7 @@ pub(crate) mod store;
 pub(crate) mod version;
 
 use crate::protocol::instance::{Instance, PersistentState};
-use crate::types::{Config, Incarnation, Name};
+use crate::types::{Config, Incarnation, Name, Options};
 use alloc::sync::Arc;
 
 /// All components of one node.
@@ -76,6 +76,10 @@ impl State {
 
     pub fn config(&self) -> &Config {
         self.settings.config()
+    }
+
+    pub fn options(&self) -> &Options {
+        self.settings.options()
     }
 
     /// This member's name.

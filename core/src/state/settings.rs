@@ -1,7 +1,7 @@
 //! The configuration in effect, and the progress of a change to the lease timings.
 
 use crate::protocol::visitor::StateVisitor;
-use crate::types::{Config, Time};
+use crate::types::{Config, Options, Time};
 use alloc::sync::Arc;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -10,6 +10,8 @@ pub(crate) struct Settings {
     config: Arc<Config>,
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Changes::is_empty"))]
     config_changes: Changes,
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Options::is_default"))]
+    options: Options,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -37,7 +39,15 @@ impl Changes {
 
 impl Settings {
     pub fn new(config: Arc<Config>) -> Settings {
-        Settings { config, config_changes: Changes::default() }
+        Settings { config, config_changes: Changes::default(), options: Options::default() }
+    }
+
+    pub fn options(&self) -> &Options {
+        &self.options
+    }
+
+    pub fn set_options(&mut self, options: Options) {
+        self.options = options;
     }
 
     pub fn config(&self) -> &Config {

@@ -2,6 +2,7 @@
 
 mod config;
 mod ids;
+mod options;
 mod time;
 
 #[cfg(feature = "serde")]
@@ -12,4 +13,5 @@ pub(crate) use ids::epoch_map;
 pub use ids::{
     DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, OpId, Position, RequestId, Revision, SystemId,
 };
+pub use options::Options;
 pub use time::{FOREVER, NEVER, Span, Time};

@@ -4,11 +4,10 @@
 //! core reproduces the recorded events.
 
 use jiff::{SignedDuration, Timestamp};
-use primacy_core::journal::{CORE_VERSION, ConfigChange, Header, Line};
-use primacy_core::{Config, Effect, Event, Node, Span, Time};
+use primacy_core::journal::{CORE_VERSION, ConfigChange, Header, Line, RecordedOptions};
+use primacy_core::{Config, Effect, Event, Node, Options, Span, Time};
 use primacy_postgres::format;
 use serde_json::Value;
-use std::sync::Arc;
 
 /// Without the node's state, this many events from before the requested interval are shown in its place.
 const EARLIER_EVENTS: usize = 8;
@@ -33,7 +32,9 @@ pub fn moment(files: &[(&str, &str)], at: Timestamp, around: SignedDuration) -> 
     let (mut now, mut core) = (Time(0), CORE_VERSION);
     let lines = files.iter().flat_map(|(file, text)| text.lines().zip(1..).map(move |line| (file, line)));
     for (file, (text, number)) in lines {
-        let Some(Parsed { line, config, unknown_event }) = parser.parse(text, file, number) else { continue };
+        let Some(Parsed { line, config, options, unknown_event }) = parser.parse(text, file, number) else {
+            continue;
+        };
         let Some(when) = clock.calendar_time(&line) else { continue };
         if when.duration_since(at) > around {
             break;
@@ -43,7 +44,7 @@ pub fn moment(files: &[(&str, &str)], at: Timestamp, around: SignedDuration) -> 
         if when <= at {
             now = line.t + Span(u64::try_from(at.duration_since(when).as_micros()).unwrap_or_default());
             (moment.covered, core) = (true, parser.core.unwrap_or(CORE_VERSION));
-            replay.apply(line, config);
+            replay.apply(line, config, options);
         }
     }
     moment.state = replay.node.map(|node| (node, now));
@@ -66,6 +67,8 @@ struct Parsed {
     line: Line,
     /// The new configuration, if the line records a change.
     config: Option<Config>,
+    /// The node's options, if the line records a start or a change.
+    options: Options,
     /// The JSON of an event that this release does not know.
     unknown_event: Option<String>,
 }
@@ -77,7 +80,9 @@ fn parse_line(text: &str) -> serde_json::Result<Parsed> {
         line.start.is_none() && line.node.is_none() && line.input.is_none() && line.event.is_none();
     let is_change = is_other && serde_json::from_str::<Value>(text)?.get("config").is_some();
     let change = is_change.then(|| serde_json::from_str::<ConfigChange>(text)).transpose()?;
-    Ok(Parsed { line, config: change.map(|change| change.config), unknown_event: None })
+    let recorded = (is_change || line.start.is_some()).then(|| serde_json::from_str::<RecordedOptions>(text));
+    let options = recorded.transpose()?.map(|recorded| recorded.options).unwrap_or_default();
+    Ok(Parsed { line, config: change.map(|change| change.config), options, unknown_event: None })
 }
 
 #[derive(Default)]
@@ -116,7 +121,12 @@ impl Parser {
             event: None,
             dropped: (!skippable).then_some(1),
         };
-        Some(Parsed { line, config: None, unknown_event: json.get("event").map(Value::to_string) })
+        Some(Parsed {
+            line,
+            config: None,
+            options: Options::default(),
+            unknown_event: json.get("event").map(Value::to_string),
+        })
     }
 }
 
@@ -147,13 +157,15 @@ struct Replay {
 }
 
 impl Replay {
-    fn apply(&mut self, line: Line, config: Option<Config>) {
-        if let Some(node) = line.start.map(|start| start.node()).or(line.node.map(|node| *node)) {
+    fn apply(&mut self, line: Line, config: Option<Config>, options: Options) {
+        if let Some(node) =
+            line.start.map(|start| start.node().with_options(options.clone())).or(line.node.map(|node| *node))
+        {
             *self = Replay { node: Some(node), events: None };
         }
         let effects = match (&mut self.node, line.input, config) {
             (Some(node), Some(input), _) => Some(node.handle(line.t, input)),
-            (Some(node), None, Some(config)) => Some(node.reconfigure(line.t, Arc::new(config))),
+            (Some(node), None, Some(config)) => Some(node.reconfigure_with(line.t, &config, options)),
             _ => None,
         };
         if let Some(effects) = effects {
