@@ -4,6 +4,7 @@
 
 use super::backend::{Backend, Entry, StoreError, Write};
 use crate::config::{Section, patch, pause};
+use primacy_postgres::files;
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
@@ -18,6 +19,12 @@ const STARTUP_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// The name of the local copy in the run directory.
 const COPY_FILE: &str = "dynamic.json";
+
+/// In the run directory: the key prefix of the cluster that [`COPY_FILE`] belongs to.
+const SCOPE_FILE: &str = "dynamic-scope";
+
+/// Patroni's copy, in the data directory.
+const PATRONI_COPY_FILE: &str = "patroni.dynamic.json";
 
 /// The dynamic configuration as read from the store.
 #[derive(Clone, Debug, PartialEq)]
@@ -125,29 +132,62 @@ pub(super) async fn put(
             None => 0,
         },
     };
-    let put = Write::Put(key.clone(), Value::Object(section.clone()).to_string().into_bytes());
+    let put = Write::Put(key.clone(), encode(section));
     store.compare_and_swap(vec![(key, expected)], vec![put], REQUEST_TIMEOUT).await
 }
 
 /// The dynamic configurations that a starting agent can use, in order of preference: the stored one, then the local
-/// copy from its previous run.
-pub async fn at_start(store: &impl Backend, run_dir: &Path) -> Vec<Section> {
+/// copy from its previous run. `has_data` says whether the data directory is initialized.
+pub async fn at_start(store: &impl Backend, run_dir: &Path, has_data: bool) -> Vec<Section> {
     let stored = read(&store.strict(), STARTUP_TIMEOUT).await;
-    let copy =
-        fs::read(run_dir.join(COPY_FILE)).ok().and_then(|text| serde_json::from_slice::<Section>(&text).ok());
-    // `primacy resume` changes only the store, so it could not end a pause that exists only in local copies.
-    let copy = if matches!(stored, Ok(None)) { copy.map(pause::without) } else { copy };
+    let copy = read_copy(&store.paths().prefix, run_dir);
+    let copy = match stored {
+        // The cluster was removed. A new one begins with `bootstrap.dcs`.
+        Ok(None) if !has_data => None,
+        // `primacy resume` changes only the store, so it could not end a pause that exists only in local copies.
+        Ok(None) => copy.map(pause::without),
+        Ok(Some(_)) | Err(_) => copy,
+    };
     stored.ok().flatten().map(|stored| stored.section).into_iter().chain(copy).collect()
 }
 
-/// Saves the configuration in effect to the run directory, for a start while the store is unreachable.
+/// Reads the local copy, unless it belongs to another cluster. Older releases do not record the cluster.
+fn read_copy(prefix: &str, run_dir: &Path) -> Option<Section> {
+    match fs::read(run_dir.join(SCOPE_FILE)) {
+        Ok(owner) if owner == prefix.as_bytes() => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Ok(_) | Err(_) => return None,
+    }
+    serde_json::from_slice(&fs::read(run_dir.join(COPY_FILE)).ok()?).ok()
+}
+
+/// Saves the configuration in effect to the run directory, for a start while the store is unreachable. `prefix`
+/// identifies the cluster.
+///
+/// # Errors
+/// If a file cannot be written.
+pub async fn save_copy(section: &Section, prefix: &str, run_dir: &Path) -> anyhow::Result<()> {
+    files::write(run_dir.join(COPY_FILE), encode(section)).await?;
+    // In this order, a crash cannot attribute the previous cluster's copy to this one.
+    Ok(files::write(run_dir.join(SCOPE_FILE), prefix.into()).await?)
+}
+
+/// Updates Patroni's copy, from which Patroni restores the `config` key if it takes the cluster back. The agent never reads
+/// this file, because a restored backup may contain that of another cluster.
 ///
 /// # Errors
 /// If the file cannot be written.
-pub fn save_copy(section: &Section, run_dir: &Path) -> io::Result<()> {
-    let (path, new) = (run_dir.join(COPY_FILE), run_dir.join("dynamic.json.new"));
-    fs::write(&new, Value::Object(section.clone()).to_string())?;
-    fs::rename(new, path)
+pub async fn save_patroni_copy(section: &Section, data_dir: &Path) -> anyhow::Result<()> {
+    let (path, text) = (data_dir.join(PATRONI_COPY_FILE), encode(section));
+    let existing = path.clone();
+    if tokio::task::spawn_blocking(move || fs::read(existing)).await?.is_ok_and(|existing| existing == text) {
+        return Ok(());
+    }
+    Ok(files::write(path, text).await?)
+}
+
+fn encode(section: &Section) -> Vec<u8> {
+    Value::Object(section.clone()).to_string().into_bytes()
 }
 
 #[cfg(test)]
@@ -190,18 +230,34 @@ mod tests {
         let store = TestStore::start().await;
         let run_dir = std::env::temp_dir().join(format!("dynamic-{}", std::process::id()));
         let client = store.client();
+        let prefix = client.paths().prefix.clone();
         fs::create_dir_all(&run_dir).expect("a directory");
-        assert_eq!(at_start(&client, &run_dir).await, Vec::new());
+        assert_eq!(at_start(&client, &run_dir, true).await, Vec::new());
         let (old, new) = (section(json!({"ttl": 5})), section(json!({"ttl": 6})));
-        save_copy(&old, &run_dir).expect("saved");
+        save_copy(&old, &prefix, &run_dir).await.expect("saved");
         put(&client, &new, None).await.expect("an answer");
-        assert_eq!(at_start(&client, &run_dir).await, [new, old.clone()]);
-        save_copy(&section(json!({"pause": true})), &run_dir).expect("saved");
+        assert_eq!(at_start(&client, &run_dir, true).await, [new, old.clone()]);
+        save_copy(&section(json!({"pause": true})), &prefix, &run_dir).await.expect("saved");
         drop(store);
-        assert_eq!(at_start(&client, &run_dir).await, [section(json!({"pause": true}))]);
+        assert_eq!(at_start(&client, &run_dir, true).await, [section(json!({"pause": true}))]);
         let empty_store = TestStore::start().await;
-        let without_pause = at_start(&empty_store.client(), &run_dir).await;
+        let without_pause = at_start(&empty_store.client(), &run_dir, true).await;
         assert_eq!(without_pause, [section(json!({}))], "a pause that is not in the store cannot be ended");
+        fs::remove_dir_all(run_dir).expect("removed");
+    }
+
+    #[tokio::test]
+    async fn copy_of_another_or_a_removed_cluster_is_not_used() {
+        let store = TestStore::start().await;
+        let run_dir = std::env::temp_dir().join(format!("dynamic-scope-{}", std::process::id()));
+        let (client, copy) = (store.client(), section(json!({"ttl": 5})));
+        fs::create_dir_all(&run_dir).expect("a directory");
+        save_copy(&copy, "/service/other/", &run_dir).await.expect("saved");
+        assert_eq!(at_start(&client, &run_dir, true).await, Vec::new());
+        save_copy(&copy, &client.paths().prefix, &run_dir).await.expect("saved");
+        assert_eq!(at_start(&client, &run_dir, false).await, Vec::new(), "neither data nor a key");
+        fs::remove_file(run_dir.join(SCOPE_FILE)).expect("removed");
+        assert_eq!(at_start(&client, &run_dir, true).await, [copy], "saved by an older release");
         fs::remove_dir_all(run_dir).expect("removed");
     }
 }

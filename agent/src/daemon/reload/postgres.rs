@@ -7,7 +7,7 @@ use crate::config::live::LiveSettings;
 use crate::config::{Section, Source};
 use crate::instance::{desired_config, reload_postgres};
 use crate::status::StatusHandle;
-use crate::store::dynamic_config::save_copy;
+use crate::store::dynamic_config::{save_copy, save_patroni_copy};
 use primacy_postgres::{DesiredConfig, Error, Instant, Postgres};
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -95,10 +95,21 @@ impl PostgresReloader {
                 let mut status = self.status.lock();
                 (status.pending_restart, status.pending_revision) = (Some(parameters.clone()), revision);
             }
+            // While the server is down, a clone or a rewind may be working on the data directory.
+            if pending_restart.is_ok() {
+                self.update_patroni_copy().await;
+            }
             self.check_effective_settings().await;
             if let Some(delivery) = delivery {
                 self.report(request, &changes, &delivery, &pending_restart.unwrap_or_default());
             }
+        }
+    }
+
+    async fn update_patroni_copy(&self) {
+        let Some(dynamic) = &self.dynamic else { return };
+        if let Err(error) = save_patroni_copy(dynamic, &self.settings.get().postgres.data_dir).await {
+            tracing::debug!(%error, "could not update patroni.dynamic.json");
         }
     }
 
@@ -130,7 +141,9 @@ impl PostgresReloader {
             self.dynamic = previous;
             return delivery;
         }
-        if let Some(Err(error)) = self.dynamic.as_ref().map(|dynamic| save_copy(dynamic, &self.run_dir)) {
+        if let Some(dynamic) = &self.dynamic
+            && let Err(error) = save_copy(dynamic, &self.settings.get().prefix, &self.run_dir).await
+        {
             tracing::warn!(%error, "could not save the dynamic configuration; a start without etcd would use an older one");
         }
         if !std::mem::replace(&mut self.confirmed_by_store, true) {
