@@ -148,7 +148,8 @@ pub async fn check_start(store: &impl Backend, settings: &Settings, run_dir: &Pa
             );
         };
         // The agent falls back to this copy if etcd is slow during its start.
-        dynamic_config::save_copy(&dynamic.section, run_dir)
+        dynamic_config::save_copy(&dynamic.section, &settings.prefix, run_dir)
+            .await
             .context("could not save the dynamic configuration")?;
     }
     remove_marker(run_dir)
