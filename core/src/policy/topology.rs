@@ -1,0 +1,148 @@
+//! Decides where each standby gets its WAL: from the leader, from another standby (`replicatefrom`), or only from the
+//! archive (`nostream`).
+//!
+//! The node only decides whose history a standby follows, and when it may receive WAL at all. The path that this WAL takes
+//! is chosen here, from what the members report about themselves. Reports may be stale, so a wrong choice must cost only time.
+
+use crate::types::{DataDirId, Epoch, Lsn, Name};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::fmt;
+
+/// Where a standby gets its WAL.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Upstream {
+    /// It streams from the leader.
+    #[default]
+    Leader,
+    /// It streams from this standby.
+    Member(Name),
+    /// It does not stream, and only restores WAL from the archive.
+    Archive,
+}
+
+/// What a running member reports about itself. Start from [`Default`], which is a member without tags that follows no leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Report {
+    /// Its `replicatefrom` tag.
+    pub replicate_from: Option<Name>,
+    /// It has the `nostream` tag, and a `restore_command` that makes up for it.
+    pub no_stream: bool,
+    /// The epoch that it follows, which implies that its data directory has passed the lineage check for that epoch.
+    pub epoch: Option<Epoch>,
+    /// The upstream that it is configured for.
+    pub upstream: Upstream,
+    /// It is streaming from that upstream or, if that is the archive, running.
+    pub receiving: bool,
+    /// Its data directory.
+    pub data_dir: DataDirId,
+    /// The end of its WAL.
+    pub end: Lsn,
+}
+
+/// The reason why a member's `replicatefrom` tag cannot be obeyed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Problem {
+    /// The tags of these members form a cycle. Each one names the next, and the last names the first.
+    Cycle(Vec<Name>),
+    /// No running member has this name.
+    Missing(Name),
+    /// This member is stopped, has diverged, or receives no WAL of the current epoch.
+    NotFollowing(Name),
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Problem::Cycle(names) => {
+                f.write_str("the replicatefrom tags form a cycle (")?;
+                names.iter().try_for_each(|name| write!(f, "{name} -> "))?;
+                names.iter().take(1).try_for_each(|name| write!(f, "{name}"))?;
+                f.write_str("); remove one of these tags and reload")
+            }
+            Problem::Missing(name) => {
+                write!(f, "tags.replicatefrom: no member named {name} is running; start it, or correct the tag")
+            }
+            Problem::NotFollowing(name) => {
+                write!(f, "tags.replicatefrom: {name} is not receiving WAL from the current leader")
+            }
+        }
+    }
+}
+
+/// The replication tree of one epoch.
+#[derive(Clone, Debug)]
+pub struct Topology {
+    leader: Name,
+    epoch: Epoch,
+    members: BTreeMap<Name, Report>,
+}
+
+impl Topology {
+    /// The tree below `leader`, given the reports of the running members. The leader's own tags have no effect.
+    pub fn new(leader: Name, epoch: Epoch, mut members: BTreeMap<Name, Report>) -> Topology {
+        members.remove(&leader);
+        Topology { leader, epoch, members }
+    }
+
+    /// The upstream that `name` should use now. It is the leader while there is a [`problem`](Self::problem), and for
+    /// the leader itself and unknown members.
+    pub fn upstream(&self, name: &Name) -> Upstream {
+        match self.configured(name) {
+            Upstream::Member(named) if !self.is_following(&named) => Upstream::Leader,
+            upstream => upstream,
+        }
+    }
+
+    /// The upstream that `name` uses whenever that is running and healthy. A cycle still means the leader.
+    pub fn configured(&self, name: &Name) -> Upstream {
+        match self.named_by(name) {
+            _ if self.members.get(name).is_some_and(|report| report.no_stream) => Upstream::Archive,
+            Some(named) if self.cycle(name).is_none() => Upstream::Member(named.clone()),
+            Some(_) | None => Upstream::Leader,
+        }
+    }
+
+    /// Why `name` should stream from the leader although its tag names another standby.
+    pub fn problem(&self, name: &Name) -> Option<Problem> {
+        let named = self.named_by(name)?;
+        match self.cycle(name) {
+            Some(names) => Some(Problem::Cycle(names)),
+            None if !self.members.contains_key(named) => Some(Problem::Missing(named.clone())),
+            None => (!self.is_following(named)).then(|| Problem::NotFollowing(named.clone())),
+        }
+    }
+
+    /// Whether `name` has the `nostream` tag, or is configured to stream from such a member, directly or not.
+    pub fn depends_on_archive(&self, name: &Name) -> bool {
+        let mut chain = core::iter::once(name).chain(self.ancestors(name));
+        chain.any(|name| self.members.get(name).is_some_and(|report| report.no_stream))
+    }
+
+    /// The standby that the tag of `name` refers to. `nostream` overrides the tag.
+    fn named_by(&self, name: &Name) -> Option<&Name> {
+        let report = self.members.get(name).filter(|report| !report.no_stream)?;
+        report.replicate_from.as_ref().filter(|named| **named != self.leader)
+    }
+
+    /// The members between `name` and the leader according to the tags, nearest first. In a cycle some are repeated.
+    fn ancestors(&self, name: &Name) -> impl Iterator<Item = &Name> {
+        core::iter::successors(self.named_by(name), |name| self.named_by(name)).take(self.members.len())
+    }
+
+    /// The cycle that `name` is part of, starting with `name`.
+    fn cycle(&self, name: &Name) -> Option<Vec<Name>> {
+        let others = self.ancestors(name).position(|ancestor| ancestor == name)?;
+        Some(core::iter::once(name).chain(self.ancestors(name).take(others)).cloned().collect())
+    }
+
+    fn is_following(&self, name: &Name) -> bool {
+        self.members.get(name).is_some_and(|report| report.receiving && report.epoch == Some(self.epoch))
+    }
+}
+
+#[cfg(test)]
+mod tests;
