@@ -15,3 +15,4 @@ pub mod schedule;
 pub mod signals;
 pub mod slots;
 pub mod supervision;
+pub mod topology;
