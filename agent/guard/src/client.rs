@@ -6,6 +6,7 @@ use crate::proc::Proc;
 use crate::protocol::{AgentMessage, Command, FORMATS_OPTION, GuardMessage, Response, Upgrade, VERSION};
 use crate::server::{LOG, Options, SOCKET};
 use crate::socket::ShortPath;
+use crate::watchdog::Margin;
 use crate::wire::{Notification, Request, Status};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -69,6 +70,9 @@ struct Shared {
     armed: Option<(u32, u64)>,
     /// The last request for an upgrade.
     upgrade: Option<u64>,
+    /// The watchdog's timing, which every request carries.
+    kill_budget: Option<u64>,
+    margin: Option<Margin>,
 }
 
 fn locked(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
@@ -81,7 +85,6 @@ pub struct Client {
     writer: tokio::sync::Mutex<(OwnedWriteHalf, u64)>,
     shared: Arc<Mutex<Shared>>,
     pid: Option<i32>,
-    kill_budget: Option<u64>,
     reader: tokio::task::JoinHandle<()>,
 }
 
@@ -126,9 +129,15 @@ impl Client {
         let pid = stream.peer_cred().ok().and_then(|peer| peer.pid());
         let (reader, writer) = stream.into_split();
         let (events, receiver) = mpsc::unbounded_channel();
-        let shared = Arc::default();
+        let shared = Arc::new(Mutex::new(Shared { kill_budget, ..Shared::default() }));
         let reader = tokio::spawn(listen(reader, Arc::clone(&shared), events));
-        (Client { writer: tokio::sync::Mutex::new((writer, 0)), shared, pid, kill_budget, reader }, receiver)
+        (Client { writer: tokio::sync::Mutex::new((writer, 0)), shared, pid, reader }, receiver)
+    }
+
+    /// Sets the watchdog's timing for all later requests. `kill_budget` is in microseconds.
+    pub fn set_watchdog_timing(&self, kill_budget: u64, margin: Option<Margin>) {
+        let mut shared = locked(&self.shared);
+        (shared.kill_budget, shared.margin) = (Some(kill_budget), margin);
     }
 
     /// The guard's protocol version; 1 until it has answered.
@@ -218,8 +227,8 @@ impl Client {
             if matches!(request, Command::Upgrade(_)) {
                 locked(&self.shared).upgrade = Some(writer.1);
             }
-            let message =
-                AgentMessage { id: writer.1, request, version: VERSION, kill_budget: self.kill_budget };
+            let Shared { kill_budget, margin, .. } = *locked(&self.shared);
+            let message = AgentMessage { id: writer.1, request, version: VERSION, kill_budget, margin };
             let mut line = serde_json::to_vec(&message).map_err(|_| Error::Gone)?;
             line.push(b'\n');
             locked(&self.shared).waiting.insert(message.id, (Instant::now(), sender));

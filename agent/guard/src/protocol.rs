@@ -4,6 +4,7 @@
 //! version may therefore add fields freely, and sends a new request only to a guard that has announced support for it.
 
 use crate::exec::Executable;
+use crate::watchdog::Margin;
 use crate::wire::{Notification, Request, Status};
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +33,9 @@ pub(crate) struct AgentMessage {
     /// configuration may have changed since the guard started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kill_budget: Option<u64>,
+    /// The watchdog's safety margin, which follows the configuration as well.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub margin: Option<Margin>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -489,6 +489,7 @@ impl Guard {
             if let Some(budget) = message.kill_budget {
                 self.watchdog.set_kill_budget(budget);
             }
+            self.watchdog.note_agent(message.margin);
             if let Some(reply) = self.handle(message.id, message.request) {
                 self.send(&GuardMessage::Answer(message.id, reply));
             }

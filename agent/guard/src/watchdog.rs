@@ -5,18 +5,22 @@
 //! host is reset when the lease expires. The kill deadline comes earlier, so normally PostgreSQL is gone by
 //! then and the device is disabled.
 //!
+//! With a [`Margin`], the reset is due earlier, one shorter timeout after the last renewal. Shortly before that, a guard that is
+//! still running postpones it to the lease deadline, so a margin never resets a host on which fencing works.
+//!
 //! A separate thread owns the device, so that a hung driver cannot keep the guard from killing PostgreSQL.
+
+mod device;
 
 use crate::clock::now_us;
 use crate::exec::adopt;
 use crate::log;
-use rustix::fs::Access;
+use device::{Device, Unusable, is_late, too_slow};
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::fs::File;
+use std::io;
 use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
@@ -24,20 +28,14 @@ use std::time::Duration;
 #[allow(deprecated)]
 pub use crate::compat::Wish;
 
-/// `WDIOC_SETTIMEOUT` from `linux/watchdog.h`: sets the timeout in seconds and returns the value that the
-/// device accepted.
-const SET_TIMEOUT: libc::Ioctl = 0xc004_5706_u32 as libc::Ioctl;
-/// `WDIOC_GETTIMEOUT`: reads the timeout of a device that does not allow setting it.
-const GET_TIMEOUT: libc::Ioctl = 0x8004_5707_u32 as libc::Ioctl;
-
-/// The interval between two pings.
-const PING_INTERVAL: Duration = Duration::from_millis(200);
-/// The thread wakes up this long before the last moment at which a ping is allowed.
-const WAKEUP_MARGIN: Duration = Duration::from_millis(10);
 /// The longest time that the guard waits for the device. The agent is waiting for a reply meanwhile.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(350);
 /// The time limit for testing a device.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// An agent that [is monitored](Margin::monitors_agent) sends a request at least this often.
+pub const AGENT_INTERVAL: Duration = Duration::from_secs(1);
+/// A monitored agent counts as running for this many microseconds after a request.
+const AGENT_TIMEOUT_US: u64 = 2_000_000;
 /// The prefix of the guard's reply when it rejects a request because the watchdog is unusable. Agents match
 /// this text, so it is part of the protocol.
 pub const MISSING: &str = "no watchdog";
@@ -55,6 +53,23 @@ pub struct WatchdogConfig {
     pub required: bool,
 }
 
+/// Makes the watchdog reset an unresponsive host some time before the lease deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Margin {
+    /// The time from a renewal to the early reset, in seconds. It has no effect unless it is shorter than the lease.
+    pub timeout: u64,
+    /// Whether the reset is postponed only while the agent runs too. The host is then also reset for a frozen or dead agent.
+    pub monitors_agent: bool,
+}
+
+impl Margin {
+    /// A margin with these fields.
+    pub fn new(timeout: u64, monitors_agent: bool) -> Margin {
+        Margin { timeout, monitors_agent }
+    }
+}
+
 impl WatchdogConfig {
     /// Tests the device by opening and disabling it.
     ///
@@ -68,8 +83,8 @@ impl WatchdogConfig {
         let config = self.clone();
         // Use a thread, so that a hung driver does not block the caller.
         let spawned = std::thread::Builder::new().spawn(move || {
-            let opened = Device::open(&config, now_us() + config.authority);
-            let result = opened.map(|mut device| disable(&mut device.file));
+            let opened = Device::open(&config.device, config.authority, now_us() + config.authority, None);
+            let result = opened.map(|mut device| device.disable());
             // The caller may have timed out and dropped the receiver.
             let _ = sender.send(result.map_err(|(Unusable::Late(reason) | Unusable::Never(reason))| reason));
         });
@@ -104,6 +119,9 @@ struct Channel {
 struct Shared {
     /// When the host must be reset, in microseconds since boot; `None` if the device must be disabled.
     reset_at: Option<u64>,
+    margin: Option<Margin>,
+    /// When the agent last sent a request, in microseconds since boot.
+    agent_seen: u64,
     /// The number of requests that the guard has made.
     requested: u64,
     /// The number of requests that the thread has completed. `state` is the result of the last one.
@@ -219,6 +237,12 @@ impl Watchdog {
         }
     }
 
+    /// Records that the agent is running, and the margin that it wants from the next renewal on.
+    pub(crate) fn note_agent(&self, margin: Option<Margin>) {
+        let mut shared = self.channel.shared();
+        (shared.margin, shared.agent_seen) = (margin, now_us());
+    }
+
     /// Whether the thread has completed all requests.
     pub(crate) fn is_settled(&self) -> bool {
         let shared = self.channel.shared();
@@ -239,6 +263,12 @@ impl Watchdog {
 }
 
 impl Shared {
+    /// Whether an early reset may be postponed to the lease deadline.
+    fn may_postpone(&self) -> bool {
+        self.margin.is_none_or(|margin| !margin.monitors_agent)
+            || now_us() < self.agent_seen + AGENT_TIMEOUT_US
+    }
+
     /// Requests that the device be disabled. Returns true, which makes the caller wait for the thread.
     fn close(&mut self) -> bool {
         (self.reset_at, self.state) = (None, State::Off);
@@ -276,28 +306,33 @@ impl Channel {
             let pause = device.as_ref().map_or(Duration::MAX, Device::pause);
             let idle = |shared: &mut Shared| shared.requested == done;
             let waited = self.changed.wait_timeout_while(self.shared(), pause, idle);
-            let (reset_at, requested) = {
+            let (reset_at, requested, early, may_postpone) = {
                 let (shared, _) = waited.unwrap_or_else(PoisonError::into_inner);
-                (shared.reset_at, shared.requested)
+                (
+                    shared.reset_at,
+                    shared.requested,
+                    shared.margin.map(|margin| margin.timeout),
+                    shared.may_postpone(),
+                )
             };
             match (reset_at, &mut device) {
-                (Some(_), Some(open)) if requested == done => open.ping(),
+                (Some(_), Some(open)) if requested == done => open.maintain(may_postpone),
                 (Some(reset_at), Some(open)) => {
-                    open.extend(reset_at);
-                    if !open.is_in_time() && !is_late(config, reset_at) {
+                    open.extend(reset_at, early);
+                    if !open.is_in_time() && !is_late(config.authority, reset_at) {
                         // The device's timeout exceeds a whole lease, for example because `ttl` was lowered.
                         // No further ping would be allowed, so disable the device before it resets the host.
-                        disable(&mut open.file);
+                        open.disable();
                         (device, state) = (None, State::failed(too_slow(&config.device)));
                     }
                 }
                 (Some(reset_at), None) if !matches!(state, State::Failed(_)) => {
-                    (device, state) = open(config, reset_at);
+                    (device, state) = open(config, reset_at, early);
                 }
                 (Some(_), None) => {}
                 (None, open) => {
                     match open.take() {
-                        Some(mut open) => disable(&mut open.file),
+                        Some(mut open) => open.disable(),
                         // Ignore errors: a device that cannot be opened cannot have been left running.
                         None if leftover => drop(config.probe()),
                         None => {}
@@ -318,166 +353,11 @@ impl Channel {
     }
 }
 
-fn open(config: &WatchdogConfig, reset_at: u64) -> (Option<Device>, State) {
-    match Device::open(config, reset_at) {
+fn open(config: &WatchdogConfig, reset_at: u64, early: Option<u64>) -> (Option<Device>, State) {
+    match Device::open(&config.device, config.authority, reset_at, early) {
         Ok(device) => (Some(device), State::On),
         Err(Unusable::Late(reason)) => (None, State::Late(reason)),
         Err(Unusable::Never(reason)) => (None, State::failed(reason)),
-    }
-}
-
-/// Whether the remaining lease is more than a second shorter than a freshly renewed one.
-fn is_late(config: &WatchdogConfig, reset_at: u64) -> bool {
-    reset_at.saturating_sub(now_us()) + 1_000_000 < config.authority
-}
-
-fn too_slow(device: &Path) -> String {
-    format!("the minimum timeout of {} is longer than the lease; increase ttl", device.display())
-}
-
-/// The reason why the device cannot be used.
-enum Unusable {
-    /// The remaining lease is shorter than the device's minimum timeout. A renewal resolves this.
-    Late(String),
-    /// The device cannot be used at all.
-    Never(String),
-}
-
-/// An open watchdog device. Closing it without the magic character `V` resets the host.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Device<F = File> {
-    file: F,
-    /// The device's timeout in microseconds.
-    timeout: u64,
-    /// When the host is reset unless the device is disabled first, in microseconds since boot.
-    reset_at: u64,
-    /// Whether the device rounds timeouts up. Its timeout is then never increased again.
-    coarse: bool,
-}
-
-impl<F> Device<F> {
-    /// The same device, with another handle to its file.
-    fn with<G>(&self, file: G) -> Device<G> {
-        Device { file, timeout: self.timeout, reset_at: self.reset_at, coarse: self.coarse }
-    }
-}
-
-impl Device {
-    /// Opens the device. From then on the host is reset at `reset_at`, unless that time is extended.
-    fn open(config: &WatchdogConfig, reset_at: u64) -> Result<Device, Unusable> {
-        usable(&config.device).map_err(Unusable::Never)?;
-        let name = config.device.display();
-        let file = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(&config.device);
-        let file = file.map_err(|reason| Unusable::Never(format!("could not open {name}: {reason}")))?;
-        let mut opened = Device { file, timeout: u64::MAX, reset_at, coarse: false };
-        opened.extend(reset_at);
-        if !opened.is_in_time() {
-            disable(&mut opened.file);
-            return Err(if is_late(config, reset_at) {
-                Unusable::Late(format!("the minimum timeout of {name} is longer than the remaining lease"))
-            } else {
-                Unusable::Never(too_slow(&config.device))
-            });
-        }
-        Ok(opened)
-    }
-
-    /// Postpones the reset.
-    ///
-    /// The device's timeout is set to the remaining whole seconds, so only a stall of that length resets a
-    /// host whose lease is still valid. If the device rejects the new timeout, it keeps the previous one.
-    fn extend(&mut self, reset_at: u64) {
-        self.reset_at = self.reset_at.max(reset_at);
-        let seconds = self.reset_at.saturating_sub(now_us()) / 1_000_000;
-        let wanted = seconds.saturating_mul(1_000_000);
-        if seconds > 0 && (wanted < self.timeout || wanted > self.timeout && !self.coarse) {
-            let before = self.timeout;
-            self.set_timeout(seconds);
-            if before < self.timeout && !self.is_in_time() {
-                self.coarse = true;
-                self.set_timeout(before / 1_000_000);
-            }
-        }
-        self.ping();
-    }
-
-    fn set_timeout(&mut self, seconds: u64) {
-        if let Ok(taken) = set_timeout(&mut self.file, seconds) {
-            self.timeout = taken.saturating_mul(1_000_000);
-        }
-    }
-
-    /// Whether a ping now would still reset the host no later than the lease deadline.
-    fn is_in_time(&self) -> bool {
-        now_us().saturating_add(self.timeout) <= self.reset_at
-    }
-
-    /// Pings the device, unless that would postpone the reset beyond the lease deadline.
-    fn ping(&mut self) {
-        if self.is_in_time() {
-            // If the write fails, the host is reset slightly early, which is safe.
-            let _ = self.file.write_all(b"1");
-        }
-    }
-
-    /// The time until the next ping.
-    fn pause(&self) -> Duration {
-        match Duration::from_micros(self.reset_at.saturating_sub(self.timeout.saturating_add(now_us()))) {
-            // No further ping is allowed until the lease is renewed.
-            Duration::ZERO => Duration::MAX,
-            last => PING_INTERVAL.min(last.saturating_sub(WAKEUP_MARGIN)).max(Duration::from_millis(1)),
-        }
-    }
-}
-
-/// Checks, without opening it, that the device exists, is writable and can be disabled again.
-fn usable(device: &Path) -> Result<(), String> {
-    let name = device.display();
-    let kind = fs::metadata(device).map_err(|reason| format!("{name}: {reason}"))?.file_type();
-    if !kind.is_char_device() && !kind.is_fifo() {
-        return Err(format!("{name} is not a character device"));
-    }
-    rustix::fs::access(device, Access::WRITE_OK)
-        .map_err(|reason| format!("cannot write to {name}: {reason}"))?;
-    match nowayout(device) {
-        _ if kind.is_fifo() => Ok(()),
-        Some(0) => Ok(()),
-        Some(_) => Err(format!("{name} cannot be disabled once opened; load its driver with nowayout=0")),
-        None => Err(format!(
-            "cannot tell whether {name} can be disabled: /sys/class/watchdog has no nowayout file for it"
-        )),
-    }
-}
-
-/// The device's `nowayout` flag from sysfs. Nonzero means that it cannot be disabled once opened.
-fn nowayout(device: &Path) -> Option<u8> {
-    let path = fs::canonicalize(device).ok()?;
-    let name = path.file_name()?.to_str()?;
-    let name = if name == "watchdog" { "watchdog0" } else { name };
-    fs::read_to_string(format!("/sys/class/watchdog/{name}/nowayout")).ok()?.trim().parse().ok()
-}
-
-/// Sets the device's timeout and returns the value in effect, in seconds.
-fn set_timeout(device: &mut File, seconds: u64) -> std::io::Result<u64> {
-    if !device.metadata()?.file_type().is_char_device() {
-        // A FIFO stands in for the device in tests, with the same text protocol as Patroni's testing driver.
-        writeln!(device, "Ctimeout={seconds}")?;
-        return Ok(seconds);
-    }
-    let mut requested = libc::c_int::try_from(seconds).unwrap_or(libc::c_int::MAX);
-    for call in [SET_TIMEOUT, GET_TIMEOUT] {
-        // SAFETY: both calls read or write one int, which lives as long as the call.
-        if unsafe { libc::ioctl(device.as_raw_fd(), call, &raw mut requested) } == 0 {
-            return Ok(u64::try_from(requested).unwrap_or(u64::MAX));
-        }
-    }
-    Err(std::io::Error::last_os_error())
-}
-
-/// Writes the magic character `V`, after which the device can be closed without a reset.
-fn disable(device: &mut File) {
-    if let Err(reason) = device.write_all(b"V") {
-        log::emit(&format!("could not disable the watchdog, so it will reset this host: {reason}"));
     }
 }
 

@@ -34,7 +34,7 @@ pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
         }
         let (code, text) =
             control::switchover::execute(&api.status, leader.as_deref(), Some(&candidate)).await;
-        return Ok(ApiResponse::text(code, text.replace("Successfully switched", "Successfully failed")));
+        return Ok(ApiResponse::text(code, reword(&text, &body)));
     }
     if candidate != api.settings.get().name.as_str() {
         return Err(refer_to_candidate(&api.directory, &candidate));
@@ -49,6 +49,16 @@ pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
         response.body = format!("failover is not possible: {candidate} cannot be promoted: {obstacle}");
     }
     Ok(response)
+}
+
+/// Turns the outcome of a switchover into that of a failover. Clients written for Patroni compare the refusal as a whole, so its
+/// reason is kept only for requests with Primacy's `consent` field.
+fn reword(outcome: &str, body: &[u8]) -> String {
+    const NO_CANDIDATE: &str = "failover is not possible: no good candidates have been found";
+    let text = outcome.replace("Successfully switched", "Successfully failed");
+    let text = text.replace("switchover is not possible", "failover is not possible");
+    let wants_reason = serde_json::from_slice::<Value>(body).is_ok_and(|body| body.get("consent").is_some());
+    if text.starts_with(NO_CANDIDATE) && !wants_reason { NO_CANDIDATE.to_owned() } else { text }
 }
 
 /// Whether the body names the current leader. Such a request is a switchover, which fails if another member is the leader.
@@ -184,6 +194,15 @@ mod tests {
             "Failover could be performed only to a specific candidate"
         );
         assert_eq!(bad_request("["), "expected a JSON object");
+    }
+
+    #[test]
+    fn a_refusal_has_its_reason_only_for_primacy_clients() {
+        let refusal = "switchover is not possible: no good candidates have been found (why)";
+        let plain = "failover is not possible: no good candidates have been found";
+        assert_eq!(reword(refusal, br#"{"candidate": "b"}"#), plain);
+        assert_eq!(reword(refusal, br#"{"candidate": "b", "consent": false}"#), format!("{plain} (why)"));
+        assert_eq!(reword("Successfully switched over to b", b"{}"), "Successfully failed over to b");
     }
 
     #[test]

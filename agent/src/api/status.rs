@@ -5,12 +5,25 @@
 use super::response::ApiResponse;
 use super::state::Api;
 use crate::host::clock::now;
+use crate::host::process::has_exited;
 use crate::patroni;
 use crate::status::StatusSnapshot;
 use axum::extract::State;
 use axum::http::StatusCode;
 use primacy_core::Time;
+use primacy_core::status::PostgresState;
 use serde_json::Value;
+
+/// A copy of the shared state that already shows an exit of the postmaster. The probe after an exit reads the data directory,
+/// which can take seconds, and load balancers must not send clients to this member meanwhile.
+pub(super) fn snapshot(api: &Api) -> StatusSnapshot {
+    let mut snapshot = api.status.lock().clone();
+    if snapshot.details.postmaster.is_some_and(has_exited) {
+        snapshot.activity.get_or_insert(PostgresState::Stopped.as_str());
+        snapshot.details.rejects_connections = true;
+    }
+    snapshot
+}
 
 /// Builds the status document, which is also the body of every health check.
 pub(super) fn document(api: &Api, snapshot: &StatusSnapshot, now: Time) -> Value {
@@ -19,8 +32,7 @@ pub(super) fn document(api: &Api, snapshot: &StatusSnapshot, now: Time) -> Value
 }
 
 pub(super) async fn patroni(State(api): State<Api>) -> ApiResponse {
-    let snapshot = api.status.lock().clone();
-    ApiResponse::json(StatusCode::OK, &document(&api, &snapshot, now()))
+    ApiResponse::json(StatusCode::OK, &document(&api, &snapshot(&api), now()))
 }
 
 pub(super) async fn cluster(State(api): State<Api>) -> ApiResponse {
@@ -42,8 +54,30 @@ pub(super) async fn history(State(api): State<Api>) -> ApiResponse {
 }
 
 pub(super) async fn metrics(State(api): State<Api>) -> ApiResponse {
-    let snapshot = api.status.lock().clone();
+    let snapshot = snapshot(&api);
     let last_contact = api.directory.lock().last_contact;
     let body = patroni::metrics(&snapshot, &api.settings.get(), last_contact, now());
     ApiResponse { code: StatusCode::OK, content_type: "text/plain; version=0.0.4; charset=utf-8", body }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::state::test_api;
+    use std::process::Command;
+
+    #[test]
+    fn an_exit_of_the_postmaster_shows_before_the_next_probe() {
+        let (api, mut postmaster) =
+            (test_api(""), Command::new("sleep").arg("60").spawn().expect("a process"));
+        api.status.lock().details.postmaster = Some(postmaster.id().cast_signed());
+        let seen = || {
+            let snapshot = snapshot(&api);
+            (document(&api, &snapshot, now())["state"] == "stopped", snapshot.details.rejects_connections)
+        };
+        assert_eq!(seen(), (false, false));
+        postmaster.kill().expect("killed");
+        postmaster.wait().expect("reaped");
+        assert_eq!(seen(), (true, true));
+    }
 }

@@ -18,6 +18,9 @@ const HEALTH_AGE_MAX: Duration = Duration::from_secs(3_600);
 /// The lower bound of `primary_stop_timeout`. With less, every stop would end in a kill and a crash recovery.
 const STOP_SECONDS_MIN: u64 = 5;
 
+/// The lower bound of `retry_timeout`, as in Patroni. It leaves time for several requests.
+const RETRY_SECONDS_MIN: u64 = 3;
+
 const SECONDS_PER_DAY: u64 = 86_400;
 
 pub(super) fn config(name: &str, file: &raw::File, errors: &mut Errors) -> Config {
@@ -32,6 +35,11 @@ pub(super) fn config(name: &str, file: &raw::File, errors: &mut Errors) -> Confi
     }
     timing::apply(&mut core, file.primacy.kill_budget.as_deref(), errors);
     core
+}
+
+/// The value of [`Options::retry_timeout`](primacy_core::Options::retry_timeout).
+pub(super) fn retry_timeout(dcs: &raw::Dcs) -> Option<Span> {
+    dcs.retry_timeout.map(|seconds| Span::secs(seconds.clamp(RETRY_SECONDS_MIN, TTL_SECONDS_MAX)))
 }
 
 fn from_dynamic(name: &str, dcs: &raw::Dcs, tags: &raw::Tags, errors: &mut Errors) -> Config {

@@ -4,8 +4,8 @@ use super::output::Output;
 use super::{demote, operation, restart};
 use crate::protocol::event::Event;
 use crate::protocol::operation::Op;
-use crate::protocol::records::{Refusal, Switchover};
-use crate::query::{maintenance, replication, switchover};
+use crate::protocol::records::{Record, Refusal, Switchover};
+use crate::query::{heartbeat, maintenance, replication, switchover};
 use crate::state::State;
 use crate::state::role::DemotionReason;
 use crate::types::{Name, Span, Time};
@@ -84,7 +84,7 @@ pub(crate) fn on_checkpoint(state: &mut State, out: &mut Output) {
     }
     let Some(target) = target else {
         // In maintenance mode PostgreSQL keeps running without its agent.
-        if exiting && !maintenance::will_be_unfenced(state) {
+        if exiting && !maintenance::will_be_unfenced(state) && !lists_new_standby(state, out.now) {
             demote::begin(state, out, DemotionReason::Exit);
         }
         return;
@@ -98,6 +98,15 @@ pub(crate) fn on_checkpoint(state: &mut State, out: &mut Output) {
         }
         _ => hand_over(state, out, target),
     }
+}
+
+/// Whether the heartbeat that is about to be sent makes another asynchronous standby electable. A demotion would cancel that
+/// write, so an exiting leader repeats its checkpoint first. It does not wait for the outcome.
+fn lists_new_standby(state: &State, now: Time) -> bool {
+    let is_new = |name: &Name| state.store.quorum().is_some_and(|stored| !stored.members.contains_key(name));
+    let adds = |record: &Record| matches!(record, Record::Rule(record) if record.quorum.acks == 0 && record.quorum.members.keys().any(is_new));
+    let can_send = state.lease.in_flight().is_none() && !state.store.is_backing_off(now);
+    can_send && heartbeat::due_records(state, now).iter().any(adds)
 }
 
 pub(crate) fn hand_over(state: &mut State, out: &mut Output, target: Name) {

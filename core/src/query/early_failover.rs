@@ -87,8 +87,7 @@ pub(crate) fn heartbeat_interval(state: &State) -> Span {
 pub(crate) fn failsafe_request(state: &State, now: Time) -> Option<FailsafeRequest> {
     let lease = state.lease.get().filter(|_| state.role.is_primary())?;
     let useful = state.config().failsafe || is_replaceable(state);
-    // Slightly longer than the heartbeat interval, so that no request is sent in normal operation.
-    let interval = Span(heartbeat_interval(state).0 * 5 / 4);
+    let interval = failsafe::request_interval(state, heartbeat_interval(state));
     // Turning synchronous mode on can shorten the heartbeat interval. Count from that moment at the earliest,
     // so that the last heartbeat before it does not appear overdue.
     let since = lease::confirmed_at(state)?.max(state.settings.synchronous_since().unwrap_or_default());

@@ -10,8 +10,11 @@
 use super::{lease, replication};
 use crate::protocol::quorum::Quorum;
 use crate::state::State;
-use crate::types::{DataDirId, Epoch, Name, Nonce, Span, Time};
+use crate::types::{DataDirId, Epoch, NEVER, Name, Nonce, Span, Time};
 use alloc::vec::Vec;
+
+/// A leader that needs no grants enters failsafe mode when a heartbeat has been unanswered for this long, or has timed out.
+const HEARTBEAT_OVERDUE: Span = Span::secs(2);
 
 /// Whether the lease was last extended by grants rather than by a heartbeat.
 pub(crate) fn is_active(state: &State) -> bool {
@@ -40,6 +43,34 @@ pub(crate) fn covered_since(state: &State, now: Time) -> Option<Time> {
     };
     let each = lease.unconfirmed_quorums().chain([stored]).map(covered);
     each.min().flatten().filter(|_| state.store.active_epoch() == lease.epoch)
+}
+
+fn needs_grants(state: &State) -> bool {
+    covered_since(state, NEVER) != Some(NEVER)
+}
+
+/// The time at which a leader without electable standbys enters failsafe mode, unless its heartbeat is answered. With a long TTL
+/// this is earlier than the heartbeat's timeout, and about when other leaders ask for grants.
+pub(crate) fn entry_without_grants(state: &State) -> Option<Time> {
+    let overdue = state.lease.in_flight()?.sent + HEARTBEAT_OVERDUE;
+    let applies = state.config().failsafe && state.config().store_patience > HEARTBEAT_OVERDUE;
+    (applies && !is_active(state) && !needs_grants(state)).then_some(overdue)
+}
+
+/// The time after which the leader asks a member to renew its grant, given the heartbeat interval. It is slightly longer than
+/// that interval, so that no request is sent in normal operation.
+pub(crate) fn request_interval(state: &State, heartbeat_interval: Span) -> Span {
+    let interval = Span(heartbeat_interval.0 * 5 / 4);
+    state.options().retry_timeout.filter(|_| is_active(state)).map_or(interval, |limit| interval.min(limit))
+}
+
+/// The time at which a leader in failsafe mode demotes itself, because the renewal of a grant that it needs has been failing for
+/// `retry_timeout`. This limits the writes that an isolated primary accepts and that a failover may discard.
+pub(crate) fn retry_deadline(state: &State) -> Option<Time> {
+    let timeout =
+        state.options().retry_timeout.filter(|_| is_active(state) && state.lease.has_unconfirmed())?;
+    let since = lease::confirmed_at(state).filter(|_| needs_grants(state))?;
+    Some(since + request_interval(state, state.config().beat_every) + timeout)
 }
 
 /// Whether this member may grant a request. The nonce shows that the sender leads that epoch.

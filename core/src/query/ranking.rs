@@ -7,6 +7,7 @@ use crate::protocol::view::Versioned;
 use crate::state::State;
 use crate::state::role::Candidate;
 use crate::types::{DataDirId, Name, Position, Revision, Span, Time};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
@@ -89,6 +90,22 @@ pub(crate) fn turn(state: &State, candidate: &Candidate) -> Time {
         candidate.since() + delay
     } else {
         candidate.since() + state.config().election_window + delay
+    }
+}
+
+/// How long after a clean release a standby that has all WAL waits before it claims the lease. The named `successor` goes first,
+/// and the other members follow in order of priority. The wait ends before any member that lacks WAL may start an election.
+pub(crate) fn handover_delay(state: &State, successor: Option<&Name>) -> Span {
+    let (turn, own) = (state.config().handover_patience, state.config().priority);
+    let others = other_electable(state)
+        .filter(|(name, data_dir)| Some(*name) != successor && !state.store.was_recloned(name, **data_dir));
+    let priorities = others.filter_map(|(name, _)| Some(state.store.member(name)?.priority));
+    let higher = priorities.filter(|priority| *priority > own).collect::<BTreeSet<_>>().len().min(2) as u64;
+    match successor {
+        None => turn.times(higher),
+        Some(name) if name == state.me() => Span::ZERO,
+        // All of them must fit into one turn, because the old leader takes the lease back after the second.
+        Some(_) => turn + Span(turn.0 * higher / 3),
     }
 }
 

@@ -19,7 +19,8 @@ pub(crate) fn is_under_way(state: &State) -> bool {
         || request(state).is_some_and(|request| target(state, request.to.as_ref()).is_ok())
 }
 
-/// The named member if it is a valid target, or else the best standby if none is named.
+/// The named member if it is a valid target, or else the best standby if none is named. Priority ranks above the WAL position,
+/// because the shutdown sends every valid target the rest of the WAL.
 pub(crate) fn target(state: &State, wanted: Option<&Name>) -> Result<Name, Refusal> {
     let Instance::Primary { data, followers, .. } = state.instance() else {
         return Err(Refusal::NoCandidate);
@@ -32,7 +33,7 @@ pub(crate) fn target(state: &State, wanted: Option<&Name>) -> Result<Name, Refus
     let valid = followers.iter().filter(|(name, flushed)| check_target(state, name, **flushed, end).is_ok());
     let best = valid.min_by_key(|(name, flushed)| {
         let priority = state.store.member(name).map_or(0, |member| member.priority);
-        (Reverse(**flushed), Reverse(priority), (*name).clone())
+        (Reverse(priority), Reverse(**flushed), (*name).clone())
     });
     best.map(|(name, _)| name.clone()).ok_or(Refusal::NoCandidate)
 }

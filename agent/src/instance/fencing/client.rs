@@ -1,17 +1,19 @@
 //! The agent's connection to the guard, the separate process that runs PostgreSQL and kills it when the lease
 //! expires.
 
+use crate::config::WatchdogPolicy;
 use crate::host::clock::{instant, now};
-use primacy_core::{Epoch, Guard, Span, Time};
+use primacy_core::{Config, Epoch, Guard, Time};
 use primacy_guard::client::{Client, Error, Event, Location};
 use primacy_guard::kill::Instance as Processes;
 use primacy_guard::proc::Proc;
+use primacy_guard::watchdog::{AGENT_INTERVAL, Margin};
 use primacy_guard::wire::{KillReason, Notification, Request, Start, Status};
 use primacy_guard::{cgroup, protocol, watchdog};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, getpid, kill_process, pidfd_open, pidfd_send_signal};
 use std::cell::{Cell, RefCell};
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -33,6 +35,10 @@ const EXIT_POLL: Duration = Duration::from_millis(20);
 pub struct GuardClient {
     /// How to find or start the guard. The watchdog timing in it follows the configuration.
     location: RefCell<Rc<Location>>,
+    /// The watchdog's safety margin for the lease timings in effect.
+    margin: Cell<Option<Margin>>,
+    /// When a guard that monitors this agent is due its next request.
+    next_keepalive: Cell<Instant>,
     /// Opened at startup, so that PostgreSQL can still be killed when the agent has run out of file
     /// descriptors.
     proc: Arc<Proc>,
@@ -64,6 +70,8 @@ impl GuardClient {
     pub fn new(location: Location) -> std::io::Result<GuardClient> {
         Ok(GuardClient {
             location: RefCell::new(Rc::new(location)),
+            margin: Cell::new(None),
+            next_keepalive: Cell::new(Instant::now()),
             proc: Arc::new(Proc::open()?),
             connection: RefCell::default(),
             pending_states: RefCell::default(),
@@ -79,11 +87,33 @@ impl GuardClient {
         self.location.borrow().clone()
     }
 
-    /// Sets the watchdog timing for the next guard. A running guard keeps the timing that it was started with.
-    pub fn set_watchdog_timing(&self, lease_duration: Span, stop_budget: Span) {
-        let mut location = self.location.borrow_mut();
-        if let Some(watchdog) = &mut Rc::make_mut(&mut location).options.watchdog {
-            (watchdog.authority, watchdog.beyond) = (lease_duration.0, stop_budget.0);
+    /// Adjusts the watchdog to the lease timings in effect. Call this before [`arm`](Self::arm), so that the guard derives the
+    /// reset from the kill budget with which the kill deadline was computed.
+    pub fn set_watchdog_timing(&self, config: &Config, policy: WatchdogPolicy) {
+        if let Some(watchdog) = &mut Rc::make_mut(&mut self.location.borrow_mut()).options.watchdog {
+            (watchdog.authority, watchdog.beyond) = (config.lease_duration().0, config.stop_budget.0);
+            self.margin.set(policy.margin(config.ttl));
+        }
+        self.connected().into_iter().for_each(|client| self.pass_watchdog_timing(&client));
+    }
+
+    fn pass_watchdog_timing(&self, client: &Client) {
+        if let Some(watchdog) = &self.location().options.watchdog {
+            client.set_watchdog_timing(watchdog.beyond, self.margin.get());
+        }
+    }
+
+    /// Waits until a request is due, and sends one that shows the guard that this agent is running. Stays pending unless the
+    /// watchdog monitors the agent.
+    async fn keep_alive(&self) {
+        if !self.margin.get().is_some_and(|margin| margin.monitors_agent) {
+            return pending().await;
+        }
+        tokio::time::sleep_until(self.next_keepalive.get()).await;
+        self.next_keepalive.set(Instant::now() + AGENT_INTERVAL);
+        if let Some(client) = self.connected() {
+            // A guard that does not answer is detected by the next renewal.
+            let _ = client.request(Request::Status, Instant::now() + REQUEST_TIMEOUT).await;
         }
     }
 
@@ -333,6 +363,7 @@ impl GuardClient {
                 biased;
                 () = state_changed => {}
                 event = self.event() => self.handle_event(event),
+                () = self.keep_alive() => {}
             }
         }
     }
@@ -360,6 +391,7 @@ impl GuardClient {
         status: &Status,
     ) -> Rc<Client> {
         let client = Rc::new(client);
+        self.pass_watchdog_timing(&client);
         let process = Pid::from_raw(status.pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
         let connection = Connection { client: client.clone(), events, process };
         self.connection.replace(Some(connection));
