@@ -16,7 +16,7 @@ use serde_json::Value;
 
 /// Answers the check that `path` names. The status code and the document describe the same instant.
 pub(super) fn check(api: &Api, path: &str, query: &[(String, String)], with_document: bool) -> ApiResponse {
-    let (now, snapshot) = (now(), api.status.lock().clone());
+    let (now, snapshot) = (now(), status::snapshot(api));
     let code = status_code(Facts::at(now, &snapshot, &api.settings.get()).healthy(path, query));
     if with_document {
         ApiResponse::json(code, &status::document(api, &snapshot, now))
@@ -26,7 +26,7 @@ pub(super) fn check(api: &Api, path: &str, query: &[(String, String)], with_docu
 }
 
 pub(super) async fn readiness(State(api): State<Api>, Query(query): Params) -> ApiResponse {
-    let facts = Facts::at(now(), &api.status.lock(), &api.settings.get());
+    let facts = Facts::at(now(), &status::snapshot(&api), &api.settings.get());
     ApiResponse::empty(status_code(facts.ready(&query)))
 }
 

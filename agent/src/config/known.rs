@@ -33,7 +33,7 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
         &["restapi", "ctl", "etcd", "etcd3", "bootstrap", "postgresql", "tags", "log", "watchdog", "primacy"],
     ),
     (TEXT, "", &["scope", "namespace", "name"]),
-    (TEXT, "watchdog", &["mode", "device", "driver"]),
+    (TEXT, "watchdog", &["mode", "device", "driver", "monitor"]),
     (Kind::Used(Shape::Integer), "watchdog", &["safety_margin"]),
     (Ignored, "", &["consul", "zookeeper", "kubernetes", "raft", "citus", "exhibitor"]),
     (Ignored, "", &["thread_pool_size", "thread_stack_size"]),

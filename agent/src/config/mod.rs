@@ -29,6 +29,7 @@ mod tests;
 mod time;
 mod timing;
 pub mod unsupported;
+mod watchdog;
 mod yaml;
 
 pub use address::{Address, Endpoint};
@@ -44,4 +45,5 @@ pub use settings::{Settings, is_member_name};
 pub use source::{DEFAULT_PATH, Source, is_yaml};
 pub use time::{parse_duration, parse_future_time, parse_time};
 pub use timing::TTL_SECONDS;
+pub use watchdog::WatchdogPolicy;
 pub use yaml::document;

@@ -37,17 +37,9 @@ pub(super) struct File {
     #[serde(deserialize_with = "or_empty")]
     pub log: Log,
     #[serde(deserialize_with = "or_empty")]
-    pub watchdog: Watchdog,
+    pub watchdog: super::watchdog::Raw,
     #[serde(deserialize_with = "or_empty")]
     pub primacy: Primacy,
-}
-
-/// Patroni's `safety_margin` is not read, because the watchdog's timeout follows from the lease.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Watchdog {
-    pub mode: Option<String>,
-    pub device: Option<String>,
 }
 
 /// Settings that Patroni does not have.

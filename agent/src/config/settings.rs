@@ -11,15 +11,15 @@ use super::section::Section;
 use super::slots::{self, Slots};
 use super::time::{DURATION_SYNTAX, parse_duration};
 use super::unsupported::{self, Prevents, Unsupported};
+use super::watchdog::{self, WatchdogPolicy};
 use super::yaml::{check_unquoted_passwords, read};
 use super::{core_config, environment, known, literals, managed_etcd, raw, storage};
-use primacy_core::{Config, Name, Options};
+use primacy_core::{Config, Name, Options, Span};
 use primacy_guard::watchdog::WatchdogConfig;
 use primacy_postgres::RetentionPolicy;
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::time::Duration;
 
 /// The complete configuration of one member.
@@ -45,6 +45,8 @@ pub struct Settings {
     pub bootstrap: Bootstrap,
     /// The configuration of the failover protocol.
     pub core: Config,
+    /// How long a leader in failsafe mode retries its requests for grants, if that is limited.
+    pub retry_timeout: Option<Span>,
     /// Patroni's `loop_wait`: the interval of routine checks.
     pub loop_wait: Duration,
     /// The leader runs a rolling restart when a parameter needs one.
@@ -63,6 +65,8 @@ pub struct Settings {
     pub slots: Slots,
     /// The watchdog device that resets the host if the guard cannot fence PostgreSQL.
     pub watchdog: Option<WatchdogConfig>,
+    /// Whether that device may reset the host before the lease deadline.
+    pub watchdog_policy: WatchdogPolicy,
     /// Addresses from which other members see this one connect, if its routing table does not show them.
     pub source_addresses: Vec<IpAddr>,
     /// Keys that are set, are not implemented and cannot safely be ignored.
@@ -86,7 +90,9 @@ pub struct Bootstrap {
 impl Settings {
     /// The settings of the failover protocol that are not part of [`core`](Settings::core).
     pub fn options(&self) -> Options {
-        Options::default()
+        let mut options = Options::default();
+        options.retry_timeout = self.retry_timeout;
+        options
     }
 
     /// Treats [warnings](Settings::warnings) as errors, except the `tolerated` ones.
@@ -185,7 +191,9 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
     let source_addresses = source_addresses(&file.primacy.source_addresses, &mut errors);
     let pki = pki::config(file.primacy.tls.as_ref(), &mut errors);
     let aside = retention(&file.primacy.aside, &mut errors);
-    let watchdog = watchdog(file.watchdog, &core, &mut errors);
+    let watchdog = watchdog::device(&file.watchdog, &core, &mut errors);
+    let mut warnings = file.tags.contradictions();
+    let watchdog_policy = watchdog::policy(&file.watchdog, &mut warnings, &mut errors);
     let slots = slots::config(&file.bootstrap.dcs, &mut ignored, &mut errors);
     let postgres = postgres::config(file.postgresql, &file.bootstrap, &mut errors);
     let postgres = storage::config(&file.primacy, postgres, &mut errors);
@@ -208,6 +216,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
         bootstrap: Bootstrap { initdb: file.bootstrap.initdb.list(), basebackup },
         dynamic: initial_dynamic(document, &core, loop_wait),
         core,
+        retry_timeout: core_config::retry_timeout(&file.bootstrap.dcs),
         loop_wait: Duration::from_secs(loop_wait),
         tags: document["tags"].as_object().cloned().unwrap_or_default(),
         automatic_restart: file.bootstrap.dcs.primacy.automatic_restart == Some(true),
@@ -216,10 +225,11 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
         aside,
         slots,
         watchdog,
+        watchdog_policy,
         source_addresses,
         unsupported: Vec::new(),
         ignored,
-        warnings: file.tags.contradictions(),
+        warnings,
     })
 }
 
@@ -306,22 +316,6 @@ fn prefix(namespace: &str, scope: &str) -> String {
         prefix.push('/');
     });
     prefix
-}
-
-fn watchdog(given: raw::Watchdog, core: &Config, errors: &mut Errors) -> Option<WatchdogConfig> {
-    let mode = given.mode.as_deref().unwrap_or("off").to_ascii_lowercase();
-    let required = match mode.as_str() {
-        "off" | "false" | "no" | "disable" | "disabled" => return None,
-        "automatic" | "auto" => false,
-        "required" | "require" => true,
-        _ => {
-            errors.push(format!("watchdog.mode: expected off, automatic or required, found {mode:?}"));
-            return None;
-        }
-    };
-    let device = given.device.filter(|device| !device.is_empty());
-    let device = device.map_or_else(|| PathBuf::from("/dev/watchdog"), PathBuf::from);
-    Some(WatchdogConfig { device, authority: core.lease_duration().0, beyond: core.stop_budget.0, required })
 }
 
 fn retention(given: &raw::Aside, errors: &mut Errors) -> RetentionPolicy {

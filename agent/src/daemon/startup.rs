@@ -12,6 +12,7 @@ use primacy_guard::server::Options;
 use primacy_tls::Server;
 use serde_json::Value;
 use std::net::TcpListener;
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
 /// The resources that the agent holds exclusively on its host.
@@ -56,6 +57,13 @@ pub(super) async fn listen(settings: &Settings) -> anyhow::Result<TcpListener> {
 /// otherwise reset the host.
 pub(super) fn probe_watchdog(settings: &Settings, data_dir: &Path, run_dir: &Path) -> Result<(), String> {
     let Some(watchdog) = &settings.watchdog else { return Ok(()) };
+    let is_pipe = || watchdog.device.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo());
+    if settings.watchdog_policy.testing && !is_pipe() {
+        let device = watchdog.device.display();
+        return Err(format!(
+            "watchdog.driver is testing, but {device} is not a named pipe; create one with mkfifo"
+        ));
+    }
     let (run_dir, data_dir) = (run_dir.to_owned(), data_dir.to_owned());
     Options { run_dir, data_dir, watchdog: Some(watchdog.clone()) }.try_watchdog()?;
     tracing::info!(device = %watchdog.device.display(), "using a watchdog as a backup for fencing");

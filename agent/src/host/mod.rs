@@ -6,6 +6,7 @@ pub mod directories;
 pub mod files;
 pub mod init;
 pub mod machine;
+pub mod process;
 pub mod random;
 pub mod service_user;
 pub mod systemd;

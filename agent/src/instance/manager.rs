@@ -55,6 +55,7 @@ impl InstanceManager {
             watchdog: settings.watchdog.clone(),
         };
         let guard = Rc::new(GuardClient::new(Location { program, options }).context("could not open /proc")?);
+        guard.set_watchdog_timing(&settings.core, settings.watchdog_policy);
         let postgres = adapter::create(&settings, run_dir.clone())?;
         let ctx = Context { live, data_dir, run_dir, status, directory, postgres };
 
@@ -169,6 +170,7 @@ impl primacy_driver::Postgres for InstanceManager {
     }
 
     async fn arm(&self, epoch: Epoch, until: Time) -> Guard {
+        self.reconfigurer.update_watchdog();
         self.guard.arm(epoch, until).await
     }
 

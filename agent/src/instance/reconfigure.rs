@@ -77,10 +77,7 @@ impl Reconfigurer {
     /// Applies the current settings. Call this only between operations, so that a start or a promotion sees one
     /// synchronous mode throughout. If the call is cancelled, the next one completes the work.
     pub async fn apply(&self) {
-        // On a leader, new lease timings take effect only with the next heartbeat, so they are read from the core.
-        self.ctx.with_node(|node| {
-            self.guard.set_watchdog_timing(node.config().lease_duration(), node.config().stop_budget)
-        });
+        self.update_watchdog();
         let (old, new) = (self.applied.borrow().clone(), self.ctx.settings());
         if !Arc::ptr_eq(&old, &new) {
             if let Err(error) = adapter::reload_postgres(&self.ctx.postgres, &new).await {
@@ -92,6 +89,12 @@ impl Reconfigurer {
             self.applied.replace(new.clone());
         }
         self.switch_sync_mode(&new).await;
+    }
+
+    /// On a leader, new lease timings take effect only with the next heartbeat, so they are read from the core.
+    pub fn update_watchdog(&self) {
+        let policy = self.ctx.settings().watchdog_policy;
+        self.ctx.with_node(|node| self.guard.set_watchdog_timing(node.config(), policy));
     }
 
     async fn switch_sync_mode(&self, settings: &Settings) {

@@ -118,6 +118,8 @@ pub struct Details {
     pub server_version: Option<u32>,
     /// The result of `pg_postmaster_start_time()`.
     pub postmaster_start_time: Option<Timestamp>,
+    /// The process ID of the postmaster.
+    pub postmaster: Option<i32>,
     /// A standby's end of received WAL.
     pub received: Option<Lsn>,
     /// A standby's end of replayed WAL.

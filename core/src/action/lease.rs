@@ -39,6 +39,11 @@ fn inherit_kill_deadline(state: &mut State, epoch: Epoch, deadline: Time) {
 
 /// Demotes the leader if its lease is lost or about to end.
 pub(crate) fn check(state: &mut State, out: &mut Output) {
+    if query::failsafe::entry_without_grants(state).is_some_and(|due| out.now >= due)
+        && lease::owns_record(state)
+    {
+        failsafe::extend_lease(state, out);
+    }
     let Some(kill_deadline) = lease::kill_deadline(state) else { return };
     if state.role.halted().is_some() && !state.role.is_demoting() {
         return demote::on_lease_lost(state, out, None);
@@ -47,12 +52,16 @@ pub(crate) fn check(state: &mut State, out: &mut Output) {
         let leader = state.store.lease_record().map(|record| record.holder.clone());
         return demote::on_lease_lost(state, out, leader);
     }
-    if out.now >= kill_deadline || lease::may_predate_rollback(state) {
+    let given_up = query::failsafe::retry_deadline(state).is_some_and(|deadline| out.now >= deadline);
+    // The release cannot be written, so do not wait for it: the stopped server can serve reads as a standby.
+    let stopped = given_up && state.role.is_demoting() && maintenance::is_stopped_and_idle(state);
+    if out.now >= kill_deadline || stopped || lease::may_predate_rollback(state) {
         return demote::on_lease_lost(state, out, None);
     }
     // Stopping the primary in maintenance mode must not release the lease.
     let stopped_by_operator = state.maintenance.is_requested() && maintenance::is_stopped_and_idle(state);
-    if lease::is_kill_deadline_near(state, out.now) && !stopped_by_operator && !state.role.is_demoting() {
+    let ending = given_up || lease::is_kill_deadline_near(state, out.now);
+    if ending && !stopped_by_operator && !state.role.is_demoting() {
         out.emit(Event::LeaseEnds { fence_in: kill_deadline.since(out.now) });
         demote::begin(state, out, DemotionReason::LeaseEnds);
     }

@@ -64,7 +64,10 @@ impl fmt::Display for Problem {
                 f.write_str("); remove one of these tags and reload")
             }
             Problem::Missing(name) => {
-                write!(f, "tags.replicatefrom: no member named {name} is running; start it, or correct the tag")
+                write!(
+                    f,
+                    "tags.replicatefrom: no member named {name} is running; start it, or correct the tag"
+                )
             }
             Problem::NotFollowing(name) => {
                 write!(f, "tags.replicatefrom: {name} is not receiving WAL from the current leader")

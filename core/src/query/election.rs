@@ -1,6 +1,6 @@
 //! Whether and from when this member may be elected. The rules are tabulated in [`crate::election`].
 
-use super::{early_failover, lease, maintenance, operator};
+use super::{early_failover, lease, maintenance, operator, ranking};
 use crate::policy::lineage;
 use crate::protocol::event::Eligibility;
 use crate::protocol::instance::{Data, Instance};
@@ -98,8 +98,7 @@ fn handover_time(state: &State, record: &LeaseRecord, position: Position) -> Opt
     if !state.local.lineage_ends_with(record.epoch, record.nonce) {
         return None;
     }
-    let preferred = released.to.as_ref().is_none_or(|to| to == state.me());
-    (position >= end).then(|| after_turns(state, if preferred { 0 } else { 1 }))
+    (position >= end).then(|| state.store.changed_at() + ranking::handover_delay(state, released.to.as_ref()))
 }
 
 fn last_leader_time(state: &State, record: &LeaseRecord) -> Time {

@@ -142,6 +142,10 @@ pub(super) fn timers(state: &State, timers: &mut Timers) {
         timers.add(replication::grace_period_end(state), Timer::Again);
     }
     state.health.next_disk_full_switchover().into_iter().for_each(|next| timers.add(next, Timer::Again));
+    query::failsafe::retry_deadline(state)
+        .into_iter()
+        .for_each(|deadline| timers.add(deadline, Timer::Fence));
+    query::failsafe::entry_without_grants(state).into_iter().for_each(|due| timers.add(due, Timer::Again));
     state.role.catch_up().into_iter().for_each(|(_, until)| timers.add(until, Timer::Again));
     if let Some(deadline) = health::hang_deadline(state).filter(|_| health::has_listed_successor(state)) {
         timers.add(deadline, Timer::Health);

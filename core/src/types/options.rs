@@ -1,5 +1,7 @@
 //! The settings of a node that are not part of [`Config`](super::Config).
 
+use super::time::Span;
+
 /// Further settings of one node. Unlike [`Config`](super::Config), this type can gain fields without breaking its users: start from
 /// [`Options::default`], which turns every feature off, and change fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -11,6 +13,10 @@ pub struct Options {
 
     /// The member can create its data directory from a backup while the cluster has no running leader.
     pub clone_without_leader: bool,
+
+    /// In failsafe mode, how long the renewal of a needed grant may fail before the leader demotes itself. Without this limit the
+    /// leader keeps trying until its lease ends.
+    pub retry_timeout: Option<Span>,
 }
 
 impl Options {

@@ -189,9 +189,12 @@ impl AgentReloader {
     fn validate(&self, new: &Settings) -> Result<(), String> {
         let initial = &self.initial.0;
         // Tolerate warnings about the dynamic configuration (`bootstrap.dcs`): it is already in the store, so
-        // rejecting it here would not undo it.
+        // rejecting it here would not undo it. Contradictory tags have a defined meaning, and refusing them would leave a
+        // member eligible that its operator has just tagged `nofailover`.
         new.reject_warnings(|warning| {
-            initial.warnings.contains(warning) || warning.starts_with("bootstrap.dcs")
+            initial.warnings.contains(warning)
+                || warning.starts_with("bootstrap.dcs")
+                || warning.starts_with("tags: Conflicting")
         })?;
         new.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let mut unsupported = new.unsupported.iter().filter(|key| key.prevents == Prevents::Joining);

@@ -58,7 +58,7 @@ pub(super) fn keep_restart_only(new: &Settings, running: &Settings) -> Settings 
     (settings.core.me, settings.core.machine, settings.core.paused) =
         (running.core.me.clone(), running.core.machine, running.core.paused);
     // The watchdog device cannot change at run time, but its timeout follows the new lease duration.
-    settings.watchdog = running.watchdog.clone();
+    (settings.watchdog, settings.watchdog_policy) = (running.watchdog.clone(), running.watchdog_policy);
     if let Some(watchdog) = &mut settings.watchdog {
         (watchdog.authority, watchdog.beyond) = (new.core.lease_duration().0, new.core.stop_budget.0);
     }

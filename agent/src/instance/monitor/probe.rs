@@ -5,6 +5,7 @@ use super::exits::Exits;
 use super::health::HealthCheck;
 use super::observation;
 use crate::host::clock::{deadline, now};
+use crate::host::process::has_exited;
 use crate::instance::adapter;
 use crate::instance::context::Context;
 use crate::instance::convert::data;
@@ -161,12 +162,20 @@ impl Monitor {
         self.health.check_storage(&instance);
         self.checksums.observe(&self.ctx, &instance);
         self.follower.observe(&instance, details.paused);
-        self.ctx.status.lock().details = Details { guard_weak: self.guard.degradation(), ..details };
+        let postmaster = instance.is_running().then(|| self.postmaster()).flatten();
+        self.ctx.status.lock().details =
+            Details { guard_weak: self.guard.degradation(), postmaster, ..details };
         if !observation::same_state(&self.last.replace(instance.clone()), &instance) {
             self.mark_changed();
         }
         self.last_is_outdated.set(false);
         Observation { instance, saved: state.ok(), full: self.health.is_disk_full() }
+    }
+
+    /// The process ID of the postmaster. It is read from the data directory only once for each start.
+    fn postmaster(&self) -> Option<i32> {
+        let known = self.ctx.status.lock().details.postmaster;
+        known.filter(|pid| !has_exited(*pid)).or_else(|| self.ctx.postgres.postmaster_pid())
     }
 
     fn warn(&self, message: &str) {
