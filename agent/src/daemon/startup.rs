@@ -1,11 +1,12 @@
 //! Checks and decisions that precede the event loop: host resources, the watchdog and the initial configuration.
 
-use super::checks;
 use super::upgrade::Held;
+use super::{checks, unique_name};
 use crate::config::{Section, Settings, Source};
 use crate::host::directories;
-use crate::instance;
+use crate::instance::{self, preflight};
 use crate::status::StatusHandle;
+use crate::store::{StoreClient, dynamic_config};
 use anyhow::Context as _;
 use primacy_guard::kernel;
 use primacy_guard::server::Options;
@@ -100,6 +101,20 @@ pub(super) fn log_config_warnings(settings: &Settings) {
             "ignoring configuration keys that have no effect in Primacy"
         );
     }
+}
+
+/// Returns the candidates for the dynamic configuration, unless another agent runs under this member's name. Both
+/// requests run at once, so that an unreachable store delays the start by only one timeout.
+pub(super) async fn consult_store(
+    client: &StoreClient,
+    settings: &Settings,
+    held: &Held,
+) -> anyhow::Result<Vec<Section>> {
+    let (candidates, unique) = tokio::join!(
+        dynamic_config::at_start(client, &held.run_dir, preflight::has_data(settings)),
+        unique_name::check(client, settings, held)
+    );
+    unique.map(|()| candidates)
 }
 
 /// Combines the file with the first of `candidates` that is valid and with which PostgreSQL would start. If PostgreSQL

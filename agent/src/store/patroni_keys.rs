@@ -2,8 +2,8 @@
 
 use super::directory::Member;
 use crate::status::Notes;
-use primacy_core::store::QuorumRecord;
-use primacy_core::{Name, Revision};
+use primacy_core::store::{QuorumRecord, Versioned};
+use primacy_core::{Name, Node, Revision};
 use serde_json::{Value, json};
 
 /// The reason that Patroni's `history` gives for a timeline that began with a promotion.
@@ -20,23 +20,29 @@ pub struct Published {
     pub member: Member,
     /// The revision of the lease record, while this member is the leader.
     pub lease_revision: Option<Revision>,
+    /// The quorum record, while this member is the leader.
+    pub quorum: Option<Versioned<QuorumRecord>>,
     /// Reports to operators. Unlike the member key, they remain after the member has stopped.
     pub notes: Notes,
 }
 
 impl Published {
-    /// Combines the parts of the published state.
-    pub fn new(member: Member, lease_revision: Option<Revision>, notes: Notes) -> Published {
-        Published { member, lease_revision, notes }
+    /// Combines the member key and the reports with the records that `node` has written as the leader.
+    pub fn new(member: Member, node: &Node, notes: Notes) -> Published {
+        let view = node.lease().map(|_| node.view());
+        let lease_revision = view.and_then(|view| view.reign.as_ref()).map(|record| record.revision);
+        Published { member, lease_revision, quorum: view.and_then(|view| view.rule.clone()), notes }
     }
 }
 
 /// The value of Patroni's `sync` key: the leader, its synchronous standbys, and how many other standbys a candidate
-/// must consult. `None` with asynchronous replication.
-pub fn sync(record: &QuorumRecord) -> Option<Value> {
+/// must consult. `None` if commits wait for no standby and no synchronous mode is `configured`.
+pub fn sync(record: &QuorumRecord, configured: bool) -> Option<Value> {
     let names: Vec<&str> = record.quorum.members.keys().map(Name::as_str).collect();
-    let quorum = names.len().checked_sub(record.quorum.acks).filter(|_| record.quorum.acks > 0)?;
-    Some(json!({"leader": record.leader, "quorum": quorum, "sync_standby": names.join(",")}))
+    let quorum = names.len().checked_sub(record.quorum.acks).filter(|_| record.quorum.acks > 0);
+    let standbys = quorum.map(|_| names.join(","));
+    (configured || quorum.is_some())
+        .then(|| json!({"leader": record.leader, "quorum": quorum.unwrap_or(0), "sync_standby": standbys}))
 }
 
 /// The value of Patroni's `history` key: the newest entries that fit into [`HISTORY_BYTES_MAX`].

@@ -1,7 +1,7 @@
 //! The leader's side of replication: which standbys commits wait for, and which quorum to publish.
 //!
 //! In synchronous mode a new primary acknowledges no commit until its epoch is activated, by which time enough standbys
-//! have all of the WAL that it started with. Later changes follow [`crate::policy::quorum`].
+//! have all of the WAL that it started with. In strict mode the former leader can count as one of them. Later changes follow [`crate::policy::quorum`].
 
 use crate::policy::quorum::{self, Step};
 use crate::protocol::instance::Instance;
@@ -42,11 +42,35 @@ fn verified(state: &State) -> Option<&VerifiedSetting> {
     setting.filter(|setting| setting.standbys == *acks && setting.data_dirs.iter().eq(data_dirs(state, acks)))
 }
 
-/// Whether a standby has flushed all WAL that was written before the current setting took effect.
+/// The leader from which the server that has just been promoted received its WAL, with that leader's data directory.
+///
+/// PostgreSQL sends only WAL that it has flushed, so that directory holds every commit of this server for as long as clients
+/// are rejected. This matters only in strict mode; otherwise a new primary continues without standbys.
+pub(crate) fn promoted_from(state: &State) -> Option<(Name, DataDirId)> {
+    let Instance::Primary { data, acks, .. } = state.instance() else { return None };
+    let (record, fork) = (state.store.quorum_record()?, data.forks.get(&state.lease.epoch()?)?);
+    let nonce = state.store.view().epochs.get(&record.epoch)?.nonce;
+    // WAL of a later epoch, which was never activated, is not on the last active leader.
+    let same_history =
+        fork.epoch == record.epoch && state.local.persistent().lineage.contains(&(record.epoch, nonce));
+    let was_synchronous = record.quorum.acks > 0 && record.quorum.lists(state.me(), state.local.data_dir());
+    (state.config().strict && *acks == SyncStandbys::block_commits() && same_history && was_synchronous)
+        .then(|| (record.leader.clone(), record.leader_copy))
+}
+
+/// The member that [`promoted_from`] found, until it is re-cloned or rewound, or the setting changes.
+fn former_leader(state: &State) -> Option<&Member> {
+    let (name, data_dir) = verified(state)?.former_leader.as_ref()?;
+    state.store.member(name).map(|member| &*member.value).filter(|member| member.copy == *data_dir)
+}
+
+/// Whether a standby has flushed all commits that were written before the current setting took effect.
 fn has_caught_up(state: &State, name: &Name) -> bool {
     let Instance::Primary { followers, .. } = state.instance() else { return false };
-    let flushed = followers.get(name);
-    verified(state).is_some_and(|setting| flushed.is_some_and(|flushed| *flushed >= setting.lsn))
+    match followers.get(name) {
+        Some(flushed) => verified(state).is_some_and(|setting| *flushed >= setting.lsn),
+        None => former_leader(state).is_some_and(|member| member.name == *name),
+    }
 }
 
 /// The end of the time that standbys get to connect after a start or promotion.
@@ -71,6 +95,7 @@ pub(crate) fn may_hand_over(state: &State) -> bool {
 }
 
 /// The synchronous quorum to work towards: the streaming standbys, plus the listed ones during the grace period.
+/// After that period, the former leader takes the place of a missing one.
 fn wanted_quorum(state: &State, now: Time) -> Quorum {
     let Instance::Primary { followers, .. } = state.instance() else { return Quorum::default() };
     let config = state.config();
@@ -87,7 +112,13 @@ fn wanted_quorum(state: &State, now: Time) -> Quorum {
         usable.sort_by_key(|member| selection_order(state, member));
         usable.truncate(config.acks);
     }
-    let members: BTreeMap<_, _> = usable.iter().map(|member| (member.name.clone(), member.copy)).collect();
+    let mut members: BTreeMap<_, _> =
+        usable.iter().map(|member| (member.name.clone(), member.copy)).collect();
+    // Commits block in any case. If they wait for the former leader, clients can at least read.
+    if members.len() < config.acks && now >= grace_period_end(state) {
+        let former = former_leader(state).filter(|member| member.may_acknowledge());
+        members.extend(former.map(|member| (member.name.clone(), member.copy)));
+    }
     let available = if config.strict { usize::MAX } else { members.len() };
     Quorum { acks: config.acks.min(available), members }
 }

@@ -34,6 +34,10 @@ pub(crate) struct VerifiedSetting {
     /// The standbys' data directories before the setting took effect.
     #[cfg_attr(feature = "serde", serde(rename = "copies"))]
     pub data_dirs: BTreeMap<Name, DataDirId>,
+    /// The previous leader and its data directory, which holds every commit of this server. Only the setting with which a
+    /// server was promoted has one, because a client may commit under any later setting.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    pub former_leader: Option<(Name, DataDirId)>,
 }
 
 impl SyncReplication {
@@ -70,13 +74,21 @@ impl SyncReplication {
     pub fn finish_change(&mut self, applied: Option<(SyncStandbys, Lsn)>) {
         let data_dirs = core::mem::take(&mut self.applying);
         if let Some((standbys, lsn)) = applied {
-            self.verified = Some(VerifiedSetting { standbys, lsn, data_dirs });
+            self.verified = Some(VerifiedSetting { standbys, lsn, data_dirs, former_leader: None });
+        }
+    }
+
+    /// Records the member that holds all commits of the server that has just been promoted.
+    pub fn note_former_leader(&mut self, leader: Option<(Name, DataDirId)>) {
+        if let Some(verified) = &mut self.verified {
+            verified.former_leader = leader;
         }
     }
 
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, synchronous: bool) {
         if let Some(verified) = &mut self.verified {
             verified.data_dirs.values_mut().for_each(|data_dir| visitor.copy(data_dir));
+            verified.former_leader.iter_mut().for_each(|(_, data_dir)| visitor.copy(data_dir));
         }
         if synchronous || config.forget_after > Span::ZERO {
             visitor.past(&mut self.grace_start, config.handover_patience.max(config.forget_after));

@@ -6,8 +6,10 @@
 
 use crate::error::Error;
 use crate::handle::Postgres;
+use crate::lsn::parse_lsn;
 use crate::server::config::sync_standbys::{Form, SyncStandbys, requires_sync_standbys, senders_agree};
 use crate::server::process::postmaster::wait;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -25,6 +27,15 @@ SELECT string_agg(place || ': ' || level, E'\\n' ORDER BY place) FROM (
     LEFT JOIN pg_roles ON pg_roles.oid = setrole LEFT JOIN pg_database ON pg_database.oid = setdatabase
    WHERE said LIKE 'synchronous_commit=%') AS places
  WHERE lower(level) NOT IN ('on', 'true', 'yes', '1', 'remote_apply')";
+
+/// The replay LSN of each streaming standby, if the configuration files make commits wait for replay. The agent's own
+/// session overrides `synchronous_commit`, so it cannot show the server's value.
+const REPLAY_POSITIONS: &str = "\
+SELECT string_agg(application_name || '=' || replay_lsn::text, E'\\n')
+  FROM pg_stat_get_wal_senders() AS sender JOIN pg_stat_get_activity(NULL) USING (pid)
+ WHERE sender.state = 'streaming'
+   AND EXISTS (SELECT FROM pg_show_all_file_settings()
+                WHERE lower(name) = 'synchronous_commit' AND applied AND lower(setting) = 'remote_apply')";
 
 impl Postgres {
     /// Sets the synchronous standbys, and returns once every server process uses the new setting.
@@ -119,6 +130,21 @@ impl Postgres {
         let row = self.row("read the synchronous_commit defaults", ASYNC_COMMIT_OVERRIDES, deadline).await?;
         let locations = row.into_iter().next().flatten().unwrap_or_default();
         Ok(locations.lines().map(str::to_owned).collect())
+    }
+
+    /// The end of the replayed WAL of each streaming standby, by `application_name`. Empty unless the server runs with
+    /// `synchronous_commit = remote_apply`.
+    ///
+    /// # Errors
+    /// If the server does not answer by the deadline.
+    pub async fn remote_apply_positions(&self, deadline: Instant) -> Result<BTreeMap<String, u64>, Error> {
+        let row = self.row("read the replay positions of the standbys", REPLAY_POSITIONS, deadline).await?;
+        let lines = row.into_iter().next().flatten().unwrap_or_default();
+        let positions = lines.lines().filter_map(|line| {
+            let (name, lsn) = line.rsplit_once('=')?;
+            Some((name.to_owned(), parse_lsn(lsn)?))
+        });
+        Ok(positions.collect())
     }
 
     async fn current_standby_names(&self, deadline: Instant) -> Result<String, Error> {

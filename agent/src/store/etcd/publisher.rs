@@ -1,4 +1,4 @@
-//! Publishes this member for Patroni's tools: `members/NAME` and, on the leader, `leader` and a missing `config`.
+//! Publishes this member for Patroni's tools: `members/NAME` and, on the leader, `leader`, `sync` and a missing `config`.
 //!
 //! The first two keys are attached to the member's etcd lease, so they expire after the agent has stopped. No
 //! failover decision depends on them.
@@ -12,8 +12,8 @@ use crate::status::Notes;
 use crate::store::backend::StoreError;
 use crate::store::directory::{Directory, Member};
 use crate::store::dynamic_config;
-use crate::store::patroni_keys::Published;
-use primacy_core::store::Key;
+use crate::store::patroni_keys::{self, Published};
+use primacy_core::store::{Key, QuorumRecord, Versioned};
 use primacy_core::{Name, Revision};
 use primacy_etcd::{Compare, Instant, Is, LeaseId, Op, Renewal};
 use std::time::Duration;
@@ -58,6 +58,8 @@ pub(super) struct Publisher {
     renewed_at: Instant,
     last_write: Option<MemberWrite>,
     written_notes: Notes,
+    /// The revision of the quorum record for which `sync` was last written, and whether a synchronous mode was configured.
+    written_sync: Option<(Revision, bool)>,
     reported_duplicate: Option<Endpoint>,
 }
 
@@ -86,6 +88,7 @@ impl Publisher {
             renewed_at: Instant::now(),
             last_write: None,
             written_notes: Notes::new(),
+            written_sync: None,
             reported_duplicate: None,
         }
     }
@@ -151,7 +154,30 @@ impl Publisher {
             self.put_member(&desired.member, lease).await?;
             self.last_write = Some(MemberWrite { member: desired.member.clone(), lease, at: Instant::now() });
         }
+        if let Some(record) = &desired.quorum {
+            self.put_sync(record).await?;
+        }
         self.put_notes(&desired.notes).await
+    }
+
+    /// Creates or deletes the `sync` key of a leader without synchronous standbys. The key is written together with each
+    /// quorum record, but that record stays the same if the mode changes while no standby is streaming.
+    async fn put_sync(&mut self, record: &Versioned<QuorumRecord>) -> Result<(), StoreError> {
+        let configured = self.settings.get().core.acks > 0;
+        if record.quorum.acks > 0 || self.written_sync == Some((record.revision, configured)) {
+            return Ok(());
+        }
+        let EtcdClient { etcd, paths } = &self.client;
+        let revision = i64::try_from(record.revision.0).unwrap_or(i64::MAX);
+        let unchanged = Compare::mod_revision(paths.of(&Key::Rule), Is::Equal, revision);
+        let write = match patroni_keys::sync(record, configured) {
+            Some(sync) => Op::put(paths.patroni("sync"), sync.to_string()),
+            None => Op::delete(paths.patroni("sync")),
+        };
+        // A refusal needs no retry, because the newer record causes another call.
+        etcd.txn(vec![unchanged], vec![write], Vec::new(), Instant::now() + REQUEST_TIMEOUT).await?;
+        self.written_sync = Some((record.revision, configured));
+        Ok(())
     }
 
     /// Returns a live lease. etcd cannot change the lifetime of a lease, so a changed `ttl` needs a new one; the keys

@@ -244,7 +244,11 @@ async fn publishes_patroni_keys() {
     }
     assert!(read(&store).await.is_some(), "a note is no record");
     assert_eq!(store.directory.lock().notes, note("lost"));
-    published.send_replace(Published::new(Member::default(), Some(Revision(1)), note("lost")));
+    published.send_replace(Published {
+        lease_revision: Some(Revision(1)),
+        notes: note("lost"),
+        ..Published::default()
+    });
     while etcd.get("config").await.as_deref() != Some("{\"ttl\":5}") {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -298,6 +302,33 @@ async fn publishes_sync_key() {
         transact(&store, &[], vec![rule(acks)]).await;
         assert_eq!(etcd.get("sync").await.as_deref(), expected);
     }
+}
+
+#[tokio::test]
+async fn sync_key_follows_the_mode_without_standbys() {
+    let etcd = TestStore::start().await;
+    let (client, live) = (client_with(etcd.config()), LiveSettings::new(settings(5)));
+    let membership = client.join(&live, &Directory::default(), Member::default());
+    let alone = |leader: &str| {
+        let (leader, quorum) = (leader.into(), Quorum::default());
+        vec![Record::Rule(QuorumRecord { epoch: Epoch(1), leader, leader_copy: DataDirId(1), quorum })]
+    };
+    transact(&membership.store, &[], alone("a")).await;
+    let quorum = read(&membership.store).await.expect("a view").rule;
+    membership.published.send_replace(Published { quorum, ..Published::default() });
+    let named = Some(r#"{"leader":"a","quorum":0,"sync_standby":null}"#);
+    for (acks, expected) in [(1, named), (0, None), (1, named)] {
+        let mut changed = settings(5);
+        changed.core.acks = acks;
+        live.replace(changed);
+        let deadline = Instant::now() + Duration::from_secs(10);
+        while etcd.get("sync").await.as_deref() != expected {
+            assert!(Instant::now() < deadline, "the sync key is not {expected:?}");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+    transact(&membership.store, &[], alone("b")).await;
+    assert_eq!(etcd.get("sync").await.as_deref(), Some(r#"{"leader":"b","quorum":0,"sync_standby":null}"#));
 }
 
 #[tokio::test]
