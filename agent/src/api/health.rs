@@ -53,6 +53,7 @@ struct Facts {
     running: bool,
     streaming: bool,
     sync_role: Option<SyncRole>,
+    quorum_mode: bool,
     /// How far received WAL is behind the leader; `None` without a current heartbeat.
     lag_bytes: Option<u64>,
     /// How far replayed WAL, which queries see, is behind the leader.
@@ -68,6 +69,7 @@ impl Facts {
         let running = patroni::state(snapshot, status.as_ref()) == "running";
         let base = Facts {
             running,
+            quorum_mode: patroni::is_quorum_mode(&settings.core),
             lag_bytes_max: settings.core.lag_bytes_max,
             tags: settings.tags.clone(),
             ..Facts::default()
@@ -119,7 +121,9 @@ impl Facts {
     }
 
     fn is_matching_standby(&self, kind: SyncRole, query: &[(String, String)]) -> bool {
-        self.sync_role == Some(kind) && self.is_matching_replica(query)
+        // A quorum standby that every commit waits for passes both checks.
+        let in_quorum = kind == SyncRole::Quorum && self.quorum_mode && self.sync_role.is_some();
+        (self.sync_role == Some(kind) || in_quorum) && self.is_matching_replica(query)
     }
 
     fn is_matching_replica(&self, query: &[(String, String)]) -> bool {
@@ -243,6 +247,9 @@ mod tests {
             let healthy = kinds.map(|sync_role| Facts { sync_role, ..replica() }.healthy(path, &[]));
             assert_eq!(healthy, expected, "{path}");
         }
+        let last = Facts { sync_role: Some(SyncRole::Sync), quorum_mode: true, ..replica() };
+        assert!(last.healthy("/quorum", &[]) && last.healthy("/sync", &[]));
+        assert!(!Facts { sync_role: None, ..last }.healthy("/quorum", &[]));
     }
 
     #[test]

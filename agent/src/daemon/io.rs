@@ -155,8 +155,7 @@ impl AgentIo {
         }
         self.emit_role_change(previous.map(|node| node.role().label()), status.role);
         self.callbacks.update(status.service_role);
-        let lease_revision = node.lease().and(node.view().reign.as_ref()).map(|record| record.revision);
-        let latest = Published::new(member, lease_revision, notes);
+        let latest = Published::new(member, node, notes);
         self.published.send_if_modified(|published| {
             let changed = *published != latest;
             *published = latest;

@@ -8,6 +8,7 @@ mod reload;
 mod run;
 mod signals;
 mod startup;
+mod unique_name;
 pub mod upgrade;
 mod witness;
 

@@ -21,7 +21,7 @@ use crate::pki;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
 use crate::store::managed::Supervision;
-use crate::store::{Membership, StoreClient, dynamic_config, hosts};
+use crate::store::{Membership, StoreClient, hosts};
 use crate::telemetry;
 use crate::telemetry::journal::Journal;
 use anyhow::Context;
@@ -85,7 +85,7 @@ async fn run_member(
     let etcd = Supervision::start(&settings).await?;
     let client = StoreClient::for_agent(&settings, &run_dir)?;
     adoption::check_start(&client, &settings, &run_dir).await?;
-    let candidates = dynamic_config::at_start(&client, &run_dir, preflight::has_data(&settings)).await;
+    let candidates = startup::consult_store(&client, &settings, &held).await?;
     let chosen = startup::choose_dynamic_config(&source, candidates, &data_dir, &run_dir).await;
     let (as_read, document, dynamic) = chosen.unwrap_or((settings, document, None));
     preflight::check_start(&as_read, dynamic.is_some()).await?;

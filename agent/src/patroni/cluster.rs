@@ -1,5 +1,6 @@
 //! Documents about the whole cluster: `GET /cluster` and `GET /history`.
 
+use super::sync_role;
 use crate::config::pause;
 use crate::status::archive::ArchiveStatus;
 use crate::store::directory::{Contents, Member};
@@ -46,11 +47,13 @@ pub fn cluster(
     leader: Option<&str>,
     end: Option<Lsn>,
 ) -> Value {
+    let quorum_mode =
+        contents.dynamic.borrow().as_ref().is_some_and(|stored| sync_role::sets_quorum_mode(&stored.section));
     let members = contents.members.iter().map(|(name, member)| {
         let role = if leader == Some(name) {
             Some("leader")
         } else {
-            view.sync_role(&name.as_str().into()).map(|role| role.as_str())
+            view.sync_role(&name.as_str().into()).map(|role| sync_role::shown(role, quorum_mode).as_str())
         };
         cluster_member(name, member, role.unwrap_or("replica"), end)
     });

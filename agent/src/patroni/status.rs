@@ -1,6 +1,7 @@
 //! Documents about this member: the body of `GET /patroni` and the value of its member key.
 
 use super::candidacy;
+use super::sync_role;
 use crate::config::Settings;
 use crate::status::wait_reason::wait_reason;
 use crate::status::{SOURCE_ADDRESSES_FIELD, StatusSnapshot};
@@ -159,8 +160,8 @@ pub fn status(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64,
     if !snapshot.details.replication.is_empty() {
         put("replication", json!(snapshot.details.replication));
     }
-    if let Some(sync_role) = node.as_ref().and_then(|node| node.sync_role) {
-        put(sync_role.as_str(), json!(true));
+    if let Some(role) = node.as_ref().and_then(|node| node.sync_role) {
+        put(sync_role::shown(role, sync_role::is_quorum_mode(&settings.core)).as_str(), json!(true));
     }
     let blocked = snapshot.node.as_ref().and_then(|node| wait_reason(node, now, &settings.prefix));
     if let Some(why) = blocked.or_else(|| snapshot.space_wait.clone()) {

@@ -7,8 +7,9 @@ use primacy_core::{Name, Node, Time};
 pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
     Some(match node.status(now).blocked? {
         Blocked::SyncStandbysMissing { required, streaming } => format!(
-            "clients are blocked by synchronous_mode_strict: {streaming} of {required} required synchronous standbys are \
-             streaming"
+            "{} are blocked by synchronous_mode_strict: {streaming} of {required} required synchronous standbys are \
+             streaming",
+            if node.is_primary(now) { "commits" } else { "clients" }
         ),
         Blocked::QuorumRecordMissing => format!(
             "needs an operator: there is no leader, and no election is possible because {prefix}primacy/rule is missing \

@@ -85,6 +85,9 @@ fn on_success(state: &mut State, out: &mut Output, op: &Op) {
             state.maintenance.end_recovery();
             state.replication.restart_grace_period(out.now);
             finish_sync_change(state);
+            if *op == Op::Promote {
+                state.replication.note_former_leader(replication::promoted_from(state));
+            }
         }
         Op::Require(_) => finish_sync_change(state),
         Op::Rewind(_) => out.emit(Event::Rewound { epoch: state.local.highest_epoch() }),

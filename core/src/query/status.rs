@@ -100,7 +100,9 @@ fn postgres_state(instance: &Instance) -> PostgresState {
 fn blocked(state: &State, now: Time) -> Option<Blocked> {
     let record = state.store.lease_record()?;
     match state.instance() {
-        Instance::Primary { followers, acks, .. } if *acks == SyncStandbys::block_commits() => {
+        Instance::Primary { followers, acks, .. }
+            if followers.keys().filter(|name| acks.members.contains(*name)).count() < acks.needed =>
+        {
             let members = followers.keys().filter_map(|name| state.store.member(name));
             let (required, streaming) =
                 (state.config().acks, members.filter(|member| member.may_acknowledge()).count());

@@ -6,6 +6,7 @@ mod health;
 mod observation;
 mod probe;
 pub mod progress;
+mod remote_apply;
 mod storage;
 
 pub use probe::Monitor;

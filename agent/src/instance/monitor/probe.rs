@@ -3,7 +3,7 @@
 use super::checksums::ChecksumWatch;
 use super::exits::Exits;
 use super::health::HealthCheck;
-use super::observation;
+use super::{observation, remote_apply};
 use crate::host::clock::{deadline, now};
 use crate::host::process::has_exited;
 use crate::instance::adapter;
@@ -207,8 +207,9 @@ impl Monitor {
             None => query().await,
         };
         match answer {
-            Ok(probe) => {
+            Ok(mut probe) => {
                 self.health.check(&probe, by).await?;
+                remote_apply::use_replay_positions(&self.ctx, &mut probe, by).await;
                 self.sql_warnings.reset();
                 Ok((self.running(&probe), observation::details(&probe)))
             }

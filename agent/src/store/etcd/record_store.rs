@@ -46,6 +46,7 @@ pub struct EtcdStore {
     client: Client,
     paths: Paths,
     me: Name,
+    settings: LiveSettings,
     pub(super) directory: Directory,
     lease: SharedLease,
     watch_events: RefCell<mpsc::UnboundedReceiver<WatchEvent>>,
@@ -71,6 +72,7 @@ impl EtcdStore {
             client: client.etcd.strict(),
             paths: client.paths.clone(),
             me: settings.get().name.clone(),
+            settings: settings.clone(),
             directory: directory.clone(),
             lease,
             watch_events: RefCell::new(watch_events),
@@ -189,7 +191,7 @@ impl EtcdStore {
             }
             Record::Rule(quorum) => {
                 let path = self.paths.patroni("sync");
-                puts.push(match patroni_keys::sync(quorum) {
+                puts.push(match patroni_keys::sync(quorum, self.settings.get().core.acks > 0) {
                     Some(sync) => Op::put(path, sync.to_string()),
                     None => Op::delete(path),
                 });
