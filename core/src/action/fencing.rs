@@ -11,8 +11,11 @@ use crate::state::State;
 use crate::state::lease::FencingMode;
 use crate::types::NEVER;
 
-/// Sends the current kill deadline to the guard.
+/// Sends the current kill deadline to the guard. A standby leader's guard stays idle, and so allows only recovery.
 pub(crate) fn arm(state: &mut State, out: &mut Output) {
+    if state.lease.is_standby() {
+        return;
+    }
     if let (Some(epoch), Some(until)) = (state.lease.epoch(), lease::kill_deadline(state)) {
         out.push(Effect::Arm { epoch, until });
         state.fencing.note_request(out.now + state.config().retry_after);

@@ -10,16 +10,18 @@ use crate::protocol::view::View;
 use crate::query::{self, early_failover, heartbeat, lease, maintenance};
 use crate::state::State;
 use crate::state::lease::{Lease, SentHeartbeat};
-use crate::state::role::DemotionReason;
+use crate::state::role::{Claim, DemotionReason, LeaseKind};
 use crate::types::{Epoch, NEVER, Name, Nonce, Revision, Span, Time};
 use alloc::vec;
 
-/// Begins a lease whose claim was first sent at `sent` and is known to have committed.
-pub(crate) fn begin(state: &mut State, out: &mut Output, epoch: Epoch, nonce: Nonce, sent: Time) {
+/// Begins a lease whose claim is known to have committed. It counts from the first attempt.
+pub(crate) fn begin(state: &mut State, out: &mut Output, claim: &Claim) {
+    let Claim { epoch, nonce, sent, .. } = *claim;
     let paused = state.store.lease_never_expires() && maintenance::is_passive(state);
     let deadline = if paused { NEVER } else { sent + state.config().lease_duration() };
     let next_heartbeat = sent + early_failover::heartbeat_interval(state);
-    state.lease.begin(Lease::new(epoch, nonce, deadline, next_heartbeat, state.store.view()));
+    let standby = claim.lease == LeaseKind::Standby;
+    state.lease.begin(Lease::new(epoch, nonce, deadline, next_heartbeat, state.store.view(), standby));
     inherit_kill_deadline(state, epoch, deadline);
     observe::track_synchronous_end(state);
     state.health.note_healthy(out.now, state.settings.config());
@@ -61,7 +63,7 @@ pub(crate) fn check(state: &mut State, out: &mut Output) {
     // Stopping the primary in maintenance mode must not release the lease.
     let stopped_by_operator = state.maintenance.is_requested() && maintenance::is_stopped_and_idle(state);
     let ending = given_up || lease::is_kill_deadline_near(state, out.now);
-    if ending && !stopped_by_operator && !state.role.is_demoting() {
+    if ending && !stopped_by_operator && !state.lease.is_standby() && !state.role.is_demoting() {
         out.emit(Event::LeaseEnds { fence_in: kill_deadline.since(out.now) });
         demote::begin(state, out, DemotionReason::LeaseEnds);
     }

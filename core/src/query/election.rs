@@ -1,10 +1,10 @@
 //! Whether and from when this member may be elected. The rules are tabulated in [`crate::election`].
 
-use super::{early_failover, lease, maintenance, operator, ranking};
+use super::{early_failover, lease, maintenance, operator, ranking, standby_cluster};
 use crate::policy::lineage;
 use crate::protocol::event::Eligibility;
 use crate::protocol::instance::{Data, Instance};
-use crate::protocol::records::LeaseRecord;
+use crate::protocol::records::{LeaseRecord, Released};
 use crate::state::State;
 use crate::types::{Epoch, Position, Time};
 
@@ -12,7 +12,12 @@ use crate::types::{Epoch, Position, Time};
 pub(crate) fn eligibility(state: &State) -> Option<(Eligibility, Time)> {
     let (grounds, from) = base_eligibility(state)?;
     let manual = operator::is_loss_accepted(state, state.store.epoch());
-    if maintenance::is_passive(state) && !state.store.is_lease_released() && !manual {
+    // A standby leader's lease expires in maintenance mode too, and only that member takes it again.
+    let returns = state.store.is_standby_cluster() && grounds == Eligibility::Leader;
+    if maintenance::is_passive(state) && !state.store.is_lease_released() && !manual && !returns {
+        return None;
+    }
+    if standby_cluster::awaits_confirmation(state) {
         return None;
     }
     // The backoff delays neither a manual failover nor a WAL seal that other candidates may need.
@@ -33,6 +38,10 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
     let (listed, synchronous) =
         (active.quorum.lists(state.me(), state.local.data_dir()), active.quorum.acks > 0);
     let disk_full = state.local.is_disk_full() && active.leader != *state.me() && !manual;
+    if state.store.is_standby_cluster() {
+        let excluded = state.config().priority == 0 || disk_full;
+        return standby_eligibility(state, record, data.position, manual).filter(|_| !excluded);
+    }
     if state.config().priority == 0 || disk_full {
         // This member will not be promoted, but other candidates may need its WAL seal.
         let seals = synchronous && listed && is_in_active_history(state, data);
@@ -60,10 +69,38 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
         .then(|| (Eligibility::Listed, failover_time(state, record)))
 }
 
+/// The eligibility in a standby cluster, where the quorum record is the only evidence of a member's history.
+fn standby_eligibility(
+    state: &State,
+    record: &LeaseRecord,
+    position: Position,
+    manual: bool,
+) -> Option<(Eligibility, Time)> {
+    let (active, data_dir) = (state.store.quorum_record()?, state.local.data_dir());
+    let listed = active.quorum.lists(state.me(), data_dir);
+    let led = active.leader == *state.me() && active.leader_copy == data_dir;
+    let complete =
+        record.released.as_ref().filter(|released| released.end.is_some_and(|end| position.lsn >= end));
+    if let Some(released) = complete.filter(|_| listed) {
+        Some((Eligibility::HandedOver, handover_turn(state, released)))
+    } else if led && lease::lag(state, position) <= state.config().lag_bytes_max
+        || standby_cluster::is_sole_member(state)
+    {
+        Some((Eligibility::Leader, last_leader_time(state, record)))
+    } else if manual {
+        Some((Eligibility::Consented, manual_failover_time(state, record)))
+    } else {
+        (listed || led).then(|| (Eligibility::Listed, failover_time(state, record)))
+    }
+}
+
 /// The position by which candidates are compared. It excludes WAL of epochs that were never activated, because no client
 /// has seen that WAL.
 pub(crate) fn comparable_position(state: &State, data: &Data) -> Position {
-    inactive_timelines(state, data).next().map_or(data.position, |(_, fork)| *fork)
+    inactive_timelines(state, data)
+        .next()
+        .filter(|_| !state.store.is_standby_cluster())
+        .map_or(data.position, |(_, fork)| *fork)
 }
 
 /// The timelines of a data directory after the last activated epoch, with their switch points.
@@ -98,7 +135,11 @@ fn handover_time(state: &State, record: &LeaseRecord, position: Position) -> Opt
     if !state.local.lineage_ends_with(record.epoch, record.nonce) {
         return None;
     }
-    (position >= end).then(|| state.store.changed_at() + ranking::handover_delay(state, released.to.as_ref()))
+    (position >= end).then(|| handover_turn(state, released))
+}
+
+fn handover_turn(state: &State, released: &Released) -> Time {
+    state.store.changed_at() + ranking::handover_delay(state, released.to.as_ref())
 }
 
 fn last_leader_time(state: &State, record: &LeaseRecord) -> Time {
@@ -139,7 +180,10 @@ fn manual_failover_time(state: &State, record: &LeaseRecord) -> Time {
 /// An election by WAL seals is safe at any time, so it may start before the lease expires.
 fn seal_time(state: &State, record: &LeaseRecord) -> Time {
     let expired = failover_time(state, record);
-    early_failover::start_time(state, record).map_or(expired, |early| early.min(expired))
+    // The old primary must be fenced before the store describes a standby cluster.
+    early_failover::start_time(state, record)
+        .filter(|_| !state.options().standby_cluster)
+        .map_or(expired, |early| early.min(expired))
 }
 
 /// The time at which `turns` preferred members have had their chance to claim a released lease.

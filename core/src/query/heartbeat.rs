@@ -2,7 +2,7 @@
 //!
 //! All of a leader's writes travel in heartbeats, so they are totally ordered and each one also renews the lease.
 
-use super::{maintenance, replication, switchover, timing};
+use super::{lease, maintenance, replication, standby_cluster, switchover, timing};
 use crate::protocol::instance::Instance;
 use crate::protocol::records::{EpochRecord, LeaseRecord, Record, Released};
 use crate::state::State;
@@ -19,6 +19,12 @@ pub(crate) fn due_records(state: &State, now: Time) -> Vec<Record> {
         return records;
     }
     records.extend(maintenance::due_record(state).or_else(|| timing::due_record(state)).map(Record::Reign));
+    if state.lease.is_standby() {
+        records
+            .extend(standby_cluster::due_epoch_records(state).into_iter().chain(refused_switchover(state)));
+        return records;
+    }
+
     // Only one quorum record may have an unknown outcome at a time, and the other records wait with it.
     if own_switch_point(state).is_none() || state.lease.has_unconfirmed() {
         return records;
@@ -84,6 +90,7 @@ fn release(state: &State, reason: &DemotionReason) -> Option<LeaseRecord> {
     let record = state.store.lease_record().filter(|record| record.released.is_none())?;
     let end = match (state.instance(), state.operations.running()) {
         (Instance::Stopped { data, clean, .. }, None) => clean.then_some(data.position.lsn),
+        (Instance::Standby { data, .. }, None) if lease::hands_over_running(state) => Some(data.position.lsn),
         (Instance::Absent | Instance::Incomplete, None) => None,
         // All processes were killed, but the data directory cannot be read.
         (Instance::Unknown, None) if state.operations.escalation() == Escalation::Killed => None,

@@ -3,8 +3,10 @@
 //! The leader renews the lease with heartbeats, which are transactions on its own records. The guard kills PostgreSQL at
 //! the kill deadline, which is `stop_budget` before the lease deadline.
 
+use crate::protocol::instance::Instance;
 use crate::protocol::records::LeaseRecord;
 use crate::state::State;
+use crate::state::role::DemotionReason;
 use crate::types::{Epoch, FOREVER, Lsn, Position, Span, Time};
 
 pub(crate) fn kill_deadline(state: &State) -> Option<Time> {
@@ -38,6 +40,12 @@ pub(crate) fn is_recorded_leader(state: &State) -> bool {
     state.store.lease_record().is_some_and(|record| {
         record.holder == *state.me() && record.machine == state.config().machine && record.released.is_none()
     })
+}
+
+/// Whether a standby leader releases the lease while its PostgreSQL keeps running, as it does in a switchover.
+pub(crate) fn hands_over_running(state: &State) -> bool {
+    let hands_over = matches!(state.role.demotion_reason(), Some(DemotionReason::HandOver(_)));
+    hands_over && state.lease.is_standby() && matches!(state.instance(), Instance::Standby { .. })
 }
 
 /// Whether a heartbeat with an unknown outcome may have released the lease.

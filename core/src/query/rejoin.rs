@@ -11,8 +11,9 @@ use crate::types::{Epoch, Name, Position, Time};
 pub(crate) fn upstream(state: &State) -> Option<Name> {
     let record = state.store.lease_record()?;
     let usable = record.released.is_none() && record.holder != *state.me();
-    let verified = lineage::path(state.store.view(), record.epoch).is_some()
-        && state.store.reported_rollback().is_none();
+    let published =
+        state.store.is_standby_cluster() || lineage::path(state.store.view(), record.epoch).is_some();
+    let verified = published && state.store.reported_rollback().is_none();
     (usable && verified && record.epoch >= state.local.highest_epoch()).then(|| record.holder.clone())
 }
 
@@ -27,6 +28,10 @@ pub(crate) fn live_upstream(state: &State, now: Time) -> Option<(Name, Epoch)> {
 pub(crate) fn can_follow(state: &State, data: &Data) -> Option<bool> {
     if upstream(state).is_none() || state.store.is_stale() {
         return None;
+    }
+    if state.store.is_standby_cluster() {
+        // The store does not know the upstream's history. The agent reports a standby that cannot follow as lacking WAL.
+        return Some(!state.local.is_manually_promoted());
     }
     lineage::contains(state.store.view(), state.store.epoch(), state.local.persistent(), data)
 }
@@ -51,14 +56,14 @@ pub(crate) fn may_rewind(state: &State, data: &Data) -> bool {
 /// need this member's data.
 pub(crate) fn is_reclone_due(state: &State, now: Time) -> bool {
     let is_alive = |epoch| live_upstream(state, now).is_some_and(|(_, current)| current == epoch);
-    state.local.reclone_epoch().is_some_and(is_alive)
+    state.local.reclone_epoch().is_some_and(|epoch| is_alive(epoch) || state.role.replaces_data())
 }
 
 /// The position at which the local WAL diverges from the current epoch's history, if it does.
 pub(crate) fn divergence(state: &State) -> Option<Position> {
     let (data, record) = (state.local.data()?, state.store.lease_record()?);
     let point = lineage::divergence_point(state.store.view(), record.epoch, state.local.persistent(), data);
-    point.filter(|point| *point < data.position)
+    point.filter(|point| *point < data.position && !state.store.is_standby_cluster())
 }
 
 pub(crate) fn may_quarantine(state: &State, operation: &Operation, now: Time) -> bool {

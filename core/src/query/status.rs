@@ -26,6 +26,7 @@ pub(crate) fn status(state: &State, now: Time) -> Status {
         postgres: postgres_state(state.instance()),
         is_primary: is_primary(state, now),
         is_leader: is_leader(state, now),
+        is_standby_leader: is_standby_leader(state, now),
         is_standby: matches!(state.instance(), Instance::Standby { .. }),
         is_streaming: matches!(state.instance(), Instance::Standby { streaming: true, .. }),
         is_restarting: state.requests.is_restarting(),
@@ -48,7 +49,11 @@ pub(crate) fn status(state: &State, now: Time) -> Status {
 pub(crate) fn is_primary(state: &State, now: Time) -> bool {
     let accepts_commits =
         matches!(state.instance(), Instance::Primary { acks, .. } if *acks != SyncStandbys::block_commits());
-    accepts_commits && is_leader(state, now)
+    accepts_commits && is_leader(state, now) && !state.lease.is_standby()
+}
+
+pub(crate) fn is_standby_leader(state: &State, now: Time) -> bool {
+    is_leader(state, now) && state.lease.is_standby()
 }
 
 pub(crate) fn is_leader(state: &State, now: Time) -> bool {
@@ -67,6 +72,11 @@ fn member_role(state: &State, now: Time) -> MemberRole {
             MemberRole::Promoted
         }
         Instance::Primary { .. } => MemberRole::Demoted,
+        Instance::Standby { .. } | Instance::Stopped { .. } | Instance::Unknown
+            if is_standby_leader(state, now) =>
+        {
+            MemberRole::StandbyLeader
+        }
         Instance::Standby { .. } | Instance::Stopped { .. } | Instance::Unknown => MemberRole::Replica,
         Instance::Absent | Instance::Incomplete | Instance::Foreign(_) => MemberRole::Uninitialized,
     }
@@ -75,6 +85,8 @@ fn member_role(state: &State, now: Time) -> MemberRole {
 fn service_role(state: &State, now: Time) -> Option<ServiceRole> {
     if state.requests.is_restarting() {
         None
+    } else if is_standby_leader(state, now) {
+        state.instance().is_running().then_some(ServiceRole::Replica)
     } else if is_leader(state, now) {
         Some(ServiceRole::Primary)
     } else if state.role.is_primary() && state.lease.in_flight().is_some() {

@@ -53,6 +53,10 @@ pub struct Lease {
     /// Every synchronous commit of this epoch lies at or before this position. `None` while there may be more of them.
     #[cfg_attr(feature = "serde", serde(default))]
     synchronous_end: Option<Lsn>,
+
+    /// The lease of a standby leader, under which PostgreSQL is never writable and the guard is never armed.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
+    standby: bool,
 }
 
 /// Heartbeats that timed out, and that the store may have applied or may still apply.
@@ -110,6 +114,7 @@ impl Lease {
         deadline: Time,
         next_heartbeat: Time,
         view: &View,
+        standby: bool,
     ) -> Lease {
         let resumed = view.rule.as_ref().is_some_and(|record| record.epoch == epoch);
         Lease {
@@ -126,6 +131,7 @@ impl Lease {
             mode: if deadline == NEVER { FencingMode::Disabled } else { FencingMode::Enabled },
             // The previous agent of a resumed epoch may have run in synchronous mode.
             synchronous_end: (!resumed).then_some(Lsn(0)),
+            standby,
         }
     }
 
@@ -164,6 +170,11 @@ impl LeaderLease {
 
     pub fn is_held(&self) -> bool {
         self.lease.is_some()
+    }
+
+    /// Whether this node is the leader of a standby cluster.
+    pub fn is_standby(&self) -> bool {
+        self.get().is_some_and(|lease| lease.standby)
     }
 
     pub fn epoch(&self) -> Option<Epoch> {

@@ -1,6 +1,6 @@
 //! The local PostgreSQL instance and the persistent state of its data directory.
 
-use crate::policy::lineage;
+use crate::policy::{lineage, standby_cluster};
 use crate::protocol::instance::{Data, Instance, Observation, PersistentState};
 use crate::protocol::view::View;
 use crate::protocol::visitor::{StateVisitor, visit_persistent_state};
@@ -115,6 +115,9 @@ impl LocalInstance {
     /// Adds the timelines that PostgreSQL followed on its own to the lineage. Otherwise no standby could verify this
     /// member's history after a promotion.
     pub fn learn_lineage(&mut self, view: &View) {
+        if standby_cluster::is_standby_cluster(view) {
+            return self.identify_timelines(view);
+        }
         let Some(data) = self.data().filter(|data| !lineage::is_known(&self.persistent, data)) else {
             return;
         };
@@ -122,6 +125,18 @@ impl LocalInstance {
         lineage::extend(&mut self.persistent.lineage, &followed);
         // The timeline of a manual promotion is not counted, since no election assigned its number.
         self.note_epoch(followed.last().map_or(Epoch(0), |(epoch, _)| *epoch));
+    }
+
+    /// In a standby cluster, any timeline that recovery has reached comes from the upstream.
+    fn identify_timelines(&mut self, view: &View) {
+        let (Instance::Standby { data, .. } | Instance::Stopped { data, signal: true, .. }) = &self.instance
+        else {
+            return;
+        };
+        let system = view.initialize.as_ref().and_then(|initialize| initialize.system);
+        if system == Some(data.system) && !self.is_manually_promoted() && self.data_dir() != DataDirId(0) {
+            self.persistent.lineage = standby_cluster::lineage(view, &self.persistent, data);
+        }
     }
 
     pub fn note_epoch(&mut self, epoch: Epoch) {
@@ -169,6 +184,10 @@ impl LocalInstance {
 
     pub fn request_reclone(&mut self, epoch: Epoch) {
         self.reclone = Some((self.data_dir(), epoch));
+    }
+
+    pub fn cancel_reclone(&mut self) {
+        self.reclone = None;
     }
 
     /// # Panics

@@ -8,6 +8,9 @@ use crate::protocol::visitor::StateVisitor;
 use crate::types::{Config, Epoch, Lsn, Name, Nonce, Revision, Span, Time};
 use alloc::vec::Vec;
 
+/// How long a leader's server must run before earlier crashes stop counting towards `restarts_max`.
+pub(crate) const CRASH_WINDOW: Span = Span::secs(600);
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) struct RoleState {
@@ -35,7 +38,7 @@ pub enum Role {
     Claiming(Claim),
     /// Holds the lease, but does not accept clients yet.
     Promoting,
-    /// Holds the lease and serves clients.
+    /// Holds the lease and serves clients. In a standby cluster, PostgreSQL stays in recovery.
     Primary(PrimaryState),
     /// Stops PostgreSQL, then releases the lease.
     Leaving(Demoting),
@@ -113,6 +116,24 @@ pub struct Claim {
     pub(crate) base: LeaseVersion,
     /// The revisions of the WAL seals and member records on which the claim depends.
     pub(crate) electors: Vec<(Key, Revision)>,
+
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub(crate) lease: LeaseKind,
+}
+
+/// The purpose of a claimed lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) enum LeaseKind {
+    /// Leading a primary cluster.
+    #[default]
+    Primary,
+
+    /// Leading a standby cluster. In a primary cluster, the claim demotes the cluster.
+    Standby,
+
+    /// Promoting a standby cluster whose WAL ends on this timeline.
+    EndsStandby(Epoch),
 }
 
 /// The kind of lease that a [`Claim`] requests.
@@ -144,6 +165,14 @@ pub struct PrimaryState {
     /// A switchover waits for a lagging target: the end of the WAL at the request, and the deadline for reaching it.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     catch_up: Option<(Lsn, Time)>,
+
+    /// A primary has begun the checkpoint before the demotion of its cluster, or a standby leader has stopped receiving WAL.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
+    prepared: bool,
+
+    /// An operator has asked a standby leader to re-clone from its upstream.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
+    replaces_data: bool,
 }
 
 /// The progress of a demotion.
@@ -260,6 +289,23 @@ impl RoleState {
         if let Role::Candidate(candidate) = &mut self.role {
             candidate.wal_closed = true;
         }
+        self.set_prepared(true);
+    }
+
+    pub fn is_prepared(&self) -> bool {
+        self.primary().is_some_and(|primary| primary.prepared)
+    }
+
+    pub fn set_prepared(&mut self, prepared: bool) {
+        self.update_primary(|primary| primary.prepared = prepared);
+    }
+
+    pub fn replaces_data(&self) -> bool {
+        self.primary().is_some_and(|primary| primary.replaces_data)
+    }
+
+    pub fn set_replaces_data(&mut self, replaces: bool) {
+        self.update_primary(|primary| primary.replaces_data = replaces);
     }
 
     /// Returns true only for the first call in a candidacy, so that the reason for waiting is logged once.

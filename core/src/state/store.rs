@@ -1,6 +1,7 @@
 //! The node's cached view of the store, and its request in flight.
 
 use super::version::LeaseVersion;
+use crate::policy::standby_cluster;
 use crate::protocol::event::NeedsOperator;
 use crate::protocol::quorum::Quorum;
 use crate::protocol::records::{Heartbeat, Key, LeaseRecord, Member, QuorumRecord, Record, WalSeal};
@@ -73,8 +74,17 @@ impl StoreCache {
     }
 
     /// The last activated epoch, which is the last one whose leader wrote a quorum record and accepted clients.
+    /// In a standby cluster, the claim itself activates an epoch.
     pub fn active_epoch(&self) -> Epoch {
-        self.quorum_record().map_or(Epoch(0), |record| record.epoch)
+        if self.is_standby_cluster() {
+            self.epoch()
+        } else {
+            self.quorum_record().map_or(Epoch(0), |record| record.epoch)
+        }
+    }
+
+    pub fn is_standby_cluster(&self) -> bool {
+        standby_cluster::is_standby_cluster(&self.view)
     }
 
     pub fn activated_at(&self) -> Time {

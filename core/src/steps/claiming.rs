@@ -5,18 +5,38 @@
 
 use crate::action::output::Output;
 use crate::action::{self, store};
-use crate::policy::archive;
+use crate::policy::{self, archive};
 use crate::protocol::event::{Eligibility, Event};
-use crate::protocol::records::{EpochRecord, Heartbeat, Initialize, Key, LeaseRecord, Record};
-use crate::query::{election, lease, ranking, timing};
+use crate::protocol::records::{EpochRecord, Heartbeat, Initialize, Key, LeaseRecord, QuorumRecord, Record};
+use crate::query::{election, lease, ranking, standby_cluster, timing};
 use crate::state::State;
-use crate::state::role::{Claim, ClaimKind, Role};
+use crate::state::role::{Claim, ClaimKind, LeaseKind, PrimaryState, Role};
 use crate::types::{Epoch, FOREVER, Lsn, Nonce, Span};
 use alloc::vec;
 use alloc::vec::Vec;
 
 /// Sends a claim and returns the role that awaits its outcome; `None` if no claim can be sent now.
 pub(super) fn begin(state: &mut State, out: &mut Output, kind: ClaimKind) -> Option<Role> {
+    let standby = match kind {
+        ClaimKind::First => state.options().standby_cluster,
+        ClaimKind::Resume => state.store.is_standby_cluster(),
+        ClaimKind::Takeover(_) => state.store.is_standby_cluster() || standby_cluster::wants_demotion(state),
+    };
+    begin_for(state, out, kind, if standby { LeaseKind::Standby } else { LeaseKind::Primary })
+}
+
+/// Exchanges this leader's lease for a new epoch, without an election. PostgreSQL must not be writable.
+pub(super) fn replace_lease(state: &mut State, out: &mut Output, lease: LeaseKind) -> Option<Role> {
+    // A heartbeat that commits later would make the claim fail.
+    if state.lease.in_flight().is_some() || state.lease.has_unconfirmed() {
+        return None;
+    }
+    let claiming = begin_for(state, out, ClaimKind::Takeover(Eligibility::Leader), lease)?;
+    state.lease.end();
+    Some(claiming)
+}
+
+fn begin_for(state: &mut State, out: &mut Output, kind: ClaimKind, lease: LeaseKind) -> Option<Role> {
     if state.store.is_stale() || !state.store.can_send(out.now) {
         return None;
     }
@@ -33,6 +53,10 @@ pub(super) fn begin(state: &mut State, out: &mut Output, kind: ClaimKind) -> Opt
     };
     let (epoch, nonce) = match (kind, state.store.lease_record()) {
         (ClaimKind::Resume, Some(record)) => (record.epoch, record.nonce),
+        // The epoch of a standby leader is no timeline, so it may have the number of the upstream's.
+        (_, _) if lease == LeaseKind::Standby => {
+            (highest_used_epoch(state, Epoch(0)).next().max(position.epoch), Nonce(state.ids.random()))
+        }
         (_, _) => {
             let written = if kind == ClaimKind::First { Epoch(0) } else { position.epoch };
             (highest_used_epoch(state, written).next(), Nonce(state.ids.random()))
@@ -41,7 +65,8 @@ pub(super) fn begin(state: &mut State, out: &mut Output, kind: ClaimKind) -> Opt
     if let ClaimKind::Takeover(grounds) = kind {
         out.emit(Event::Stands { epoch, right: grounds, position });
     }
-    let claim = Claim { kind, epoch, nonce, sent: out.now, base: state.store.lease_version(), electors };
+    let claim =
+        Claim { kind, epoch, nonce, sent: out.now, base: state.store.lease_version(), electors, lease };
     send_claim(state, out, &claim);
     Some(Role::Claiming(claim))
 }
@@ -68,17 +93,44 @@ fn send_claim(state: &mut State, out: &mut Output, claim: &Claim) {
     let published = lease::published_wal_end(state);
     let ours = state.local.data().map_or(Lsn(0), |data| election::comparable_position(state, data).lsn);
     // The published position never decreases here, so a failed promotion does not relax the lag limit for the next candidate.
-    let end = if claim.kind == ClaimKind::Resume { published } else { published.max(ours) };
+    let end = match (claim.kind, claim.lease, state.local.data()) {
+        (ClaimKind::Resume, _, _) => published,
+        (_, LeaseKind::Standby, Some(data)) => data.position.lsn,
+        (_, _, _) => published.max(ours),
+    };
     let mut put = vec![Record::Reign(record), Record::Beat(Heartbeat { epoch, end, mark: nonce })];
-    if claim.kind != ClaimKind::Resume {
+    if claim.kind != ClaimKind::Resume && claim.lease != LeaseKind::Standby {
         put.push(Record::Epoch(EpochRecord { epoch, holder, nonce, fork: None, checkpointed: false }));
     }
-    if let (ClaimKind::First, Some(bootstrap)) = (claim.kind, &state.store.view().initialize) {
+    if claim.lease != LeaseKind::Primary {
+        put.extend(standby_records(state, claim));
+    } else if let (ClaimKind::First, Some(bootstrap)) = (claim.kind, &state.store.view().initialize) {
         let system = state.local.data().map(|data| data.system);
         put.push(Record::Initialize(Initialize { system, ..Initialize::clone(bootstrap) }));
     }
-    let also: Vec<_> = claim.electors.iter().map(|(key, _)| key.clone()).chain([Key::Rule]).collect();
+    let also: Vec<_> = claim
+        .electors
+        .iter()
+        .map(|(key, _)| key.clone())
+        .chain((claim.lease == LeaseKind::Primary).then_some(Key::Rule))
+        .collect();
     store::write(state, out, &also, put);
+}
+
+/// The records that make or keep the cluster a standby cluster, or end that. The claim compares them, because it writes them.
+fn standby_records(state: &State, claim: &Claim) -> Vec<Record> {
+    let view = state.store.view();
+    let epoch = if let LeaseKind::EndsStandby(timeline) = claim.lease { timeline } else { Epoch(0) };
+    let quorum = policy::standby_cluster::quorum_record(view, state.me(), state.local.data_dir());
+    let mut records = vec![Record::Rule(QuorumRecord { epoch, ..quorum })];
+    if state.store.is_standby_cluster() != (claim.lease == LeaseKind::Standby) {
+        // The new revision of this record outdates every member's configuration; see `Options::standby_cluster_as_of`.
+        let system = view.initialize.as_ref().and_then(|initialize| initialize.system);
+        let system = system.or(state.local.data().map(|data| data.system));
+        let (by, boot) = (state.me().clone(), state.ids.incarnation());
+        records.push(Record::Initialize(Initialize { by, boot, system, foreign: false }));
+    }
+    records
 }
 
 /// The TTL to publish. A resumed lease is never shortened, because the guard may still have the previous agent's deadline.
@@ -120,7 +172,8 @@ pub(super) fn step(state: &mut State, out: &mut Output, claim: &Claim) -> Option
         // The store is unreachable. If the claim is applied later, its lease simply expires.
         return Some(Role::Standby);
     }
-    if !state.store.is_busy() && !state.store.is_stale() {
+    let describes_data = claim.lease != LeaseKind::Standby || state.local.data().is_some();
+    if !state.store.is_busy() && !state.store.is_stale() && describes_data {
         send_claim(state, out, claim);
     }
     None
@@ -139,12 +192,12 @@ fn on_won(state: &mut State, out: &mut Output, claim: &Claim) -> Role {
         out.emit(Event::LostLease { to: None });
         return Role::Standby;
     }
-    action::lease::begin(state, out, claim.epoch, claim.nonce, claim.sent);
+    action::lease::begin(state, out, claim);
     if claim.kind == ClaimKind::Resume {
         out.emit(Event::Resumed { epoch: claim.epoch });
     } else {
         let fence_in = lease::kill_deadline(state).unwrap_or_default().since(out.now);
         out.emit(Event::Took { epoch: claim.epoch, fence_in });
     }
-    Role::Promoting
+    if claim.lease == LeaseKind::Standby { Role::Primary(PrimaryState::default()) } else { Role::Promoting }
 }

@@ -4,6 +4,7 @@ use crate::action::demote;
 use crate::action::output::Output;
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
+use crate::query::lease;
 use crate::state::State;
 use crate::state::operations::Escalation;
 use crate::state::role::Role;
@@ -16,7 +17,7 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
     let down = match state.instance() {
         Instance::Stopped { .. } | Instance::Absent | Instance::Incomplete | Instance::Foreign(_) => true,
         Instance::Unknown => state.operations.escalation() == Escalation::Killed,
-        Instance::Standby { .. } | Instance::Primary { .. } => false,
+        Instance::Standby { .. } | Instance::Primary { .. } => lease::hands_over_running(state),
     };
     if !down {
         demote::stop_postgres(state, out);

@@ -1,19 +1,16 @@
 //! The active leader: maintains the synchronous standbys, restarts a crashed server, and performs operator requests.
 
+use super::claiming;
 use crate::action::output::Output;
 use crate::action::{demote, exit, fencing, operation, restart, switchover};
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::protocol::timer::{Timer, Timers};
-use crate::query::{self, health, heartbeat, maintenance, replication};
+use crate::query::{self, health, heartbeat, maintenance, replication, standby_cluster};
 use crate::state::State;
 use crate::state::requests::RestartStep;
-use crate::state::role::{DemotionReason, Role};
-use crate::types::Span;
-
-/// How long the server must run before earlier crashes stop counting towards `restarts_max`.
-const CRASH_WINDOW: Span = Span::secs(600);
+use crate::state::role::{CRASH_WINDOW, DemotionReason, LeaseKind, Role};
 
 pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
     let exiting = state.requests.is_exiting();
@@ -37,6 +34,10 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
             return Some(exit::detach(state, out));
         }
         _ if maintenance::is_passive(state) => switch_over_while_stopped(state, out),
+        Instance::Stopped { .. } if demotes_cluster(state) && !exiting => {
+            let is_down = state.operations.is_idle();
+            return if is_down { claiming::replace_lease(state, out, LeaseKind::Standby) } else { None };
+        }
         Instance::Stopped { .. } => restart_in_place(state, out),
         Instance::Primary { .. }
         | Instance::Standby { .. }
@@ -91,6 +92,7 @@ fn serve(state: &mut State, out: &mut Output) {
     }
     let exiting = state.requests.is_exiting();
     if !exiting
+        && !demotes_cluster(state)
         && !state.requests.is_restart_committed()
         && !query::switchover::is_under_way(state)
         && let Some(standbys) = replication::due_sync_standbys(state, out.now)
@@ -106,8 +108,25 @@ fn serve(state: &mut State, out: &mut Output) {
         switchover::checkpoint_before_stop(state, out);
     } else if state.requests.is_restarting() {
         stop_for_restart(state, out);
+    } else if demotes_cluster(state) {
+        stop_for_demotion(state, out);
     } else if !switch_over_if_disk_full(state, out) && state.role.must_finish_promotion() {
         operation::start(state, out, Op::Settle);
+    }
+}
+
+/// Whether this primary is to become a standby leader. Maintenance mode defers that.
+fn demotes_cluster(state: &State) -> bool {
+    standby_cluster::wants_demotion(state) && state.lease.is_fenced() && !state.maintenance.is_requested()
+}
+
+/// Writes a checkpoint and shuts down cleanly, which sends all WAL to the standbys of both clusters.
+fn stop_for_demotion(state: &mut State, out: &mut Output) {
+    if state.role.is_prepared() {
+        operation::start(state, out, Op::Stop);
+    } else if state.operations.is_idle() || state.operations.is_setting_sync_standbys() {
+        state.role.set_prepared(true);
+        switchover::checkpoint_before_stop(state, out);
     }
 }
 

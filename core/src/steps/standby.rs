@@ -3,13 +3,14 @@
 use super::claiming;
 use crate::action::output::Output;
 use crate::action::{self, exit, operation, restart, store};
+use crate::policy::standby_cluster::REMOTE;
 use crate::protocol::event::{Eligibility, Event};
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::operation::Op;
 use crate::protocol::records::{Key, Record, WalSeal};
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::transaction::Request;
-use crate::query::{election, maintenance, rejoin, startup};
+use crate::query::{election, lease, maintenance, rejoin, standby_cluster, startup};
 use crate::state::State;
 use crate::state::role::{Candidate, ClaimKind, Role};
 use crate::types::{Epoch, Name};
@@ -27,6 +28,11 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
     }
     match state.instance().clone() {
         Instance::Unknown => operation::start(state, out, Op::Look),
+        Instance::Standby { ready: true, .. }
+            if standby_cluster::may_create(state) && state.config().priority > 0 =>
+        {
+            return claiming::begin(state, out, ClaimKind::First);
+        }
         Instance::Standby { data, source, .. } => return in_recovery(state, out, &data, source.as_ref()),
         // In maintenance mode an operator may have started the primary.
         Instance::Primary { .. }
@@ -40,6 +46,7 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
         Instance::Absent => return Some(Role::Vacant),
         Instance::Incomplete => operation::start(state, out, Op::SetAside),
         Instance::Foreign(_) => {}
+        Instance::Stopped { data, .. } if standby_cluster::may_create(state) => stopped(state, out, &data),
         Instance::Stopped { .. } if startup::may_resume_bootstrap(state) && !state.store.is_stale() => {
             let due = startup::bootstrap_resume_time(state).is_some_and(|from| out.now >= from);
             return if due { claiming::begin(state, out, ClaimKind::Resume) } else { None };
@@ -96,6 +103,12 @@ fn in_recovery(
         restart::stop_server(state, out);
         return None;
     }
+    if source.is_some_and(|(name, _)| name.as_str() == REMOTE) && !state.store.is_standby_cluster() {
+        // Another member has promoted the cluster. The upstream's timelines could be mistaken for elected ones.
+        operation::start(state, out, Op::CloseSources);
+        return None;
+    }
+
     let (can_follow, may_repair) =
         (rejoin::can_follow(state, data) == Some(true), !maintenance::is_passive(state));
     if can_follow && may_repair {
@@ -155,6 +168,9 @@ fn follow(state: &mut State, out: &mut Output, source: Option<&(Name, Epoch)>) {
         return store::write(state, out, &[Key::Reign], vec![Record::Pledge(withdrawal)]);
     }
     if source == Some(&(leader.clone(), epoch)) {
+        if let Some(record) = standby_cluster::due_listing(state) {
+            store::write(state, out, &[Key::Reign], vec![Record::Rule(record)]);
+        }
         return;
     }
     // Publish the data directory first, so that the leader does not mistake a clone for its predecessor.
@@ -184,6 +200,9 @@ fn start_election_if_due(state: &mut State, out: &mut Output) -> Option<Role> {
             store::send(state, out, Request::Read);
             None
         }
+        Eligibility::Leader if may_resume_standby_lease(state) => {
+            claiming::begin(state, out, ClaimKind::Resume)
+        }
         Eligibility::Leader | Eligibility::Complete => {
             claiming::begin(state, out, ClaimKind::Takeover(grounds))
         }
@@ -192,6 +211,13 @@ fn start_election_if_due(state: &mut State, out: &mut Output) -> Option<Role> {
             Some(Role::Candidate(Candidate::new(state.store.view(), out.now)))
         }
     }
+}
+
+/// Whether a standby leader can continue its epoch. Each new epoch would raise the timeline of a later promotion.
+fn may_resume_standby_lease(state: &State) -> bool {
+    let same_data =
+        state.store.quorum_record().is_some_and(|record| record.leader_copy == state.local.data_dir());
+    state.store.is_standby_cluster() && lease::is_recorded_leader(state) && same_data
 }
 
 fn report_election_cause(state: &State, out: &mut Output) {

@@ -1,0 +1,70 @@
+//! Standby clusters, whose leader replicates from a server or an archive outside the cluster.
+//!
+//! An epoch of a standby cluster has a lease, but no timeline and no epoch record. Its quorum record has epoch 0, which is how
+//! every member knows that it must not promote. The members' timelines come from the upstream, and become epochs of this cluster
+//! only when it is promoted.
+
+use super::adopt;
+use crate::protocol::instance::{Data, PersistentState};
+use crate::protocol::quorum::Quorum;
+use crate::protocol::records::{EpochRecord, QuorumRecord};
+use crate::protocol::view::View;
+use crate::types::{DataDirId, Epoch, Name, Nonce};
+use alloc::vec::Vec;
+
+/// The name under which a standby leader follows and clones its upstream. No member can have it.
+pub const REMOTE: &str = "@remote";
+
+/// Whether the store describes a standby cluster.
+pub fn is_standby_cluster(view: &View) -> bool {
+    view.rule.as_ref().is_some_and(|record| record.epoch == Epoch(0))
+}
+
+/// The quorum record with which `me` becomes the standby leader.
+///
+/// A listed member must have all commits from the cluster's time as a primary cluster, and the same history as the leader. The list
+/// therefore starts empty after a demotion, and after the leader was re-cloned.
+pub(crate) fn quorum_record(view: &View, me: &Name, data_dir: DataDirId) -> QuorumRecord {
+    let previous = view.rule.as_ref().filter(|_| is_standby_cluster(view));
+    let previous = previous.filter(|record| record.leader != *me || record.leader_copy == data_dir);
+    let listed = previous
+        .into_iter()
+        .flat_map(|record| record.quorum.members.iter().chain([(&record.leader, &record.leader_copy)]));
+    let members = listed.filter(|(name, _)| *name != me).map(|(name, id)| (name.clone(), *id)).collect();
+    QuorumRecord {
+        epoch: Epoch(0),
+        leader: me.clone(),
+        leader_copy: data_dir,
+        quorum: Quorum { members, acks: 0 },
+    }
+}
+
+/// The lineage of a data directory in a standby cluster. A timeline that this cluster wrote keeps its nonce. Any other gets one
+/// that is derived from its switch point, so that all members agree without a record.
+pub(crate) fn lineage(view: &View, saved: &PersistentState, data: &Data) -> Vec<(Epoch, Nonce)> {
+    let identify = |(epoch, derived): (Epoch, Nonce)| {
+        let is_same = |record: &EpochRecord| {
+            saved.lineage.contains(&(epoch, record.nonce)) || record.fork.as_ref() == data.forks.get(&epoch)
+        };
+        (
+            epoch,
+            view.epochs.get(&epoch).filter(|record| is_same(record)).map_or(derived, |record| record.nonce),
+        )
+    };
+    adopt::derived_lineage(data).into_iter().map(identify).collect()
+}
+
+/// The epoch records to write before this data directory is promoted, so that the other members can verify its history. A record
+/// of an abandoned epoch is replaced if the upstream has used its number.
+pub(crate) fn missing_records<'a>(
+    view: &'a View,
+    saved: &'a PersistentState,
+    data: &'a Data,
+) -> impl Iterator<Item = EpochRecord> + 'a {
+    saved.lineage.iter().filter_map(|&(epoch, nonce)| {
+        let fork = Some(*data.forks.get(&epoch)?);
+        let is_stored =
+            view.epochs.get(&epoch).is_some_and(|record| (record.nonce, record.fork) == (nonce, fork));
+        (!is_stored).then(|| EpochRecord { epoch, holder: Name::from(""), nonce, fork, checkpointed: true })
+    })
+}

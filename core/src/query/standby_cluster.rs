@@ -1,0 +1,102 @@
+//! Decisions in a [standby cluster](crate::policy::standby_cluster), and on the promotion and demotion of a whole cluster.
+
+use crate::policy::standby_cluster::{self, REMOTE};
+use crate::protocol::instance::Instance;
+use crate::protocol::operation::Op;
+use crate::protocol::records::{Key, QuorumRecord, Record, Refusal};
+use crate::state::State;
+use crate::types::{Epoch, Name, Revision};
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+/// The most epoch records in one heartbeat. By default, etcd refuses a transaction with more than 128 operations.
+const RECORDS_MAX: usize = 50;
+
+/// Whether the configuration was read from the store after the cluster's last promotion or demotion. An older one, or one from this
+/// member's file, must not reverse that change.
+fn is_confirmed(state: &State) -> bool {
+    let revision = state.store.revision(&Key::Initialize);
+    revision != Revision(0) && state.options().standby_cluster_as_of == revision
+}
+
+/// Whether a primary cluster is to become a standby cluster.
+pub(crate) fn wants_demotion(state: &State) -> bool {
+    is_configured_only(state) && is_confirmed(state)
+}
+
+/// Whether this member must stay out of elections, because it cannot tell yet whether the winner may be promoted.
+pub(crate) fn awaits_confirmation(state: &State) -> bool {
+    is_configured_only(state) && !is_confirmed(state)
+}
+
+fn is_configured_only(state: &State) -> bool {
+    state.options().standby_cluster && !state.store.is_standby_cluster()
+}
+
+/// Whether this standby leader is to promote its cluster. Maintenance mode defers that.
+pub(crate) fn wants_promotion(state: &State) -> bool {
+    let wanted = !state.options().standby_cluster && is_confirmed(state);
+    state.lease.is_standby() && wanted && !state.maintenance.is_requested()
+}
+
+/// Whether this member is to start a standby cluster in a scope that has never had a leader.
+pub(crate) fn may_create(state: &State) -> bool {
+    let is_new = state.store.view().highest_epoch() == Epoch(0) && state.local.highest_epoch() == Epoch(0);
+    state.options().standby_cluster && is_new
+}
+
+/// The operation that gives a new cluster its first data directory.
+pub(crate) fn first_operation(state: &State) -> Op {
+    if state.options().standby_cluster { Op::Clone(REMOTE.into()) } else { Op::Initdb }
+}
+
+/// Whether this is the only member that the standby cluster has had. No other copy can be better than a clone of the upstream then.
+pub(crate) fn is_sole_member(state: &State) -> bool {
+    let led = state.store.quorum_record().is_some_and(|record| record.leader == *state.me());
+    state.store.is_standby_cluster()
+        && led
+        && state.store.view().members.keys().all(|name| name == state.me())
+}
+
+/// The quorum record with which this member adds itself to the electable ones, once it has caught up with the standby leader. The
+/// leader cannot do that, because a server in recovery does not report its standbys to the node.
+pub(crate) fn due_listing(state: &State) -> Option<QuorumRecord> {
+    let Instance::Standby { data, source: Some(source), streaming: true, ready: true, .. } = state.instance()
+    else {
+        return None;
+    };
+    let (lease, heartbeat) = (state.store.lease_record()?, state.store.heartbeat()?);
+    let record = state.store.quorum_record().filter(|_| state.store.is_standby_cluster())?;
+    let follows = (&source.0, source.1) == (&lease.holder, lease.epoch) && lease.released.is_none();
+    let caught_up = heartbeat.epoch == lease.epoch && data.position.lsn >= heartbeat.end;
+    let is_due = state.config().priority > 0 && !record.quorum.lists(state.me(), state.local.data_dir());
+    (follows && caught_up && is_due).then(|| {
+        let mut record = QuorumRecord::clone(record);
+        record.quorum.members.insert(state.me().clone(), state.local.data_dir());
+        record
+    })
+}
+
+/// The next epoch records that the promotion of the cluster needs. A record above the lease's epoch would read as a rollback of the
+/// store, so the leader first moves to an epoch that is high enough.
+pub(crate) fn due_epoch_records(state: &State) -> Vec<Record> {
+    let is_final = wants_promotion(state) && state.role.is_prepared() && !state.store.is_stale();
+    let data = state.local.data().filter(|data| is_final && Some(data.position.epoch) <= state.lease.epoch());
+    let (view, saved) = (state.store.view(), state.local.persistent());
+    let missing = data.into_iter().flat_map(|data| standby_cluster::missing_records(view, saved, data));
+    missing.take(RECORDS_MAX).map(Record::Epoch).collect()
+}
+
+/// The named member if it may become the standby leader, or else the listed member with the highest priority.
+pub(crate) fn switchover_target(state: &State, wanted: Option<&Name>) -> Result<Name, Refusal> {
+    let quorum = state.store.quorum();
+    let members = state.store.view().members.values();
+    let mut valid = members.filter(|member| {
+        member.priority > 0 && quorum.is_some_and(|quorum| quorum.lists(&member.name, member.copy))
+    });
+    let target = match wanted {
+        Some(name) => valid.find(|member| member.name == *name).ok_or(Refusal::NotEligible),
+        None => valid.min_by_key(|member| Reverse(member.priority)).ok_or(Refusal::NoCandidate),
+    };
+    target.map(|member| member.name.clone())
+}
