@@ -107,6 +107,11 @@ impl Node {
         status::is_leader(&self.state, now)
     }
 
+    /// Whether this member is the [leader](Node::is_leader) of a [standby cluster](crate::policy::standby_cluster) at `now`.
+    pub fn is_standby_leader(&self, now: Time) -> bool {
+        status::is_standby_leader(&self.state, now)
+    }
+
     /// The current role.
     pub fn role(&self) -> &Role {
         self.state.role.get()

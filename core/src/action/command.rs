@@ -5,6 +5,7 @@
 
 use super::output::Output;
 use super::{restart, store};
+use crate::policy::standby_cluster::REMOTE;
 use crate::protocol::effect::Reply;
 use crate::protocol::event::Event;
 use crate::protocol::input::Command;
@@ -53,6 +54,9 @@ pub(crate) fn on_command(state: &mut State, out: &mut Output, request: RequestId
 
 /// A data directory that is part of a live primary's history holds nothing unique, so it is replaced without confirmation.
 fn request_reclone(state: &mut State, out: &mut Output, accept_loss: bool) -> Reply {
+    if state.lease.is_standby() {
+        return reclone_standby_leader(state, out, accept_loss);
+    }
     if state.lease.is_held() {
         return Reply::AlreadyPrimary;
     }
@@ -78,6 +82,23 @@ fn request_reclone(state: &mut State, out: &mut Output, accept_loss: bool) -> Re
     state.local.request_reclone(epoch);
     state.maintenance.require_recovery();
     out.emit(Event::Reinitializes { source, position: data.position });
+    Reply::Reinitializes
+}
+
+/// The node cannot tell whether the remote upstream has all of a standby leader's WAL, so the operator must always accept a loss.
+fn reclone_standby_leader(state: &mut State, out: &mut Output, accept_loss: bool) -> Reply {
+    let idle = state.role.is_primary() && !state.role.replaces_data() && !state.requests.is_exiting();
+    let (Some(data), Some(epoch), true) = (state.local.data(), state.lease.epoch(), idle) else {
+        return Reply::Busy;
+    };
+    let position = data.position;
+    if !accept_loss {
+        return Reply::MayLose { ours: position, published: Position::default() };
+    }
+    state.local.request_reclone(epoch);
+    state.role.set_replaces_data(true);
+    state.maintenance.require_recovery();
+    out.emit(Event::Reinitializes { source: REMOTE.into(), position });
     Reply::Reinitializes
 }
 
@@ -109,7 +130,9 @@ fn request_failover(state: &mut State, out: &mut Output, request: RequestId, acc
 fn request_switchover(state: &mut State, out: &mut Output, request: RequestId, to: Option<Name>) {
     let refusal = match (state.store.lease_record(), state.store.quorum_record()) {
         (Some(_), _) if state.requests.leader_change().is_some() => Some(Reply::Busy),
-        (Some(record), Some(active)) if active.epoch == record.epoch && record.released.is_none() => {
+        (Some(record), Some(_))
+            if state.store.active_epoch() == record.epoch && record.released.is_none() =>
+        {
             (to.as_ref() == Some(&record.holder)).then_some(Reply::AlreadyPrimary)
         }
         (_, _) => Some(Reply::NoPrimary),

@@ -3,8 +3,9 @@
 use super::output::Output;
 use super::{operation, restart};
 use crate::protocol::event::Event;
+use crate::protocol::instance::Instance;
 use crate::protocol::operation::{Failure, Op};
-use crate::query::{health, maintenance, replication};
+use crate::query::{health, lease, maintenance, replication};
 use crate::state::State;
 use crate::state::role::{DemotionReason, Role};
 use crate::types::Name;
@@ -26,7 +27,13 @@ pub(crate) fn give_up(state: &mut State, out: &mut Output) {
 /// Shuts PostgreSQL down cleanly if that is safe and there is time, and kills it otherwise.
 pub(crate) fn stop_postgres(state: &mut State, out: &mut Output) {
     let Some(reason) = state.role.demotion_reason() else { return };
+    if lease::hands_over_running(state) {
+        return;
+    }
     let clean = match reason {
+        DemotionReason::Exit if state.lease.is_standby() => {
+            matches!(state.instance(), Instance::Standby { .. })
+        }
         // A shutdown cancels the waits for standbys, which would show clients commits that were never replicated.
         DemotionReason::LeaseEnds if replication::is_synchronous(state) => false,
         DemotionReason::LeaseEnds | DemotionReason::HandOver(_) | DemotionReason::Exit => {
@@ -39,7 +46,13 @@ pub(crate) fn stop_postgres(state: &mut State, out: &mut Output) {
 
 /// Drops the lease and kills PostgreSQL, unless maintenance mode lets it run unfenced. `to` is the new leader, if known.
 pub(crate) fn on_lease_lost(state: &mut State, out: &mut Output, to: Option<Name>) {
+    let was_standby = state.lease.is_standby();
     state.lease.end();
+    if was_standby {
+        // A server in recovery needs no fencing, and keeps replicating until there is another leader.
+        out.emit(Event::LostLease { to });
+        return state.role.enter(Role::Standby);
+    }
     if maintenance::may_run_unfenced(state) {
         out.emit(Event::LeftAlone);
         return state.role.enter(Role::Standby);

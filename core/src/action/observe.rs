@@ -2,8 +2,9 @@
 
 use super::output::Output;
 use super::{demote, restart, switchover};
+use crate::policy::lineage;
 use crate::protocol::event::Event;
-use crate::protocol::instance::{Instance, Observation};
+use crate::protocol::instance::{Data, Instance, Observation};
 use crate::protocol::operation::{Failure, Op, OperationResult};
 use crate::query::{lease, maintenance, replication, startup};
 use crate::state::State;
@@ -19,7 +20,10 @@ pub(crate) fn on_probe(state: &mut State, now: Time, observation: Observation) {
 
 fn apply(state: &mut State, now: Time, observation: Observation) {
     // WAL of an unknown epoch means a stale view or a manual promotion. Only a new read can tell which.
-    if let Some(data) = observation.instance.data().filter(|data| data.position.epoch > state.store.epoch()) {
+    let is_remote =
+        |data: &Data| state.store.is_standby_cluster() && lineage::is_known(state.local.persistent(), data);
+    let is_unknown = |data: &&Data| data.position.epoch > state.store.epoch() && !is_remote(data);
+    if let Some(data) = observation.instance.data().filter(is_unknown) {
         state.store.mark_stale(data.position.epoch);
     }
     if observation.instance != Instance::Unknown {
@@ -33,6 +37,9 @@ fn apply(state: &mut State, now: Time, observation: Observation) {
         if state.config().forget_after > Span::ZERO {
             state.replication.note_streaming(followers.keys(), now);
         }
+    }
+    if state.lease.is_standby() && matches!(observation.instance, Instance::Standby { .. }) {
+        state.health.note_healthy(now, state.settings.config());
     }
     state.local.observe(observation);
     track_synchronous_end(state);

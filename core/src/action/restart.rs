@@ -27,6 +27,7 @@ pub(crate) fn on_request(state: &mut State, out: &mut Output, request: RequestId
         }
         (Role::Standby | Role::Primary(_), Instance::Stopped { .. }) => RestartStep::Down,
         (Role::Standby, Instance::Standby { .. }) => RestartStep::Requested,
+        (Role::Primary(_), Instance::Standby { .. }) if state.lease.is_standby() => RestartStep::Requested,
         (Role::Primary(_), Instance::Primary { .. }) if !switchover::is_under_way(state) => {
             RestartStep::Requested
         }

@@ -111,7 +111,7 @@ fn is_initialized(saved: &PersistentState) -> bool {
 /// Derives a nonce for each timeline from its switch point, so that all data directories with the same history get the
 /// same lineage. Two promotions to the same timeline at the same position cannot be distinguished. Nonce 0 is avoided,
 /// because it marks a manual promotion.
-fn derived_lineage(data: &Data) -> Vec<(Epoch, Nonce)> {
+pub(crate) fn derived_lineage(data: &Data) -> Vec<(Epoch, Nonce)> {
     let nonce = |fork: &Position| data.system.0 ^ fork.lsn.0 ^ (u64::from(fork.epoch.0) << 48);
     data.forks
         .range(..=data.position.epoch)

@@ -14,5 +14,6 @@ pub mod rolling_restart;
 pub mod schedule;
 pub mod signals;
 pub mod slots;
+pub mod standby_cluster;
 pub mod supervision;
 pub mod topology;

@@ -23,6 +23,9 @@ pub struct Status {
     pub is_primary: bool,
     /// This member leads, even if PostgreSQL is restarting; see [`Node::is_leader`](crate::Node::is_leader).
     pub is_leader: bool,
+
+    /// This member leads a standby cluster; see [`Node::is_standby_leader`](crate::Node::is_standby_leader).
+    pub is_standby_leader: bool,
     /// PostgreSQL is running in recovery.
     pub is_standby: bool,
     /// PostgreSQL is streaming WAL from the leader.
@@ -71,6 +74,9 @@ pub enum MemberRole {
     Replica,
     /// Has no usable data directory.
     Uninitialized,
+
+    /// Leads a standby cluster, and is not writable.
+    StandbyLeader,
 }
 
 impl MemberRole {
@@ -82,6 +88,7 @@ impl MemberRole {
             MemberRole::Demoted => "demoted",
             MemberRole::Replica => "replica",
             MemberRole::Uninitialized => "uninitialized",
+            MemberRole::StandbyLeader => "standby_leader",
         }
     }
 }

@@ -11,7 +11,11 @@ use crate::types::FOREVER;
 
 /// Whether maintenance mode is in effect. On the leader it lasts for as long as fencing is not fully enabled.
 pub(crate) fn is_paused(state: &State) -> bool {
-    if state.lease.is_held() { !state.lease.is_fenced() } else { state.maintenance.is_requested() }
+    if state.lease.is_held() && !state.lease.is_standby() {
+        !state.lease.is_fenced()
+    } else {
+        state.maintenance.is_requested()
+    }
 }
 
 /// Whether the node must not start, stop or re-clone PostgreSQL on its own initiative.
@@ -29,7 +33,7 @@ pub(crate) fn is_stopped_and_idle(state: &State) -> bool {
 
 /// Whether this leader should run without a kill deadline.
 pub(crate) fn wants_unfenced(state: &State) -> bool {
-    state.role.is_primary() && is_passive(state)
+    state.role.is_primary() && is_passive(state) && !state.lease.is_standby()
 }
 
 /// Whether fencing is disabled or is about to be. It cannot be disabled while the store is unreachable.

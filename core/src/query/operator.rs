@@ -26,6 +26,7 @@ pub(crate) fn failover_obstacle(state: &State) -> Option<Obstacle> {
         Instance::Absent | Instance::Incomplete | Instance::Foreign(_) => Some(Obstacle::NoData),
         Instance::Unknown | Instance::Stopped { .. } | Instance::Primary { .. } => Some(Obstacle::NotRunning),
         Instance::Standby { ready: false, .. } => Some(Obstacle::Inconsistent),
+        Instance::Standby { .. } if state.store.is_standby_cluster() => None,
         Instance::Standby { data, .. } => {
             let persistent = state.local.persistent();
             let known = lineage::is_known(persistent, data)

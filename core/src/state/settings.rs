@@ -1,5 +1,6 @@
 //! The configuration in effect, and the progress of a change to the lease timings.
 
+use crate::protocol::records::Key;
 use crate::protocol::visitor::StateVisitor;
 use crate::types::{Config, Options, Time};
 use alloc::sync::Arc;
@@ -103,6 +104,9 @@ impl Settings {
     }
 
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+        if self.options.standby_cluster_as_of.0 > 0 {
+            visitor.revision(&Key::Initialize, &mut self.options.standby_cluster_as_of);
+        }
         let changes = &mut self.config_changes;
         changes.ttl_changed_at.iter_mut().for_each(|changed| visitor.past(changed, self.config.ttl));
         changes.synchronous_since.iter_mut().for_each(|since| visitor.past(since, self.config.ttl));

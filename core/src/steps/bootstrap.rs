@@ -5,7 +5,7 @@ use crate::action::output::Output;
 use crate::action::{exit, operation};
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
-use crate::query::{maintenance, startup};
+use crate::query::{maintenance, standby_cluster, startup};
 use crate::state::State;
 use crate::state::role::{ClaimKind, Role};
 
@@ -20,9 +20,10 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
         return Some(Role::Standby);
     }
     match state.instance() {
-        Instance::Absent => operation::start(state, out, Op::Initdb),
+        Instance::Absent => operation::start(state, out, standby_cluster::first_operation(state)),
         Instance::Incomplete => operation::start(state, out, Op::SetAside),
         Instance::Unknown => operation::start(state, out, Op::Look),
+        Instance::Stopped { .. } if state.options().standby_cluster => return Some(Role::Standby),
         Instance::Stopped { .. } => return claiming::begin(state, out, ClaimKind::First),
         Instance::Foreign(_) | Instance::Standby { .. } | Instance::Primary { .. } => {
             return Some(Role::Standby);

@@ -11,6 +11,7 @@ mod halted;
 mod primary;
 mod promoting;
 mod standby;
+mod standby_leader;
 mod starting;
 mod uninitialized;
 
@@ -35,6 +36,7 @@ pub(crate) fn step(state: &mut State, out: &mut Output) -> bool {
             claiming::step(state, out, &claim)
         }
         Role::Promoting => promoting::step(state, out),
+        Role::Primary(_) if state.lease.is_standby() => standby_leader::step(state, out),
         Role::Primary(_) => primary::step(state, out),
         Role::Leaving(_) => demoting::step(state, out),
         Role::Frozen(_) => halted::step(state, out),

@@ -2,12 +2,13 @@
 
 use crate::action::output::Output;
 use crate::action::{self, exit, operation, store};
+use crate::policy::standby_cluster::REMOTE;
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::protocol::records::{Initialize, Key, Record};
 use crate::protocol::timer::{Timer, Timers};
-use crate::query::{maintenance, rejoin, startup};
+use crate::query::{maintenance, rejoin, standby_cluster, startup};
 use crate::state::State;
 use crate::state::role::Role;
 use crate::types::{Epoch, Time};
@@ -51,6 +52,8 @@ fn obtain_data(state: &mut State, out: &mut Output) -> Option<Role> {
     }
     if let Some(upstream) = rejoin::upstream(state) {
         operation::start(state, out, Op::Clone(upstream));
+    } else if standby_cluster::is_sole_member(state) {
+        operation::start(state, out, Op::Clone(REMOTE.into()));
     }
     None
 }

@@ -1,5 +1,6 @@
 //! The settings of a node that are not part of [`Config`](super::Config).
 
+use super::ids::Revision;
 use super::time::Span;
 
 /// Further settings of one node. Unlike [`Config`](super::Config), this type can gain fields without breaking its users: start from
@@ -10,6 +11,11 @@ use super::time::Span;
 pub struct Options {
     /// The configuration asks for a standby cluster, whose leader replicates from another cluster and is never writable.
     pub standby_cluster: bool,
+
+    /// The revision that the [`Initialize`](crate::store::Initialize) record had when [`standby_cluster`](Options::standby_cluster)
+    /// was last known to match the configuration in the store; 0 if it comes from elsewhere. Every promotion and demotion of the
+    /// cluster rewrites that record, and the node starts the next one only if this is its current revision.
+    pub standby_cluster_as_of: Revision,
 
     /// The member can create its data directory from a backup while the cluster has no running leader.
     pub clone_without_leader: bool,
