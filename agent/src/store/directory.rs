@@ -5,9 +5,11 @@ use super::backend::Entry;
 use super::dynamic_config::Stored;
 use super::paths::{Meaning, Paths};
 use super::switchover::ScheduledSwitchover;
-use crate::config::{Endpoint, Section};
+use crate::config::{Endpoint, Section, tags};
 use crate::status::Notes;
+use crate::status::upstream::{DELAYED_FIELD, ERROR_FIELD, Following, UPSTREAM_FIELD};
 use primacy_core::policy::clone_source::{self, Standby};
+use primacy_core::policy::topology::{Report, Topology};
 use primacy_core::store::Key;
 use primacy_core::{Epoch, Lsn, Name};
 use primacy_postgres::Upstream;
@@ -97,11 +99,28 @@ impl Member {
         self.more.get(field).and_then(Value::as_str)
     }
 
+    /// The member's place in the replication tree.
+    fn as_report(&self) -> Report {
+        let tag = |name: &str| self.more.get("tags").map_or(&Value::Null, |tags| &tags[name]);
+        let mut report = Report::default();
+        report.replicate_from = tags::member_name(tag("replicatefrom"));
+        // The only error of a member with this tag is a missing `restore_command`, which makes it stream.
+        report.no_stream = tags::is_true(tag("nostream")) && !self.more.contains_key(ERROR_FIELD);
+        report.delayed = self.more.contains_key(DELAYED_FIELD);
+        report.end = Lsn(self.number("xlog_location").unwrap_or_default());
+        if let Some(Ok(following)) = self.more.get(UPSTREAM_FIELD).map(Following::deserialize) {
+            (report.epoch, report.data_dir) = (Some(following.epoch), following.data_dir);
+            report.upstream = following.upstream();
+            report.receiving = following.is_receiving(self.text("replication_state"));
+        }
+        report
+    }
+
     /// The member's replication state for the choice of a clone source; `None` if the key lacks part of it.
     fn as_standby<'a>(&self, name: &'a str) -> Option<Standby<'a>> {
         Some(Standby {
             name,
-            offers_clone: self.more.get("tags").is_some_and(|tags| tags["clonefrom"] == true),
+            offers_clone: self.more.get("tags").is_some_and(|tags| tags::is_true(&tags["clonefrom"])),
             streaming: self.text("replication_state") == Some("streaming"),
             timeline: Epoch(self.number("timeline")?.try_into().ok()?),
             received: Lsn(self.number("xlog_location")?),
@@ -182,13 +201,27 @@ impl Contents {
         }
     }
 
-    /// The standby that `me` should clone in `epoch`, with its address; `None` to clone the primary.
+    /// The standby that `me` should clone in `epoch`, with its address; `None` to clone the primary. The member that
+    /// `me` will stream from is preferred.
     pub fn clone_source(&self, me: &Name, epoch: Epoch) -> Option<(String, Upstream)> {
         let standbys: Vec<_> =
             self.members.iter().filter_map(|(name, member)| member.as_standby(name)).collect();
-        let name = clone_source::choose(me.as_str(), epoch, &standbys)?;
+        let named = self.members.get(me.as_str()).and_then(|own| own.as_report().replicate_from);
+        let upstream = standbys.iter().find(|standby| named.as_ref().is_some_and(|it| it.as_str() == standby.name));
+        let choose = |among: &[_]| clone_source::choose(me.as_str(), epoch, among);
+        let name = choose(upstream.copied().as_slice()).or_else(|| choose(&standbys))?;
         let (host, port) = self.members.get(name)?.address()?;
         Some((name.to_owned(), Upstream { host, port }))
+    }
+
+    /// What the running members report about their place in the replication tree.
+    pub fn reports(&self) -> BTreeMap<Name, Report> {
+        self.members.iter().map(|(name, member)| (name.as_str().into(), member.as_report())).collect()
+    }
+
+    /// The replication tree below `leader` in `epoch`.
+    pub fn topology(&self, leader: &Name, epoch: Epoch) -> Topology {
+        Topology::new(leader.clone(), epoch, self.reports())
     }
 
     /// Records a member's report. An invalid value counts as absent.
@@ -258,6 +291,14 @@ mod tests {
         assert_eq!(source(&contents), None, "its replay lags");
         contents.update_member("d", key("d", true, "streaming", 3).as_bytes());
         assert_eq!(source(&contents).as_deref(), Some("d"));
+        for name in ["f", "d"] {
+            let quoted = key(name, true, "streaming", 3).replace("true", "\"true\"");
+            contents.update_member(name, quoted.as_bytes());
+        }
+        for name in ["f", "d"] {
+            contents.update_member("me", json!({"tags": {"replicatefrom": name}}).to_string().as_bytes());
+            assert_eq!(source(&contents).as_deref(), Some(name), "its upstream, whose tag is a string");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! | PostgreSQL runs without a guard when the agent starts | [`handle_unguarded`] |
 //! | a standby receives no WAL from its source | [`ReplicationStall`] |
 //! | a standby's WAL replay is paused | [`ReplayPause`] |
+//! | a standby delays its WAL replay | [`ReplayDelay`] |
 //! | the server may be hung during an operation | [`hang_timeout`], [`write_timeout`], [`CrashRecovery`] |
 //! | crash recovery before a rewind keeps failing | [`RewindRecovery`] |
 //!
@@ -13,7 +14,7 @@
 use super::signals::Signals;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
-use crate::types::{Config, Span, Time};
+use crate::types::{Config, Lsn, Span, Time};
 
 /// What to do with a PostgreSQL server that is running without a guard when the agent starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,6 +134,35 @@ impl ReplayPause {
     /// Records that the limits have been compared for the current pause.
     pub fn limits_compared(&mut self) {
         self.compared = true;
+    }
+}
+
+/// Decides whether `recovery_min_apply_delay` explains why a standby does not stream.
+///
+/// PostgreSQL starts a WAL receiver only when replay has run out of local WAL. After a restart or a failover, a delayed
+/// standby therefore stays disconnected for up to its delay. That is no stall, and no reason to re-clone it.
+#[derive(Clone, Debug, Default)]
+pub struct ReplayDelay {
+    configured: bool,
+    has_local_wal: bool,
+    replayed: Option<Lsn>,
+}
+
+impl ReplayDelay {
+    /// Records whether a delay is set, whether replay is waiting for it to pass, and the replay position.
+    pub fn observe(&mut self, configured: bool, waiting: bool, replayed: Lsn) {
+        let advanced = self.replayed.replace(replayed).is_some_and(|before| before != replayed);
+        (self.configured, self.has_local_wal) = (configured, configured && (waiting || advanced));
+    }
+
+    /// Whether a delay is set.
+    pub fn is_configured(&self) -> bool {
+        self.configured
+    }
+
+    /// Whether delayed replay is still working through WAL that the standby already has.
+    pub fn has_local_wal(&self) -> bool {
+        self.has_local_wal
     }
 }
 
@@ -324,6 +354,17 @@ mod tests {
         replay.observe(false);
         replay.observe(true);
         assert!(replay.must_compare_limits(false));
+    }
+
+    #[test]
+    fn delayed_replay_has_local_wal_while_it_waits_or_advances() {
+        let mut delay = ReplayDelay::default();
+        let probes = [(true, true, 1), (true, false, 2), (true, false, 2), (false, false, 3)];
+        let found = probes.map(|(configured, waiting, replayed)| {
+            delay.observe(configured, waiting, Lsn(replayed));
+            delay.has_local_wal()
+        });
+        assert_eq!(found, [true, true, false, false]);
     }
 
     #[test]

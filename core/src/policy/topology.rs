@@ -3,7 +3,20 @@
 //!
 //! The node only decides whose history a standby follows, and when it may receive WAL at all. The path that this WAL takes
 //! is chosen here, from what the members report about themselves. Reports may be stale, so a wrong choice must cost only time.
+//!
+//! | decision | made by | function |
+//! |---|---|---|
+//! | the upstream that the tags ask for | any member | [`Topology::upstream`] |
+//! | the upstream to connect to now | a standby | [`Topology::route`], [`Fallback`] |
+//! | the standbys that may be elected or acknowledge commits | the leader | [`Topology::followers`] |
 
+mod fallback;
+mod followers;
+
+pub use fallback::Fallback;
+pub use followers::Commits;
+
+use crate::protocol::view::View;
 use crate::types::{DataDirId, Epoch, Lsn, Name};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -40,6 +53,8 @@ pub struct Report {
     pub data_dir: DataDirId,
     /// The end of its WAL.
     pub end: Lsn,
+    /// It delays replay with `recovery_min_apply_delay`.
+    pub delayed: bool,
 }
 
 /// The reason why a member's `replicatefrom` tag cannot be obeyed.
@@ -123,6 +138,37 @@ impl Topology {
     pub fn depends_on_archive(&self, name: &Name) -> bool {
         let mut chain = core::iter::once(name).chain(self.ancestors(name));
         chain.any(|name| self.members.get(name).is_some_and(|report| report.no_stream))
+    }
+
+    /// The upstream that the standby `me` connects to now. Its own report must be current. `avoided` is a member from which
+    /// it has recently failed to stream.
+    ///
+    /// A synchronous standby stays with the leader until the leader has replaced it, so that no commit waits in vain.
+    pub fn route(&self, me: &Name, view: &View, avoided: Option<&Name>) -> Upstream {
+        let quorum = view.rule.as_ref().map(|record| &record.quorum);
+        if quorum.is_some_and(|quorum| quorum.acks > 0 && quorum.members.contains_key(me)) {
+            return Upstream::Leader;
+        }
+        match self.configured(me) {
+            Upstream::Member(named) if avoided == Some(&named) => Upstream::Leader,
+            Upstream::Member(named) if self.is_draining(me, &named) => Upstream::Member(named),
+            _ => self.upstream(me),
+        }
+    }
+
+    /// Whether `me` cannot stream from `named` only because that member depends on the archive and has not reached the
+    /// end of `me`'s WAL. Falling back to the leader would keep `me` ahead of it forever.
+    pub fn is_ahead_of_archive(&self, me: &Name, named: &Name) -> bool {
+        let reports = self.members.get(me).zip(self.members.get(named));
+        self.depends_on_archive(named) && reports.is_some_and(|(own, theirs)| theirs.end < own.end)
+    }
+
+    /// Whether `me` is streaming WAL of this epoch that `named` already has. After a leader's shutdown, that is the only
+    /// way to get its last WAL, which the target of a switchover needs.
+    fn is_draining(&self, me: &Name, named: &Name) -> bool {
+        let Some((own, theirs)) = self.members.get(me).zip(self.members.get(named)) else { return false };
+        let attached = own.receiving && matches!(&own.upstream, Upstream::Member(name) if name == named);
+        attached && theirs.epoch == Some(self.epoch) && own.end < theirs.end
     }
 
     /// The standby that the tag of `name` refers to. `nostream` overrides the tag.

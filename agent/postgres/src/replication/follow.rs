@@ -4,10 +4,54 @@ use crate::datadir::timelines::TimelineHistory;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::SPOOL_PENDING;
-use crate::server::config::sources::Sources;
+use crate::server::config::sources::{Sources, slot_name};
+use crate::server::process::restore_command::interruptible;
 use crate::settings::Upstream;
 use crate::util::files;
 use tokio::time::Instant;
+
+/// Where a standby gets its WAL. The default is the archive alone, through the member's `restore_command`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WalSources {
+    /// The server to stream from, if any.
+    pub upstream: Option<Upstream>,
+    /// The slot on that server.
+    pub slot: SlotChoice,
+    /// The command that fetches WAL from an archive.
+    pub restore: RestoreChoice,
+}
+
+/// The replication slot that a standby streams through.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SlotChoice {
+    /// The slot named after this member. It is created if it is missing.
+    #[default]
+    Own,
+    /// An existing slot.
+    Named(String),
+    /// No slot.
+    None,
+}
+
+/// The `restore_command` of a standby.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RestoreChoice {
+    /// The member's own command, if it has one, restricted to the cluster's timelines.
+    #[default]
+    Configured,
+    /// This command, for any timeline; none if it is empty.
+    Unfiltered(String),
+}
+
+impl WalSources {
+    /// Streaming from `upstream` through this member's slot, and the member's `restore_command`.
+    pub fn streaming(upstream: Upstream) -> WalSources {
+        WalSources { upstream: Some(upstream), ..WalSources::default() }
+    }
+}
 
 impl Postgres {
     /// Makes the standby stream from `source`, through a replication slot if possible, and restore the
@@ -23,6 +67,19 @@ impl Postgres {
         history: &TimelineHistory,
         deadline: Instant,
     ) -> Result<(), Error> {
+        self.follow_sources(&WalSources::streaming(source.clone()), history, deadline).await
+    }
+
+    /// Like [`Postgres::follow`], for any combination of streaming and archive restore.
+    ///
+    /// # Errors
+    /// As [`Postgres::follow`].
+    pub async fn follow_sources(
+        &self,
+        sources: &WalSources,
+        history: &TimelineHistory,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         let marker = self.setup().data_dir.join(SPOOL_PENDING);
         if files::exists(&marker)? {
             // Spool a former primary's unarchived WAL now, because a standby silently recycles it once new
@@ -31,7 +88,11 @@ impl Postgres {
             self.spool_unarchived(deadline).await?;
             files::remove(&marker)?;
         }
-        let restore = self.setup().restore(history, deadline).await?;
+        let restore = match &sources.restore {
+            RestoreChoice::Configured => self.setup().restore(history, deadline).await?,
+            RestoreChoice::Unfiltered(command) if command.is_empty() => String::new(),
+            RestoreChoice::Unfiltered(command) => interruptible(command),
+        };
         let settings = self.setup();
         files::off_thread(move || settings.write_passfile().map(drop)).await?;
         self.clean_auto_conf().await?;
@@ -39,12 +100,18 @@ impl Postgres {
         // count both a dead connection of this standby and the new one. Streaming starts before the attempt
         // to create the slot, because the new primary has usually created it already and its commits are
         // waiting.
-        let needed = self.setup().synchronous;
-        let slot = needed || self.try_create_slot(source, deadline).await;
+        let (source, needed) = (sources.upstream.as_ref(), self.setup().synchronous);
+        let slot = match (source, &sources.slot) {
+            (Some(source), SlotChoice::Own) if needed || self.try_create_slot(source, deadline).await => {
+                slot_name(&self.setup().name)
+            }
+            (Some(_), SlotChoice::Named(name)) => name.clone(),
+            (_, _) => String::new(),
+        };
         let walsender_options = self.setup().walsender_options(&self.desired_config());
         self.setup().write_sources(&Sources::Open { source, slot, restore, walsender_options }).await?;
         self.reload()?;
-        if needed {
+        if let Some(source) = source.filter(|_| needed && sources.slot == SlotChoice::Own) {
             self.try_create_slot(source, deadline).await;
         }
         if let Err(error) = self.drop_leftover_slots(self.brief_deadline(deadline)).await {

@@ -11,7 +11,7 @@ use crate::instance::context::Context;
 use crate::instance::convert::data;
 use crate::instance::datadir::state_file;
 use crate::instance::fencing::GuardClient;
-use crate::instance::replication::Follower;
+use crate::instance::replication::{Follower, cascade};
 use crate::instance::timing::{FAST_PROBE_INTERVAL, PROBE_TIMEOUT, RETRY_INTERVAL, probe_deadline};
 use crate::status::Details;
 use crate::status::wait_reason::wait_reason;
@@ -243,7 +243,8 @@ impl Monitor {
         let followers = probe.followers.iter().map(|(name, lsn)| (Name::from(name.as_str()), Lsn(*lsn)));
         let checkpointed = probe.checkpoint == probe.position.timeline;
         let acks = self.sync_standbys(probe.acks.as_ref());
-        Instance::Primary { data, followers: followers.collect(), checkpointed, acks }
+        let followers = cascade::followers(&self.ctx, followers.collect(), acks.needed > 0);
+        Instance::Primary { data, followers, checkpointed, acks }
     }
 
     /// The synchronous standbys, if the agent has set them. Outside synchronous mode, a `synchronous_standby_names` that

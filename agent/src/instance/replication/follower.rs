@@ -1,5 +1,8 @@
-//! Keeps a standby streaming from the member that the core has told it to follow.
+//! Keeps a standby receiving the WAL of the leader that the core has told it to follow: from that leader, from another
+//! standby or from the archive.
 
+use super::cascade::Router;
+use super::replay_delay::DelayWatch;
 use super::restore_watch::RestoreWatch;
 use super::wal_search::WalSearch;
 use crate::host::clock::now;
@@ -8,16 +11,19 @@ use crate::instance::convert::failure;
 use crate::instance::timing::probe_deadline;
 use primacy_core::instance::{Failure, Instance};
 use primacy_core::policy::supervision::{ReplayPause, ReplicationStall};
+use primacy_core::policy::topology::Upstream;
 use primacy_core::{Epoch, Name, Span};
-use primacy_postgres::Instant;
+use primacy_postgres::{Instant, WalSources};
 use std::cell::{Cell, RefCell};
 
 /// The upstream of the local standby, and the state of its replication.
 pub struct Follower {
     ctx: Context,
-    /// The member and epoch being followed. It is `None` after a restart of the agent, which makes the core
+    /// The leader and epoch being followed. It is `None` after a restart of the agent, which makes the core
     /// issue its instruction to follow again.
     source: RefCell<Option<(Name, Epoch)>>,
+    router: Router,
+    delay: DelayWatch,
     /// The connection settings have changed since they were last written.
     outdated: Cell<bool>,
     stall: RefCell<ReplicationStall>,
@@ -30,6 +36,8 @@ impl Follower {
     /// Creates a follower without a source.
     pub fn new(ctx: Context) -> Follower {
         Follower {
+            router: Router::new(ctx.clone()),
+            delay: DelayWatch::new(ctx.clone()),
             ctx,
             source: RefCell::default(),
             outdated: Cell::new(false),
@@ -40,24 +48,24 @@ impl Follower {
         }
     }
 
-    /// The member and epoch being followed.
+    /// The leader and epoch being followed. The WAL may arrive through another standby, or from the archive.
     pub fn source(&self) -> Option<(Name, Epoch)> {
         self.source.borrow().clone()
     }
 
-    /// Makes the standby stream from `member`.
-    pub async fn follow(&self, member: &Name, epoch: Epoch, by: Instant) -> Result<(), Failure> {
-        self.configure(member, by).await?;
-        self.source.replace(Some((member.clone(), epoch)));
-        self.stall.take();
-        self.restore.take();
-        self.wal_search.reset();
+    /// Makes the standby receive the WAL of `leader`.
+    pub async fn follow(&self, leader: &Name, epoch: Epoch, by: Instant) -> Result<(), Failure> {
+        self.connect(leader, self.router.choose(leader, epoch, None), by).await?;
+        self.source.replace(Some((leader.clone(), epoch)));
+        // The leader must learn of a delay before it lists this standby.
+        self.delay.query().await;
         Ok(())
     }
 
     /// Stops maintaining the connection. Call this before any operation after which no WAL may be received.
     pub fn clear_source(&self) {
         self.source.take();
+        self.router.reset();
     }
 
     /// Makes the next [`maintain`](Self::maintain) rewrite the connection settings, if there is a source.
@@ -65,7 +73,7 @@ impl Follower {
         self.outdated.set(true);
     }
 
-    /// Whether neither the source nor the archive has the WAL that the standby needs next. This is never reported while
+    /// Whether neither the leader nor the archive has the WAL that the standby needs next. This is never reported while
     /// replay is paused: no WAL arrives then anyway, and a re-clone could destroy rows that an operator is rescuing.
     pub fn is_wal_missing(&self, streaming: bool, replay_paused: bool) -> bool {
         self.source.borrow().is_some() && self.wal_search.is_wal_missing() && !streaming && !replay_paused
@@ -80,6 +88,11 @@ impl Follower {
     pub fn observe(&self, instance: &Instance, replay_paused: bool) {
         self.replay.borrow_mut().observe(replay_paused);
         let mut stall = self.stall.borrow_mut();
+        if self.router.upstream() == Upstream::Archive || self.delay.has_local_wal() {
+            // No connection is expected. A delayed standby is not re-cloned before it has replayed the WAL that it has.
+            *stall = ReplicationStall::default();
+            return self.wal_search.reset();
+        }
         stall.observe(instance, now());
         if matches!(instance, Instance::Standby { streaming: true, .. }) && !stall.is_stalled() {
             // WAL that was missing during one interruption says nothing about the next one.
@@ -90,20 +103,44 @@ impl Follower {
     /// Repairs replication if necessary. Call this only between operations, because one may be closing the WAL sources.
     pub async fn maintain(&self, instance: &Instance) {
         self.restart_if_limits_too_low().await;
+        self.delay.refresh(instance).await;
         self.watch_restore(instance).await;
-        let Some((member, _)) = self.source() else { return };
-        if self.outdated.get()
-            && matches!(instance, Instance::Standby { .. })
-            && let Err(error) = self.configure(&member, probe_deadline()).await
-        {
-            tracing::debug!(%error, "could not apply the new replication settings; retrying");
+        let Some((leader, epoch)) = self.source() else { return };
+        if matches!(instance, Instance::Standby { .. }) {
+            let (current, chosen) = (self.router.upstream(), self.router.choose(&leader, epoch, Some(instance)));
+            let result = if chosen != current {
+                self.connect(&leader, chosen, probe_deadline()).await
+            } else if self.outdated.get() {
+                self.configure(&leader, &current, probe_deadline()).await
+            } else {
+                Ok(())
+            };
+            if let Err(error) = result {
+                tracing::debug!(%error, "could not apply the new replication settings; retrying");
+            }
         }
-        self.reconnect_if_stalled(&member).await;
+        self.reconnect_if_stalled(&leader, epoch, instance).await;
     }
 
-    async fn configure(&self, member: &Name, by: Instant) -> Result<(), Failure> {
-        let source = self.ctx.upstream(member)?;
-        self.ctx.postgres.follow(&source, &self.ctx.elected_history(), by).await.map_err(failure)?;
+    /// Changes the upstream, and forgets what was known about the previous connection.
+    async fn connect(&self, leader: &Name, upstream: Upstream, by: Instant) -> Result<(), Failure> {
+        // If this call fails or is cancelled, the file may describe either upstream.
+        self.outdated.set(true);
+        self.configure(leader, &upstream, by).await?;
+        self.router.connected(leader, upstream);
+        self.stall.take();
+        self.restore.take();
+        self.wal_search.reset();
+        Ok(())
+    }
+
+    async fn configure(&self, leader: &Name, upstream: &Upstream, by: Instant) -> Result<(), Failure> {
+        let sources = match upstream {
+            Upstream::Archive => WalSources::default(),
+            Upstream::Member(name) => WalSources::streaming(self.ctx.upstream(name)?),
+            _ => WalSources::streaming(self.ctx.upstream(leader)?),
+        };
+        self.ctx.postgres.follow_sources(&sources, &self.ctx.elected_history(), by).await.map_err(failure)?;
         self.outdated.set(false);
         Ok(())
     }
@@ -135,14 +172,16 @@ impl Follower {
 
     /// Suspends a slow `restore_command`, and enables it again once the standby streams.
     async fn watch_restore(&self, instance: &Instance) {
-        let has_command = self.ctx.settings().postgres.restore_command.is_some();
-        let (Instance::Standby { source: Some((member, _)), streaming, .. }, true) = (instance, has_command)
+        let upstream = self.router.upstream();
+        let has_both = self.ctx.settings().postgres.restore_command.is_some() && upstream != Upstream::Archive;
+        let (Instance::Standby { source: Some((leader, _)), streaming, .. }, true) = (instance, has_both)
         else {
             self.restore.borrow_mut().observe(None, now());
             return;
         };
         let by = probe_deadline();
         if self.restore.borrow_mut().observe(self.ctx.postgres.running_restore(), now()) {
+            let member = if let Upstream::Member(name) = &upstream { name } else { leader };
             tracing::warn!("restore_command is slow; interrupting it to try streaming from {member} first");
             if let Err(error) = self.ctx.postgres.suspend_restore(by).await {
                 tracing::warn!(%error, "could not interrupt restore_command");
@@ -150,26 +189,33 @@ impl Follower {
         } else if *streaming
             && !self.stall.borrow().is_stalled()
             && self.restore.borrow().is_suspended()
-            && self.configure(member, by).await.is_ok()
+            && self.configure(leader, &upstream, by).await.is_ok()
         {
             self.restore.take();
         }
     }
 
     /// Rewrites the connection settings during a stall: the source's address may have changed, or PostgreSQL may have
-    /// missed the reload.
-    async fn reconnect_if_stalled(&self, member: &Name) {
+    /// missed the reload. Another standby that sends no WAL is replaced by the leader, so only WAL that the leader lacks
+    /// can cause a re-clone.
+    async fn reconnect_if_stalled(&self, leader: &Name, epoch: Epoch, instance: &Instance) {
         let Some(stalled_for) = self.stall.borrow_mut().take_retry(now()) else { return };
-        let by = probe_deadline();
-        if let Ok(source) = self.ctx.upstream(member) {
+        let (by, upstream) = (probe_deadline(), self.router.upstream());
+        let paused = self.ctx.status.lock().details.paused;
+        let member = if let Upstream::Member(name) = &upstream { name } else { leader };
+        if member != leader {
+            if !paused && self.router.give_up(leader, epoch, instance) {
+                return;
+            }
+        } else if let Ok(source) = self.ctx.upstream(leader) {
             self.wal_search.poll(self.ctx.postgres.clone(), source, self.ctx.elected_history()).await;
         }
-        let result = self.configure(member, by).await;
+        let result = self.configure(leader, &upstream, by).await;
         if !self.stall.borrow_mut().take_warning(now()) {
             return;
         }
         let stalled_s = stalled_for.0 / Span::secs(1).0;
-        if self.ctx.status.lock().details.paused {
+        if paused {
             // PostgreSQL starts no WAL receiver while replay is paused. An operator may be rescuing rows, so the agent
             // does not resume it.
             return tracing::warn!(

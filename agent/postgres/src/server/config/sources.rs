@@ -27,13 +27,13 @@ pub(crate) enum Sources<'a> {
     Closed,
     /// No streaming and no archive restore. The user's archiving settings apply.
     Archiving,
-    /// Streaming from another member. The user's archiving settings apply, which matters with `archive_mode =
+    /// Streaming, archive restore or both. The user's archiving settings apply, which matters with `archive_mode =
     /// always`.
     Open {
-        /// The upstream server.
-        source: &'a Upstream,
-        /// Whether to stream through this member's slot.
-        slot: bool,
+        /// The server to stream from, if any.
+        source: Option<&'a Upstream>,
+        /// The slot to stream through; empty if there is none.
+        slot: String,
         /// The `restore_command`; empty if there is none.
         restore: String,
         /// The end of `primary_conninfo`, with parameters for this member's WAL sender.
@@ -57,16 +57,16 @@ impl Setup {
 
     fn text(&self, sources: &Sources<'_>) -> String {
         let (conninfo, slot, restore) = match sources {
-            Sources::Closed | Sources::Archiving => (String::new(), String::new(), ""),
+            Sources::Closed | Sources::Archiving => (String::new(), "", ""),
             Sources::Open { source, slot, restore, walsender_options } => {
-                let slot = if *slot { slot_name(&self.name) } else { String::new() };
-                (self.conninfo(source) + walsender_options, slot, restore.as_str())
+                let conninfo = source.map(|source| self.conninfo(source) + walsender_options);
+                (conninfo.unwrap_or_default(), slot.as_str(), restore.as_str())
             }
         };
         let mut text = String::new();
         let settings = [
             ("primary_conninfo", conninfo.as_str()),
-            ("primary_slot_name", &slot),
+            ("primary_slot_name", slot),
             ("restore_command", restore),
         ];
         let suspended = ["archive_command", "archive_library"].map(|name| (name, ""));

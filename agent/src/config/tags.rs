@@ -1,0 +1,72 @@
+//! Reads the tags that are published as the user wrote them, and that other members therefore interpret too.
+
+use super::section::Section;
+use primacy_core::Name;
+use serde_json::Value;
+
+/// The boolean tags that are read here.
+const FLAGS: [&str; 3] = ["clonefrom", "noloadbalance", "nostream"];
+
+/// The value of a boolean tag. Templates often quote it.
+fn flag(value: &Value) -> Option<bool> {
+    let text = value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_ascii_lowercase());
+    match text.as_str() {
+        "true" | "on" | "yes" | "y" | "1" => Some(true),
+        "false" | "off" | "no" | "n" | "0" | "null" | "" => Some(false),
+        _ => None,
+    }
+}
+
+/// Whether a boolean tag is set.
+pub fn is_true(value: &Value) -> bool {
+    flag(value) == Some(true)
+}
+
+/// The member that a `replicatefrom` tag names. YAML reads a name such as `2` as a number, and templates write `false` or an
+/// empty string for none.
+pub fn member_name(value: &Value) -> Option<Name> {
+    match value {
+        Value::String(name) if !name.trim().is_empty() => Some(name.trim().into()),
+        Value::Number(name) => Some(name.to_string().as_str().into()),
+        _ => None,
+    }
+}
+
+/// Describes the tags whose values cannot be understood, and which therefore have no effect.
+pub(super) fn problems(tags: &Section) -> Vec<String> {
+    let problems = tags.iter().filter_map(|(name, value)| {
+        let expected = match (name.as_str(), value) {
+            (name, _) if FLAGS.contains(&name) && flag(value).is_none() => "true or false",
+            ("replicatefrom", Value::Array(_) | Value::Object(_) | Value::Bool(true)) => "the name of one member",
+            (_, _) => return None,
+        };
+        Some(format!("tags.{name}: expected {expected}, found {value}"))
+    });
+    problems.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn quoted_values_count() {
+        assert!([json!(true), json!("true"), json!("Yes"), json!("on"), json!(1)].iter().all(is_true));
+        assert!(![json!(false), json!("false"), json!("off"), json!(0), json!(null)].iter().any(is_true));
+        let names = [json!("db-2"), json!(2), json!(""), json!(false), json!(null)].map(|it| member_name(&it));
+        assert_eq!(names, [Some("db-2".into()), Some("2".into()), None, None, None]);
+    }
+
+    #[test]
+    fn unusable_values_are_named() {
+        let tags = json!({"clonefrom": "no", "nostream": "maybe", "replicatefrom": ["a"], "zone": ["x"]});
+        assert_eq!(
+            problems(tags.as_object().expect("a mapping")),
+            [
+                "tags.nostream: expected true or false, found \"maybe\"",
+                "tags.replicatefrom: expected the name of one member, found [\"a\"]"
+            ]
+        );
+    }
+}
