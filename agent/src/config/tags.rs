@@ -1,6 +1,5 @@
 //! Reads the tags that are published as the user wrote them, and that other members therefore interpret too.
 
-use super::section::Section;
 use primacy_core::Name;
 use serde_json::Value;
 
@@ -33,11 +32,13 @@ pub fn member_name(value: &Value) -> Option<Name> {
 }
 
 /// Describes the tags whose values cannot be understood, and which therefore have no effect.
-pub(super) fn problems(tags: &Section) -> Vec<String> {
-    let problems = tags.iter().filter_map(|(name, value)| {
+pub(super) fn problems(tags: &Value) -> Vec<String> {
+    let problems = tags.as_object().into_iter().flatten().filter_map(|(name, value)| {
         let expected = match (name.as_str(), value) {
             (name, _) if FLAGS.contains(&name) && flag(value).is_none() => "true or false",
-            ("replicatefrom", Value::Array(_) | Value::Object(_) | Value::Bool(true)) => "the name of one member",
+            ("replicatefrom", Value::Array(_) | Value::Object(_) | Value::Bool(true)) => {
+                "the name of one member"
+            }
             (_, _) => return None,
         };
         Some(format!("tags.{name}: expected {expected}, found {value}"))
@@ -54,7 +55,8 @@ mod tests {
     fn quoted_values_count() {
         assert!([json!(true), json!("true"), json!("Yes"), json!("on"), json!(1)].iter().all(is_true));
         assert!(![json!(false), json!("false"), json!("off"), json!(0), json!(null)].iter().any(is_true));
-        let names = [json!("db-2"), json!(2), json!(""), json!(false), json!(null)].map(|it| member_name(&it));
+        let names =
+            [json!("db-2"), json!(2), json!(""), json!(false), json!(null)].map(|it| member_name(&it));
         assert_eq!(names, [Some("db-2".into()), Some("2".into()), None, None, None]);
     }
 
@@ -62,7 +64,7 @@ mod tests {
     fn unusable_values_are_named() {
         let tags = json!({"clonefrom": "no", "nostream": "maybe", "replicatefrom": ["a"], "zone": ["x"]});
         assert_eq!(
-            problems(tags.as_object().expect("a mapping")),
+            problems(&tags),
             [
                 "tags.nostream: expected true or false, found \"maybe\"",
                 "tags.replicatefrom: expected the name of one member, found [\"a\"]"

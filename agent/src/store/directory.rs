@@ -207,7 +207,8 @@ impl Contents {
         let standbys: Vec<_> =
             self.members.iter().filter_map(|(name, member)| member.as_standby(name)).collect();
         let named = self.members.get(me.as_str()).and_then(|own| own.as_report().replicate_from);
-        let upstream = standbys.iter().find(|standby| named.as_ref().is_some_and(|it| it.as_str() == standby.name));
+        let upstream =
+            standbys.iter().find(|standby| named.as_ref().is_some_and(|it| it.as_str() == standby.name));
         let choose = |among: &[_]| clone_source::choose(me.as_str(), epoch, among);
         let name = choose(upstream.copied().as_slice()).or_else(|| choose(&standbys))?;
         let (host, port) = self.members.get(name)?.address()?;

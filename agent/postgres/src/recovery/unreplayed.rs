@@ -27,7 +27,8 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<bool, Error> {
         let settings = self.setup();
-        if self.postmaster_pid().is_some() || !settings.is_standby()? || self.end_before_recovery()?.is_some() {
+        if self.postmaster_pid().is_some() || !settings.is_standby()? || self.end_before_recovery()?.is_some()
+        {
             return Ok(false);
         }
         // PostgreSQL raises the minimum recovery point before it writes a page, so this also holds after a crash.

@@ -37,7 +37,9 @@ impl Router {
             return;
         }
         match upstream {
-            Upstream::Member(name) => tracing::info!("streaming from the standby {name} (tags.replicatefrom)"),
+            Upstream::Member(name) => {
+                tracing::info!("streaming from the standby {name} (tags.replicatefrom)")
+            }
             Upstream::Archive => tracing::info!("restoring WAL only from the archive (tags.nostream)"),
             _ => tracing::info!("streaming directly from the leader {leader}"),
         }
@@ -58,7 +60,8 @@ impl Router {
         let problem = topology.problem(&settings.name).filter(|_| route == Upstream::Leader);
         // A member that does not follow needs no action here, and is normal for a moment after each failover.
         let is_mistake = !matches!(problem, Some(Problem::NotFollowing(_)));
-        let failed = avoided.filter(|name| topology.configured(&settings.name) == Upstream::Member(name.clone()));
+        let failed =
+            avoided.filter(|name| topology.configured(&settings.name) == Upstream::Member(name.clone()));
         let error = if has_nostream(&settings) && settings.postgres.restore_command.is_none() {
             Some(NO_ARCHIVE.to_owned())
         } else {
@@ -71,7 +74,8 @@ impl Router {
             Some(_) => {}
             None => self.errors.reset(),
         }
-        let failed = failed.map(|name| format!("tags.replicatefrom: could not stream from {name}; see the agent's log"));
+        let failed = failed
+            .map(|name| format!("tags.replicatefrom: could not stream from {name}; see the agent's log"));
         self.ctx.status.lock().upstream.error = error.or(failed);
         route
     }
@@ -79,7 +83,10 @@ impl Router {
     /// Handles a stall of streaming from another standby. Returns whether the leader will replace that standby.
     pub fn give_up(&self, leader: &Name, epoch: Epoch, instance: &Instance) -> bool {
         let Upstream::Member(member) = self.upstream() else { return false };
-        if self.topology(leader, epoch, Some(instance)).is_ahead_of_archive(&self.ctx.settings().name, &member) {
+        if self
+            .topology(leader, epoch, Some(instance))
+            .is_ahead_of_archive(&self.ctx.settings().name, &member)
+        {
             return false;
         }
         let period = self.fallback.borrow_mut().failed(&member, now());

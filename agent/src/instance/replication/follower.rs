@@ -107,7 +107,8 @@ impl Follower {
         self.watch_restore(instance).await;
         let Some((leader, epoch)) = self.source() else { return };
         if matches!(instance, Instance::Standby { .. }) {
-            let (current, chosen) = (self.router.upstream(), self.router.choose(&leader, epoch, Some(instance)));
+            let (current, chosen) =
+                (self.router.upstream(), self.router.choose(&leader, epoch, Some(instance)));
             let result = if chosen != current {
                 self.connect(&leader, chosen, probe_deadline()).await
             } else if self.outdated.get() {
@@ -173,7 +174,8 @@ impl Follower {
     /// Suspends a slow `restore_command`, and enables it again once the standby streams.
     async fn watch_restore(&self, instance: &Instance) {
         let upstream = self.router.upstream();
-        let has_both = self.ctx.settings().postgres.restore_command.is_some() && upstream != Upstream::Archive;
+        let has_both =
+            self.ctx.settings().postgres.restore_command.is_some() && upstream != Upstream::Archive;
         let (Instance::Standby { source: Some((leader, _)), streaming, .. }, true) = (instance, has_both)
         else {
             self.restore.borrow_mut().observe(None, now());

@@ -21,7 +21,8 @@ impl Fallback {
 
     /// Records that streaming from `member` has stalled, and returns how long it is avoided.
     pub fn failed(&mut self, member: &Name, now: Time) -> Span {
-        let recent = self.last.take().filter(|(name, until, _)| name == member && now < *until + Self::LONGEST);
+        let recent =
+            self.last.take().filter(|(name, until, _)| name == member && now < *until + Self::LONGEST);
         let period = recent.map_or(Self::SHORTEST, |(_, _, period)| period.times(2).min(Self::LONGEST));
         self.last = Some((member.clone(), now + period, period));
         period

@@ -26,13 +26,22 @@ impl Commits {
     /// The commits of a leader with `config`. `waiting` means that PostgreSQL has synchronous standbys now, which outlasts
     /// a change to asynchronous mode.
     pub fn new(config: &Config, waiting: bool) -> Commits {
-        Commits { standbys: config.acks.max(usize::from(waiting)), strict: config.strict, remote_apply: false }
+        Commits {
+            standbys: config.acks.max(usize::from(waiting)),
+            strict: config.strict,
+            remote_apply: false,
+        }
     }
 }
 
 impl Topology {
     /// The leader's followers, given the flush positions of the standbys that are connected to it.
-    pub fn followers(&self, connected: BTreeMap<Name, Lsn>, view: &View, commits: Commits) -> BTreeMap<Name, Lsn> {
+    pub fn followers(
+        &self,
+        connected: BTreeMap<Name, Lsn>,
+        view: &View,
+        commits: Commits,
+    ) -> BTreeMap<Name, Lsn> {
         if commits.standbys == 0 {
             self.electable(connected, view)
         } else {
@@ -66,8 +75,14 @@ impl Topology {
 
     /// Removes the standbys that are about to move to another upstream, and the delayed ones. If too few others are
     /// connected, strict mode keeps them all. Otherwise only delayed ones are kept, unless commits would wait for the delay.
-    fn acknowledging(&self, mut followers: BTreeMap<Name, Lsn>, view: &View, commits: Commits) -> BTreeMap<Name, Lsn> {
-        let may_acknowledge = |name: &Name| view.members.get(name).is_some_and(|it| Member::may_acknowledge(it));
+    fn acknowledging(
+        &self,
+        mut followers: BTreeMap<Name, Lsn>,
+        view: &View,
+        commits: Commits,
+    ) -> BTreeMap<Name, Lsn> {
+        let may_acknowledge =
+            |name: &Name| view.members.get(name).is_some_and(|it| Member::may_acknowledge(it));
         let stays = |name: &Name| self.upstream(name) == Upstream::Leader;
         let is_preferred = |name: &Name| stays(name) && !self.is_delayed(name);
         let preferred = followers.keys().filter(|name| may_acknowledge(name) && is_preferred(name)).count();

@@ -89,7 +89,8 @@ fn view(nofailover: &str, listed: &[&str], acks: usize) -> View {
         let member = Member { name: name.into(), copy: DataDirId(0), priority, sync_priority: 1 };
         view.put(Record::Member(member), Revision(1));
     }
-    let quorum = Quorum { members: listed.iter().map(|name| (Name::from(*name), DataDirId(0))).collect(), acks };
+    let quorum =
+        Quorum { members: listed.iter().map(|name| (Name::from(*name), DataDirId(0))).collect(), acks };
     let record = QuorumRecord { epoch: Epoch(2), leader: "a".into(), leader_copy: DataDirId(0), quorum };
     view.put(Record::Rule(record), Revision(1));
     view
@@ -139,7 +140,9 @@ fn standby_drains_an_upstream_that_has_lost_the_leader() {
 #[test]
 fn only_a_member_that_depends_on_the_archive_is_waited_for() {
     let mut topology = cluster(&[("b", ""), ("c", "b"), ("d", "nostream"), ("e", "d")]);
-    let waits = |it: &Topology| [("c", "b"), ("e", "d")].map(|(me, named)| it.is_ahead_of_archive(&me.into(), &named.into()));
+    let waits = |it: &Topology| {
+        [("c", "b"), ("e", "d")].map(|(me, named)| it.is_ahead_of_archive(&me.into(), &named.into()))
+    };
     assert_eq!(waits(&topology), [false, false]);
     (report(&mut topology, "c").end, report(&mut topology, "e").end) = (Lsn(1), Lsn(1));
     assert_eq!(waits(&topology), [false, true]);
