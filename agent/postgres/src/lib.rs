@@ -62,6 +62,8 @@ pub use error::Error;
 pub use handle::Postgres;
 pub use lsn::Position;
 pub use recovery::space::{CopySpace, SpaceSurvey, VolumeSpace};
+pub use replication::delay::DelayStatus;
+pub use replication::follow::{RestoreChoice, SlotChoice, WalSources};
 pub use replication::slot_retention::{SlotReport, SlotState};
 pub use runner::Runner;
 pub use server::checksums::ChecksumStatus;

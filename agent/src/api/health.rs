@@ -131,7 +131,7 @@ impl Facts {
             query.iter().find(|(name, _)| name == "replication_state").map(|(_, value)| value.as_str());
         self.replica
             && self.running
-            && self.tags.get("noloadbalance") != Some(&Value::Bool(true))
+            && !self.tags.get("noloadbalance").is_some_and(crate::config::tags::is_true)
             && is_within(self.lag_bytes, lag_max(query), None)
             && state.is_none_or(|state| (state == "streaming") == self.streaming)
             && self.has_tags(query)

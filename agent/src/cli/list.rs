@@ -4,6 +4,7 @@ use super::args::{ListArgs, Output};
 use super::cluster::{read_cluster, settings};
 use super::failure::Failure;
 use super::terminal::{cell, check_write, print, printable, tsv, yaml};
+use super::tree;
 use crate::config::{Address, Section, pause};
 use crate::patroni;
 use crate::status::progress::ProgressReport;
@@ -43,7 +44,7 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
     let snapshot = read_cluster(&settings).await?;
     let mut rows = rows(&settings.scope, &snapshot, order);
     for row in rows.iter_mut().filter(|_| args.extended).filter_map(Value::as_object_mut) {
-        for column in COLUMNS {
+        for column in COLUMNS.into_iter().filter(|column| *column != "Upstream") {
             row.entry(column).or_insert(json!(""));
         }
     }
@@ -67,7 +68,7 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
 /// The archive lag, in seconds, from which the list shows it. A smaller lag is normal.
 const ARCHIVE_LAG_SHOWN_SECONDS: u64 = 10;
 
-const COLUMNS: [&str; 16] = [
+const COLUMNS: [&str; 17] = [
     "Member",
     "Host",
     "Role",
@@ -77,6 +78,7 @@ const COLUMNS: [&str; 16] = [
     "Receive Lag",
     "Replay LSN",
     "Replay Lag",
+    "Upstream",
     "Progress",
     "Pending restart",
     "Scheduled restart",
@@ -87,7 +89,8 @@ const COLUMNS: [&str; 16] = [
 ];
 
 /// The fields of a member in `GET /cluster` that are copied to a column if they are set.
-const OPTIONAL_FIELDS: [(&str, &str); 5] = [
+const OPTIONAL_FIELDS: [(&str, &str); 6] = [
+    ("topology_error", "Topology error"),
     ("progress", "Progress"),
     ("tags", "Tags"),
     ("guard", "Guard"),
@@ -99,11 +102,8 @@ const OPTIONAL_FIELDS: [(&str, &str); 5] = [
 fn rows(scope: &str, snapshot: &Snapshot, order: Order) -> Vec<Value> {
     let leader = snapshot.contents.leader.as_ref().map(|(name, _)| name.as_str());
     let cluster = patroni::cluster(scope, &snapshot.contents, &snapshot.view, leader, Some(snapshot.wal_end));
-    let mut members = cluster["members"].as_array().cloned().unwrap_or_default();
+    let members = cluster["members"].as_array().cloned().unwrap_or_default();
     let is_leader = |member: &Value| member["role"] == "leader";
-    if order == Order::LeaderFirst {
-        members.sort_by_key(|member| !is_leader(member));
-    }
     let row = |member: &Value| {
         let host = match (member["host"].as_str(), member["port"].as_u64().map(u16::try_from)) {
             (Some(host), Some(Ok(port))) => Address { host: host.to_owned(), port }.to_string(),
@@ -122,6 +122,9 @@ fn rows(scope: &str, snapshot: &Snapshot, order: Order) -> Vec<Value> {
             if !member[field].is_null() {
                 row[title] = member[field].clone();
             }
+        }
+        if let Some(upstream) = tree::upstream_cell(member) {
+            row["Upstream"] = json!(upstream);
         }
         if let Some(settings) = member["pending_restart_reason"].as_object() {
             row["Pending restart"] = json!(settings.keys().cloned().collect::<Vec<_>>().join(", "));
@@ -146,13 +149,18 @@ fn rows(scope: &str, snapshot: &Snapshot, order: Order) -> Vec<Value> {
         }
         row
     };
-    members.iter().map(row).collect()
+    let rows: Vec<_> = members.iter().map(row).collect();
+    if order == Order::ByName {
+        rows
+    } else {
+        tree::order(&rows).into_iter().map(|(_, row)| row.clone()).collect()
+    }
 }
 
 /// The columns to show. Optional columns are omitted if no member has a value for them.
 fn columns(rows: &[Value]) -> Vec<&'static str> {
     let is_shown = |column: &&str| match *column {
-        "Progress" | "Pending restart" | "Scheduled restart" | "Tags" | "Guard" | "Archive"
+        "Upstream" | "Progress" | "Pending restart" | "Scheduled restart" | "Tags" | "Guard" | "Archive"
         | "Needs operator" => rows.iter().any(|row| !row[*column].is_null()),
         _ => true,
     };
@@ -186,10 +194,11 @@ fn table(scope: &str, rows: &[Value], order: Order) -> String {
         if column.ends_with(" Lag") { format!("{column} (MB)") } else { (*column).to_owned() }
     };
     table.load_style(presets::ASCII_FULL_CONDENSED).set_header(columns.iter().map(with_unit));
-    for row in rows {
+    let flat = || rows.iter().map(|row| (0, row)).collect();
+    for (depth, row) in if order == Order::LeaderFirst { tree::order(rows) } else { flat() } {
         let mut cells = cells(row, &columns);
-        if order == Order::LeaderFirst && row["Role"] != "Leader" {
-            cells[0].insert_str(0, "+ ");
+        if let Some(indent) = depth.checked_sub(1) {
+            cells[0].insert_str(0, &format!("{}+ ", "  ".repeat(indent)));
         }
         table.add_row(cells);
     }
@@ -211,6 +220,7 @@ fn problems(rows: &[Value]) -> String {
         let member = cell(&row["Member"]);
         let reason = row["Needs operator"].as_str().filter(|reason| !reason.is_empty());
         lines.extend(reason.map(|reason| format!("{member} needs an operator: {reason}")));
+        lines.extend(row["Topology error"].as_str().map(|error| format!("{member}: {error}")));
         lines.extend(row["Waits"].as_str().map(|reason| format!("{member} is waiting: {reason}")));
         lines.extend(
             row["Archive"]["error"].as_str().map(|error| format!("WAL archive on {member}: {error}")),

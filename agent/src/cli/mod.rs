@@ -34,6 +34,7 @@ mod stolon;
 mod switchover;
 mod terminal;
 mod token;
+mod tree;
 mod upgrade;
 mod validate;
 mod version;

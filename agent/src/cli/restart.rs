@@ -8,6 +8,7 @@ use crate::config::{Endpoint, Rest, Settings};
 use crate::control::restart::parse_version;
 use crate::control::rolling::{Rollout, Selection, Stopped};
 use crate::http;
+use crate::status::upstream::is_detached_by_design;
 use crate::store::directory::{Contents, Member};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -84,8 +85,11 @@ async fn restart_in_order(
         if let Some((restarted, address)) = previous.take() {
             // Wait until the previously restarted member is back, because synchronous commits may depend on
             // it while the next member is down.
-            let is_back =
-                |status: &Value| status["role"] == "primary" || status["replication_state"] == "streaming";
+            let is_back = |status: &Value| {
+                status["role"] == "primary"
+                    || status["replication_state"] == "streaming"
+                    || is_detached_by_design(status)
+            };
             let status = wait_for_status(&settings.rest, address, is_back).await;
             let late = format!(
                 "{restarted} has not resumed streaming, so {name} was not restarted; check {restarted}"

@@ -24,6 +24,7 @@ mod shape;
 mod slots;
 mod source;
 mod storage;
+pub mod tags;
 #[cfg(test)]
 mod tests;
 mod time;

@@ -229,7 +229,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
         source_addresses,
         unsupported: Vec::new(),
         ignored,
-        warnings,
+        warnings: [warnings, super::tags::problems(&document["tags"])].concat(),
     })
 }
 

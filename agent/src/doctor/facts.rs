@@ -76,6 +76,8 @@ pub struct MemberStatus {
     pub archive: Option<Archive>,
     pub checksums: Option<Checksums>,
     pub tags: serde_json::Value,
+    pub upstream: serde_json::Value,
+    pub topology_error: Option<String>,
     pub xlog: serde_json::Value,
     pub primacy: serde_json::Value,
 }

@@ -96,6 +96,9 @@ fn cluster_member(name: &str, member: &Member, role: &str, end: Option<Lsn>) -> 
         "pending_restart_reason",
         "scheduled_restart",
         "needs_operator",
+        "upstream",
+        "delayed_replay",
+        "topology_error",
     ];
     for field in fields {
         if let Some(value) = member.more.get(field) {

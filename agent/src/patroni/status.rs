@@ -83,6 +83,8 @@ pub fn member(snapshot: &StatusSnapshot, settings: &Settings, now: Time) -> Memb
     if let Some(archive) = &snapshot.archive {
         more.insert("archive".to_owned(), json!(archive));
     }
+    let upstream = snapshot.upstream.fields(snapshot.node.as_ref());
+    more.extend(upstream.into_iter().map(|(field, value)| (field.to_owned(), value)));
     let data = snapshot
         .node
         .as_ref()
@@ -196,6 +198,7 @@ pub fn status(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64,
     if let Some(why) = &snapshot.details.guard_weak {
         put("guard", json!(format!("weak: {why}")));
     }
+    snapshot.upstream.fields(snapshot.node.as_ref()).into_iter().for_each(|(field, value)| put(field, value));
     put("dcs_last_seen", json!(last_contact));
     let tags = published_tags(&settings.tags);
     if !tags.is_empty() {

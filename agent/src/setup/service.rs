@@ -93,6 +93,7 @@ async fn state(settings: &Settings) -> Result<&'static str, String> {
         _ if settings.witness => "a witness",
         (Some("primary"), Some("running")) => "the primary",
         _ if status["replication_state"] == "streaming" => "a streaming standby",
+        _ if crate::status::upstream::is_detached_by_design(&status) => "a standby",
         (_, state) => return Err(state.unwrap_or("unknown").to_owned()),
     };
     if settings.store.managed.is_some() {

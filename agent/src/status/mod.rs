@@ -6,6 +6,7 @@ pub mod etcd;
 pub mod events;
 pub mod progress;
 pub mod restart;
+pub mod upstream;
 pub mod wait_reason;
 
 use crate::status::archive::ArchiveStatus;
@@ -59,6 +60,8 @@ pub struct StatusSnapshot {
     pub progress: Option<ProgressReport>,
     /// The details from the last probe of PostgreSQL.
     pub details: Details,
+    /// Where this standby gets its WAL.
+    pub upstream: upstream::UpstreamStatus,
     /// Roles and databases whose `synchronous_commit` setting bypasses synchronous replication.
     pub opted_out: Vec<String>,
     /// PostgreSQL parameters that need a restart, with their old and new values. JSON null if there are none; `None` until

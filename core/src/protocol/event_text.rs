@@ -260,7 +260,9 @@ impl fmt::Display for Refusal {
             Refusal::NoCandidate => {
                 "no eligible standby is streaming from the primary within maximum_lag_on_failover"
             }
-            Refusal::NotStreaming => "the candidate is not streaming from the primary",
+            Refusal::NotStreaming => {
+                "the candidate is not streaming from the primary, or is a delayed standby"
+            }
             Refusal::TooFarBehind => "the candidate's lag exceeds maximum_lag_on_failover",
             Refusal::NotEligible => "the candidate is tagged nofailover or is not a synchronous standby",
         })

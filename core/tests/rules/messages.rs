@@ -154,7 +154,10 @@ fn failure_messages_give_operation_and_reason() {
         "could not initialize the data directory: no space"
     );
     let refused = Event::SwitchoverRefused { why: Refusal::NotStreaming };
-    assert_eq!(refused.to_string(), "switchover refused: the candidate is not streaming from the primary");
+    assert_eq!(
+        refused.to_string(),
+        "switchover refused: the candidate is not streaming from the primary, or is a delayed standby"
+    );
 }
 
 #[test]

@@ -6,3 +6,4 @@ pub(crate) mod missing_wal;
 pub(crate) mod rewind;
 pub(crate) mod rewind_wal;
 pub(crate) mod space;
+pub(crate) mod unreplayed;

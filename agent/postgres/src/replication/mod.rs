@@ -1,5 +1,6 @@
 //! Controls replication: following a primary, promotion, synchronous standbys and replication slots.
 
+pub(crate) mod delay;
 pub(crate) mod detach;
 pub(crate) mod follow;
 pub(crate) mod promote;

@@ -2,6 +2,7 @@
 
 use crate::config::{Endpoint, Rest, pause};
 use crate::http;
+use crate::status::upstream::{DELAYED_FIELD, is_detached_by_design};
 use crate::store::StoreClient;
 use crate::store::snapshot::{ReadError, Snapshot};
 use futures_util::future::join_all;
@@ -75,13 +76,15 @@ impl Observation {
         let serves = if self.leader() == Some(name) {
             status["role"] == "primary"
         } else {
-            sender.is_some() && status["replication_state"] == "streaming"
+            (sender.is_some() && status["replication_state"] == "streaming") || is_detached_by_design(status)
         };
         // The record lists a standby before PostgreSQL counts its acknowledgements.
         let acknowledges = sender.is_some_and(|sender| sender["sync_state"] != "async");
         let quorum =
             view.rule.as_ref().filter(|record| record.epoch == view.epoch()).map(|record| &record.quorum);
         let (key, record) = (Name::from(name), view.members.get(&Name::from(name)));
+        // The leader may never list these members, so they are neither waited for nor chosen as its successor.
+        let record = record.filter(|_| !is_detached_by_design(status) && status[DELAYED_FIELD] != true);
         Member {
             name,
             // An agent of an earlier release does not report `restartable`.

@@ -87,6 +87,12 @@ fn member(member: &Member) -> Outcome {
         )
     } else if status.xlog["paused"] == true {
         Outcome::warning("WAL replay is paused", "run `SELECT pg_wal_replay_resume()` on it")
+    } else if let Some(error) = &status.topology_error {
+        Outcome::warning(error.clone(), "see docs/operations/topology.md")
+    } else if status.upstream["archive"] == true {
+        Outcome::ok("restoring from the archive (nostream)")
+    } else if status.upstream["awaits_replay"] == true {
+        Outcome::ok("replaying delayed WAL; it streams again afterwards")
     } else if is_primary(status) || is_streaming(status) {
         Outcome::ok(if is_primary(status) { "primary" } else { "streaming" })
     } else {

@@ -8,7 +8,7 @@ use crate::instance::timing::probe_deadline;
 use primacy_core::instance::{Failure, Instance, Operation, PersistentState};
 use primacy_core::policy::supervision::RewindRecovery;
 use primacy_core::{Epoch, Name, Node, Span, rejoin};
-use primacy_postgres::{Error, Instant, Upstream};
+use primacy_postgres::{Error, Instant, Position, Upstream};
 use std::cell::RefCell;
 
 /// The pause between two connection attempts to a leader that refuses sessions for `pg_rewind`.
@@ -47,7 +47,11 @@ impl Rewinder {
         let reason = format!("rewound to the history of {leader}");
         losses::describe(ctx, instance, &reason, operation.left, report_deadline(operation)).await;
         let begin = || state_file::begin_rewind(&ctx.data_dir, &operation.saved);
-        match postgres.rewind(&source, operation.epoch.0, begin, by).await {
+        let result = match discard_unreplayed(ctx, &source, operation).await? {
+            true => Ok(()),
+            false => postgres.rewind(&source, operation.epoch.0, begin, by).await,
+        };
+        match result {
             Ok(()) => {
                 self.recovery.borrow_mut().succeeded();
                 let state = PersistentState { mending: false, ..operation.saved.clone() };
@@ -97,6 +101,25 @@ impl Rewinder {
         }
         false
     }
+}
+
+/// Repairs a delayed standby without ending its delay, if it has not replayed any diverged WAL. Returns whether it did.
+async fn discard_unreplayed(
+    ctx: &Context,
+    source: &Upstream,
+    operation: &Operation,
+) -> Result<bool, Failure> {
+    let Some(left) = operation.left else { return Ok(false) };
+    let (fork, by) = (Position { timeline: left.epoch.0, lsn: left.lsn.0 }, instant(operation.until));
+    let begin = || state_file::begin_rewind(&ctx.data_dir, &operation.saved);
+    let discarded = ctx.postgres.discard_unreplayed(fork, begin, by).await.map_err(failure)?;
+    if discarded {
+        tracing::info!(
+            "removed the diverged WAL after {left}, which was not replayed yet; the replay delay is preserved"
+        );
+        ctx.postgres.reserve_slot(source, by).await;
+    }
+    Ok(discarded)
 }
 
 /// Lets a former primary start after an abandoned rewind: its recovery has only extended its own timeline.

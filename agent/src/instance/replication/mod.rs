@@ -1,7 +1,9 @@
 //! Streaming replication: a standby's connection to its upstream, replication slots, and the members' addresses.
 
+pub mod cascade;
 mod follower;
 pub mod member_addresses;
+mod replay_delay;
 mod restore_watch;
 mod slot_upkeep;
 mod slots;
