@@ -5,7 +5,7 @@ use super::cluster::{settings, source, store_client};
 use super::failure::Failure;
 use super::terminal::{confirmed, print, tsv, yaml};
 use crate::config::{Section, document, patch};
-use crate::control::validate_dynamic;
+use crate::control::{ignored_in_dynamic, validate_dynamic};
 use crate::store::StoreClient;
 use crate::store::dynamic_config::{Change, ChangeError, Stored, change, read};
 use serde_json::Value;
@@ -47,7 +47,11 @@ pub async fn edit(args: &EditArgs) -> Result<(), Failure> {
     }
     let source = source(&args.cluster);
     let replace = Change::Replace(after, Some(before.revision));
-    change(&client, replace, |before, after| validate_dynamic(&source, before, after)).await?;
+    let after = change(&client, replace, |before, after| validate_dynamic(&source, before, after)).await?;
+    let known = ignored_in_dynamic(&source, &before.section).await;
+    for warning in ignored_in_dynamic(&source, &after).await.iter().filter(|it| !known.contains(it)) {
+        eprintln!("warning: ignoring {warning}");
+    }
     print("changed the dynamic configuration")
 }
 
@@ -177,7 +181,13 @@ mod tests {
         assert_eq!(validate("{ttl: 9, postgresql: {parameters: {work_mem: 1MB, my.own: 1}}}").await, Ok(()));
         let error =
             validate("{postgresql: {parameters_primary: {work_men: 1MB}}}").await.expect_err("a typo");
-        assert_eq!(error, "postgresql.parameters: unrecognized configuration parameter \"work_men\"");
+        assert_eq!(
+            error,
+            "postgresql.parameters.work_men: unrecognized configuration parameter; did you mean \"work_mem\"?"
+        );
+        let of_other_versions = "{postgresql: {parameters: {stats_temp_directory: /tmp, io_workers: 3}}}";
+        assert_eq!(validate(of_other_versions).await, Ok(()));
+        assert_eq!(ignored_in_dynamic(&source, &section(of_other_versions).expect("YAML")).await.len(), 2);
         let overridden = validate("{postgresql: {parameters: {max_connections: many}}}").await;
         overridden.expect_err("although this member's file overrides it");
         fs::remove_file(path).expect("removed");

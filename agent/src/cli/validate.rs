@@ -9,8 +9,9 @@ use crate::host::{directories, service_user};
 use primacy_core::Span;
 use std::path::Path;
 
-/// Runs the checks of a starting agent. Root runs them as the agent's user.
-pub async fn run(path: Option<&Path>, ignore_ports: bool) -> Result<(), Failure> {
+/// Runs the checks of a starting agent. Root runs them as the agent's user. With `strict`, every unknown key or parameter
+/// is an error, and not only a likely misspelling.
+pub async fn run(path: Option<&Path>, ignore_ports: bool, strict: bool) -> Result<(), Failure> {
     let source = Source::of(path);
     let settings = read_settings(&source)?;
     let mut problems = Vec::new();
@@ -20,6 +21,13 @@ pub async fn run(path: Option<&Path>, ignore_ports: bool) -> Result<(), Failure>
     }
     problems
         .extend(checks::findings(&settings, ignore_ports).await.into_iter().map(|finding| finding.message));
+    for warning in checks::ignored(&settings).await.iter().filter(|warning| !warning.is_mistake) {
+        if strict {
+            problems.push(warning.to_string());
+        } else {
+            eprintln!("warning: ignoring {warning}");
+        }
+    }
     if !problems.is_empty() {
         return Err(Failure::not_done(problems.join("\n")));
     }
@@ -62,6 +70,9 @@ fn print_notes(settings: &Settings) {
             "note: postgresql.config_dir: {} does not exist, so only the configuration in the data directory applies",
             path.display()
         );
+    }
+    if postgres.parameters.contains_key("hba_file") && !postgres.hba.is_empty() {
+        eprintln!("note: postgresql.parameters.hba_file: the file is not used, because pg_hba is set");
     }
     if settings.store.patroni_uses_v2 {
         eprintln!(

@@ -1,11 +1,12 @@
 //! The table of known configuration keys.
 //!
-//! An unknown key in a file is an error that suggests the closest known key, so that a typo cannot go
-//! unnoticed. Patroni keys that Primacy does not implement are accepted and listed in one warning.
+//! An unknown key causes a warning that suggests the closest known key. Patroni keys that Primacy does not implement
+//! are accepted and listed in one warning.
 
 use super::postgres::RECOVERY;
 use super::raw::Role;
 use super::shape::Shape;
+use super::unknown::{self, KeyWarning};
 use serde_json::Value;
 
 /// How a key is treated.
@@ -122,7 +123,7 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (Ignored, "bootstrap.dcs.postgresql", POSTGRESQL_IGNORED),
     (TEXT, "postgresql", &["listen", "connect_address", "data_dir", "bin_dir", "database", "custom_conf"]),
     (Kind::Used(Shape::Options), "postgresql", &["basebackup"]),
-    (TEXT, "postgresql", &["proxy_address", "config_dir", "config_base_name"]),
+    (TEXT, "postgresql", &["proxy_address", "config_dir", "config_base_name", "name"]),
     (TEXT, "postgresql", HOOKS),
     (SETTINGS, "postgresql", PARAMETER_KEYS),
     (TEXTS, "postgresql", ACCESS_KEYS),
@@ -175,22 +176,21 @@ const POSTGRESQL_IGNORED: &[&str] = &[
 /// Commands that the agent waits for, unlike callbacks.
 const HOOKS: &[&str] = &["pre_promote", "before_stop"];
 
-/// Checks every key of `document`. `stored` says that its `bootstrap.dcs` comes from the store.
-pub(super) fn check(document: &Value, stored: bool) -> Findings {
-    let mut findings = Findings { stored, ..Findings::default() };
+/// Checks every key of `document`.
+pub(super) fn check(document: &Value) -> Findings {
+    let mut findings = Findings::default();
     walk("", document, &mut findings);
     findings
 }
 
 #[derive(Default)]
 pub(super) struct Findings {
-    stored: bool,
     /// Known keys without effect.
     pub ignored: Vec<String>,
-    /// Unknown keys, and values of the wrong type.
+    /// Values of the wrong type.
     pub errors: Vec<String>,
-    /// Unknown keys in the stored dynamic configuration. Other tools also write it, and its other keys must still apply.
-    pub warnings: Vec<String>,
+    /// Unknown keys.
+    pub unknown: Vec<KeyWarning>,
 }
 
 fn walk(section: &str, value: &Value, findings: &mut Findings) {
@@ -210,10 +210,8 @@ fn walk(section: &str, value: &Value, findings: &mut Findings) {
             Some(Ignored) => findings.ignored.push(path),
             None if is_method(section, key, value) => findings.ignored.push(path),
             None => {
-                let hint = hint(section, key).map(|hint| format!("; {hint}"));
-                let stored = findings.stored && section.starts_with("bootstrap.dcs");
-                let list = if stored { &mut findings.warnings } else { &mut findings.errors };
-                list.push(format!("{path}: unknown key{}", hint.unwrap_or_default()));
+                let known: Vec<_> = keys_of(section).map(|(_, known)| known).collect();
+                findings.unknown.push(unknown::key(section, key, below, &known, &sections_with(key)));
             }
         }
     }
@@ -243,23 +241,10 @@ fn kind_of(section: &str, key: &str) -> Option<Kind> {
     exact.or_else(|| keys_of(section).find(|(_, known)| *known == "*")).map(|(kind, _)| kind)
 }
 
-/// Suggests the section in which `key` is valid or, failing that, the most similar key of this section.
-fn hint(section: &str, key: &str) -> Option<String> {
-    let similarity = |known: &str| match strsim::damerau_levenshtein(key, known) {
-        1 => 1.0,
-        _ => strsim::jaro_winkler(key, known),
-    };
-    let scored = keys_of(section).map(|(_, known)| (similarity(known), known));
-    let here = scored.filter(|(score, _)| *score > 0.8).max_by(|a, b| a.0.total_cmp(&b.0));
-    misplaced(key).or_else(|| here.map(|(_, known)| format!("did you mean {known:?}?")))
-}
-
-/// Suggests moving `key` to the sections that have it, unless there are too many for a useful hint.
-fn misplaced(key: &str) -> Option<String> {
-    let sections: Vec<&str> = KEYS
-        .iter()
+/// The sections in which `key` has an effect.
+fn sections_with(key: &str) -> Vec<&'static str> {
+    KEYS.iter()
         .filter(|(kind, _, keys)| *kind != Ignored && keys.contains(&key))
         .map(|(_, section, _)| if section.is_empty() { "the top level" } else { *section })
-        .collect();
-    (1..=3).contains(&sections.len()).then(|| format!("move it to {}", sections.join(" or ")))
+        .collect()
 }

@@ -4,7 +4,7 @@ use super::raw::Parameters;
 use super::section::{Section, patch};
 use super::settings::Settings;
 use super::unsupported;
-use super::yaml::{document, read};
+use super::yaml::{check_unquoted_passwords, read};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
@@ -87,6 +87,11 @@ impl Source {
         // warnings are unknown, so reject none: the change may be the repair.
         if let Ok((old, _)) = self.read(Some(before)) {
             settings.reject_warnings(|warning| old.warnings.contains(warning)).map_err(relative)?;
+            let new = settings.unknown.iter().filter(|key| key.is_mistake && !old.unknown.contains(key));
+            let new: Vec<_> = new.map(ToString::to_string).collect();
+            if !new.is_empty() {
+                return Err(relative(new.join("\n")));
+            }
         }
         if before.get("postgresql") == after.get("postgresql") {
             return Ok(None);
@@ -107,7 +112,7 @@ impl Source {
 
 /// Reads a file, or merges the `.yml` and `.yaml` files of a directory in name order with [`patch`].
 fn text_at(path: &Path) -> Result<String, String> {
-    let read = |path: &Path| {
+    let text_of = |path: &Path| {
         fs::read_to_string(path).map_err(|error| {
             let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
             let remedy = if is_denied { "; run the command with sudo, or as the agent's user" } else { "" };
@@ -115,7 +120,7 @@ fn text_at(path: &Path) -> Result<String, String> {
         })
     };
     if !path.is_dir() {
-        return read(path);
+        return text_of(path);
     }
     let entries = fs::read_dir(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let entries = entries.map_err(|error| format!("could not read {}: {error}", path.display()))?;
@@ -130,8 +135,9 @@ fn text_at(path: &Path) -> Result<String, String> {
     }
     let mut all = Section::new();
     for file in files {
-        let text = read(&file)?;
-        let given = if text.trim().is_empty() { Ok(Value::Null) } else { document(&text) };
+        let text = text_of(&file)?;
+        let parse = || check_unquoted_passwords(&text).and_then(|()| read(&text));
+        let given = if text.trim().is_empty() { Ok(Value::Null) } else { parse() };
         match given.map_err(|why| format!("{}:\n{why}", file.display()))? {
             Value::Object(section) => patch(&mut all, section),
             Value::Null => {}
@@ -149,7 +155,8 @@ pub fn is_yaml(path: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{document, text_at};
+    use super::text_at;
+    use crate::config::document;
     use serde_json::{Value, json};
 
     #[test]

@@ -69,9 +69,7 @@ fn knows_every_patroni_key() {
     // `every-key.ignored` lists the keys without effect. Update it when a key is implemented.
     let ignored = include_str!("every-key.ignored").lines().collect::<Vec<_>>();
     assert_eq!(settings.ignored, ignored);
-    let misspelt = text.replace("request_queue_size", "request_queue_sice");
-    let error = Settings::parse(&misspelt).expect_err("an error").to_string();
-    assert_eq!(error, "restapi.request_queue_sice: unknown key; did you mean \"request_queue_size\"?");
+    assert_eq!(settings.unknown, []);
 }
 
 #[test]
@@ -203,10 +201,13 @@ fn errors_name_their_key() {
         (
             "  data_dir: /data/pg0",
             "  data_dri: /data/pg0",
-            "postgresql.data_dri: unknown key; did you mean \"data_dir\"?",
+            "postgresql.data_dir: missing; this key is required\npostgresql.data_dri: unknown key; did you mean \"data_dir\"?",
         ),
-        ("name: postgresql0", "nmae: postgresql0", "nmae: unknown key; did you mean \"name\"?"),
-        ("name: postgresql0", "zzz: 1", "zzz: unknown key"),
+        (
+            "name: postgresql0",
+            "nmae: postgresql0",
+            "name: missing; this key is required\nnmae: unknown key; did you mean \"name\"?",
+        ),
         ("name: postgresql0", "", "name: missing; this key is required"),
         (
             "name: postgresql0",
@@ -251,11 +252,8 @@ fn errors_name_their_key() {
             "postgresql.listen: expected host[,host...]:port, found \"127.0.0.1:0\"",
         ),
         ("  listen: 127.0.0.1:8008", "  listen: 8008", "restapi.listen: expected host:port, found \"8008\""),
-        ("scope: batman", "scope: batman\nttl: 5", "ttl: unknown key; move it to bootstrap.dcs"),
-        ("  data_dir", "  name: a\n  data_dir", "postgresql.name: unknown key; move it to the top level"),
         ("127.0.0.1:22379", "u:secret@a:1", "etcd3.hosts: expected host:port, found a URL with credentials"),
         ("127.0.0.1:22379", "a/v3", "etcd3.hosts: expected host:port, found \"a/v3\""),
-        ("  initdb: [", "  dsc: {ttl: 30}\n  initdb: [", "bootstrap.dsc: unknown key; did you mean \"dcs\"?"),
         (
             "scope: batman",
             "scope: batman\nlog: {type: xml}",
@@ -297,8 +295,6 @@ fn errors_never_show_passwords() {
         "  authentication:\n    superuser: zalando",
         "  authentication:\n    superuser: [postgres, zalando]",
         "  authentication:\n    superuser: {username: postgres, password: [zalando]}",
-        "  authentication:\n    superuser: {username: postgres, password: zalando}\n  listen: again",
-        "  authentication:\n    superuser: {username: postgres, password: zalando, password: zalando}",
         "  authentication:\n    superuser: {username: postgres, password: zalando",
         "  authentication:\n    superuser: {username: postgres, password: \"zalando}",
         "  authentication:\n\tsuperuser: {username: postgres, password: zalando}",
@@ -693,19 +689,80 @@ fn contradictory_tags_are_a_warning() {
     assert!(both[1].contains("Defaulting to nosync: False"), "{both:?}");
 }
 
+/// The warnings for [`GOOD`] with `line` replaced, each with whether it fails `validate`.
+fn unknown_with(line: &str, by: &str) -> Vec<(String, bool)> {
+    settings_with(line, by).unknown.iter().map(|key| (key.to_string(), key.is_mistake)).collect()
+}
+
 #[test]
-fn unknown_dynamic_key_is_rejected_on_write_and_tolerated_on_read() {
+fn unknown_keys_are_warnings_and_likely_misspellings_are_marked() {
+    let (top, dcs, own) = ("scope: batman", "    loop_wait: 2", "  data_dir: /data/pg0");
+    for (line, added, message, is_mistake) in [
+        (top, "zzz: 1", "zzz: unknown key", false),
+        (top, "ttl: 5", "ttl: unknown key; move it to bootstrap.dcs", false),
+        (top, "Namespace: x", "Namespace: unknown key; did you mean \"namespace\"?", true),
+        (own, "  cluster_name: x", "postgresql.cluster_name: unknown key", false),
+        (own, "  bin-dirs: x", "postgresql.bin-dirs: unknown key; did you mean \"bin_dir\"?", true),
+        (dcs, "    pg_version: 15", "bootstrap.dcs.pg_version: unknown key", false),
+        (
+            dcs,
+            "    failsave_mod: on",
+            "bootstrap.dcs.failsave_mod: unknown key; did you mean \"failsafe_mode\"?",
+            true,
+        ),
+    ] {
+        assert_eq!(unknown_with(line, &format!("{line}\n{added}")), [(message.to_owned(), is_mistake)]);
+    }
+}
+
+#[test]
+fn last_value_of_a_repeated_key_applies_with_a_warning() {
+    let (line, by) = ("max_connections: 200", "max_connections: 200, max_connections: 300");
+    assert_eq!(settings_with(line, by).postgres.parameters["max_connections"], "300");
+    let [(message, true)] = &unknown_with(line, by)[..] else { panic!("one mistake") };
+    assert!(message.starts_with("line 23 ") && message.contains("repeated"), "{message}");
+    assert_eq!(settings_with("scope: batman", "scope: a\nscope: b").scope, "b");
+}
+
+#[test]
+fn password_that_yaml_reads_as_a_key_is_not_shown() {
+    for by in ["password:hidden", "password: a,hidden", "password=hidden", "password hidden"] {
+        let [(message, true)] = &unknown_with("password: zalando", by)[..] else { panic!("{by}") };
+        assert!(!message.contains("hidden"), "{message}");
+    }
+}
+
+#[test]
+fn misspelled_source_of_data_prevents_an_empty_cluster() {
+    let prevented = |added: &str| {
+        let settings = settings_with("  initdb: [", &format!("  {added}\n  initdb: ["));
+        settings.unsupported.iter().any(|key| key.prevents == unsupported::Prevents::Bootstrap)
+    };
+    for added in ["methd: restore", "standby_cluster: {host: a}", "dsc: {standby_cluster: {host: a}}"] {
+        assert!(prevented(added), "{added}");
+    }
+    for added in ["methd: initdb", "standby_cluster: {host: ''}", "dsc: {ttl: 9}", "owner: {method: x}"] {
+        assert!(!prevented(added), "{added}");
+    }
+}
+
+#[test]
+fn name_may_be_in_the_postgresql_section() {
+    let below = GOOD.replace("  data_dir", "  name: a\n  data_dir");
+    let name = |text: &str| Settings::parse(text).expect("a valid file").name.to_string();
+    assert_eq!([name(&below), name(&below.replace("name: postgresql0", ""))], ["postgresql0", "a"]);
+}
+
+#[test]
+fn only_a_misspelled_dynamic_key_is_rejected_on_write() {
     let path = std::env::temp_dir().join(format!("primacy-judged-{}.yml", std::process::id()));
     std::fs::write(&path, GOOD).expect("a file");
     let (source, section) = (Source::of(Some(&path)), |text| read::<Section>(text).expect("a section"));
     let (settings, _) =
-        source.read(Some(&section("{synchronous_mode: on, owner: x}"))).expect("the other keys apply");
-    assert_eq!(
-        (settings.core.acks, settings.warnings),
-        (1, vec!["bootstrap.dcs.owner: unknown key".to_owned()])
-    );
-    let validate = |after| source.validate_dynamic(&section("{owner: x}"), &section(after));
-    assert!(validate("{owner: x, ttl: 9}").expect("a known warning is tolerated").is_none());
+        source.read(Some(&section("{synchronous_mode: on, pauze: x}"))).expect("the other keys apply");
+    assert_eq!((settings.core.acks, &*settings.unknown[0].key), (1, "bootstrap.dcs.pauze"));
+    let validate = |after| source.validate_dynamic(&section("{pauze: x}"), &section(after));
+    assert!(validate("{pauze: x, owner: x, ttl: 9}").expect("no new misspelling").is_none());
     assert_eq!(validate("{tll: 9}").expect_err("a new warning"), "tll: unknown key; did you mean \"ttl\"?");
     let to_check = validate("{postgresql: {parameters: {max_connections: many}}}").expect("valid types");
     let parameters = to_check.expect("PostgreSQL must check the parameters").postgres.parameters;

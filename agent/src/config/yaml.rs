@@ -1,24 +1,38 @@
 //! Parses YAML without putting passwords into error messages.
 
 use super::errors::Invalid;
+use super::unknown::KeyWarning;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use serde_saphyr::{MessageFormatter as _, UserMessageFormatter};
+use serde_saphyr::{DuplicateKeyPolicy, MessageFormatter as _, UserMessageFormatter};
 
 /// Parses any YAML document.
 ///
 /// # Errors
 /// Gives the line and the problem.
 pub fn document(yaml: &str) -> Result<Value, String> {
-    check_unquoted_passwords(yaml).and_then(|()| read(yaml)).map_err(|invalid| invalid.to_string())
+    check_unquoted_passwords(yaml)
+        .and_then(|()| read_with(yaml, DuplicateKeyPolicy::Error))
+        .map_err(|invalid| invalid.to_string())
 }
 
-/// Deserializes YAML. An error gives the position but no excerpt, which could contain a password.
+/// Describes the first key that is repeated in a mapping of an otherwise valid document.
+pub(super) fn repeated_key(yaml: &str) -> Option<KeyWarning> {
+    let error = read_with::<Value>(yaml, DuplicateKeyPolicy::Error).err()?.to_string();
+    let (place, _) = error.split_once(": ")?;
+    Some(KeyWarning::mistake(place, "the key is repeated; its earlier value is ignored"))
+}
+
+/// Deserializes YAML. An error gives the position but no excerpt, which could contain a password. The last value of
+/// a repeated key applies, as in Patroni.
 pub(super) fn read<T: DeserializeOwned>(yaml: &str) -> Result<T, Invalid> {
+    read_with(yaml, DuplicateKeyPolicy::LastWins)
+}
+
+fn read_with<T: DeserializeOwned>(yaml: &str, repeated: DuplicateKeyPolicy) -> Result<T, Invalid> {
     // A file mode such as `0640` must stay a string, also when other members read it from the store.
-    let options =
-        serde_saphyr::options! { leading_zero_numbers_as_strings: true, reject_unsupported_tags: true };
+    let options = serde_saphyr::options! { leading_zero_numbers_as_strings: true, reject_unsupported_tags: true, duplicate_keys: repeated };
     serde_saphyr::from_str_with_options(yaml, options).map_err(|error| {
         let error = error.without_snippet();
         let message = match error {

@@ -6,9 +6,9 @@ mod ports;
 mod postgres_files;
 
 use super::formats;
-use crate::config::Settings;
+use crate::config::{KeyWarning, Settings};
 use crate::host::directories;
-use crate::instance::{preflight, state_file};
+use crate::instance::{preflight, skipped_parameters, state_file};
 use crate::store::{StoreClient, managed};
 use anyhow::{anyhow, ensure};
 
@@ -29,6 +29,7 @@ enum Check {
     Kernel,
     Keys,
     Warnings,
+    Spelling,
     Programs,
     DataVersion,
     Directories,
@@ -48,11 +49,12 @@ enum Check {
 }
 
 /// Each check, with the name under which it is reported.
-const CHECKS: [(Check, &str, AtStart); 20] = [
+const CHECKS: [(Check, &str, AtStart); 21] = [
     (Check::User, "user", AtStart::Stops),
     (Check::Kernel, "kernel", AtStart::Stops),
     (Check::Keys, "keys", AtStart::Later),
     (Check::Warnings, "configuration", AtStart::Later),
+    (Check::Spelling, "spelling", AtStart::Later),
     (Check::Programs, "programs", AtStart::Stops),
     (Check::DataVersion, "data version", AtStart::Later),
     (Check::Directories, "directories", AtStart::Stops),
@@ -79,6 +81,11 @@ impl Check {
             Check::Kernel => primacy_guard::kernel::check().map_err(anyhow::Error::msg),
             Check::Keys => preflight::check_keys(settings, !preflight::has_data(settings)),
             Check::Warnings => settings.reject_warnings(|_| false).map_err(anyhow::Error::msg),
+            Check::Spelling => {
+                let mistakes = ignored(settings).await.into_iter().filter(|warning| warning.is_mistake);
+                let lines: Vec<_> = mistakes.map(|warning| warning.to_string()).collect();
+                if lines.is_empty() { Ok(()) } else { Err(anyhow!(lines.join("\n"))) }
+            }
             Check::Programs => preflight::check_version(settings).await.map(drop),
             Check::DataVersion => preflight::check_data_version(settings).await.map(drop),
             Check::Directories => {
@@ -110,8 +117,9 @@ impl Check {
     }
 
     fn applies_to_witness(self) -> bool {
-        use Check::{Certificates, Etcd, EtcdPorts, LogDir, ManagedEtcd, RestPort, RestTls, User};
-        [User, Etcd, ManagedEtcd, EtcdPorts, RestPort, RestTls, Certificates, LogDir].contains(&self)
+        use Check::{Certificates, Etcd, EtcdPorts, LogDir, ManagedEtcd, RestPort, RestTls, Spelling, User};
+        [User, Spelling, Etcd, ManagedEtcd, EtcdPorts, RestPort, RestTls, Certificates, LogDir]
+            .contains(&self)
     }
 
     /// The check whose failure would only be repeated by this one.
@@ -142,6 +150,12 @@ pub async fn findings(settings: &Settings, ignore_ports: bool) -> Vec<Finding> {
         !(ignore_ports && matches!(check, Check::RestPort | Check::PostgresPort | Check::EtcdPorts))
     })
     .await
+}
+
+/// The unknown keys and parameters, which the agent ignores.
+pub async fn ignored(settings: &Settings) -> Vec<KeyWarning> {
+    let parameters = if settings.witness { Vec::new() } else { skipped_parameters(settings).await };
+    [settings.unknown.clone(), parameters].concat()
 }
 
 /// Runs the checks for a starting agent, and logs the failures that do not stop it.

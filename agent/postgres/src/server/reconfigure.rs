@@ -9,9 +9,7 @@ use crate::settings::DesiredConfig;
 use crate::util::files;
 use crate::util::quoting::{literal, quoted};
 use crate::version::Feature;
-use rustix::fs::{MemfdFlags, memfd_create};
 use serde_json::Value;
-use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -101,7 +99,7 @@ impl Postgres {
         if self.postmaster_pid().is_none() || self.identity().is_none() {
             return false;
         }
-        let (settings, config) = (&self.setup(), self.role_config());
+        let (settings, config) = (&self.setup(), self.without_unknown(&self.role_config()).await);
         let primary = settings.is_standby().is_ok_and(|standby| !standby);
         let main = settings.main_conf(&config, &self.sockets(&config).await, "", primary);
         let has_text = |name, text: String| files::has_content(&settings.data_dir.join(name), &text);
@@ -195,22 +193,16 @@ impl Postgres {
         self.validate(&self.setup().wishes, deadline).await
     }
 
-    /// Checks that this PostgreSQL version accepts the parameters and their values. It needs no data
-    /// directory and writes no file.
+    /// Checks that this PostgreSQL version accepts the values of the parameters, except the
+    /// [unknown ones](Postgres::unknown_parameters). It needs no data directory and writes no file.
     ///
     /// # Errors
     /// PostgreSQL's objection, or a timeout.
     pub async fn validate_parameters(&self, all: &DesiredConfig, deadline: Instant) -> Result<(), Error> {
         for config in [Some(all), all.primary.as_deref()].into_iter().flatten() {
+            let config = self.without_unknown(config).await;
             let lines = config.parameters.iter().map(|(name, value)| format!("{name} = {}\n", quoted(value)));
-            // Use an in-memory file, because other users could read the values on a command line.
-            let file = memfd_create(CANDIDATE_CONF, MemfdFlags::CLOEXEC).map_err(std::io::Error::from);
-            let file = file.map_err(Error::io("create an in-memory file"))?;
-            let path = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
-            std::fs::write(&path, lines.collect::<String>()).map_err(Error::io("write an in-memory file"))?;
-            // `postgres` runs as root only if `-C` is its first option.
-            let reader = self.setup().program("postgres").args(["-C", "port", "-D", "/", "-c"]);
-            let output = reader.arg(format!("config_file={path}")).finish(deadline).await?;
+            let output = self.try_config(lines.collect(), deadline).await?;
             if !output.succeeded {
                 let messages = output.err.lines().filter_map(|line| Some(line.split_once(":  ")?.1));
                 let messages = messages.filter(|line| !line.contains("configuration file"));
@@ -231,7 +223,7 @@ impl Postgres {
         let (path, data_dir) = (self.setup().run_dir.join(CANDIDATE_CONF), &self.setup().data_dir);
         for config in [Some(config), config.primary.as_deref()].into_iter().flatten() {
             let text = self.setup().main_conf(
-                config,
+                &self.without_unknown(config).await,
                 &self.sockets(config).await,
                 &format!("{}/", data_dir.display()),
                 false,
@@ -273,7 +265,7 @@ impl Postgres {
 
     /// Has the server parse `pg_hba.conf` without loading it, and reports errors after the first `before`
     /// lines.
-    async fn check_hba(&self, before: usize, deadline: Instant) -> Result<(), Error> {
+    pub(crate) async fn check_hba(&self, before: usize, deadline: Instant) -> Result<(), Error> {
         // In `pg_hba_file_rules`, a line that has a `type` is valid, and its `error` is only a warning. Each
         // message is cut at the first colon, because the rest may quote a secret.
         let included = self.included_file("hba_file");

@@ -1,11 +1,12 @@
 //! The second stage of a reload: applies parameters, `pg_hba` and `pg_ident` to PostgreSQL and reports the result.
 //!
-//! Between reloads, this task retries undelivered changes and tracks the parameters that need a restart.
+//! Between reloads, this task retries undelivered changes and tracks the parameters that need a restart, and follows
+//! a `pg_hba.conf` that another program maintains.
 
 use super::job::{Changes, Job, Trigger, read};
 use crate::config::live::LiveSettings;
-use crate::config::{Section, Source};
-use crate::instance::{desired_config, reload_postgres};
+use crate::config::{KeyWarning, Section, Source};
+use crate::instance::{desired_config, reload_postgres, skipped_by};
 use crate::status::StatusHandle;
 use crate::store::dynamic_config::{save_copy, save_patroni_copy};
 use primacy_postgres::{DesiredConfig, Error, Instant, Postgres};
@@ -49,6 +50,10 @@ pub struct PostgresReloader {
     last_valid_file: Option<Source>,
     /// The warnings of the previous round, which are not logged again.
     warnings: Vec<String>,
+    /// The configured parameters that PostgreSQL does not have.
+    skipped: Vec<KeyWarning>,
+    /// The last problem with a `pg_hba.conf` that another program maintains.
+    hba_problem: Option<String>,
 }
 
 impl PostgresReloader {
@@ -71,6 +76,8 @@ impl PostgresReloader {
             undelivered: None,
             last_valid_file: None,
             warnings: Vec::new(),
+            skipped: Vec::new(),
+            hba_problem: None,
         }
     }
 
@@ -85,10 +92,14 @@ impl PostgresReloader {
                     (job.result.clone().unwrap_or_default(), self.process(job).await)
                 }
                 Ok(None) => return,
-                Err(_) if self.is_idle() && last_round.elapsed() < IDLE_INTERVAL => continue,
+                Err(_) if self.is_idle() && last_round.elapsed() < IDLE_INTERVAL => {
+                    self.follow_hba().await;
+                    continue;
+                }
                 Err(_) => (Changes::default(), self.retry().await),
             };
             last_round = Instant::now();
+            self.follow_hba().await;
             // An error means that PostgreSQL is down or busy. The last known value then stays.
             let pending_restart = self.postgres.pending_restart(deadline()).await;
             if let Ok(parameters) = &pending_restart {
@@ -104,6 +115,19 @@ impl PostgresReloader {
                 self.report(request, &changes, &delivery, &pending_restart.unwrap_or_default());
             }
         }
+    }
+
+    /// Applies external changes to `pg_hba.conf`, and logs each problem once.
+    async fn follow_hba(&mut self) {
+        let result = self.postgres.follow_hba(deadline()).await;
+        let problem = result
+            .clone()
+            .unwrap_or_else(|error| Some(format!("keeping the previous pg_hba lines: {error}")));
+        if let Some(problem) = problem.as_ref().filter(|_| problem != self.hba_problem) {
+            tracing::warn!("{problem}");
+        }
+        self.hba_problem = problem;
+        result.map(drop)
     }
 
     async fn update_patroni_copy(&self) {
@@ -230,6 +254,8 @@ impl PostgresReloader {
         let mut warnings: Vec<_> = overridden_parameters
             .map(|name| format!("ALTER SYSTEM overrides the configured {name} on this member; run ALTER SYSTEM RESET {name}"))
             .collect();
+        self.skipped = skipped_by(&self.postgres).await;
+        warnings.extend(self.skipped.iter().map(|parameter| format!("ignoring {parameter}")));
         let is_leader = self.status.lock().node.as_ref().is_some_and(|node| node.lease().is_some());
         if is_leader {
             let pending = self.status.lock().waits_for_restart().and_then(Value::as_object).cloned();
@@ -249,10 +275,13 @@ impl PostgresReloader {
 
     /// Logs the result of a reload, emits it as a `reload` event, and triggers the `on_reload` callback on success.
     fn report(&self, request: u64, changes: &Changes, delivery: &Delivery, pending_restart: &Value) {
-        let message = match delivery {
+        let mut message = match delivery {
             Ok(delivered) => changes.describe_success(*delivered, pending_restart),
             Err(error) => changes.describe_failure(error),
         };
+        for warning in self.settings.get().unknown.iter().chain(&self.skipped).filter(|it| it.is_mistake) {
+            message += &format!("; ignoring {warning}");
+        }
         if delivery.is_ok() {
             self.status.reloads_completed.send_modify(|count| *count += 1);
             tracing::info!("{message}");

@@ -20,7 +20,7 @@ const OVERRIDDEN: &str =
     "# primacy: these lines override pg_hba in the dynamic configuration until that changes: ";
 
 impl Settings {
-    fn hba_path(&self) -> PathBuf {
+    pub(crate) fn hba_path(&self) -> PathBuf {
         self.data_dir.join(NAME)
     }
 

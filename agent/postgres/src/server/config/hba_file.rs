@@ -45,6 +45,11 @@ fn is_generated(line: &[u8]) -> bool {
     line.trim_ascii_end().ends_with(GENERATED.as_bytes())
 }
 
+/// Whether the file has the agent's header. Another program that writes the file removes it.
+pub(crate) fn is_written_by_agent(text: &[u8]) -> bool {
+    text.split(|byte| *byte == b'\n').any(is_header)
+}
+
 /// The configured lines of a file in the first format, which did not mark generated lines; `None` for any other file.
 pub(crate) fn parse_unmarked(text: &[u8]) -> Option<Vec<Line>> {
     let mut lines = split(text);

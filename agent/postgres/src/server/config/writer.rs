@@ -50,6 +50,7 @@ impl Postgres {
             (false, false) => files::write(base, Vec::new()).await?,
         }
         permissions::repair(dir);
+        self.copy_hba_source().await?;
         self.write_desired_config(&self.startup_config()).await?;
         self.clean_auto_conf().await?;
         self.setup().write_initial_sync_conf().await?;
@@ -66,8 +67,10 @@ impl Postgres {
 
     /// Writes `postgresql.conf`.
     pub(crate) async fn write_parameters(&self, config: &DesiredConfig) -> Result<(), Error> {
-        let sockets = self.sockets(config).await;
-        let (path, text) = (self.setup().run_dir.join(PATHS_CONF), self.setup().paths_conf(config, &sockets));
+        let (config, sockets) = (&self.without_unknown(config).await, self.sockets(config).await);
+        let ident =
+            if config.pg_ident.is_empty() { self.ident_source() } else { Some(self.setup().ident_path()) };
+        let (path, text) = (self.setup().run_dir.join(PATHS_CONF), self.setup().paths_conf(&sockets, ident));
         if !files::has_content(&path, &text) {
             files::write(path, text.into_bytes()).await?;
         }
@@ -142,13 +145,12 @@ impl Postgres {
 }
 
 impl Settings {
-    fn paths_conf(&self, config: &DesiredConfig, sockets: &[PathBuf]) -> String {
-        let hba = quoted(&self.data_dir.join("pg_hba.conf").to_string_lossy());
+    fn paths_conf(&self, sockets: &[PathBuf], ident: Option<PathBuf>) -> String {
+        let hba = quoted(&self.hba_path().to_string_lossy());
         let mut text =
             format!("unix_socket_directories = {}\nhba_file = {hba}\n", quoted(&self.socket_list(sockets)));
-        if !config.pg_ident.is_empty() {
-            writeln!(text, "ident_file = {}", quoted(&self.ident_path().to_string_lossy()))
-                .expect("writing to a string");
+        if let Some(ident) = ident {
+            writeln!(text, "ident_file = {}", quoted(&ident.to_string_lossy())).expect("writing to a string");
         }
         text
     }
