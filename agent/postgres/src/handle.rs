@@ -83,6 +83,8 @@ pub(crate) struct SharedState {
     pub accepted: Arc<DesiredConfig>,
     /// The `pg_hba` lines with which the last start failed.
     pub rejected_hba: Option<Vec<String>>,
+    /// The time of the last change to a source of `pg_hba.conf` that the server rejected, and the reason.
+    pub rejected_source: Option<(SystemTime, String)>,
     /// The server is a primary, or is starting as one.
     pub primary: bool,
     /// `pg_hba.conf` rejects clients until synchronous standbys have caught up.
@@ -99,6 +101,19 @@ pub(crate) struct SharedState {
     pub default_sockets: Option<String>,
     /// The unusable socket directories that a warning has been logged for.
     pub warned_socket_dirs: BTreeSet<String>,
+    /// The cache of [`Postgres::unknown_parameters`].
+    pub checked_names: CheckedNames,
+}
+
+/// The answers of one `postgres` program about parameter names.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CheckedNames {
+    /// The modification time of the program. A minor release can add parameters.
+    pub program: Option<SystemTime>,
+    pub checked: BTreeSet<String>,
+    pub unknown: BTreeSet<String>,
+    /// The result of [`Postgres::parameter_names`]; empty until it is needed.
+    pub documented: Vec<String>,
 }
 
 impl Postgres {

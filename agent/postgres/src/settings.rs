@@ -88,13 +88,20 @@ pub struct Options {
     pub database: String,
     /// The lines of `pg_hba.conf` in a new cluster; without any, those of `initdb` stay.
     pub bootstrap_hba: Vec<String>,
+    /// The directory of the user's `pg_hba.conf` and `pg_ident.conf`, if it is not the data directory.
+    pub config_dir: Option<PathBuf>,
     /// The caller maintains the members' slots on a standby, so following a leader does not drop them.
     pub standby_slots: bool,
 }
 
 impl Default for Options {
     fn default() -> Options {
-        Options { database: "postgres".to_owned(), bootstrap_hba: Vec::new(), standby_slots: false }
+        Options {
+            database: "postgres".to_owned(),
+            bootstrap_hba: Vec::new(),
+            config_dir: None,
+            standby_slots: false,
+        }
     }
 }
 

@@ -57,6 +57,9 @@ pub enum Command {
         /// Do not check that the REST and PostgreSQL ports are free or held by this member
         #[arg(short = 'i', long)]
         ignore_listen_port: bool,
+        /// Fail for every unknown key or PostgreSQL parameter, and not only for a likely misspelling
+        #[arg(long)]
+        strict: bool,
     },
     /// Generate a configuration from a running PostgreSQL server, or from a Stolon cluster specification
     GenerateConfig(GenerateArgs),

@@ -51,8 +51,8 @@ use std::path::Path;
 pub async fn run(command: Command) -> Code {
     let result = match command {
         Command::Agent { .. } => unreachable!("main starts the agent"),
-        Command::Validate { config, ignore_listen_port } => {
-            validate::run(config.as_deref(), ignore_listen_port).await
+        Command::Validate { config, ignore_listen_port, strict } => {
+            validate::run(config.as_deref(), ignore_listen_port, strict).await
         }
         Command::Init(args) => init::run(&args).await,
         Command::Join(args) => join::run(&args).await,

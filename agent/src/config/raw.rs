@@ -304,6 +304,8 @@ pub(super) struct Postgresql {
     pub bin_dir: Option<String>,
     pub database: Option<String>,
     pub config_dir: Option<String>,
+    /// The older place of the member's name.
+    pub name: Option<String>,
     pub config_base_name: Option<String>,
     pub custom_conf: Option<String>,
     pub pre_promote: Option<String>,

@@ -10,9 +10,10 @@ use super::rest::{self, Rest};
 use super::section::Section;
 use super::slots::{self, Slots};
 use super::time::{DURATION_SYNTAX, parse_duration};
+use super::unknown::KeyWarning;
 use super::unsupported::{self, Prevents, Unsupported};
 use super::watchdog::{self, WatchdogPolicy};
-use super::yaml::{check_unquoted_passwords, read};
+use super::yaml::{check_unquoted_passwords, read, repeated_key};
 use super::{core_config, environment, known, literals, managed_etcd, raw, storage};
 use primacy_core::{Config, Name, Options, Span};
 use primacy_guard::watchdog::WatchdogConfig;
@@ -73,6 +74,8 @@ pub struct Settings {
     pub unsupported: Vec<Unsupported>,
     /// Known keys and environment variables that are set but have no effect.
     pub ignored: Vec<String>,
+    /// Unknown and repeated keys, which are ignored.
+    pub unknown: Vec<KeyWarning>,
     /// Errors that Patroni tolerates. A starting agent only logs them, but `validate`, a reload or a change of the
     /// dynamic configuration that introduces one is rejected.
     pub warnings: Vec<String>,
@@ -127,6 +130,7 @@ impl Settings {
         check_unquoted_passwords(yaml)?;
         let mut document: Value = read(yaml)?;
         let in_file = unsupported::in_dynamic(&document["bootstrap"]["dcs"]);
+        let misspelled = unsupported::misspelled(&known::check(&document).unknown);
         // The file's `bootstrap.dcs` is not validated if the dynamic configuration replaces it.
         if let (Some(dynamic), Some(document)) = (dynamic, document.as_object_mut()) {
             let bootstrap = document.entry("bootstrap").or_insert(Value::Null);
@@ -134,8 +138,8 @@ impl Settings {
                 bootstrap["dcs"] = Value::Object(dynamic.clone());
             }
         }
-        let known::Findings { mut ignored, errors, warnings, .. } =
-            known::check(&document, dynamic.is_some());
+        let known::Findings { mut ignored, errors, mut unknown } = known::check(&document);
+        unknown.extend(repeated_key(yaml));
         if !errors.is_empty() {
             return Err(Invalid(errors));
         }
@@ -151,7 +155,7 @@ impl Settings {
         // An unsupported key in the file's `bootstrap.dcs` prevents a bootstrap even if the dynamic
         // configuration has replaced that section, because the file still describes the cluster that the user
         // wants to create.
-        for mut key in in_file {
+        for mut key in in_file.into_iter().chain(misspelled) {
             if !unsupported.contains(&key) {
                 key.prevents = Prevents::Bootstrap;
                 unsupported.push(key);
@@ -161,6 +165,8 @@ impl Settings {
         let mut settings = build(file, &document, ignored).map_err(|Invalid(mut errors)| {
             let joining = unsupported.iter().filter(|key| key.prevents == Prevents::Joining);
             errors.splice(..0, joining.map(ToString::to_string));
+            // A misspelled key may be the reason why another one is missing.
+            errors.extend(unknown.iter().filter(|key| key.is_mistake).map(ToString::to_string));
             if !applied.used.is_empty() {
                 errors.push(format!(
                     "(these environment variables override the file: {})",
@@ -169,7 +175,7 @@ impl Settings {
             }
             Invalid(errors)
         })?;
-        settings.warnings.extend(warnings);
+        settings.unknown = unknown;
         settings.warnings.extend(literals::unusable_passwords(&settings.postgres));
         settings.unsupported = unsupported;
         Ok((settings, document))
@@ -228,6 +234,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
         watchdog_policy,
         source_addresses,
         unsupported: Vec::new(),
+        unknown: Vec::new(),
         ignored,
         warnings: [warnings, super::tags::problems(&document["tags"])].concat(),
     })
@@ -238,7 +245,7 @@ fn scope_and_name(file: &raw::File, errors: &mut Errors) -> (String, String) {
     if scope.contains('/') {
         errors.push("scope: must not contain a slash, because it is part of the etcd keys");
     }
-    let name = errors.required("name", file.name.clone());
+    let name = errors.required("name", file.name.clone().or_else(|| file.postgresql.name.clone()));
     if !name.is_empty() && !is_member_name(&name) {
         errors.push(format!(
             "name: {name:?} is not usable as application_name; use 1 to 63 characters of A-Z, a-z, 0-9, _, . and -"

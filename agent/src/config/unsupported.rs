@@ -1,6 +1,7 @@
 //! Keys of Patroni that decide which data a node has and that are not implemented. Ignoring one could create an empty
 //! writable primary in place of the intended data.
 
+use super::unknown::KeyWarning;
 use serde_json::Value;
 use std::fmt;
 
@@ -71,6 +72,16 @@ fn section(key: &str, name: &str) -> Option<Unsupported> {
         Prevents::Joining,
         format!("{store} is not supported as a store; remove this and configure etcd3"),
     ))
+}
+
+/// The unknown keys that were probably meant to create the cluster from existing data.
+pub(super) fn misspelled(unknown: &[KeyWarning]) -> Vec<Unsupported> {
+    let reason = "correct or remove this key; ignoring it would create an empty cluster instead of a restored or standby one";
+    unknown
+        .iter()
+        .filter(|it| it.selects_data)
+        .map(|it| found(&it.key, Prevents::Bootstrap, reason))
+        .collect()
 }
 
 /// The unsupported keys in a whole configuration.

@@ -8,4 +8,4 @@ mod schedule;
 pub mod switchover;
 mod validate;
 
-pub use validate::validate_dynamic;
+pub use validate::{ignored_in_dynamic, validate_dynamic};

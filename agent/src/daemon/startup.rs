@@ -88,6 +88,7 @@ pub(super) fn disable_watchdog(settings: &mut Settings, status: &StatusHandle, w
 
 pub(super) fn log_config_warnings(settings: &Settings) {
     settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    settings.unknown.iter().for_each(|key| tracing::warn!("ignoring {key}"));
     if settings.rest.is_open() {
         tracing::warn!(
             listen = %settings.rest.listen,

@@ -13,7 +13,7 @@
 //! | `operations`, `reconfigure` | perform one operation; apply changed settings between operations |
 //! | `monitor` | probes, hang detection, storage checks, progress |
 //! | `replication`, [`archive`] | the upstream connection, slots, member addresses; the WAL archive |
-//! | [`preflight`], [`adoption`] | checks before anything is changed; an instance that is being adopted |
+//! | [`preflight`], [`adoption`], `parameters` | checks before anything is changed; an instance that is being adopted |
 //! | `datadir`, `fencing` | the state file, loss reports, set-aside directories; the guard's client |
 //! | `context`, `adapter`, `convert`, `timing` | shared handles, adapter settings, type conversions, timeouts |
 
@@ -27,6 +27,7 @@ mod fencing;
 mod manager;
 mod monitor;
 mod operations;
+mod parameters;
 #[cfg(test)]
 mod parity;
 pub mod preflight;
@@ -38,3 +39,4 @@ pub use adapter::{check_config, desired_config, reload_postgres, try_parameters}
 pub use datadir::{losses, offline, space, state_file};
 pub use fencing::GuardClient;
 pub use manager::InstanceManager;
+pub use parameters::{skipped_by, skipped_parameters};

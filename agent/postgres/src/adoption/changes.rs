@@ -97,7 +97,7 @@ impl Postgres {
         let (base, primary) = (settings.base_conf(), !settings.is_standby()?);
         let this = Postgres::with_options(settings, self.options().clone());
         this.state().primary = primary;
-        let (settings, config) = (this.setup(), this.role_config());
+        let (settings, config) = (this.setup(), this.without_unknown(&this.role_config()).await);
         let sockets = this.sockets(&config).await;
         let leftovers = self.leftovers()?.map(|found| found.parameters).unwrap_or_default();
         let retained = |path: &Path| {

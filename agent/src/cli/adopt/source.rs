@@ -70,6 +70,7 @@ impl Source {
             findings.filter(|found| found.stops_agent || found.name == "pg_hba").map(|found| found.message),
         );
         report.ignored.clone_from(&settings.ignored);
+        report.ignored.extend(checks::ignored(settings).await.iter().map(ToString::to_string));
         let config_file =
             local.server.as_ref().map_or_else(|| former_config(settings), |it| it.config_file.clone());
         let former = postgres.former_parameters(&config_file);

@@ -197,6 +197,8 @@ impl AgentReloader {
                 || warning.starts_with("tags: Conflicting")
         })?;
         new.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        let unknown = new.unknown.iter().filter(|key| !self.latest.0.unknown.contains(key));
+        unknown.for_each(|key| tracing::warn!("ignoring {key}"));
         let mut unsupported = new.unsupported.iter().filter(|key| key.prevents == Prevents::Joining);
         unsupported.find(|key| !initial.unsupported.contains(key)).map_or(Ok(()), |key| Err(key.to_string()))
     }
@@ -318,7 +320,7 @@ mod tests {
     #[tokio::test]
     async fn dynamic_config_applies_despite_an_invalid_file() {
         let mut fixture = Fixture::new("invalid");
-        write_file(&fixture.path, "", "misspelled: 1");
+        write_file(&fixture.path, "", "tags: 1");
         let section =
             serde_json::from_value(json!({"ttl": 9, "primary_start_timeout": 0})).expect("an object");
         fixture.reloader.apply_dynamic(&section).await.1.expect_err("the file is reported");
