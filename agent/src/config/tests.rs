@@ -411,7 +411,6 @@ fn reports_all_errors_at_once() {
 #[test]
 fn syntax_errors_give_position() {
     assert!(errors_with("scope: batman", "scope: [batman").contains("line"));
-    assert!(errors_with("scope: batman", "scope: batman\nscope: robin").contains("duplicate"));
 }
 
 #[test]
@@ -495,7 +494,6 @@ fn reads_quarantine_retention() {
     for age in ["7 weeks", "d", "-1", "99999999999999999d"] {
         assert!(errors(&format!("{{max_age: {age}}}")).starts_with("primacy.aside.max_age: "), "{age}");
     }
-    assert!(errors("{max_ages: 1}").contains("did you mean \"max_age\"?"));
 }
 
 #[test]
@@ -738,6 +736,7 @@ fn misspelled_source_of_data_prevents_an_empty_cluster() {
         let settings = settings_with("  initdb: [", &format!("  {added}\n  initdb: ["));
         settings.unsupported.iter().any(|key| key.prevents == unsupported::Prevents::Bootstrap)
     };
+    assert!(prevented("method: restore\nbootstrap:"), "the section is repeated");
     for added in ["methd: restore", "standby_cluster: {host: a}", "dsc: {standby_cluster: {host: a}}"] {
         assert!(prevented(added), "{added}");
     }

@@ -64,7 +64,7 @@ pub(super) fn key(section: &str, key: &str, value: &Value, known: &[&str], elsew
 }
 
 /// Whether the key, spelled and placed correctly, would have the cluster restored or replicated instead of created empty.
-fn selects_data(section: &str, key: &str, value: &Value) -> bool {
+pub(super) fn selects_data(section: &str, key: &str, value: &Value) -> bool {
     let below = || value.as_object().into_iter().flatten();
     match key {
         "standby_cluster" => below().any(|(_, value)| !value.is_null() && value != ""),

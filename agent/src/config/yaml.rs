@@ -1,7 +1,7 @@
 //! Parses YAML without putting passwords into error messages.
 
 use super::errors::Invalid;
-use super::unknown::KeyWarning;
+use super::unknown::{KeyWarning, selects_data};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -21,7 +21,14 @@ pub fn document(yaml: &str) -> Result<Value, String> {
 pub(super) fn repeated_key(yaml: &str) -> Option<KeyWarning> {
     let error = read_with::<Value>(yaml, DuplicateKeyPolicy::Error).err()?.to_string();
     let (place, _) = error.split_once(": ")?;
-    Some(KeyWarning::mistake(place, "the key is repeated; its earlier value is ignored"))
+    let has_source = |policy| {
+        read_with::<Value>(yaml, policy).is_ok_and(|file| selects_data("", "bootstrap", &file["bootstrap"]))
+    };
+    let selects_data = has_source(DuplicateKeyPolicy::FirstWins) && !has_source(DuplicateKeyPolicy::LastWins);
+    Some(KeyWarning {
+        selects_data,
+        ..KeyWarning::mistake(place, "the key is repeated; its earlier value is ignored")
+    })
 }
 
 /// Deserializes YAML. An error gives the position but no excerpt, which could contain a password. The last value of

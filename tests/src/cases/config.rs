@@ -12,6 +12,8 @@ pub const CASES: &[Case] = &[
     Case::full("settings-reach-successor", settings_reach_successor),
     Case::full("initdb-environment", initdb_environment),
     Case::full("pgpassword-in-environment", pgpassword),
+    Case::full("unknown-keys", unknown_keys),
+    Case::full("maintained-pg-hba", maintained_pg_hba),
 ];
 
 const REWIND: &str = "user=rewinder password=lab-rewind dbname=postgres";
@@ -76,9 +78,9 @@ fn refused_keys(c: &Cluster) -> Result<()> {
     a.configure(method.clone());
     refuses("bootstrap.method")?;
     a.configure(json!({ "bootstrap": { "method": "initdb" } }));
-    c.parameters(json!({ "checkpoint_segments": 8 }));
-    refuses("checkpoint_segments")?;
-    c.parameters(json!({ "checkpoint_segments": null }));
+    c.parameters(json!({ "work_mem": "much" }));
+    refuses("work_mem")?;
+    c.parameters(json!({ "work_mem": null }));
 
     c.etcdctl(&["put", "/service/lab/config", r#"{"standby_cluster": {"restore_command": "false"}}"#])?;
     ensure!(refusal(&a, "agent")?.contains("standby_cluster") && !a.data().exists());
@@ -127,7 +129,7 @@ fn adopt_changes_nothing(c: &Cluster) -> Result<()> {
 fn settings_reach_successor(c: &Cluster) -> Result<()> {
     c.configure(json!({ "postgresql": { "pg_hba": null } }));
     let [a, b] = c.start()?;
-    b.configure(json!({ "postgresql": { "parameters": { "work_men": "1MB" } } }));
+    b.configure(json!({ "postgresql": { "parameters": { "shared_buffers": "much" } } }));
     a.cli(&["edit-config", "--force", "--pg", "work_mem=7MB"])?.checked()?;
     b.wait_sql("SHOW work_mem", "7MB")?;
     a.cli(&["edit-config", "--force", "--set", "postgresql.pg_hba=[local al]"])?.checked()?;
@@ -181,5 +183,78 @@ fn initdb_environment(c: &Cluster) -> Result<()> {
         let private = node.sh("find data -ignore_readdir_race ! -perm -040 ! -name '*.primacy-new'")?;
         ensure!(private.is_empty(), "the group cannot read {private} on {node:?}");
     }
+    Ok(())
+}
+
+/// Unknown keys and parameters stop neither a start nor a reload, and `validate` tells them from misspellings.
+fn unknown_keys(c: &Cluster) -> Result<()> {
+    c.configure(json!({ "team": "shop", "postgresql": { "cluster_name": "x" } }));
+    c.dcs(json!({ "owner": "shop" }));
+    c.parameters(json!({ "checkpoint_segments": 8 }));
+    let [a, b] = c.start()?;
+    let (program, file) = (a.program(), a.config_file());
+    a.try_run(&[&program, "validate", &file])?.checked()?;
+    let strict = a.try_run(&[&program, "validate", "--strict", &file])?;
+    for key in [
+        "team",
+        "postgresql.cluster_name",
+        "bootstrap.dcs.owner",
+        "postgresql.parameters.checkpoint_segments",
+    ] {
+        ensure!(!strict.success && strict.text.contains(key), "{}", strict.text);
+        a.wait_log(&format!("ignoring {key}"))?;
+    }
+
+    a.configure(
+        json!({ "tagz": {}, "postgresql": { "parameters": { "work_men": "1MB", "work_mem": "7MB" } } }),
+    );
+    let text = refusal(&a, "validate")?;
+    ensure!(text.contains("\"tags\"?") && text.contains("\"work_mem\"?"), "{text}");
+    a.cli(&["reload", &a.name()])?.checked()?;
+    a.wait_sql("SHOW work_mem", "7MB")?;
+    a.wait_log("ignoring tagz")?;
+
+    ensure!(!b.cli(&["edit-config", "--force", "--set", "tll=9"])?.success, "a misspelling was stored");
+    b.cli(&[
+        "edit-config",
+        "--force",
+        "--set",
+        "billing=7",
+        "--pg",
+        "sql_inheritance=on",
+        "--pg",
+        "work_mem=9MB",
+    ])?
+    .checked()?;
+    b.wait_sql("SHOW work_mem", "9MB")?;
+    wait_until("Patroni's copy is updated", TIMEOUT, || {
+        Ok(b.sh("cat data/patroni.dynamic.json")?.contains("billing"))
+    })
+}
+
+/// A tool replaces `pg_hba.conf`, in the data directory of one member and in `config_dir` of the other, and reloads
+/// PostgreSQL. Its lines apply, and the agents and members keep their access through a switchover.
+fn maintained_pg_hba(c: &Cluster) -> Result<()> {
+    const CLIENT: &str = "user=postgres password=lab-superuser";
+    c.configure(json!({ "postgresql": { "pg_hba": null } }));
+    let [_, b] = c.nodes();
+    b.sh("mkdir etc")?;
+    b.configure(json!({ "postgresql": { "config_dir": b.sh("realpath etc")?.trim() } }));
+    let [a, b] = c.start()?;
+    for (line, is_admitted) in [("host all postgres all md5", true), ("local all nobody peer", false)] {
+        for (node, dir) in [(&a, "data"), (&b, "etc")] {
+            node.sh(&format!("echo '{line}' > new && mv new {dir}/pg_hba.conf && pg_ctl reload"))?;
+            wait_until("the lines apply", TIMEOUT, || Ok(admits(node, &c.client(), CLIENT)? == is_admitted))?;
+        }
+        for (to, from) in [(&a, &b), (&b, &a)] {
+            wait_until("the other member is admitted", TIMEOUT, || admits(to, from, REPLICATION))?;
+        }
+    }
+    switch_over(c, &a, &b)?;
+    b.wait_sql("SELECT state FROM pg_stat_replication WHERE application_name = 'h1'", "streaming")?;
+    ensure!(
+        b.sh("cat etc/pg_hba.conf")?.trim() == "local all nobody peer",
+        "the agent wrote the tool's file"
+    );
     Ok(())
 }

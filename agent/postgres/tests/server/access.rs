@@ -1,8 +1,9 @@
 //! Roles and `pg_hba.conf`.
 
 use crate::common::{Node, as_postgres, primary, runtime, soon, start_new_primary};
-use primacy_postgres::{DesiredConfig, Feature, Options, Postgres};
+use primacy_postgres::{DesiredConfig, Error, Feature, Options, Postgres};
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 /// The roles that the user's `local` lines name.
@@ -120,6 +121,90 @@ fn roles_are_written_once_despite_odd_names_triggers_and_locks() {
                 assert!(deadline.elapsed().is_zero(), "the role is not repaired");
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
+        });
+    }
+}
+
+/// Writes a file as a configuration management tool does, reloads the server, and lets the agent react.
+async fn deploy(postgres: &Postgres, path: &Path, text: &str) -> Result<Option<String>, Error> {
+    fs::write(path.with_extension("new"), text).unwrap();
+    fs::rename(path.with_extension("new"), path).unwrap();
+    while !postgres.reconfigure(postgres.desired_config(), soon()).await? {}
+    postgres.follow_hba(soon()).await
+}
+
+#[test]
+fn a_source_applies_after_a_reload_and_is_never_written() {
+    if as_postgres("access::a_source_applies_after_a_reload_and_is_never_written") {
+        runtime().block_on(async {
+            let a = Node::new("a");
+            let (dir, source) = (a.root.join("etc x"), a.root.join("etc x/rules.conf"));
+            fs::create_dir(&dir).unwrap();
+            fs::write(dir.join("admins"), "ann\n").unwrap();
+            fs::write(&source, "local all @admins peer\n").unwrap();
+            let a = start_new_primary(a.reconfigured(|settings| {
+                settings.wishes.pg_hba.clear();
+                settings.wishes.parameters.insert("hba_file".into(), source.display().to_string());
+            }))
+            .await;
+            assert_eq!(a.query(LOCAL), "ann");
+
+            // File times come from a coarse clock.
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            fs::write(&source, "local all eve peer\n").unwrap();
+            assert_eq!(a.postgres.follow_hba(soon()).await.unwrap(), None);
+            assert_eq!(a.query(LOCAL), "ann", "the server was not reloaded");
+            deploy(&a.postgres, &source, "local all bob peer\n").await.unwrap();
+            assert_eq!(a.query(LOCAL), "bob");
+
+            let invalid = "# comment\nlocal all eve maybe\n";
+            let why = deploy(&a.postgres, &source, invalid).await.unwrap_err().to_string();
+            assert!(why.contains("rules.conf: pg_hba: line 2"), "{why}");
+            assert_eq!([a.query(LOCAL), fs::read_to_string(&source).unwrap()], ["bob", invalid]);
+        });
+    }
+}
+
+#[test]
+fn a_stale_file_in_config_dir_does_not_replace_edited_lines() {
+    if as_postgres("access::a_stale_file_in_config_dir_does_not_replace_edited_lines") {
+        runtime().block_on(async {
+            let a = primary("a").await;
+            let (own, source) = (a.root.join("data/pg_hba.conf"), a.root.join("pg_hba.conf"));
+            fs::write(&source, "local all eve peer\n").unwrap();
+            let (mut settings, mut options) =
+                (a.postgres.current_settings().as_ref().clone(), Options::default());
+            settings.wishes.pg_hba.clear();
+            let earlier = Postgres::with_options(settings.clone(), options.clone());
+            deploy(&earlier, &own, "local all ann peer\n").await.unwrap();
+
+            options.config_dir = Some(a.root.clone());
+            let upgraded = Postgres::with_options(settings, options);
+            let warning = upgraded.follow_hba(soon()).await.unwrap().unwrap();
+            assert!(warning.contains("touch it and reload") && a.query(LOCAL) == "ann", "{warning}");
+            // File times come from a coarse clock.
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            assert_eq!(deploy(&upgraded, &source, "local all bob peer\n").await.unwrap(), None);
+            assert_eq!(a.query(LOCAL), "bob");
+        });
+    }
+}
+
+#[test]
+fn the_target_of_a_link_stays_the_source() {
+    if as_postgres("access::the_target_of_a_link_stays_the_source") {
+        runtime().block_on(async {
+            let a = start_new_primary(Node::new("a").reconfigured(|settings| settings.wishes.pg_hba.clear()))
+                .await;
+            let (own, target) = (a.root.join("data/pg_hba.conf"), a.root.join("rules.conf"));
+            a.postgres.stop(&a.runner, soon()).await.unwrap();
+            fs::write(&target, "local all ann peer\n").unwrap();
+            fs::remove_file(&own).unwrap();
+            std::os::unix::fs::symlink(&target, &own).unwrap();
+            a.postgres.start_primary(&a.runner, soon()).await.unwrap();
+            assert_eq!(a.query(LOCAL), "ann");
+            deploy(&a.postgres, &target, "local all bob peer\n").await.unwrap();
+            assert_eq!(a.query(LOCAL), "bob");
         });
     }
 }

@@ -64,9 +64,7 @@ fn rejected_configuration_changes_nothing() {
                 };
                 // A running server would survive a reload with the first two settings, but fail at its next
                 // start.
-                for (name, value) in
-                    [("work_men", "1MB"), ("max_connections", "many"), ("work_mem", "1 barrel")]
-                {
+                for (name, value) in [("max_connections", "many"), ("work_mem", "1 barrel")] {
                     let why = refused(&[(name, value)], &[]).await;
                     assert!(why.contains(name), "{why}");
                 }
@@ -104,8 +102,8 @@ fn failed_reconfigure_does_not_write_the_initial_configuration() {
                 ..DesiredConfig::default()
             };
             // A restarted agent has an invalid parameter in its configuration file.
-            let again = a.with_settings(|settings| settings.wishes = wrong("work_men"));
-            again.reconfigure(wrong("work_man"), soon()).await.unwrap_err();
+            let again = a.with_settings(|settings| settings.wishes = wrong("shared_buffers"));
+            again.reconfigure(wrong("work_mem"), soon()).await.unwrap_err();
             // Without an identity file, the server does not belong to this agent.
             std::fs::remove_file(a.root.join("data/primacy.json")).unwrap();
             let why = a.reconfigure_with(&[], &[]).await.unwrap_err().to_string();
@@ -304,7 +302,7 @@ fn start_falls_back_to_the_last_accepted_pg_hba() {
             a.reconfigure_with(&[], &["local all bob reject"]).await.unwrap();
             a.postgres.stop(&a.runner, soon()).await.unwrap();
             let a = a.reconfigured(|settings| settings.wishes.pg_hba = vec!["local all all maybe".into()]);
-            a.reconfigure_with(&[("work_men", "1MB")], &[]).await.unwrap_err();
+            a.reconfigure_with(&[("work_mem", "much")], &[]).await.unwrap_err();
             let why = a.postgres.start_primary(&a.runner, soon()).await.unwrap_err().to_string();
             assert!(why.contains("pg_hba") && !why.contains("maybe"), "{why}");
             assert!(
@@ -316,6 +314,27 @@ fn start_falls_back_to_the_last_accepted_pg_hba() {
                 a.query("SELECT user_name[1] FROM pg_hba_file_rules WHERE auth_method = 'reject'"),
                 "bob"
             );
+        });
+    }
+}
+
+#[test]
+fn parameters_of_other_versions_are_skipped_at_start_and_reload() {
+    // `zero_damaged_pages` is missing in `--describe-config`, and `sort_mem` is an alias of `work_mem`.
+    const PARAMETERS: [(&str, &str); 3] =
+        [("checkpoint_segments", "8"), ("zero_damaged_pages", "on"), ("sort_mem", "5MB")];
+    if as_postgres("reconfigure::parameters_of_other_versions_are_skipped_at_start_and_reload") {
+        runtime().block_on(async {
+            let a = start_new_primary(Node::with("a", &[], &PARAMETERS)).await;
+            assert_eq!(["SHOW zero_damaged_pages", "SHOW work_mem"].map(|sql| a.query(sql)), ["on", "5MB"]);
+            let mut config = a.postgres.desired_config();
+            config.parameters.insert("added_later".into(), "1".into());
+            config.parameters.insert("sort_mem".into(), "6MB".into());
+            while !a.postgres.reconfigure(config.clone(), soon()).await.unwrap() {}
+            assert_eq!(a.query("SHOW work_mem"), "6MB");
+            let unknown = a.postgres.unknown_parameters(&config).await;
+            assert_eq!(Vec::from_iter(unknown), ["added_later", "checkpoint_segments"]);
+            assert!(!a.postgres.has_stale_config().await);
         });
     }
 }

@@ -120,14 +120,12 @@ impl PostgresReloader {
     /// Applies external changes to `pg_hba.conf`, and logs each problem once.
     async fn follow_hba(&mut self) {
         let result = self.postgres.follow_hba(deadline()).await;
-        let problem = result
-            .clone()
-            .unwrap_or_else(|error| Some(format!("keeping the previous pg_hba lines: {error}")));
+        let problem =
+            result.unwrap_or_else(|error| Some(format!("keeping the previous pg_hba lines: {error}")));
         if let Some(problem) = problem.as_ref().filter(|_| problem != self.hba_problem) {
             tracing::warn!("{problem}");
         }
         self.hba_problem = problem;
-        result.map(drop)
     }
 
     async fn update_patroni_copy(&self) {
@@ -282,6 +280,7 @@ impl PostgresReloader {
         for warning in self.settings.get().unknown.iter().chain(&self.skipped).filter(|it| it.is_mistake) {
             message += &format!("; ignoring {warning}");
         }
+        message.extend(self.hba_problem.iter().map(|problem| format!("; {problem}")));
         if delivery.is_ok() {
             self.status.reloads_completed.send_modify(|count| *count += 1);
             tracing::info!("{message}");
