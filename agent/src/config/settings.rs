@@ -130,7 +130,9 @@ impl Settings {
         check_unquoted_passwords(yaml)?;
         let mut document: Value = read(yaml)?;
         let in_file = unsupported::in_dynamic(&document["bootstrap"]["dcs"]);
-        let misspelled = unsupported::misspelled(&known::check(&document).unknown);
+        let repeated = Vec::from_iter(repeated_key(yaml));
+        let misspelled =
+            unsupported::misspelled(&[known::check(&document).unknown, repeated.clone()].concat());
         // The file's `bootstrap.dcs` is not validated if the dynamic configuration replaces it.
         if let (Some(dynamic), Some(document)) = (dynamic, document.as_object_mut()) {
             let bootstrap = document.entry("bootstrap").or_insert(Value::Null);
@@ -139,7 +141,7 @@ impl Settings {
             }
         }
         let known::Findings { mut ignored, errors, mut unknown } = known::check(&document);
-        unknown.extend(repeated_key(yaml));
+        unknown.extend(repeated);
         if !errors.is_empty() {
             return Err(Invalid(errors));
         }

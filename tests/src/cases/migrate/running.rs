@@ -193,10 +193,10 @@ fn dry_runs_change_nothing(cluster: &Cluster, primary: &Node) -> Result<()> {
     ensure!(expected.iter().all(|line| later.contains(line)), "{report}");
     let report = primary.cli(&["adopt", "--dry-run"])?.checked()?;
     ensure!(report.contains("PostgreSQL on h2 is running") && report.contains("work_mem"), "{report}");
-    primary.configure(json!({ "postgresql": { "parameters": { "work_men": "5MB" } } }));
+    primary.configure(json!({ "postgresql": { "parameters": { "temp_buffers": "much" } } }));
     let report = primary.cli(&["adopt", "--running", "--dry-run"])?;
     ensure!(!report.success && report.text.contains("1 blocker"), "{}", report.text);
-    primary.configure(json!({ "postgresql": { "parameters": { "work_men": null } } }));
+    primary.configure(json!({ "postgresql": { "parameters": { "temp_buffers": null } } }));
     ensure!(state()? == before, "a dry run has changed something");
     Ok(())
 }
