@@ -8,6 +8,7 @@ pub mod running;
 
 use super::{lineage, rebuild};
 use crate::protocol::instance::{Data, PersistentState};
+use crate::protocol::records::EpochRecord;
 use crate::protocol::view::View;
 use crate::types::{DataDirId, Epoch, Lsn, Nonce, Position, SystemId};
 use alloc::vec::Vec;
@@ -102,6 +103,20 @@ pub fn highest_timeline(data: &Data, ended: impl IntoIterator<Item = u64>) -> Ep
     let own = data.position.epoch.0;
     let begun = ended.into_iter().filter_map(|timeline| u32::try_from(timeline).ok()?.checked_add(1));
     Epoch(begun.filter(|timeline| timeline.saturating_sub(own) <= rebuild::MARGIN).fold(own, u32::max))
+}
+
+/// The missing epoch records for the timelines that preceded the cluster, oldest first, as far as a data directory has them.
+pub(crate) fn missing_ancestors(view: &View, saved: &PersistentState, data: &Data) -> Vec<EpochRecord> {
+    if data.forks.keys().all(|epoch| view.epochs.contains_key(epoch)) {
+        return Vec::new();
+    }
+    let is_missing =
+        |step: &(Epoch, Nonce)| !view.epochs.contains_key(&step.0) && saved.lineage.contains(step);
+    let record = |(epoch, nonce)| {
+        let fork = data.forks.get(&epoch).copied();
+        EpochRecord { epoch, holder: "".into(), nonce, fork, checkpointed: true }
+    };
+    derived_lineage(data).into_iter().filter(is_missing).map(record).collect()
 }
 
 fn is_initialized(saved: &PersistentState) -> bool {

@@ -1,6 +1,7 @@
 //! Decides what a restarted agent may resume, and whether its data directory belongs to this cluster.
 
 use super::{lease, maintenance};
+use crate::policy::copied;
 use crate::protocol::event::NeedsOperator;
 use crate::protocol::instance::Instance;
 use crate::state::State;
@@ -24,9 +25,27 @@ pub(crate) fn may_resume(state: &State) -> bool {
 /// been elected, so it is started again in the same epoch.
 pub(crate) fn may_resume_bootstrap(state: &State) -> bool {
     let Some(record) = state.store.lease_record() else { return false };
-    let first = record.epoch == Epoch(1) && record.holder == *state.me();
+    let first = is_unactivated_first_epoch(state, record.epoch) && record.holder == *state.me();
     let intact = state.local.is_stopped() && !state.local.is_manually_promoted();
-    first && state.store.quorum_record().is_none() && intact
+    first && intact
+}
+
+/// Whether `epoch` is the first of the cluster, and has not been activated. It is above 1 if the cluster was restored from a
+/// backup, whose earlier timelines had no leader in this cluster.
+fn is_unactivated_first_epoch(state: &State, epoch: Epoch) -> bool {
+    let is_restored = || {
+        let mut earlier = state.store.view().epochs.range(..epoch);
+        earlier.all(|(_, record)| record.holder.as_str().is_empty())
+            && state.local.data().is_none_or(|data| data.position.epoch == epoch)
+    };
+    state.store.quorum_record().is_none() && (epoch == Epoch(1) || is_restored())
+}
+
+/// Whether the stopped data directory is a copy that has no ID of its own yet, in an existing cluster.
+pub(crate) fn is_unidentified_copy(state: &State) -> bool {
+    state.local.is_stopped()
+        && state.store.lease_record().is_some()
+        && copied::lacks_identity(state.store.view(), state.me(), state.local.persistent())
 }
 
 /// When the bootstrap may be resumed: at once on the same machine, where a server left by the earlier agent would be visible, and
@@ -103,5 +122,5 @@ pub(crate) fn bootstrap_timeout(state: &State) -> Span {
 /// Whether this leader holds the first epoch and has not activated it. Its server is started rather than promoted, and no other
 /// member can take over.
 pub(crate) fn is_bootstrapping(state: &State) -> bool {
-    state.lease.epoch() == Some(Epoch(1)) && state.store.quorum_record().is_none()
+    state.lease.epoch().is_some_and(|epoch| is_unactivated_first_epoch(state, epoch))
 }

@@ -2,12 +2,16 @@
 
 use super::claiming;
 use crate::action::output::Output;
-use crate::action::{exit, operation};
+use crate::action::{exit, operation, store};
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
+use crate::protocol::records::{Initialize, Key, Record};
+use crate::protocol::timer::{Timer, Timers};
 use crate::query::{maintenance, standby_cluster, startup};
 use crate::state::State;
 use crate::state::role::{ClaimKind, Role};
+use crate::types::Time;
+use alloc::vec;
 
 pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
     if let Some(role) = exit::halt_or_exit(state, out) {
@@ -29,5 +33,26 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
             return Some(Role::Standby);
         }
     }
+    renew_claim(state, out);
     None
+}
+
+/// Rewrites the bootstrap claim, which restarts the other members' wait for it.
+fn renew_claim(state: &mut State, out: &mut Output) {
+    let is_due = renewal_time(state).is_some_and(|at| out.now >= at) && !state.store.is_stale();
+    if let Some(claim) = state.store.view().initialize.as_ref().filter(|_| is_due) {
+        let claim = Record::Initialize(Initialize::clone(claim));
+        store::write(state, out, &[Key::Reign], vec![claim]);
+    }
+}
+
+/// When the claim is renewed next. The claim for an `initdb` never is, so that another member replaces one that hangs.
+fn renewal_time(state: &State) -> Option<Time> {
+    let options = state.options();
+    (options.bootstrap_from_backup || options.standby_cluster)
+        .then(|| state.store.changed_at() + state.config().ttl)
+}
+
+pub(super) fn timers(state: &State, timers: &mut Timers) {
+    renewal_time(state).into_iter().for_each(|at| timers.add(at, Timer::Again));
 }

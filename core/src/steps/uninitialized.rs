@@ -11,7 +11,7 @@ use crate::protocol::timer::{Timer, Timers};
 use crate::query::{maintenance, rejoin, standby_cluster, startup};
 use crate::state::State;
 use crate::state::role::Role;
-use crate::types::{Epoch, Time};
+use crate::types::{Epoch, Name, Time};
 use alloc::vec;
 
 pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
@@ -54,8 +54,17 @@ fn obtain_data(state: &mut State, out: &mut Output) -> Option<Role> {
         operation::start(state, out, Op::Clone(upstream));
     } else if standby_cluster::is_sole_member(state) {
         operation::start(state, out, Op::Clone(REMOTE.into()));
+    } else if may_restore_without_leader(state) {
+        operation::start(state, out, Op::Clone(Name::from("")));
     }
     None
+}
+
+/// Whether a backup may be restored although no leader can be cloned. The store must have a history to check it against.
+fn may_restore_without_leader(state: &State) -> bool {
+    let is_current =
+        state.store.epoch() >= state.local.highest_epoch() && state.store.reported_rollback().is_none();
+    state.options().clone_without_leader && is_current && state.store.quorum_record().is_some()
 }
 
 fn claim_bootstrap(state: &mut State, out: &mut Output) -> Option<Role> {

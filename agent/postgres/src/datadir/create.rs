@@ -2,6 +2,7 @@
 //!
 //! Only staging directories that the agent has marked as its own are ever deleted.
 
+use crate::datadir::backup::mark_identified;
 use crate::datadir::external::clear_external;
 use crate::datadir::orphans::kill_creators;
 use crate::datadir::retention::PruneReport;
@@ -47,7 +48,7 @@ impl Postgres {
 
     /// Writes the configured bootstrap lines, if any, to `pg_hba.conf` in a data directory that `initdb` has
     /// just created.
-    fn write_bootstrap_hba(&self, dir: &Path) -> Result<(), Error> {
+    pub(crate) fn write_bootstrap_hba(&self, dir: &Path) -> Result<(), Error> {
         match self.options.bootstrap_hba.as_slice() {
             [] => Ok(()),
             lines => files::replace(&dir.join("pg_hba.conf"), (lines.join("\n") + "\n").as_bytes()),
@@ -103,6 +104,7 @@ impl Postgres {
     /// Writes the identity file and moves the finished data directory to its final path.
     pub(crate) fn install_data_dir(&self, new: &Path, identity: &Value) -> Result<(), Error> {
         files::replace(&new.join(IDENTITY), identity.to_string().as_bytes())?;
+        mark_identified(new)?;
         let dir = &self.setup().data_dir;
         // Clear the tablespace list first, so that no cleanup empties tablespaces that are in use after the
         // rename.

@@ -1,5 +1,6 @@
 //! Inspects a data directory while PostgreSQL is not running, and reads and writes its identity file.
 
+use crate::datadir::backup::{is_unidentified_backup, mark_identified};
 use crate::datadir::orphans::kill_rewind_tools;
 use crate::datadir::timelines::TimelineHistory;
 use crate::datadir::transit::{finish_move, is_vacant, transit_dir};
@@ -62,8 +63,8 @@ pub struct DataDirInfo {
     pub position: Position,
     /// The server was shut down cleanly.
     pub clean: bool,
-    /// The directory is a standby's: it has `standby.signal`, or the marker that temporarily replaces that
-    /// file.
+    /// The directory is a standby's: it has `standby.signal` or the marker that temporarily replaces that file, or it is a
+    /// restored base backup.
     pub signal: bool,
     /// The history of the position's timeline.
     pub forks: TimelineHistory,
@@ -102,7 +103,7 @@ impl Postgres {
             system_id: control.system_id,
             position,
             clean: control.clean,
-            signal: self.setup().is_standby()?,
+            signal: self.setup().is_standby()? || is_unidentified_backup(dir),
             forks: self.setup().timeline_history(position.timeline)?,
         }))
     }
@@ -132,7 +133,8 @@ impl Postgres {
     /// # Errors
     /// As [`files::replace`].
     pub async fn set_identity(&self, identity: &Value) -> Result<(), Error> {
-        files::persist(self.setup().data_dir.join(IDENTITY), identity.to_string().into_bytes()).await
+        files::persist(self.setup().data_dir.join(IDENTITY), identity.to_string().into_bytes()).await?;
+        mark_identified(&self.setup().data_dir)
     }
 }
 

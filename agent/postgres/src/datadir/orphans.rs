@@ -18,6 +18,9 @@ use tokio::time::{Instant, sleep};
 /// The programs that create a data directory.
 const CREATORS: [&str; 3] = ["initdb", "pg_basebackup", "postgres"];
 
+/// Marks the processes of a restore command, which can be any programs. Its value is the data directory.
+pub(crate) const RESTORE_VARIABLE: &str = "RESTORING_DATA_DIR";
+
 /// The programs that a rewind runs. `postgres` counts only in single-user mode, so that no server is killed.
 const REWIND_TOOLS: [&str; 3] = ["pg_receivewal", "pg_rewind", "postgres"];
 
@@ -32,6 +35,23 @@ pub(crate) async fn kill_creators(data_dir: &Path, deadline: Instant) -> Result<
 /// Kills the processes of an interrupted rewind of this data directory. A server is not affected.
 pub(crate) async fn kill_rewind_tools(data_dir: &Path, deadline: Instant) -> Result<(), Error> {
     kill_matching(data_dir, is_rewinding, deadline).await
+}
+
+/// Kills the processes that a restore into this data directory has started, and waits until they have exited.
+pub(crate) async fn kill_restore_programs(data_dir: &Path, deadline: Instant) -> Result<(), Error> {
+    kill_matching(data_dir, is_restoring, deadline).await
+}
+
+/// The running processes of a restore into this data directory.
+pub(crate) fn restore_programs(data_dir: &Path) -> Vec<u32> {
+    let found = processes(data_dir, is_restoring).unwrap_or_default();
+    found.into_iter().map(|pid| pid.as_raw_pid().unsigned_abs()).collect()
+}
+
+fn is_restoring(pid: Pid, data_dir: &Path) -> bool {
+    let wanted = format!("{RESTORE_VARIABLE}={}", data_dir.to_string_lossy());
+    let environment = fs::read(proc_path(pid, "environ")).unwrap_or_default();
+    environment.split(|byte| *byte == 0).any(|variable| variable == wanted.as_bytes())
 }
 
 async fn kill_matching(

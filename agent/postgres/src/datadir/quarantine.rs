@@ -12,17 +12,17 @@
 //! next attempt uses another number. A quarantined directory without a readable manifest is never deleted
 //! automatically.
 
-use crate::datadir::external::{external_dirs, movable_dirs, move_external_dirs, quarantine_paths};
+use crate::datadir::external::{external_dirs, movable_dirs, move_external_dirs, quarantine_paths, relink};
 use crate::datadir::manifest::{
     Manifest, QuarantineInfo, QuarantinedDir, Uptime, manifest_path, read_manifest_file, unix_seconds,
 };
-use crate::datadir::transit::{is_vacant, move_out};
+use crate::datadir::transit::{is_vacant, move_in, move_out};
 use crate::datadir::wal_dir::move_contents;
 use crate::error::Error;
 use crate::format;
 use crate::handle::Postgres;
 use crate::names::{MOVING_WAL, PREVIOUS_WAL_DIR, QUARANTINE_SUFFIX, REMOVING_SUFFIX};
-use crate::util::dirs::{CancelOnDrop, disk_usage, entry_names, sibling_name};
+use crate::util::dirs::{CancelOnDrop, disk_usage, entry_names, rename_durably, sibling_name};
 use crate::util::files;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -83,6 +83,26 @@ impl Postgres {
         move_out(dir, &path)?;
         move_external_dirs(&path, &manifest)?;
         Ok(path)
+    }
+
+    /// Moves a quarantined directory back to the vacant data directory, so that a restore command can reuse its files.
+    /// Returns false, and moves nothing, unless all its parts can return by a rename.
+    ///
+    /// # Errors
+    /// If a rename fails.
+    pub fn unquarantine(&self, quarantined: &QuarantinedDir) -> Result<bool, Error> {
+        let (dir, parts) = (&self.setup().data_dir, &quarantined.manifest.elsewhere);
+        let is_movable = parts.iter().all(|part| part.to.is_dir() && !part.from.exists());
+        if !is_movable || !is_vacant(dir)? || !quarantined.path.join("PG_VERSION").exists() {
+            return Ok(false);
+        }
+        move_in(&quarantined.path, dir)?;
+        files::remove(&manifest_path(&quarantined.path))?;
+        for part in parts {
+            rename_durably(&part.to, &part.from)?;
+            relink(dir, &part.link, &part.from)?;
+        }
+        Ok(true)
     }
 
     /// The quarantined directories that have a valid manifest, oldest first.

@@ -1,10 +1,11 @@
 //! Cloning another member with `pg_basebackup`.
 
+use crate::datadir::backup::remove_inherited;
 use crate::datadir::timelines::write_ancestors;
 use crate::datadir::transit::{create_staged_dir, is_vacant};
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::names::{IDENTITY, SPOOL_PENDING, STAGING_MARKER, STANDBY_SIGNAL};
+use crate::names::{STAGING_MARKER, STANDBY_SIGNAL};
 use crate::server::config::sources::slot_name;
 use crate::settings::Upstream;
 use crate::util::dirs::is_empty;
@@ -92,9 +93,7 @@ impl Postgres {
             ended = backup.watch(&mut tracker, deadline, track_copy_progress) => ended?.success()?,
             never = checkpoint => match never {},
         }
-        for inherited in [IDENTITY, SPOOL_PENDING, "postmaster.pid", "postmaster.opts", "recovery.signal"] {
-            files::remove(&new.join(inherited))?;
-        }
+        remove_inherited(&new)?;
         files::replace(&new.join(STANDBY_SIGNAL), b"")?;
         write_ancestors(&new.join("pg_wal"))?;
         self.install_data_dir(&new, identity)

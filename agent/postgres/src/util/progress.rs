@@ -91,6 +91,15 @@ impl ProgressTracker {
         }
     }
 
+    /// Resets the stall timer.
+    pub fn touch(&mut self) {
+        self.last_progress = Instant::now();
+    }
+
+    pub fn set_stall_timeout(&mut self, timeout: Duration) {
+        self.stall_timeout = timeout;
+    }
+
     pub fn keep_alive(&self) -> KeepAlive {
         self.keep_alive.clone()
     }

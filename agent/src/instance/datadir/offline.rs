@@ -30,6 +30,16 @@ pub struct OfflineInstance {
     _lock: File,
 }
 
+impl OfflineInstance {
+    /// Makes a restored backup keep the ID in its state file, because records in the store now refer to it.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub async fn keep_identity(&self) -> anyhow::Result<()> {
+        Ok(self.postgres.set_identity(&state_file::identity(&self.saved)?).await?)
+    }
+}
+
 /// Locks and inspects the data directory named in `settings`.
 ///
 /// # Errors
@@ -39,7 +49,7 @@ pub async fn inspect(mut settings: Settings) -> anyhow::Result<OfflineInstance> 
     let directories::Claim { data_dir, run_dir, lock } =
         directories::claim(&settings.postgres.data_dir, settings.postgres.run_dir.as_deref())?;
     settings.postgres.data_dir = data_dir;
-    let mut saved = state_file::load(&settings.postgres.data_dir, &run_dir)?;
+    let mut saved = state_file::load_as_stored(&settings.postgres.data_dir, &run_dir)?;
     let dir = settings.postgres.data_dir.clone();
     let path = dir.display();
     if saved.mending {

@@ -2,6 +2,7 @@
 //! not. [`reclone_space::plan`] decides.
 
 use super::state_file;
+use crate::config::Method;
 use crate::config::live::LiveSettings;
 use crate::host::clock::{deadline, now, sleep};
 use crate::host::directories;
@@ -200,10 +201,19 @@ pub async fn check_request(
     let postgres = adapter::create(&settings, run_dir.clone()).ok()?;
     let (live, status, directory) = (live.clone(), status.clone(), directory.clone());
     let ctx = Context { live, data_dir, run_dir, status, directory, postgres };
+    if will_be_reused(&ctx) {
+        return None;
+    }
     let assessed = Assessment::measure(&ctx, &leader(&ctx)?).await?;
     let Plan::Wait { volume } = assessed.plan(consent(&ctx).max(granted)) else { return None };
     let is_solved_by_loss = !matches!(assessed.plan(Consent::Always), Plan::Wait { .. });
     Some(Shortage { reason: assessed.describe(volume, settings.name.as_str()), is_solved_by_loss })
+}
+
+/// Whether the first replica method will overwrite the present data directory, and so needs no space beside it.
+pub fn will_be_reused(ctx: &Context) -> bool {
+    let keeps_data = ctx.settings().methods.replica.first().is_some_and(Method::keeps_data);
+    keeps_data && !ctx.status.lock().copy_leader && ctx.with_node(is_data_redundant) == Some(true)
 }
 
 fn is_data_redundant(node: &Node) -> bool {

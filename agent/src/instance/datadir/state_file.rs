@@ -5,7 +5,7 @@
 
 use primacy_core::DataDirId;
 use primacy_core::instance::PersistentState;
-use primacy_postgres::{files, format, layout, names};
+use primacy_postgres::{files, format, is_unidentified_backup, layout, names};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -18,6 +18,22 @@ pub const FILE_NAME: &str = names::IDENTITY;
 /// # Errors
 /// If a file exists but cannot be read. Continuing with an empty state would forget the highest epoch.
 pub fn load(data_dir: &Path, run_dir: &Path) -> io::Result<PersistentState> {
+    load_with(data_dir, run_dir, read_own)
+}
+
+/// Like [`load`], but keeps the ID in a restored backup, for commands that make it the start of a cluster.
+///
+/// # Errors
+/// As [`load`].
+pub fn load_as_stored(data_dir: &Path, run_dir: &Path) -> io::Result<PersistentState> {
+    load_with(data_dir, run_dir, read)
+}
+
+fn load_with(
+    data_dir: &Path,
+    run_dir: &Path,
+    read_inside: fn(&Path) -> io::Result<Option<PersistentState>>,
+) -> io::Result<PersistentState> {
     let in_run_dir = read(run_dir)?.unwrap_or_default();
     let mut state = match read_file(&rewind_marker(data_dir))? {
         // The state file is written last in a rewind, just before the marker is removed. If it carries the
@@ -25,7 +41,7 @@ pub fn load(data_dir: &Path, run_dir: &Path) -> io::Result<PersistentState> {
         Some(marked) => {
             read(data_dir).ok().flatten().filter(|inside| inside.copy == marked.copy).unwrap_or(marked)
         }
-        None => read(data_dir)?.unwrap_or_default(),
+        None => read_inside(data_dir)?.unwrap_or_default(),
     };
     state.highest = state.highest.max(in_run_dir.highest);
     Ok(state)
@@ -91,6 +107,16 @@ pub fn end_rewind(data_dir: &Path) -> io::Result<()> {
 /// If the file exists but cannot be read.
 pub fn read(dir: &Path) -> io::Result<Option<PersistentState>> {
     read_file(&dir.join(FILE_NAME))
+}
+
+/// Reads the state file of a data directory. In a restored backup the ID is that of its source, and is reported as 0.
+///
+/// # Errors
+/// If the file exists but cannot be read.
+pub fn read_own(data_dir: &Path) -> io::Result<Option<PersistentState>> {
+    let inherited = is_unidentified_backup(data_dir);
+    Ok(read(data_dir)?
+        .map(|state| if inherited { PersistentState { copy: DataDirId(0), ..state } } else { state }))
 }
 
 fn read_file(path: &Path) -> io::Result<Option<PersistentState>> {

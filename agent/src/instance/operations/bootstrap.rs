@@ -1,5 +1,7 @@
 //! Creates a new cluster, and runs the `post_bootstrap` script at most once for it.
 
+use super::restore;
+use super::script::Failures;
 use crate::host::clock::instant;
 use crate::instance::context::Context;
 use crate::instance::convert::{failure, state_failure};
@@ -16,14 +18,23 @@ const HOOK: &str = "post_bootstrap";
 /// The script's timeout. It is long because the script may restore a dump.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
-/// Runs `initdb`, and marks the new cluster as needing the script.
-pub async fn initdb(ctx: &Context, operation: &Operation) -> Result<(), Failure> {
+/// Runs `initdb` or the bootstrap method, and marks the new cluster as needing the script.
+pub async fn create_cluster(
+    ctx: &Context,
+    failures: &Failures,
+    operation: &Operation,
+) -> Result<(), Failure> {
     let allowed = preflight::check_initdb(&ctx.settings(), &ctx.directory);
     allowed.map_err(|error| Failure::Other(error.to_string().into()))?;
     volume::check_mounted(ctx)?;
     state_file::end_rewind(&ctx.data_dir).map_err(state_failure)?;
-    let identity = state_file::identity(&operation.saved).map_err(state_failure)?;
-    ctx.postgres.initdb(&identity, instant(operation.until)).await.map_err(failure)?;
+    if ctx.settings().methods.bootstrap.is_some() {
+        restore::bootstrap(ctx, failures, operation).await?;
+    } else {
+        restore::check_not_restoring(ctx)?;
+        let identity = state_file::identity(&operation.saved).map_err(state_failure)?;
+        ctx.postgres.initdb(&identity, instant(operation.until)).await.map_err(failure)?;
+    }
     if ctx.settings().callbacks.contains_key(HOOK)
         && let Err(error) = files::replace(&ctx.data_dir.join(POST_BOOTSTRAP_PENDING), b"")
     {

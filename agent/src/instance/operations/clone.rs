@@ -6,9 +6,8 @@ use crate::host::clock::instant;
 use crate::instance::context::Context;
 use crate::instance::convert::{failure, state_failure};
 use crate::instance::datadir::space::{self, Room};
-use crate::instance::datadir::{state_file, volume};
+use crate::instance::datadir::state_file;
 use crate::instance::timing::probe_deadline;
-use primacy_core::Name;
 use primacy_core::instance::{Failure, Operation};
 use primacy_core::policy::reclone_space::Consent;
 use primacy_postgres::{Error, Instant, Upstream};
@@ -27,40 +26,43 @@ const PLENTY_BYTES: u64 = 2 << 30;
 /// The interval between checks of the free space during a clone.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Clones the data directory from a standby with the `clonefrom` tag. If there is none, or that clone fails,
-/// clones from `leader`.
-pub async fn clone(ctx: &Context, leader: &Name, operation: &Operation) -> Result<(), Failure> {
+/// The standby with the `clonefrom` tag to copy instead of the leader, unless an operator has asked for the leader.
+pub fn tagged_source(ctx: &Context, operation: &Operation) -> Option<(String, Upstream)> {
+    let tagged = ctx.directory.lock().clone_source(&ctx.settings().name, operation.epoch);
+    tagged.filter(|_| !ctx.status.lock().copy_leader)
+}
+
+/// Clones `source`. If that `is_leader` of this cluster, a standby with the `clonefrom` tag is tried first.
+pub async fn basebackup(
+    ctx: &Context,
+    source: &Upstream,
+    operation: &Operation,
+    is_leader: bool,
+) -> Result<(), Failure> {
     let by = instant(operation.until);
-    volume::check_mounted(ctx)?;
-    state_file::end_rewind(&ctx.data_dir).map_err(state_failure)?;
     let identity = state_file::identity(&operation.saved).map_err(state_failure)?;
-    let source = ctx.upstream(leader)?;
-    ctx.postgres.wait_for_hba_access(&source, by.min(probe_deadline())).await;
+    ctx.postgres.wait_for_hba_access(source, by.min(probe_deadline())).await;
     ctx.postgres.remove_unfinished(by).await.map_err(failure)?;
     if let Some(dir) = &ctx.settings().postgres.aside_dir
         && let Err(error) = ctx.postgres.remove_partial_copies(dir, by).await
     {
         tracing::warn!(%error, "could not delete an incomplete copy in primacy.aside.dir");
     }
-    let room = space::require_room(ctx, &source, operation).await?;
+    let room = space::require_room(ctx, source, operation).await?;
     evacuate(ctx, &room, by).await.map_err(failure)?;
-    let tagged = ctx.directory.lock().clone_source(&ctx.settings().name, operation.epoch);
-    let leader_requested = ctx.status.lock().copy_leader;
-    if let Some((standby, address)) = tagged.filter(|_| !leader_requested) {
+    if let Some((standby, address)) = tagged_source(ctx, operation).filter(|_| is_leader) {
         tracing::info!("cloning from the standby {standby}, which has the clonefrom tag");
         // Reserve a slot on the leader now: the new standby will stream from it, and needs the WAL written
         // during the clone.
-        ctx.postgres.reserve_slot(&source, by).await;
+        ctx.postgres.reserve_slot(source, by).await;
         match clone_from(ctx, &address, &identity, &room, by).await {
             Ok(()) => return Ok(()),
             Err(error) => {
-                tracing::warn!(%error, "could not clone from {standby}; cloning from the leader {leader}")
+                tracing::warn!(%error, "could not clone from {standby}; cloning from the leader")
             }
         }
     }
-    clone_from(ctx, &source, &identity, &room, by).await.map_err(failure)?;
-    ctx.status.lock().copy_leader = false;
-    Ok(())
+    clone_from(ctx, source, &identity, &room, by).await.map_err(failure)
 }
 
 /// Moves set-aside directories to the other volume.

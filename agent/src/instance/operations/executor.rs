@@ -1,10 +1,12 @@
 //! Checks the preconditions of an operation, and dispatches it.
 
+use super::methods::ReplicaCreator;
 use super::primary::PrimarySetup;
 use super::report::OperationReporter;
 use super::rewind::{self, Rewinder};
+use super::script::Failures;
 use super::set_aside::set_aside;
-use super::{bootstrap, clone, hooks};
+use super::{bootstrap, hooks};
 use crate::host::clock::{instant, now, sleep};
 use crate::instance::archive::Archiver;
 use crate::instance::context::Context;
@@ -15,9 +17,11 @@ use crate::instance::monitor::Monitor;
 use crate::instance::replication::{Follower, SlotManager};
 use crate::instance::timing::RETRY_INTERVAL;
 use primacy_core::instance::{Failure, Instance, Op, Operation, PersistentState};
+use primacy_core::policy::copied;
 use primacy_core::policy::reclone_space::Consent;
-use primacy_core::{Node, Span};
+use primacy_core::{DataDirId, Node, Span};
 use primacy_postgres::{SyncStandbys, files};
+use std::cell::Cell;
 use std::rc::Rc;
 
 /// The part of a stop's timeout that is reserved for killing the processes that have not exited.
@@ -32,7 +36,11 @@ pub struct Executor {
     slots: Rc<SlotManager>,
     primary: PrimarySetup,
     rewinder: Rewinder,
+    replicas: ReplicaCreator,
+    bootstrap_failures: Failures,
     reporter: OperationReporter,
+    /// The ID that the data directory last had on disk. It is never given to a copy that has replaced that directory.
+    last_id: Cell<DataDirId>,
 }
 
 impl Executor {
@@ -50,7 +58,10 @@ impl Executor {
         Executor {
             primary: PrimarySetup::new(ctx.clone(), guard.clone(), archiver),
             rewinder: Rewinder::new(ctx.clone()),
-            reporter: OperationReporter::new(ctx.status.clone()),
+            replicas: ReplicaCreator::new(ctx.clone()),
+            bootstrap_failures: Failures::default(),
+            reporter: OperationReporter::new(ctx.clone()),
+            last_id: Cell::default(),
             ctx,
             guard,
             monitor,
@@ -62,6 +73,13 @@ impl Executor {
     /// Records the result of a probe.
     pub fn observe(&self, instance: &Instance) {
         self.rewinder.observe(instance);
+        self.replicas.observe(instance);
+        if instance.data().is_some()
+            && let Ok(Some(found)) = state_file::read_own(&self.ctx.data_dir)
+            && !self.lacks_identity(&found)
+        {
+            self.last_id.set(found.copy);
+        }
     }
 
     /// Publishes that `op` is in progress, until the returned value is dropped.
@@ -75,7 +93,10 @@ impl Executor {
         if operation.op != Op::Kill {
             files::wait_for_writes().await;
             let saved = self.save_state(operation).await;
-            if !matches!(operation.op, Op::Look | Op::Stop) {
+            // A probe that gives a copy its ID must fail, or the core would repeat it without a pause.
+            let identifies =
+                operation.saved.copy != self.last_id.get() && self.monitor.last().data().is_some();
+            if !matches!(operation.op, Op::Look | Op::Stop) || (operation.op == Op::Look && identifies) {
                 saved?;
             }
         }
@@ -104,15 +125,18 @@ impl Executor {
             GuardRunner { guard: &self.guard, epoch: operation.epoch, until: operation.until, has_password };
         match &operation.op {
             Op::Look => Ok(()),
-            Op::Initdb => bootstrap::initdb(ctx, operation).await,
-            Op::Clone(leader) => clone::clone(ctx, leader, operation).await,
+            Op::Initdb => bootstrap::create_cluster(ctx, &self.bootstrap_failures, operation).await,
+            Op::Clone(leader) => self.replicas.clone_member(leader, operation).await,
             Op::Rewind(leader) => self.rewinder.rewind(leader, operation, &self.monitor.last()).await,
             Op::SetAside => set_aside(ctx, operation, &self.monitor.last()).await,
             Op::StartStandby => {
                 rewind::accept_own_recovery(ctx, &self.monitor.last())?;
                 self.follower.clear_source();
                 self.delay_restart().await;
-                postgres.start_standby(&runner, by).await.map_err(failure)
+                postgres
+                    .start_standby_in(&ctx.history_of(&operation.saved), &runner, by)
+                    .await
+                    .map_err(failure)
             }
             Op::StartInPlace => {
                 self.follower.clear_source();
@@ -182,14 +206,30 @@ impl Executor {
         {
             return Ok(());
         }
-        let existing = state_file::read(data_dir).map_err(state_failure)?;
+        let existing = state_file::read_own(data_dir).map_err(state_failure)?;
         if existing.is_none() && !state_file::is_initialized(state) {
             return Ok(());
         }
-        if existing.unwrap_or_default().copy != state.copy {
-            return Err(state_failure("the directory has been replaced by another one"));
+        let existing = existing.unwrap_or_default();
+        if existing.copy != state.copy {
+            if operation.op != Op::Look || state.copy == self.last_id.get() || !self.lacks_identity(&existing)
+            {
+                return Err(state_failure("the directory has been replaced by another one"));
+            }
+            tracing::info!(
+                "the data directory is a copy or a restored backup; it is not electable until the leader lists it"
+            );
+            let history = self.ctx.history_of(state);
+            self.ctx.postgres.prepare_copy(&history, instant(operation.until)).await.map_err(failure)?;
         }
         let identity = state_file::identity(state).map_err(state_failure)?;
         self.ctx.postgres.set_identity(&identity).await.map_err(failure)
+    }
+
+    fn lacks_identity(&self, state: &PersistentState) -> bool {
+        let me = &self.ctx.settings().name;
+        self.ctx
+            .with_node(|node| copied::lacks_identity(node.view(), me, state))
+            .unwrap_or(state.copy == DataDirId(0))
     }
 }

@@ -1,27 +1,28 @@
 //! Shows the operation in progress to operators, in the log and in the member's `state`.
 
 use crate::host::clock::now;
+use crate::instance::context::Context;
 use crate::status::StatusHandle;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::instance::{Failure, Op, Operation};
 
 /// Reports the operations that start, stop or replace the instance. The core reports failures.
 pub struct OperationReporter {
-    status: StatusHandle,
+    ctx: Context,
     /// Limits the messages of an operation that keeps failing and is retried.
     retries: LogRateLimiter,
 }
 
 impl OperationReporter {
-    /// Creates a reporter that publishes to `status`.
-    pub fn new(status: StatusHandle) -> OperationReporter {
-        OperationReporter { status, retries: LogRateLimiter::default() }
+    /// Creates a reporter that publishes to the member's status.
+    pub fn new(ctx: Context) -> OperationReporter {
+        OperationReporter { ctx, retries: LogRateLimiter::default() }
     }
 
     /// Publishes that `op` is in progress, until the returned value is dropped.
     pub fn publish_activity(&self, op: &Op) -> Activity {
-        self.status.lock().activity = patroni_state(op);
-        Activity(self.status.clone())
+        self.ctx.status.lock().activity = patroni_state(op);
+        Activity(self.ctx.status.clone())
     }
 
     /// Runs `work`, and logs when `operation` begins and when it succeeds.
@@ -30,7 +31,10 @@ impl OperationReporter {
         operation: &Operation,
         work: impl Future<Output = Result<(), Failure>>,
     ) -> Result<(), Failure> {
-        let Some((begins, succeeded)) = messages(operation) else { return work.await };
+        let Some((begins, succeeded)) = messages(operation, self.ctx.settings().methods.bootstrap.is_some())
+        else {
+            return work.await;
+        };
         let began = now();
         if self.retries.is_due(began, &begins).is_some() {
             tracing::info!("{begins}");
@@ -52,9 +56,13 @@ impl Drop for Activity {
 }
 
 /// The log messages for the beginning and the success of an operation. The core logs rewinds and replication changes.
-fn messages(operation: &Operation) -> Option<(String, &'static str)> {
+fn messages(operation: &Operation, restores: bool) -> Option<(String, &'static str)> {
     let timeline = operation.epoch;
     Some(match &operation.op {
+        Op::Initdb if restores => ("restoring a backup to create a new cluster".into(), "restore finished"),
+        Op::Clone(leader) if leader.as_str().is_empty() => {
+            ("restoring a backup as a standby, without a leader".into(), "restore finished")
+        }
         Op::Initdb => ("running initdb to create a new cluster".into(), "initdb finished"),
         Op::Clone(leader) => (format!("cloning the data directory to follow {leader}"), "clone finished"),
         Op::StartStandby => ("starting PostgreSQL as a standby".into(), "PostgreSQL started as a standby"),

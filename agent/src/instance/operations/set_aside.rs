@@ -22,6 +22,7 @@ pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance
     // the clone makes the check instead, because only the loss report shows whether the data is redundant.
     if instance.data().is_some()
         && space::consent(ctx) == Consent::Never
+        && !space::will_be_reused(ctx)
         && let Some(leader) = space::leader(ctx)
     {
         space::require_room(ctx, &leader, operation).await?;
@@ -36,7 +37,7 @@ pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance
     let diverged_at = operation.left.filter(|_| !abandoned_rewind);
     let reason = match (instance, diverged_at) {
         _ if abandoned_rewind => "recovery for an abandoned rewind wrote local WAL".to_owned(),
-        (Instance::Incomplete, _) => "incomplete: a clone or a rewind was interrupted".to_owned(),
+        (Instance::Incomplete, _) => "incomplete: a clone, a restore or a rewind was interrupted".to_owned(),
         (_, Some(position)) => format!("it diverged from the leader's history at {position}"),
         (_, None) => "a re-clone was requested, or WAL that it needs is no longer available".to_owned(),
     };

@@ -1,0 +1,114 @@
+//! Restores the first data directory of a cluster with `bootstrap.method`.
+
+use super::script::{self, Failures, MethodError};
+use crate::config::{BootstrapMethod, RECOVERY_TARGETS};
+use crate::host::clock::{instant, sleep};
+use crate::instance::archive;
+use crate::instance::context::Context;
+use crate::instance::convert;
+use crate::instance::fencing::environment;
+use primacy_core::instance::{Data, Failure, Operation};
+use primacy_core::{Epoch, Span};
+use primacy_postgres::{DataDirState, Error, Instant, format};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+type Parameters = BTreeMap<String, String>;
+
+/// The key below `primacy/` of the [`Intent`].
+const INTENT_KEY: &str = "bootstrap/method";
+
+/// The interval between checks whether a failed method may run again.
+const RETRY_POLL: Span = Span::millis(250);
+
+/// Tells the other members that the cluster is to be restored, so that none of them runs `initdb` if this one fails.
+#[derive(Serialize, Deserialize)]
+struct Intent {
+    member: String,
+    method: String,
+}
+
+/// Fails if another member has begun to restore this cluster from a backup.
+pub fn check_not_restoring(ctx: &Context) -> Result<(), Failure> {
+    let (settings, stored) = (ctx.settings(), ctx.directory.lock().notes.get(INTENT_KEY).cloned());
+    match stored.and_then(|value| serde_json::from_value::<Intent>(value).ok()) {
+        Some(Intent { member, method }) if member != settings.name.as_str() => Err(Failure::Other(
+            format!(
+                "{member} has begun to restore this cluster with the method {method}, so this member does not create an \
+                 empty one. Set the same bootstrap.method here, or run `etcdctl del {}primacy/{INTENT_KEY}`",
+                settings.prefix
+            )
+            .into(),
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Runs the configured method and recovers its backup. After a failure, it first waits until the method may run again; the
+/// member keeps its bootstrap claim meanwhile.
+pub async fn bootstrap(ctx: &Context, failures: &Failures, operation: &Operation) -> Result<(), Failure> {
+    let method = loop {
+        let Some(method) = ctx.settings().methods.bootstrap.clone() else {
+            return Err(Failure::Other("bootstrap.method was removed".into()));
+        };
+        if failures.pending(ctx, &method.0.name).is_none() {
+            break method;
+        }
+        ctx.status.lock().activity = Some("custom bootstrap failed");
+        sleep(RETRY_POLL).await;
+    };
+    let name = &method.0.name;
+    let intent = Intent { member: ctx.settings().name.to_string(), method: name.clone() };
+    let intent = serde_json::to_value(format::versioned(&intent)).unwrap_or_default();
+    ctx.status.lock().notes.insert(INTENT_KEY.to_owned(), intent);
+    ctx.status.lock().activity = Some("running custom bootstrap script");
+    let result = run(ctx, &method, operation).await;
+    failures.record(ctx, name, result.as_ref().err());
+    result.map_err(|error| Failure::Other(format!("bootstrap.method {name}: {error}").into()))
+}
+
+async fn run(ctx: &Context, method: &BootstrapMethod, operation: &Operation) -> Result<(), MethodError> {
+    let (settings, dir) = (ctx.settings(), ctx.data_dir.to_string_lossy());
+    let argv =
+        method.argv(&[("scope", &settings.scope), ("datadir", &dir)]).map_err(MethodError::permanent)?;
+    let configured = method.recovery_conf().map_err(MethodError::permanent)?;
+    let finish = async |data: Data| {
+        ctx.status.lock().activity = Some("starting after custom bootstrap");
+        let written = ctx.postgres.configure_restored().await.map_err(|error| error.to_string())?;
+        let mut parameters = if method.keeps_recovery_conf() { written } else { Parameters::new() };
+        if configured.keys().any(|name| RECOVERY_TARGETS.contains(&name.as_str())) {
+            parameters.retain(|name, _| !RECOVERY_TARGETS.contains(&name.as_str()));
+        }
+        parameters.extend(configured);
+        if let Some(command) = settings.postgres.restore_command.clone().filter(|_| !parameters.is_empty()) {
+            parameters.entry("restore_command".to_owned()).or_insert(command);
+        }
+        recover(ctx, parameters, &data, instant(operation.until)).await.map_err(|error| error.to_string())?;
+        Ok(operation.saved.clone())
+    };
+    script::restore(ctx, &method.0, &argv, operation, finish).await
+}
+
+/// Recovers the backup onto a timeline whose number is not in use in the cluster's archive.
+async fn recover(ctx: &Context, parameters: Parameters, backup: &Data, by: Instant) -> Result<(), Error> {
+    let (postgres, stall) = (&ctx.postgres, ctx.settings().methods.stall_timeout);
+    let target = parameters.iter().find(|(name, _)| RECOVERY_TARGETS.contains(&name.as_str()));
+    let target = target.map_or("the end of the WAL".to_owned(), |(name, value)| format!("{name} = {value}"));
+    tracing::info!(postgres_log = %postgres.log_path().display(), "recovering the backup to {target}");
+    let used = archive::highest_used(postgres, backup.position.epoch).await;
+    postgres.recover_to_target(parameters, used.0, &environment(), stall, by).await?;
+    let DataDirState::Present(found) = postgres.inspect(by).await? else {
+        return Err(Error::Unfit("the data directory was damaged during its recovery".to_owned()));
+    };
+    let timeline = found.position.timeline;
+    if archive::highest_used(postgres, Epoch(timeline - 1)).await >= Epoch(timeline) {
+        return Err(Error::Unfit(format!(
+            "recovery has begun timeline {timeline}, but the cluster's archive already has a timeline of that number; \
+             let the method's restore_command read that archive, or archive to an empty one"
+        )));
+    }
+    let forks = convert::data(found.system_id, found.position, &found.forks).forks;
+    let end = forks.get(&Epoch(timeline)).copied().unwrap_or_default();
+    tracing::info!("recovered the backup up to {end}; the cluster begins on timeline {timeline}");
+    Ok(())
+}
