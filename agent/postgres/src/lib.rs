@@ -52,6 +52,7 @@ pub mod files {
 }
 
 pub use compat::*;
+pub use datadir::backup::is_unidentified_backup;
 pub use datadir::inspect::{DataDirInfo, DataDirState, ForeignData};
 pub use datadir::loss::{Commit, Gap, Loss};
 pub use datadir::manifest::{ExternalDir, Manifest, QuarantineInfo, QuarantinedDir, Uptime};
@@ -61,6 +62,7 @@ pub use datadir::transit::finish_move;
 pub use error::Error;
 pub use handle::Postgres;
 pub use lsn::Position;
+pub use recovery::script::RestoreScript;
 pub use recovery::space::{CopySpace, SpaceSurvey, VolumeSpace};
 pub use replication::delay::DelayStatus;
 pub use replication::follow::{RestoreChoice, SlotChoice, WalSources};

@@ -9,6 +9,10 @@
 pub const IDENTITY: &str = "primacy.json";
 /// PostgreSQL's marker that makes the server start as a standby.
 pub const STANDBY_SIGNAL: &str = "standby.signal";
+/// PostgreSQL's marker of a base backup on which no server has started yet.
+pub const BACKUP_LABEL: &str = "backup_label";
+/// A copy of the `backup_label` for which the identity file was written. Any other label marks a restored backup.
+pub const IDENTIFIED_BACKUP: &str = "primacy.backup_label";
 /// Replaces `standby.signal` during recovery in single-user mode, which refuses to start with that file.
 pub const SUSPENDED_SIGNAL: &str = "primacy-standby.signal";
 /// Marks a former primary whose unarchived WAL has not been copied to the spool yet.
@@ -97,6 +101,8 @@ pub const SERVER_LOG: &str = "postgres.log";
 pub const PASSFILE: &str = "replication.pgpass";
 /// The superuser's password, while `initdb` runs.
 pub const INITDB_PASSWORD: &str = "initdb.password";
+/// The `pg_hba.conf` of a server that recovers a backup for a new cluster.
+pub const REJECT_ALL_HBA: &str = "pg_hba.recovery";
 /// The parameters that name paths on this host. A backup lacks this file, so it can be restored on any host.
 pub const PATHS_CONF: &str = "paths.conf";
 /// A configuration that is being validated before it is applied.

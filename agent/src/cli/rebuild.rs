@@ -36,6 +36,7 @@ pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
              verified; run rebuild-store on another member",
         )
     })?;
+    instance.keep_identity().await?;
     write_records(&settings, &snapshot, &records).await?;
     print(&format!("rebuilt the cluster's keys in etcd; start the agent of {me} first, then the others"))
 }

@@ -62,7 +62,7 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (Kind::Used(Shape::Flag), "primacy", &["witness"]),
     (TEXT, "primacy.etcd", &["data_dir", "address", "listen", "bin", "history", "snapshot_interval"]),
     (COUNT, "primacy.etcd", &["client_port", "peer_port", "quota_bytes", "snapshot_keep"]),
-    (TEXT, "primacy", &["health_age", "kill_budget", "run_dir"]),
+    (TEXT, "primacy", &["health_age", "kill_budget", "run_dir", "restore_stall_timeout"]),
     (Kind::Used(Shape::Flag), "primacy", &["early_failover"]),
     (TEXTS, "primacy", &["source_addresses"]),
     (Section, "primacy", &["tls"]),
@@ -93,7 +93,10 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (Kind::Used(Shape::Options), "bootstrap", &["initdb"]),
     (TEXTS, "bootstrap", &["pg_hba"]),
     (TEXT, "bootstrap", &["post_bootstrap", "post_init"]),
-    (Ignored, "bootstrap", &["method", "users"]),
+    (TEXT, "bootstrap", &["method"]),
+    (Ignored, "bootstrap", &["users"]),
+    (Kind::Used(Shape::Hosts), "postgresql", METHOD_LISTS),
+    (Kind::Used(Shape::Hosts), "bootstrap.dcs.postgresql", METHOD_LISTS),
     (COUNT, "bootstrap.dcs", &["ttl", "loop_wait", "retry_timeout", "maximum_lag_on_failover"]),
     (TEXT, "bootstrap.dcs", &["synchronous_mode", "member_slots_ttl", "pause_until", "pause_reason"]),
     (Kind::Used(Shape::Flag), "bootstrap.dcs", &["synchronous_mode_strict", "failsafe_mode", "pause"]),
@@ -152,6 +155,8 @@ const PARAMETER_KEYS: &[&str] = &["parameters", "parameters_primary", "parameter
 const ACCESS_KEYS: &[&str] =
     &["pg_hba", "pg_hba_primary", "pg_hba_replica", "pg_ident", "pg_ident_primary", "pg_ident_replica"];
 
+const METHOD_LISTS: &[&str] = &["create_replica_methods", "create_replica_method"];
+
 const CALLBACKS: &[&str] = &["on_start", "on_stop", "on_restart", "on_reload", "on_role_change"];
 
 /// The libpq options that are accepted but ignored. `sslpassword` would appear in PostgreSQL's log whenever
@@ -162,8 +167,6 @@ const POSTGRESQL_IGNORED: &[&str] = &[
     "parameters_standby_leader",
     "pg_hba_standby_leader",
     "pg_ident_standby_leader",
-    "create_replica_methods",
-    "create_replica_method",
     "use_unix_socket",
     "use_unix_socket_repl",
     "pg_ctl_timeout",
@@ -208,7 +211,7 @@ fn walk(section: &str, value: &Value, findings: &mut Findings) {
             Some(Section) => walk(&path, below, findings),
             Some(Kind::Used(shape)) => findings.errors.extend(shape.check(&path, below)),
             Some(Ignored) => findings.ignored.push(path),
-            None if is_method(section, key, value) => findings.ignored.push(path),
+            None if is_method(section, key, value) => {}
             None => {
                 let known: Vec<_> = keys_of(section).map(|(_, known)| known).collect();
                 findings.unknown.push(unknown::key(section, key, below, &known, &sections_with(key)));

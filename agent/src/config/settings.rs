@@ -4,6 +4,7 @@ use super::commands::{self, CallbackCommands};
 use super::errors::{Errors, Invalid};
 use super::etcd::{self, StoreSettings};
 use super::log::{self, Log};
+use super::methods::{self, Method, Methods};
 use super::pki::{self, Pki};
 use super::postgres::{self, Postgres};
 use super::rest::{self, Rest};
@@ -44,6 +45,8 @@ pub struct Settings {
     pub pki: Option<Pki>,
     /// Options for creating a data directory.
     pub bootstrap: Bootstrap,
+    /// The commands that restore a data directory from a backup.
+    pub methods: Methods,
     /// The configuration of the failover protocol.
     pub core: Config,
     /// How long a leader in failsafe mode retries its requests for grants, if that is limited.
@@ -95,6 +98,8 @@ impl Settings {
     pub fn options(&self) -> Options {
         let mut options = Options::default();
         options.retry_timeout = self.retry_timeout;
+        options.bootstrap_from_backup = self.methods.bootstrap.is_some();
+        options.clone_without_leader = self.methods.replica.iter().any(Method::needs_no_leader);
         options
     }
 
@@ -178,6 +183,7 @@ impl Settings {
             Invalid(errors)
         })?;
         settings.unknown = unknown;
+        settings.warnings.extend(settings.methods.problems());
         settings.warnings.extend(literals::unusable_passwords(&settings.postgres));
         settings.unsupported = unsupported;
         Ok((settings, document))
@@ -202,6 +208,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
     let watchdog = watchdog::device(&file.watchdog, &core, &mut errors);
     let mut warnings = file.tags.contradictions();
     let watchdog_policy = watchdog::policy(&file.watchdog, &mut warnings, &mut errors);
+    let methods = methods::config(document, &mut errors);
     let slots = slots::config(&file.bootstrap.dcs, &mut ignored, &mut errors);
     let postgres = postgres::config(file.postgresql, &file.bootstrap, &mut errors);
     let postgres = storage::config(&file.primacy, postgres, &mut errors);
@@ -231,6 +238,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
         callbacks,
         log,
         aside,
+        methods,
         slots,
         watchdog,
         watchdog_policy,

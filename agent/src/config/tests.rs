@@ -318,9 +318,7 @@ fn initdb_options_accept_numbers_and_null() {
 fn accepts_custom_bootstrap_section() {
     let own = "  method: mine\n  mine: {command: /bin/true}\n  initdb: [";
     let settings = Settings::parse(&GOOD.replace("  initdb: [", own)).expect("a valid file");
-    assert!(
-        ["bootstrap.method", "bootstrap.mine"].iter().all(|key| settings.ignored.contains(&(*key).into()))
-    );
+    assert!(settings.options().bootstrap_from_backup && settings.unsupported.is_empty());
 }
 
 #[test]
@@ -641,8 +639,7 @@ fn accepts_legacy_patroni_settings() {
     assert_eq!((parameters.get("wal_keep_segments"), &*parameters["wal_keep_size"]), (None, "128MB"));
     let methods =
         "  create_replica_method: [wal_g]\n  wal_g: {no_params: 1}\n  spare: {command: x}\n  data_dir";
-    let ignored = ["postgresql.create_replica_method", "postgresql.wal_g", "postgresql.spare"];
-    assert_eq!(settings_with("  data_dir", methods).ignored[1..], ignored);
+    assert_eq!(settings_with("  data_dir", methods).methods.replica[0].name, "wal_g");
     let rest = settings_with("etcd3:", "ctl: {authentication: {username: u, password: p}}\netcd3:").rest;
     assert_eq!((rest.authentication, rest.client_authorization.as_deref()), (None, Some("Basic dTpw")));
 }

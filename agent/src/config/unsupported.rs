@@ -88,9 +88,10 @@ pub(super) fn misspelled(unknown: &[KeyWarning]) -> Vec<Unsupported> {
 pub(super) fn in_document(document: &Value) -> Vec<Unsupported> {
     let mut all: Vec<_> = entries(document).filter_map(|(name, _)| section(name, name)).collect();
     let method = &document["bootstrap"]["method"];
-    if is_set(method) && method != "initdb" {
+    let has_command = method.as_str().is_some_and(|name| document["bootstrap"][name]["command"].is_string());
+    if is_set(method) && method != "initdb" && !has_command {
         let reason =
-            "only initdb is supported; restore the data yourself and run primacy adopt, or remove this key";
+            "bootstrap has no section of this name with a command; add it, or remove this key to run initdb";
         all.push(found("bootstrap.method", Prevents::Bootstrap, reason));
     }
     all.extend(in_postgresql("postgresql", &document["postgresql"]));

@@ -4,9 +4,9 @@ use crate::config::Settings;
 use crate::config::live::LiveSettings;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
-use primacy_core::instance::Failure;
+use primacy_core::instance::{Failure, PersistentState};
 use primacy_core::store::View;
-use primacy_core::{Name, Node, lineage};
+use primacy_core::{Epoch, Name, Node, lineage};
 use primacy_postgres::{Position, Postgres, TimelineHistory, Upstream};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -53,13 +53,23 @@ impl Context {
 
     /// The timelines that lead to the current epoch. A standby fetches only these from the archive.
     pub fn elected_history(&self) -> TimelineHistory {
-        self.with_node(|node| elected_history(node.view())).unwrap_or_default()
+        self.with_node(|node| history(node.view(), node.view().epoch())).unwrap_or_default()
+    }
+
+    /// The timelines that lead to the newest published epoch in the lineage of a data directory.
+    pub fn history_of(&self, state: &PersistentState) -> TimelineHistory {
+        let newest = |view: &View| {
+            let mut paths = state.lineage.iter().rev().filter_map(|(epoch, _)| lineage::path(view, *epoch));
+            let path = paths.find(|path| path.iter().all(|step| state.lineage.contains(step)))?;
+            Some(history(view, path.last()?.0))
+        };
+        self.with_node(|node| newest(node.view())).flatten().unwrap_or_default()
     }
 }
 
-/// The timelines that lead to the current epoch, each with the position at which it switched from its parent.
-fn elected_history(view: &View) -> TimelineHistory {
-    let path = lineage::path(view, view.epoch()).unwrap_or_default();
+/// The timelines that lead to `epoch`, each with the position at which it switched from its parent.
+fn history(view: &View, epoch: Epoch) -> TimelineHistory {
+    let path = lineage::path(view, epoch).unwrap_or_default();
     let switch_points = path.into_iter().filter_map(|(epoch, _)| {
         let fork = view.epochs.get(&epoch)?.fork?;
         Some((epoch.0, Position { timeline: fork.epoch.0, lsn: fork.lsn.0 }))
@@ -82,7 +92,7 @@ mod tests {
             let record = EpochRecord { epoch, holder, nonce, fork, checkpointed: false };
             view.put(Record::Epoch(record), Revision(1));
         }
-        assert_eq!(elected_history(&view), TimelineHistory::new());
+        assert_eq!(history(&view, view.epoch()), TimelineHistory::new());
         let (epoch, holder, ttl) = (Epoch(3), "a".into(), Span::secs(5));
         let (boot, machine, nonce) = (Incarnation(1), MachineId(0), Nonce(1));
         let suspect_after = Span::ZERO;
@@ -90,7 +100,7 @@ mod tests {
         view.put(Record::Reign(lease), Revision(2));
         let position = |timeline, lsn| Position { timeline, lsn };
         assert_eq!(
-            elected_history(&view),
+            history(&view, view.epoch()),
             TimelineHistory::from([(1, position(0, 0)), (3, position(1, 100))])
         );
     }

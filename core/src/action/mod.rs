@@ -3,6 +3,7 @@
 //! Roles and input handlers are built from these functions.
 
 pub(crate) mod command;
+pub(crate) mod copied;
 pub(crate) mod demote;
 pub(crate) mod exit;
 pub(crate) mod failsafe;

@@ -7,6 +7,7 @@ use crate::protocol::instance::Instance;
 use crate::protocol::records::{Key, LeaseRecord, Member, Record};
 use crate::protocol::transaction::{Request, Response, Txn, TxnResult};
 use crate::protocol::view::View;
+use crate::query::startup;
 use crate::state::State;
 use crate::state::election::GivenGrant;
 use crate::state::version::LeaseVersion;
@@ -45,7 +46,11 @@ pub(crate) fn refresh(state: &mut State, out: &mut Output) {
 /// Publishes this member's data directory and priorities, so that the leader can list it in the quorum.
 pub(crate) fn publish_member(state: &mut State, out: &mut Output) {
     let steady = (state.role.is_standby() || state.role.is_primary()) && !state.store.is_stale();
-    if !steady || state.local.data_dir() == DataDirId(0) || state.local.data().is_none() {
+    if !steady
+        || state.local.data_dir() == DataDirId(0)
+        || startup::is_unidentified_copy(state)
+        || state.local.data().is_none()
+    {
         return;
     }
     let config = state.config();

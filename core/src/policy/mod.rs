@@ -3,6 +3,7 @@
 pub mod adopt;
 pub mod archive;
 pub mod clone_source;
+pub mod copied;
 pub mod etcd;
 pub mod lineage;
 pub mod quorum;

@@ -14,7 +14,7 @@ pub enum Op {
     Look,
     /// Create the first data directory of a cluster.
     Initdb,
-    /// Clone the data directory from this member.
+    /// Clone the data directory from this member. An empty name asks for a restore from a backup, without a leader.
     Clone(Name),
     /// Run `pg_rewind` against this member, after crash recovery if the last shutdown was not clean.
     Rewind(Name),
@@ -172,6 +172,7 @@ impl fmt::Display for Op {
         match self {
             Op::Look => f.write_str("probe PostgreSQL"),
             Op::Initdb => f.write_str("initialize the data directory"),
+            Op::Clone(from) if from.as_str().is_empty() => f.write_str("create a replica without a leader"),
             Op::Clone(from) => write!(f, "clone the data directory from {from}"),
             Op::Rewind(from) => write!(f, "rewind the data directory to {from}"),
             Op::SetAside => f.write_str("quarantine the data directory"),

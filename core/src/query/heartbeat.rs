@@ -3,6 +3,7 @@
 //! All of a leader's writes travel in heartbeats, so they are totally ordered and each one also renews the lease.
 
 use super::{lease, maintenance, replication, standby_cluster, switchover, timing};
+use crate::policy::adopt;
 use crate::protocol::instance::Instance;
 use crate::protocol::records::{EpochRecord, LeaseRecord, Record, Released};
 use crate::state::State;
@@ -33,6 +34,7 @@ pub(crate) fn due_records(state: &State, now: Time) -> Vec<Record> {
     if state.role.switching_to().is_none() {
         records.extend(replication::due_quorum_record(state, epoch, now).map(Record::Rule));
     }
+    records.extend(due_ancestor_records(state));
     records.extend(due_epoch_records(state, now));
     records.extend(refused_switchover(state));
     records
@@ -51,6 +53,15 @@ pub(crate) fn own_switch_point(state: &State) -> Option<Position> {
         return None;
     };
     (data.position.epoch == epoch).then(|| data.forks.get(&epoch).copied().unwrap_or_default())
+}
+
+/// The next records for the timelines of a restored backup. They are written in batches, because etcd limits the size of a
+/// transaction.
+fn due_ancestor_records(state: &State) -> impl Iterator<Item = Record> {
+    const BATCH: usize = 32;
+    let (view, saved) = (state.store.view(), state.local.persistent());
+    let missing = state.local.data().map(|data| adopt::missing_ancestors(view, saved, data));
+    missing.into_iter().flatten().take(BATCH).map(Record::Epoch)
 }
 
 /// The epoch records of the local history that lack their switch point or checkpoint flag. They include earlier epochs whose

@@ -1,6 +1,6 @@
 //! The local PostgreSQL instance and the persistent state of its data directory.
 
-use crate::policy::{lineage, standby_cluster};
+use crate::policy::{adopt, lineage, standby_cluster};
 use crate::protocol::instance::{Data, Instance, Observation, PersistentState};
 use crate::protocol::view::View;
 use crate::protocol::visitor::{StateVisitor, visit_persistent_state};
@@ -139,6 +139,11 @@ impl LocalInstance {
         }
     }
 
+    /// Replaces the state that a copied data directory has inherited from its source.
+    pub fn identify(&mut self, persistent: PersistentState) {
+        self.persistent = persistent;
+    }
+
     pub fn note_epoch(&mut self, epoch: Epoch) {
         self.persistent.highest = self.persistent.highest.max(epoch);
     }
@@ -155,6 +160,11 @@ impl LocalInstance {
     pub fn prepare_to_lead(&mut self, epoch: Epoch, nonce: Nonce) {
         self.note_epoch(epoch);
         (self.persistent.led, self.persistent.pledged) = (epoch, Epoch(0));
+        if let Some(data) = self.instance.data().filter(|_| self.persistent.lineage.is_empty()) {
+            // The first data directory of a cluster has earlier timelines if it was restored from a backup.
+            self.persistent.lineage = adopt::derived_lineage(data);
+            self.persistent.lineage.retain(|(ancestor, _)| *ancestor < epoch);
+        }
         if !self.lineage_ends_with(epoch, nonce) {
             self.persistent.lineage.push((epoch, nonce));
         }

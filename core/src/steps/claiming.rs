@@ -58,7 +58,8 @@ fn begin_for(state: &mut State, out: &mut Output, kind: ClaimKind, lease: LeaseK
             (highest_used_epoch(state, Epoch(0)).next().max(position.epoch), Nonce(state.ids.random()))
         }
         (_, _) => {
-            let written = if kind == ClaimKind::First { Epoch(0) } else { position.epoch };
+            // The first epoch is the timeline that `initdb` or the recovery of a backup has begun.
+            let written = Epoch(position.epoch.0.saturating_sub(u32::from(kind == ClaimKind::First)));
             (highest_used_epoch(state, written).next(), Nonce(state.ids.random()))
         }
     };

@@ -49,14 +49,10 @@ pub(crate) fn step(state: &mut State, out: &mut Output) -> bool {
 pub(crate) fn timers(state: &State, timers: &mut Timers) {
     match state.role.get() {
         Role::Vacant => uninitialized::timers(state, timers),
+        Role::Bootstrap => bootstrap::timers(state, timers),
         Role::Standby => standby::timers(state, timers),
         Role::Candidate(candidate) => candidate::timers(state, candidate, timers),
         Role::Promoting | Role::Primary(_) => primary::timers(state, timers),
-        Role::Starting
-        | Role::Bootstrap
-        | Role::Claiming(_)
-        | Role::Leaving(_)
-        | Role::Frozen(_)
-        | Role::Stopped => {}
+        Role::Starting | Role::Claiming(_) | Role::Leaving(_) | Role::Frozen(_) | Role::Stopped => {}
     }
 }

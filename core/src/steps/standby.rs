@@ -72,6 +72,9 @@ fn stopped(state: &mut State, out: &mut Output, data: &Data) {
     if state.store.is_stale() && data.position.epoch > state.store.epoch() {
         return;
     }
+    if action::copied::identify(state, out) {
+        return;
+    }
     if rejoin::is_reclone_due(state, out.now) {
         operation::start(state, out, Op::SetAside);
     } else if rejoin::needs_repair(state, out.now, data) || startup::lost_bootstrap(state) {

@@ -20,6 +20,9 @@ pub struct Options {
     /// The member can create its data directory from a backup while the cluster has no running leader.
     pub clone_without_leader: bool,
 
+    /// A new cluster is restored from a backup. That can take hours, so the member keeps renewing its bootstrap claim.
+    pub bootstrap_from_backup: bool,
+
     /// In failsafe mode, how long the renewal of a needed grant may fail before the leader demotes itself. Without this limit the
     /// leader keeps trying until its lease ends.
     pub retry_timeout: Option<Span>,

@@ -74,7 +74,7 @@ fn refused_keys(c: &Cluster) -> Result<()> {
         }
         Ok(())
     };
-    let method = json!({ "bootstrap": { "method": "restore", "restore": { "command": "false" } } });
+    let method = json!({ "bootstrap": { "method": "restore", "restore": { "no_params": true } } });
     a.configure(method.clone());
     refuses("bootstrap.method")?;
     a.configure(json!({ "bootstrap": { "method": "initdb" } }));

@@ -5,5 +5,7 @@ pub(crate) mod crash_recovery;
 pub(crate) mod missing_wal;
 pub(crate) mod rewind;
 pub(crate) mod rewind_wal;
+pub(crate) mod script;
 pub(crate) mod space;
+pub(crate) mod target;
 pub(crate) mod unreplayed;

@@ -11,7 +11,7 @@
 
 use crate::datadir::control::ControlData;
 use crate::datadir::external::storage_dirs;
-use crate::datadir::orphans::kill_rewind_tools;
+use crate::datadir::orphans::{kill_restore_programs, kill_rewind_tools};
 use crate::datadir::transit::{Transit, finish_move, remove_copied_work_dirs, transit_dir};
 use crate::error::Error;
 use crate::handle::Postgres;
@@ -52,6 +52,7 @@ impl Postgres {
     /// # Errors
     /// If a process is still running at the deadline.
     pub async fn kill_orphans(&self, deadline: Instant) -> Result<(), Error> {
+        kill_restore_programs(&self.setup().data_dir, deadline).await?;
         kill_rewind_tools(&self.setup().data_dir, deadline).await?;
         kill_rewind_tools(&transit_dir(&self.setup().data_dir), deadline).await?;
         finish_move(&self.setup().data_dir)?;

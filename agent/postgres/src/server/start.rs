@@ -1,16 +1,18 @@
 //! Starting the server.
 
 use crate::datadir::control::ControlData;
+use crate::datadir::timelines::TimelineHistory;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::segment_start_lsn;
-use crate::names::{SPOOL_PENDING, STANDBY_SIGNAL, SUSPENDED_SIGNAL};
+use crate::names::{SOURCES_CONF, SPOOL_PENDING, STANDBY_SIGNAL, SUSPENDED_SIGNAL};
 use crate::runner::Runner;
 use crate::server::process::children::state;
 use crate::server::process::log::CURRENT_LOGFILES;
 use crate::server::process::postmaster::wait;
 use crate::util::files;
 use crate::util::progress::{ProgressTracker, process_counters};
+use crate::util::quoting::quoted;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -30,17 +32,52 @@ impl Postgres {
     /// # Errors
     /// If the server does not start by the deadline.
     pub async fn start_standby(&self, runner: &impl Runner, deadline: Instant) -> Result<(), Error> {
+        self.start_standby_in(&TimelineHistory::new(), runner, deadline).await
+    }
+
+    /// Like [`Postgres::start_standby`], but a restored backup that lacks the WAL to become consistent fetches the files
+    /// of `history` from the archive.
+    ///
+    /// # Errors
+    /// If the server does not start by the deadline.
+    pub async fn start_standby_in(
+        &self,
+        history: &TimelineHistory,
+        runner: &impl Runner,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         self.refuse_local_wal(deadline).await?;
         if !files::exists(&self.setup().data_dir.join(STANDBY_SIGNAL))? {
             files::write(self.setup().data_dir.join(SPOOL_PENDING), Vec::new()).await?;
         }
         (self.state().clients_rejected, self.state().primary) = (false, false);
         self.write_config().await?;
+        self.open_archive_for_backup(history, deadline).await?;
         self.setup().remove_placeholders()?;
         self.setup().remove_partial_segments(deadline).await?;
         files::write(self.setup().data_dir.join(STANDBY_SIGNAL), Vec::new()).await?;
         files::remove(&self.setup().data_dir.join(SUSPENDED_SIGNAL))?;
         self.start(runner, false, deadline).await
+    }
+
+    /// Makes the next start of a standby read the archive, if it is a backup that cannot become consistent by itself.
+    async fn open_archive_for_backup(
+        &self,
+        history: &TimelineHistory,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let settings = self.setup();
+        if history.is_empty() || settings.restore_command.is_none() {
+            return Ok(());
+        }
+        if settings.lacks_backup_wal() || settings.control(deadline).await?.in_backup {
+            let (path, command) =
+                (settings.data_dir.join(SOURCES_CONF), settings.restore(history, deadline).await?);
+            let text = files::read(&path)?.unwrap_or_default()
+                + &format!("restore_command = {}\n", quoted(&command));
+            files::write(path, text.into_bytes()).await?;
+        }
+        Ok(())
     }
 
     /// Starts the server as a primary on its current timeline, and waits until it accepts connections.
@@ -112,7 +149,7 @@ impl Postgres {
     /// one.
     ///
     /// The checkpointer's work at the end of recovery counts as progress. Polling for missing WAL does not.
-    fn watch_start(&self, control: &ControlData, tracker: &mut ProgressTracker) -> Option<String> {
+    pub(crate) fn watch_start(&self, control: &ControlData, tracker: &mut ProgressTracker) -> Option<String> {
         let postmaster = self.postmaster_pid()?;
         let Some((_, title)) = self.startup() else {
             tracker.record_sample(process_counters(postmaster.unsigned_abs()));

@@ -98,6 +98,12 @@ impl Program {
         self
     }
 
+    /// Redirects standard output and standard error.
+    pub fn output_to(mut self, out: impl Into<Stdio>, err: impl Into<Stdio>) -> Program {
+        self.command.stdout(out).stderr(err);
+        self
+    }
+
     /// Replaces the whole environment.
     pub fn environment(mut self, variables: &[(String, String)]) -> Program {
         self.command.env_clear().envs(variables.iter().cloned());

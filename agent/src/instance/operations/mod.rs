@@ -4,9 +4,12 @@ mod bootstrap;
 mod clone;
 mod executor;
 mod hooks;
+mod methods;
 mod primary;
 mod report;
+mod restore;
 mod rewind;
+mod script;
 mod set_aside;
 
 pub use executor::Executor;

@@ -32,7 +32,7 @@ impl Settings {
         conninfo(&keywords)
     }
 
-    fn passfile(&self) -> PathBuf {
+    pub(crate) fn passfile(&self) -> PathBuf {
         self.run_dir.join(PASSFILE)
     }
 
