@@ -107,6 +107,9 @@ impl InstanceManager {
         if !matches!(operation.op, Op::Stop | Op::Kill) {
             self.reconfigurer.apply().await;
         }
+        if matches!(operation.op, Op::Clone(_) | Op::Rewind(_) | Op::StartStandby) {
+            self.slots.configure(&self.monitor.last()).await;
+        }
         self.executor.run(operation).await
     }
 
@@ -163,6 +166,9 @@ impl primacy_driver::Postgres for InstanceManager {
         let is_primary = matches!(observation.instance, Instance::Primary { .. });
         if self.monitor.interval() > RETRY_INTERVAL {
             self.check_sessions(is_primary);
+        }
+        if self.slots.configure(&observation.instance).await {
+            self.follower.settings_changed();
         }
         self.follower.maintain(&observation.instance).await;
         self.slots.maintain(&observation.instance, is_primary);

@@ -1,7 +1,12 @@
-//! Which members keep a replication slot on this server.
+//! Which replication slots a server keeps.
 //!
 //! A slot retains WAL, so that a member that was down can catch up without a re-clone. A member that stays away loses
 //! its slot after `member_slots_ttl`. [`super::rejoin`] limits how much WAL a slot may retain.
+
+pub mod logical;
+pub mod placement;
+pub mod restart;
+pub mod unknown;
 
 use crate::protocol::view::View;
 use crate::types::{Name, Span, Time};

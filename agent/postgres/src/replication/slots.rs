@@ -8,8 +8,8 @@
 //! Users can also configure permanent slots, for example for `pg_receivewal`. Every member has them, and
 //! standbys advance theirs to the primary's positions, so that a consumer can continue after a failover.
 //!
-//! The agent records the names of the slots that it manages in the data directory, and never touches any
-//! other slot. The names are the same as Patroni's, so a migrated cluster keeps its slots.
+//! The agent records the names of the slots that it manages in the data directory, and drops no other slot
+//! here. The names are the same as Patroni's, so a migrated cluster keeps its slots.
 
 use crate::error::Error;
 use crate::handle::Postgres;
@@ -68,11 +68,20 @@ impl Postgres {
         let others = members.iter().filter(|name| **name != self.setup().name);
         let mut wanted: BTreeSet<String> = others.map(|name| slot_name(name)).collect();
         wanted.extend(self.permanent_slots());
+        self.ensure_physical_slots(&wanted, deadline).await
+    }
+
+    /// Creates the physical slots with these names, and drops the other inactive ones among the
+    /// [managed](Postgres::managed_slots) slots. A slot that retains no WAL is recreated.
+    ///
+    /// # Errors
+    /// If a slot cannot be created or dropped; the others are still handled.
+    pub async fn ensure_physical_slots(&self, wanted: &BTreeSet<String>, deadline: Instant) -> Result<(), Error> {
         let mut existing = self.slots(deadline).await?;
         let mut managed = self.managed_slots()?;
         managed.extend(wanted.iter().cloned());
-        let mut failed = self.drop_slots(&managed, &wanted, &mut existing, deadline).await.err();
-        managed.retain(|name| wanted.contains(name) || existing.contains_key(name));
+        let mut failed = self.drop_slots(&managed, wanted, &mut existing, deadline).await.err();
+        managed.retain(|name| wanted.contains(name) || self.has_slot_on_disk(name));
         // Record the names before creating the slots, because an unrecorded slot would never be dropped.
         self.set_managed_slots(&managed).await?;
         for name in wanted.iter().filter(|name| !existing.contains_key(*name)) {
@@ -187,6 +196,9 @@ impl Postgres {
 
     /// Creates this member's slot on a source before streaming. Returns whether it exists.
     pub(crate) async fn try_create_slot(&self, source: &Upstream, deadline: Instant) -> bool {
+        if !self.uses_member_slot() {
+            return false;
+        }
         let created = self.create_slot(source, deadline.min(Instant::now() + CREATE_TIMEOUT)).await;
         created
             .inspect_err(|error| tracing::debug!(%error, "could not create this member's slot on the source"))
@@ -205,7 +217,7 @@ impl Postgres {
                 "could not create this member's slot on the source, which may remove WAL that is still needed"
             )
         };
-        created.await.inspect_err(warn).is_ok()
+        self.uses_member_slot() && created.await.inspect_err(warn).is_ok()
     }
 
     async fn create_slot(&self, source: &Upstream, deadline: Instant) -> Result<(), Error> {
@@ -230,7 +242,19 @@ impl Postgres {
         }
     }
 
-    fn managed_slots(&self) -> Result<BTreeSet<String>, Error> {
+    /// Adds names to the [managed](Postgres::managed_slots) slots.
+    ///
+    /// # Errors
+    /// If the list cannot be read or written.
+    pub async fn manage_slots(&self, names: &BTreeSet<String>) -> Result<(), Error> {
+        self.set_managed_slots(&(&self.managed_slots()? | names)).await
+    }
+
+    /// The names of the slots that belong to the agent, which drops them when they are no longer wanted.
+    ///
+    /// # Errors
+    /// If the list cannot be read.
+    pub fn managed_slots(&self) -> Result<BTreeSet<String>, Error> {
         let text = files::read(&self.setup().data_dir.join(MANAGED_SLOTS))?;
         // The agent writes this file atomically, so a malformed one is not its own. No slot counts as managed
         // then, and none is dropped.

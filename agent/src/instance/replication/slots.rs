@@ -1,22 +1,33 @@
 //! Schedules the upkeep of replication slots. On a synchronous primary, the same task checks for roles and databases
 //! whose commits do not wait for standbys.
 
+use super::logical_transitions;
+use super::logical_upkeep::LogicalUpkeep;
+use super::slot_plan::Plan;
 use super::slot_upkeep::{Server, Upkeep};
-use crate::host::clock::now;
+use crate::host::clock::{deadline, now};
 use crate::instance::context::Context;
 use crate::instance::timing::probe_deadline;
 use primacy_core::instance::Instance;
-use primacy_core::policy::slots::{SlotPlan, SlotRetention};
-use primacy_core::{Name, Span, Time};
-use primacy_postgres::{Error, Postgres, slot_name};
+use primacy_core::policy::slots::SlotRetention;
+use primacy_core::policy::slots::logical::consumers_wait_for;
+use primacy_core::{Span, Time};
+use primacy_postgres::{Feature, slot_name};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Mutex;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::timeout_at;
 
-/// The interval between two rounds of upkeep while the members stay the same and the free space is unknown.
+/// The interval between two rounds of upkeep while the plan stays the same and the free space is unknown.
 const DEFAULT_INTERVAL: Span = Span::secs(10);
+
+/// The longest interval with permanent slots. After a failover, their consumers get the changes of one interval again.
+const PERMANENT_INTERVAL: Span = Span::millis(1_500);
+
+/// How long a probe or an operation may be delayed by a change of the settings, or by a query that is not essential.
+const BRIEF_TIMEOUT: Span = Span::millis(300);
 
 /// Runs the slot upkeep in a background task, so that probes never wait for it.
 pub struct SlotManager {
@@ -25,25 +36,37 @@ pub struct SlotManager {
     rounds: RefCell<Rounds>,
 }
 
-/// The rounds of upkeep since the server last changed its role.
+/// The rounds of upkeep since the server last started or changed its role.
 #[derive(Default)]
 struct Rounds {
     is_primary: bool,
-    /// The members that were to have a slot in the last round.
-    members: BTreeSet<Name>,
+    /// The plan of the last round, and whether the server was a streaming standby.
+    inputs: (Plan, bool),
     /// When the last round began.
     began: Option<Time>,
     task: Option<JoinHandle<()>>,
-    upkeep: Arc<Mutex<Upkeep>>,
+    worker: Arc<Mutex<Worker>>,
+}
+
+/// The state that one round passes to the next.
+#[derive(Default)]
+struct Worker {
+    /// The time until the next round, once the free space is known.
+    interval: Option<Span>,
+    physical: Upkeep,
+    logical: Arc<Mutex<LogicalUpkeep>>,
+    /// Work on a logical slot may take long, so it has its own task. That task ends when this set is dropped.
+    logical_tasks: JoinSet<()>,
 }
 
 impl Rounds {
-    /// Whether the last round has finished, and either the members have changed or the interval has passed.
-    fn is_due(&self, members: &BTreeSet<Name>) -> bool {
-        let interval =
-            self.upkeep.try_lock().ok().and_then(|upkeep| upkeep.interval).unwrap_or(DEFAULT_INTERVAL);
+    /// Whether the last round has finished, and either the inputs have changed or the interval has passed.
+    fn is_due(&self, inputs: &(Plan, bool)) -> bool {
+        let interval = self.worker.try_lock().ok().and_then(|worker| worker.interval).unwrap_or(DEFAULT_INTERVAL);
+        let has_permanent = !inputs.0.permanent.is_empty() || !inputs.0.logical.is_empty();
+        let interval = if has_permanent { interval.min(PERMANENT_INTERVAL) } else { interval };
         self.task.as_ref().is_none_or(JoinHandle::is_finished)
-            && (self.members != *members || self.began.is_none_or(|began| now().since(began) >= interval))
+            && (self.inputs != *inputs || self.began.is_none_or(|began| now().since(began) >= interval))
     }
 }
 
@@ -51,6 +74,22 @@ impl Drop for Rounds {
     fn drop(&mut self) {
         if let Some(task) = &self.task {
             task.abort();
+        }
+    }
+}
+
+impl Worker {
+    async fn run(&mut self, ctx: Context, server: Server, plan: Plan) {
+        // Take the lock first: findings that are older than the end of the last task would contradict its work.
+        let logical = Arc::clone(&self.logical).try_lock_owned();
+        let found = match self.physical.run(&ctx, &server, &plan).await {
+            Ok(found) => found,
+            Err(error) => return tracing::warn!(%error, "could not read the replication slots; retrying"),
+        };
+        self.interval = Some(found.wal.check_interval());
+        while self.logical_tasks.try_join_next().is_some() {}
+        if let Ok(mut logical) = logical {
+            self.logical_tasks.spawn(async move { logical.run(&ctx, &server, &plan, &found).await });
         }
     }
 }
@@ -63,8 +102,7 @@ impl SlotManager {
 
     /// Starts a round of upkeep if one is due. `is_primary` may be newer than the last probe, which found `instance`.
     pub fn maintain(&self, instance: &Instance, is_primary: bool) {
-        let plan = self.plan();
-        let members = &plan.create | &plan.keep_existing;
+        let inputs = (self.plan(), matches!(instance, Instance::Standby { streaming: true, .. }));
         let mut rounds = self.rounds.borrow_mut();
         if rounds.is_primary != is_primary {
             *rounds = Rounds::default();
@@ -73,60 +111,98 @@ impl SlotManager {
         if !is_primary {
             self.ctx.status.lock().opted_out.clear();
         }
-        if members.is_empty() || !rounds.is_due(&members) {
+        // No member is known until the store has been read.
+        if inputs.0.members.is_empty() || !rounds.is_due(&inputs) {
             return;
         }
         let Some(server) = self.server(instance, is_primary) else { return };
-        let (ctx, upkeep) = (self.ctx.clone(), Arc::clone(&rounds.upkeep));
-        let (settings, maintenance) = (ctx.settings(), ctx.in_maintenance());
+        let (ctx, worker, plan) = (self.ctx.clone(), Arc::clone(&rounds.worker), inputs.0.clone());
         let task = tokio::spawn(async move {
-            // In maintenance mode the existing slots are still advanced and bounded, or they would fill the volume.
-            let created = if maintenance { Ok(()) } else { create_and_drop(&ctx.postgres, &plan).await };
-            let names = plan.known.iter().map(|name| slot_name(name.as_str())).collect();
-            let maintained =
-                upkeep.lock().await.run(&ctx.postgres, &server, &names, &settings.slots.permanent).await;
-            if let Err(error) = created.and(maintained) {
-                tracing::warn!(%error, "could not update all replication slots; retrying");
-            }
-            if is_primary && settings.core.acks > 0 {
+            worker.lock().await.run(ctx.clone(), server, plan).await;
+            if is_primary && ctx.settings().core.acks > 0 {
                 check_synchronous_commit(&ctx).await;
             }
         });
-        (rounds.members, rounds.began, rounds.task) = (members, Some(now()), Some(task));
+        (rounds.inputs, rounds.began, rounds.task) = (inputs, Some(now()), Some(task));
     }
 
-    fn plan(&self) -> SlotPlan {
-        let (present, seen) = {
-            let contents = self.ctx.directory.lock();
-            let name = |name: &String| Name::from(name.as_str());
-            (contents.members.keys().map(name).collect(), contents.last_seen.keys().map(name).collect())
-        };
-        let view = self.ctx.with_node(|node| node.view().clone()).unwrap_or_default();
-        self.retention.borrow_mut().plan(now(), &view, &present, &seen, self.ctx.settings().slots.member_ttl)
+    /// Updates the settings of PostgreSQL that depend on the slots. Returns whether a standby must start or stop using its slot.
+    pub async fn configure(&self, instance: &Instance) -> bool {
+        let (postgres, settings, plan) = (&self.ctx.postgres, self.ctx.settings(), self.plan());
+        let mut wanted = postgres.slot_settings();
+        let changes_stream = wanted.no_member_slot != settings.slots.no_member_slots;
+        wanted.no_member_slot = settings.slots.no_member_slots;
+        // Dropping a synchronized copy needs the same feedback and access as advancing it.
+        wanted.feedback = plan.feedback || !self.ctx.status.lock().logical_slots.is_empty();
+        wanted.admit_synchronization |=
+            !settings.slots.logical.is_empty() && postgres.current_settings().has(Feature::FailoverSlots);
+        let is_own = [&settings.postgres.parameters, &settings.postgres.primary.parameters]
+            .iter()
+            .any(|parameters| parameters.contains_key("synchronized_standby_slots"));
+        match instance {
+            Instance::Primary { followers, acks, .. } if !plan.logical.is_empty() && !is_own => {
+                if let Some(members) = consumers_wait_for(acks, &followers.keys().cloned().collect()) {
+                    wanted.consumers_wait_for = members.iter().map(|name| slot_name(name.as_str())).collect();
+                }
+            }
+            Instance::Unknown => {}
+            _ => wanted.consumers_wait_for = BTreeSet::new(),
+        }
+        // After a timeout, the next call completes the change.
+        if let Ok(Err(error)) = timeout_at(deadline(BRIEF_TIMEOUT), postgres.set_slot_settings(&wanted)).await {
+            tracing::debug!(%error, "could not apply the settings for replication slots; retrying");
+        }
+        changes_stream
+    }
+
+    /// Prepares the slots of a stopped server for its start as a standby.
+    pub async fn before_standby_start(&self) {
+        self.rounds.take();
+        if let Err(error) = logical_transitions::before_start(&self.ctx, &self.plan()).await {
+            tracing::warn!(%error, "could not copy the logical slots before the start; trying again afterwards");
+        }
+    }
+
+    /// Stops the work on copies, which could delay the promotion.
+    pub async fn before_promotion(&self) {
+        self.rounds.take();
+        if !self.ctx.settings().slots.logical.is_empty()
+            && let Err(error) = self.ctx.postgres.end_slot_sessions(deadline(BRIEF_TIMEOUT)).await
+        {
+            tracing::debug!(%error, "could not end the sessions that use a logical slot");
+        }
+    }
+
+    /// Prepares the slots of a server that has just been promoted. `instance` is the result of the last probe.
+    pub async fn after_promotion(&self, instance: &Instance) {
+        if !self.ctx.settings().slots.logical.is_empty()
+            && let Err(error) = logical_transitions::after_promotion(&self.ctx).await
+        {
+            tracing::error!(%error, "could not prepare the logical slots; a consumer that was ahead of this member may skip changes");
+        }
+        // The standbys are about to connect and need their slots.
+        self.maintain(instance, true);
+    }
+
+    fn plan(&self) -> Plan {
+        Plan::new(&self.ctx, &mut self.retention.borrow_mut())
     }
 
     /// The role for slot upkeep; `None` unless the server accepts connections.
     fn server(&self, instance: &Instance, is_primary: bool) -> Option<Server> {
+        let leads = || self.ctx.with_node(|node| node.options().standby_cluster && node.is_leader(now()));
         match instance {
-            Instance::Primary { followers, .. } if is_primary => Some(Server::Primary(
-                followers.iter().map(|(name, lsn)| (slot_name(name.as_str()), lsn.0)).collect(),
-            )),
+            Instance::Primary { followers, .. } if is_primary => Some(Server::Leader(followers.clone())),
             // The server was promoted after the last probe.
-            _ if is_primary => Some(Server::Primary(BTreeMap::new())),
+            _ if is_primary => Some(Server::Leader(BTreeMap::new())),
+            Instance::Standby { ready: true, .. } if leads() == Some(true) => Some(Server::Leader(BTreeMap::new())),
             Instance::Standby { ready: true, streaming, source, .. } => {
-                let source = source.as_ref().and_then(|(name, _)| self.ctx.upstream(name).ok());
-                Some(Server::Standby { source, streaming: *streaming })
+                let leader = source.as_ref().and_then(|(name, _)| self.ctx.upstream(name).ok());
+                Some(Server::Standby { leader, streaming: *streaming })
             }
             _ => None,
         }
     }
-}
-
-/// Creates the slots that `plan` asks for, and drops those of other members.
-async fn create_and_drop(postgres: &Postgres, plan: &SlotPlan) -> Result<(), Error> {
-    let strings = |names: &BTreeSet<Name>| names.iter().map(ToString::to_string).collect::<BTreeSet<_>>();
-    let existing = postgres.members_with_slot(strings(&plan.keep_existing), probe_deadline()).await?;
-    postgres.ensure_slots(&(&strings(&plan.create) | &existing), probe_deadline()).await
 }
 
 /// Publishes the roles and databases with a lower `synchronous_commit`, and warns when that list changes. A failover can

@@ -1,0 +1,68 @@
+//! The parts of PostgreSQL's configuration that depend on the replication slots.
+
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::names::SLOTS_CONF;
+use crate::util::files;
+use crate::util::quoting::quoted;
+use crate::version::Feature;
+use rustix::process::Signal;
+use std::collections::BTreeSet;
+
+/// How a server uses replication slots. Start from [`Default`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SlotSettings {
+    /// A standby streams and clones without a slot, except in synchronous mode.
+    pub no_member_slot: bool,
+    /// Turns `hot_standby_feedback` on, whatever the configuration says.
+    pub feedback: bool,
+    /// Lets the replication role of other members log in to a database, as the synchronization of failover slots requires.
+    pub admit_synchronization: bool,
+    /// The physical slots that must have confirmed a change before a failover slot delivers it.
+    pub consumers_wait_for: BTreeSet<String>,
+}
+
+impl Postgres {
+    /// The settings last passed to [`Postgres::set_slot_settings`].
+    pub fn slot_settings(&self) -> SlotSettings {
+        self.state().slots.clone()
+    }
+
+    /// Applies the settings, and reloads a running server if they have changed.
+    ///
+    /// # Errors
+    /// If a file cannot be written or the server cannot be signaled. The next call tries again, as it does after a
+    /// cancellation.
+    pub async fn set_slot_settings(&self, new: &SlotSettings) -> Result<(), Error> {
+        {
+            let mut state = self.state();
+            if state.slots_applied && state.slots == *new {
+                return Ok(());
+            }
+            (state.slots, state.slots_applied) = (new.clone(), false);
+        }
+        self.write_slot_settings(new).await?;
+        self.state().slots_applied = true;
+        Ok(())
+    }
+
+    async fn write_slot_settings(&self, settings: &SlotSettings) -> Result<(), Error> {
+        let mut text = String::from(if settings.feedback { "hot_standby_feedback = on\n" } else { "" });
+        if !settings.consumers_wait_for.is_empty() && self.setup().has(Feature::FailoverSlots) {
+            let names: Vec<_> = settings.consumers_wait_for.iter().map(String::as_str).collect();
+            text += &format!("synchronized_standby_slots = {}\n", quoted(&names.join(",")));
+        }
+        let path = self.setup().run_dir.join(SLOTS_CONF);
+        if !text.is_empty() || files::exists(&path)? {
+            files::write(path, text.into_bytes()).await?;
+            self.signal(Signal::HUP)?;
+        }
+        if settings.admit_synchronization { self.refresh_hba().await.map(drop) } else { Ok(()) }
+    }
+
+    /// Whether this member creates its slot on a source.
+    pub(crate) fn uses_member_slot(&self) -> bool {
+        self.setup().synchronous || !self.state().slots.no_member_slot
+    }
+}
