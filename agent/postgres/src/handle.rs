@@ -1,6 +1,6 @@
 //! The handle to an instance, and the state that its clones share.
 
-use crate::settings::{DesiredConfig, Options, Settings, Setup};
+use crate::settings::{DesiredConfig, Options, Settings, Setup, SlotSettings};
 use crate::sql::pool::Pool;
 use crate::util::progress::{Progress, ProgressTracker, SharedProgress};
 use std::collections::BTreeSet;
@@ -99,6 +99,10 @@ pub(crate) struct SharedState {
     pub binaries: Option<(SystemTime, String)>,
     /// The cached value that `unix_socket_directories` has if the agent's configuration does not set it.
     pub default_sockets: Option<String>,
+    /// The most recently requested settings for replication slots.
+    pub slots: SlotSettings,
+    /// Those settings are in the files, and a running server has been told to reload.
+    pub slots_applied: bool,
     /// The unusable socket directories that a warning has been logged for.
     pub warned_socket_dirs: BTreeSet<String>,
     /// The cache of [`Postgres::unknown_parameters`].

@@ -105,6 +105,8 @@ pub const INITDB_PASSWORD: &str = "initdb.password";
 pub const REJECT_ALL_HBA: &str = "pg_hba.recovery";
 /// The parameters that name paths on this host. A backup lacks this file, so it can be restored on any host.
 pub const PATHS_CONF: &str = "paths.conf";
+/// The parameters that logical slots need.
+pub const SLOTS_CONF: &str = "slots.conf";
 /// A configuration that is being validated before it is applied.
 pub const CANDIDATE_CONF: &str = "postgresql.candidate.conf";
 /// The archive settings without the lines that suspend archiving.

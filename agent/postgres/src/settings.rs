@@ -71,6 +71,20 @@ pub struct Settings {
     pub restore_command: Option<String>,
 }
 
+/// How a server uses replication slots. Start from [`Default`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SlotSettings {
+    /// A standby streams and clones without a slot, except in synchronous mode.
+    pub no_member_slot: bool,
+    /// Turns `hot_standby_feedback` on, whatever the configuration says.
+    pub feedback: bool,
+    /// Lets the replication role of other members log in to a database, as the synchronization of failover slots requires.
+    pub admit_synchronization: bool,
+    /// The physical slots that must have confirmed a change before a failover slot delivers it.
+    pub consumers_wait_for: BTreeSet<String>,
+}
+
 /// The address of a server to clone or stream from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upstream {

@@ -28,6 +28,8 @@ pub enum Feature {
     LoginTriggers,
     /// `initdb` enables data checksums unless it is given `--no-data-checksums`.
     ChecksumsByDefault,
+    /// Failover slots, their synchronization, and the parameter `synchronized_standby_slots`.
+    FailoverSlots,
 }
 
 impl Feature {
@@ -37,7 +39,7 @@ impl Feature {
             Feature::PromoteTriggerFile => OLDEST..=15,
             Feature::ArchiveLibrary | Feature::IdentFileMappings => 15..=NEWEST,
             Feature::HbaIncludes => 16..=NEWEST,
-            Feature::TransactionTimeout | Feature::LoginTriggers => 17..=NEWEST,
+            Feature::TransactionTimeout | Feature::LoginTriggers | Feature::FailoverSlots => 17..=NEWEST,
             Feature::ChecksumsByDefault => 18..=NEWEST,
         }
     }

@@ -235,6 +235,7 @@ pub(super) struct Dcs {
     pub permanent_slots: Map<String, Value>,
     #[serde(deserialize_with = "or_empty")]
     pub permanent_replication_slots: Map<String, Value>,
+    pub ignore_slots: Value,
     pub retry_timeout: Option<u64>,
     pub maximum_lag_on_failover: Option<u64>,
     pub primary_start_timeout: Option<u64>,
@@ -285,6 +286,7 @@ pub(super) struct DcsPostgresql {
     pub pre_promote: Option<String>,
     pub before_stop: Option<String>,
     pub use_pg_rewind: Option<bool>,
+    pub use_slots: Option<bool>,
     #[serde(deserialize_with = "or_empty")]
     pub basebackup: Options,
 }

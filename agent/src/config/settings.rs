@@ -184,6 +184,7 @@ impl Settings {
         })?;
         settings.unknown = unknown;
         settings.warnings.extend(settings.methods.problems());
+        settings.warnings.append(&mut settings.slots.warnings);
         settings.warnings.extend(literals::unusable_passwords(&settings.postgres));
         settings.unsupported = unsupported;
         Ok((settings, document))
@@ -209,9 +210,9 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
     let mut warnings = file.tags.contradictions();
     let watchdog_policy = watchdog::policy(&file.watchdog, &mut warnings, &mut errors);
     let methods = methods::config(document, &mut errors);
-    let slots = slots::config(&file.bootstrap.dcs, &mut ignored, &mut errors);
     let postgres = postgres::config(file.postgresql, &file.bootstrap, &mut errors);
-    let postgres = storage::config(&file.primacy, postgres, &mut errors);
+    let mut postgres = storage::config(&file.primacy, postgres, &mut errors);
+    let slots = slots::config(&file.bootstrap.dcs, core.acks > 0, &mut postgres, &mut ignored, &mut errors);
     literals::check_names(&postgres, &mut errors);
     if let Some(managed) = &store.managed {
         managed_etcd::check(managed, &postgres, &rest, &mut errors);

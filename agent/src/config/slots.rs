@@ -32,8 +32,15 @@ pub struct Slots {
 
 /// Reads the slot settings of the dynamic configuration. Logical slots make `logical` the default `wal_level` in `postgres`.
 /// `use_slots` is added to `ignored` if it has no effect.
-pub(super) fn config(given: &Dcs, synchronous: bool, postgres: &mut Postgres, ignored: &mut Vec<String>, errors: &mut Errors) -> Slots {
-    let mut slots = Slots { member_ttl: member_ttl(given.member_slots_ttl.as_deref(), errors), ..Slots::default() };
+pub(super) fn config(
+    given: &Dcs,
+    synchronous: bool,
+    postgres: &mut Postgres,
+    ignored: &mut Vec<String>,
+    errors: &mut Errors,
+) -> Slots {
+    let mut slots =
+        Slots { member_ttl: member_ttl(given.member_slots_ttl.as_deref(), errors), ..Slots::default() };
     // `permanent_slots` and `permanent_replication_slots` are Patroni's older names for `slots`.
     let permanent =
         given.slots.iter().chain(&given.permanent_slots).chain(&given.permanent_replication_slots);
@@ -77,9 +84,9 @@ fn add_permanent(slots: &mut Slots, name: &str, given: &Value) -> Result<(), &'s
     match of("type").as_deref().unwrap_or(implied) {
         _ if !is_slot_name(name) => return Err("a slot name must be 1 to 63 characters of a-z, 0-9 and _"),
         "logical" => {
-            let (database, plugin) = of("database")
-                .zip(of("plugin"))
-                .ok_or("a logical slot needs database and plugin, such as database: postgres and plugin: pgoutput")?;
+            let (database, plugin) = of("database").zip(of("plugin")).ok_or(
+                "a logical slot needs database and plugin, such as database: postgres and plugin: pgoutput",
+            )?;
             slots.logical.insert(name.to_owned(), Decoding { database, plugin });
         }
         "physical" if is_empty || given.is_object() => {
@@ -109,7 +116,9 @@ fn patterns(given: &Value) -> Result<Vec<SlotPattern>, String> {
                 ("name", name) => pattern.name = Some(name),
                 ("database", database) => pattern.database = Some(database),
                 ("plugin", plugin) => pattern.plugin = Some(plugin),
-                ("type", kind) if kind == "logical" || kind == "physical" => pattern.logical = Some(kind == "logical"),
+                ("type", kind) if kind == "logical" || kind == "physical" => {
+                    pattern.logical = Some(kind == "logical")
+                }
                 (key, value) => return Err(format!("{EXPECTED}, found {key}: {value}")),
             }
         }
@@ -168,7 +177,10 @@ mod tests {
     fn logical_slot_sets_the_default_wal_level() {
         let settings = parse(CDC).unwrap();
         assert_eq!(settings.slots.logical["cdc"].database, "2024");
-        assert_eq!((settings.postgres.parameters["wal_level"].as_str(), settings.warnings.len()), ("logical", 0));
+        assert_eq!(
+            (settings.postgres.parameters["wal_level"].as_str(), settings.warnings.len()),
+            ("logical", 0)
+        );
         let settings = parse(&format!("{CDC}, postgresql: {{parameters: {{wal_level: replica}}}}")).unwrap();
         assert_eq!(settings.postgres.parameters["wal_level"], "replica");
         assert!(settings.warnings[0].contains("needs wal_level: logical"));

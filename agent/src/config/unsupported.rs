@@ -106,14 +106,6 @@ pub fn in_dynamic(dcs: &Value) -> Vec<Unsupported> {
         let reason = "a standby cluster is not supported; remove this key only if you want an independent, writable cluster";
         all.push(found("bootstrap.dcs.standby_cluster", Prevents::Joining, reason));
     }
-    for key in ["slots", "permanent_slots", "permanent_replication_slots"] {
-        let is_logical =
-            |slot: &Value| slot["type"] == "logical" || slot["type"].is_null() && is_set(&slot["plugin"]);
-        for (name, _) in entries(&dcs[key]).filter(|(_, slot)| is_logical(slot)) {
-            let reason = "permanent logical slots are not supported; remove this key and create the slot with SQL on the primary";
-            all.push(found(format!("bootstrap.dcs.{key}.{name}"), Prevents::Bootstrap, reason));
-        }
-    }
     all
 }
 

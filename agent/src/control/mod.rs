@@ -5,6 +5,7 @@ pub mod pause;
 pub mod restart;
 pub mod rolling;
 mod schedule;
+pub mod slot_restart;
 pub mod switchover;
 mod validate;
 

@@ -50,12 +50,15 @@ fn other_standbys(me: &Name, directory: &Directory) -> Vec<OtherStandby> {
     let describe = |(name, member): (&String, &Member)| {
         let state = member.text("replication_state");
         // A member that is being cloned or only restores from the archive neither confirms commits nor streams soon.
-        let counts = member.role == "replica" && member.state != "creating replica" && state != Some("in archive recovery");
+        let counts = member.role == "replica"
+            && member.state != "creating replica"
+            && state != Some("in archive recovery");
         let slots = member.more.get("logical_slots").and_then(Value::as_object);
         (counts && name != me.as_str()).then(|| OtherStandby {
             name: name.as_str().into(),
             streaming: state == Some("streaming") && member.state == "running",
-            wants_restart: slots.is_some_and(|slots| slots.values().any(|it| *it == json!(SlotHealth::AwaitsRestart))),
+            wants_restart: slots
+                .is_some_and(|slots| slots.values().any(|it| *it == json!(SlotHealth::AwaitsRestart))),
         })
     };
     directory.lock().members.iter().filter_map(describe).collect()

@@ -186,6 +186,7 @@ fn spawn_schedulers(client: &StoreClient, live: &LiveSettings, status: &StatusHa
         directory: directory.clone(),
     };
     tokio::spawn(restart.run());
+    tokio::spawn(crate::control::slot_restart::run(settings.name.clone(), status.clone(), directory.clone()));
     tokio::spawn(clear_removal(client.clone(), settings.name.to_string()));
     let pause = PauseWatcher { client: client.clone(), directory: directory.clone(), status: status.clone() };
     tokio::spawn(pause.run(settings.core.paused));

@@ -80,6 +80,9 @@ pub fn member(snapshot: &StatusSnapshot, settings: &Settings, now: Time) -> Memb
     if let Some(why) = &snapshot.space_wait {
         more.insert("waits".to_owned(), json!(why));
     }
+    if !snapshot.logical_slots.is_empty() {
+        more.insert("logical_slots".to_owned(), json!(snapshot.logical_slots));
+    }
     if let Some(archive) = &snapshot.archive {
         more.insert("archive".to_owned(), json!(archive));
     }
@@ -199,6 +202,9 @@ pub fn status(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64,
         put("guard", json!(format!("weak: {why}")));
     }
     snapshot.upstream.fields(snapshot.node.as_ref()).into_iter().for_each(|(field, value)| put(field, value));
+    if !snapshot.logical_slots.is_empty() {
+        put("logical_slots", json!(snapshot.logical_slots));
+    }
     put("dcs_last_seen", json!(last_contact));
     let tags = published_tags(&settings.tags);
     if !tags.is_empty() {

@@ -15,6 +15,7 @@ use crate::status::progress::ProgressReport;
 use crate::status::restart::ScheduledRestart;
 use primacy_core::effect::Reply;
 use primacy_core::policy::reclone_space::Consent;
+use primacy_core::policy::slots::logical::SlotHealth;
 use primacy_core::{Command, Lsn, Node, Status, Time};
 use primacy_postgres::{ChecksumStatus, Timestamp};
 use serde_json::Value;
@@ -77,6 +78,8 @@ pub struct StatusSnapshot {
     pub etcd: Option<etcd::EtcdReport>,
     /// PostgreSQL's checksum statistics, while it runs and reports them.
     pub checksums: Option<ChecksumStatus>,
+    /// The condition of each permanent logical slot on this member.
+    pub logical_slots: BTreeMap<String, SlotHealth>,
     /// The records to publish in the store.
     pub notes: Notes,
     /// The next re-clone must copy from the leader, even if a standby has the `clonefrom` tag.

@@ -4,6 +4,7 @@
 use super::backend::Entry;
 use super::dynamic_config::Stored;
 use super::paths::{Meaning, Paths};
+use super::slot_status::SlotStatus;
 use super::switchover::ScheduledSwitchover;
 use crate::config::{Endpoint, Section, tags};
 use crate::status::Notes;
@@ -47,6 +48,8 @@ pub struct Contents {
     pub switchover_changed: Arc<Notify>,
     /// The members' reports to operators, by key below `primacy/`.
     pub notes: Notes,
+    /// On the leader, the slots for Patroni's `status` key. They are not read from the store.
+    pub slots: watch::Sender<SlotStatus>,
     /// When the store last answered, in seconds since the Unix epoch.
     pub last_contact: u64,
 }

@@ -13,6 +13,7 @@ pub(crate) mod orphans;
 pub(crate) mod quarantine;
 pub(crate) mod recovery_marker;
 pub(crate) mod retention;
+pub(crate) mod slot_file;
 pub(crate) mod timelines;
 pub(crate) mod transit;
 pub(crate) mod volume;

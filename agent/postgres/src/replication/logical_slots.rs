@@ -30,7 +30,8 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<(), Error> {
         let failover = if self.setup().has(Feature::FailoverSlots) { ", failover => true" } else { "" };
-        let call = format!("pg_create_logical_replication_slot({}, {}{failover})", literal(name), literal(plugin));
+        let call =
+            format!("pg_create_logical_replication_slot({}, {}{failover})", literal(name), literal(plugin));
         self.call_in(database, "create a logical slot", &call, deadline).await
     }
 
@@ -55,7 +56,8 @@ impl Postgres {
     /// If the replication role cannot log in on the primary, or another synchronization is running.
     pub async fn synchronize_slots(&self, deadline: Instant) -> Result<(), Error> {
         let database = &self.options.database;
-        self.call_in(database, "synchronize the failover slots", "pg_sync_replication_slots()", deadline).await
+        self.call_in(database, "synchronize the failover slots", "pg_sync_replication_slots()", deadline)
+            .await
     }
 
     /// Ends the sessions that advance or synchronize slots. A promotion would wait for a synchronization, which may itself be
@@ -100,7 +102,11 @@ impl Postgres {
     ///
     /// # Errors
     /// If the statement fails.
-    pub async fn record_logical_slots(&self, names: &BTreeSet<String>, deadline: Instant) -> Result<(), Error> {
+    pub async fn record_logical_slots(
+        &self,
+        names: &BTreeSet<String>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         let list = names.iter().map(String::as_str).collect::<Vec<_>>().join(",");
         let change = match list.as_str() {
             "" => format!("RESET {CREATED}"),

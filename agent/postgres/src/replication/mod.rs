@@ -3,9 +3,13 @@
 pub(crate) mod delay;
 pub(crate) mod detach;
 pub(crate) mod follow;
+pub(crate) mod logical_slots;
 pub(crate) mod promote;
 pub(crate) mod remote;
+pub(crate) mod slot_copy;
+pub(crate) mod slot_list;
 pub(crate) mod slot_retention;
+pub(crate) mod slot_settings;
 pub(crate) mod slot_xmin;
 pub(crate) mod slots;
 pub(crate) mod sync_mode;

@@ -7,7 +7,7 @@
 //!   a new one;
 //! - the WAL from that position on, which a recent clone lacks.
 
-use super::slot_file::SlotFile;
+use crate::datadir::slot_file::SlotFile;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{format_lsn, segment_start_lsn};
@@ -47,16 +47,26 @@ impl Postgres {
     ///
     /// # Errors
     /// If the primary has no such slot or cannot be queried, or the WAL does not fit.
-    pub async fn fetch_slot(&self, primary: &Upstream, name: &str, deadline: Instant) -> Result<SlotCopy, Error> {
+    pub async fn fetch_slot(
+        &self,
+        primary: &Upstream,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<SlotCopy, Error> {
         let settings = self.setup();
-        let state = base64_of(&format!("pg_read_binary_file({})", literal(&format!("pg_replslot/{name}/state"))));
+        let state =
+            base64_of(&format!("pg_read_binary_file({})", literal(&format!("pg_replslot/{name}/state"))));
         let parse = |text: &str| {
-            let unreadable = || Error::Unfit(format!("the primary's slot {name} is not a complete logical slot"));
+            let unreadable =
+                || Error::Unfit(format!("the primary's slot {name} is not a complete logical slot"));
             SlotFile::parse(decode(text)?).ok_or_else(unreadable)
         };
-        let restart = parse(&settings.query(primary, &format!("SELECT {state}"), deadline).await?)?.restart_lsn();
+        let restart =
+            parse(&settings.query(primary, &format!("SELECT {state}"), deadline).await?)?.restart_lsn();
         let snapshot_name = format!("{}.snap", format_lsn(restart).replace('/', "-"));
-        let snapshot = base64_of(&format!("pg_read_binary_file('pg_logical/snapshots/{snapshot_name}', 0, 1 << 29, true)"));
+        let snapshot = base64_of(&format!(
+            "pg_read_binary_file('pg_logical/snapshots/{snapshot_name}', 0, 1 << 29, true)"
+        ));
         // The state is read again last. If the slot has not moved, the primary cannot have removed the snapshot.
         let query = format!(
             "SELECT {snapshot}, (SELECT string_agg(name, ' ') FROM pg_ls_dir('pg_wal', false, false) AS name), {state}"
@@ -85,11 +95,13 @@ impl Postgres {
         let (control, wal_dir) = (self.setup().control(deadline).await?, self.setup().wal_dir());
         let (size, staging) = (control.segment, wal_dir.join(STAGING_DIR));
         let needed = restart - restart % size..control.redo.lsn - control.redo.lsn % size;
-        let is_needed = |name: &&str| segment_start_lsn(name, size).is_some_and(|start| needed.contains(&start));
+        let is_needed =
+            |name: &&str| segment_start_lsn(name, size).is_some_and(|start| needed.contains(&start));
         let names = wal_files.split(' ').filter(is_needed).filter(|name| !wal_dir.join(name).exists());
         let names: Vec<String> = names.map(str::to_owned).collect();
         let missing: Vec<&String> = names.iter().filter(|name| !staging.join(name).exists()).collect();
-        let volume = statvfs(&wal_dir).map_err(|why| Error::io("read the free space of pg_wal")(why.into()))?;
+        let volume =
+            statvfs(&wal_dir).map_err(|why| Error::io("read the free space of pg_wal")(why.into()))?;
         let (bytes, free) = (size * missing.len() as u64, volume.f_bavail * volume.f_frsize);
         if bytes > free / 2 {
             return Err(Error::Unfit(format!(
@@ -101,7 +113,9 @@ impl Postgres {
         for name in missing {
             let partial = staging.join(name).with_extension("tmp");
             for offset in (0..size).step_by(CHUNK_BYTES as usize) {
-                let chunk = base64_of(&format!("pg_read_binary_file('pg_wal/{name}', {offset}, {CHUNK_BYTES}, false)"));
+                let chunk = base64_of(&format!(
+                    "pg_read_binary_file('pg_wal/{name}', {offset}, {CHUNK_BYTES}, false)"
+                ));
                 let text = self.setup().query(primary, &format!("SELECT {chunk}"), deadline).await?;
                 let path = partial.clone();
                 // This bypasses the queue of small writes, for which a promotion may be waiting.
@@ -216,7 +230,9 @@ impl Postgres {
 
     fn refuse_running_server(&self) -> Result<(), Error> {
         match self.postmaster_pid() {
-            Some(_) => Err(Error::Unfit("cannot change a slot's files while PostgreSQL is running".to_owned())),
+            Some(_) => {
+                Err(Error::Unfit("cannot change a slot's files while PostgreSQL is running".to_owned()))
+            }
             None => Ok(()),
         }
     }

@@ -3,25 +3,11 @@
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::SLOTS_CONF;
+use crate::settings::SlotSettings;
 use crate::util::files;
 use crate::util::quoting::quoted;
 use crate::version::Feature;
 use rustix::process::Signal;
-use std::collections::BTreeSet;
-
-/// How a server uses replication slots. Start from [`Default`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct SlotSettings {
-    /// A standby streams and clones without a slot, except in synchronous mode.
-    pub no_member_slot: bool,
-    /// Turns `hot_standby_feedback` on, whatever the configuration says.
-    pub feedback: bool,
-    /// Lets the replication role of other members log in to a database, as the synchronization of failover slots requires.
-    pub admit_synchronization: bool,
-    /// The physical slots that must have confirmed a change before a failover slot delivers it.
-    pub consumers_wait_for: BTreeSet<String>,
-}
 
 impl Postgres {
     /// The settings last passed to [`Postgres::set_slot_settings`].
@@ -54,8 +40,10 @@ impl Postgres {
             text += &format!("synchronized_standby_slots = {}\n", quoted(&names.join(",")));
         }
         let path = self.setup().run_dir.join(SLOTS_CONF);
-        if !text.is_empty() || files::exists(&path)? {
-            files::write(path, text.into_bytes()).await?;
+        // The file is written even if it is empty, because PostgreSQL logs a missing one at each reload.
+        let is_relevant = !text.is_empty() || files::exists(&path)?;
+        files::write(path, text.into_bytes()).await?;
+        if is_relevant {
             self.signal(Signal::HUP)?;
         }
         if settings.admit_synchronization { self.refresh_hba().await.map(drop) } else { Ok(()) }

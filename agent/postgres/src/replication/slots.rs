@@ -76,7 +76,11 @@ impl Postgres {
     ///
     /// # Errors
     /// If a slot cannot be created or dropped; the others are still handled.
-    pub async fn ensure_physical_slots(&self, wanted: &BTreeSet<String>, deadline: Instant) -> Result<(), Error> {
+    pub async fn ensure_physical_slots(
+        &self,
+        wanted: &BTreeSet<String>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         let mut existing = self.slots(deadline).await?;
         let mut managed = self.managed_slots()?;
         managed.extend(wanted.iter().cloned());

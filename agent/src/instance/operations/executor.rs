@@ -133,6 +133,7 @@ impl Executor {
                 rewind::accept_own_recovery(ctx, &self.monitor.last())?;
                 self.follower.clear_source();
                 self.delay_restart().await;
+                self.slots.before_standby_start().await;
                 postgres
                     .start_standby_in(&ctx.history_of(&operation.saved), &runner, by)
                     .await
@@ -150,10 +151,10 @@ impl Executor {
             }
             Op::Promote => {
                 hooks::pre_promote(ctx, &self.guard, operation).await?;
+                self.slots.before_promotion().await;
                 postgres.promote(operation.epoch.0, by).await.map_err(failure)?;
                 self.follower.clear_source();
-                // The standbys are about to connect and need their slots.
-                self.slots.maintain(&self.monitor.last(), true);
+                self.slots.after_promotion(&self.monitor.last()).await;
                 self.primary.initialize(operation).await
             }
             Op::Settle => self.primary.finish_promotion(&self.monitor.last(), by).await,

@@ -25,7 +25,9 @@ pub(super) async fn before_start(ctx: &Context, plan: &Plan) -> Result<(), Error
     if (leader.is_some() || ctx.settings().options().standby_cluster) && !ctx.in_maintenance() {
         remove_unwanted(ctx, plan).await?;
     }
-    let is_needed = |name: &&String| !postgres.has_slot_on_disk(name) || health.get(*name) == Some(&SlotHealth::AwaitsRestart);
+    let is_needed = |name: &&String| {
+        !postgres.has_slot_on_disk(name) || health.get(*name) == Some(&SlotHealth::AwaitsRestart)
+    };
     let needed: Vec<&str> = plan.logical.keys().filter(is_needed).map(String::as_str).collect();
     let Some(leader) = leader.filter(|_| !needed.is_empty()) else { return Ok(()) };
     let leader_lost = async {
@@ -48,9 +50,14 @@ pub(super) async fn before_start(ctx: &Context, plan: &Plan) -> Result<(), Error
 
 /// The leader, if it is another member, is alive, and has this member's data in its history.
 fn live_leader(node: &Node) -> Option<Name> {
-    let lease = node.view().reign.as_ref().filter(|lease| lease.holder != node.config().me && lease.released.is_none())?;
+    let lease = node
+        .view()
+        .reign
+        .as_ref()
+        .filter(|lease| lease.holder != node.config().me && lease.released.is_none())?;
     let end = node.instance().data()?.position;
-    let follows = node.is_leader_current(now()) && rejoin::is_redundant(node.view(), node.persistent_state(), end);
+    let follows =
+        node.is_leader_current(now()) && rejoin::is_redundant(node.view(), node.persistent_state(), end);
     follows.then(|| lease.holder.clone())
 }
 
@@ -97,11 +104,15 @@ pub(super) async fn after_promotion(ctx: &Context) -> Result<(), Error> {
     let (postgres, settings, by) = (&ctx.postgres, ctx.settings(), deadline(TIMEOUT));
     let health = std::mem::take(&mut ctx.status.lock().logical_slots);
     let local = postgres.list_slots(postgres.brief_deadline(by)).await?;
-    let (fork, mut known_end) = (Lsn(local.replayed), ctx.with_node(Node::published_wal_end).unwrap_or_default());
+    let (fork, mut known_end) =
+        (Lsn(local.replayed), ctx.with_node(Node::published_wal_end).unwrap_or_default());
     for name in settings.slots.logical.keys() {
         let Some(copy) = logical(&local, name).filter(|copy| !copy.invalidated) else { continue };
         if !survives_promotion(&copy, fork) {
-            tracing::error!(slot = name, "dropping the copy of a logical slot: its position is not in this member's WAL");
+            tracing::error!(
+                slot = name,
+                "dropping the copy of a logical slot: its position is not in this member's WAL"
+            );
             postgres.drop_idle_slot(name, by).await?;
             continue;
         }

@@ -56,7 +56,12 @@ pub(super) fn logical(list: &SlotList, name: &str) -> Option<LogicalSlot> {
 }
 
 /// The leader's slot, if it can be copied. Positions from a primary of another epoch may lie on an abandoned timeline.
-pub(super) fn original(ctx: &Context, on_leader: &SlotList, name: &str, wanted: &Decoding) -> Option<LogicalSlot> {
+pub(super) fn original(
+    ctx: &Context,
+    on_leader: &SlotList,
+    name: &str,
+    wanted: &Decoding,
+) -> Option<LogicalSlot> {
     let is_current = ctx.with_node(|node| on_leader.timeline == Some(node.view().epoch().0))?;
     logical(on_leader, name).filter(|slot| is_current && !slot.invalidated && slot.decoding == *wanted)
 }
@@ -86,7 +91,8 @@ impl LogicalUpkeep {
             return Ok(());
         }
         let before = ctx.postgres.recorded_logical_slots(probe_deadline()).await?;
-        let mut recorded: BTreeSet<_> = before.iter().filter(|name| plan.logical.contains_key(*name)).cloned().collect();
+        let mut recorded: BTreeSet<_> =
+            before.iter().filter(|name| plan.logical.contains_key(*name)).cloned().collect();
         let mut stored = before;
         for (name, wanted) in &plan.logical {
             let memory = self.slots.entry(name.clone()).or_default();
@@ -100,7 +106,10 @@ impl LogicalUpkeep {
                 PrimaryStep::Keep => SlotHealth::Ready,
                 PrimaryStep::Create => memory.create(ctx, name, wanted, &found.local).await,
                 PrimaryStep::Recreate => {
-                    tracing::warn!(slot = name, "a permanent logical slot was dropped; creating it at the current position");
+                    tracing::warn!(
+                        slot = name,
+                        "a permanent logical slot was dropped; creating it at the current position"
+                    );
                     recorded.remove(name);
                     SlotHealth::Missing
                 }
@@ -136,16 +145,20 @@ impl LogicalUpkeep {
             let Some(original) = original(ctx, on_leader, name, wanted) else {
                 memory.check = CopyCheck::default();
                 publish(ctx, name, without_original(ctx, name, copy.as_ref(), found).await?);
-                must_synchronize |= copy.is_some_and(|copy| copy.synced && found.wal.must_release(copy.restart));
+                must_synchronize |=
+                    copy.is_some_and(|copy| copy.synced && found.wal.must_release(copy.restart));
                 continue;
             };
             let mut step = on_standby(&original, copy.as_ref(), replayed, plan.cascaded);
             if let (CopyStep::Advance(target), Some(copy)) = (step, &copy) {
                 let target = target.0.min(copy.confirmed.0 + STEP_BYTES);
                 let by = deadline(STEP_TIMEOUT);
-                if let Err(error) = ctx.postgres.advance_logical_slot(name, &wanted.database, target, by).await {
+                if let Err(error) =
+                    ctx.postgres.advance_logical_slot(name, &wanted.database, target, by).await
+                {
                     memory.warn(name, &format!("could not {error}"));
-                    if matches!(&error, Error::Sql { state: Some(state), .. } if BROKEN.contains(&state.as_str())) {
+                    if matches!(&error, Error::Sql { state: Some(state), .. } if BROKEN.contains(&state.as_str()))
+                    {
                         step = CopyStep::Copy;
                     }
                 }
@@ -163,9 +176,12 @@ impl LogicalUpkeep {
             && let Err(error) = ctx.postgres.synchronize_slots(deadline(STEP_TIMEOUT)).await
         {
             // PostgreSQL refuses while the standby has not received all that the consumer has confirmed.
-            let is_behind = on_leader.slots.iter().any(|slot| slot.failover && slot.confirmed_lsn > Some(replayed.0));
+            let is_behind =
+                on_leader.slots.iter().any(|slot| slot.failover && slot.confirmed_lsn > Some(replayed.0));
             if !is_behind {
-                self.warn(&format!("{error}; until this works, the copies here retain WAL and hold back VACUUM"));
+                self.warn(&format!(
+                    "{error}; until this works, the copies here retain WAL and hold back VACUUM"
+                ));
             }
         }
         Ok(())
@@ -174,15 +190,21 @@ impl LogicalUpkeep {
     /// Drops the managed slots that no longer belong here. Returns whether some remain that only PostgreSQL's slot
     /// synchronization or a restart can remove.
     async fn drop_unwanted(&mut self, ctx: &Context, plan: &Plan, found: &Findings) -> Result<bool, Error> {
-        let (settings, managed, mut leftovers) = (ctx.settings(), ctx.postgres.managed_slots()?, BTreeSet::new());
-        for slot in found.local.slots.iter().filter(|slot| slot.plugin.is_some() && managed.contains(&slot.name)) {
+        let (settings, managed, mut leftovers) =
+            (ctx.settings(), ctx.postgres.managed_slots()?, BTreeSet::new());
+        for slot in
+            found.local.slots.iter().filter(|slot| slot.plugin.is_some() && managed.contains(&slot.name))
+        {
             if plan.logical.contains_key(&slot.name) || as_idle(slot).is_ignored(&settings.slots.ignored) {
                 continue;
             }
             if slot.synced && found.local.timeline.is_none() {
                 leftovers.insert(&slot.name);
             } else if !slot.active && !ctx.in_maintenance() {
-                tracing::info!(slot = slot.name, "dropping a logical slot that is no longer configured for this member");
+                tracing::info!(
+                    slot = slot.name,
+                    "dropping a logical slot that is no longer configured for this member"
+                );
                 ctx.postgres.drop_idle_slot(&slot.name, probe_deadline()).await?;
             }
         }
@@ -223,7 +245,8 @@ impl Memory {
             }
             Err(error) => {
                 self.retry_at = now() + RETRY_AFTER;
-                let remedy = format!("check that database {database} exists and that plugin {plugin} is installed");
+                let remedy =
+                    format!("check that database {database} exists and that plugin {plugin} is installed");
                 self.error(name, &format!("could not {error}; {remedy}, or correct slots.{name}. Retrying"));
                 SlotHealth::Missing
             }
@@ -232,7 +255,8 @@ impl Memory {
 
     fn report(&mut self, name: &str, wanted: &Decoding, step: PrimaryStep) -> SlotHealth {
         let Decoding { database, plugin } = wanted;
-        let recreate = format!("run SELECT pg_drop_replication_slot('{name}'), and the agent creates it again");
+        let recreate =
+            format!("run SELECT pg_drop_replication_slot('{name}'), and the agent creates it again");
         let (health, message) = match step {
             PrimaryStep::ReportLost => (
                 SlotHealth::Lost,
@@ -244,7 +268,9 @@ impl Memory {
             ),
             PrimaryStep::ReportInvalidated => (
                 SlotHealth::Unusable,
-                format!("PostgreSQL has invalidated a permanent logical slot; resynchronize its consumer, {recreate}"),
+                format!(
+                    "PostgreSQL has invalidated a permanent logical slot; resynchronize its consumer, {recreate}"
+                ),
             ),
             _ => (
                 SlotHealth::Unusable,
@@ -276,7 +302,12 @@ impl Memory {
             Ok(_) => SlotHealth::AwaitsRestart,
             Err(error) => {
                 self.retry_at = now() + RETRY_AFTER;
-                self.warn(name, &format!("cannot copy a logical slot, so a failover to this member would lose it: {error}"));
+                self.warn(
+                    name,
+                    &format!(
+                        "cannot copy a logical slot, so a failover to this member would lose it: {error}"
+                    ),
+                );
                 SlotHealth::Missing
             }
         }
@@ -297,10 +328,18 @@ impl Memory {
 
 /// Keeps a copy whose original is missing, because it may be the last one. Nothing advances it, so it is dropped before it
 /// fills the volume.
-async fn without_original(ctx: &Context, name: &str, copy: Option<&LogicalSlot>, found: &Findings) -> Result<SlotHealth, Error> {
+async fn without_original(
+    ctx: &Context,
+    name: &str,
+    copy: Option<&LogicalSlot>,
+    found: &Findings,
+) -> Result<SlotHealth, Error> {
     let Some(copy) = copy else { return Ok(SlotHealth::Missing) };
     if !copy.synced && found.wal.must_release(copy.restart) {
-        tracing::warn!(slot = name, "dropping the copy of a logical slot that the leader lacks, for lack of disk space");
+        tracing::warn!(
+            slot = name,
+            "dropping the copy of a logical slot that the leader lacks, for lack of disk space"
+        );
         ctx.postgres.drop_idle_slot(name, probe_deadline()).await?;
     }
     Ok(SlotHealth::Unverified)
@@ -308,7 +347,9 @@ async fn without_original(ctx: &Context, name: &str, copy: Option<&LogicalSlot>,
 
 /// The configured slots that exist here with the configured database and plugin. No other slot of that name is ever dropped.
 fn own_slots(plan: &Plan, local: &SlotList) -> BTreeSet<String> {
-    let exists = |(name, wanted): &(&String, &Decoding)| logical(local, name).is_some_and(|it| it.decoding == **wanted);
+    let exists = |(name, wanted): &(&String, &Decoding)| {
+        logical(local, name).is_some_and(|it| it.decoding == **wanted)
+    };
     plan.logical.iter().filter(exists).map(|(name, _)| name.clone()).collect()
 }
 

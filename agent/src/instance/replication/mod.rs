@@ -2,9 +2,12 @@
 
 pub mod cascade;
 mod follower;
+mod logical_transitions;
+mod logical_upkeep;
 pub mod member_addresses;
 mod replay_delay;
 mod restore_watch;
+mod slot_plan;
 mod slot_upkeep;
 mod slots;
 mod wal_search;

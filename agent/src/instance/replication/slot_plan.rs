@@ -43,7 +43,8 @@ pub(super) struct Plan {
 
 impl Plan {
     pub fn new(ctx: &Context, retention: &mut SlotRetention) -> Plan {
-        let (settings, view) = (ctx.settings(), ctx.with_node(|node| node.view().clone()).unwrap_or_default());
+        let (settings, view) =
+            (ctx.settings(), ctx.with_node(|node| node.view().clone()).unwrap_or_default());
         let (contents, me, slots) = (ctx.directory.lock(), &settings.name, &settings.slots);
         let placement = placement(&settings, &view, &contents);
         let name = |name: &String| Name::from(name.as_str());
@@ -70,11 +71,14 @@ impl Plan {
                 _ => &mut plan.keep,
             };
             set.insert(slot(member));
-            if let (Upstream::Member(upstream), true) = (placement.topology.configured(member), present.contains(member)) {
+            if let (Upstream::Member(upstream), true) =
+                (placement.topology.configured(member), present.contains(member))
+            {
                 plan.cascades.insert(member.clone(), upstream);
             }
         }
-        let permanent = if placement.standby_cluster { &slots.permanent_in_standby_cluster } else { &slots.permanent };
+        let permanent =
+            if placement.standby_cluster { &slots.permanent_in_standby_cluster } else { &slots.permanent };
         plan.permanent.clone_from(permanent);
         // A `nofailover` member keeps the permanent slots that it already has, because a consumer may rely on them.
         let set = if placement.has_permanent_slots(me) { &mut plan.create } else { &mut plan.keep };
@@ -95,7 +99,8 @@ fn placement(settings: &Settings, view: &View, contents: &Contents) -> Placement
     let leader = view.reign.as_ref().map_or_else(|| Name::from(""), |lease| lease.holder.clone());
     // This member's own record also has priority 0 while its disk is full, which must not cost it its slots.
     let others = view.members.values().filter(|member| member.name != *me && member.priority == 0);
-    let no_failover = others.map(|member| member.name.clone()).chain((settings.core.priority == 0).then(|| me.clone()));
+    let no_failover =
+        others.map(|member| member.name.clone()).chain((settings.core.priority == 0).then(|| me.clone()));
     Placement {
         topology: Topology::new(leader.clone(), view.epoch(), reports.collect()),
         leader,
@@ -106,7 +111,8 @@ fn placement(settings: &Settings, view: &View, contents: &Contents) -> Placement
 
 fn report(tags: &Map<String, Value>) -> Report {
     let mut report = Report::default();
-    report.replicate_from = tags.get("replicatefrom").and_then(Value::as_str).filter(|name| !name.is_empty()).map(Name::from);
+    report.replicate_from =
+        tags.get("replicatefrom").and_then(Value::as_str).filter(|name| !name.is_empty()).map(Name::from);
     report.no_stream = tags.get("nostream").is_some_and(|flag| *flag == true || *flag == "true");
     report
 }

@@ -48,7 +48,12 @@ pub(super) struct Upkeep {
 impl Upkeep {
     /// Creates, drops and advances the slots, and clears stale `xmin` values. A failure with one slot is logged and does not
     /// stop the round.
-    pub(super) async fn run(&mut self, ctx: &Context, server: &Server, plan: &Plan) -> Result<Findings, Error> {
+    pub(super) async fn run(
+        &mut self,
+        ctx: &Context,
+        server: &Server,
+        plan: &Plan,
+    ) -> Result<Findings, Error> {
         // In maintenance mode the existing slots are still advanced and bounded, or they would fill the volume.
         let may_change = !ctx.in_maintenance();
         let mut result = if may_change { create_and_drop(ctx, plan).await } else { Ok(()) };
@@ -62,8 +67,10 @@ impl Upkeep {
             }
             Server::Standby { leader, streaming } => {
                 let on_leader = self.read_leader(ctx, leader.as_ref(), *streaming).await;
-                let has_given_up = self.unreadable_since.is_some_and(|since| now().since(since) >= UNREADABLE_MAX);
-                let positions = on_leader.as_ref().map(physical_positions).or(has_given_up.then(BTreeMap::new));
+                let has_given_up =
+                    self.unreadable_since.is_some_and(|since| now().since(since) >= UNREADABLE_MAX);
+                let positions =
+                    on_leader.as_ref().map(physical_positions).or(has_given_up.then(BTreeMap::new));
                 (positions, on_leader.filter(|_| *streaming))
             }
         };
@@ -76,7 +83,13 @@ impl Upkeep {
         Ok(Findings { wal: volume(&report), local, on_leader })
     }
 
-    async fn clear_xmins(&mut self, ctx: &Context, server: &Server, plan: &Plan, report: &SlotReport) -> Result<(), Error> {
+    async fn clear_xmins(
+        &mut self,
+        ctx: &Context,
+        server: &Server,
+        plan: &Plan,
+        report: &SlotReport,
+    ) -> Result<(), Error> {
         let is_standby = matches!(server, Server::Standby { .. });
         let (mut before, mut result) = (std::mem::take(&mut self.idle_since), Ok(()));
         for slot in report.slots.iter().filter(|slot| slot.has_xmin && !slot.active) {
@@ -84,8 +97,10 @@ impl Upkeep {
             self.idle_since.insert(slot.name.clone(), since.unwrap_or_else(now));
             let is_stale = is_standby || since.is_some_and(|since| now().since(since) >= XMIN_GRACE);
             if is_advanced(slot, server, plan) && is_stale {
-                result = result.and(ctx.postgres.clear_slot_xmin(&slot.name, report.end, probe_deadline()).await);
-            } else if is_standby && since.is_none() && !ctx.settings().slots.logical.contains_key(&slot.name) {
+                result =
+                    result.and(ctx.postgres.clear_slot_xmin(&slot.name, report.end, probe_deadline()).await);
+            } else if is_standby && since.is_none() && !ctx.settings().slots.logical.contains_key(&slot.name)
+            {
                 tracing::warn!(
                     slot = slot.name,
                     "an idle slot on this standby retains WAL and, with hot_standby_feedback, holds back VACUUM on the \
@@ -96,7 +111,12 @@ impl Upkeep {
         result
     }
 
-    async fn read_leader(&mut self, ctx: &Context, leader: Option<&Upstream>, streaming: bool) -> Option<SlotList> {
+    async fn read_leader(
+        &mut self,
+        ctx: &Context,
+        leader: Option<&Upstream>,
+        streaming: bool,
+    ) -> Option<SlotList> {
         let since = self.unreadable_since.take();
         if let Some(leader) = leader {
             match ctx.postgres.list_slots_on(leader, deadline(SOURCE_TIMEOUT)).await {
@@ -133,7 +153,8 @@ fn is_advanced(slot: &SlotState, server: &Server, plan: &Plan) -> bool {
 async fn create_and_drop(ctx: &Context, plan: &Plan) -> Result<(), Error> {
     let (postgres, settings) = (&ctx.postgres, ctx.settings());
     let existing = postgres.list_slots(probe_deadline()).await?;
-    let (mut wanted, managed, mut misplaced) = (plan.create.clone(), postgres.managed_slots()?, BTreeSet::new());
+    let (mut wanted, managed, mut misplaced) =
+        (plan.create.clone(), postgres.managed_slots()?, BTreeSet::new());
     for slot in existing.slots.iter().filter(|slot| slot.plugin.is_none()) {
         let is_ignored = as_idle(slot).is_ignored(&settings.slots.ignored);
         if plan.keep.contains(&slot.name) || is_ignored && managed.contains(&slot.name) {
@@ -147,7 +168,12 @@ async fn create_and_drop(ctx: &Context, plan: &Plan) -> Result<(), Error> {
 }
 
 /// On a streaming standby, drops the slots that neither the agent nor `ignore_slots` accounts for.
-async fn drop_unknown(ctx: &Context, plan: &Plan, local: &SlotList, on_leader: &SlotList) -> Result<(), Error> {
+async fn drop_unknown(
+    ctx: &Context,
+    plan: &Plan,
+    local: &SlotList,
+    on_leader: &SlotList,
+) -> Result<(), Error> {
     let (settings, managed) = (ctx.settings(), ctx.postgres.managed_slots()?);
     let synchronizes = local.has_sync_worker || !plan.logical.is_empty() && !plan.cascaded;
     for slot in local.slots.iter().filter(|slot| !slot.active && !slot.synced) {
@@ -155,8 +181,12 @@ async fn drop_unknown(ctx: &Context, plan: &Plan, local: &SlotList, on_leader: &
         let is_known = [&managed, &plan.members, &plan.permanent].iter().any(|names| names.contains(name))
             || settings.slots.logical.contains_key(name)
             || name.starts_with("primacy_");
-        let has_original = on_leader.get(name).is_some_and(|original| original.failover && !original.invalidated);
-        let idle = IdleSlot { blocks_synchronization: synchronizes && slot.failover && has_original, ..as_idle(slot) };
+        let has_original =
+            on_leader.get(name).is_some_and(|original| original.failover && !original.invalidated);
+        let idle = IdleSlot {
+            blocks_synchronization: synchronizes && slot.failover && has_original,
+            ..as_idle(slot)
+        };
         if !is_known && idle.must_drop(&settings.slots.ignored) {
             let reason = match idle.blocks_synchronization {
                 true => "PostgreSQL can synchronize the leader's slot of that name",
@@ -175,8 +205,13 @@ fn physical_positions(list: &SlotList) -> BTreeMap<String, u64> {
 }
 
 /// The positions of the members that stream without using their slot on this leader, by slot name.
-async fn member_positions(ctx: &Context, plan: &Plan, followers: &BTreeMap<Name, Lsn>) -> BTreeMap<String, u64> {
-    let mut positions: BTreeMap<_, _> = followers.iter().map(|(name, lsn)| (slot_name(name.as_str()), lsn.0)).collect();
+async fn member_positions(
+    ctx: &Context,
+    plan: &Plan,
+    followers: &BTreeMap<Name, Lsn>,
+) -> BTreeMap<String, u64> {
+    let mut positions: BTreeMap<_, _> =
+        followers.iter().map(|(name, lsn)| (slot_name(name.as_str()), lsn.0)).collect();
     for (member, upstream) in plan.cascades.iter().filter(|(member, _)| !followers.contains_key(*member)) {
         // The slot on the upstream is more recent than the member key, and can be read while etcd is down.
         let slots = match ctx.upstream(upstream) {
@@ -199,13 +234,15 @@ async fn advance(
     report: &SlotReport,
     positions: Option<&BTreeMap<String, u64>>,
 ) -> Result<(), Error> {
-    let (postgres, wal, is_standby) = (&ctx.postgres, volume(report), matches!(server, Server::Standby { .. }));
+    let (postgres, wal, is_standby) =
+        (&ctx.postgres, volume(report), matches!(server, Server::Standby { .. }));
     let (mut result, mut released) = (Ok(()), false);
     for slot in report.slots.iter().filter(|slot| is_advanced(slot, server, plan)) {
         let target = positions.filter(|_| !slot.active).and_then(|positions| {
             let position = positions.get(&slot.name).copied();
             // The leader has no slot for itself, so its slot here retains the WAL that a rewind needs.
-            let stays_at_redo = slot.name == plan.leader || position.is_none() && plan.members.contains(&slot.name);
+            let stays_at_redo =
+                slot.name == plan.leader || position.is_none() && plan.members.contains(&slot.name);
             if is_standby && stays_at_redo { Some(wal.standby_target(position.map(Lsn)).0) } else { position }
         });
         let restart = target.unwrap_or(0).max(slot.restart_lsn);
@@ -236,8 +273,9 @@ fn publish(ctx: &Context, plan: &Plan, local: &SlotList, end: u64) {
         plan.create.contains(name) || plan.keep.contains(name) || plan.logical.contains_key(name)
     };
     let listed = local.slots.iter().filter(|slot| is_listed(&slot.name));
-    let mut positions: BTreeMap<_, _> =
-        listed.filter_map(|slot| Some((slot.name.clone(), slot.confirmed_lsn.or(slot.restart_lsn)?))).collect();
+    let mut positions: BTreeMap<_, _> = listed
+        .filter_map(|slot| Some((slot.name.clone(), slot.confirmed_lsn.or(slot.restart_lsn)?)))
+        .collect();
     if !settings.slots.no_member_slots {
         positions.insert(slot_name(settings.name.as_str()), end);
     }

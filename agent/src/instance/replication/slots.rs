@@ -62,7 +62,8 @@ struct Worker {
 impl Rounds {
     /// Whether the last round has finished, and either the inputs have changed or the interval has passed.
     fn is_due(&self, inputs: &(Plan, bool)) -> bool {
-        let interval = self.worker.try_lock().ok().and_then(|worker| worker.interval).unwrap_or(DEFAULT_INTERVAL);
+        let interval =
+            self.worker.try_lock().ok().and_then(|worker| worker.interval).unwrap_or(DEFAULT_INTERVAL);
         let has_permanent = !inputs.0.permanent.is_empty() || !inputs.0.logical.is_empty();
         let interval = if has_permanent { interval.min(PERMANENT_INTERVAL) } else { interval };
         self.task.as_ref().is_none_or(JoinHandle::is_finished)
@@ -149,7 +150,8 @@ impl SlotManager {
             _ => wanted.consumers_wait_for = BTreeSet::new(),
         }
         // After a timeout, the next call completes the change.
-        if let Ok(Err(error)) = timeout_at(deadline(BRIEF_TIMEOUT), postgres.set_slot_settings(&wanted)).await {
+        if let Ok(Err(error)) = timeout_at(deadline(BRIEF_TIMEOUT), postgres.set_slot_settings(&wanted)).await
+        {
             tracing::debug!(%error, "could not apply the settings for replication slots; retrying");
         }
         changes_stream
@@ -195,7 +197,9 @@ impl SlotManager {
             Instance::Primary { followers, .. } if is_primary => Some(Server::Leader(followers.clone())),
             // The server was promoted after the last probe.
             _ if is_primary => Some(Server::Leader(BTreeMap::new())),
-            Instance::Standby { ready: true, .. } if leads() == Some(true) => Some(Server::Leader(BTreeMap::new())),
+            Instance::Standby { ready: true, .. } if leads() == Some(true) => {
+                Some(Server::Leader(BTreeMap::new()))
+            }
             Instance::Standby { ready: true, streaming, source, .. } => {
                 let leader = source.as_ref().and_then(|(name, _)| self.ctx.upstream(name).ok());
                 Some(Server::Standby { leader, streaming: *streaming })

@@ -1,10 +1,10 @@
 //! Starts the tasks through which a member takes part in its cluster.
 
 use super::client::{EtcdClient, timeout_limit};
-use super::latency;
 use super::lease::SharedLease;
 use super::publisher::Publisher;
 use super::record_store::EtcdStore;
+use super::{latency, status_key};
 use crate::config::Settings;
 use crate::config::live::LiveSettings;
 use crate::store::directory::{Directory, Member};
@@ -30,6 +30,7 @@ impl EtcdClient {
         let lease = SharedLease::default();
         let (published, receiver) = watch::channel(Published { member, ..Published::default() });
         let publisher = Publisher::new(self.clone(), settings.clone(), directory.clone(), lease.clone());
+        tokio::spawn(status_key::run(self.clone(), directory.clone(), receiver.clone()));
         let publisher = tokio::spawn(publisher.run(receiver));
         self.etcd.limit_timeout(timeout_limit(&settings.get().core));
         tokio::spawn(follow_timeout_limit(self.clone(), settings.subscribe()));

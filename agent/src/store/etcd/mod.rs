@@ -12,6 +12,7 @@ mod parity;
 mod publisher;
 mod record_store;
 pub(super) mod roster;
+mod status_key;
 #[cfg(test)]
 pub mod testing;
 #[cfg(test)]

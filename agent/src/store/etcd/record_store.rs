@@ -183,10 +183,8 @@ impl EtcdStore {
                 });
                 if due || txn.put.len() > 1 {
                     self.status.set(Some((heartbeat.end, Instant::now())));
-                    puts.push(Op::put(
-                        self.paths.patroni("status"),
-                        json!({"optime": heartbeat.end}).to_string(),
-                    ));
+                    let status = self.directory.lock().slots.borrow().to_value(heartbeat.end);
+                    puts.push(Op::put(self.paths.patroni("status"), status.to_string()));
                 }
             }
             Record::Rule(quorum) => {

@@ -208,7 +208,8 @@ mod tests {
     #[test]
     fn lost_slot_is_not_created_again() {
         let wanted = Decoding::default();
-        let steps = [Past::Unrecorded, Past::Recorded, Past::SeenHere].map(|it| on_primary(&wanted, None, it));
+        let steps =
+            [Past::Unrecorded, Past::Recorded, Past::SeenHere].map(|it| on_primary(&wanted, None, it));
         assert_eq!(steps, [PrimaryStep::Create, PrimaryStep::ReportLost, PrimaryStep::Recreate]);
         let invalidated = LogicalSlot { invalidated: true, ..slot(1, 2, 3) };
         assert_eq!(on_primary(&wanted, Some(&invalidated), Past::SeenHere), PrimaryStep::ReportInvalidated);
@@ -218,7 +219,8 @@ mod tests {
 
     #[test]
     fn copy_trails_the_original_and_the_replay() {
-        let step = |copy: Option<&LogicalSlot>, replayed| on_standby(&slot(40, 50, 7), copy, Lsn(replayed), false);
+        let step =
+            |copy: Option<&LogicalSlot>, replayed| on_standby(&slot(40, 50, 7), copy, Lsn(replayed), false);
         assert_eq!([step(None, 39), step(None, 40)], [CopyStep::Keep, CopyStep::Copy]);
         let copy = slot(10, 20, 5);
         assert_eq!(step(Some(&copy), 30), CopyStep::Advance(Lsn(30)));

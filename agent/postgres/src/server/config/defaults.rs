@@ -1,6 +1,7 @@
 //! The parameters that the agent supplies. Any setting by the user overrides the tuning defaults. Only the
 //! parameters that replication requires override the user's base configuration file.
 
+use crate::datadir::slot_file::has_logical_slot;
 use crate::datadir::volume::is_mount_point;
 use crate::names::BASE_CONF;
 use crate::server::config::parser::parameters_in;
@@ -49,6 +50,10 @@ impl Settings {
         let mut required = BTreeMap::from(REQUIRED.map(|(name, value)| (name, value.to_owned())));
         if base.get("wal_level").is_some_and(|level| level.eq_ignore_ascii_case("minimal")) {
             required.insert("wal_level", "replica".to_owned());
+        }
+        // PostgreSQL refuses to start with a logical slot and a lower level.
+        if has_logical_slot(&self.data_dir) {
+            required.insert("wal_level", "logical".to_owned());
         }
         // PostgreSQL refuses to start if more slots exist on disk than `max_replication_slots` allows.
         let slots = fs::read_dir(self.data_dir.join("pg_replslot")).map_or(0, Iterator::count);

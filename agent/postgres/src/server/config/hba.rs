@@ -139,7 +139,11 @@ impl Postgres {
     }
 
     fn render_hba(&self, rules: &Rules) -> Vec<u8> {
-        let tail = self.member_lines("replication", &self.setup().replication) + &self.rewind_lines();
+        let mut databases = "replication".to_owned();
+        if self.state().slots.admit_synchronization {
+            databases += &format!(",{}", quoted(&self.options.database));
+        }
+        let tail = self.member_lines(&databases, &self.setup().replication) + &self.rewind_lines();
         rules.render(&self.hba_head(), &tail)
     }
 

@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::names::{BASE_CONF, BASE_IDENT, PATHS_CONF, SOURCES_CONF, SYNC_CONF};
+use crate::names::{BASE_CONF, BASE_IDENT, PATHS_CONF, SLOTS_CONF, SOURCES_CONF, SYNC_CONF};
 use crate::server::config::parser::assignment;
 use crate::server::config::sources::Sources;
 use crate::server::config::sync_standbys::SYNC_PARAMETERS;
@@ -195,8 +195,10 @@ impl Settings {
         for (name, value) in parameters {
             writeln!(text, "{name} = {}", quoted(value)).expect("writing to a string");
         }
-        let paths = quoted(&self.run_dir.join(PATHS_CONF).to_string_lossy());
-        writeln!(text, "include_if_exists {paths}").expect("writing to a string");
+        for optional in [SLOTS_CONF, PATHS_CONF] {
+            let path = quoted(&self.run_dir.join(optional).to_string_lossy());
+            writeln!(text, "include_if_exists {path}").expect("writing to a string");
+        }
         for generated in [SOURCES_CONF, SYNC_CONF] {
             writeln!(text, "include {}", quoted(&format!("{dir}{generated}"))).expect("writing to a string");
         }

@@ -1,6 +1,9 @@
 //! The file `pg_replslot/NAME/state`, which is `ReplicationSlotOnDisk` in PostgreSQL's source. The fields read here have the
 //! same offsets in all supported versions.
 
+use std::fs;
+use std::path::Path;
+
 const MAGIC: u32 = 0x0105_1CA1;
 const CHECKSUM_AT: usize = 4;
 /// The checksum covers everything from the version on.
@@ -16,7 +19,7 @@ const FAILOVER_AT: usize = 194;
 
 /// The state of a persistent logical slot, with a valid checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SlotFile(Vec<u8>);
+pub(crate) struct SlotFile(Vec<u8>);
 
 impl SlotFile {
     /// Returns `None` for a damaged file, a physical slot, or a slot that is still being created.
@@ -51,6 +54,12 @@ impl SlotFile {
     fn word(&self, at: usize) -> u32 {
         u32::from_ne_bytes(std::array::from_fn(|index| self.0[at + index]))
     }
+}
+
+/// Whether the data directory has a logical slot.
+pub(crate) fn has_logical_slot(data_dir: &Path) -> bool {
+    let mut slots = fs::read_dir(data_dir.join("pg_replslot")).into_iter().flatten().flatten();
+    slots.any(|slot| fs::read(slot.path().join("state")).ok().and_then(SlotFile::parse).is_some())
 }
 
 fn crc32c(bytes: &[u8]) -> u32 {
