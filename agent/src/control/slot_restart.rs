@@ -38,11 +38,10 @@ pub async fn run(me: Name, status: StatusHandle, directory: Directory) {
     }
 }
 
-/// Whether no election is in sight. Without etcd, the other standbys would not learn of the restart.
+/// Whether no election is in sight.
 fn may_restart(node: &Node) -> bool {
     matches!(node.instance(), Instance::Standby { streaming: true, .. })
         && node.is_leader_current(now())
-        && node.granted_until() <= now()
         && !node.is_paused()
 }
 
