@@ -1,6 +1,6 @@
 //! Works out which slots this member must have, from the configuration and the members' tags.
 
-use crate::config::Settings;
+use crate::config::{Settings, tags};
 use crate::host::clock::now;
 use crate::instance::context::Context;
 use crate::store::directory::Contents;
@@ -11,7 +11,6 @@ use primacy_core::policy::slots::placement::Placement;
 use primacy_core::policy::topology::{Report, Topology, Upstream};
 use primacy_core::store::View;
 use primacy_postgres::slot_name;
-use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The slots of this member, by slot name.
@@ -57,7 +56,7 @@ impl Plan {
             members: entitled.known.iter().map(slot).collect(),
             leader: slot(&placement.leader),
             path: placement.path(me).iter().map(slot).collect(),
-            cascaded: report(&settings.tags).replicate_from.is_some(),
+            cascaded: settings.tags.get("replicatefrom").and_then(tags::member_name).is_some(),
             feedback: !slots.logical.is_empty() && placement.needs_feedback(me, present.iter()),
             ..Plan::default()
         };
@@ -91,28 +90,19 @@ impl Plan {
 }
 
 fn placement(settings: &Settings, view: &View, contents: &Contents) -> Placement {
-    let (me, no_tags) = (&settings.name, Map::new());
-    let tags = contents.last_seen.iter().map(|(name, key)| {
-        (Name::from(name.as_str()), key.more.get("tags").and_then(Value::as_object).unwrap_or(&no_tags))
-    });
-    let reports = tags.chain([(me.clone(), &settings.tags)]).map(|(name, tags)| (name, report(tags)));
+    let me = &settings.name;
+    let reports: BTreeMap<Name, Report> =
+        contents.last_seen.iter().map(|(name, key)| (name.as_str().into(), key.as_report())).collect();
     let leader = view.reign.as_ref().map_or_else(|| Name::from(""), |lease| lease.holder.clone());
     // This member's own record also has priority 0 while its disk is full, which must not cost it its slots.
     let others = view.members.values().filter(|member| member.name != *me && member.priority == 0);
     let no_failover =
         others.map(|member| member.name.clone()).chain((settings.core.priority == 0).then(|| me.clone()));
     Placement {
-        topology: Topology::new(leader.clone(), view.epoch(), reports.collect()),
+        delayed: reports.iter().filter(|(_, report)| report.delayed).map(|(name, _)| name.clone()).collect(),
+        topology: Topology::new(leader.clone(), view.epoch(), reports),
         leader,
         no_failover: no_failover.collect(),
         standby_cluster: settings.options().standby_cluster,
     }
-}
-
-fn report(tags: &Map<String, Value>) -> Report {
-    let mut report = Report::default();
-    report.replicate_from =
-        tags.get("replicatefrom").and_then(Value::as_str).filter(|name| !name.is_empty()).map(Name::from);
-    report.no_stream = tags.get("nostream").is_some_and(|flag| *flag == true || *flag == "true");
-    report
 }

@@ -63,7 +63,7 @@ impl Upkeep {
         let (positions, on_leader) = match server {
             Server::Leader(followers) => {
                 publish(ctx, plan, &local, report.end);
-                (Some(member_positions(ctx, plan, followers).await), None)
+                (Some(member_positions(ctx, plan, &local, followers).await), None)
             }
             Server::Standby { leader, streaming } => {
                 let on_leader = self.read_leader(ctx, leader.as_ref(), *streaming).await;
@@ -208,11 +208,13 @@ fn physical_positions(list: &SlotList) -> BTreeMap<String, u64> {
 async fn member_positions(
     ctx: &Context,
     plan: &Plan,
+    local: &SlotList,
     followers: &BTreeMap<Name, Lsn>,
 ) -> BTreeMap<String, u64> {
     let mut positions: BTreeMap<_, _> =
         followers.iter().map(|(name, lsn)| (slot_name(name.as_str()), lsn.0)).collect();
-    for (member, upstream) in plan.cascades.iter().filter(|(member, _)| !followers.contains_key(*member)) {
+    let is_idle = |member: &Name| local.get(&slot_name(member.as_str())).is_some_and(|slot| !slot.active);
+    for (member, upstream) in plan.cascades.iter().filter(|(member, _)| is_idle(member)) {
         // The slot on the upstream is more recent than the member key, and can be read while etcd is down.
         let slots = match ctx.upstream(upstream) {
             Ok(address) => ctx.postgres.source_slots(&address, probe_deadline()).await.unwrap_or_default(),

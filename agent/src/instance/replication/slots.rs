@@ -192,7 +192,7 @@ impl SlotManager {
 
     /// The role for slot upkeep; `None` unless the server accepts connections.
     fn server(&self, instance: &Instance, is_primary: bool) -> Option<Server> {
-        let leads = || self.ctx.with_node(|node| node.options().standby_cluster && node.is_leader(now()));
+        let leads = || self.ctx.with_node(|node| node.is_standby_leader(now()));
         match instance {
             Instance::Primary { followers, .. } if is_primary => Some(Server::Leader(followers.clone())),
             // The server was promoted after the last probe.

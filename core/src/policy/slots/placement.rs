@@ -17,6 +17,8 @@ pub struct Placement {
     pub topology: Topology,
     /// The members whose tags exclude them from failover.
     pub no_failover: BTreeSet<Name>,
+    /// The members that delay their replay.
+    pub delayed: BTreeSet<Name>,
     /// The leader is itself in recovery.
     pub standby_cluster: bool,
 }
@@ -38,9 +40,10 @@ impl Placement {
     }
 
     /// Whether `server` has the permanent logical slots. Without a stream to the primary, no hot standby feedback protects
-    /// the catalog rows that a copy needs.
+    /// the catalog rows that a copy needs. The feedback of a delayed standby would hold back `VACUUM` for the whole delay.
     pub fn has_logical_slots(&self, server: &Name) -> bool {
-        !self.standby_cluster && self.has_permanent_slots(server) && !self.topology.depends_on_archive(server)
+        let can_copy = !self.delayed.contains(server) && !self.topology.depends_on_archive(server);
+        !self.standby_cluster && self.has_permanent_slots(server) && (can_copy || *server == self.leader)
     }
 
     /// Whether `server` must send hot standby feedback: for its own logical slots, or for those of one of `members` that
@@ -83,7 +86,16 @@ mod tests {
         let topology = Topology::new("a".into(), Epoch(1), reports.collect());
         let no_failover = ["a", "c", "g"].map(Name::from).into();
         let names = "a b c d e f g x y".split(' ').map(Name::from).collect();
-        (Placement { leader: "a".into(), topology, no_failover, standby_cluster: false }, names)
+        (
+            Placement {
+                leader: "a".into(),
+                topology,
+                no_failover,
+                delayed: BTreeSet::new(),
+                standby_cluster: false,
+            },
+            names,
+        )
     }
 
     fn those(names: &[Name], test: impl Fn(&Name) -> bool) -> alloc::string::String {
@@ -103,6 +115,8 @@ mod tests {
         let (mut placement, names) = cluster();
         assert_eq!(those(&names, |server| placement.has_logical_slots(server)), "abdxy");
         assert_eq!(those(&names, |server| placement.needs_feedback(server, names.iter())), "abcdxy");
+        placement.delayed = ["a", "b"].map(Name::from).into();
+        assert_eq!(those(&names, |server| placement.has_logical_slots(server)), "adxy");
         placement.standby_cluster = true;
         assert_eq!(those(&names, |server| placement.needs_feedback(server, names.iter())), "");
     }
