@@ -103,7 +103,7 @@ impl Member {
     }
 
     /// The member's place in the replication tree.
-    fn as_report(&self) -> Report {
+    pub fn as_report(&self) -> Report {
         let tag = |name: &str| self.more.get("tags").map_or(&Value::Null, |tags| &tags[name]);
         let mut report = Report::default();
         report.replicate_from = tags::member_name(tag("replicatefrom"));
