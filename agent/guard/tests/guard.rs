@@ -1,5 +1,6 @@
 //! Tests the guard as a real process. A copy of the shell named `postgres` stands in for PostgreSQL.
 
+mod margin;
 mod upgrade;
 
 use primacy_guard::kill::Instance;

@@ -6,18 +6,25 @@ use super::failure::Failure;
 use super::terminal::{cell, print, tsv, yaml};
 use crate::instance::losses::LossReport;
 use crate::patroni;
+use crate::status::elections;
 use crate::store::snapshot::Snapshot;
 use comfy_table::{Table, presets};
+use primacy_core::Lsn;
 use serde_json::{Value, json};
 
 const CHANGES: [&str; 5] = ["TL", "LSN", "Reason", "Timestamp", "New Leader"];
+
+const SWITCHES: [&str; 5] = ["TL", "LSN", "Cause", "Timestamp", "New Leader"];
+
+/// The index of the cause, which is appended to an entry of Patroni's history.
+const CAUSE: usize = CHANGES.len();
 
 const LOSSES: [&str; 3] = ["Member", "Detected at", "Details"];
 
 pub async fn history(shown: &FormatArgs) -> Result<(), Failure> {
     let settings = settings(&shown.cluster)?;
     let snapshot = read_cluster(&settings).await?;
-    let (changes, losses) = (patroni::history(&snapshot.view, &snapshot.contents), losses(&snapshot));
+    let (changes, losses) = (changes(&snapshot), losses(&snapshot));
     let text = match shown.output {
         Output::Pretty => tables(&changes, &losses),
         Output::Json => document(&changes, &losses).to_string(),
@@ -26,6 +33,19 @@ pub async fn history(shown: &FormatArgs) -> Result<(), Failure> {
         Output::Tsv => tsv(&CHANGES, changes.iter().map(cells)),
     };
     print(text.trim_end_matches('\n'))
+}
+
+/// The entries of Patroni's history, each followed by its cause, or by null if none was recorded.
+fn changes(snapshot: &Snapshot) -> Vec<Value> {
+    let with_cause = |change: &Value| -> Value {
+        let began = snapshot.view.epochs.values().find(|record| {
+            let fork = record.fork.map(|fork| json!([fork.epoch, fork.lsn, record.holder]));
+            fork == Some(json!([change[0], change[1], change[4]]))
+        });
+        let cause = began.and_then(|record| elections::cause(&snapshot.contents.notes, record.epoch));
+        (0..CAUSE).map(|at| change[at].clone()).chain([json!(cause)]).collect()
+    };
+    patroni::history(&snapshot.view, &snapshot.contents).iter().map(with_cause).collect()
 }
 
 /// The members' loss reports, oldest first. Invalid ones are omitted.
@@ -40,7 +60,12 @@ fn losses(snapshot: &Snapshot) -> Vec<LossReport> {
 /// The JSON and YAML output. Timeline switches use patronictl's column names.
 fn document(changes: &[Value], losses: &[LossReport]) -> Value {
     let named = |change: &Value| -> Value {
-        CHANGES.iter().enumerate().map(|(at, name)| ((*name).to_owned(), change[at].clone())).collect()
+        CHANGES
+            .iter()
+            .chain(&["Cause"])
+            .enumerate()
+            .map(|(at, name)| ((*name).to_owned(), change[at].clone()))
+            .collect()
     };
     json!({"history": changes.iter().map(named).collect::<Vec<_>>(), "losses": losses})
 }
@@ -55,9 +80,11 @@ fn tables(changes: &[Value], losses: &[LossReport]) -> String {
         table.load_style(presets::ASCII_FULL_CONDENSED).set_header(header);
         table
     };
-    let mut switches = table(&CHANGES);
+    let mut switches = table(&SWITCHES);
     for change in changes {
-        switches.add_row(cells(change));
+        let lsn = change[1].as_u64().map_or_else(|| cell(&change[1]), |lsn| Lsn(lsn).to_string());
+        let cause = change[CAUSE].as_str().unwrap_or("unknown").to_owned();
+        switches.add_row([cell(&change[0]), lsn, cause, cell(&change[3]), cell(&change[4])]);
     }
     if losses.is_empty() {
         return format!(
@@ -90,9 +117,9 @@ mod tests {
         let history = vec![json!([1, 83_886_176, "why", "then", "b"])];
         let contents = Contents { notes: notes.into(), history, ..Contents::default() };
         let snapshot = Snapshot { contents, ..Snapshot::default() };
-        let (changes, losses) = (patroni::history(&snapshot.view, &snapshot.contents), losses(&snapshot));
+        let (changes, losses) = (changes(&snapshot), losses(&snapshot));
         let drawn = tables(&changes, &losses);
-        assert!(drawn.contains("| 1  | 83886176 | why    | then      | b          |"), "{drawn}");
+        assert!(drawn.contains("| 1  | 0/5000060 | unknown | then      | b          |"), "{drawn}");
         assert!(
             drawn.contains("12 transactions in 34 kB of WAL from 0/5000060 to 0/5008A10 on timeline 1"),
             "{drawn}"

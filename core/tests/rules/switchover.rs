@@ -174,12 +174,12 @@ fn target_among(followers: &[(&str, u64)], to: Option<&str>) -> Result<String, R
 }
 
 #[test]
-fn target_rank_is_flush_lsn_then_priority_then_name() {
+fn target_rank_is_priority_then_flush_lsn_then_name() {
     assert_eq!(target_among(&[("b", 199), ("c", 200)], None), Ok("c".into()));
     assert_eq!(target_among(&[("b", 200), ("c", 200)], None), Ok("b".into()));
-    let mut a = Host::primary_of(&[("b", 200), ("c", 200)]);
+    let mut a = Host::primary_of(&[("b", 200), ("c", 199)]);
     a.write_watched([Record::Member(member("c", 2))]);
-    assert_eq!(target(&mut a, None), Ok("c".into()));
+    assert_eq!(target(&mut a, None), Ok("c".into()), "the shutdown sends c the rest of the WAL");
 }
 
 #[test]

@@ -1,0 +1,63 @@
+//! I37: `failover_priority` orders a clean handover, and `retry_timeout` limits how long an isolated primary accepts writes.
+
+use crate::plan::HOSTS;
+use crate::world::World;
+use crate::world::event::HostId;
+use primacy_core::event::Eligibility;
+use primacy_core::{Event, Node, Role, Span, Time};
+
+/// The allowance for late timers and a slow clock.
+const GRACE: Span = Span::secs(2);
+
+/// Describes the violation if `event` is a claim that leaves a standby of higher priority no time to take over a released lease.
+pub(crate) fn check_handover(world: &World, host: HostId, event: &Event) -> Option<String> {
+    let Event::Stands { right: Eligibility::HandedOver, .. } = event else { return None };
+    let node = world.hosts[usize::from(host)].node()?;
+    let (view, config) = (node.view(), node.config());
+    let lease = view
+        .reign
+        .as_ref()
+        .filter(|_| view.reign == world.store.view.reign && view.beat == world.store.view.beat)?;
+    let waited = Span(world.now.saturating_sub(world.record.beaten));
+    if lease.released.as_ref()?.to.as_ref() == Some(&config.me) || waited.times(2) >= config.handover_patience
+    {
+        return None;
+    }
+    let quorum = &view.rule.as_ref()?.quorum;
+    let mut others = view.members.values().filter(|member| member.name != config.me);
+    let better =
+        others.find(|member| member.priority > config.priority && quorum.lists(&member.name, member.copy))?;
+    Some(format!(
+        "{} claims the lease {waited} after its release, although {} has a higher priority",
+        config.me, better.name
+    ))
+}
+
+/// For each host, its lease deadline and the last true time at which it had no reason to give up failsafe mode.
+#[derive(Clone, Default)]
+pub(crate) struct Isolation([(Option<Time>, u64); HOSTS as usize]);
+
+impl Isolation {
+    /// Describes the violation if a leader in failsafe mode has stayed primary for too long without any renewal of its lease.
+    pub(crate) fn advance(&mut self, world: &World) -> Option<String> {
+        world.hosts.iter().zip(&mut self.0).find_map(|(machine, (deadline, since))| {
+            let limited = |node: &&Node| node.options().retry_timeout.is_some() && node.is_in_failsafe();
+            let node = machine.running().filter(|node| machine.listens() && limited(node));
+            let current = node.and_then(Node::lease_deadline);
+            if std::mem::replace(deadline, current) != current {
+                *since = world.now;
+            }
+            let node = node.filter(|node| matches!(node.role(), Role::Primary(_)))?;
+            let (config, timeout) = (node.config(), node.options().retry_timeout?);
+            // A leader knows that the store is unreachable only once a heartbeat has timed out.
+            let limit = timeout.times(2).max(config.beat_every + config.store_patience) + GRACE;
+            let isolated = Span(world.now.saturating_sub(world.record.beaten.max(*since)));
+            (isolated > limit).then(|| {
+                format!(
+                    "{} is primary {isolated} after its last grant, with a retry_timeout of {timeout}",
+                    config.me
+                )
+            })
+        })
+    }
+}
