@@ -104,6 +104,8 @@ pub(crate) struct Reconfiguration {
     max_standbys: usize,
     /// The remaining edits of configuration files with their true times in microseconds, latest first.
     edits: Vec<(u64, HostId, Change)>,
+    /// The `retry_timeout` of all agents.
+    pub(crate) retry_timeout: Option<Span>,
     /// For each host, whether its file has changed since its agent last read it.
     pub(crate) unread: [bool; HOSTS as usize],
     /// For each host, the latest lease deadline that rested on failsafe grants instead of the store.
@@ -122,6 +124,7 @@ impl Reconfiguration {
             rng: Rng::new(seed.rotate_left(48)),
             max_standbys: if knobs.strict { 1 } else { 2 },
             edits: Vec::new(),
+            retry_timeout: Rng::new(seed.rotate_left(52)).permille(500).then_some(Span::secs(1)),
             unread: Default::default(),
             failsafe_deadline: Default::default(),
         };

@@ -9,6 +9,7 @@ use crate::peer::client::PeerClient;
 use crate::peer::failsafe::FailsafeClient;
 use crate::peer::leader_probe;
 use crate::peer::successor::SuccessorFinder;
+use crate::status::elections::Elections;
 use crate::status::{Commands, StatusHandle};
 use crate::store::Published;
 use crate::store::directory::Directory;
@@ -52,6 +53,7 @@ pub(super) struct AgentIo {
     journal: Option<Journal>,
     published: watch::Sender<Published>,
     callbacks: Callbacks,
+    elections: Elections,
     /// Limits the log lines of operations that are retried until they succeed.
     failure_log: LogRateLimiter,
     /// Limits the log lines about failsafe mode, which a slow etcd can trigger at every heartbeat.
@@ -101,6 +103,7 @@ impl AgentIo {
             current_change: Cell::new(None),
             journal,
             published,
+            elections: Elections::default(),
             failure_log: LogRateLimiter::default(),
             failsafe_log: LogRateLimiter::default(),
             failsafe_logged: Cell::new(false),
@@ -217,6 +220,7 @@ impl ExternalIo for AgentIo {
                  primary reports them when it rejoins"
             );
         }
+        self.elections.observe(event, &self.status);
         self.status.events.emit_core(event);
         if let Some(journal) = &self.journal {
             journal.event(now, event);

@@ -2,6 +2,7 @@
 //! channels for commands and reload requests.
 
 pub mod archive;
+pub mod elections;
 pub mod etcd;
 pub mod events;
 pub mod progress;

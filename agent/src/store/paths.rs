@@ -27,7 +27,7 @@ pub enum Meaning {
     Dynamic,
     /// Patroni's `failover`: a scheduled switchover.
     ScheduledSwitchover,
-    /// A member's report to operators (data loss, volume state), named by its key below `primacy/`.
+    /// A member's report to operators (elections, data loss, volume state), named by its key below `primacy/`.
     Note(String),
     /// A key that Primacy does not use.
     Other,
@@ -77,7 +77,9 @@ impl Paths {
             Some(("epochs", epoch)) => epoch.parse().ok().map(|epoch| Key::Epoch(Epoch(epoch))),
             Some(("pledge", name)) => Some(Key::Pledge(Name::from(name))),
             Some(("members", name)) => Some(Key::Member(Name::from(name))),
-            Some(("bootstrap" | "losses" | "volumes", _)) => return Meaning::Note(relative.to_owned()),
+            Some(("bootstrap" | "elections" | "losses" | "volumes", _)) => {
+                return Meaning::Note(relative.to_owned());
+            }
             Some(_) => None,
         };
         record.map_or(Meaning::Other, Meaning::Record)

@@ -1,11 +1,13 @@
 //! The list of all worlds.
 
 use super::goals::{
-    ELECTED, FAILSAFE_EXTENDED, FENCED, FIRST, JOINED, KEY_GONE, LEFT_RUNNING, MISSED, QUARANTINED, REFENCED,
-    REJOINED, REPLACED_EARLY, RESTARTED, REWOUND, SECOND, SHUT_DOWN, SWITCHED_OVER, SYNC_COMMIT, TAKEOVER,
-    THIRD, TOO_SHORT, TORN, TTL_CHANGED, UNFENCED, WRITABLE,
+    DEMOTED_EARLY, ELECTED, FAILSAFE_EXTENDED, FENCED, FIRST, JOINED, KEY_GONE, LEFT_RUNNING, MISSED,
+    QUARANTINED, REFENCED, REJOINED, REPLACED_EARLY, RESTARTED, REWOUND, SECOND, SHUT_DOWN, SWITCHED_OVER,
+    SYNC_COMMIT, TAKEOVER, THIRD, TOO_SHORT, TORN, TTL_CHANGED, UNFENCED, WRITABLE,
 };
-use super::initial::{cloned, diverged, healthy, isolated_from_store, with_doubled_ttl};
+use super::initial::{
+    cloned, diverged, healthy, isolated_from_store, isolated_with_retry_timeout, with_doubled_ttl,
+};
 use super::spec::{NAMES, WorldSpec};
 use primacy_core::{MachineId, Span};
 use primacy_sim::world::enumerate::{ANY, Bounds};
@@ -269,6 +271,41 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[ELECTED, FAILSAFE_EXTENDED],
+        ..DEFAULT
+    },
+    WorldSpec {
+        name: "failsafe-retry-timeout",
+        question: "can a leader in failsafe mode safely drop its lease before the lease ends?",
+        limits: "two hosts, the first isolated from the store for any length of time, exact clocks, no crashes; only stops take \
+             time; stops at the first failover",
+        configure: |config| config.failsafe = true,
+        prepare: isolated_with_retry_timeout,
+        bounds: || Bounds {
+            epoch_max: 1,
+            prompt: true,
+            troubles: Some(0),
+            slow_stops: true,
+            ..Bounds::default()
+        },
+        goals: &[ELECTED, FAILSAFE_EXTENDED, DEMOTED_EARLY],
+        ..DEFAULT
+    },
+    WorldSpec {
+        name: "handover-priority",
+        question: "does a standby that waits for a higher priority still take over if that member has failed?",
+        limits: "three hosts, one shutdown, one power loss or stalled request, exact clocks; operations take no time; stops at the \
+             first failover",
+        hosts: 3,
+        configure: |config| config.priority += u32::from(config.me.as_str() == NAMES[2]),
+        bounds: || Bounds {
+            epoch_max: 1,
+            shutdowns: 1,
+            prompt: true,
+            troubles: Some(1),
+            host_dies: ANY,
+            ..Bounds::default()
+        },
+        goals: &[SHUT_DOWN, ELECTED],
         ..DEFAULT
     },
     WorldSpec {

@@ -35,6 +35,13 @@ pub(super) const FENCED: Goal = Goal {
     },
 };
 
+pub(super) const DEMOTED_EARLY: Goal = Goal {
+    name: "a leader demotes itself before its kill deadline",
+    is_reached: |step| {
+        step.output.told.iter().any(|(_, emitted)| matches!(emitted, NodeEvent::LeaseEnds { .. }))
+    },
+};
+
 pub(super) const UNFENCED: Goal = Goal {
     name: "a primary's kill deadline is lifted",
     is_reached: |step| step.output.told.iter().any(|(_, emitted)| matches!(emitted, NodeEvent::LetGoOfFence)),

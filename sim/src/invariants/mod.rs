@@ -25,10 +25,12 @@
 //! | I21 to I26, I28, I29 | `policies` | The core's pure policies keep their own guarantees. |
 //! | I27 | `reconfiguration` | A new configuration applies in place, changes no role and shortens no held lease. |
 //! | I32 | `policies` | A data directory is deleted for a clone only with consent. |
+//! | I37 | `failover_settings` | A clean handover follows the priorities, and `retry_timeout` ends failsafe mode. |
 
 pub mod data_dir_integrity;
 pub mod data_preservation;
 pub mod epoch_owner;
+pub(crate) mod failover_settings;
 pub mod health_endpoint;
 pub mod hung_primary;
 pub mod loss_bound;

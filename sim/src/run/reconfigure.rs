@@ -25,6 +25,17 @@ impl Run {
             self.deliver_config(host as HostId);
             return true;
         }
+        let timeout = changes.retry_timeout.filter(|_| !self.world.setup.outside);
+        let lacks_timeout = |host: &HostId| {
+            let machine = &self.world.hosts[usize::from(*host)];
+            machine.listens() && machine.running().is_some_and(|node| node.options().retry_timeout != timeout)
+        };
+        if let Some(host) = (0..HOSTS).find(lacks_timeout) {
+            self.apply_external(self.world.now, |world, output| {
+                world.set_retry_timeout(host, timeout, output)
+            });
+            return true;
+        }
         let next_event = self.schedule.next_at().map_or(self.until, |at| at.min(self.until));
         let Some((at, host, change)) = changes.pop_due(next_event) else { return false };
         changes.unread[usize::from(host)] = true;

@@ -3,7 +3,7 @@
 use super::outcome::{Counts, Outcome};
 use super::setup::setup;
 use crate::archive::Archive;
-use crate::invariants::{Violation, needless_failover, progress};
+use crate::invariants::{Violation, failover_settings, needless_failover, progress};
 use crate::plan::{FaultKind, HOSTS, Plan, PlannedFault};
 use crate::reconfiguration::Reconfiguration;
 use crate::recording::Recording;
@@ -45,6 +45,7 @@ pub struct Run {
     /// Whether the cluster was healthy after settling, so that it must now stay quiet.
     pub(super) quiet: bool,
     pub(super) failover_history: needless_failover::History,
+    pub(super) isolation: failover_settings::Isolation,
     /// An empty output buffer, reused across steps to avoid allocations.
     pub(super) output: StepOutput,
     /// For each agent, the number of consecutive probes that the leader did not answer.
@@ -99,6 +100,7 @@ impl Run {
             health_check_at: 0,
             quiet: false,
             failover_history: needless_failover::History::default(),
+            isolation: failover_settings::Isolation::default(),
             output: StepOutput::default(),
             unanswered_probes: [0; HOSTS as usize],
             moves: AHashMap::default(),

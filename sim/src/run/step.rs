@@ -2,7 +2,7 @@
 
 use super::labels::{event_code, event_label, reply_text};
 use super::state::Run;
-use crate::invariants::{Violation, first_violation, quiescence};
+use crate::invariants::{Violation, failover_settings, first_violation, quiescence};
 use crate::plan::{HOSTS, name};
 use crate::recording;
 use crate::world::event::{Event, Fault, HostId, Site};
@@ -104,6 +104,13 @@ impl Run {
     fn process_output(&mut self, mut output: StepOutput) {
         self.record_events(&output);
         self.failover_history.record_health(&self.world);
+        let mut claims = output
+            .told
+            .iter()
+            .filter_map(|(host, event)| failover_settings::check_handover(&self.world, *host, event));
+        if let Some(description) = claims.next().or_else(|| self.isolation.advance(&self.world)) {
+            self.record_violation(Violation { id: "I37", what: format!("failover settings: {description}") });
+        }
         for step in &output.moves {
             *self.moves.entry(*step).or_default() += 1;
         }

@@ -7,7 +7,7 @@ use super::state::World;
 use primacy_core::effect::Reply;
 use primacy_core::instance::{Op, Operation};
 use primacy_core::store::{Request, Response, TxnResult, WatchEvent};
-use primacy_core::{Command, Config, Effect, Input, MachineId, Node, OpId};
+use primacy_core::{Command, Config, Effect, Input, MachineId, Node, OpId, Span};
 use std::sync::Arc;
 
 deprecated_aliases!(agent);
@@ -126,6 +126,15 @@ impl World {
         if self.setup.instant {
             self.settle(output);
         }
+    }
+
+    /// Sets the `retry_timeout` of a running agent, which keeps it until it exits, and lets the agent reload its file.
+    pub fn set_retry_timeout(&mut self, host: HostId, timeout: Option<Span>, output: &mut StepOutput) {
+        let Agent::Up(node) = &mut self.host(host).agent else { return };
+        let mut options = node.options().clone();
+        options.retry_timeout = timeout;
+        **node = node.clone().with_options(options);
+        self.reload_config(host, output);
     }
 
     /// Sets whether the agent starts PostgreSQL with commits blocked, given its number of synchronous standbys.

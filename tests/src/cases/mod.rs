@@ -7,6 +7,7 @@ mod container;
 mod doctor;
 mod election;
 mod etcd;
+mod failover_settings;
 pub mod fence;
 mod formats;
 mod guard;
@@ -43,6 +44,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("container", container::CASES),
     ("doctor", doctor::CASES),
     ("election", election::CASES),
+    ("failover-settings", failover_settings::CASES),
     ("etcd", etcd::CASES),
     ("managed-etcd", managed_etcd::CASES),
     ("managed-etcd-members", managed_etcd_members::CASES),

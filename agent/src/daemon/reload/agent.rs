@@ -328,6 +328,13 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn nofailover_applies_although_it_contradicts_the_priority() {
+        let mut fixture = Fixture::new("contradiction");
+        fixture.reload("", "tags: {failover_priority: 5, nofailover: true}").await.expect("accepted");
+        assert_eq!(fixture.node().priority, 0);
+    }
+
+    #[tokio::test]
     async fn failed_required_watchdog_keeps_the_member_ineligible() {
         let mut fixture = Fixture::new("watchdog");
         fixture.reloader.status.lock().watchdog_failed = true;
