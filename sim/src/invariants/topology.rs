@@ -1,0 +1,71 @@
+//! I35: replication connections form no cycle, whatever the `replicatefrom` tags say. Once all faults are repaired, each
+//! standby streams from the member that its tag names. It is then electable in asynchronous mode, and no commit waits for it.
+
+use crate::world::World;
+use crate::world::event::HostId;
+use primacy_core::Name;
+
+/// Reports standbys that stream from each other.
+pub(super) fn check(world: &World) -> Option<String> {
+    if !world.setup.has_cascade() {
+        return None;
+    }
+    let is_in_cycle = |host: &HostId| returns_to(world, *host, |host| world.streams(host));
+    let host = (0..world.hosts.len() as HostId).find(is_in_cycle)?;
+    Some(format!("{} streams in a cycle of standbys, which receives no WAL", world.setup.name(host)))
+}
+
+/// Whether a chain of upstreams leads from `host` back to it.
+fn returns_to(world: &World, host: HostId, upstream: impl Fn(HostId) -> Option<HostId>) -> bool {
+    std::iter::successors(upstream(host), |host| upstream(*host)).take(world.hosts.len()).any(|it| it == host)
+}
+
+/// The host from which a standby of a healthy cluster streams.
+pub(super) fn expected_upstream(world: &World, host: HostId, primary: HostId) -> HostId {
+    let named = |host| world.setup.replicates_from(host).filter(|_| host != primary);
+    named(host).filter(|_| !returns_to(world, host, named)).unwrap_or(primary)
+}
+
+/// The number of synchronous standbys in a healthy cluster that is configured for `wanted`.
+pub(super) fn expected_sync_standbys(world: &World, primary: HostId, wanted: usize) -> usize {
+    let standbys = (0..world.hosts.len() as HostId).filter(|host| *host != primary);
+    let direct = standbys.filter(|host| expected_upstream(world, *host, primary) == primary).count();
+    if world.setup.has_cascade() { wanted.min(direct) } else { wanted }
+}
+
+/// Checks the role of a cascaded standby in an otherwise healthy cluster.
+pub(super) fn check_cascaded(world: &World, host: HostId, primary: HostId) -> Result<(), String> {
+    let (me, acks): (&Name, _) = (world.setup.name(host), &world.hosts[usize::from(primary)].postgres.acks);
+    let copy = world.hosts[usize::from(host)].saved.copy;
+    let listed = world.store.view.rule.as_ref().is_some_and(|record| record.quorum.lists(me, copy));
+    match acks.needed {
+        _ if expected_upstream(world, host, primary) == primary => Ok(()),
+        0 if !listed => Err(format!("the cascaded standby {me} is not electable (I35)")),
+        1.. if acks.members.contains(me) => Err(format!("commits wait for the cascaded standby {me} (I35)")),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::world::fixtures::with_primary;
+    use crate::world::postgres::Process;
+    use primacy_core::Epoch;
+    use std::sync::Arc;
+
+    #[test]
+    fn detects_a_cycle() {
+        let mut world = with_primary();
+        let data = world.hosts[0].postgres.data.clone();
+        for (host, name, upstream) in [(1, "b<c", 0), (2, "c<b", 1)] {
+            Arc::make_mut(&mut Arc::make_mut(&mut world.setup).configs[usize::from(host)]).me = name.into();
+            world.host(host).postgres.data.clone_from(&data);
+            world.host(host).postgres.process = Process::Recovery(Some((upstream, Epoch(1))));
+        }
+        assert_eq!((check(&world), expected_upstream(&world, 2, 0)), (None, 0));
+        assert_eq!(expected_upstream(&world, 2, 1), 1);
+        world.host(1).postgres.process = Process::Recovery(Some((2, Epoch(1))));
+        assert!(check(&world).is_some());
+    }
+}
