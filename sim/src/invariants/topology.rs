@@ -37,7 +37,8 @@ pub(super) fn expected_sync_standbys(world: &World, primary: HostId, wanted: usi
 pub(super) fn check_cascaded(world: &World, host: HostId, primary: HostId) -> Result<(), String> {
     let (me, acks): (&Name, _) = (world.setup.name(host), &world.hosts[usize::from(primary)].postgres.acks);
     let copy = world.hosts[usize::from(host)].saved.copy;
-    let listed = world.store.view.rule.as_ref().is_some_and(|record| record.quorum.lists(me, copy));
+    let listed =
+        world.store.view.rule.as_ref().is_some_and(|record| record.quorum.members.get(me) == Some(&copy));
     match acks.needed {
         _ if expected_upstream(world, host, primary) == primary => Ok(()),
         0 if !listed => Err(format!("the cascaded standby {me} is not electable (I35)")),

@@ -1,26 +1,27 @@
 //! Runs in which members have `replicatefrom` tags. The plan's ordinary faults then also strike the intermediate member.
 
-use super::setup::setup;
 use super::state::Run;
-use crate::plan::Plan;
 use crate::world::World;
 use primacy_core::Command;
 use std::sync::Arc;
 
 impl Run {
-    /// The additional run with a cascade, for one seed in eight. In a quarter of these runs the tags form a cycle.
-    pub(crate) fn with_cascade(seed: u64, plan: &Plan, with_trace: bool) -> Option<Run> {
+    /// The same run, which has not started yet, with a cascade: for one seed in eight, unless a driver runs the nodes. The
+    /// tags form a cycle in a quarter of these runs, and a chain of all hosts in another quarter.
+    pub(crate) fn with_cascade(&self, seed: u64) -> Option<Run> {
         let names = match seed % 32 {
+            _ if self.world.setup.outside => return None,
             5 => ["a", "b<c", "c<b"],
             13 | 21 => ["a", "b", "c<b"],
             29 => ["a<c", "b", "c<b"],
             _ => return None,
         };
-        let mut setup = setup(plan, false);
+        let mut setup = Arc::clone(&self.world.setup);
         for (config, name) in Arc::make_mut(&mut setup).configs.iter_mut().zip(names) {
             Arc::make_mut(config).me = name.into();
         }
-        Some(Run::in_world(World::new(setup), seed, plan, with_trace))
+        let run = Run::in_world(World::new(setup), seed, &self.plan, self.trace.is_some());
+        Some(Run { film: self.film.clone(), ..run })
     }
 
     /// Completes the member name in a planned command, which has only the host's letter.

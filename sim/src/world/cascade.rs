@@ -30,13 +30,17 @@ impl Setup {
 impl World {
     /// The leader that a standby follows in `epoch` while it is configured to stream from `upstream`.
     pub(super) fn followed_leader(&self, host: HostId, upstream: HostId, epoch: Epoch) -> HostId {
-        let node = self.hosts[usize::from(host)].node().filter(|_| self.setup.replicates_from(host) == Some(upstream));
+        let node = self.hosts[usize::from(host)]
+            .node()
+            .filter(|_| self.setup.replicates_from(host) == Some(upstream));
         node.and_then(|node| self.setup.host(&node.view().epochs.get(&epoch)?.holder)).unwrap_or(upstream)
     }
 
     /// The host from which a standby should stream to follow `leader` in `epoch`.
     pub(super) fn route(&self, host: HostId, leader: HostId, epoch: Epoch) -> HostId {
-        let (Some(named), Some(node)) = (self.setup.replicates_from(host), self.hosts[usize::from(host)].node()) else {
+        let (Some(named), Some(node)) =
+            (self.setup.replicates_from(host), self.hosts[usize::from(host)].node())
+        else {
             return leader;
         };
         let avoided = (!self.can_stream(host, named)).then(|| self.setup.name(named));
@@ -63,7 +67,11 @@ impl World {
     }
 
     /// The followers that the agent of a primary reports, given the standbys that are connected to it.
-    pub(super) fn reported_followers(&self, host: HostId, connected: BTreeMap<Name, Lsn>) -> BTreeMap<Name, Lsn> {
+    pub(super) fn reported_followers(
+        &self,
+        host: HostId,
+        connected: BTreeMap<Name, Lsn>,
+    ) -> BTreeMap<Name, Lsn> {
         let machine = &self.hosts[usize::from(host)];
         let Some(node) = machine.node().filter(|_| self.setup.has_cascade()) else { return connected };
         let commits = Commits::new(node.config(), machine.postgres.acks.needed > 0);

@@ -104,7 +104,8 @@ fn cascaded_standby_is_promoted(cluster: &Cluster) -> Result<()> {
 
 fn wal_missing_on_the_upstream(cluster: &Cluster) -> Result<()> {
     let [_, middle] = cluster.nodes();
-    middle.configure(json!({"postgresql": {"parameters": {"wal_keep_size": 0, "max_slot_wal_keep_size": 0}}}));
+    middle
+        .configure(json!({"postgresql": {"parameters": {"wal_keep_size": 0, "max_slot_wal_keep_size": 0}}}));
     let [primary, middle, last] = start_cascade(cluster, &json!({}))?;
     mark(&last)?;
     let needed = primary.sql("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
@@ -130,7 +131,8 @@ fn cascaded_standby_does_not_acknowledge(cluster: &Cluster) -> Result<()> {
     let [primary, middle, last] = start_cascade(cluster, &json!({}))?;
     let is_awaited = format!("SELECT current_setting('synchronous_standby_names') LIKE '%{}%'", last.name());
     primary.wait_sql(&is_awaited, "f")?;
-    let refusal = primary.rest("POST", "/switchover", json!({"leader": primary.name(), "candidate": last.name()}))?;
+    let refusal =
+        primary.rest("POST", "/switchover", json!({"leader": primary.name(), "candidate": last.name()}))?;
     ensure!(refusal.text.contains("is not streaming from the primary"), "{}", refusal.text);
     // The member takes the place of its upstream, and leaves again when that is back.
     middle.crash()?;
@@ -165,7 +167,7 @@ fn bad_tags_mean_the_leader(cluster: &Cluster) -> Result<()> {
 }
 
 fn nostream_restores_from_the_archive(cluster: &Cluster) -> Result<()> {
-    let archive = cluster.archive(Tool::Copy)?;
+    let archive = cluster.archive(Tool::Cp)?;
     let cleanup = "touch ../cleaned-%r";
     let recovery = json!({"restore_command": archive.restore_command(), "archive_cleanup_command": cleanup,
         "recovery_end_command": "touch ../promoted"});
