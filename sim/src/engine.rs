@@ -20,8 +20,8 @@ pub enum Engine {
 impl Engine {
     /// Runs a plan to its end, or to the first violation.
     ///
-    /// One seed in four is then run a second time, with configuration changes for the running nodes. If only that run
-    /// fails, its outcome is returned.
+    /// One seed in four is then run a second time, with configuration changes for the running nodes, and one in eight
+    /// with cascading standbys. If only such a run fails, its outcome is returned.
     pub fn run(self, seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
         self.run_both(seed, Run::new(seed, plan, self == Engine::Driver, with_trace))
     }
@@ -40,20 +40,25 @@ impl Engine {
 
     fn run_both(self, seed: u64, run: Run) -> Outcome {
         let second = Reconfiguration::applies_to(seed).then(|| run.clone().with_config_changes(seed));
+        let cascade = run.with_cascade(seed);
         let mut outcome = self.finish(seed, run);
-        let Some(second) = second.filter(|_| outcome.violation.is_none()) else { return outcome };
-        let second = self.finish(seed, second);
-        if second.violation.is_some() {
-            return second;
-        }
-        // Of the second run's events, count only the configuration changes. A sweep's minimum event counts
-        // assume one run per seed.
-        let counts = &mut outcome.counts;
-        counts.told.extend(second.counts.told.get_key_value(reconfiguration::LABEL));
-        counts.virtual_us += second.counts.virtual_us;
-        counts.steps += second.counts.steps;
-        for (transition, count) in second.counts.moves {
-            *counts.moves.entry(transition).or_default() += count;
+        for second in second.into_iter().chain(cascade) {
+            if outcome.violation.is_some() {
+                break;
+            }
+            let second = self.finish(seed, second);
+            if second.violation.is_some() {
+                return second;
+            }
+            // Of the second run's events, count only the configuration changes. A sweep's minimum event counts
+            // assume one run per seed.
+            let counts = &mut outcome.counts;
+            counts.told.extend(second.counts.told.get_key_value(reconfiguration::LABEL));
+            counts.virtual_us += second.counts.virtual_us;
+            counts.steps += second.counts.steps;
+            for (transition, count) in second.counts.moves {
+                *counts.moves.entry(transition).or_default() += count;
+            }
         }
         outcome
     }

@@ -184,6 +184,16 @@ pub const WORLDS: &[WorldSpec] = &[
         ..DEFAULT
     },
     WorldSpec {
+        name: "cascade",
+        question: "does a cascaded standby fall back to the leader, return to its upstream, and take over?",
+        limits: "three hosts, one commit, one crash or stalled request, exact clocks; only stops take time; one failover",
+        hosts: 3,
+        configure: super::cascade::configure,
+        bounds: super::cascade::bounds,
+        goals: super::cascade::GOALS,
+        ..DEFAULT
+    },
+    WorldSpec {
         name: "early-failover",
         alias: Some("doubts"),
         question: "does a synchronous commit survive when a leader that seems unresponsive is replaced before its lease expires?",

@@ -25,6 +25,7 @@
 //! | I21 to I26, I28, I29 | `policies` | The core's pure policies keep their own guarantees. |
 //! | I27 | `reconfiguration` | A new configuration applies in place, changes no role and shortens no held lease. |
 //! | I32 | `policies` | A data directory is deleted for a clone only with consent. |
+//! | I35 | `topology` | Replication connections form no cycle, and cascades are restored after faults. |
 //! | I37 | `failover_settings` | A clean handover follows the priorities, and `retry_timeout` ends failsafe mode. |
 
 pub mod data_dir_integrity;
@@ -43,6 +44,7 @@ pub mod single_writer;
 pub mod succession;
 pub mod sync_durability;
 pub mod timeline_unique;
+mod topology;
 pub mod unfenced;
 pub mod wal_ancestry;
 pub mod writer_lease;
@@ -96,7 +98,8 @@ impl fmt::Display for Violation {
 
 /// The first safety invariant that this state violates.
 pub fn first_violation(world: &World) -> Option<Violation> {
-    SAFETY.iter().find_map(|invariant| {
+    const TOPOLOGY: Invariant = Invariant { id: "I35", name: "topology", check: topology::check };
+    SAFETY.iter().chain([&TOPOLOGY]).find_map(|invariant| {
         let description = (invariant.check)(world)?;
         Some(Violation { id: invariant.id, what: format!("{}: {description}", invariant.name) })
     })

@@ -2,6 +2,7 @@
 //! all other members stream from it. Every node knows its current data directory, and every restart request
 //! has been answered.
 
+use super::topology;
 use crate::world::World;
 use crate::world::event::HostId;
 use primacy_core::{Node, Role};
@@ -39,15 +40,19 @@ pub fn healthy(world: &World) -> Result<HostId, String> {
             let role = machine.node().map_or("no agent", |node| node.role().label());
             return Err(format!("{me} is {role}, not a standby"));
         }
-        if world.streams(host) != Some(primary) {
-            return Err(format!("{me} does not stream from the primary"));
+        let upstream = topology::expected_upstream(world, host, primary);
+        if world.streams(host) != Some(upstream) {
+            let from = if upstream == primary { "the primary" } else { "its upstream (I35)" };
+            return Err(format!("{me} does not stream from {from}"));
         }
+        topology::check_cascaded(world, host, primary)?;
     }
     if let Some((host, _)) = all().find(|(_, machine)| machine.node().is_some_and(Node::is_restarting)) {
         return Err(format!("{} has not answered a restart request", world.setup.name(host)));
     }
     let machine = &world.hosts[usize::from(primary)];
-    if machine.node().is_some_and(|node| machine.postgres.acks.needed != node.config().acks) {
+    let expected = |node: &Node| topology::expected_sync_standbys(world, primary, node.config().acks);
+    if machine.node().is_some_and(|node| machine.postgres.acks.needed != expected(node)) {
         return Err(format!(
             "the synchronous standbys of {} are {}, which differs from its configuration",
             world.setup.name(primary),

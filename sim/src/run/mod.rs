@@ -4,6 +4,7 @@
 //! A [`Run`] knows when its next step is due, and the caller decides what happens in between: [`finish`]
 //! skips ahead, while the madsim engine runs the agents' driver loops.
 
+mod cascade;
 mod labels;
 mod outcome;
 mod phases;

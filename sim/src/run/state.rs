@@ -74,7 +74,10 @@ pub(super) enum Phase {
 impl Run {
     /// Creates a run at time 0. With `outside`, the caller drives the nodes instead of the world.
     pub fn new(seed: u64, plan: &Plan, outside: bool, with_trace: bool) -> Run {
-        let mut world = World::new(setup(plan, outside));
+        Run::in_world(World::new(setup(plan, outside)), seed, plan, with_trace)
+    }
+
+    pub(super) fn in_world(mut world: World, seed: u64, plan: &Plan, with_trace: bool) -> Run {
         for (machine, ppm) in world.hosts.iter_mut().zip(&plan.knobs.clock_ppm) {
             machine.clock.ppm = *ppm;
             // Give each host a different uptime, longer than any timeout of the protocol.
@@ -129,6 +132,7 @@ impl Run {
             self.schedule.at(start_us + duration_us, Event::Fault(fault));
         }
         if let Some((host, command)) = kind.command() {
+            let command = self.with_full_name(command);
             self.schedule.at(start_us, Event::Operate(host, command));
         }
         *self.counts.troubles.entry(kind.label()).or_default() += 1;

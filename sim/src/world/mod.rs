@@ -10,6 +10,7 @@ pub mod agent;
 mod apply;
 mod audit;
 mod bounds;
+mod cascade;
 pub mod enumerate;
 pub mod event;
 pub mod faults;

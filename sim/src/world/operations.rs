@@ -299,7 +299,7 @@ impl World {
         epoch: Epoch,
         output: &mut StepOutput,
     ) -> Result<(), Failure> {
-        self.set_source(host, Some((from, epoch)))?;
+        self.set_source(host, Some((self.route(host, from, epoch), epoch)))?;
         output.possible.push(Event::Replicate(host));
         output.possible.push(Event::Look(from));
         Ok(())
@@ -433,9 +433,13 @@ impl World {
             Process::Down if data.damaged => Instance::Foreign(Foreign::Damaged),
             Process::Down => Instance::Stopped { data: observed, clean: data.clean, signal: data.signal },
             Process::Recovery(source) => {
+                let upstream = source.map(|(from, _)| from);
+                let source = source.map(|(from, epoch)| (self.followed_leader(host, from, epoch), epoch));
                 let named = source.map(|(from, epoch)| (self.setup.name(from).clone(), epoch));
                 let (streaming, ready) = (self.streams(host).is_some(), !postgres.replays);
-                let starved = source.is_some_and(|(from, _)| self.lacks_required_wal(host, from, data));
+                let starved = source.is_some_and(|(from, _)| {
+                    upstream == Some(from) && self.lacks_required_wal(host, from, data)
+                });
                 Instance::Standby { data: observed, source: named, streaming, ready, starved }
             }
             Process::Primary => self.primary(host, data, observed),
@@ -459,6 +463,7 @@ impl World {
                 followers.insert(self.setup.name(other).clone(), data.end);
             }
         }
+        let followers = self.reported_followers(host, followers);
         let position = Position { epoch, lsn: observed.position.lsn };
         let checkpointed = data.checkpoint == epoch;
         let acks = self.hosts[usize::from(host)].postgres.acks.clone();
@@ -478,6 +483,7 @@ impl World {
         self.count_full_disk_probes(host);
         self.count_unreported_rollback(host);
         let observation = self.observe(host);
+        self.reroute(host, output);
         self.feed_input(host, Input::Instance(observation), output)
     }
 

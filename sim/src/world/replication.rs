@@ -46,16 +46,22 @@ impl World {
     pub fn streams(&self, host: HostId) -> Option<HostId> {
         let machine = &self.hosts[usize::from(host)];
         let Process::Recovery(Some((source, _))) = machine.postgres.process else { return None };
-        let from = self.hosts.get(usize::from(source))?;
+        self.can_stream(host, source).then_some(source)
+    }
+
+    /// Whether this host's walreceiver would stream if it were configured for `source`.
+    pub(super) fn can_stream(&self, host: HostId, source: HostId) -> bool {
+        let machine = &self.hosts[usize::from(host)];
+        let Some(from) = self.hosts.get(usize::from(source)) else { return false };
         if machine.postgres.full || machine.postgres.paused {
-            return None;
+            return false;
         }
         let linked = self.passes(Site::Host(source), Site::Host(host))
             && self.passes(Site::Host(host), Site::Host(source));
         let sends =
             from.postgres.process != Process::Down && !from.postgres.hangs() && !machine.postgres.hangs();
-        let (own, theirs) = (machine.postgres.data.as_ref()?, from.postgres.data.as_ref()?);
-        (linked && sends && own.can_stream_from(theirs)).then_some(source)
+        let data = machine.postgres.data.as_ref().zip(from.postgres.data.as_ref());
+        linked && sends && data.is_some_and(|(own, theirs)| own.can_stream_from(theirs))
     }
 
     pub(super) fn replicate(&mut self, host: HostId, output: &mut StepOutput) -> bool {

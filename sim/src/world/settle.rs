@@ -61,6 +61,7 @@ impl World {
             self.settle_operation(host, output)
                 || (!self.setup.bounds.replicate && self.replicate(host, output))
                 || self.settle_probe(host, output)
+                || self.reroute(host, output)
         })
     }
 

@@ -24,6 +24,7 @@ mod rolling_restart;
 mod setup;
 mod sql;
 mod storage;
+mod topology;
 mod upgrade;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -50,6 +51,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("managed-etcd-members", managed_etcd_members::CASES),
     ("guard", guard::CASES),
     ("rejoin", rejoin::CASES),
+    ("topology", topology::CASES),
     ("storage", storage::CASES),
     ("setup", setup::CASES),
     ("sql", sql::CASES),
