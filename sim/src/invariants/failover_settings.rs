@@ -25,8 +25,9 @@ pub(crate) fn check_handover(world: &World, host: HostId, event: &Event) -> Opti
     }
     let quorum = &view.rule.as_ref()?.quorum;
     let mut others = view.members.values().filter(|member| member.name != config.me);
-    let better =
-        others.find(|member| member.priority > config.priority && quorum.lists(&member.name, member.copy))?;
+    let better = others.find(|member| {
+        member.priority > config.priority && quorum.members.get(&member.name) == Some(&member.copy)
+    })?;
     Some(format!(
         "{} claims the lease {waited} after its release, although {} has a higher priority",
         config.me, better.name
