@@ -127,6 +127,13 @@ fn patterns(given: &Value) -> Result<Vec<SlotPattern>, String> {
     match given {
         Value::Null => Ok(Vec::new()),
         Value::Array(entries) => entries.iter().map(pattern).collect(),
+        // Some deployment tools write it like `slots`.
+        Value::Object(entries) if entries.values().all(Value::is_object) => {
+            let named = |(name, entry): (&String, &Value)| {
+                pattern(entry).map(|pattern| SlotPattern { name: Some(name.clone()), ..pattern })
+            };
+            entries.iter().map(named).collect()
+        }
         _ => Err(EXPECTED.to_owned()),
     }
 }
@@ -202,6 +209,7 @@ mod tests {
             (settings.slots.ignored.len(), settings.warnings.len())
         };
         assert_eq!(outcome("[{name: a}, {type: logical, plugin: pgoutput}]"), (2, 0));
+        assert_eq!(outcome("{a: {type: physical}}"), (1, 0));
         assert_eq!(["[{name: a}, {nmae: b}]", "[a]", "{name: a}", "[{type: x}]"].map(outcome), [(0, 1); 4]);
     }
 }
