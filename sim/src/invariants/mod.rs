@@ -25,6 +25,7 @@
 //! | I21 to I26, I28, I29 | `policies` | The core's pure policies keep their own guarantees. |
 //! | I27 | `reconfiguration` | A new configuration applies in place, changes no role and shortens no held lease. |
 //! | I32 | `policies` | A data directory is deleted for a clone only with consent. |
+//! | I36 | `policies` | A logical consumer skips no commit after a failover. |
 //! | I35 | `topology` | Replication connections form no cycle, and cascades are restored after faults. |
 //! | I37 | `failover_settings` | A clean handover follows the priorities, and `retry_timeout` ends failsafe mode. |
 

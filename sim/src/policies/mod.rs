@@ -7,6 +7,7 @@ mod adopt_running;
 mod clone_source;
 mod etcd_maintenance;
 mod etcd_membership;
+mod logical_slots;
 mod reclone_space;
 mod retry;
 mod rolling_restart;
@@ -29,6 +30,7 @@ pub(crate) struct Policies {
     clone_source: clone_source::Check,
     etcd_maintenance: etcd_maintenance::Check,
     etcd_membership: etcd_membership::Check,
+    logical_slots: logical_slots::Check,
     reclone_space: reclone_space::Check,
     retry: retry::Check,
     rolling_restart: rolling_restart::Check,
@@ -48,6 +50,7 @@ impl Policies {
             clone_source: clone_source::Check::default(),
             etcd_maintenance: etcd_maintenance::Check::new(seed),
             etcd_membership: etcd_membership::Check::new(seed),
+            logical_slots: logical_slots::Check::new(seed),
             reclone_space: reclone_space::Check::new(seed),
             retry: retry::Check::default(),
             rolling_restart: rolling_restart::Check::new(seed),
@@ -69,6 +72,7 @@ impl Policies {
         self.etcd_membership.advance().map_err(violated("I28", "etcd membership"))?;
         self.etcd_maintenance.advance().map_err(violated("I29", "etcd maintenance"))?;
         self.rolling_restart.advance().map_err(violated("I30", "rolling restart"))?;
+        self.logical_slots.advance().map_err(violated("I36", "logical slots"))?;
         let rng = &mut self.rng;
         self.adopt.advance(world, rng).map_err(violated("I21", "adoption"))?;
         self.adopt_running.advance(world, rng).map_err(violated("I31", "running adoption"))?;

@@ -22,6 +22,7 @@ mod reconfigure;
 mod rejoin;
 mod rolling_restart;
 mod setup;
+mod slots;
 mod sql;
 mod storage;
 mod topology;
@@ -52,6 +53,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("guard", guard::CASES),
     ("rejoin", rejoin::CASES),
     ("topology", topology::CASES),
+    ("slots", slots::CASES),
     ("storage", storage::CASES),
     ("setup", setup::CASES),
     ("sql", sql::CASES),
