@@ -7,8 +7,8 @@
 use crate::rng::Rng;
 use primacy_core::Lsn;
 use primacy_core::policy::slots::logical::{
-    CopyCheck, CopyStep, Decoding, LogicalSlot, Past, PrimaryStep, SlotHealth, first_commit_after, on_primary,
-    on_standby, survives_promotion,
+    CopyCheck, CopyStep, Decoding, LogicalSlot, Past, PrimaryStep, SlotHealth, first_commit_after,
+    on_primary, on_standby, survives_promotion,
 };
 
 const STEPS_PER_ROUND: usize = 12;
@@ -46,7 +46,15 @@ impl Check {
     pub(super) fn new(seed: u64) -> Check {
         let mut rng = Rng::new(seed.rotate_left(36));
         let first_xid = u32::MAX - rng.between(0, 100) as u32;
-        Check { rng, first_xid, end: 0, vacuumed: 0, slot: None, standbys: Default::default(), consumed: None }
+        Check {
+            rng,
+            first_xid,
+            end: 0,
+            vacuumed: 0,
+            slot: None,
+            standbys: Default::default(),
+            consumed: None,
+        }
     }
 
     pub(super) fn advance(&mut self) -> Result<(), String> {
@@ -123,7 +131,8 @@ impl Check {
             let feedback = standby.feedback.map(|position| self.xid(position));
             let health = standby.check.observe(original, copy, feedback, replayed);
             if health == SlotHealth::Ready && copy.confirmed.0 < self.vacuumed {
-                return Err("a copy is reported as ready, but VACUUM has removed catalog rows that it needs".to_owned());
+                return Err("a copy is reported as ready, but VACUUM has removed catalog rows that it needs"
+                    .to_owned());
             }
         }
         match on_standby(original, standby.copy.as_ref(), replayed, false) {
@@ -151,7 +160,9 @@ impl Check {
         let published = Lsn(self.end.saturating_sub(self.rng.between(0, 99) * COMMIT));
         self.end = first_commit_after(fork, published).0;
         if self.consumed.is_some_and(|consumed| consumed > self.end) {
-            return Err("the consumer is ahead of the new primary, and would skip its first commits".to_owned());
+            return Err(
+                "the consumer is ahead of the new primary, and would skip its first commits".to_owned()
+            );
         }
         for standby in &mut self.standbys {
             (standby.replayed, standby.feedback, standby.check) = (self.end, None, CopyCheck::default());

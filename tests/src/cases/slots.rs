@@ -23,6 +23,12 @@ fn logical(plugin: &str) -> Value {
     json!({ "type": "logical", "database": "postgres", "plugin": plugin })
 }
 
+/// `PATCH /config` requires authentication.
+fn allow_patches(cluster: &Cluster) {
+    cluster
+        .configure(json!({ "restapi": { "authentication": { "username": "lab", "password": "lab-rest" } } }));
+}
+
 fn patch(node: &Node, change: Value) -> Result<()> {
     let response = node.rest("PATCH", "/config", change)?;
     ensure!(response.code == 200, "PATCH /config returned {}: {}", response.code, response.text);
@@ -58,7 +64,8 @@ impl Consumers {
     fn start(client: Shell, conninfo: &str) -> Result<Consumers> {
         client.sh("initdb -N -A trust -D subscriber")?;
         let options = "-c listen_addresses= -c fsync=off -c wal_retrieve_retry_interval=500ms -c wal_receiver_timeout=5s";
-        let server = client.spawn(&["sh", "-c", &format!("exec postgres -D subscriber -k $HOME {options}")])?;
+        let server =
+            client.spawn(&["sh", "-c", &format!("exec postgres -D subscriber -k $HOME {options}")])?;
         let subscriber = format!("host={} dbname=postgres", client.home().display());
         let create = "CREATE TABLE t (id uuid PRIMARY KEY)";
         wait_for("the subscriber starts", TIMEOUT, || client.sql_in(&subscriber, &[create]).map(Some))?;
@@ -67,7 +74,9 @@ impl Consumers {
              WITH (create_slot = false, slot_name = sub, copy_data = false)"
         );
         client.sql_in(&subscriber, &[&subscribe])?;
-        let receive = format!("while :; do pg_recvlogical -d '{conninfo}' -S cdc --start -n -F 1 -s 1 -f changes; sleep 0.5; done");
+        let receive = format!(
+            "while :; do pg_recvlogical -d '{conninfo}' -S cdc --start -n -F 1 -s 1 -f changes; sleep 0.5; done"
+        );
         let receiver = client.spawn(&["sh", "-c", &receive])?;
         Ok(Consumers { client, subscriber, _jobs: [server, receiver] })
     }
@@ -81,7 +90,11 @@ impl Consumers {
     fn wait_for(&self, rows: &BTreeSet<String>) -> Result<()> {
         wait_until("the consumers have every acknowledged row", TIMEOUT, || {
             let missing = self.received()?.map(|received| rows.difference(&received).count());
-            ensure!(missing == [0, 0], "the subscriber and pg_recvlogical lack {missing:?} of {} rows", rows.len());
+            ensure!(
+                missing == [0, 0],
+                "the subscriber and pg_recvlogical lack {missing:?} of {} rows",
+                rows.len()
+            );
             Ok(true)
         })
     }
@@ -93,13 +106,16 @@ fn writer(client: &Shell, conninfo: &str, seconds: f64) -> Result<Job> {
         "WITH new AS (INSERT INTO t (id) VALUES (gen_random_uuid()) RETURNING id) \
          SELECT id FROM new WHERE pg_sleep({seconds} + 0 * length(id::text)) IS NOT NULL"
     );
-    let script = format!("while :; do printf '%s\\n' '{insert} \\watch 0.05' | psql -XAtq -d '{conninfo}'; sleep 0.3; done");
+    let script = format!(
+        "while :; do printf '%s\\n' '{insert} \\watch 0.05' | psql -XAtq -d '{conninfo}'; sleep 0.3; done"
+    );
     client.spawn(&["sh", "-c", &script])
 }
 
 /// Crashes the primary after a large transaction that no standby has received.
 fn crash_ahead_of_standbys(primary: &Node) -> Result<()> {
-    let senders = "SELECT string_agg(pid::text, ' ') FROM pg_stat_replication WHERE application_name LIKE 'h_'";
+    let senders =
+        "SELECT string_agg(pid::text, ' ') FROM pg_stat_replication WHERE application_name LIKE 'h_'";
     primary.sh(&format!("kill -STOP {}", primary.sql(senders)?))?;
     let insert = "INSERT INTO t (id) SELECT gen_random_uuid() FROM generate_series(1, 3000)";
     let _blocked = primary.spawn_sql("postgres", &[insert])?;
@@ -115,7 +131,8 @@ fn logical_ten_failovers(cluster: &Cluster) -> Result<()> {
     cluster.dcs(json!({ "synchronous_mode_strict": true, "slots": slots }));
     let nodes = cluster.start::<3>()?;
     let first = nodes[0].clone();
-    first.sql_in("postgres", &["CREATE TABLE t (id uuid PRIMARY KEY)", "CREATE PUBLICATION p FOR TABLE t"])?;
+    first
+        .sql_in("postgres", &["CREATE TABLE t (id uuid PRIMARY KEY)", "CREATE PUBLICATION p FOR TABLE t"])?;
     let hosts = nodes.iter().map(|node| node.host.address().to_string()).collect::<Vec<_>>().join(",");
     let conninfo = format!(
         "host={hosts} dbname=postgres user=postgres target_session_attrs=primary connect_timeout=2 \
@@ -138,7 +155,11 @@ fn logical_ten_failovers(cluster: &Cluster) -> Result<()> {
             10 => break,
             3 | 8 => cluster.switchover(&primary, standbys[0])?,
             _ => {
-                if round % 2 == 0 { crash_ahead_of_standbys(&primary)? } else { primary.crash()? }
+                if round % 2 == 0 {
+                    crash_ahead_of_standbys(&primary)?
+                } else {
+                    primary.crash()?
+                }
                 cluster.wait_primary()?;
                 primary.start()?;
             }
@@ -187,6 +208,7 @@ fn logical_slot_older_than_clone(cluster: &Cluster) -> Result<()> {
 
 /// The standbys restart one after the other for a new slot, and drop their copies when it is removed.
 fn logical_slot_added_and_removed(cluster: &Cluster) -> Result<()> {
+    allow_patches(cluster);
     cluster.mode("quorum");
     cluster.parameters(json!({ "wal_level": "logical" }));
     let nodes = cluster.start::<3>()?;
@@ -195,7 +217,11 @@ fn logical_slot_added_and_removed(cluster: &Cluster) -> Result<()> {
     patch(a, json!({ "slots": { "cdc": logical("pgoutput") } }))?;
     nodes.iter().try_for_each(|node| wait_health(node, "cdc", "ready"))?;
     let line = |node: &Node, text: &str| {
-        node.log().lines().find(|line| line.contains(text)).map(str::to_owned).context(format!("{node:?} did not log {text}"))
+        node.log()
+            .lines()
+            .find(|line| line.contains(text))
+            .map(str::to_owned)
+            .context(format!("{node:?} did not log {text}"))
     };
     // The lines begin with the time.
     let (copied, restarted) = (line(b, "copied a logical slot")?, line(c, "restarting PostgreSQL to load")?);
@@ -207,6 +233,7 @@ fn logical_slot_added_and_removed(cluster: &Cluster) -> Result<()> {
 
 /// A slot that the new primary lacks is reported, and created again only when the operator asks for it.
 fn logical_slot_lost(cluster: &Cluster) -> Result<()> {
+    allow_patches(cluster);
     cluster.dcs(json!({ "slots": { "cdc": logical("pgoutput") } }));
     let [_, b] = cluster.nodes();
     b.configure(json!({ "tags": { "nofailover": true } }));
@@ -231,6 +258,7 @@ fn logical_slot_lost(cluster: &Cluster) -> Result<()> {
 
 /// A low `wal_level`, a missing plugin or database, and a different slot of the same name are errors that change nothing.
 fn logical_slot_bad_input(cluster: &Cluster) -> Result<()> {
+    allow_patches(cluster);
     let [a] = cluster.start()?;
     let low = json!({ "slots": { "cdc": logical("pgoutput") }, "postgresql": { "parameters": { "wal_level": "replica" } } });
     let refusal = a.rest("PATCH", "/config", low)?;
@@ -255,6 +283,7 @@ fn logical_slot_bad_input(cluster: &Cluster) -> Result<()> {
 
 /// `nofailover`, `ignore_slots`, `use_slots` and the `status` key.
 fn slot_placement(cluster: &Cluster) -> Result<()> {
+    allow_patches(cluster);
     cluster.dcs(json!({ "slots": { "backup": { "type": "physical" } } }));
     let [_, _, c] = cluster.nodes();
     c.configure(json!({ "tags": { "nofailover": true } }));
@@ -263,7 +292,8 @@ fn slot_placement(cluster: &Cluster) -> Result<()> {
     b.wait_sql(NAMES, "backup h1 h3")?;
     c.wait_sql(NAMES, "")?;
     wait_until("the status key lists the slots", TIMEOUT, || {
-        let status: Value = serde_json::from_str(&cluster.etcdctl(&["get", "--print-value-only", "/service/lab/status"])?)?;
+        let status: Value =
+            serde_json::from_str(&cluster.etcdctl(&["get", "--print-value-only", "/service/lab/status"])?)?;
         Ok(status["retain_slots"] == json!(["h1", "h2", "h3"]) && status["slots"]["backup"].is_u64())
     })?;
     for node in [&a, &b] {
