@@ -6,10 +6,11 @@ use primacy_sim::world::World;
 use primacy_sim::world::enumerate::{ANY, Bounds};
 use primacy_sim::world::postgres::Process;
 
-/// Gives the third member the tag `replicatefrom: b`, which the simulated world reads from its name.
+/// Gives the third member the tag `replicatefrom: b`, which the simulated world reads from its name. Its priority lets it
+/// win an election against its upstream.
 pub(super) fn configure(config: &mut Config) {
     if config.me.as_str() == NAMES[2] {
-        config.me = "c<b".into();
+        (config.me, config.priority) = ("c<b".into(), 2);
     }
 }
 

@@ -20,6 +20,12 @@ pub(super) struct DelayWatch {
 
 impl DelayWatch {
     pub fn new(ctx: Context) -> DelayWatch {
+        // Publish a configured delay before the first connection, or the leader would list this standby as a candidate.
+        let settings = ctx.settings();
+        let parameters = [&settings.postgres.replica.parameters, &settings.postgres.parameters];
+        let delay = parameters.into_iter().find_map(|parameters| parameters.get("recovery_min_apply_delay"));
+        ctx.status.lock().upstream.delayed =
+            delay.is_some_and(|delay| delay.contains(|it| matches!(it, '1'..='9')));
         DelayWatch { ctx, delay: RefCell::default(), queried_at: Cell::new(None) }
     }
 
