@@ -129,8 +129,10 @@ fn logical_ten_failovers(cluster: &Cluster) -> Result<()> {
     cluster.mode("quorum");
     let slots = json!({ "cdc": logical("test_decoding"), "sub": logical("pgoutput") });
     cluster.dcs(json!({ "synchronous_mode_strict": true, "slots": slots }));
-    let nodes = cluster.start::<3>()?;
-    let first = nodes[0].clone();
+    // In strict mode, there is no primary until a standby streams.
+    let nodes = cluster.nodes::<3>();
+    nodes.iter().try_for_each(Node::start)?;
+    let first = cluster.wait_healthy()?;
     first
         .sql_in("postgres", &["CREATE TABLE t (id uuid PRIMARY KEY)", "CREATE PUBLICATION p FOR TABLE t"])?;
     let hosts = nodes.iter().map(|node| node.host.address().to_string()).collect::<Vec<_>>().join(",");
