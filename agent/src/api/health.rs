@@ -47,7 +47,9 @@ fn status_code(passed: bool) -> StatusCode {
 struct Facts {
     /// This member holds a valid lease, and PostgreSQL accepts writes.
     primary: bool,
-    /// PostgreSQL is in recovery.
+    /// This member holds a valid lease in a standby cluster, and PostgreSQL is in recovery.
+    standby_leader: bool,
+    /// PostgreSQL is in recovery, and this member does not lead.
     replica: bool,
     /// PostgreSQL accepts connections, and no operation on it is in progress.
     running: bool,
@@ -78,7 +80,8 @@ impl Facts {
         let replay = status.leader_wal_end.zip(snapshot.details.replayed);
         Facts {
             primary: status.is_primary && !snapshot.details.rejects_connections,
-            replica: status.is_standby,
+            standby_leader: status.is_standby_leader && status.is_standby,
+            replica: status.is_standby && !status.is_standby_leader,
             streaming: status.is_streaming,
             sync_role: status.sync_role,
             lag_bytes: status.lag_bytes,
@@ -100,10 +103,10 @@ impl Facts {
                 is_matching_primary || self.is_matching_standby(SyncRole::Sync, query)
             }
             "/read-only-quorum" => is_matching_primary || self.is_matching_standby(SyncRole::Quorum, query),
-            _ if has("standby-leader") || has("standby_leader") => false,
-            _ if path == "/" || has("leader") || has("primary") || has("master") || has("read-write") => {
-                self.primary
-            }
+            _ if has("standby-leader") || has("standby_leader") => self.standby_leader,
+            _ if has("leader") => self.primary || self.standby_leader,
+            _ if path == "/" || has("primary") || has("master") || has("read-write") => self.primary,
+            _ if has("read-only") && self.standby_leader => self.running && self.has_tags(query),
             _ if has("read-only") => is_matching_primary || self.is_matching_replica(query),
             _ if has("replica") => self.is_matching_replica(query),
             _ if has("health") => self.running && self.has_tags(query),
@@ -117,7 +120,7 @@ impl Facts {
         let written = query.iter().any(|(name, value)| name == "mode" && value == "write");
         let lag = if written { self.lag_bytes } else { self.replay_lag_bytes };
         let close = is_within(lag, lag_max(query), Some(self.lag_bytes_max));
-        self.primary || (self.running && self.streaming && close)
+        self.primary || (self.standby_leader && self.running) || (self.running && self.streaming && close)
     }
 
     fn is_matching_standby(&self, kind: SyncRole, query: &[(String, String)]) -> bool {

@@ -3,6 +3,7 @@
 //! One callback runs at a time, and a change of state kills a callback that is still running. As in Patroni,
 //! the arguments are the event, the role and the cluster's name.
 
+use primacy_core::Status;
 use primacy_core::status::ServiceRole;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::future::pending;
@@ -30,6 +31,7 @@ enum State {
     Down,
     Primary,
     Replica,
+    StandbyLeader,
     /// PostgreSQL has stopped and the agent is exiting.
     Exiting,
 }
@@ -67,9 +69,16 @@ impl Callbacks {
         Callbacks { states, restarts, task }
     }
 
-    /// Records the node's current service role. `None` keeps the previous one.
-    pub fn update(&self, role: Option<ServiceRole>) {
-        role.into_iter().for_each(|role| self.enter(role.into()));
+    /// Records the node's current service role, if it reports one.
+    pub fn update(&self, status: &Status) {
+        // A standby leader that promotes its cluster claims a new lease, and is no replica in between.
+        let is_promoting =
+            *self.states.borrow() == State::StandbyLeader && ["claiming", "promoting"].contains(&status.role);
+        match status.service_role {
+            Some(_) if status.is_standby_leader => self.enter(State::StandbyLeader),
+            Some(role) if !is_promoting => self.enter(role.into()),
+            Some(_) | None => {}
+        }
     }
 
     /// Triggers `on_restart` after a restart that an operator requested.
@@ -106,9 +115,10 @@ impl LastReported {
         let role = match state {
             State::Primary => "primary",
             State::Replica => "replica",
+            State::StandbyLeader => "standby_leader",
             // Report the demotion at once, so that a virtual IP address is released even if PostgreSQL never
             // returns.
-            State::Down if self.role == Some("primary") => "demoted",
+            State::Down if matches!(self.role, Some("primary" | "standby_leader")) => "demoted",
             State::Down => {
                 self.down = true;
                 return None;

@@ -5,6 +5,7 @@ use crate::config::live::LiveSettings;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
 use primacy_core::instance::{Failure, PersistentState};
+use primacy_core::policy::standby_cluster;
 use primacy_core::store::View;
 use primacy_core::{Epoch, Name, Node, lineage};
 use primacy_postgres::{Position, Postgres, TimelineHistory, Upstream};
@@ -42,6 +43,11 @@ impl Context {
     /// Whether the cluster is in maintenance mode (`primacy pause`).
     pub fn in_maintenance(&self) -> bool {
         self.with_node(Node::is_paused).unwrap_or(false)
+    }
+
+    /// Whether the store describes a standby cluster.
+    pub fn is_standby_cluster(&self) -> bool {
+        self.with_node(|node| standby_cluster::is_standby_cluster(node.view())).unwrap_or(false)
     }
 
     /// The PostgreSQL address that `member` last published.

@@ -6,6 +6,7 @@ use crate::status::archive::ArchiveStatus;
 use crate::store::directory::{Contents, Member};
 use crate::store::patroni_keys::PROMOTED;
 use crate::store::switchover::ScheduledSwitchover;
+use primacy_core::policy::standby_cluster::is_standby_cluster;
 use primacy_core::store::View;
 use primacy_core::{Lsn, Status, lineage};
 use serde::Deserialize as _;
@@ -32,7 +33,7 @@ pub fn history(view: &View, contents: &Contents) -> Vec<Value> {
 /// The member to show as the leader. The `leader` key alone may be stale, so `me` counts only with a valid lease, and
 /// another member only while its heartbeat is current.
 pub fn leader<'a>(me: &'a str, status: &Status, contents: &'a Contents) -> Option<&'a str> {
-    if status.is_primary {
+    if status.is_primary || status.is_standby_leader {
         return Some(me);
     }
     let (name, _) = contents.leader.as_ref()?;
@@ -51,7 +52,7 @@ pub fn cluster(
         contents.dynamic.borrow().as_ref().is_some_and(|stored| sync_role::sets_quorum_mode(&stored.section));
     let members = contents.members.iter().map(|(name, member)| {
         let role = if leader == Some(name) {
-            Some("leader")
+            Some(if is_standby_cluster(view) { "standby_leader" } else { "leader" })
         } else {
             view.sync_role(&name.as_str().into()).map(|role| sync_role::shown(role, quorum_mode).as_str())
         };
@@ -108,7 +109,7 @@ fn cluster_member(name: &str, member: &Member, role: &str, end: Option<Lsn>) -> 
     if let Some(Ok(archive)) = member.more.get("archive").map(ArchiveStatus::deserialize) {
         put("archive", archive.summary());
     }
-    if role != "leader" {
+    if !["leader", "standby_leader"].contains(&role) {
         for (kind, field) in [("receive_", "receive_lsn"), ("replay_", "replay_lsn"), ("", "xlog_location")] {
             let unknown = || json!("unknown");
             let lsn = member.number(field);

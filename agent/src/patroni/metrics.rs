@@ -70,9 +70,6 @@ const FROM_DOCUMENT: &[(&str, &str, &str, &str)] = &[
     ),
 ];
 
-/// Metrics of Patroni features that Primacy lacks. They are always 0, so that queries on them still return a series.
-const ALWAYS_ZERO: &[(&str, &str)] = &[("patroni_standby_leader", "1 on the leader of a standby cluster")];
-
 /// Renders all metrics. `last_contact` is the time of the last response from etcd, in Unix seconds.
 pub fn metrics(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64, now: Time) -> String {
     let (node, status) = (snapshot.status(now), status(snapshot, settings, last_contact, now));
@@ -119,9 +116,11 @@ pub fn metrics(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64
     page.flag("patroni_failsafe_mode_enabled", "1 if failsafe_mode is on", settings.core.failsafe);
     let electable = node.as_ref().is_some_and(|node| node.is_electable);
     page.flag("patroni_failsafe_member", "1 if this member's grant counts in failsafe mode", electable);
-    for (name, help) in ALWAYS_ZERO {
-        page.flag(name, help, false);
-    }
+    page.flag(
+        "patroni_standby_leader",
+        "1 on the leader of a standby cluster",
+        status["role"] == "standby_leader",
+    );
     primacy_metrics(&mut page, snapshot, node.as_ref(), &status);
     if let Some(status) = &snapshot.archive {
         archiving(&mut page, status);

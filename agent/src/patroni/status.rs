@@ -38,7 +38,11 @@ fn replication_state(node: Option<&Status>, settings: &Settings) -> Option<&'sta
     if standby.is_streaming {
         return Some("streaming");
     }
-    let restores = standby.postgres == PostgresState::Running && settings.postgres.restore_command.is_some();
+    let remote = settings.standby_cluster.as_ref().filter(|_| standby.is_standby_leader);
+    let command = remote
+        .and_then(|cluster| cluster.restore_command.as_ref())
+        .or(settings.postgres.restore_command.as_ref());
+    let restores = standby.postgres == PostgresState::Running && command.is_some();
     restores.then_some("in archive recovery")
 }
 
@@ -77,7 +81,7 @@ pub fn member(snapshot: &StatusSnapshot, settings: &Settings, now: Time) -> Memb
     if let Some(progress) = &snapshot.progress {
         more.insert("progress".to_owned(), json!(progress));
     }
-    if let Some(why) = &snapshot.space_wait {
+    if let Some(why) = snapshot.space_wait.as_ref().or(snapshot.remote_problem.as_ref()) {
         more.insert("waits".to_owned(), json!(why));
     }
     if !snapshot.logical_slots.is_empty() {
@@ -169,7 +173,9 @@ pub fn status(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64,
         put(sync_role::shown(role, sync_role::is_quorum_mode(&settings.core)).as_str(), json!(true));
     }
     let blocked = snapshot.node.as_ref().and_then(|node| wait_reason(node, now, &settings.prefix));
-    if let Some(why) = blocked.or_else(|| snapshot.space_wait.clone()) {
+    if let Some(why) =
+        blocked.or_else(|| snapshot.space_wait.clone()).or_else(|| snapshot.remote_problem.clone())
+    {
         put("waits", json!(why));
     }
     if let Some(reason) = node.as_ref().and_then(|node| node.needs_operator) {

@@ -9,15 +9,30 @@ use crate::protocol::instance::{Data, PersistentState};
 use crate::protocol::quorum::Quorum;
 use crate::protocol::records::{EpochRecord, QuorumRecord};
 use crate::protocol::view::View;
-use crate::types::{DataDirId, Epoch, Name, Nonce};
+use crate::types::{DataDirId, Epoch, Name, Nonce, Position};
+use alloc::collections::btree_map::Range;
 use alloc::vec::Vec;
 
-/// The name under which a standby leader follows and clones its upstream. No member can have it.
-pub const REMOTE: &str = "@remote";
+pub use crate::protocol::operation::REMOTE;
 
 /// Whether the store describes a standby cluster.
 pub fn is_standby_cluster(view: &View) -> bool {
     view.rule.as_ref().is_some_and(|record| record.epoch == Epoch(0))
+}
+
+/// The position after which the WAL of `own` differs from that of `upstream`, if streaming can therefore never continue. A server
+/// that is merely ahead of its upstream has not diverged.
+pub fn divergence(own: &Data, upstream: &Data) -> Option<Position> {
+    let (ours, theirs) =
+        (own.forks.range(..=own.position.epoch), upstream.forks.range(..=upstream.position.epoch));
+    let common = ours.clone().zip(theirs.clone()).take_while(|(ours, theirs)| ours == theirs).count();
+    let leaves = |forks: Range<'_, Epoch, Position>| forks.map(|(_, fork)| *fork).nth(common);
+    match (leaves(ours), leaves(theirs)) {
+        (None, None) => None,
+        (None, Some(theirs)) => (theirs.lsn < own.position.lsn).then_some(theirs),
+        (Some(ours), None) => (ours.lsn < upstream.position.lsn).then_some(ours),
+        (Some(ours), Some(theirs)) => Some(ours.min(theirs)),
+    }
 }
 
 /// The quorum record with which `me` becomes the standby leader.

@@ -5,7 +5,7 @@ use crate::policy::lineage;
 use crate::protocol::instance::Data;
 use crate::protocol::operation::Operation;
 use crate::state::State;
-use crate::types::{Epoch, Name, Position, Time};
+use crate::types::{DataDirId, Epoch, Name, Position, Time};
 
 /// The member to stream or clone from: another member that holds the lease and has published its timeline history.
 pub(crate) fn upstream(state: &State) -> Option<Name> {
@@ -31,7 +31,7 @@ pub(crate) fn can_follow(state: &State, data: &Data) -> Option<bool> {
     }
     if state.store.is_standby_cluster() {
         // The store does not know the upstream's history. The agent reports a standby that cannot follow as lacking WAL.
-        return Some(!state.local.is_manually_promoted());
+        return Some(!state.local.is_manually_promoted() && state.local.data_dir() != DataDirId(0));
     }
     lineage::contains(state.store.view(), state.store.epoch(), state.local.persistent(), data)
 }

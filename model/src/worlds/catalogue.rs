@@ -1,5 +1,6 @@
 //! The list of all worlds.
 
+use super::goals::{CLUSTER_PROMOTED, STANDBY_FAILOVER};
 use super::goals::{
     DEMOTED_EARLY, ELECTED, FAILSAFE_EXTENDED, FENCED, FIRST, JOINED, KEY_GONE, LEFT_RUNNING, MISSED,
     QUARANTINED, REFENCED, REJOINED, REPLACED_EARLY, RESTARTED, REWOUND, SECOND, SHUT_DOWN, SWITCHED_OVER,
@@ -9,6 +10,7 @@ use super::initial::{
     cloned, diverged, healthy, isolated_from_store, isolated_with_retry_timeout, with_doubled_ttl,
 };
 use super::spec::{NAMES, WorldSpec};
+use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::{MachineId, Span};
 use primacy_sim::world::enumerate::{ANY, Bounds};
 
@@ -81,6 +83,29 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[SWITCHED_OVER, TOO_SHORT],
+        ..DEFAULT
+    },
+    WorldSpec {
+        name: "standby-cluster",
+        question: "is a cluster demoted and promoted only on request, without a second writer and without loss?",
+        limits: "one demotion and one promotion, one commit, one crash or stalled request, exact clocks; one further failover",
+        hosts: 3,
+        configure: |config| {
+            if config.me.as_str() == NAMES[2] {
+                config.me = REMOTE.into();
+            }
+        },
+        bounds: || Bounds {
+            epoch_max: 4,
+            switchovers: 2,
+            commits: 1,
+            prompt: true,
+            troubles: Some(1),
+            agent_dies: ANY,
+            host_dies: ANY,
+            ..Bounds::default()
+        },
+        goals: &[STANDBY_FAILOVER, CLUSTER_PROMOTED],
         ..DEFAULT
     },
     WorldSpec {

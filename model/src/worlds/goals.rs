@@ -13,6 +13,16 @@ pub(super) const ELECTED: Goal = Goal {
     is_reached: |step| step.after.epoch() > step.before.epoch() && leader(step.after) != leader(step.before),
 };
 
+pub(super) const STANDBY_FAILOVER: Goal = Goal {
+    name: "another host becomes the standby leader",
+    is_reached: |step| step.before.is_standby_cluster() && leader(step.after) != leader(step.before),
+};
+
+pub(super) const CLUSTER_PROMOTED: Goal = Goal {
+    name: "a standby cluster is promoted",
+    is_reached: |step| step.before.is_standby_cluster() && !step.after.is_standby_cluster(),
+};
+
 pub(super) const TAKEOVER: Goal = Goal {
     name: "another host acquires the lease",
     is_reached: |step| {

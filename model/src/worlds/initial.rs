@@ -18,7 +18,9 @@ pub(super) fn healthy(world: &mut World) {
     run_until(world, |world| {
         let listed =
             world.store.view.rule.as_ref().map_or(0, |quorum_record| quorum_record.quorum.members.len());
-        progress::healthy(world).is_ok() && listed + 1 == world.hosts.len() && world.flights.is_empty()
+        progress::healthy(world).is_ok()
+            && listed + 1 + usize::from(world.setup.remote_site().is_some()) == world.hosts.len()
+            && world.flights.is_empty()
     });
 }
 

@@ -25,6 +25,7 @@
 //! | I21 to I26, I28, I29 | `policies` | The core's pure policies keep their own guarantees. |
 //! | I27 | `reconfiguration` | A new configuration applies in place, changes no role and shortens no held lease. |
 //! | I32 | `policies` | A data directory is deleted for a clone only with consent. |
+//! | I33 | [`standby_cluster`] | A standby cluster is never writable, and is promoted only on request and without loss. |
 //! | I36 | `policies` | A logical consumer skips no commit after a failover. |
 //! | I35 | `topology` | Replication connections form no cycle, and cascades are restored after faults. |
 //! | I37 | `failover_settings` | A clean handover follows the priorities, and `retry_timeout` ends failsafe mode. |
@@ -42,6 +43,7 @@ pub mod progress;
 pub mod quiescence;
 pub mod quorum_intersection;
 pub mod single_writer;
+pub mod standby_cluster;
 pub mod succession;
 pub mod sync_durability;
 pub mod timeline_unique;
@@ -99,8 +101,9 @@ impl fmt::Display for Violation {
 
 /// The first safety invariant that this state violates.
 pub fn first_violation(world: &World) -> Option<Violation> {
+    const STANDBY: Invariant = Invariant { id: "I33", name: "standby cluster", check: standby_cluster::check };
     const TOPOLOGY: Invariant = Invariant { id: "I35", name: "topology", check: topology::check };
-    SAFETY.iter().chain([&TOPOLOGY]).find_map(|invariant| {
+    [&STANDBY].into_iter().chain(&SAFETY).chain([&TOPOLOGY]).find_map(|invariant| {
         let description = (invariant.check)(world)?;
         Some(Violation { id: invariant.id, what: format!("{}: {description}", invariant.name) })
     })

@@ -27,8 +27,9 @@ impl History {
         for (machine, unhealthy) in world.hosts.iter().zip(&mut self.unhealthy) {
             let recovers =
                 machine.order.as_ref().is_some_and(|(_, operation)| operation.op == Op::StartInPlace);
-            let works =
-                (machine.postgres.process == Process::Primary || recovers) && !machine.postgres.hangs();
+            let follows = world.is_standby_cluster() && machine.postgres.process != Process::Down;
+            let works = (machine.postgres.process == Process::Primary || recovers || follows)
+                && !machine.postgres.hangs();
             if !works || !machine.listens() {
                 *unhealthy = world.now;
             }

@@ -5,18 +5,29 @@
 use super::topology;
 use crate::world::World;
 use crate::world::event::HostId;
+use crate::world::postgres::Process;
 use primacy_core::{Node, Role};
 
-/// Returns the primary if the cluster is healthy.
+/// Whether this host is a writable primary, or a standby leader that is connected to the other site.
+pub(crate) fn serves(world: &World, host: HostId) -> bool {
+    let (machine, now) = (&world.hosts[usize::from(host)], world.local(host));
+    let Some(node) = machine.running() else { return false };
+    match machine.postgres.process {
+        Process::Recovery(Some((source, _))) if world.is_remote(source) => node.is_standby_leader(now),
+        _ => node.is_primary(now) && machine.postgres.can_acknowledge(),
+    }
+}
+
+/// Returns the primary or the standby leader if the cluster is healthy.
 ///
 /// # Errors
 /// Describes the first unmet condition.
 pub fn healthy(world: &World) -> Result<HostId, String> {
-    let all = || (0u8..).zip(&world.hosts);
-    let mut primaries = all().filter(|(host, machine)| {
-        machine.running().is_some_and(|node| node.is_primary(world.local(*host)))
-            && machine.postgres.can_acknowledge()
-    });
+    if world.wants_standby_cluster() != world.is_standby_cluster() {
+        return Err("the requested promotion or demotion of the cluster has not happened".into());
+    }
+    let all = || (0u8..).zip(&world.hosts).filter(|(host, _)| !world.is_remote(*host));
+    let mut primaries = all().filter(|(host, _)| serves(world, *host));
     let Some((primary, _)) = primaries.next() else {
         let roles: Vec<_> = world
             .hosts
@@ -52,7 +63,7 @@ pub fn healthy(world: &World) -> Result<HostId, String> {
     }
     let machine = &world.hosts[usize::from(primary)];
     let expected = |node: &Node| topology::expected_sync_standbys(world, primary, node.config().acks);
-    if machine.node().is_some_and(|node| machine.postgres.acks.needed != expected(node)) {
+    if !world.is_standby_cluster() && machine.node().is_some_and(|node| machine.postgres.acks.needed != expected(node)) {
         return Err(format!(
             "the synchronous standbys of {} are {}, which differs from its configuration",
             world.setup.name(primary),

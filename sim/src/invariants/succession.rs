@@ -12,12 +12,9 @@ pub fn last_leader(world: &World) -> Option<HostId> {
     world.setup.host(&world.store.view.rule.as_ref()?.leader)
 }
 
-/// Whether any host is a writable primary.
+/// Whether any host is a writable primary or a standby leader.
 pub fn has_primary(world: &World) -> bool {
-    (0u8..).zip(&world.hosts).any(|(host, machine)| {
-        let node = machine.running();
-        node.is_some_and(|node| node.is_primary(world.local(host))) && machine.postgres.can_acknowledge()
-    })
+    (0..world.hosts.len() as HostId).any(|host| super::progress::serves(world, host))
 }
 
 /// A member other than the last leader that could be elected: the quorum record lists its data directory,
@@ -74,6 +71,9 @@ fn may_lead(world: &World, me: &Name, machine: &Host) -> bool {
 /// diverged from that history or contains a timeline that no leader created.
 fn elected_end(world: &World, data: &Data) -> Option<Lsn> {
     let view = &world.store.view;
+    if world.is_standby_cluster() {
+        return Some(data.end);
+    }
     let activated = view.rule.as_ref()?.epoch;
     let path = lineage::path(view, activated)?;
     let is_leaders_timeline = |timeline: &&crate::world::postgres::Timeline| {

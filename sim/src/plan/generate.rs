@@ -2,6 +2,7 @@
 
 use super::definition::{Knobs, Plan};
 use super::fault::{FaultKind, HOSTS, PlannedFault};
+use super::standby_cluster::{STANDBY_SEEDS, with_remote_site};
 use crate::world::event::Site;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -14,6 +15,10 @@ pub fn tree(seed: u64, length_ms: u64) -> Box<dyn ValueTree<Value = Plan>> {
     bytes[8..16].copy_from_slice(b"primacy1");
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &bytes);
     let mut runner = TestRunner::new_with_rng(Config::default(), rng);
+    if seed >= STANDBY_SEEDS {
+        let plans = with_remote_site(plan(length_ms), length_ms);
+        return Box::new(plans.new_tree(&mut runner).expect("the strategies reject nothing"));
+    }
     let tree = plan(length_ms).new_tree(&mut runner).expect("the strategies reject nothing");
     Box::new(tree)
 }

@@ -4,6 +4,7 @@ mod definition;
 mod fault;
 mod generate;
 mod names;
+mod standby_cluster;
 
 pub use crate::world::event::name;
 pub use definition::{Knobs, Plan};
@@ -11,3 +12,5 @@ pub use fault::{FaultKind, HOSTS, PlannedFault, all_faults, links};
 pub use generate::{from_seed, tree};
 
 deprecated_aliases!(plan);
+pub(crate) use standby_cluster::REMOTE_SITE;
+pub use standby_cluster::{STANDBY_SEEDS, standby_seed};

@@ -185,6 +185,7 @@ impl Run {
             faults.extend([Fault::StorageFreed(host), Fault::PostgresMended(host), Fault::SqlReturns(host)]);
             faults.extend([Fault::AgentThaws(host), Fault::AgentStarts(host), Fault::ControlPutBack(host)]);
         }
+        faults.extend(self.world.setup.remote_site().map(Fault::HostStarts));
         faults.extend(self.world.cuts.clone().into_iter().map(|(from, to)| Fault::Heal(from, to)));
         for fault in faults {
             self.step(&Event::Fault(fault));
@@ -220,7 +221,11 @@ impl Run {
             machine.postgres.process == Process::Primary
                 && machine.running().is_some_and(|node| node.is_primary(world.local(*host)))
         };
-        let Some(primary) = succession::last_leader(world).filter(leads) else { return };
+        let Some(primary) =
+            succession::last_leader(world).filter(leads).filter(|_| world.setup.remote_site().is_none())
+        else {
+            return;
+        };
         match self.archive.restore(&self.world, primary) {
             Ok(segments) => *self.counts.told.entry("segment restored").or_default() += segments,
             Err(description) => self.record_archive_violation(&description),

@@ -4,6 +4,7 @@ use crate::plan::{HOSTS, Plan, name};
 use crate::reconfiguration::Change;
 use crate::world::Setup;
 use crate::world::enumerate::Bounds;
+use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::{Config, Name, Span};
 use std::sync::Arc;
 
@@ -27,5 +28,12 @@ pub(super) fn setup(plan: &Plan, outside: bool) -> Arc<Setup> {
         config.validate().expect("the simulator's settings must be valid");
         Arc::new(config)
     });
-    Arc::new(Setup { configs: configs.collect(), instant: false, outside, bounds: Bounds::default() })
+    let remote =
+        plan.has_remote_site().then(|| Arc::new(Config::new(REMOTE.into(), Span::millis(plan.knobs.ttl_ms))));
+    Arc::new(Setup {
+        configs: configs.chain(remote).collect(),
+        instant: false,
+        outside,
+        bounds: Bounds::default(),
+    })
 }

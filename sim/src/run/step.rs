@@ -3,7 +3,7 @@
 use super::labels::{event_code, event_label, reply_text};
 use super::state::Run;
 use crate::invariants::{Violation, failover_settings, first_violation, quiescence};
-use crate::plan::{HOSTS, name};
+use crate::plan::{HOSTS, REMOTE_SITE, name};
 use crate::recording;
 use crate::world::event::{Event, Fault, HostId, Site};
 use crate::world::{StepOutput, World};
@@ -62,6 +62,9 @@ impl Run {
             if self.world.hosts[usize::from(host)].postgres.can_acknowledge() {
                 self.step(&Event::Commit(host));
             }
+        }
+        if self.world.is_remote(REMOTE_SITE) {
+            self.step(&Event::Commit(REMOTE_SITE));
         }
     }
 
@@ -136,6 +139,10 @@ impl Run {
         if let Some(changes) = &mut self.reconfiguration {
             let result = changes.check_lease(&self.world);
             self.record_reconfiguration(result);
+        }
+        if self.world.setup.remote_site().is_some() {
+            // The remaining checks assume that all WAL comes from this cluster.
+            return;
         }
         if let Err(description) = self.retention.advance(&self.world) {
             self.record_violation(Violation { id: "I20", what: format!("retention: {description}") });

@@ -274,6 +274,11 @@ impl World {
             Node::new(config, machine.boot, machine.saved.clone()).with_peer_queries(true),
         ));
         let guard = machine.guard.status();
+        if let Agent::Up(node) = &self.hosts[usize::from(host)].agent
+            && self.setup.remote_site().is_some()
+        {
+            self.host(host).agent = Agent::Up(Box::new(self.with_initial_site_options(Node::clone(node))));
+        }
         self.feed_input(host, Input::Guard(guard), output);
         self.send_maintenance_setting(host, output);
     }

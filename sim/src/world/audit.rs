@@ -27,7 +27,9 @@ impl World {
         let Some(data) = &machine.postgres.data else { return };
         let timelines = data.timelines.iter().map(|at| at.epoch);
         let mut epochs = timelines.chain(machine.saved.lineage.iter().map(|(epoch, _)| *epoch));
-        if data.torn || epochs.any(|epoch| self.record.unwarned.contains(&epoch)) {
+        // The store of a standby cluster has no elected history. I33 covers its electable members.
+        if data.torn || self.is_standby_cluster() || epochs.any(|epoch| self.record.unwarned.contains(&epoch))
+        {
             return;
         }
         for ((epoch, by), end) in &self.record.acknowledged {

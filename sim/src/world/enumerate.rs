@@ -32,6 +32,7 @@ fn is_fault(event: &Event) -> bool {
                 | Fault::StoreUp
                 | Fault::Paused
                 | Fault::Resumed
+                | Fault::ModeChanged(_)
         ),
         Event::Advance(_)
         | Event::AdvanceBut(_)
@@ -79,7 +80,7 @@ impl World {
         }
         self.time_events(&mut events);
         self.delivery_events(&mut events);
-        for host in 0..self.hosts.len() as HostId {
+        for host in (0..self.hosts.len() as HostId).filter(|host| !self.is_remote(*host)) {
             self.host_events(host, &mut events);
             self.fault_events(host, &mut events);
         }
@@ -293,7 +294,12 @@ impl World {
                 (0u8..).zip(&self.hosts).filter(|(host, machine)| machine.node().is_some() && !broken(*host));
             events.extend(hosts.map(|(host, _)| Event::Fault(Fault::WatchBreaks(host))));
         }
-        if within(spent.switchovers, bounds.switchovers)
+        if let Some(remote) = self.setup.remote_site() {
+            events.extend(
+                within(spent.switchovers, bounds.switchovers)
+                    .then_some(Event::Fault(Fault::ModeChanged(remote))),
+            );
+        } else if within(spent.switchovers, bounds.switchovers)
             && let Some(host) =
                 (0u8..).zip(&self.hosts).find(|(_, machine)| machine.postgres.process == Process::Primary)
         {
@@ -335,6 +341,8 @@ impl World {
             }
             Event::Fault(Fault::Paused) => count(&mut spent.pauses, bounds.pauses),
             Event::AdvanceBut(_) => spent.slips += u8::from(bounds.slips.is_some()),
+            // The requests to promote or demote a cluster share the limit on switchovers.
+            Event::Fault(Fault::ModeChanged(_)) => count(&mut spent.switchovers, bounds.switchovers),
             Event::Commit(_) => count(&mut spent.commits, bounds.commits),
             Event::Operate(_, Command::Restart) => count(&mut spent.restarts, bounds.restarts),
             Event::Operate(_, Command::Shutdown) => count(&mut spent.shutdowns, bounds.shutdowns),

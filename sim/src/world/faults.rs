@@ -22,6 +22,7 @@ impl World {
                 machine.patient = !machine.patient;
                 true
             }
+            Fault::ModeChanged(host) if self.is_remote(host) => self.request_site_change(host),
             Fault::ModeChanged(host) => {
                 let machine = self.host(host);
                 machine.trusting = !machine.trusting;
@@ -77,6 +78,7 @@ impl World {
             Fault::StoreRestored => self.store_restored(output),
             Fault::StoreRebuilt => self.store_rebuilt(output),
             Fault::WalRecycled => self.wal_recycled(),
+            Fault::PromotedByHand(host) if self.is_remote(host) => self.remote_fails_over(host),
             Fault::PromotedByHand(host) => self.manual_promotion(host, output),
             Fault::Paused => self.set_pause(true, output),
             Fault::Resumed => self.set_pause(false, output),
@@ -144,7 +146,7 @@ impl World {
 
     fn agent_starts(&mut self, host: HostId, output: &mut StepOutput) -> bool {
         let machine = &self.hosts[usize::from(host)];
-        if !matches!(machine.agent, Agent::Down) || !machine.awake() {
+        if !matches!(machine.agent, Agent::Down) || !machine.awake() || self.is_remote(host) {
             return false;
         }
         self.start_agent(host, output);
@@ -258,7 +260,7 @@ impl World {
             return false;
         }
         self.host(host).starts += 1;
-        self.start_agent(host, output);
+        self.agent_starts(host, output);
         true
     }
 

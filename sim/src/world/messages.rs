@@ -148,7 +148,9 @@ impl World {
         let (before, last_heartbeat) = (self.store.view.reign.clone(), self.record.beaten);
         let lacks_seals = self.lacks_seals(host, request);
         let kind = self.write_label(request);
+        let was_standby = self.is_standby_cluster();
         let (response, written) = self.store.answer(request);
+        self.audit_site_change(was_standby, host);
         output.written.extend(kind.filter(|_| written.is_some()));
         if lacks_seals && written.is_some() && !self.record.loss_is_excused() {
             self.record.wrong = Some((host, DataViolation::Unelected));

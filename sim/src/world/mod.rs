@@ -28,6 +28,7 @@ mod peers;
 pub mod postgres;
 mod postgres_faults;
 mod rebuild;
+mod remote_site;
 mod replication;
 mod settle;
 mod sql;

@@ -450,7 +450,11 @@ impl World {
     fn lacks_required_wal(&self, host: HostId, from: HostId, data: &Data) -> bool {
         let source = &self.hosts[usize::from(from)].postgres;
         let asked = self.linked(host, from) && source.process != Process::Down && !source.hangs();
-        asked && source.data.as_ref().is_some_and(|theirs| data.end < theirs.kept_from)
+        asked
+            && source
+                .data
+                .as_ref()
+                .is_some_and(|theirs| data.end < theirs.kept_from || self.has_diverged(host, from))
     }
 
     fn primary(&self, host: HostId, data: &Data, observed: instance::Data) -> Instance {

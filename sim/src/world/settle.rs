@@ -62,6 +62,7 @@ impl World {
                 || (!self.setup.bounds.replicate && self.replicate(host, output))
                 || self.settle_probe(host, output)
                 || self.reroute(host, output)
+                || self.confirm_site_options(host, output)
         })
     }
 

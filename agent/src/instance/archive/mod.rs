@@ -4,6 +4,7 @@
 //! following the decisions of [`primacy_core::archive`].
 
 mod archiver;
+mod demotion;
 mod histories;
 mod retention;
 mod state;
@@ -29,5 +30,6 @@ pub(super) fn start(ctx: &Context) -> Archiver {
     tokio::spawn(archiver.clone().end_holds());
     tokio::spawn(archiver.clone().watch_timelines());
     tokio::spawn(archiver.clone().watch_archiver());
+    tokio::spawn(archiver.clone().maintain_standby_cluster());
     archiver
 }

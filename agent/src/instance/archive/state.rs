@@ -3,7 +3,7 @@
 use super::survey::{Survey, is_done, number};
 use primacy_core::archive::Ledger;
 use primacy_core::instance::{Data, PersistentState};
-use primacy_core::{DataDirId, Epoch};
+use primacy_core::{DataDirId, Epoch, Position};
 use primacy_postgres::archive::{ArchiverStats, Lookup};
 use primacy_postgres::{Error, Instant, Postgres, files, format};
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,9 @@ pub(super) struct Persistent {
     pub led: Option<(Epoch, DataDirId)>,
     /// The last segment of the newest gap in the archive, and when the gap was found, in seconds since 1970.
     pub gap: Option<(u64, u64)>,
+    /// The end of the WAL at the cluster's last demotion, once this member has archived all of it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub finished: Option<Position>,
 }
 
 impl Persistent {
@@ -137,5 +140,5 @@ pub async fn record_adoption(
     let mut ledger = Ledger::default();
     (ledger.timeline, ledger.nonce, ledger.histories) =
         (timeline, nonce, consecutive.last().unwrap_or_default());
-    Persistent { ledger, led: Some((timeline, saved.copy)), gap: None }.store(postgres).await
+    Persistent { ledger, led: Some((timeline, saved.copy)), ..Persistent::default() }.store(postgres).await
 }

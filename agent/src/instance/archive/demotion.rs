@@ -1,0 +1,128 @@
+//! Completes the archive after the demotion of a cluster.
+//!
+//! PostgreSQL never archives the segment with the shutdown checkpoint. Another site that replicates from the archive needs it: if
+//! that site were promoted at an earlier position, this cluster could not follow it.
+
+use super::archiver::{Archiver, TICK, query_deadline};
+use crate::host::clock::now;
+use crate::instance::fencing::environment;
+use crate::telemetry::rate_limit::LogRateLimiter;
+use primacy_core::archive::History;
+use primacy_core::policy::standby_cluster::is_standby_cluster;
+use primacy_core::{Node, Position};
+use primacy_postgres::archive::{Archive, Kind, Marker, WalFile};
+use primacy_postgres::{Error, Instant};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How long the start of the demoted server waits for the archive. The upload then continues in the background.
+const START_DELAY_MAX: Duration = Duration::from_secs(30);
+
+impl Archiver {
+    /// Archives the end of the WAL if this member was the primary of a cluster that has just been demoted.
+    pub async fn finish_timeline(&self) {
+        if let Some((history, end)) = self.unfinished_timeline() {
+            let finished = timeout(START_DELAY_MAX, self.upload_final_wal(&history, end)).await;
+            if !matches!(finished, Ok(Ok(true))) {
+                tracing::warn!(
+                    "the WAL up to {end} is not archived yet; do not promote a site that depends on the archive"
+                );
+            }
+        }
+    }
+
+    /// Retries a failed upload, and drops the retention slot, which nothing advances in a standby cluster.
+    pub(super) async fn maintain_standby_cluster(self) {
+        let (mut released, errors) = (None, LogRateLimiter::default());
+        loop {
+            sleep(TICK).await;
+            let key = |node: &Node| {
+                is_standby_cluster(node.view()).then(|| (node.view().epoch(), node.persistent_state().copy))
+            };
+            let current = self.status.lock().node.as_ref().and_then(key);
+            if current.is_none() || !self.accepts_sql() || self.status.lock().activity.is_some() {
+                continue;
+            }
+            let result = async {
+                if let Some((history, end)) = self.unfinished_timeline()
+                    && !self.upload_final_wal(&history, end).await?
+                {
+                    sleep(TICK * 10).await;
+                }
+                if released != current {
+                    self.postgres
+                        .archive(environment(), query_deadline())
+                        .await?
+                        .release(query_deadline())
+                        .await?;
+                    released = current;
+                }
+                Ok::<(), Error>(())
+            };
+            if let Err(error) = result.await {
+                if errors.is_due(now(), &error.to_string()).is_some() {
+                    tracing::warn!(%error, "could not complete the WAL archive after the demotion; retrying");
+                }
+                sleep(TICK * 10).await;
+            }
+        }
+    }
+
+    /// The history and the end of the timeline that this standby leader wrote, until all of it is archived.
+    fn unfinished_timeline(&self) -> Option<(History, Position)> {
+        let finished = self.state().persistent.finished;
+        let snapshot = self.status.lock();
+        let node = snapshot
+            .node
+            .as_ref()
+            .filter(|node| node.lease().is_some() && is_standby_cluster(node.view()))?;
+        let end = node.instance().data()?.position;
+        let record = node.view().epochs.get(&end.epoch)?;
+        let wrote =
+            record.holder == self.me && node.persistent_state().lineage.contains(&(end.epoch, record.nonce));
+        Some((History::of(node.view(), end.epoch).filter(|_| wrote && finished != Some(end))?, end))
+    }
+
+    /// Archives the queued files and then the last segment. Returns whether the archive has them all.
+    async fn upload_final_wal(&self, history: &History, end: Position) -> Result<bool, Error> {
+        let archive = self.postgres.archive(environment(), query_deadline()).await?;
+        if archive.is_enabled() && archive.uses_library() {
+            tracing::warn!(
+                "archive_library cannot archive the last WAL segment; the other site must stream the WAL up to {end}"
+            );
+        } else if archive.is_enabled() && archive.has_command() {
+            let names = final_files(&archive, history, end).await?;
+            // A standby recycles WAL that is not archived.
+            for name in &names {
+                archive.spool(name).await?;
+            }
+            for name in &names {
+                let by: Instant = self.state().push_deadline();
+                if !self.confirm(&archive, name, archive.push(name, by).await).await {
+                    return Ok(false);
+                }
+                archive.dequeue(name).await?;
+                archive.unspool(name).await?;
+            }
+            tracing::info!("archived all WAL of the demoted cluster, up to {end}");
+        }
+        self.state().persistent.finished = Some(end);
+        Ok(true)
+    }
+}
+
+async fn final_files(archive: &Archive, history: &History, end: Position) -> Result<Vec<String>, Error> {
+    let size = archive.segment_size();
+    let last = end.lsn.0.saturating_sub(1) / size;
+    let is_due = |file: &WalFile| {
+        let queued = file.spooled || file.marker == Marker::Ready;
+        match file.kind {
+            Kind::Segment(number) => {
+                history.owner(number, size).0 == file.timeline && (number == last || queued && number < last)
+            }
+            Kind::History => queued && file.timeline == end.epoch.0,
+            Kind::Auxiliary => false,
+        }
+    };
+    Ok(archive.inventory(|_| false).await?.files.into_iter().filter(is_due).map(|file| file.name).collect())
+}

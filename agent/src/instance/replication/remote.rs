@@ -1,0 +1,249 @@
+//! Connects a standby leader to the upstream of its cluster, and explains why no WAL arrives from it.
+//!
+//! Nothing here changes the data directory: the upstream is outside the cluster's control, and may be the wrong one.
+
+use crate::config::{Settings, StandbyCluster};
+use crate::host::clock::{deadline, now};
+use crate::instance::context::Context;
+use crate::instance::convert::{data, failure};
+use crate::instance::timing::probe_deadline;
+use crate::telemetry::rate_limit::LogRateLimiter;
+use primacy_core::instance::{Data, Failure, Instance};
+use primacy_core::policy::standby_cluster::divergence;
+use primacy_core::policy::supervision::ReplicationStall;
+use primacy_core::{Span, SystemId, Time};
+use primacy_postgres::{
+    Error, Instant, Postgres, RestoreChoice, SlotChoice, SourceHistory, Upstream, WalSources,
+};
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use tokio::task::JoinHandle;
+
+/// The time limit for examining the upstream.
+const CHECK_TIMEOUT: Span = Span::secs(60);
+
+/// The pause between two attempts to verify the upstream.
+const CHECK_INTERVAL: Span = Span::secs(2);
+
+const NOT_CONFIGURED: &str = "the dynamic configuration has no valid standby_cluster section";
+
+/// The standby leader's connection to the upstream.
+pub(super) struct Remote {
+    ctx: Context,
+    /// The settings that PostgreSQL was last configured from.
+    applied: RefCell<Option<Arc<Settings>>>,
+    /// Whether the servers of those settings have this cluster's history. PostgreSQL compares only timeline numbers, which two sites
+    /// can both have used, and would overwrite the local WAL with that of the other history.
+    verified: Cell<bool>,
+    stall: RefCell<ReplicationStall>,
+    /// Runs in the background, because an unreachable host must not delay probes.
+    check: RefCell<Option<JoinHandle<Result<(), String>>>>,
+    next_check: Cell<Time>,
+    errors: LogRateLimiter,
+}
+
+impl Remote {
+    pub fn new(ctx: Context) -> Remote {
+        let (applied, verified, stall, check, next_check, errors) = Default::default();
+        Remote { ctx, applied, verified, stall, check, next_check, errors }
+    }
+
+    /// Makes PostgreSQL replicate from the configured upstream. Streaming begins once that has been verified.
+    pub async fn connect(&self, by: Instant) -> Result<(), Failure> {
+        let settings = self.ctx.settings();
+        let cluster = configured(&settings)?;
+        let previous = self.applied.take().and_then(|previous| previous.standby_cluster.clone());
+        if previous.is_none_or(|previous| previous.hosts != cluster.hosts) {
+            tracing::info!("the upstream of the standby cluster is {}", cluster.describe());
+            self.reset();
+        }
+        let sources = wal_sources(&cluster, &settings, self.verified.get());
+        self.ctx.postgres.follow_sources(&sources, &Default::default(), by).await.map_err(failure)?;
+        self.applied.replace(Some(settings));
+        Ok(())
+    }
+
+    /// Records that PostgreSQL no longer replicates from the upstream.
+    pub fn reset(&self) {
+        self.applied.take();
+        self.verified.set(false);
+        self.stall.take();
+        self.next_check.take();
+        self.forget_problem();
+    }
+
+    fn forget_problem(&self) {
+        self.check.take().inspect(JoinHandle::abort);
+        self.errors.reset();
+        self.ctx.status.lock().remote_problem = None;
+    }
+
+    /// Whether the next probe may be able to start streaming.
+    pub fn is_verifying(&self) -> bool {
+        !self.verified.get() && self.check.borrow().is_some()
+    }
+
+    /// Applies changed settings, verifies the upstream, and reports a stall. Without a `standby_cluster` section the sources stay as
+    /// they are, so that the promotion can still fetch the last WAL.
+    pub async fn maintain(&self, instance: &Instance) {
+        let settings = self.ctx.settings();
+        let (Instance::Standby { data, .. }, Some(cluster)) = (instance, &settings.standby_cluster) else {
+            return;
+        };
+        let is_applied =
+            self.applied.borrow().as_ref().is_some_and(|applied| Arc::ptr_eq(applied, &settings));
+        if !is_applied {
+            return self.reconnect().await;
+        }
+        self.stall.borrow_mut().observe(instance, now());
+        if cluster.hosts.is_empty() || (self.verified.get() && !self.stall.borrow().is_stalled()) {
+            return self.forget_problem();
+        }
+        let finished = self.check.borrow_mut().take_if(|check| check.is_finished());
+        match if let Some(check) = finished { check.await.ok() } else { None } {
+            Some(Ok(())) => {
+                self.verified.set(true);
+                self.forget_problem();
+                self.next_check.set(now() + ReplicationStall::RETRY_INTERVAL);
+                self.reconnect().await;
+            }
+            Some(Err(problem)) => self.report(problem),
+            None => {}
+        }
+        let is_due = !self.verified.get() || self.stall.borrow_mut().take_retry(now()).is_some();
+        if is_due && self.check.borrow().is_none() && now() >= self.next_check.get() {
+            let check =
+                examine(self.ctx.postgres.clone(), settings.clone(), data.clone(), self.verified.get());
+            self.check.replace(Some(tokio::spawn(check)));
+            self.next_check.set(now() + CHECK_INTERVAL);
+        }
+    }
+
+    async fn reconnect(&self) {
+        if let Err(error) = self.connect(probe_deadline()).await {
+            self.report(format!("could not configure replication from the upstream: {error}"));
+        }
+    }
+
+    fn report(&self, problem: String) {
+        if self.errors.is_due(now(), &problem).is_some() {
+            tracing::error!("{problem}");
+        }
+        self.ctx.status.lock().remote_problem = Some(problem);
+    }
+}
+
+/// The `standby_cluster` section.
+pub fn configured(settings: &Settings) -> Result<StandbyCluster, Failure> {
+    settings.standby_cluster.clone().ok_or_else(|| Failure::Other(NOT_CONFIGURED.into()))
+}
+
+fn wal_sources(cluster: &StandbyCluster, settings: &Settings, streams: bool) -> WalSources {
+    let mut sources = WalSources::default();
+    sources.upstream = servers(cluster).next().filter(|_| streams);
+    sources.slot = cluster.slot.clone().map_or(SlotChoice::None, SlotChoice::Named);
+    let command = cluster.restore_command.as_ref().or(settings.postgres.restore_command.as_ref());
+    sources.restore = RestoreChoice::Unfiltered(command.cloned().unwrap_or_default());
+    if cluster.hosts.len() > 1 {
+        let (hosts, ports): (Vec<_>, Vec<_>) =
+            servers(cluster).map(|it| (it.host, it.port.to_string())).unzip();
+        let primary = ("target_session_attrs", "primary".to_owned());
+        sources.connection = vec![("host", hosts.join(",")), ("port", ports.join(",")), primary];
+    }
+    sources
+}
+
+fn servers(cluster: &StandbyCluster) -> impl Iterator<Item = Upstream> {
+    cluster.hosts.iter().map(|address| Upstream { host: address.host.clone(), port: address.port })
+}
+
+/// Finds the server that the cluster replicates from, and checks that it has the system identifier `expected`.
+///
+/// # Errors
+/// Describes the problem and its remedy.
+pub async fn find_server(
+    postgres: &Postgres,
+    cluster: &StandbyCluster,
+    expected: Option<SystemId>,
+) -> Result<(Upstream, SourceHistory), String> {
+    let (by, mut reasons) = (deadline(CHECK_TIMEOUT), Vec::new());
+    for (server, address) in servers(cluster).zip(&cluster.hosts) {
+        let usable =
+            if cluster.hosts.len() > 1 { postgres.is_source_primary(&server, by).await } else { Ok(true) };
+        let history = match usable {
+            Ok(true) => postgres.source_history(&server, by).await,
+            Ok(false) => Err(Error::Unfit("it is not a primary".to_owned())),
+            Err(error) => Err(error),
+        };
+        match (history, expected) {
+            (Ok(history), Some(expected)) if history.system_id != expected.0 => {
+                return Err(format!(
+                    "the upstream {address} belongs to another database system: its system identifier is {}, and this \
+                     cluster's is {expected}; correct standby_cluster.host and port with `primacy edit-config`",
+                    history.system_id
+                ));
+            }
+            (Ok(history), _) => return Ok((server, history)),
+            (Err(error), _) => reasons.push(format!("{address}: {error}")),
+        }
+    }
+    Err(format!(
+        "could not connect to the upstream of the standby cluster: {}; check standby_cluster.host and port, the \
+         replication password, and the upstream's pg_hba.conf",
+        reasons.join("; ")
+    ))
+}
+
+/// Checks that the upstream has the history of `own`. If streaming `is_stalled`, it always returns the best explanation.
+async fn examine(
+    postgres: Postgres,
+    settings: Arc<Settings>,
+    own: Data,
+    is_stalled: bool,
+) -> Result<(), String> {
+    let cluster = settings.standby_cluster.as_ref().ok_or(NOT_CONFIGURED)?;
+    let (server, history) = find_server(&postgres, cluster, Some(own.system)).await?;
+    let (upstream, remedy) = (
+        cluster.describe(),
+        format!("to re-clone, run `primacy reinit --accept-loss` for {}", settings.name),
+    );
+    if let Some(point) = divergence(&own, &data(history.system_id, history.end, &history.forks)) {
+        return Err(format!(
+            "this cluster has diverged from the upstream {upstream} at {point}, and may have transactions that the upstream \
+             lacks; {remedy}"
+        ));
+    }
+    if !is_stalled {
+        return Ok(());
+    }
+    let lacks_wal = postgres.source_lacks_wal(&server, &history.forks, deadline(CHECK_TIMEOUT)).await;
+    if cluster.restore_command.is_none() && lacks_wal.is_ok_and(|lacks| lacks) {
+        return Err(format!(
+            "the upstream {upstream} has removed WAL that this cluster needs; set standby_cluster.restore_command or, {remedy}"
+        ));
+    }
+    let cause = postgres.last_failure().unwrap_or_else(|| format!("see {}", postgres.log_path().display()));
+    Err(format!("not streaming from the upstream {upstream}: {cause}"))
+}
+
+/// Whether a member with the data `own` has diverged from its standby leader `source`; false if that is unknown.
+pub(super) async fn has_diverged(postgres: &Postgres, source: &Upstream, own: &Data, by: Instant) -> bool {
+    let Ok(history) = postgres.source_history(source, by).await else { return false };
+    let theirs = data(history.system_id, history.end, &history.forks);
+    let point = divergence(own, &theirs).filter(|_| own.system == theirs.system);
+    point
+        .inspect(|point| tracing::warn!("this member has diverged from the standby leader at {point}"))
+        .is_some()
+}
+
+/// Whether a member with the data `own` can never catch up with its standby leader `source`.
+///
+/// # Errors
+/// If the leader cannot be queried.
+pub(super) async fn cannot_follow(postgres: Postgres, source: Upstream, own: Data) -> Result<bool, Error> {
+    let by = deadline(CHECK_TIMEOUT);
+    if has_diverged(&postgres, &source, &own, by).await {
+        return Ok(true);
+    }
+    postgres.source_lacks_wal(&source, &postgres.source_history(&source, by).await?.forks, by).await
+}

@@ -1,0 +1,170 @@
+//! The other site of a standby cluster, and the `standby_cluster` setting in the store.
+//!
+//! The site is the last host, named [`REMOTE`], and has no agent. Its server is never a primary of this cluster, so it is modelled
+//! as a standby whose WAL grows by itself. The usual faults apply to it, and three have a meaning of their own:
+//!
+//! | Fault | Meaning |
+//! |---|---|
+//! | `ModeChanged` | An operator requests the demotion of the cluster, or its promotion |
+//! | `PromotedByHand` | The other site fails over to a new timeline |
+//! | A cut link from the store | The setting does not reach the agents, which start with the opposite one |
+
+use super::event::{HostId, Site};
+use super::host::{Agent, Host};
+use super::output::StepOutput;
+use super::postgres::{Data, Process, Timeline};
+use super::state::{Setup, World};
+use primacy_core::policy::standby_cluster::{REMOTE, divergence, is_standby_cluster};
+use primacy_core::store::Key;
+use primacy_core::{Epoch, Lsn, Node, Options, instance};
+
+impl Setup {
+    /// The host that stands for the other site, if this world has one.
+    pub fn remote_site(&self) -> Option<HostId> {
+        self.configs
+            .last()
+            .filter(|config| config.me.as_str() == REMOTE)
+            .map(|_| self.configs.len() as HostId - 1)
+    }
+}
+
+impl World {
+    fn remote(&self) -> Option<&Host> {
+        self.setup.remote_site().map(|remote| &self.hosts[usize::from(remote)])
+    }
+
+    /// Whether `host` stands for the other site.
+    pub fn is_remote(&self, host: HostId) -> bool {
+        self.setup.remote_site() == Some(host)
+    }
+
+    /// Whether the store describes a standby cluster.
+    pub fn is_standby_cluster(&self) -> bool {
+        is_standby_cluster(&self.store.view)
+    }
+
+    /// Whether the configuration in the store asks for a standby cluster.
+    pub fn wants_standby_cluster(&self) -> bool {
+        self.remote().is_some_and(|remote| remote.trusting)
+    }
+
+    /// The epoch that promoted or demoted the cluster although no operator had asked for that, if there is one.
+    pub(crate) fn unrequested_change(&self) -> Option<Epoch> {
+        self.remote().map(|remote| remote.doubts).filter(|epoch| *epoch > Epoch(0))
+    }
+
+    /// An operator adds or removes `standby_cluster`.
+    pub(super) fn request_site_change(&mut self, remote: HostId) -> bool {
+        let site = self.host(remote);
+        (site.trusting, site.consents) = (!site.trusting, true);
+        if site.trusting && self.hosts.iter().all(|machine| machine.postgres.data.is_none()) {
+            self.take_over_remotely(remote, Data::new(remote));
+        }
+        true
+    }
+
+    /// Records a promotion or demotion that the store has just committed. No commit that the first standby leader has may be lost
+    /// later, in any replication mode.
+    pub(super) fn audit_site_change(&mut self, was_standby: bool, leader: HostId) {
+        let Some(remote) = self.setup.remote_site().filter(|_| was_standby != self.is_standby_cluster())
+        else {
+            return;
+        };
+        let (epoch, is_pending) = (self.epoch(), self.wants_standby_cluster() != self.is_standby_cluster());
+        let site = self.host(remote);
+        if !std::mem::replace(&mut site.consents, is_pending) {
+            site.doubts = epoch;
+        }
+        let Some(data) = self.hosts[usize::from(leader)].postgres.data.clone().filter(|_| !was_standby)
+        else {
+            return;
+        };
+        for (&(timeline, by), end) in &self.record.acknowledged {
+            if let Some(reached) = data.reaches(timeline, by) {
+                let kept = self.record.promised.entry((timeline, by)).or_default();
+                *kept = reached.min(*end).max(*kept);
+            }
+        }
+        self.take_over_remotely(remote, data);
+    }
+
+    /// The other site has received `data`, and is promoted.
+    fn take_over_remotely(&mut self, remote: HostId, data: Data) {
+        self.host(remote).postgres.data = Some(Data { kept_from: Lsn(0), ..data });
+        self.remote_fails_over(remote);
+    }
+
+    /// The other site begins a timeline. Its number may be one that this cluster uses too, though not at the same position, where
+    /// the two could not be told apart.
+    pub(super) fn remote_fails_over(&mut self, remote: HostId) -> bool {
+        let Some(mut data) = self.host(remote).postgres.data.clone() else { return false };
+        let all = self
+            .hosts
+            .iter()
+            .filter_map(|machine| machine.postgres.data.as_ref())
+            .flat_map(|data| &data.timelines);
+        let twins = all.chain(self.record.promotions.values()).filter(|timeline| timeline.start == data.end);
+        let last = twins.chain(data.timeline()).map(|timeline| timeline.epoch).max().unwrap_or_default();
+        if data.end > Lsn(0) {
+            data.timelines.push(Timeline { epoch: last.next(), by: remote, start: data.end });
+        }
+        data.end = Lsn(data.end.0 + 1);
+        let server = &mut self.host(remote).postgres;
+        (server.data, server.process) = (Some(data), Process::Recovery(None));
+        true
+    }
+
+    /// A client commits at the other site, which nothing stops after a promotion of this cluster.
+    pub(super) fn remote_commit(&mut self, remote: HostId, output: &mut StepOutput) -> bool {
+        let Host { up: true, postgres: server, .. } = self.host(remote) else { return false };
+        let Some(data) = &mut server.data else { return false };
+        (data.end, server.process) = (Lsn(data.end.0 + 1), Process::Recovery(None));
+        self.enable_replication(remote, output);
+        true
+    }
+
+    /// Whether the agent finds that `host` cannot follow `source`. Only in a standby cluster does it compare their histories.
+    pub(super) fn has_diverged(&self, host: HostId, source: HostId) -> bool {
+        let observed = |host: HostId| {
+            let data = self.hosts[usize::from(host)].postgres.data.as_ref()?;
+            Some(instance::Data { system: data.system, position: data.position(), forks: data.forks() })
+        };
+        let is_compared =
+            self.setup.remote_site().is_some() && (self.is_standby_cluster() || self.is_remote(source));
+        is_compared
+            && observed(host)
+                .zip(observed(source))
+                .is_some_and(|(own, theirs)| divergence(&own, &theirs).is_some())
+    }
+
+    /// Completes the options of a starting agent with the worst case: settings from before the last change.
+    pub(super) fn with_initial_site_options(&self, node: Node) -> Node {
+        let mut options = node.options().clone();
+        let is_outdated = self.setup.remote_site().is_some() && self.store.view.reign.is_some();
+        options.standby_cluster = self.wants_standby_cluster() != is_outdated;
+        node.with_options(options)
+    }
+
+    /// Passes the stored setting to an agent that can read it. Returns whether its options changed.
+    pub(super) fn confirm_site_options(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        let Some(remote) = self.setup.remote_site() else { return false };
+        let Some(node) = self.hosts[usize::from(host)].running() else { return false };
+        let mut options: Options = node.options().clone();
+        options.standby_cluster = self.wants_standby_cluster();
+        options.standby_cluster_as_of = node.view().revision(&Key::Initialize);
+        let is_withheld = self.cuts.contains(&(Site::Store, Site::Host(remote)));
+        if options == *node.options()
+            || is_withheld
+            || !self.store.up
+            || !self.passes(Site::Store, Site::Host(host))
+        {
+            return false;
+        }
+        let now = self.local(host);
+        let Agent::Up(node) = &mut self.host(host).agent else { return false };
+        let effects = node.reconfigure_with(now, &node.config().clone(), options);
+        self.execute_effects(host, effects, output);
+        output.possible.push(super::event::Event::Wake(host));
+        true
+    }
+}
