@@ -69,6 +69,7 @@ pub use replication::follow::{RestoreChoice, SlotChoice, WalSources};
 pub use replication::slot_copy::SlotCopy;
 pub use replication::slot_list::{ListedSlot, SlotList};
 pub use replication::slot_retention::{SlotReport, SlotState};
+pub use replication::standby_cluster::SourceHistory;
 pub use runner::Runner;
 pub use server::checksums::ChecksumStatus;
 pub use server::config::defaults::WALSENDER_DEFAULTS;

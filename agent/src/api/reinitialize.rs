@@ -90,6 +90,10 @@ fn to_response(reply: &Reply, needs_operator: Option<NeedsOperator>) -> ApiRespo
         Reply::Reinitializes => ApiResponse::text(StatusCode::OK, "reinitialize started"),
         Reply::AlreadyPrimary => refused("I am the leader, can not reinitialize".into()),
         Reply::NoPrimary => refused("Cluster has no leader, can not reinitialize".into()),
+        Reply::MayLose { ours, published } if published.epoch.0 == 0 => refused(format!(
+            "this is the standby leader, and its upstream may lack some of its WAL, which ends at {ours}. Reinitializing \
+             moves its data directory aside. To accept this, repeat the request with \"consent\": true"
+        )),
         Reply::MayLose { ours, published } => refused(format!(
             "this member has diverged from the primary (at {published}) and holds the only known copy of its WAL up to \
              {ours}. Reinitializing moves its data directory aside. To accept this, repeat the request with \"consent\": true"

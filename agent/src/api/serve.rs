@@ -417,11 +417,11 @@ mod tests {
     fn event_stream_ends_when_the_feed_closes() {
         let api = test_api("");
         let (events, address) = (api.status.events.clone(), start_api(api, 8));
-        events.emit_core(&Event::ClaimedBootstrap);
+        events.emit_core(&Event::ClaimedBootstrap, &Event::ClaimedBootstrap.to_string());
         let mut stream = BufReader::new(send(address, EVENTS));
         let head = read_until(&mut stream, "claimed_bootstrap");
         assert!(head.starts_with("HTTP/1.0 200") && head.contains("application/x-ndjson"), "{head}");
-        events.emit_core(&Event::Stopped);
+        events.emit_core(&Event::Stopped, &Event::Stopped.to_string());
         let line = read_until(&mut stream, "stopped");
         let id = serde_json::from_str::<serde_json::Value>(&line).expect("a line of JSON")["id"].as_u64();
         let one = |query: &str| read_all(send(address, &format!("GET /events?{query} HTTP/1.0\r\n\r\n")));
@@ -438,7 +438,7 @@ mod tests {
     fn stalled_event_listeners_free_their_slots() {
         let api = test_api("");
         let (events, address) = (api.status.events.clone(), start_api(api, 2 * LISTENERS_MAX));
-        events.emit_core(&Event::Stopped);
+        events.emit_core(&Event::Stopped, &Event::Stopped.to_string());
         let mut stalled: Vec<_> = (0..LISTENERS_MAX).map(|_| BufReader::new(send(address, EVENTS))).collect();
         stalled.iter_mut().for_each(|stream| drop(read_until(stream, "stopped")));
         assert!(read_all(send(address, EVENTS)).starts_with("HTTP/1.0 503"), "too many");

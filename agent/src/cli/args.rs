@@ -85,6 +85,10 @@ pub enum Command {
     Flush(FlushArgs),
     /// Force the promotion of a standby when no automatic failover is possible; may lose transactions
     Failover(FailoverArgs),
+    /// Promote a standby cluster: stop replicating from the other site, and make the standby leader the primary
+    PromoteCluster(PromoteArgs),
+    /// Demote the cluster to a standby cluster: stop all writes, and replicate from another site
+    DemoteCluster(DemoteArgs),
     /// Turn maintenance mode on: disable automatic failover, and leave PostgreSQL to the operator
     Pause(PauseArgs),
     /// Turn maintenance mode off
@@ -280,7 +284,7 @@ pub struct ListArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Role {
     /// The primary
-    #[value(alias = "leader", alias = "master")]
+    #[value(alias = "leader", alias = "standby-leader", alias = "master")]
     Primary,
     /// A standby
     #[value(alias = "standby")]
@@ -421,6 +425,39 @@ pub struct FailoverArgs {
     /// Accepted for patronictl compatibility; it does not imply --accept-loss
     #[arg(long)]
     pub force: bool,
+}
+
+/// The arguments of `promote-cluster`, which `demote-cluster` has too.
+#[derive(Debug, Args)]
+pub struct PromoteArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// How long to wait for the leader's new role; the change continues in the background after that
+    #[arg(long, value_name = "SECONDS", default_value_t = 120)]
+    pub timeout: u32,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub force: bool,
+}
+
+/// The arguments of `demote-cluster`.
+#[derive(Debug, Args)]
+#[command(group(clap::ArgGroup::new("upstream").required(true).multiple(true)))]
+pub struct DemoteArgs {
+    #[command(flatten)]
+    pub common: PromoteArgs,
+    /// The server to replicate from, or several separated by commas, of which the primary is used
+    #[arg(long, group = "upstream")]
+    pub host: Option<String>,
+    /// The port of those servers [default: 5432]
+    #[arg(long, group = "upstream")]
+    pub port: Option<u16>,
+    /// The command that fetches WAL from the other cluster's archive
+    #[arg(long, value_name = "COMMAND", group = "upstream")]
+    pub restore_command: Option<String>,
+    /// An existing replication slot on those servers
+    #[arg(long, value_name = "SLOT")]
+    pub primary_slot_name: Option<String>,
 }
 
 /// The arguments of `pause`.

@@ -103,7 +103,7 @@ fn rows(scope: &str, snapshot: &Snapshot, order: Order) -> Vec<Value> {
     let leader = snapshot.contents.leader.as_ref().map(|(name, _)| name.as_str());
     let cluster = patroni::cluster(scope, &snapshot.contents, &snapshot.view, leader, Some(snapshot.wal_end));
     let members = cluster["members"].as_array().cloned().unwrap_or_default();
-    let is_leader = |member: &Value| member["role"] == "leader";
+    let is_leader = |member: &Value| member["role"] == "leader" || member["role"] == "standby_leader";
     let row = |member: &Value| {
         let host = match (member["host"].as_str(), member["port"].as_u64().map(u16::try_from)) {
             (Some(host), Some(Ok(port))) => Address { host: host.to_owned(), port }.to_string(),
@@ -111,6 +111,7 @@ fn rows(scope: &str, snapshot: &Snapshot, order: Order) -> Vec<Value> {
         };
         let role = match member["role"].as_str() {
             Some("leader") => "Leader",
+            Some("standby_leader") => "Standby Leader",
             Some("sync_standby") => "Sync Standby",
             Some("quorum_standby") => "Quorum Standby",
             _ => "Replica",

@@ -30,6 +30,7 @@ mod reinit;
 mod reload;
 mod remove;
 mod restart;
+mod standby_cluster;
 mod stolon;
 mod switchover;
 mod terminal;
@@ -73,6 +74,8 @@ pub async fn run(command: Command) -> Code {
         Command::Switchover(args) => switchover::run(&args).await,
         Command::Flush(args) => flush(&args.of).await,
         Command::Failover(args) => failover::run(&args).await,
+        Command::PromoteCluster(args) => standby_cluster::promote(&args).await,
+        Command::DemoteCluster(args) => standby_cluster::demote(&args).await,
         Command::Pause(args) => pause::pause(&args).await,
         Command::Resume { cluster, .. } => pause::resume(&cluster).await,
         Command::ShowConfig(args) => dynamic::show(&args).await,

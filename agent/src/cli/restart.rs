@@ -87,6 +87,7 @@ async fn restart_in_order(
             // it while the next member is down.
             let is_back = |status: &Value| {
                 status["role"] == "primary"
+                    || status["role"] == "standby_leader"
                     || status["replication_state"] == "streaming"
                     || is_detached_by_design(status)
             };

@@ -106,9 +106,10 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (Kind::Used(Shape::Integer), "bootstrap.dcs", &["maximum_lag_on_syncnode"]),
     (Kind::Used(Shape::Names), "bootstrap.dcs", &["slots", "permanent_slots", "permanent_replication_slots"]),
     (Kind::Used(Shape::Any), "bootstrap.dcs", &["ignore_slots"]),
-    (Section, "bootstrap.dcs", &["postgresql", "primacy"]),
+    (Section, "bootstrap.dcs", &["postgresql", "primacy", "standby_cluster"]),
+    (Kind::Used(Shape::Any), "bootstrap.dcs.standby_cluster", super::standby_cluster::KEYS),
     (Kind::Used(Shape::Flag), "bootstrap.dcs.primacy", &["automatic_restart"]),
-    (Ignored, "bootstrap.dcs", &["check_timeline", "primary_race_backoff", "standby_cluster"]),
+    (Ignored, "bootstrap.dcs", &["check_timeline", "primary_race_backoff"]),
     (SETTINGS, "bootstrap.dcs.postgresql", PARAMETER_KEYS),
     (TEXTS, "bootstrap.dcs.postgresql", ACCESS_KEYS),
     (Section, "bootstrap.dcs.postgresql", &["recovery_conf"]),
@@ -147,10 +148,19 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (Ignored, "postgresql", POSTGRESQL_IGNORED),
 ];
 
-const PARAMETER_KEYS: &[&str] = &["parameters", "parameters_primary", "parameters_replica"];
+const PARAMETER_KEYS: &[&str] =
+    &["parameters", "parameters_primary", "parameters_replica", "parameters_standby_leader"];
 
-const ACCESS_KEYS: &[&str] =
-    &["pg_hba", "pg_hba_primary", "pg_hba_replica", "pg_ident", "pg_ident_primary", "pg_ident_replica"];
+const ACCESS_KEYS: &[&str] = &[
+    "pg_hba",
+    "pg_hba_primary",
+    "pg_hba_replica",
+    "pg_ident",
+    "pg_ident_primary",
+    "pg_ident_replica",
+    "pg_hba_standby_leader",
+    "pg_ident_standby_leader",
+];
 
 const METHOD_LISTS: &[&str] = &["create_replica_methods", "create_replica_method"];
 
@@ -161,9 +171,6 @@ const CALLBACKS: &[&str] = &["on_start", "on_stop", "on_restart", "on_reload", "
 const CONNECTION_IGNORED: &[&str] = &["sslpassword", "sslnegotiation"];
 
 const POSTGRESQL_IGNORED: &[&str] = &[
-    "parameters_standby_leader",
-    "pg_hba_standby_leader",
-    "pg_ident_standby_leader",
     "use_unix_socket",
     "use_unix_socket_repl",
     "pg_ctl_timeout",

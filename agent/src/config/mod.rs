@@ -24,6 +24,7 @@ mod settings;
 mod shape;
 mod slots;
 mod source;
+mod standby_cluster;
 mod storage;
 pub mod tags;
 #[cfg(test)]
@@ -47,6 +48,7 @@ pub use rest::Rest;
 pub use section::{Section, changed, patch};
 pub use settings::{Settings, is_member_name};
 pub use source::{DEFAULT_PATH, Source, is_yaml};
+pub use standby_cluster::StandbyCluster;
 pub use time::{parse_duration, parse_future_time, parse_time};
 pub use timing::TTL_SECONDS;
 pub use unknown::{KeyWarning, similar};

@@ -65,6 +65,8 @@ pub struct Postgres {
     pub primary: ForRole,
     /// Overrides for a standby.
     pub replica: ForRole,
+    /// The overrides for the leader of a standby cluster.
+    pub standby_leader: ForRole,
     /// The command that fetches a WAL file from the archive, if any.
     pub restore_command: Option<String>,
     /// A file that replaces the data directory's original `postgresql.conf` as the base configuration.
@@ -123,8 +125,22 @@ pub(super) fn config(own: raw::Postgresql, bootstrap: &raw::Bootstrap, errors: &
     let bootstrap_hba = if own.pg_hba.is_empty() { bootstrap.pg_hba.clone() } else { Vec::new() };
     let ident = first_given([&own.pg_ident, &all.pg_ident]);
     let (primary, replica) = by_role(&own, all, errors);
+    let standby_leader = ForRole {
+        parameters: for_role([&all.parameters_standby_leader, &own.parameters_standby_leader], errors),
+        hba: first_given([&own.pg_hba_standby_leader, &all.pg_hba_standby_leader]),
+        ident: first_given([&own.pg_ident_standby_leader, &all.pg_ident_standby_leader]),
+    };
     let postgres = postgres(own, parameters, hba, errors);
-    Postgres { has_local_hba, bootstrap_hba, ident, primary, replica, restore_command, ..postgres }
+    Postgres {
+        has_local_hba,
+        bootstrap_hba,
+        ident,
+        primary,
+        replica,
+        standby_leader,
+        restore_command,
+        ..postgres
+    }
 }
 
 /// The keys of `recovery_conf` that the agent does not manage itself. They are treated as ordinary
@@ -252,6 +268,7 @@ fn postgres(
         ident: Vec::new(),
         primary: ForRole::default(),
         replica: ForRole::default(),
+        standby_leader: ForRole::default(),
         restore_command: None,
         custom_conf,
     }

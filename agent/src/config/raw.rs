@@ -268,17 +268,23 @@ pub(super) struct DcsPostgresql {
     #[serde(deserialize_with = "or_empty")]
     pub parameters_replica: Parameters,
     #[serde(deserialize_with = "or_empty")]
+    pub parameters_standby_leader: Parameters,
+    #[serde(deserialize_with = "or_empty")]
     pub pg_hba: Vec<String>,
     #[serde(deserialize_with = "or_empty")]
     pub pg_hba_primary: Vec<String>,
     #[serde(deserialize_with = "or_empty")]
     pub pg_hba_replica: Vec<String>,
     #[serde(deserialize_with = "or_empty")]
+    pub pg_hba_standby_leader: Vec<String>,
+    #[serde(deserialize_with = "or_empty")]
     pub pg_ident: Vec<String>,
     #[serde(deserialize_with = "or_empty")]
     pub pg_ident_primary: Vec<String>,
     #[serde(deserialize_with = "or_empty")]
     pub pg_ident_replica: Vec<String>,
+    #[serde(deserialize_with = "or_empty")]
+    pub pg_ident_standby_leader: Vec<String>,
     #[serde(deserialize_with = "or_empty")]
     pub recovery_conf: Parameters,
     #[serde(deserialize_with = "or_empty")]
@@ -323,17 +329,23 @@ pub(super) struct Postgresql {
     #[serde(deserialize_with = "or_empty")]
     pub parameters_replica: Parameters,
     #[serde(deserialize_with = "or_empty")]
+    pub parameters_standby_leader: Parameters,
+    #[serde(deserialize_with = "or_empty")]
     pub pg_hba: Vec<String>,
     #[serde(deserialize_with = "or_empty")]
     pub pg_hba_primary: Vec<String>,
     #[serde(deserialize_with = "or_empty")]
     pub pg_hba_replica: Vec<String>,
     #[serde(deserialize_with = "or_empty")]
+    pub pg_hba_standby_leader: Vec<String>,
+    #[serde(deserialize_with = "or_empty")]
     pub pg_ident: Vec<String>,
     #[serde(deserialize_with = "or_empty")]
     pub pg_ident_primary: Vec<String>,
     #[serde(deserialize_with = "or_empty")]
     pub pg_ident_replica: Vec<String>,
+    #[serde(deserialize_with = "or_empty")]
+    pub pg_ident_standby_leader: Vec<String>,
 }
 
 #[derive(Default, Deserialize)]

@@ -10,6 +10,7 @@ use super::postgres::{self, Postgres};
 use super::rest::{self, Rest};
 use super::section::Section;
 use super::slots::{self, Slots};
+use super::standby_cluster::StandbyCluster;
 use super::time::{DURATION_SYNTAX, parse_duration};
 use super::unknown::KeyWarning;
 use super::unsupported::{self, Prevents, Unsupported};
@@ -67,6 +68,8 @@ pub struct Settings {
     pub aside: RetentionPolicy,
     /// Replication slots.
     pub slots: Slots,
+    /// The upstream, if this is a standby cluster.
+    pub standby_cluster: Option<StandbyCluster>,
     /// The watchdog device that resets the host if the guard cannot fence PostgreSQL.
     pub watchdog: Option<WatchdogConfig>,
     /// Whether that device may reset the host before the lease deadline.
@@ -97,6 +100,7 @@ impl Settings {
     /// The settings of the failover protocol that are not part of [`core`](Settings::core).
     pub fn options(&self) -> Options {
         let mut options = Options::default();
+        options.standby_cluster = self.standby_cluster.is_some();
         options.retry_timeout = self.retry_timeout;
         options.bootstrap_from_backup = self.methods.bootstrap.is_some();
         options.clone_without_leader = self.methods.replica.iter().any(Method::needs_no_leader);
@@ -213,6 +217,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
     let postgres = postgres::config(file.postgresql, &file.bootstrap, &mut errors);
     let mut postgres = storage::config(&file.primacy, postgres, &mut errors);
     let slots = slots::config(&file.bootstrap.dcs, core.acks > 0, &mut postgres, &mut ignored, &mut errors);
+    let standby_cluster = super::standby_cluster::config(document, &mut postgres, &mut errors);
     literals::check_names(&postgres, &mut errors);
     if let Some(managed) = &store.managed {
         managed_etcd::check(managed, &postgres, &rest, &mut errors);
@@ -241,6 +246,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
         aside,
         methods,
         slots,
+        standby_cluster,
         watchdog,
         watchdog_policy,
         source_addresses,

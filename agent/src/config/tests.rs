@@ -809,6 +809,6 @@ fn keys_that_decide_the_data_are_found_in_each_source() {
     assert!(keys("consul:", "{standby_cluster: {host: ''}}", "PATRONI_CONSUL_SERVICE_HOST").is_empty());
     assert_eq!(
         keys("citus: {group: 0}", "{standby_cluster: {port: 1}}", "PATRONI_ZOOKEEPER_HOSTS"),
-        ["citus", "bootstrap.dcs.standby_cluster", "PATRONI_ZOOKEEPER_HOSTS"]
+        ["citus", "PATRONI_ZOOKEEPER_HOSTS"]
     );
 }

@@ -101,12 +101,7 @@ pub(super) fn in_document(document: &Value) -> Vec<Unsupported> {
 
 /// The unsupported keys in a dynamic configuration.
 pub fn in_dynamic(dcs: &Value) -> Vec<Unsupported> {
-    let mut all = in_postgresql("bootstrap.dcs.postgresql", &dcs["postgresql"]);
-    if is_set(&dcs["standby_cluster"]) {
-        let reason = "a standby cluster is not supported; remove this key only if you want an independent, writable cluster";
-        all.push(found("bootstrap.dcs.standby_cluster", Prevents::Joining, reason));
-    }
-    all
+    in_postgresql("bootstrap.dcs.postgresql", &dcs["postgresql"])
 }
 
 fn in_postgresql(path: &str, postgresql: &Value) -> Vec<Unsupported> {

@@ -33,9 +33,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub fn unmet_condition(conditions: &RestartConditions, snapshot: &StatusSnapshot) -> Option<&'static str> {
     // The leader counts as the primary even while its PostgreSQL is down.
     let is_leader = snapshot.node.as_ref().is_some_and(|node| matches!(node.role(), Role::Primary(_)));
-    let role = if is_leader { "primary" } else { patroni::role(snapshot.status(now()).as_ref()) };
+    let role = patroni::role(snapshot.status(now()).as_ref());
+    let has_role = |required: &str| {
+        if is_leader {
+            required == "primary" || (required == role && role == "standby_leader")
+        } else {
+            required == role
+        }
+    };
     let is_older = |version: &String| snapshot.details.server_version < parse_version(version).ok();
-    if conditions.role.as_ref().is_some_and(|required| required != role) {
+    if conditions.role.as_ref().is_some_and(|required| !has_role(required)) {
         Some("this member has a different role")
     } else if !conditions.postgres_version.as_ref().is_none_or(is_older) {
         Some("the running PostgreSQL is not older than the given version")

@@ -98,7 +98,8 @@ impl SwitchoverScheduler {
     pub async fn run(self) {
         let mut state = PollState::default();
         let changed = self.directory.lock().switchover_changed.clone();
-        let is_active = |node: &Node| node.is_primary(now()) && !node.is_paused();
+        let is_active =
+            |node: &Node| (node.is_primary(now()) || node.is_standby_leader(now())) && !node.is_paused();
         loop {
             let _ = timeout(POLL_INTERVAL, changed.notified()).await;
             self.poll(&mut state, || self.status.lock().node.as_ref().is_some_and(is_active)).await;

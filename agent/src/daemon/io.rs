@@ -1,6 +1,7 @@
 //! Connects the event loop to the log, the journal, the status snapshot, the member key, operators and other members.
 
 use super::callbacks::Callbacks;
+use super::cluster_mode;
 use super::reload::ConfigChange;
 use crate::config::live::LiveSettings;
 use crate::host::clock::now;
@@ -18,6 +19,7 @@ use crate::telemetry::journal::Journal;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::effect::Reply;
 use primacy_core::event::{Eligibility, NeedsOperator};
+use primacy_core::instance::Instance;
 use primacy_core::instance::Op;
 use primacy_core::status::ServiceRole;
 use primacy_core::{
@@ -33,7 +35,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 /// The agent's implementation of [`ExternalIo`].
 pub(super) struct AgentIo {
@@ -68,6 +70,10 @@ pub(super) struct AgentIo {
     postmaster: RefCell<Option<Timestamp>>,
     /// The value of [`StatusHandle::leaving_sync`] that was last passed to the node.
     is_leaving_sync: Cell<bool>,
+    /// The configuration that was last passed to the node.
+    last_config: RefCell<Arc<Config>>,
+    /// Notified when the node's options no longer match the store.
+    options_outdated: Notify,
 }
 
 impl AgentIo {
@@ -84,6 +90,8 @@ impl AgentIo {
         let (peers, live) = (Rc::new(peers), settings.clone());
         let command_for = move |event: &str| live.get().callbacks.get(event).cloned();
         AgentIo {
+            last_config: RefCell::new(Arc::new(settings.get().core.clone())),
+            options_outdated: Notify::new(),
             callbacks: Callbacks::start(
                 command_for,
                 &settings.get().scope,
@@ -143,6 +151,9 @@ impl AgentIo {
         let notes = snapshot.notes.clone();
         drop(snapshot);
 
+        if cluster_mode::options(&self.settings.get(), &self.directory, Some(node)) != *node.options() {
+            self.options_outdated.notify_one();
+        }
         let status = node.status(now);
         let known = previous.as_ref().and_then(Node::needs_operator);
         if let Some(reason) =
@@ -157,7 +168,7 @@ impl AgentIo {
             return;
         }
         self.emit_role_change(previous.map(|node| node.role().label()), status.role);
-        self.callbacks.update(status.service_role);
+        self.callbacks.update(&status);
         let latest = Published::new(member, node, notes);
         self.published.send_if_modified(|published| {
             let changed = *published != latest;
@@ -210,18 +221,26 @@ impl ExternalIo for AgentIo {
         if matches!(event, Event::Froze { .. } | Event::Deserted { .. }) {
             self.unreported.set(None);
         }
+        let is_standby = |node: &Node| {
+            node.options().standby_cluster && !matches!(node.instance(), Instance::Primary { .. })
+        };
+        let is_standby = self.status.lock().node.as_ref().is_some_and(is_standby);
+        let message = is_standby
+            .then(|| event.standby_cluster_message())
+            .flatten()
+            .unwrap_or_else(|| event.to_string());
         if !self.is_repetition(now, event) {
-            telemetry::log_event(event);
+            telemetry::log_event(event, &message);
             self.failsafe_logged.set(self.failsafe_logged.get() || *event == Event::LivesOnPromises);
         }
-        if matches!(event, Event::Stands { right: Eligibility::Listed, .. }) {
+        if matches!(event, Event::Stands { right: Eligibility::Listed, .. }) && !is_standby {
             tracing::warn!(
                 "replication is asynchronous, so this failover loses any commit that had not reached this node; the old \
                  primary reports them when it rejoins"
             );
         }
         self.elections.observe(event, &self.status);
-        self.status.events.emit_core(event);
+        self.status.events.emit_core(event, &message);
         if let Some(journal) = &self.journal {
             journal.event(now, event);
         }
@@ -279,24 +298,29 @@ impl ExternalIo for AgentIo {
     async fn next_config(&self) -> Arc<Config> {
         let mut leaving_sync = self.status.leaving_sync.subscribe();
         let change = tokio::select! {
-            biased;
-            change = receive(&self.config_changes) => change,
-            true = async { leaving_sync.wait_for(|leaving| *leaving != self.is_leaving_sync.get()).await.is_ok() } => {
-                let mut config = self.settings.get().core.clone();
-                self.is_leaving_sync.set(!self.is_leaving_sync.get());
-                if self.is_leaving_sync.get() {
-                    config.sync_priority = 0;
-                }
-                ConfigChange { config: Arc::new(config), applied: oneshot::channel().0 }
-            }
-        };
+                    biased;
+                    change = receive(&self.config_changes) => change,
+                    true = async { leaving_sync.wait_for(|leaving| *leaving != self.is_leaving_sync.get()).await.is_ok() } => {
+                        let mut config = self.settings.get().core.clone();
+                        self.is_leaving_sync.set(!self.is_leaving_sync.get());
+                        if self.is_leaving_sync.get() {
+                            config.sync_priority = 0;
+                        }
+                        ConfigChange { config: Arc::new(config), applied: oneshot::channel().0 }
+                    }
+        () = self.options_outdated.notified() => {
+                        ConfigChange { config: self.last_config.borrow().clone(), applied: oneshot::channel().0 }
+                    }
+                };
         let config = Arc::clone(&change.config);
+        self.last_config.replace(Arc::clone(&config));
         self.current_change.set(Some(change));
         config
     }
 
     fn changed_options(&self) -> Option<Options> {
-        Some(self.settings.get().options())
+        let node = self.status.lock().node.clone();
+        Some(cluster_mode::options(&self.settings.get(), &self.directory, node.as_ref()))
     }
 
     fn reconfigured(&self, now: Time, node: &Node) {

@@ -2,6 +2,7 @@
 
 mod callbacks;
 pub mod checks;
+mod cluster_mode;
 pub mod formats;
 mod io;
 mod reload;

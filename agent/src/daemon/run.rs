@@ -14,7 +14,7 @@ use crate::control::rolling::AutomaticRestart;
 use crate::control::switchover::SwitchoverScheduler;
 use crate::host::clock::{BootClock, now};
 use crate::host::{machine, random, systemd};
-use crate::instance::{InstanceManager, adoption, preflight};
+use crate::instance::{InstanceManager, adoption, preflight, previous_cluster};
 use crate::patroni;
 use crate::peer::client::{Credentials, PeerClient};
 use crate::pki;
@@ -89,6 +89,9 @@ async fn run_member(
     let chosen = startup::choose_dynamic_config(&source, candidates, &data_dir, &run_dir).await;
     let (as_read, document, dynamic) = chosen.unwrap_or((settings, document, None));
     preflight::check_start(&as_read, dynamic.is_some()).await?;
+    if as_read.standby_cluster.is_some() {
+        previous_cluster::forget_epochs(&as_read.prefix, &data_dir, &run_dir).await?;
+    }
     startup::log_config_warnings(&as_read);
 
     let ((status, commands), directory) = (StatusHandle::new(), Directory::default());

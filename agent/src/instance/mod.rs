@@ -36,7 +36,7 @@ mod replication;
 mod timing;
 
 pub use adapter::{check_config, desired_config, reload_postgres, try_parameters};
-pub use datadir::{losses, offline, space, state_file};
+pub use datadir::{losses, offline, previous_cluster, space, state_file};
 pub use fencing::GuardClient;
 pub use manager::InstanceManager;
 pub use parameters::{skipped_by, skipped_parameters};

@@ -61,13 +61,13 @@ impl Default for Events {
 
 impl Events {
     /// Emits an event of the core. Its kind and fields are those of its JSON form.
-    pub fn emit_core(&self, event: &Event) {
+    pub fn emit_core(&self, event: &Event, message: &str) {
         let (kind, fields) = match serde_json::to_value(event) {
             Ok(Value::Object(tagged)) => tagged.into_iter().next().unwrap_or_default(),
             Ok(Value::String(kind)) => (kind, Value::Object(Map::new())),
             Ok(_) | Err(_) => return,
         };
-        self.emit(&kind, event, &fields);
+        self.emit(&kind, &message, &fields);
     }
 
     /// Emits an event of the given kind, with a message for humans and fields for programs.
@@ -187,8 +187,8 @@ mod tests {
     async fn core_events_have_kind_sentence_and_fields() {
         let events = Events::default();
         let leads = Event::Leads { epoch: Epoch(2), fork: Position { epoch: Epoch(1), lsn: Lsn(96) } };
-        events.emit_core(&leads);
-        events.emit_core(&Event::Stopped);
+        events.emit_core(&leads, &leads.to_string());
+        events.emit_core(&Event::Stopped, &Event::Stopped.to_string());
         let lines = listen(&events, None).next().await.expect("not too slow").expect("two lines");
         let lines: Vec<Value> = lines.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         let first = lines[0]["id"].as_u64().expect("a number");

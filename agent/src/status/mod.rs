@@ -89,6 +89,8 @@ pub struct StatusSnapshot {
     pub delete_for_space: Consent,
     /// Set while a clone waits for disk space: the shortage and the operator's choices.
     pub space_wait: Option<String>,
+    /// Why this member gets no data from the upstream of its standby cluster.
+    pub remote_problem: Option<String>,
     /// `watchdog.mode` is `required`, but the device cannot be used.
     pub watchdog_failed: bool,
     /// The addresses from which this member connects to others, published for their `pg_hba.conf`.

@@ -151,6 +151,11 @@ pub async fn at_start(store: &impl Backend, run_dir: &Path, has_data: bool) -> V
     stored.ok().flatten().map(|stored| stored.section).into_iter().chain(copy).collect()
 }
 
+/// Whether the run directory was last used in a cluster other than the one with this `prefix`.
+pub fn is_copy_foreign(prefix: &str, run_dir: &Path) -> bool {
+    fs::read(run_dir.join(SCOPE_FILE)).is_ok_and(|owner| owner != prefix.as_bytes())
+}
+
 /// Reads the local copy, unless it belongs to another cluster. Older releases do not record the cluster.
 fn read_copy(prefix: &str, run_dir: &Path) -> Option<Section> {
     match fs::read(run_dir.join(SCOPE_FILE)) {

@@ -5,7 +5,7 @@ use super::log::is_json;
 use primacy_core::Event;
 
 /// Logs an event with its name and fields. Events that need an operator's attention are warnings.
-pub fn log_event(event: &Event) {
+pub fn log_event(event: &Event, message: &str) {
     // In JSON logs, `event` holds the whole serialized event; log processors depend on that.
     let (name, fields) = if is_json() {
         (serde_json::to_string(event).unwrap_or_default(), None)
@@ -13,9 +13,9 @@ pub fn log_event(event: &Event) {
         (event.name().to_owned(), Some(plain_fields(event)))
     };
     if is_warning(event) {
-        tracing::warn!(event = name, preformatted = fields, "{event}");
+        tracing::warn!(event = name, preformatted = fields, "{message}");
     } else {
-        tracing::info!(event = name, preformatted = fields, "{event}");
+        tracing::info!(event = name, preformatted = fields, "{message}");
     }
 }
 

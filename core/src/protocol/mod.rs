@@ -3,6 +3,7 @@
 pub(crate) mod effect;
 pub(crate) mod event;
 mod event_fields;
+mod event_standby_text;
 mod event_text;
 pub(crate) mod input;
 pub(crate) mod instance;

@@ -6,6 +6,9 @@ use crate::types::{Epoch, Name, Position, Time};
 use alloc::boxed::Box;
 use core::fmt;
 
+/// The name under which the leader of a standby cluster follows and clones its upstream. No member can have it.
+pub const REMOTE: &str = "@remote";
+
 /// The kind of an [`Operation`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]

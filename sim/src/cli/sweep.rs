@@ -50,7 +50,9 @@ pub fn run(engine: Engine, seeds: Range<u64>, length_ms: u64, junit: Option<&Pat
         };
         cases.push(Case { name: format!("seed {seed}"), seconds: None, failure: Some(failure) });
     }
-    let missed = report::below_floor(&total, count);
+    // Seeds with a second site leave out some faults.
+    let missed =
+        if seeds.start < plan::STANDBY_SEEDS { report::below_floor(&total, count) } else { Vec::new() };
     let missed = (count >= 100 && !missed.is_empty())
         .then(|| format!("the sweep's coverage is too low: {}", missed.join("; ")));
     let name = format!("seeds {}..{}", seeds.start, seeds.end);
@@ -72,11 +74,13 @@ fn run_share(engine: Engine, seeds: &Range<u64>, length_ms: u64, worker: Worker)
     let (mut total, mut failed) = (Counts::default(), Vec::new());
     let (started, mut last_report, count) = (Instant::now(), Instant::now(), seeds.end - seeds.start);
     for seed in seeds.clone().filter(|seed| seed % worker.count == worker.index) {
-        let outcome = engine.run(seed, &plan::from_seed(seed, length_ms), false);
-        report::add(&mut total, &outcome.counts);
-        if let Some(violation) = outcome.violation {
-            eprintln!("seed {seed} fails: {violation}");
-            failed.push(seed);
+        for seed in [seed].into_iter().chain(plan::standby_seed(seed).filter(|_| engine == Engine::World)) {
+            let outcome = engine.run(seed, &plan::from_seed(seed, length_ms), false);
+            report::add(&mut total, &outcome.counts);
+            if let Some(violation) = outcome.violation {
+                eprintln!("seed {seed} fails: {violation}");
+                failed.push(seed);
+            }
         }
         if worker.index == 0 && last_report.elapsed() > PROGRESS_INTERVAL {
             last_report = Instant::now();
@@ -102,7 +106,13 @@ pub fn find_first(seeds: Range<u64>, length_ms: u64) -> Result<()> {
             if seed >= end.load(Ordering::Relaxed) {
                 return results;
             }
-            let outcome = Engine::World.run(seed, &plan::from_seed(seed, length_ms), false);
+            let run = |seed| (seed, Engine::World.run(seed, &plan::from_seed(seed, length_ms), false));
+            let (mut ran, mut outcome) = run(seed);
+            if let Some(standby) = plan::standby_seed(seed).filter(|_| outcome.violation.is_none()) {
+                let earlier_us = outcome.counts.virtual_us;
+                (ran, outcome) = run(standby);
+                outcome.counts.virtual_us += earlier_us;
+            }
             if outcome.violation.is_some() {
                 let mut failing = failing.lock().expect("another worker panicked");
                 failing.insert(seed);
@@ -110,16 +120,20 @@ pub fn find_first(seeds: Range<u64>, length_ms: u64) -> Result<()> {
                 let first = failing.first().copied().unwrap_or(seed);
                 end.fetch_min(last.unwrap_or(first.max(seeds.start + SAMPLED_SEEDS)) + 1, Ordering::Relaxed);
             }
-            results.push((seed, outcome.counts.virtual_us, outcome.violation));
+            results.push((
+                seed,
+                outcome.counts.virtual_us,
+                outcome.violation.map(|violation| (ran, violation)),
+            ));
         }
     };
     let mut results: Vec<_> = on_all_cores(search).into_iter().flatten().collect();
     results.retain(|(seed, _, _)| *seed < end.load(Ordering::Relaxed));
     results.sort_unstable_by_key(|(seed, _, _)| *seed);
     let (mut count, mut virtual_us, mut catches) = (0, 0, Vec::new());
-    for (seed, took, violation) in results {
+    for (_, took, violation) in results {
         (count, virtual_us) = (count + 1, virtual_us + took);
-        if let Some(violation) = violation {
+        if let Some((seed, violation)) = violation {
             catches.push((count, virtual_us / 1_000_000, seed, violation));
             (count, virtual_us) = (0, 0);
         }

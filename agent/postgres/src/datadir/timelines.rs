@@ -26,7 +26,7 @@ impl Settings {
     }
 
     /// The timelines that have a history file, in order.
-    pub(super) fn histories(&self) -> Result<Vec<u32>, Error> {
+    pub(crate) fn histories(&self) -> Result<Vec<u32>, Error> {
         let names = self.wal_names()?;
         let numbers = names.iter().filter_map(|name| name.strip_suffix(".history"));
         Ok(numbers.filter_map(|number| u32::from_str_radix(number, 16).ok()).collect())

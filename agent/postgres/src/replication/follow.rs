@@ -8,6 +8,7 @@ use crate::server::config::sources::{Sources, slot_name};
 use crate::server::process::restore_command::interruptible;
 use crate::settings::Upstream;
 use crate::util::files;
+use crate::util::quoting::conninfo;
 use tokio::time::Instant;
 
 /// Where a standby gets its WAL. The default is the archive alone, through the member's `restore_command`.
@@ -20,6 +21,8 @@ pub struct WalSources {
     pub slot: SlotChoice,
     /// The command that fetches WAL from an archive.
     pub restore: RestoreChoice,
+    /// Keywords of libpq that override those for `upstream`, such as a list of hosts.
+    pub connection: Vec<(&'static str, String)>,
 }
 
 /// The replication slot that a standby streams through.
@@ -108,7 +111,10 @@ impl Postgres {
             (Some(_), SlotChoice::Named(name)) => name.clone(),
             (_, _) => String::new(),
         };
-        let walsender_options = self.setup().walsender_options(&self.desired_config());
+        let mut walsender_options = self.setup().walsender_options(&self.desired_config());
+        if !sources.connection.is_empty() {
+            walsender_options += &format!(" {}", conninfo(&sources.connection));
+        }
         self.setup().write_sources(&Sources::Open { source, slot, restore, walsender_options }).await?;
         self.reload()?;
         if let Some(source) = source.filter(|_| needed && sources.slot == SlotChoice::Own) {

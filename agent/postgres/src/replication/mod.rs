@@ -12,4 +12,5 @@ pub(crate) mod slot_retention;
 pub(crate) mod slot_settings;
 pub(crate) mod slot_xmin;
 pub(crate) mod slots;
+pub(crate) mod standby_cluster;
 pub(crate) mod sync_mode;

@@ -84,7 +84,8 @@ impl AutomaticRestart {
     fn is_in_charge(&self) -> bool {
         let status = self.status.lock().status(now());
         self.settings.get().automatic_restart
-            && status.is_some_and(|status| status.is_primary && !status.is_paused)
+            && status
+                .is_some_and(|status| (status.is_primary || status.is_standby_leader) && !status.is_paused)
     }
 
     async fn switched_off(&self) {

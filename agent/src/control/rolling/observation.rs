@@ -8,6 +8,7 @@ use crate::store::snapshot::{ReadError, Snapshot};
 use futures_util::future::join_all;
 use primacy_core::Name;
 use primacy_core::policy::rolling_restart::Member;
+use primacy_core::policy::standby_cluster::is_standby_cluster;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -74,14 +75,17 @@ impl Observation {
         let sender =
             senders.find(|sender| sender["application_name"] == name && sender["state"] == "streaming");
         let serves = if self.leader() == Some(name) {
-            status["role"] == "primary"
+            status["role"] == "primary" || status["role"] == "standby_leader"
         } else {
             (sender.is_some() && status["replication_state"] == "streaming") || is_detached_by_design(status)
         };
         // The record lists a standby before PostgreSQL counts its acknowledgements.
         let acknowledges = sender.is_some_and(|sender| sender["sync_state"] != "async");
-        let quorum =
-            view.rule.as_ref().filter(|record| record.epoch == view.epoch()).map(|record| &record.quorum);
+        let quorum = view
+            .rule
+            .as_ref()
+            .filter(|record| record.epoch == view.epoch() || is_standby_cluster(view))
+            .map(|record| &record.quorum);
         let (key, record) = (Name::from(name), view.members.get(&Name::from(name)));
         // The leader may never list these members, so they are neither waited for nor chosen as its successor.
         let record = record.filter(|_| !is_detached_by_design(status) && status[DELAYED_FIELD] != true);

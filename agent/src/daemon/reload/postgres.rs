@@ -5,7 +5,8 @@
 
 use super::job::{Changes, Job, Trigger, read};
 use crate::config::live::LiveSettings;
-use crate::config::{KeyWarning, Section, Source};
+use crate::config::{KeyWarning, Section, Settings, Source};
+use crate::host::clock::now;
 use crate::instance::{desired_config, reload_postgres, skipped_by};
 use crate::status::StatusHandle;
 use crate::store::dynamic_config::{save_copy, save_patroni_copy};
@@ -54,6 +55,8 @@ pub struct PostgresReloader {
     skipped: Vec<KeyWarning>,
     /// The last problem with a `pg_hba.conf` that another program maintains.
     hba_problem: Option<String>,
+    /// The `*_standby_leader` settings apply in place of those of a replica.
+    is_standby_leader: bool,
 }
 
 impl PostgresReloader {
@@ -78,6 +81,7 @@ impl PostgresReloader {
             warnings: Vec::new(),
             skipped: Vec::new(),
             hba_problem: None,
+            is_standby_leader: false,
         }
     }
 
@@ -86,6 +90,7 @@ impl PostgresReloader {
         let (mut request, mut revision) = (0, 0);
         let mut last_round = Instant::now();
         loop {
+            self.follow_role().await;
             let (changes, delivery) = match timeout(RETRY_INTERVAL, jobs.recv()).await {
                 Ok(Some(job)) => {
                     (request, revision) = (job.request, job.revision);
@@ -115,6 +120,26 @@ impl PostgresReloader {
                 self.report(request, &changes, &delivery, &pending_restart.unwrap_or_default());
             }
         }
+    }
+
+    /// Switches between the settings of a replica and those of a standby leader.
+    async fn follow_role(&mut self) {
+        let leads = self.status.lock().node.as_ref().is_some_and(|node| node.is_standby_leader(now()));
+        if let Some(file) = self.last_valid_file.clone()
+            && std::mem::replace(&mut self.is_standby_leader, leads) != leads
+            && let Err(error) = self.apply(&file, false).await
+        {
+            tracing::error!("could not apply the settings for this member's new role: {error}");
+        }
+    }
+
+    /// The PostgreSQL configuration that `settings` give this member.
+    fn desired(&self, settings: &Settings) -> DesiredConfig {
+        let mut postgres = settings.postgres.clone();
+        if self.is_standby_leader {
+            postgres.replica = postgres.standby_leader.clone();
+        }
+        desired_config(&postgres)
     }
 
     /// Applies external changes to `pg_hba.conf`, and logs each problem once.
@@ -176,7 +201,7 @@ impl PostgresReloader {
 
     async fn apply(&mut self, file: &Source, force: bool) -> Delivery {
         let (settings, _) = read(file, self.dynamic.as_ref()).await?;
-        let desired = desired_config(&settings.postgres);
+        let desired = self.desired(&settings);
         let is_current = !force && self.undelivered.is_none() && self.postgres.is_applied(&desired);
         let delivered = is_current || self.deliver(&desired).await?;
         self.undelivered = (!delivered).then_some(desired);
@@ -201,7 +226,7 @@ impl PostgresReloader {
     async fn apply_in_part(&mut self) {
         let Some(file) = &self.last_valid_file else { return };
         let Ok((settings, _)) = read(file, self.dynamic.as_ref()).await else { return };
-        let desired = desired_config(&settings.postgres);
+        let desired = self.desired(&settings);
         let parameters_only = with_access_of(&desired, &self.postgres.desired_config());
         for config in [desired, parameters_only] {
             if self.postgres.is_applied(&config) {
@@ -261,7 +286,9 @@ impl PostgresReloader {
                 format!("the configured {name} is not in force on the leader; run primacy restart --pending")
             };
             warnings.extend(pending.into_iter().flatten().map(warning));
-            if let Err(error) = self.postgres.grant_rewind(Instant::now() + GRANT_TIMEOUT).await {
+            if !self.is_standby_leader
+                && let Err(error) = self.postgres.grant_rewind(Instant::now() + GRANT_TIMEOUT).await
+            {
                 tracing::debug!(%error, "could not check the grants of the rewind role");
             }
         }

@@ -52,7 +52,10 @@ impl Member<'_> {
     }
 
     fn has_expiring_lease(&self) -> bool {
-        self.status.lock().node.as_ref().is_some_and(|node| node.lease().is_some() && !node.is_paused())
+        // A standby leader has no kill deadline.
+        let is_fenced =
+            |node: &Node| node.lease().is_some() && !node.is_paused() && !node.is_standby_leader(now());
+        self.status.lock().node.as_ref().is_some_and(is_fenced)
     }
 
     async fn is_lease_extended(&self, needed: Span) -> bool {

@@ -5,7 +5,7 @@ use crate::doctor::facts::{Facts, Member, MemberStatus};
 use crate::doctor::outcome::Outcome;
 
 fn is_primary(status: &MemberStatus) -> bool {
-    status.role == "primary"
+    ["primary", "standby_leader"].contains(&status.role.as_str())
 }
 
 fn is_streaming(status: &MemberStatus) -> bool {
@@ -17,6 +17,9 @@ pub(super) fn leader(facts: &Facts) -> Vec<Outcome> {
     let answers = |name: &str| answering(facts).any(|(other, _)| other == name);
     let all_answer = !facts.members.is_empty() && facts.members.iter().all(|member| member.status.is_ok());
     vec![match (primaries.as_slice(), &facts.leader) {
+        ([name], _) if answering(facts).any(|(_, it)| it.role == "standby_leader") => {
+            Outcome::ok(format!("{name} is the standby leader"))
+        }
         ([name], _) => Outcome::ok(format!("{name} is the primary")),
         ([_, _, ..], _) => Outcome::critical(
             format!("more than one member reports itself as the primary: {}", primaries.join(", ")),
@@ -94,7 +97,7 @@ fn member(member: &Member) -> Outcome {
     } else if status.upstream["awaits_replay"] == true {
         Outcome::ok("replaying delayed WAL; it streams again afterwards")
     } else if is_primary(status) || is_streaming(status) {
-        Outcome::ok(if is_primary(status) { "primary" } else { "streaming" })
+        Outcome::ok(if is_primary(status) { status.role.replace('_', " ") } else { "streaming".to_owned() })
     } else {
         Outcome::warning(
             "it does not stream from a primary",

@@ -3,6 +3,7 @@
 
 pub mod losses;
 pub mod offline;
+pub mod previous_cluster;
 pub mod retention;
 pub mod space;
 pub mod state_file;

@@ -2,6 +2,7 @@
 //! standby or from the archive.
 
 use super::cascade::Router;
+use super::remote::{self, Remote};
 use super::replay_delay::DelayWatch;
 use super::restore_watch::RestoreWatch;
 use super::wal_search::WalSearch;
@@ -10,10 +11,11 @@ use crate::instance::context::Context;
 use crate::instance::convert::failure;
 use crate::instance::timing::probe_deadline;
 use primacy_core::instance::{Failure, Instance};
+use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::policy::supervision::{ReplayPause, ReplicationStall};
 use primacy_core::policy::topology::Upstream;
 use primacy_core::{Epoch, Name, Span};
-use primacy_postgres::{Instant, WalSources};
+use primacy_postgres::{Instant, RestoreChoice, WalSources};
 use std::cell::{Cell, RefCell};
 
 /// The upstream of the local standby, and the state of its replication.
@@ -23,6 +25,7 @@ pub struct Follower {
     /// issue its instruction to follow again.
     source: RefCell<Option<(Name, Epoch)>>,
     router: Router,
+    remote: Remote,
     delay: DelayWatch,
     /// The connection settings have changed since they were last written.
     outdated: Cell<bool>,
@@ -37,6 +40,7 @@ impl Follower {
     pub fn new(ctx: Context) -> Follower {
         Follower {
             router: Router::new(ctx.clone()),
+            remote: Remote::new(ctx.clone()),
             delay: DelayWatch::new(ctx.clone()),
             ctx,
             source: RefCell::default(),
@@ -55,7 +59,14 @@ impl Follower {
 
     /// Makes the standby receive the WAL of `leader`.
     pub async fn follow(&self, leader: &Name, epoch: Epoch, by: Instant) -> Result<(), Failure> {
-        self.connect(leader, self.router.choose(leader, epoch, None), by).await?;
+        if leader.as_str() == REMOTE {
+            self.router.reset();
+            self.wal_search.reset();
+            self.remote.connect(by).await?;
+        } else {
+            self.remote.reset();
+            self.connect(leader, self.router.choose(leader, epoch, None), by).await?;
+        }
         self.source.replace(Some((leader.clone(), epoch)));
         // The leader must learn of a delay before it lists this standby.
         self.delay.query().await;
@@ -66,6 +77,7 @@ impl Follower {
     pub fn clear_source(&self) {
         self.source.take();
         self.router.reset();
+        self.remote.reset();
     }
 
     /// Makes the next [`maintain`](Self::maintain) rewrite the connection settings, if there is a source.
@@ -81,7 +93,7 @@ impl Follower {
 
     /// Whether `restore_command` is running and may have to be suspended soon.
     pub fn needs_fast_probes(&self) -> bool {
-        self.restore.borrow().is_urgent()
+        self.restore.borrow().is_urgent() || self.remote.is_verifying()
     }
 
     /// Records the result of a probe.
@@ -104,6 +116,9 @@ impl Follower {
     pub async fn maintain(&self, instance: &Instance) {
         self.restart_if_limits_too_low().await;
         self.delay.refresh(instance).await;
+        if self.source().is_some_and(|(leader, _)| leader.as_str() == REMOTE) {
+            return self.remote.maintain(instance).await;
+        }
         self.watch_restore(instance).await;
         let Some((leader, epoch)) = self.source() else { return };
         if matches!(instance, Instance::Standby { .. }) {
@@ -136,14 +151,34 @@ impl Follower {
     }
 
     async fn configure(&self, leader: &Name, upstream: &Upstream, by: Instant) -> Result<(), Failure> {
-        let sources = match upstream {
+        if self.has_diverged(leader, by).await {
+            // The stall that follows leads to a re-clone.
+            return self.ctx.postgres.stop_wal_sources(by).await.map_err(failure);
+        }
+        let mut sources = match upstream {
             Upstream::Archive => WalSources::default(),
             Upstream::Member(name) => WalSources::streaming(self.ctx.upstream(name)?),
             _ => WalSources::streaming(self.ctx.upstream(leader)?),
         };
+        if self.ctx.is_standby_cluster() {
+            // The store has no record of the upstream's timelines.
+            let command = self.ctx.settings().postgres.restore_command.clone();
+            sources.restore = RestoreChoice::Unfiltered(command.unwrap_or_default());
+        }
         self.ctx.postgres.follow_sources(&sources, &self.ctx.elected_history(), by).await.map_err(failure)?;
         self.outdated.set(false);
         Ok(())
+    }
+
+    /// Whether this member of a standby cluster has another history than `leader`, possibly under the same timeline number.
+    async fn has_diverged(&self, leader: &Name, by: Instant) -> bool {
+        let own = self.ctx.with_node(|node| node.instance().data().cloned()).flatten();
+        match (own.filter(|_| self.ctx.is_standby_cluster()), self.ctx.upstream(leader)) {
+            (Some(own), Ok(source)) => {
+                remote::has_diverged(&self.ctx.postgres, &source, &own, by.min(probe_deadline())).await
+            }
+            (_, _) => false,
+        }
     }
 
     /// Stops a standby whose limits are lower than the primary's. The core starts it again, with the primary's values.
@@ -210,7 +245,13 @@ impl Follower {
                 return;
             }
         } else if let Ok(source) = self.ctx.upstream(leader) {
-            self.wal_search.poll(self.ctx.postgres.clone(), source, self.ctx.elected_history()).await;
+            let postgres = self.ctx.postgres.clone();
+            match instance.data().filter(|_| self.ctx.is_standby_cluster()) {
+                Some(data) => {
+                    self.wal_search.poll_with(remote::cannot_follow(postgres, source, data.clone())).await
+                }
+                None => self.wal_search.poll(postgres, source, self.ctx.elected_history()).await,
+            }
         }
         let result = self.configure(leader, &upstream, by).await;
         if !self.stall.borrow_mut().take_warning(now()) {

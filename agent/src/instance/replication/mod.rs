@@ -5,6 +5,7 @@ mod follower;
 mod logical_transitions;
 mod logical_upkeep;
 pub mod member_addresses;
+pub mod remote;
 mod replay_delay;
 mod restore_watch;
 mod slot_plan;

@@ -72,6 +72,11 @@ impl WalSearch {
     pub async fn poll(&self, postgres: Postgres, source: Upstream, history: TimelineHistory) {
         let search =
             async move { postgres.source_lacks_wal(&source, &history, Instant::now() + TIMEOUT).await };
+        self.poll_with(search).await;
+    }
+
+    /// Like [`poll`](Self::poll), with another way to find out whether the WAL is gone.
+    pub async fn poll_with(&self, search: impl Future<Output = Result<bool, Error>> + Send + 'static) {
         if self.0.borrow_mut().begin(search) {
             let end = now() + INLINE_WAIT;
             while !self.0.borrow().is_finished() && now() < end {

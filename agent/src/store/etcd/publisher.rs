@@ -142,7 +142,7 @@ impl Publisher {
         let lease = self.renew_lease().await?;
         if let Some(lease_revision) = desired.lease_revision {
             self.restore_leader_key(lease_revision, lease).await?;
-            self.restore_dynamic_config().await?;
+            self.restore_dynamic_config(desired.member.role == "standby_leader").await?;
         }
         let due = self.last_write.as_ref().is_none_or(|write| {
             let changed =
@@ -224,12 +224,16 @@ impl Publisher {
     }
 
     /// Writes a missing `config` key: its last known value or, in a new cluster, `bootstrap.dcs` from the file.
-    async fn restore_dynamic_config(&self) -> Result<(), StoreError> {
+    async fn restore_dynamic_config(&self, is_standby_leader: bool) -> Result<(), StoreError> {
         if self.directory.lock().dynamic.borrow().is_some() {
             return Ok(());
         }
         let last = self.directory.lock().last_dynamic.clone();
         let section = last.clone().unwrap_or_else(|| pause::without(self.settings.get().dynamic.clone()));
+        if is_standby_leader && !section.contains_key("standby_cluster") {
+            // A file from before the demotion must not promote the cluster.
+            return Ok(());
+        }
         if dynamic_config::put(&self.client, &section, None).await? && last.is_some() {
             tracing::warn!(
                 "the config key in etcd was deleted or invalid; restored the last dynamic configuration"
