@@ -3,9 +3,10 @@
 use super::claiming;
 use crate::action::output::Output;
 use crate::action::{self, exit, operation, restart, store};
+use crate::policy::adopt::derived_lineage;
 use crate::policy::standby_cluster::REMOTE;
 use crate::protocol::event::{Eligibility, Event};
-use crate::protocol::instance::{Data, Instance};
+use crate::protocol::instance::{Data, Instance, PersistentState};
 use crate::protocol::operation::Op;
 use crate::protocol::records::{Key, Record, WalSeal};
 use crate::protocol::timer::{Timer, Timers};
@@ -13,7 +14,7 @@ use crate::protocol::transaction::Request;
 use crate::query::{election, lease, maintenance, rejoin, standby_cluster, startup};
 use crate::state::State;
 use crate::state::role::{Candidate, ClaimKind, Role};
-use crate::types::{Epoch, Name};
+use crate::types::{DataDirId, Epoch, Name};
 use alloc::vec;
 
 pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
@@ -46,7 +47,13 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
         Instance::Absent => return Some(Role::Vacant),
         Instance::Incomplete => operation::start(state, out, Op::SetAside),
         Instance::Foreign(_) => {}
-        Instance::Stopped { data, .. } if standby_cluster::may_create(state) => stopped(state, out, &data),
+        Instance::Stopped { data, signal, .. } if standby_cluster::may_create(state) => {
+            if state.local.data_dir() == DataDirId(0) {
+                identify_first_member(state, out, &data, signal);
+            } else {
+                stopped(state, out, &data);
+            }
+        }
         Instance::Stopped { .. } if startup::may_resume_bootstrap(state) && !state.store.is_stale() => {
             let due = startup::bootstrap_resume_time(state).is_some_and(|from| out.now >= from);
             return if due { claiming::begin(state, out, ClaimKind::Resume) } else { None };
@@ -63,6 +70,18 @@ fn kill_writable(state: &mut State, out: &mut Output, data: &Data) {
         out.emit(Event::UnorderedPromotion { position: data.position });
     }
     operation::kill(state, out);
+}
+
+/// Gives an ID to the existing data directory on which a standby cluster is started.
+fn identify_first_member(state: &mut State, out: &mut Output, data: &Data, is_standby: bool) {
+    if state.store.is_stale() || !operation::can_start(state, out.now, &Op::Look) {
+        return;
+    }
+    let mut saved = PersistentState { copy: DataDirId(state.ids.random()), ..PersistentState::default() };
+    saved.lineage = derived_lineage(data);
+    saved.led = if is_standby { Epoch(0) } else { data.position.epoch };
+    state.local.identify(saved);
+    operation::start(state, out, Op::Look);
 }
 
 fn stopped(state: &mut State, out: &mut Output, data: &Data) {

@@ -101,7 +101,8 @@ impl fmt::Display for Violation {
 
 /// The first safety invariant that this state violates.
 pub fn first_violation(world: &World) -> Option<Violation> {
-    const STANDBY: Invariant = Invariant { id: "I33", name: "standby cluster", check: standby_cluster::check };
+    const STANDBY: Invariant =
+        Invariant { id: "I33", name: "standby cluster", check: standby_cluster::check };
     const TOPOLOGY: Invariant = Invariant { id: "I35", name: "topology", check: topology::check };
     [&STANDBY].into_iter().chain(&SAFETY).chain([&TOPOLOGY]).find_map(|invariant| {
         let description = (invariant.check)(world)?;

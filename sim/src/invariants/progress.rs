@@ -63,7 +63,9 @@ pub fn healthy(world: &World) -> Result<HostId, String> {
     }
     let machine = &world.hosts[usize::from(primary)];
     let expected = |node: &Node| topology::expected_sync_standbys(world, primary, node.config().acks);
-    if !world.is_standby_cluster() && machine.node().is_some_and(|node| machine.postgres.acks.needed != expected(node)) {
+    if !world.is_standby_cluster()
+        && machine.node().is_some_and(|node| machine.postgres.acks.needed != expected(node))
+    {
         return Err(format!(
             "the synchronous standbys of {} are {}, which differs from its configuration",
             world.setup.name(primary),

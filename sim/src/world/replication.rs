@@ -61,7 +61,10 @@ impl World {
         let sends =
             from.postgres.process != Process::Down && !from.postgres.hangs() && !machine.postgres.hangs();
         let data = machine.postgres.data.as_ref().zip(from.postgres.data.as_ref());
-        linked && sends && data.is_some_and(|(own, theirs)| own.can_stream_from(theirs)) && !self.has_diverged(host, source)
+        linked
+            && sends
+            && data.is_some_and(|(own, theirs)| own.can_stream_from(theirs))
+            && !self.has_diverged(host, source)
     }
 
     pub(super) fn replicate(&mut self, host: HostId, output: &mut StepOutput) -> bool {
