@@ -65,6 +65,12 @@ impl Method {
         !self.is_basebackup() && (self.flag("no_leader") || self.flag("no_master"))
     }
 
+    /// The method as if it had `no_leader`.
+    pub fn without_leader(mut self) -> Method {
+        self.keys.insert("no_leader".to_owned(), Value::Bool(true));
+        self
+    }
+
     /// Whether the command may overwrite the previous data directory to reuse its files.
     pub fn keeps_data(&self) -> bool {
         !self.is_basebackup() && self.flag("keep_data")

@@ -99,7 +99,13 @@ fn is_unmanaged(state: &State) -> bool {
     let no_cluster = state.local.highest_epoch() == Epoch(0)
         && state.store.lease_record().is_none()
         && state.store.view().epochs.is_empty();
-    unmarked && no_cluster && !state.store.is_stale() && state.local.data().is_some()
+    // A standby cluster needs no adoption, because it never writes to the data.
+    let starts_standby_cluster = state.options().standby_cluster && state.local.is_stopped();
+    unmarked
+        && no_cluster
+        && !starts_standby_cluster
+        && !state.store.is_stale()
+        && state.local.data().is_some()
 }
 
 /// The system identifiers of the data directory and of the cluster, if they differ.

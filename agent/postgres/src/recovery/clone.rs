@@ -54,6 +54,19 @@ impl Postgres {
         }
     }
 
+    /// Copies a server of another cluster. No slot is created there, because nothing would ever drop it.
+    ///
+    /// # Errors
+    /// As for [`clone_from`](Postgres::clone_from).
+    pub async fn clone_from_remote(
+        &self,
+        source: &Upstream,
+        identity: &Value,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        self.clone_once(source, identity, false, deadline).await
+    }
+
     async fn clone_once(
         &self,
         source: &Upstream,

@@ -55,14 +55,14 @@ pub async fn basebackup(
         // Reserve a slot on the leader now: the new standby will stream from it, and needs the WAL written
         // during the clone.
         ctx.postgres.reserve_slot(source, by).await;
-        match clone_from(ctx, &address, &identity, &room, by).await {
+        match clone_from(ctx, &address, &identity, &room, true, by).await {
             Ok(()) => return Ok(()),
             Err(error) => {
                 tracing::warn!(%error, "could not clone from {standby}; cloning from the leader")
             }
         }
     }
-    clone_from(ctx, source, &identity, &room, by).await.map_err(failure)
+    clone_from(ctx, source, &identity, &room, is_leader, by).await.map_err(failure)
 }
 
 /// Moves set-aside directories to the other volume.
@@ -83,11 +83,19 @@ async fn clone_from(
     source: &Upstream,
     identity: &Value,
     room: &Room,
+    is_member: bool,
     by: Instant,
 ) -> Result<(), Error> {
+    let copy = async {
+        if is_member {
+            ctx.postgres.clone_from(source, identity, by).await
+        } else {
+            ctx.postgres.clone_from_remote(source, identity, by).await
+        }
+    };
     let result = tokio::select! {
         biased;
-        result = ctx.postgres.clone_from(source, identity, by) => result,
+        result = copy => result,
         never = watch_space(ctx, room, by) => match never {},
     };
     match result {

@@ -6,7 +6,7 @@ use super::report::OperationReporter;
 use super::rewind::{self, Rewinder};
 use super::script::Failures;
 use super::set_aside::set_aside;
-use super::{bootstrap, hooks};
+use super::{bootstrap, hooks, standby_cluster};
 use crate::host::clock::{instant, now, sleep};
 use crate::instance::archive::Archiver;
 use crate::instance::context::Context;
@@ -19,6 +19,7 @@ use crate::instance::timing::RETRY_INTERVAL;
 use primacy_core::instance::{Failure, Instance, Op, Operation, PersistentState};
 use primacy_core::policy::copied;
 use primacy_core::policy::reclone_space::Consent;
+use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::{DataDirId, Node, Span};
 use primacy_postgres::{SyncStandbys, files};
 use std::cell::Cell;
@@ -35,6 +36,7 @@ pub struct Executor {
     follower: Rc<Follower>,
     slots: Rc<SlotManager>,
     primary: PrimarySetup,
+    archiver: Archiver,
     rewinder: Rewinder,
     replicas: ReplicaCreator,
     bootstrap_failures: Failures,
@@ -56,7 +58,8 @@ impl Executor {
         bootstrap::report_interrupted_hook(&ctx);
         rewind::kill_leftover_programs(&ctx).await;
         Executor {
-            primary: PrimarySetup::new(ctx.clone(), guard.clone(), archiver),
+            primary: PrimarySetup::new(ctx.clone(), guard.clone(), archiver.clone()),
+            archiver,
             rewinder: Rewinder::new(ctx.clone()),
             replicas: ReplicaCreator::new(ctx.clone()),
             bootstrap_failures: Failures::default(),
@@ -126,12 +129,19 @@ impl Executor {
         match &operation.op {
             Op::Look => Ok(()),
             Op::Initdb => bootstrap::create_cluster(ctx, &self.bootstrap_failures, operation).await,
+            Op::Clone(source) if source.as_str() == REMOTE => {
+                standby_cluster::clone(ctx, &self.replicas, operation).await
+            }
             Op::Clone(leader) => self.replicas.clone_member(leader, operation).await,
             Op::Rewind(leader) => self.rewinder.rewind(leader, operation, &self.monitor.last()).await,
-            Op::SetAside => set_aside(ctx, operation, &self.monitor.last()).await,
+            Op::SetAside => {
+                standby_cluster::check_reclone(ctx).await?;
+                set_aside(ctx, operation, &self.monitor.last()).await
+            }
             Op::StartStandby => {
                 rewind::accept_own_recovery(ctx, &self.monitor.last())?;
                 self.follower.clear_source();
+                self.archiver.finish_timeline().await;
                 self.delay_restart().await;
                 self.slots.before_standby_start().await;
                 postgres
@@ -147,7 +157,7 @@ impl Executor {
             Op::Follow(member) => self.follower.follow(member, operation.saved.highest, by).await,
             Op::CloseSources => {
                 self.follower.clear_source();
-                postgres.stop_wal_sources(by).await.map_err(failure)
+                standby_cluster::close_sources(ctx, by).await
             }
             Op::Promote => {
                 hooks::pre_promote(ctx, &self.guard, operation).await?;

@@ -20,7 +20,6 @@ pub enum Origin {
     /// This cluster. A restored backup must match its system identifier and its timeline history.
     Cluster,
     /// The upstream of a standby cluster, about which the store knows nothing yet.
-    #[expect(dead_code, reason = "standby clusters are not connected yet")]
     Remote,
 }
 

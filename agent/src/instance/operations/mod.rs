@@ -11,5 +11,6 @@ mod restore;
 mod rewind;
 mod script;
 mod set_aside;
+mod standby_cluster;
 
 pub use executor::Executor;

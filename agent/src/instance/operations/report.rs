@@ -60,6 +60,9 @@ fn messages(operation: &Operation, restores: bool) -> Option<(String, &'static s
     let timeline = operation.epoch;
     Some(match &operation.op {
         Op::Initdb if restores => ("restoring a backup to create a new cluster".into(), "restore finished"),
+        Op::Clone(source) if source.as_str() == primacy_core::policy::standby_cluster::REMOTE => {
+            ("cloning the data directory from the upstream of the standby cluster".into(), "clone finished")
+        }
         Op::Clone(leader) if leader.as_str().is_empty() => {
             ("restoring a backup as a standby, without a leader".into(), "restore finished")
         }
