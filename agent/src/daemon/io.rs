@@ -298,20 +298,20 @@ impl ExternalIo for AgentIo {
     async fn next_config(&self) -> Arc<Config> {
         let mut leaving_sync = self.status.leaving_sync.subscribe();
         let change = tokio::select! {
-                    biased;
-                    change = receive(&self.config_changes) => change,
-                    true = async { leaving_sync.wait_for(|leaving| *leaving != self.is_leaving_sync.get()).await.is_ok() } => {
-                        let mut config = self.settings.get().core.clone();
-                        self.is_leaving_sync.set(!self.is_leaving_sync.get());
-                        if self.is_leaving_sync.get() {
-                            config.sync_priority = 0;
-                        }
-                        ConfigChange { config: Arc::new(config), applied: oneshot::channel().0 }
-                    }
-        () = self.options_outdated.notified() => {
-                        ConfigChange { config: self.last_config.borrow().clone(), applied: oneshot::channel().0 }
-                    }
-                };
+            biased;
+            change = receive(&self.config_changes) => change,
+            true = async { leaving_sync.wait_for(|leaving| *leaving != self.is_leaving_sync.get()).await.is_ok() } => {
+                let mut config = self.settings.get().core.clone();
+                self.is_leaving_sync.set(!self.is_leaving_sync.get());
+                if self.is_leaving_sync.get() {
+                    config.sync_priority = 0;
+                }
+                ConfigChange { config: Arc::new(config), applied: oneshot::channel().0 }
+            }
+            () = self.options_outdated.notified() => {
+                ConfigChange { config: self.last_config.borrow().clone(), applied: oneshot::channel().0 }
+            }
+        };
         let config = Arc::clone(&change.config);
         self.last_config.replace(Arc::clone(&config));
         self.current_change.set(Some(change));
