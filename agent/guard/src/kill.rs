@@ -13,7 +13,7 @@
 
 use crate::cgroup::Group;
 use crate::priority::Priority;
-use crate::proc::{Proc, Stat, is_hidden};
+use crate::proc::{Proc, Stat, is_hidden, is_postgres_name};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -321,7 +321,8 @@ fn add_tree(found: &mut BTreeSet<i32>, children: &BTreeMap<i32, Vec<i32>>, root:
 
 fn is_program(exe: &Path) -> bool {
     // After a package upgrade, Linux appends "(deleted)" to the path of a running executable.
-    exe.file_name().is_some_and(|name| name == "postgres" || name == "postgres (deleted)")
+    exe.file_name()
+        .is_some_and(|name| is_postgres_name(name.to_string_lossy().trim_end_matches(" (deleted)")))
 }
 
 fn own_pid() -> i32 {

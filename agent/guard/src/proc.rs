@@ -147,6 +147,11 @@ pub(crate) fn read(file: &OwnedFd) -> rustix::io::Result<Vec<u8>> {
     }
 }
 
+/// Whether this is the name of PostgreSQL's server. Some distributions add a prefix or a version, as in `edb-postgres`.
+pub(crate) fn is_postgres_name(name: &str) -> bool {
+    name.trim_end_matches(|c: char| c.is_ascii_digit() || ".-_".contains(c)).ends_with("postgres")
+}
+
 /// Parses a whitespace-separated list of PIDs.
 pub(crate) fn parse_list(list: &[u8]) -> Vec<i32> {
     String::from_utf8_lossy(list).split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
@@ -191,7 +196,7 @@ fn parse_stat(stat: &str) -> Option<Stat> {
         started: fields.get(19)?.parse().ok()?,
         zombie,
         state: rest.chars().next()?,
-        named_postgres: name.ends_with(" (postgres"),
+        named_postgres: is_postgres_name(name),
     })
 }
 

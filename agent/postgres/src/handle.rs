@@ -6,7 +6,7 @@ use crate::util::progress::{Progress, ProgressTracker, SharedProgress};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 /// A handle to a PostgreSQL instance, which need not exist or be running. Clones share their state.
 #[derive(Clone, Debug)]
@@ -72,6 +72,17 @@ impl Postgres {
     pub(crate) fn track(&self, what: &'static str) -> ProgressTracker {
         ProgressTracker::new(&self.progress, what, self.setup().stall)
     }
+
+    /// Lets a start make no progress for this long, if that exceeds [`Settings::stall`].
+    pub fn set_start_timeout(&self, timeout: Duration) {
+        self.state().start_timeout = timeout;
+    }
+
+    /// Like [`Postgres::track`], for a start of the server.
+    pub(crate) fn track_start(&self) -> ProgressTracker {
+        let timeout = self.state().start_timeout;
+        ProgressTracker::new(&self.progress, "start PostgreSQL", timeout.max(self.setup().stall))
+    }
 }
 
 /// The mutable state that all clones of a [`Postgres`] share.
@@ -105,6 +116,10 @@ pub(crate) struct SharedState {
     pub slots_applied: bool,
     /// The unusable socket directories that a warning has been logged for.
     pub warned_socket_dirs: BTreeSet<String>,
+    /// The user's options for `pg_rewind`.
+    pub rewind_options: Vec<String>,
+    /// The user's stall timeout for a start.
+    pub start_timeout: Duration,
     /// The cache of [`Postgres::unknown_parameters`].
     pub checked_names: CheckedNames,
 }

@@ -86,6 +86,7 @@ pub use tokio::time::Instant;
 pub use util::bytes::Bytes;
 pub use util::layout;
 pub use util::permissions;
+pub use util::programs;
 pub use util::progress::{Progress, STALL_TIMEOUT};
 pub use util::quoting::conninfo;
 pub use version::{Feature, Version};

@@ -30,6 +30,8 @@ pub enum Feature {
     ChecksumsByDefault,
     /// Failover slots, their synchronization, and the parameter `synchronized_standby_slots`.
     FailoverSlots,
+    /// libpq's option `sslnegotiation`.
+    SslNegotiation,
 }
 
 impl Feature {
@@ -39,7 +41,10 @@ impl Feature {
             Feature::PromoteTriggerFile => OLDEST..=15,
             Feature::ArchiveLibrary | Feature::IdentFileMappings => 15..=NEWEST,
             Feature::HbaIncludes => 16..=NEWEST,
-            Feature::TransactionTimeout | Feature::LoginTriggers | Feature::FailoverSlots => 17..=NEWEST,
+            Feature::TransactionTimeout
+            | Feature::LoginTriggers
+            | Feature::FailoverSlots
+            | Feature::SslNegotiation => 17..=NEWEST,
             Feature::ChecksumsByDefault => 18..=NEWEST,
         }
     }

@@ -27,6 +27,10 @@ use tokio::time::timeout;
 /// The connection limit, chosen to exceed the needs of any set of load balancers.
 const CONNECTIONS_MAX: usize = 256;
 
+/// The length of the listen queue that the socket is created with. A shorter one would lose health checks during a live
+/// upgrade.
+const BACKLOG_MIN: i32 = 128;
+
 /// The pause after an error, which usually means that the process has run out of file descriptors.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -79,6 +83,8 @@ impl AcceptGate {
 /// # Errors
 /// If the thread cannot be created.
 pub fn start(listener: TcpListener, api: Api, tls: Tls) -> io::Result<AcceptGate> {
+    let backlog = i32::try_from(api.settings.get().rest.backlog).unwrap_or(i32::MAX);
+    rustix::net::listen(&listener, backlog.max(BACKLOG_MIN))?;
     start_router(listener, router(api), tls)
 }
 

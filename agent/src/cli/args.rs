@@ -3,7 +3,7 @@
 use super::adopt_args::{AdoptArgs, GenerateArgs};
 use super::etcd_args::EtcdCommand;
 use super::provision;
-use crate::config::{parse_future_time, parse_time};
+use crate::config::{Endpoint, StoreUrl, parse_future_time, parse_time};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use jiff::Timestamp;
 use std::ffi::OsString;
@@ -152,13 +152,19 @@ pub enum Command {
 }
 
 /// The arguments that select a cluster.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct Cluster {
-    /// Configuration file of any member [default: PATRONICTL_CONFIG_FILE, then the agent's environment
-    /// variables, then /etc/primacy/primacy.yml]
+    /// Configuration file of any member, or of patronictl [default: PATRONICTL_CONFIG_FILE, then the agent's
+    /// environment variables, then /etc/primacy/primacy.yml, then ~/.config/patroni/patronictl.yaml]
     #[arg(short = 'c', long = "config-file", env = "PRIMACY_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// The cluster's name; if given, it must match the configuration
+    /// Use this etcd instead of the configured one, as etcd3://HOST:PORT/NAMESPACE
+    #[arg(long, alias = "dcs", value_name = "URL")]
+    pub dcs_url: Option<StoreUrl>,
+    /// Do not verify the certificates of the members' REST APIs
+    #[arg(short = 'k', long)]
+    pub insecure: bool,
+    /// The cluster's name; with a member's configuration, it must match that
     pub scope: Option<String>,
 }
 
@@ -278,6 +284,16 @@ pub struct ListArgs {
     /// Refresh at this interval
     #[arg(short = 'w', long = "watch", value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     pub watch_interval: Option<u32>,
+    #[command(flatten)]
+    pub fallback: Fallback,
+}
+
+/// The arguments of commands that work without etcd.
+#[derive(Debug, Args)]
+pub struct Fallback {
+    /// The REST address of an agent to ask if etcd is unreachable, besides the configured member and those seen last
+    #[arg(long = "agent", value_name = "[https://]HOST:PORT")]
+    pub agents: Vec<Endpoint>,
 }
 
 /// A role by which members are selected.
@@ -304,6 +320,8 @@ pub struct DsnArgs {
     /// Connect to this member
     #[arg(short = 'm', long)]
     pub member: Option<String>,
+    #[command(flatten)]
+    pub fallback: Fallback,
 }
 
 /// The arguments of `query`.

@@ -1,16 +1,34 @@
 //! Resolves a command's arguments to settings, the cluster's state and its members.
 
 use super::args::{Cluster, Members, Role};
-use super::failure::Failure;
-use crate::config::{Endpoint, Settings, Source};
+use super::failure::{Code, Failure};
+use crate::config::{ClientOptions, Endpoint, Settings, Source};
 use crate::patroni;
 use crate::store::StoreClient;
 use crate::store::directory::{Contents, Member};
 use crate::store::snapshot::{ReadError, Snapshot};
 
-/// The configuration named by `-c`, by patronictl's environment variable, or the environment itself.
+/// The configuration named by `-c` or by patronictl's environment variable, or else a default one.
 pub fn source(cluster: &Cluster) -> Source {
-    Source::of(cluster.config.clone().or_else(patroni::ctl_file).as_deref())
+    let options = ClientOptions {
+        scope: cluster.scope.clone(),
+        store: cluster.dcs_url.clone(),
+        store_variable: std::env::var("DCS_URL").ok().filter(|url| !url.is_empty()),
+        insecure: cluster.insecure,
+    };
+    let path = cluster.config.clone().or_else(patroni::ctl_file);
+    Source::for_command(path.as_deref(), patroni::default_ctl_file(), options)
+}
+
+/// Refuses a client configuration. Other errors in the configuration are left to the command.
+pub fn check_member(cluster: &Cluster) -> Result<(), Failure> {
+    if !settings(cluster).is_ok_and(|settings| settings.client_only) {
+        return Ok(());
+    }
+    Err(Failure::not_done(
+        "this command acts on the member that the configuration describes, and this configuration describes none; \
+         pass a member's file with -c and without --dcs-url, or name a member if the command takes one",
+    ))
 }
 
 /// Reads the settings, and checks that they belong to the cluster named on the command line, if any.
@@ -26,7 +44,7 @@ pub fn settings(cluster: &Cluster) -> Result<Settings, Failure> {
 }
 
 /// Reads the settings, and returns them with the member names from the command line. The first positional argument
-/// counts as a member name unless it is the cluster's name.
+/// counts as a member name unless it is the cluster's name. With a client configuration it always is, as in patronictl.
 pub fn settings_and_names(args: &Members) -> Result<(Settings, Vec<String>), Failure> {
     let settings = read_settings(&source(&args.cluster))?;
     let first = args.cluster.scope.iter().filter(|first| **first != settings.scope);
@@ -41,7 +59,9 @@ pub fn read_settings(source: &Source) -> Result<Settings, Failure> {
 
 /// Creates a client for the cluster's store.
 pub fn store_client(settings: &Settings) -> Result<StoreClient, Failure> {
-    StoreClient::for_command(settings).map_err(Failure::not_done)
+    // With `srv`, creating the client needs DNS.
+    let code = if settings.store.srv.is_some() { Code::Unreachable } else { Code::NotDone };
+    StoreClient::for_command(settings).map_err(|error| Failure(code, error.to_string()))
 }
 
 /// Reads the cluster's keys. There may be none.

@@ -1,20 +1,38 @@
 //! `primacy dsn`: prints a member's connection string.
 
 use super::args::{DsnArgs, Role};
-use super::cluster::{has_role, no_matching_member, read_cluster, settings};
+use super::cluster::{has_role, no_matching_member, settings};
 use super::failure::Failure;
+use super::survey;
 use super::terminal::print;
+use crate::config::Settings;
 use crate::store::snapshot::Snapshot;
 
 pub async fn run(args: &DsnArgs) -> Result<(), Failure> {
-    let settings = settings(&args.cluster)?;
-    let snapshot = read_cluster(&settings).await?;
-    print(&dsn(&snapshot, args.member.as_deref(), args.role)?)
+    print(&find(&settings(&args.cluster)?, args).await?)
+}
+
+/// The connection string of the member that `args` select.
+pub async fn find(settings: &Settings, args: &DsnArgs) -> Result<String, Failure> {
+    let survey::Survey { mut snapshot, from_agents } = survey::read(settings, &args.fallback.agents).await?;
+    if from_agents {
+        let contents = &mut snapshot.contents;
+        if contents.leader.is_none() && args.role == Role::Primary && args.member.is_none() {
+            return Err(Failure::not_done("etcd is unreachable, and no member answers as the primary"));
+        }
+        // Only its own answer shows that a member other than the leader is a standby.
+        let leader = contents.leader.as_ref().map(|(name, _)| name);
+        let is_named = |name: &String| [leader, args.member.as_ref()].contains(&Some(name));
+        contents
+            .members
+            .retain(|name, member| is_named(name) || member.role == "replica" && member.state == "running");
+    }
+    dsn(&snapshot, args.member.as_deref(), args.role)
 }
 
 /// The libpq connection string of the named member or, without a name, of one with `role`. Running members
 /// are preferred.
-pub fn dsn(snapshot: &Snapshot, name: Option<&str>, role: Role) -> Result<String, Failure> {
+fn dsn(snapshot: &Snapshot, name: Option<&str>, role: Role) -> Result<String, Failure> {
     let fits =
         |member: &str| name.map_or_else(|| has_role(&snapshot.contents, member, role), |name| name == member);
     let members = snapshot.contents.members.iter().filter(|(name, _)| fits(name));

@@ -1,8 +1,9 @@
 //! `primacy list` and `primacy topology`.
 
 use super::args::{ListArgs, Output};
-use super::cluster::{read_cluster, settings};
+use super::cluster::settings;
 use super::failure::Failure;
+use super::survey::{self, NO_ANSWER, Survey};
 use super::terminal::{cell, check_write, print, printable, tsv, yaml};
 use super::tree;
 use crate::config::{Address, Section, pause};
@@ -41,8 +42,11 @@ pub async fn list(args: &ListArgs, order: Order) -> Result<(), Failure> {
 async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
     let shown = &args.shown;
     let settings = settings(&shown.cluster)?;
-    let snapshot = read_cluster(&settings).await?;
+    let Survey { snapshot, from_agents } = survey::read(&settings, &args.fallback.agents).await?;
     let mut rows = rows(&settings.scope, &snapshot, order);
+    if from_agents {
+        rows.iter_mut().for_each(|row| use_own_answer(row, &snapshot));
+    }
     for row in rows.iter_mut().filter(|_| args.extended).filter_map(Value::as_object_mut) {
         for column in COLUMNS.into_iter().filter(|column| *column != "Upstream") {
             row.entry(column).or_insert(json!(""));
@@ -55,7 +59,8 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
             let scheduled = snapshot.contents.switchover.as_ref().map(switchover_footer).unwrap_or_default();
             let dynamic = snapshot.contents.dynamic.borrow();
             let paused = dynamic.as_ref().map(|stored| pause_footer(&stored.section)).unwrap_or_default();
-            table(&settings.scope, &rows, order) + &problems(&rows) + &paused + &scheduled
+            let source = if from_agents { FROM_AGENTS } else { "" };
+            table(&settings.scope, &rows, order) + source + &problems(&rows) + &paused + &scheduled
         }
         Output::Json => Value::Array(rows).to_string(),
         Output::Yaml => yaml(&rows)?,
@@ -63,6 +68,30 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
     };
     // Only newlines are trimmed: in TSV, a trailing tab stands for an empty value.
     Ok(time + text.trim_end_matches('\n'))
+}
+
+const FROM_AGENTS: &str =
+    "\n etcd is unreachable: each row is the member's own answer, and members may be missing";
+
+/// Corrects a row that was built without the store, in which only the member itself can tell its role.
+fn use_own_answer(row: &mut Value, snapshot: &Snapshot) {
+    let Some(member) = snapshot.contents.members.get(row["Member"].as_str().unwrap_or_default()) else {
+        return;
+    };
+    row["Source"] = json!("agent");
+    let says = |field: &str| member.more.get(field).is_some_and(|value| *value == true);
+    if member.state == NO_ANSWER {
+        row["Role"] = json!("Unknown");
+    } else if says("sync_standby") {
+        row["Role"] = json!("Sync Standby");
+    } else if says("quorum_standby") {
+        row["Role"] = json!("Quorum Standby");
+    } else if row["Role"] == "Replica" && member.role != "replica" {
+        row["Role"] = json!("Unknown");
+    }
+    if snapshot.contents.leader.is_none() {
+        (row["Receive Lag"], row["Replay Lag"]) = (json!("unknown"), json!("unknown"));
+    }
 }
 
 /// The archive lag, in seconds, from which the list shows it. A smaller lag is normal.
@@ -215,7 +244,10 @@ fn table(scope: &str, rows: &[Value], order: Order) -> String {
 fn problems(rows: &[Value]) -> String {
     let mut lines = Vec::new();
     if rows.iter().all(|row| row["Role"] != "Leader") {
-        lines.push("The cluster has no leader; `primacy doctor` shows the reason".to_owned());
+        let from_agents = rows.iter().any(|row| row["Source"] == "agent");
+        let finding =
+            if from_agents { "No member answers as the primary" } else { "The cluster has no leader" };
+        lines.push(format!("{finding}; `primacy doctor` shows the reason"));
     }
     for row in rows {
         let member = cell(&row["Member"]);

@@ -32,6 +32,7 @@ mod remove;
 mod restart;
 mod standby_cluster;
 mod stolon;
+mod survey;
 mod switchover;
 mod terminal;
 mod token;
@@ -50,6 +51,11 @@ use std::path::Path;
 
 /// Runs any command except `agent`, and returns its exit code.
 pub async fn run(command: Command) -> Code {
+    if let Some(Err(failure)) = own_member(&command).map(cluster::check_member) {
+        // For `doctor`, the code 1 would mean a warning.
+        let code = failure.report();
+        return if matches!(command, Command::Doctor(_)) { Code::Unknown } else { code };
+    }
     let result = match command {
         Command::Agent { .. } => unreachable!("main starts the agent"),
         Command::Validate { config, ignore_listen_port, strict } => {
@@ -96,6 +102,21 @@ pub async fn run(command: Command) -> Code {
     }
 }
 
+/// The configuration of a command that acts on the member that the configuration describes.
+fn own_member(command: &Command) -> Option<&args::Cluster> {
+    match command {
+        Command::Adopt { cluster, .. } => Some(cluster),
+        Command::Doctor(args) => Some(&args.shown.cluster),
+        Command::Events(args) if args.member.is_none() => Some(&args.cluster),
+        Command::Explain(args) => Some(&args.cluster),
+        Command::RebuildStore(args) => Some(&args.cluster),
+        Command::Reinit(args) if args.of.cluster.scope.is_none() => Some(&args.of.cluster),
+        Command::Token(args) => Some(&args.cluster),
+        Command::Upgrade(args) if !args.preflight => Some(&args.cluster),
+        _ => None,
+    }
+}
+
 fn completions(shell: clap_complete::Shell) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "primacy", &mut script);
@@ -109,9 +130,15 @@ fn man(dir: &Path) -> Result<(), Failure> {
 
 /// As in patronictl, the kind of action to cancel is a positional argument beside the member names.
 async fn flush(args: &Members) -> Result<(), Failure> {
-    let (settings, words) = cluster::settings_and_names(args)?;
-    let (actions, names): (Vec<_>, Vec<_>) =
-        words.into_iter().partition(|word| ["restart", "switchover"].contains(&word.as_str()));
+    let is_action = |word: &String| ["restart", "switchover"].contains(&word.as_str());
+    let (settings, words) =
+        match args.cluster.scope.clone().filter(|first| is_action(first) && args.members.is_empty()) {
+            Some(action) => {
+                (cluster::settings(&args::Cluster { scope: None, ..args.cluster.clone() })?, vec![action])
+            }
+            None => cluster::settings_and_names(args)?,
+        };
+    let (actions, names): (Vec<_>, Vec<_>) = words.into_iter().partition(is_action);
     match (actions.concat().as_str(), names.is_empty()) {
         ("restart", _) => restart::flush(&settings, &names).await,
         ("switchover", true) => switchover::flush(&settings).await,

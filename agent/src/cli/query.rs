@@ -1,7 +1,7 @@
 //! `primacy query`: runs psql against a member.
 
 use super::args::QueryArgs;
-use super::cluster::{read_cluster, settings};
+use super::cluster::settings;
 use super::dsn;
 use super::failure::Failure;
 use primacy_postgres::conninfo;
@@ -11,9 +11,10 @@ use std::process::Command;
 /// Replaces this process with psql, so it returns only on failure.
 pub async fn run(args: &QueryArgs) -> Result<(), Failure> {
     let settings = settings(&args.to.cluster)?;
-    let dsn = dsn::dsn(&read_cluster(&settings).await?, args.to.member.as_deref(), args.to.role)?;
+    let dsn = dsn::find(&settings, &args.to).await?;
+    let options = settings.postgres.superuser.libpq_options(&settings.postgres.run_dir());
     let superuser = settings.postgres.superuser;
-    let dsn = format!("{dsn} {}", conninfo(&superuser.connection));
+    let dsn = format!("{dsn} {}", conninfo(&options));
     // On a host without the server's programs, psql may still be on the `PATH`.
     let beside = settings.postgres.bin_dir.map(|dir| dir.join("psql")).filter(|path| path.is_file());
     let mut psql = Command::new(beside.unwrap_or_else(|| "psql".into()));

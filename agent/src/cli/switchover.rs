@@ -14,7 +14,7 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let contents = match read_cluster(&settings).await {
         Ok(snapshot) => snapshot.contents,
-        Err(failure) if args.leader.is_none() => return Err(failure),
+        Err(failure) if args.leader.is_none() || settings.client_only => return Err(failure),
         // The store is unreachable from here, but `--leader` was given. Send the request to the member of the
         // configuration file, whose agent may still reach the store.
         Err(_) => Contents::default(),
@@ -33,7 +33,7 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     let at = args.scheduled.map(|at| at.to_string());
     let body = json!({"leader": leader, "candidate": args.candidate, "scheduled_at": at}).to_string();
     let mut addresses = members(&contents, &leader);
-    addresses.push(settings.rest.endpoint());
+    addresses.extend(settings.own_endpoint());
     post(&addresses, &settings.rest, &body).await
 }
 

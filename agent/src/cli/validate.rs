@@ -36,7 +36,7 @@ pub async fn run(path: Option<&Path>, ignore_ports: bool, strict: bool) -> Resul
     }
     print_notes(&settings);
     let (name, scope, postgres) = (&settings.name, &settings.scope, &settings.postgres);
-    let bin_dir = directories::find_bin_dir(postgres.bin_dir.as_deref(), &postgres.data_dir)?;
+    let bin_dir = postgres.find_bin_dir()?;
     print(&format!("valid: member {name} of cluster {scope}, PostgreSQL programs in {}", bin_dir.display()))
 }
 

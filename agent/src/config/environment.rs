@@ -1,7 +1,9 @@
 //! Environment variables that override keys of the file. `PRIMACY_*` takes precedence over `PATRONI_*`.
 
+use super::programs::RENAMED;
 use super::raw::{File, OneOrMany};
 use super::yaml::read;
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::str::FromStr;
@@ -61,11 +63,47 @@ const VARIABLES: &[(&str, StringKey)] = &[
     ("POSTGRESQL_BIN_DIR", |file| &mut file.postgresql.bin_dir),
 ];
 
+/// Selects a key whose reader checks the value.
+type LenientKey = fn(&mut File) -> &mut Value;
+
+/// Converts a variable to the value that the file would have.
+type Conversion = fn(&str, &Value) -> Value;
+
+/// The variables for keys whose invalid values only give a warning. Of two names for one key, the older one sorts first,
+/// so that the newer one takes precedence.
+const LENIENT_VARIABLES: &[(&str, LenientKey, Conversion)] = &[
+    ("LOGFORMAT", |file| &mut file.log.format, log_format),
+    ("LOG_FORMAT", |file| &mut file.log.format, log_format),
+    ("LOG_DATEFMT", |file| &mut file.log.dateformat, string),
+    ("LOG_DATEFORMAT", |file| &mut file.log.dateformat, string),
+    ("LOG_STATIC_FIELDS", |file| &mut file.log.static_fields, entries),
+    ("LOG_LOGGERS", |file| &mut file.log.loggers, entries),
+    ("LOG_MODE", |file| &mut file.log.mode, string),
+    ("LOG_TRACEBACK_LEVEL", |file| &mut file.log.traceback_level, string),
+    ("LOG_MAX_QUEUE_SIZE", |file| &mut file.log.max_queue_size, string),
+    ("LOG_DEDUPLICATE_HEARTBEAT_LOGS", |file| &mut file.log.deduplicate_heartbeat_logs, string),
+    ("RESTAPI_CIPHERS", |file| &mut file.restapi.ciphers, string),
+    ("RESTAPI_REQUEST_QUEUE_SIZE", |file| &mut file.restapi.request_queue_size, string),
+    ("RESTAPI_SERVER_TOKENS", |file| &mut file.restapi.server_tokens, string),
+    ("ETCD_SRV", |file| &mut file.etcd.srv, string),
+    ("ETCD_SRV_SUFFIX", |file| &mut file.etcd.srv_suffix, string),
+    ("ETCD3_SRV", |file| &mut file.etcd3.srv, string),
+    ("ETCD3_SRV_SUFFIX", |file| &mut file.etcd3.srv_suffix, string),
+    ("POSTGRESQL_PGPASS", |file| &mut file.postgresql.pgpass, string),
+];
+
 /// Parses a variable's value into the file. The error describes the expected value.
 type Setter = fn(&mut File, &str) -> Result<(), &'static str>;
 
 /// The variables for keys that are not strings.
 const TYPED_VARIABLES: &[(&str, Setter)] = &[
+    // Patroni's former name, which earlier releases ignored. An invalid value therefore must not stop the agent.
+    ("LOGLEVEL", |file, text| {
+        if ["DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"].contains(&text) {
+            file.log.level = Some(text.to_owned());
+        }
+        Ok(())
+    }),
     ("LOG_FILE_NUM", |file, text| count(&mut file.log.file_num, text)),
     ("LOG_FILE_SIZE", |file, text| count(&mut file.log.file_size, text)),
     ("RESTAPI_ALLOWLIST", |file, text| {
@@ -120,6 +158,10 @@ pub(super) fn apply(
                 applied.used.push(name.clone());
                 continue;
             }
+            if set_lenient(file, key, value) {
+                applied.used.push(name.clone());
+                continue;
+            }
             let field = match VARIABLES.iter().find(|(known, _)| *known == key) {
                 Some((_, field)) => Some(field(file)),
                 None => role_key(file, key),
@@ -138,6 +180,41 @@ pub(super) fn apply(
     if errors.is_empty() { Ok(applied) } else { Err(errors) }
 }
 
+/// Returns whether `key` is one of [`LENIENT_VARIABLES`] or names a program.
+fn set_lenient(file: &mut File, key: &str, text: &str) -> bool {
+    if let Some((_, field, convert)) = LENIENT_VARIABLES.iter().find(|(known, ..)| *known == key) {
+        let field = field(file);
+        *field = convert(text, field);
+        return true;
+    }
+    let program = key.strip_prefix("POSTGRESQL_BIN_").map(str::to_ascii_lowercase);
+    let Some(program) = program.filter(|program| RENAMED.contains(&program.as_str())) else { return false };
+    let mut names = file.postgresql.bin_name.as_object().cloned().unwrap_or_default();
+    names.insert(program, text.into());
+    file.postgresql.bin_name = names.into();
+    true
+}
+
+fn string(text: &str, _: &Value) -> Value {
+    text.into()
+}
+
+/// A format string, or a YAML list of fields whose brackets are optional.
+fn log_format(text: &str, _: &Value) -> Value {
+    let list = if text.trim_start().starts_with(['[', '-']) { text.to_owned() } else { format!("[{text}]") };
+    read(&list).ok().filter(|_| !text.contains("%(")).unwrap_or_else(|| text.into())
+}
+
+/// Adds a YAML mapping to the entries from the file.
+fn entries(text: &str, in_file: &Value) -> Value {
+    let Ok(given) = read::<serde_json::Map<_, _>>(&braced(text)) else { return text.into() };
+    in_file.as_object().cloned().into_iter().flatten().chain(given).collect()
+}
+
+fn braced(text: &str) -> String {
+    if text.trim_start().starts_with('{') { text.to_owned() } else { format!("{{{text}}}") }
+}
+
 fn flag(field: &mut Option<bool>, text: &str) -> Result<(), &'static str> {
     *field = Some(match text.to_lowercase().as_str() {
         "true" | "on" | "yes" | "1" => true,
@@ -154,9 +231,9 @@ fn count<T: FromStr>(field: &mut Option<T>, text: &str) -> Result<(), &'static s
 
 /// Adds a YAML mapping, whose braces are optional, to the entries from the file.
 fn mapping(field: &mut BTreeMap<String, Option<String>>, text: &str) -> Result<(), &'static str> {
-    let braced = if text.trim_start().starts_with('{') { text.to_owned() } else { format!("{{{text}}}") };
-    field
-        .extend(read::<BTreeMap<_, Option<String>>>(&braced).map_err(|_| "a mapping such as {name: value}")?);
+    field.extend(
+        read::<BTreeMap<_, Option<String>>>(&braced(text)).map_err(|_| "a mapping such as {name: value}")?,
+    );
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 
 use super::address::{Endpoint, parse_address};
 use super::errors::Errors;
+use super::lenient::Notes;
 use super::managed_etcd::ManagedEtcd;
 use super::raw;
 use primacy_tls::{Client, Files, Secret, ServerVerification};
@@ -25,6 +26,21 @@ pub struct StoreSettings {
     pub tls_files: Option<Files>,
     /// The etcd member that the agent runs on this host, if any.
     pub managed: Option<ManagedEtcd>,
+    /// The DNS records that name further members. `endpoints` may then be empty.
+    pub srv: Option<Srv>,
+}
+
+/// The DNS SRV records of the store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Srv {
+    /// The domain below which the records are.
+    pub domain: String,
+    /// The suffix of the service name, without its hyphen.
+    pub suffix: Option<String>,
+    /// Whether the members use TLS; `None` if the records decide.
+    pub tls: Option<bool>,
+    /// The certificate files in case they do.
+    pub files: Files,
 }
 
 /// A user of the store.
@@ -37,13 +53,21 @@ pub struct StoreUser {
 }
 
 /// Reads `etcd3`, or `etcd` if only that section has hosts. The agent uses API v3 in both cases.
-pub(super) fn config(etcd3: raw::Etcd, etcd: raw::Etcd, errors: &mut Errors) -> StoreSettings {
-    let (section, given) = match etcd3.hosts().is_empty() && !etcd.hosts().is_empty() {
+pub(super) fn config(
+    etcd3: raw::Etcd,
+    etcd: raw::Etcd,
+    managed: Option<ManagedEtcd>,
+    errors: &mut Errors,
+    notes: &mut Notes,
+) -> StoreSettings {
+    let rank = |section: &raw::Etcd| (!section.hosts().is_empty(), section.srv.is_string());
+    let (section, given) = match etcd3.hosts().is_empty() && rank(&etcd) > rank(&etcd3) {
         true => ("etcd", etcd),
         false => ("etcd3", etcd3),
     };
     let hosts = given.hosts();
-    if hosts.is_empty() {
+    let records = srv_records(section, &given, managed.is_some(), notes);
+    if hosts.is_empty() && records.is_none() {
         errors.push("etcd3.hosts: missing; list at least one etcd member as host:port");
     }
     let https = |host: &String| host.trim().starts_with("https://");
@@ -76,6 +100,11 @@ pub(super) fn config(etcd3: raw::Etcd, etcd: raw::Etcd, errors: &mut Errors) -> 
         key: some(given.key).map(Into::into),
         password: None,
     };
+    // DNS is not authenticated, so it must not turn off TLS that the configuration asks for.
+    let has_files = files.trusted.is_some() || files.certificate.is_some();
+    let encrypted = encrypted || hosts.is_empty() && has_files;
+    let srv_tls = (encrypted || !hosts.is_empty()).then_some(encrypted);
+    let srv = records.map(|(domain, suffix)| Srv { domain, suffix, tls: srv_tls, files: files.clone() });
     let patroni_uses_v2 = section == "etcd";
     // Errors for `v2_tls` are ignored: `tls` below loads the same certificate files and reports them.
     let v2_tls = (encrypted && patroni_uses_v2)
@@ -92,8 +121,34 @@ pub(super) fn config(etcd3: raw::Etcd, etcd: raw::Etcd, errors: &mut Errors) -> 
         patroni_uses_v2,
         v2_tls: v2_tls.and_then(Result::ok),
         tls_files,
-        managed: None,
+        managed,
+        srv,
     }
+}
+
+/// The domain and the suffix of the SRV records. As in Patroni, a proxy is the only endpoint.
+fn srv_records(
+    section: &str,
+    given: &raw::Etcd,
+    is_managed: bool,
+    notes: &mut Notes,
+) -> Option<(String, Option<String>)> {
+    let name = |value| {
+        let is_label = |label: &str| {
+            (1..=63).contains(&label.len())
+                && label.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
+        };
+        super::lenient::text(value)
+            .filter(|text| text.strip_suffix('.').unwrap_or(text).split('.').all(is_label))
+    };
+    let domain = notes.read(&format!("{section}.srv"), &given.srv, "a DNS domain", name)?;
+    if is_managed || given.proxy.is_some() {
+        notes.ignored.push(format!("{section}.srv"));
+        return None;
+    }
+    let suffix = notes.read(&format!("{section}.srv_suffix"), &given.srv_suffix, "a DNS label", name);
+    // Without the intended suffix, the records could be those of another etcd cluster.
+    (suffix.is_some() || given.srv_suffix.is_null() || given.srv_suffix == "").then_some((domain, suffix))
 }
 
 /// Normalizes a host to `host:port`. Credentials and paths are rejected.

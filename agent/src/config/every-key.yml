@@ -28,10 +28,11 @@ ctl:
   keyfile: /k
   keyfile_password: x
   authentication: {username: u, password: p}
+etcd:
+  proxy: http://127.0.0.1:2379
 etcd3:
   hosts: [127.0.0.1:2379]
   url: http://127.0.0.1:2379
-  proxy: http://127.0.0.1:2379
   srv: example.com
   srv_suffix: x
   protocol: http
@@ -44,7 +45,7 @@ etcd3:
 log:
   type: plain
   level: INFO
-  traceback_level: ERROR
+  traceback_level: DEBUG
   format: '%(message)s'
   dateformat: '%H'
   static_fields: {app: x}
@@ -53,7 +54,7 @@ log:
   mode: 0640
   file_num: 4
   file_size: 25000000
-  loggers: {urllib3: WARNING}
+  loggers: {patroni.api: WARNING}
   deduplicate_heartbeat_logs: true
 bootstrap:
   dcs:
@@ -121,8 +122,8 @@ postgresql:
   basebackup: [{max-rate: 100M}]
   use_pg_rewind: true
   rewind: [debug]
-  remove_data_directory_on_rewind_failure: false
-  remove_data_directory_on_diverged_timelines: false
+  remove_data_directory_on_rewind_failure: true
+  remove_data_directory_on_diverged_timelines: true
   callbacks: {on_start: x, on_stop: x, on_restart: x, on_reload: x, on_role_change: x}
   pre_promote: x
   before_stop: x

@@ -23,6 +23,8 @@ use Kind::{Ignored, Section};
 
 const TEXT: Kind = Kind::Used(Shape::Text);
 const COUNT: Kind = Kind::Used(Shape::Count);
+/// A key that its reader checks, with a warning instead of an error.
+const LENIENT: Kind = Kind::Used(Shape::Any);
 const TEXTS: Kind = Kind::Used(Shape::Texts);
 const SETTINGS: Kind = Kind::Used(Shape::Settings);
 
@@ -49,15 +51,16 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (SETTINGS, "restapi", &["http_extra_headers", "https_extra_headers"]),
     (Section, "restapi", &["authentication"]),
     (TEXT, "restapi.authentication", &["username", "password"]),
-    (Ignored, "restapi", &["ciphers", "request_queue_size", "thread_pool_size", "server_tokens"]),
+    (LENIENT, "restapi", &["ciphers", "request_queue_size", "server_tokens"]),
+    (Ignored, "restapi", &["thread_pool_size"]),
     (TEXT, "etcd", &["host", "url", "proxy", "protocol", "username", "password", "cacert", "cert", "key"]),
     (Kind::Used(Shape::Hosts), "etcd", &["hosts"]),
     (TEXT, "etcd3", &["host", "url", "proxy", "protocol", "username", "password", "cacert", "cert", "key"]),
     (Kind::Used(Shape::Hosts), "etcd3", &["hosts"]),
     (Kind::Used(Shape::Flag), "etcd", &["use_proxies"]),
-    (Ignored, "etcd", &["srv", "srv_suffix"]),
+    (LENIENT, "etcd", &["srv", "srv_suffix"]),
     (Kind::Used(Shape::Flag), "etcd3", &["use_proxies"]),
-    (Ignored, "etcd3", &["srv", "srv_suffix"]),
+    (LENIENT, "etcd3", &["srv", "srv_suffix"]),
     (Section, "primacy", &["aside", "etcd"]),
     (Kind::Used(Shape::Flag), "primacy", &["witness"]),
     (TEXT, "primacy.etcd", &["data_dir", "address", "listen", "bin", "history", "snapshot_interval"]),
@@ -76,7 +79,7 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (TEXT, "log", &["type", "level", "dir"]),
     (COUNT, "log", &["file_num", "file_size"]),
     (
-        Ignored,
+        LENIENT,
         "log",
         &[
             "traceback_level",
@@ -128,7 +131,9 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (TEXT, "postgresql", HOOKS),
     (SETTINGS, "postgresql", PARAMETER_KEYS),
     (TEXTS, "postgresql", ACCESS_KEYS),
-    (Ignored, "postgresql", &["pgpass", "bin_name", "krbsrvname"]),
+    (LENIENT, "postgresql", &["pgpass", "bin_name"]),
+    (LENIENT, "postgresql", PROGRAM_KEYS),
+    (LENIENT, "bootstrap.dcs.postgresql", PROGRAM_KEYS),
     (Section, "postgresql", &["authentication"]),
     (Kind::Used(Shape::Flag), "postgresql", &["use_pg_rewind"]),
     (Section, "postgresql", &["callbacks"]),
@@ -142,9 +147,9 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (TEXT, "postgresql.authentication.superuser", &Role::CONNECTION),
     (TEXT, "postgresql.authentication.replication", &Role::CONNECTION),
     (TEXT, "postgresql.authentication.rewind", &Role::CONNECTION),
-    (Ignored, "postgresql.authentication.superuser", CONNECTION_IGNORED),
-    (Ignored, "postgresql.authentication.replication", CONNECTION_IGNORED),
-    (Ignored, "postgresql.authentication.rewind", CONNECTION_IGNORED),
+    (TEXT, "postgresql.authentication.superuser", &["sslpassword", "sslnegotiation"]),
+    (TEXT, "postgresql.authentication.replication", &["sslpassword", "sslnegotiation"]),
+    (TEXT, "postgresql.authentication.rewind", &["sslpassword", "sslnegotiation"]),
     (Ignored, "postgresql", POSTGRESQL_IGNORED),
 ];
 
@@ -166,19 +171,18 @@ const METHOD_LISTS: &[&str] = &["create_replica_methods", "create_replica_method
 
 const CALLBACKS: &[&str] = &["on_start", "on_stop", "on_restart", "on_reload", "on_role_change"];
 
-/// The libpq options that are accepted but ignored. `sslpassword` would appear in PostgreSQL's log whenever
-/// `primary_conninfo` changes, and `sslnegotiation` needs PostgreSQL 17.
-const CONNECTION_IGNORED: &[&str] = &["sslpassword", "sslnegotiation"];
-
-const POSTGRESQL_IGNORED: &[&str] = &[
+const PROGRAM_KEYS: &[&str] = &[
+    "krbsrvname",
+    "pg_ctl_timeout",
+    "remove_data_directory_on_diverged_timelines",
+    "remove_data_directory_on_rewind_failure",
+    "rewind",
     "use_unix_socket",
     "use_unix_socket_repl",
-    "pg_ctl_timeout",
-    "use_slots",
-    "rewind",
-    "remove_data_directory_on_rewind_failure",
-    "remove_data_directory_on_diverged_timelines",
 ];
+
+const POSTGRESQL_IGNORED: &[&str] =
+    &["parameters_standby_leader", "pg_hba_standby_leader", "pg_ident_standby_leader", "use_slots"];
 
 /// Commands that the agent waits for, unlike callbacks.
 const HOOKS: &[&str] = &["pre_promote", "before_stop"];

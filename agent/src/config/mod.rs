@@ -3,20 +3,26 @@
 
 mod address;
 mod allowlist;
+mod client;
 mod commands;
 mod core_config;
 mod environment;
 mod errors;
 mod etcd;
 mod known;
+mod lenient;
+#[cfg(test)]
+mod lenient_tests;
 mod literals;
 pub mod live;
 mod log;
+pub mod log_layout;
 mod managed_etcd;
 mod methods;
 pub mod pause;
 mod pki;
 mod postgres;
+mod programs;
 mod raw;
 mod rest;
 mod section;
@@ -38,7 +44,8 @@ mod yaml;
 
 pub use address::{Address, Endpoint};
 pub use allowlist::Allowlist;
-pub use etcd::StoreSettings;
+pub use client::{ClientOptions, StoreUrl};
+pub use etcd::{Srv, StoreSettings};
 pub use log::{Log, LogFiles};
 pub use managed_etcd::ManagedEtcd;
 pub use methods::{BootstrapMethod, Method, TARGETS as RECOVERY_TARGETS};

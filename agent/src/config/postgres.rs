@@ -2,12 +2,15 @@
 
 use super::address::{Address, address, connect_address, parse_port};
 use super::errors::Errors;
+use super::lenient::Notes;
+use super::programs::{self, Programs};
 use super::raw;
 use crate::host::directories;
 use primacy_core::policy::reclone_space::Consent;
+use primacy_tls::Secret;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Overrides that apply only to a primary or only to a standby.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,6 +44,8 @@ pub struct Postgres {
     pub delete_for_space: Consent,
     /// The directory of PostgreSQL's programs; `None` to search for them.
     pub bin_dir: Option<PathBuf>,
+    /// How those programs are run.
+    pub programs: Programs,
     /// The database the agent connects to.
     pub database: String,
     /// `postgresql.conf` as it was under Patroni, if that lay outside of the data directory or had another name.
@@ -89,6 +94,14 @@ impl Postgres {
         self.custom_conf.clone().or_else(|| former.find(|path| path.exists()))
     }
 
+    /// Finds the directory of PostgreSQL's programs.
+    ///
+    /// # Errors
+    /// If a required program is missing.
+    pub fn find_bin_dir(&self) -> anyhow::Result<PathBuf> {
+        directories::find_bin_dir(self.bin_dir.as_deref(), &self.data_dir, &self.programs.names)
+    }
+
     /// The superuser, replication and rewind roles, in this order.
     pub fn logins(&self) -> [&Login; 3] {
         [&self.superuser, &self.replication, &self.rewind]
@@ -96,14 +109,37 @@ impl Postgres {
 }
 
 /// A PostgreSQL role and its password.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Login {
+    /// Its key in `postgresql.authentication`.
+    pub purpose: &'static str,
     /// The role.
     pub username: String,
     /// Its password.
     pub password: Option<String>,
     /// The libpq options, such as `sslmode`, for connections to other members.
     pub connection: Vec<(&'static str, String)>,
+    /// `sslpassword`, which must not become part of a connection string.
+    pub key_password: Option<Secret>,
+    /// `sslnegotiation: direct`, which libpq knows only from PostgreSQL 17.
+    pub direct_tls: bool,
+}
+
+impl Login {
+    /// Where the agent keeps the decrypted client key.
+    pub fn decrypted_key(&self, run_dir: &Path) -> PathBuf {
+        run_dir.join(format!("{}.key", self.purpose))
+    }
+
+    /// The libpq options, with the decrypted key in place of an encrypted one.
+    pub fn libpq_options(&self, run_dir: &Path) -> Vec<(&'static str, String)> {
+        let (mut options, key) = (self.connection.clone(), self.decrypted_key(run_dir));
+        if self.key_password.is_some() && key.exists() {
+            options.retain(|(option, _)| *option != "sslkey");
+            options.push(("sslkey", key.to_string_lossy().into_owned()));
+        }
+        options
+    }
 }
 
 impl fmt::Debug for Login {
@@ -113,8 +149,14 @@ impl fmt::Debug for Login {
 }
 
 /// Merges the member's `own` section over the cluster-wide one.
-pub(super) fn config(own: raw::Postgresql, bootstrap: &raw::Bootstrap, errors: &mut Errors) -> Postgres {
+pub(super) fn config(
+    own: raw::Postgresql,
+    bootstrap: &raw::Bootstrap,
+    errors: &mut Errors,
+    notes: &mut Notes,
+) -> Postgres {
     let all = &bootstrap.dcs.postgresql;
+    let programs = programs::config(&own, all, notes);
     let mut parameters = merged([&all.parameters, &own.parameters], errors);
     let recovery = all.recovery_conf.iter().chain(&own.recovery_conf);
     let recovery = recovery.filter(|(name, _)| RECOVERY.contains(&name.as_str()));
@@ -130,7 +172,7 @@ pub(super) fn config(own: raw::Postgresql, bootstrap: &raw::Bootstrap, errors: &
         hba: first_given([&own.pg_hba_standby_leader, &all.pg_hba_standby_leader]),
         ident: first_given([&own.pg_ident_standby_leader, &all.pg_ident_standby_leader]),
     };
-    let postgres = postgres(own, parameters, hba, errors);
+    let postgres = postgres(own, programs, parameters, hba, errors, notes);
     Postgres {
         has_local_hba,
         bootstrap_hba,
@@ -216,9 +258,11 @@ fn first_given<const N: usize>(lists: [&Vec<String>; N]) -> Vec<String> {
 
 fn postgres(
     section: raw::Postgresql,
+    programs: Programs,
     parameters: BTreeMap<String, String>,
     hba: Vec<String>,
     errors: &mut Errors,
+    notes: &mut Notes,
 ) -> Postgres {
     let listen = errors.required("postgresql.listen", section.listen);
     let data_dir = errors.required("postgresql.data_dir", section.data_dir);
@@ -240,12 +284,8 @@ fn postgres(
     if custom_conf.as_ref().is_some_and(|path| !path.is_absolute()) {
         errors.push("postgresql.custom_conf: must be an absolute path");
     }
-    let auth = section.authentication;
-    let password = auth.superuser.password.clone();
-    let postgres = Login { username: "postgres".to_owned(), password, connection: Vec::new() };
-    let superuser = login(auth.superuser, "superuser", postgres, errors);
-    let replication = login(auth.replication, "replication", superuser.clone(), errors);
-    let rewind = login(auth.rewind, "rewind", superuser.clone(), errors);
+    let service = programs.kerberos_service.as_deref();
+    let [superuser, replication, rewind] = logins(section.authentication, service, errors, notes);
     Postgres {
         listen_addresses: without_brackets(addresses),
         connect,
@@ -256,6 +296,7 @@ fn postgres(
         aside_dir: None,
         delete_for_space: Consent::Never,
         bin_dir: absolute(section.bin_dir),
+        programs,
         database: section.database.unwrap_or_else(|| "postgres".to_owned()),
         former_conf,
         superuser,
@@ -281,9 +322,33 @@ const CHOICES: [(&str, &[&str]); 3] = [
     ("channel_binding", &["disable", "prefer", "require"]),
 ];
 
+/// The superuser, replication and rewind roles.
+fn logins(
+    given: raw::Authentication,
+    kerberos_service: Option<&str>,
+    errors: &mut Errors,
+    notes: &mut Notes,
+) -> [Login; 3] {
+    let password = given.superuser.password.clone();
+    let postgres = Login { username: "postgres".to_owned(), password, ..Login::default() };
+    let superuser = login(given.superuser, "superuser", postgres, errors, notes);
+    let replication = login(given.replication, "replication", superuser.clone(), errors, notes);
+    let rewind = login(given.rewind, "rewind", superuser.clone(), errors, notes);
+    [superuser, replication, rewind].map(|mut login| {
+        login.connection.extend(kerberos_service.map(|service| ("krbsrvname", service.to_owned())));
+        login
+    })
+}
+
 /// Reads `postgresql.authentication.NAME`. `default` supplies the credentials if there is no user name, and the
 /// connection options if there are none.
-fn login(mut role: raw::Role, name: &str, default: Login, errors: &mut Errors) -> Login {
+fn login(
+    mut role: raw::Role,
+    name: &'static str,
+    default: Login,
+    errors: &mut Errors,
+    notes: &mut Notes,
+) -> Login {
     let given = raw::Role::CONNECTION.into_iter().filter_map(|key| Some((key, role.key(key)?.take()?)));
     let connection: Vec<_> = given.filter(|(_, value)| !value.is_empty()).collect();
     for (key, value) in &connection {
@@ -295,11 +360,27 @@ fn login(mut role: raw::Role, name: &str, default: Login, errors: &mut Errors) -
             ));
         }
     }
-    let connection = if connection.is_empty() { default.connection } else { connection };
-    match role.username {
-        Some(username) => Login { username, password: role.password, connection },
-        None => Login { connection, ..default },
+    let mut login = match connection.is_empty() {
+        true => Login { purpose: name, ..default },
+        false => Login { purpose: name, connection, key_password: None, direct_tls: false, ..default },
+    };
+    if let Some(username) = role.username {
+        (login.username, login.password) = (username, role.password);
     }
+    login.key_password = role.sslpassword.filter(|text| !text.is_empty()).map(Secret).or(login.key_password);
+    let requires_tls = |(key, mode): &(&str, String)| {
+        *key == "sslmode" && ["require", "verify-ca", "verify-full"].contains(&mode.as_str())
+    };
+    match role.sslnegotiation.as_deref() {
+        None | Some("") => {}
+        Some("postgres") => login.direct_tls = false,
+        Some("direct") if login.connection.iter().any(requires_tls) => login.direct_tls = true,
+        Some(_) => notes.invalid(
+            &format!("postgresql.authentication.{name}.sslnegotiation"),
+            "postgres, or direct with an sslmode of require or stricter",
+        ),
+    }
+    login
 }
 
 /// Resolves a path against the working directory; `None` if it is missing or empty.

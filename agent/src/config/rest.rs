@@ -3,12 +3,13 @@
 use super::address::{Address, Endpoint, address, connect_address};
 use super::allowlist::{self, Allowlist};
 use super::errors::Errors;
+use super::lenient::Notes;
 use super::raw;
 use anyhow::Context as _;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use primacy_tls::{ClientAuth, Files, Secret, Server, ServerVerification};
+use primacy_tls::{Ciphers, ClientAuth, Files, Secret, Server, ServerVerification};
 use std::path::PathBuf;
 
 /// The settings of the REST server and client.
@@ -34,11 +35,19 @@ pub struct Rest {
     pub client_tls: Files,
     /// How the certificates of other members are verified.
     pub check: ServerVerification,
+    /// The server's cipher suites for TLS 1.2.
+    pub ciphers: Ciphers,
+    /// `request_queue_size`: the least length of the listen queue.
+    pub backlog: u32,
 }
 
-pub(super) fn config(given: raw::Restapi, ctl: raw::Ctl, errors: &mut Errors) -> Rest {
+pub(super) fn config(given: raw::Restapi, ctl: raw::Ctl, errors: &mut Errors, notes: &mut Notes) -> Rest {
     let allowlist = allowlist::config(&given, errors);
-    let headers = headers(&given, errors);
+    let headers = headers(&given, errors, notes);
+    let expected = "a cipher list that includes an ECDHE suite with AES-GCM or ChaCha20";
+    let ciphers =
+        notes.read("restapi.ciphers", &given.ciphers, expected, |list| Ciphers::parse(list.as_str()?));
+    let backlog = notes.count("restapi.request_queue_size", &given.request_queue_size).unwrap_or(0);
     let listen = errors.required("restapi.listen", given.listen);
     let listen = address("restapi.listen", &listen, 8008, errors);
     let connect = connect_address("restapi.connect_address", given.connect_address, &listen, errors);
@@ -86,13 +95,25 @@ pub(super) fn config(given: raw::Restapi, ctl: raw::Ctl, errors: &mut Errors) ->
         clients,
         client_tls,
         check,
+        ciphers: ciphers.unwrap_or_default(),
+        backlog,
     }
 }
 
 /// The extra response headers. With TLS, `https_extra_headers` overrides headers of the same name.
-fn headers(given: &raw::Restapi, errors: &mut Errors) -> HeaderMap {
+fn headers(given: &raw::Restapi, errors: &mut Errors, notes: &mut Notes) -> HeaderMap {
     let for_tls = given.certfile.is_some().then_some(&given.https_extra_headers);
     let mut headers = HeaderMap::new();
+    let server = |value: &serde_json::Value| match value.as_str()?.to_ascii_lowercase().as_str() {
+        "original" => Some(None),
+        "productonly" => Some(Some("Primacy")),
+        "minimal" => Some(Some(concat!("Primacy/", env!("CARGO_PKG_VERSION")))),
+        _ => None,
+    };
+    let expected = "Original, ProductOnly or Minimal";
+    if let Some(Some(server)) = notes.read("restapi.server_tokens", &given.server_tokens, expected, server) {
+        headers.insert(axum::http::header::SERVER, HeaderValue::from_static(server));
+    }
     for (name, value) in std::iter::once(&given.http_extra_headers).chain(for_tls).flatten() {
         let value = HeaderValue::try_from(value.as_deref().unwrap_or_default());
         match HeaderName::try_from(name).ok().zip(value.ok()) {
@@ -127,7 +148,7 @@ impl Rest {
     /// # Errors
     /// If a file is unreadable or invalid.
     pub fn server(&self) -> anyhow::Result<Option<Server>> {
-        let server = self.tls.clone().map(|files| Server::new(files, self.clients));
+        let server = self.tls.clone().map(|files| Server::with_ciphers(files, self.clients, self.ciphers));
         server.transpose().context("restapi: TLS")
     }
 

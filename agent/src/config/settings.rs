@@ -1,8 +1,11 @@
 //! The agent's validated settings, built from the file, the dynamic configuration and the environment.
 
+use super::address::Endpoint;
+use super::client::{self, ClientOptions};
 use super::commands::{self, CallbackCommands};
 use super::errors::{Errors, Invalid};
 use super::etcd::{self, StoreSettings};
+use super::lenient::Notes;
 use super::log::{self, Log};
 use super::methods::{self, Method, Methods};
 use super::pki::{self, Pki};
@@ -40,6 +43,9 @@ pub struct Settings {
     pub rest: Rest,
     /// Whether this node runs only etcd. `postgres` then holds placeholders.
     pub witness: bool,
+    /// Whether these are the settings of a command without a member. `name`, the REST API's addresses and those of
+    /// `postgres` then hold placeholders.
+    pub client_only: bool,
     /// The local PostgreSQL instance.
     pub postgres: Postgres,
     /// Certificate renewal with the cluster CA, if there is one.
@@ -107,6 +113,11 @@ impl Settings {
         options
     }
 
+    /// The REST endpoint of the member that the configuration describes, if it describes one.
+    pub fn own_endpoint(&self) -> Option<Endpoint> {
+        (!self.client_only).then(|| self.rest.endpoint())
+    }
+
     /// Treats [warnings](Settings::warnings) as errors, except the `tolerated` ones.
     ///
     /// # Errors
@@ -135,6 +146,16 @@ impl Settings {
         dynamic: Option<&Section>,
         variables: impl Iterator<Item = (OsString, OsString)>,
     ) -> Result<(Settings, Value), Invalid> {
+        Settings::read_for(yaml, dynamic, variables, None)
+    }
+
+    /// Like [`Settings::read`]. With the options of a `command`, a client configuration is enough.
+    pub(super) fn read_for(
+        yaml: &str,
+        dynamic: Option<&Section>,
+        variables: impl Iterator<Item = (OsString, OsString)>,
+        command: Option<&ClientOptions>,
+    ) -> Result<(Settings, Value), Invalid> {
         let yaml = if yaml.trim().is_empty() { "{}" } else { yaml };
         check_unquoted_passwords(yaml)?;
         let mut document: Value = read(yaml)?;
@@ -161,6 +182,8 @@ impl Settings {
             file.bootstrap.dcs = read(&Value::Object(dynamic.clone()).to_string())?;
         }
         let applied = environment::apply(&mut file, variables).map_err(Invalid)?;
+        let client_only =
+            command.map_or(Ok(false), |it| client::apply(&mut file, it)).map_err(Invalid::one)?;
         let mut unsupported = unsupported::in_document(&document);
         unsupported.extend(applied.ignored.iter().filter_map(|name| unsupported::in_variable(name)));
         // An unsupported key in the file's `bootstrap.dcs` prevents a bootstrap even if the dynamic
@@ -190,23 +213,23 @@ impl Settings {
         settings.warnings.extend(settings.methods.problems());
         settings.warnings.append(&mut settings.slots.warnings);
         settings.warnings.extend(literals::unusable_passwords(&settings.postgres));
-        settings.unsupported = unsupported;
+        (settings.unsupported, settings.client_only) = (unsupported, client_only);
         Ok((settings, document))
     }
 }
 
 fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<Settings, Invalid> {
-    let mut errors = Errors::default();
+    let (mut errors, mut notes) = (Errors::default(), Notes::default());
     let managed = managed_etcd::prepare(&mut file, document, &mut errors);
     let callbacks = commands::config(&file, &mut errors);
     let (scope, name) = scope_and_name(&file, &mut errors);
     let core = core_config::config(&name, &file, &mut errors);
-    let rest = rest::config(file.restapi, file.ctl, &mut errors);
-    let store = StoreSettings { managed, ..etcd::config(file.etcd3, file.etcd, &mut errors) };
+    let rest = rest::config(file.restapi, file.ctl, &mut errors, &mut notes);
+    let store = etcd::config(file.etcd3, file.etcd, managed, &mut errors, &mut notes);
     let loop_wait = file.bootstrap.dcs.loop_wait.unwrap_or(1).max(1);
     let sections = [&file.postgresql.basebackup, &file.bootstrap.dcs.postgresql.basebackup];
     let basebackup = basebackup_options(sections, &mut ignored);
-    let log = log::config(&file.log, &mut errors);
+    let log = log::config(&file.log, &mut errors, &mut notes);
     let source_addresses = source_addresses(&file.primacy.source_addresses, &mut errors);
     let pki = pki::config(file.primacy.tls.as_ref(), &mut errors);
     let aside = retention(&file.primacy.aside, &mut errors);
@@ -214,7 +237,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
     let mut warnings = file.tags.contradictions();
     let watchdog_policy = watchdog::policy(&file.watchdog, &mut warnings, &mut errors);
     let methods = methods::config(document, &mut errors);
-    let postgres = postgres::config(file.postgresql, &file.bootstrap, &mut errors);
+    let postgres = postgres::config(file.postgresql, &file.bootstrap, &mut errors, &mut notes);
     let mut postgres = storage::config(&file.primacy, postgres, &mut errors);
     let slots = slots::config(&file.bootstrap.dcs, core.acks > 0, &mut postgres, &mut ignored, &mut errors);
     let standby_cluster = super::standby_cluster::config(document, &mut postgres, &mut errors);
@@ -232,6 +255,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
         store,
         rest,
         witness: file.primacy.witness == Some(true),
+        client_only: false,
         postgres,
         pki,
         bootstrap: Bootstrap { initdb: file.bootstrap.initdb.list(), basebackup },
@@ -252,8 +276,8 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
         source_addresses,
         unsupported: Vec::new(),
         unknown: Vec::new(),
-        ignored,
-        warnings: [warnings, super::tags::problems(&document["tags"])].concat(),
+        ignored: [ignored, notes.ignored].concat(),
+        warnings: [warnings, notes.warnings, super::tags::problems(&document["tags"])].concat(),
     })
 }
 

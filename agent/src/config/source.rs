@@ -1,5 +1,6 @@
 //! Reads the configuration from a file, a directory of files or the environment.
 
+use super::client::ClientOptions;
 use super::raw::Parameters;
 use super::section::{Section, patch};
 use super::settings::Settings;
@@ -22,24 +23,37 @@ pub struct Source {
     path: Option<PathBuf>,
     /// If set, it is used instead of reading `path`.
     text: Option<String>,
+    /// Set for a command that accepts a client configuration.
+    command: Option<ClientOptions>,
 }
 
 impl Source {
     /// A file or directory. If `path` is `None`, the environment if it names a cluster, else [`DEFAULT_PATH`] if it exists.
     pub fn of(path: Option<&Path>) -> Source {
-        let is_set = |name: &str| env::var(name).is_ok_and(|text| !text.trim().is_empty());
         let default = || {
-            let in_environment =
-                TEXT_VARIABLES.into_iter().chain(["PRIMACY_SCOPE", "PATRONI_SCOPE"]).any(is_set);
             // If the directory is not searchable, reading the file gives the more useful error.
-            Some(Path::new(DEFAULT_PATH)).filter(|path| !in_environment && path.try_exists().unwrap_or(true))
+            Some(Path::new(DEFAULT_PATH))
+                .filter(|path| !is_in_environment() && path.try_exists().unwrap_or(true))
         };
-        Source { path: path.or_else(default).map(Path::to_owned), text: None }
+        Source { path: path.or_else(default).map(Path::to_owned), text: None, command: None }
+    }
+
+    /// Like [`Source::of`], for a command. `fallback` replaces a default file that is absent or unreadable.
+    pub fn for_command(path: Option<&Path>, fallback: Option<PathBuf>, options: ClientOptions) -> Source {
+        let mut source = Source::of(path);
+        let is_usable = match &source.path {
+            Some(found) => path.is_some() || fs::File::open(found).is_ok(),
+            None => is_in_environment(),
+        };
+        if !is_usable && (fallback.is_some() || options.store.is_some()) {
+            source.path = fallback;
+        }
+        Source { command: Some(options), ..source }
     }
 
     /// A source that keeps the present text of the file.
     pub fn snapshot(&self) -> Source {
-        Source { path: self.path.clone(), text: self.path.as_deref().and_then(|path| text_at(path).ok()) }
+        Source { text: self.path.as_deref().and_then(|path| text_at(path).ok()), ..self.clone() }
     }
 
     /// Reads the settings, and returns them with the parsed document. `dynamic` replaces `bootstrap.dcs`.
@@ -47,7 +61,10 @@ impl Source {
     /// # Errors
     /// Names the source, followed by one line for each error.
     pub fn read(&self, dynamic: Option<&Section>) -> Result<(Settings, Value), String> {
-        let parse = |text: &str, variables: Vec<_>| Settings::read(text, dynamic, variables.into_iter());
+        let parse = |text: &str, variables: Vec<_>| match &self.command {
+            None => Settings::read(text, dynamic, variables.into_iter()),
+            command => Settings::read_for(text, dynamic, variables.into_iter(), command.as_ref()),
+        };
         if let Some(path) = &self.path {
             let text = self.text.clone().map_or_else(|| text_at(path), Ok)?;
             return parse(&text, env::vars_os().collect())
@@ -108,6 +125,12 @@ impl Source {
         }
         Ok(Some(settings))
     }
+}
+
+/// Whether the environment names a cluster.
+fn is_in_environment() -> bool {
+    let is_set = |name: &str| env::var(name).is_ok_and(|text| !text.trim().is_empty());
+    TEXT_VARIABLES.into_iter().chain(["PRIMACY_SCOPE", "PATRONI_SCOPE"]).any(is_set)
 }
 
 /// Reads a file, or merges the `.yml` and `.yaml` files of a directory in name order with [`patch`].

@@ -525,11 +525,15 @@ fn reads_use_pg_rewind_from_both_sections() {
 
 #[test]
 fn rewind_role_defaults_to_superuser() {
-    assert_eq!(good().postgres.rewind, good().postgres.superuser);
+    assert_eq!(good().postgres.rewind, Login { purpose: "rewind", ..good().postgres.superuser });
     let own = "    rewind: {username: rewinder, password: back}\n    superuser:";
     let settings = Settings::parse(&GOOD.replace("    superuser:", own)).expect("good");
-    let expected =
-        Login { username: "rewinder".to_owned(), password: Some("back".to_owned()), connection: Vec::new() };
+    let expected = Login {
+        username: "rewinder".to_owned(),
+        password: Some("back".to_owned()),
+        purpose: "rewind",
+        ..Login::default()
+    };
     assert_eq!(settings.postgres.rewind, expected);
     assert_eq!(settings.ignored, good().ignored);
 }

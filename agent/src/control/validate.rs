@@ -1,7 +1,6 @@
 //! Validates a change of the dynamic configuration before it is written to the store.
 
 use crate::config::{KeyWarning, Section, Source};
-use crate::host::directories;
 use crate::instance;
 
 /// The unknown keys and parameters that members will ignore in the dynamic configuration `section`.
@@ -22,7 +21,8 @@ pub async fn ignored_in_dynamic(source: &Source, section: &Section) -> Vec<KeyWa
 /// One line for each problem.
 pub async fn validate_dynamic(source: &Source, before: Section, after: Section) -> Result<(), String> {
     let Some(settings) = source.validate_dynamic(&before, &after)? else { return Ok(()) };
-    if directories::find_bin_dir(settings.postgres.bin_dir.as_deref(), &settings.postgres.data_dir).is_err() {
+    // On a client, any installed PostgreSQL may be of another version than the cluster's.
+    if settings.client_only || settings.postgres.find_bin_dir().is_err() {
         return Ok(());
     }
     let skipped_before = match source.read(Some(&before)) {

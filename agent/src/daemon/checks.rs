@@ -30,6 +30,7 @@ enum Check {
     Keys,
     Warnings,
     Spelling,
+    ProgramNames,
     Programs,
     DataVersion,
     Directories,
@@ -49,12 +50,13 @@ enum Check {
 }
 
 /// Each check, with the name under which it is reported.
-const CHECKS: [(Check, &str, AtStart); 21] = [
+const CHECKS: [(Check, &str, AtStart); 22] = [
     (Check::User, "user", AtStart::Stops),
     (Check::Kernel, "kernel", AtStart::Stops),
     (Check::Keys, "keys", AtStart::Later),
     (Check::Warnings, "configuration", AtStart::Later),
     (Check::Spelling, "spelling", AtStart::Later),
+    (Check::ProgramNames, "program names", AtStart::Logs),
     (Check::Programs, "programs", AtStart::Stops),
     (Check::DataVersion, "data version", AtStart::Later),
     (Check::Directories, "directories", AtStart::Stops),
@@ -86,6 +88,7 @@ impl Check {
                 let lines: Vec<_> = mistakes.map(|warning| warning.to_string()).collect();
                 if lines.is_empty() { Ok(()) } else { Err(anyhow!(lines.join("\n"))) }
             }
+            Check::ProgramNames => crate::instance::check_program_names(settings),
             Check::Programs => preflight::check_version(settings).await.map(drop),
             Check::DataVersion => preflight::check_data_version(settings).await.map(drop),
             Check::Directories => {

@@ -111,6 +111,7 @@ async fn run_member(
     let member =
         before.map_or_else(|| patroni::member(&status.lock(), &settings, now()), |before| before.key);
     let Membership { store, published, publisher } = client.join(&live, &directory, member);
+    crate::instance::credential_files::start(live.clone(), directory.clone(), run_dir.clone()).await;
     let instance =
         InstanceManager::start(live.clone(), run_dir.clone(), status.clone(), directory.clone()).await?;
     let (node, journal) = create_node(&settings, &instance, &run_dir)?;

@@ -4,6 +4,7 @@ use anyhow::{Context, bail};
 use primacy_postgres::{Version, layout, names};
 use rustix::fs::{Access, FlockOperation, access, flock};
 use rustix::process::geteuid;
+use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -205,17 +206,21 @@ const REQUIRED_PROGRAMS: [&str; 8] = [
 ];
 
 /// Finds the directory of PostgreSQL's programs: the `configured` one, else that of `initdb` on the `PATH`, else the one
-/// that packages install to.
+/// that packages install to. `names` has the file names of renamed programs.
 ///
 /// # Errors
 /// If any required program is missing. Noticing that only after a failover would keep the member from rejoining.
-pub fn find_bin_dir(configured: Option<&Path>, data_dir: &Path) -> anyhow::Result<PathBuf> {
+pub fn find_bin_dir(
+    configured: Option<&Path>,
+    data_dir: &Path,
+    names: &BTreeMap<String, String>,
+) -> anyhow::Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let on_path = || std::env::split_paths(&path).find(|dir| dir.join("initdb").is_file());
+    let on_path = || std::env::split_paths(&path).find(|dir| has_program(dir, "initdb", names));
     let bin_dir = configured.map(Path::to_owned).or_else(on_path).or_else(|| packaged(data_dir)).context(
         "postgresql.bin_dir is not set, and there is no initdb on the PATH; set it to the directory of PostgreSQL's programs",
     )?;
-    check_programs(&bin_dir)?;
+    check_programs(&bin_dir, names)?;
     Ok(bin_dir)
 }
 
@@ -230,9 +235,13 @@ fn packaged(data_dir: &Path) -> Option<PathBuf> {
     installed.next().filter(|_| installed.next().is_none())
 }
 
-fn check_programs(bin_dir: &Path) -> anyhow::Result<()> {
+fn has_program(dir: &Path, program: &str, names: &BTreeMap<String, String>) -> bool {
+    dir.join(program).is_file() || names.get(program).is_some_and(|name| dir.join(name).is_file())
+}
+
+fn check_programs(bin_dir: &Path, names: &BTreeMap<String, String>) -> anyhow::Result<()> {
     let missing: Vec<&str> =
-        REQUIRED_PROGRAMS.into_iter().filter(|name| !bin_dir.join(name).is_file()).collect();
+        REQUIRED_PROGRAMS.into_iter().filter(|name| !has_program(bin_dir, name, names)).collect();
     if !missing.is_empty() {
         bail!(
             "postgresql.bin_dir: no {} in {}; set it to the directory of PostgreSQL's server programs, such as \
@@ -377,10 +386,10 @@ mod tests {
         let dir = scratch("programs");
         let create = |name: &str| std::fs::write(dir.join(name), "").expect("a program");
         REQUIRED_PROGRAMS.into_iter().filter(|name| !["pg_rewind", "psql"].contains(name)).for_each(create);
-        let refusal = check_programs(&dir).expect_err("two are missing").to_string();
+        let refusal = check_programs(&dir, &BTreeMap::new()).expect_err("two are missing").to_string();
         assert!(refusal.starts_with("postgresql.bin_dir: no pg_rewind, psql in "), "{refusal}");
         ["pg_rewind", "psql"].into_iter().for_each(create);
-        check_programs(&dir).expect("all are there");
+        check_programs(&dir, &BTreeMap::new()).expect("all are there");
         std::fs::remove_dir_all(dir).expect("the scratch folder");
     }
 

@@ -7,6 +7,7 @@ pub mod files;
 pub mod init;
 pub mod machine;
 pub mod process;
+pub mod program_names;
 pub mod random;
 pub mod service_user;
 pub mod systemd;

@@ -1,12 +1,15 @@
 //! Configures the PostgreSQL adapter from the agent's settings.
 
+use super::credential_files;
 use super::timing::probe_deadline;
 use crate::config::{self, Settings};
-use crate::host::directories;
+use crate::host::program_names;
 use anyhow::Context;
-use primacy_postgres::{DesiredConfig, Error, Options, Postgres, User, requires_sync_standbys};
+use primacy_postgres::{
+    DesiredConfig, Error, Feature, Options, Postgres, User, Version, programs, requires_sync_standbys,
+};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Creates the adapter for the instance that `settings` describe.
 pub(super) fn create(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<Postgres> {
@@ -16,12 +19,33 @@ pub(super) fn create(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<Po
     options.bootstrap_hba.clone_from(&settings.postgres.bootstrap_hba);
     let config_dir = settings.postgres.former_conf.as_deref().and_then(Path::parent);
     options.config_dir = config_dir.filter(|dir| *dir != settings.postgres.data_dir).map(Path::to_owned);
-    Ok(Postgres::with_options(convert(settings, bin_dir(settings)?, run_dir), options))
+    let postgres = Postgres::with_options(convert(settings, bin_dir(settings)?, run_dir), options);
+    configure_programs(&postgres, settings);
+    Ok(postgres)
 }
 
-/// The directory of PostgreSQL's programs.
+fn configure_programs(postgres: &Postgres, settings: &Settings) {
+    let programs = &settings.postgres.programs;
+    postgres.set_rewind_options(programs.rewind.iter().map(|option| format!("--{option}")).collect());
+    postgres.set_start_timeout(programs.start_timeout);
+}
+
+/// Checks the programs in `postgresql.bin_name`. The standard program replaces an unusable one.
+///
+/// # Errors
+/// One line for each unusable program.
+pub fn check_program_names(settings: &Settings) -> anyhow::Result<()> {
+    let Ok(dir) = settings.postgres.find_bin_dir() else { return Ok(()) };
+    let (_, problems) = program_names::usable(&dir, &settings.postgres.programs.names);
+    anyhow::ensure!(problems.is_empty(), "{}", problems.join("\n"));
+    Ok(())
+}
+
+/// The directory of PostgreSQL's programs. This also declares their names to the adapter.
 pub(super) fn bin_dir(settings: &Settings) -> anyhow::Result<PathBuf> {
-    directories::find_bin_dir(settings.postgres.bin_dir.as_deref(), &settings.postgres.data_dir)
+    let dir = settings.postgres.find_bin_dir()?;
+    programs::set_names(&dir, program_names::usable(&dir, &settings.postgres.programs.names).0);
+    Ok(dir)
 }
 
 /// Passes reloaded passwords, connection options, clone options, permanent slots and `restore_command` to the adapter.
@@ -30,6 +54,8 @@ pub(super) fn bin_dir(settings: &Settings) -> anyhow::Result<PathBuf> {
 /// # Errors
 /// If a file cannot be rewritten. The new settings are in effect regardless; call this again to retry.
 pub async fn reload_postgres(postgres: &Postgres, settings: &Settings) -> Result<(), Error> {
+    credential_files::refresh_keys(settings, &postgres.current_settings().run_dir).await;
+    configure_programs(postgres, settings);
     postgres.update_settings(&reloaded(postgres, settings)).await
 }
 
@@ -81,13 +107,30 @@ pub fn desired_config(common: &config::Postgres) -> DesiredConfig {
     DesiredConfig { primary: (primary != standby).then(|| Arc::new(primary)), ..standby }
 }
 
+/// Runs `postgres --version` once per process, because later calls come from the event loop.
+fn has_ssl_negotiation(bin_dir: &Path) -> bool {
+    static RESULT: OnceLock<bool> = OnceLock::new();
+    *RESULT.get_or_init(|| {
+        let output =
+            std::process::Command::new(programs::path(bin_dir, "postgres")).arg("--version").output();
+        let text =
+            output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+        let version = text.split_whitespace().find_map(|word| Version::parse(word).ok());
+        version.is_some_and(|version| version.has(Feature::SslNegotiation))
+    })
+}
+
 fn convert(settings: &Settings, bin_dir: PathBuf, run_dir: PathBuf) -> primacy_postgres::Settings {
     let postgres = &settings.postgres;
-    let user = |login: &config::Login| User {
-        name: login.username.clone(),
-        password: login.password.clone(),
-        connection: login.connection.clone(),
+    let user = |login: &config::Login| {
+        let mut connection = login.libpq_options(&run_dir);
+        // An older libpq would reject the whole connection string.
+        if login.direct_tls && has_ssl_negotiation(&bin_dir) {
+            connection.push(("sslnegotiation", "direct".to_owned()));
+        }
+        User { name: login.username.clone(), password: login.password.clone(), connection }
     };
+    let [superuser, replication, rewind] = postgres.logins().map(user);
     primacy_postgres::Settings {
         name: settings.name.to_string(),
         scope: settings.scope.clone(),
@@ -96,10 +139,10 @@ fn convert(settings: &Settings, bin_dir: PathBuf, run_dir: PathBuf) -> primacy_p
         run_dir,
         listen_addresses: postgres.listen_addresses.clone(),
         port: postgres.port,
-        superuser: user(&postgres.superuser),
+        superuser,
         peer: primacy_postgres::runs_as(&postgres.superuser.username),
-        replication: user(&postgres.replication),
-        rewind: user(&postgres.rewind),
+        replication,
+        rewind,
         synchronous: is_synchronous(settings, &postgres.data_dir),
         chosen: settings.core.chosen,
         ends_synchronous: settings.core.acks == 0,

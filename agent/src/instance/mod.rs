@@ -16,12 +16,14 @@
 //! | [`preflight`], [`adoption`], `parameters` | checks before anything is changed; an instance that is being adopted |
 //! | `datadir`, `fencing` | the state file, loss reports, set-aside directories; the guard's client |
 //! | `context`, `adapter`, `convert`, `timing` | shared handles, adapter settings, type conversions, timeouts |
+//! | [`credential_files`] | the user's password file and decrypted client keys |
 
 mod adapter;
 pub mod adoption;
 pub mod archive;
 mod context;
 mod convert;
+pub mod credential_files;
 mod datadir;
 mod fencing;
 mod manager;
@@ -35,7 +37,7 @@ mod reconfigure;
 mod replication;
 mod timing;
 
-pub use adapter::{check_config, desired_config, reload_postgres, try_parameters};
+pub use adapter::{check_config, check_program_names, desired_config, reload_postgres, try_parameters};
 pub use datadir::{losses, offline, previous_cluster, space, state_file};
 pub use fencing::GuardClient;
 pub use manager::InstanceManager;

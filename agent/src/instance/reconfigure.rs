@@ -121,8 +121,7 @@ impl Reconfigurer {
 /// Whether a standby's `primary_conninfo` or `restore_command` may differ between two configurations.
 fn affects_upstream(old: &Settings, new: &Settings) -> bool {
     let (old, new) = (&old.postgres, &new.postgres);
-    old.replication.password != new.replication.password
-        || old.replication.connection != new.replication.connection
+    old.replication != new.replication
         || old.restore_command != new.restore_command
         // The parameters determine the default timeouts in `primary_conninfo`.
         || old.parameters != new.parameters

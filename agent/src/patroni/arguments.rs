@@ -9,6 +9,42 @@ pub fn ctl_file() -> Option<PathBuf> {
     std::env::var_os("PATRONICTL_CONFIG_FILE").filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
+/// patronictl's default configuration file, if it exists.
+pub fn default_ctl_file() -> Option<PathBuf> {
+    let configured = std::env::var_os("XDG_CONFIG_HOME").filter(|dir| !dir.is_empty()).map(PathBuf::from);
+    let dir = configured.or_else(|| Some(std::env::home_dir()?.join(".config")))?;
+    Some(dir.join("patroni/patronictl.yaml")).filter(|path| path.is_file())
+}
+
+/// Moves the options that patronictl takes before its command behind that.
+fn move_leading_options(words: &mut [OsString]) {
+    let mut at = 1;
+    while let Some(word) = words.get(at).and_then(|word| word.to_str()).map(str::to_owned) {
+        at += match word.as_str() {
+            "-c" | "--config-file" | "--dcs-url" | "--dcs" => 2,
+            // After the command, `-d` is the database of `query`.
+            "-d" => {
+                words[at] = "--dcs-url".into();
+                2
+            }
+            "-k" | "--insecure" => 1,
+            _ if ["--config-file=", "--dcs-url=", "--dcs="].iter().any(|option| word.starts_with(option)) => {
+                1
+            }
+            _ => break,
+        };
+    }
+    if at == 1 || at >= words.len() {
+        return;
+    }
+    words[1..=at].rotate_right(1);
+    if words[1] == "query"
+        && let Some(second) = words[at + 1..].iter_mut().find(|word| *word == "-c")
+    {
+        *second = "--command".into();
+    }
+}
+
 /// Rewrites a Patroni command line into this program's syntax. The first word is the program's name.
 pub fn arguments(mut words: Vec<OsString>) -> Vec<OsString> {
     // A directory counts as a configuration only if its path has several components, as in `./conf`.
@@ -17,16 +53,8 @@ pub fn arguments(mut words: Vec<OsString>) -> Vec<OsString> {
     match words.get(1).and_then(|first| first.to_str()) {
         Some("--validate-config") => words[1] = "validate".into(),
         Some("--generate-config") => words[1] = "generate-config".into(),
-        Some("-c" | "--config-file") if words.len() > 3 => {
-            words[1..4].rotate_right(1);
-            if words[1] == "query"
-                && let Some(second) = words[4..].iter_mut().find(|word| *word == "-c")
-            {
-                *second = "--command".into();
-            }
-        }
         _ if words.len() == 2 && is_config(Path::new(&words[1])) => words.insert(1, "agent".into()),
-        _ => {}
+        _ => move_leading_options(&mut words),
     }
     if let Some(at) = words.windows(2).position(|pair| pair == ["--scheduled", "now"]) {
         words.drain(at..at + 2);
@@ -50,6 +78,11 @@ mod tests {
             ("a.yml", "agent a.yml"),
             ("--validate-config -i a.yml", "validate a.yml -i"),
             ("-c a.yml list x -e -f json", "list -c a.yml x --extended -o json"),
+            (
+                "-k -d etcd3://h query -d db -c SQL",
+                "query --dcs-url etcd3://h --insecure -d db --command SQL",
+            ),
+            ("--config-file=a.yml list", "list -c a.yml"),
             ("-c a.yml query x -c SQL", "query -c a.yml x --command SQL"),
             ("-c a.yml switchover x --scheduled now --force", "switchover -c a.yml x --force"),
             ("-c a.yml restart x b c -r standby", "restart -c a.yml x b c --role replica"),

@@ -8,7 +8,7 @@ mod metrics;
 mod status;
 mod sync_role;
 
-pub use arguments::{arguments, ctl_file};
+pub use arguments::{arguments, ctl_file, default_ctl_file};
 pub use cluster::{cluster, history, leader};
 pub use metrics::{metrics, witness_metrics};
 pub use status::{member, role, state, status};

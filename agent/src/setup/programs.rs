@@ -37,7 +37,7 @@ pub(super) fn postgres(
 }
 
 async fn version(dir: &Path) -> anyhow::Result<Version> {
-    let dir = find_bin_dir(Some(dir), Path::new(""))?;
+    let dir = find_bin_dir(Some(dir), Path::new(""), &Default::default())?;
     Ok(Version::of_binaries(&dir, Instant::now() + Duration::from_secs(30)).await?)
 }
 

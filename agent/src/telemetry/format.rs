@@ -1,9 +1,14 @@
-//! The layout of log lines: `TIME LEVEL [MEMBER] message key=value ...`, or one JSON object.
+//! The layout of log lines: `TIME LEVEL [MEMBER] message key=value ...`, one JSON object, or as `log.format` says.
 
+use super::python_format::Record;
+use crate::config::Log;
+use crate::config::log_layout::Layout;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use primacy_core::Name;
+use serde_json::{Map, Value};
 use std::fmt::{self, Write as _};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::fmt::format::{JsonFields, Writer};
@@ -15,25 +20,40 @@ use tracing_subscriber::registry::LookupSpan;
 /// `tracing` needs field names at compile time.
 const PREFORMATTED: &str = "preformatted";
 
-/// Formats log events. Clones share the choice between plain text and JSON.
+/// The keys of every native JSON line, which a static field cannot replace.
+const NATIVE_KEYS: [&str; 4] = ["timestamp", "level", "target", "node"];
+
+/// Formats log events. Clones share the settings.
 #[derive(Clone)]
 pub(super) struct LineFormat {
     member: Name,
-    json: Arc<AtomicBool>,
+    started: Timestamp,
+    /// The time zone is looked up with each change of the settings, because that reads files.
+    settings: Arc<Mutex<Arc<(Log, TimeZone)>>>,
 }
 
 impl LineFormat {
-    pub(super) fn new(member: &Name, json: bool) -> LineFormat {
-        LineFormat { member: member.clone(), json: Arc::new(json.into()) }
+    pub(super) fn new(member: &Name, log: &Log) -> LineFormat {
+        let settings = Arc::new(Mutex::new(with_time_zone(log)));
+        LineFormat { member: member.clone(), started: Timestamp::now(), settings }
     }
 
     pub(super) fn is_json(&self) -> bool {
-        self.json.load(Ordering::Relaxed)
+        self.settings().0.json
     }
 
-    pub(super) fn set_json(&self, json: bool) {
-        self.json.store(json, Ordering::Relaxed);
+    pub(super) fn configure(&self, log: &Log) {
+        let settings = with_time_zone(log);
+        *self.settings.lock().unwrap_or_else(PoisonError::into_inner) = settings;
     }
+
+    fn settings(&self) -> Arc<(Log, TimeZone)> {
+        self.settings.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+fn with_time_zone(log: &Log) -> Arc<(Log, TimeZone)> {
+    Arc::new((log.clone(), if log.layout == Layout::Native { TimeZone::UTC } else { TimeZone::system() }))
 }
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, JsonFields> for LineFormat {
@@ -43,18 +63,41 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, JsonFields> for Line
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        if self.is_json() {
-            let mut line = String::new();
-            let json = tracing_subscriber::fmt::format().json().flatten_event(true);
-            json.format_event(context, Writer::new(&mut line), event)?;
-            let fields = line.trim_end().strip_suffix('}').ok_or(fmt::Error)?;
-            return writeln!(writer, "{fields},\"node\":{}}}", serde_json::Value::from(self.member.as_str()));
+        let settings = self.settings();
+        let (log, zone) = &*settings;
+        let (metadata, member, started) = (event.metadata(), self.member.as_str(), self.started);
+        let (time, date_format) = (Timestamp::now().to_zoned(zone.clone()), log.date_format.as_deref());
+        let record = Record { metadata, message: "", member, time, started, date_format };
+        if !log.json {
+            let mut plain = PlainFields::default();
+            event.record(&mut plain);
+            let message = plain.message + &plain.fields;
+            if let Layout::Plain(pieces) = &log.layout {
+                return writeln!(writer, "{}", Record { message: &message, ..record }.plain(pieces));
+            }
+            SystemTime.format_time(&mut writer)?;
+            return writeln!(writer, " {:>5} [{member}] {message}", metadata.level().as_str());
         }
-        let mut plain = PlainFields::default();
-        event.record(&mut plain);
-        SystemTime.format_time(&mut writer)?;
-        let level = event.metadata().level().as_str();
-        writeln!(writer, " {level:>5} [{}] {}{}", self.member, plain.message, plain.fields)
+        let mut line = String::new();
+        let json = tracing_subscriber::fmt::format().json().flatten_event(true);
+        json.format_event(context, Writer::new(&mut line), event)?;
+        let Layout::Json(fields) = &log.layout else {
+            let own = line.trim_end().strip_suffix('}').ok_or(fmt::Error)?;
+            write!(writer, "{own},\"node\":{}", Value::from(member))?;
+            let is_free = |key: &str| !NATIVE_KEYS.contains(&key) && metadata.fields().field(key).is_none();
+            for (key, value) in log.static_fields.iter().filter(|(key, _)| is_free(key)) {
+                write!(writer, ",{}:{value}", Value::from(key.as_str()))?;
+            }
+            return writeln!(writer, "}}");
+        };
+        let mut own: Map<String, Value> = serde_json::from_str(&line).map_err(|_| fmt::Error)?;
+        let message = own.shift_remove("message").unwrap_or_default();
+        let mut extra = log.static_fields.clone();
+        for (key, value) in own.into_iter().filter(|(key, _)| metadata.fields().field(key).is_some()) {
+            extra.entry(key).or_insert(value);
+        }
+        let record = Record { message: message.as_str().unwrap_or_default(), ..record };
+        writeln!(writer, "{}", record.json(fields, extra))
     }
 }
 

@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tracing::Dispatch;
-use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::JsonFields;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::{Registry, fmt, registry, reload};
@@ -48,7 +48,7 @@ pub(super) fn is_json() -> bool {
 
 /// The parts of a subscriber that can change.
 struct Logger {
-    level: reload::Handle<LevelFilter, Registry>,
+    level: reload::Handle<Targets, Registry>,
     format: LineFormat,
     output: Output,
 }
@@ -56,8 +56,9 @@ struct Logger {
 impl Logger {
     fn new(log: &Log, name: &Name) -> io::Result<(Logger, Dispatch)> {
         let output = Output(Arc::new(Mutex::new(Destination::open(log.files.as_ref())?)));
-        let format = LineFormat::new(name, log.json);
-        let (filter, level) = reload::Layer::new(LevelFilter::from_level(log.level));
+        let format = LineFormat::new(name, log);
+        output.writer().set_capacity(log.queue_lines);
+        let (filter, level) = reload::Layer::new(levels(log));
         let lines = output.clone();
         // Span fields are always stored as JSON, so that a span can outlive a change of the format.
         let layer = fmt::layer().fmt_fields(JsonFields::new()).event_format(format.clone());
@@ -67,13 +68,15 @@ impl Logger {
 
     fn reconfigure(&self, log: &Log) {
         // Reloading fails only if the subscriber has been dropped.
-        let _ = self.level.reload(LevelFilter::from_level(log.level));
-        self.format.set_json(log.json);
+        let _ = self.level.reload(levels(log));
+        self.format.configure(log);
+        self.output.writer().set_capacity(log.queue_lines);
         if self.output.lock().files == log.files {
             return;
         }
         match Destination::open(log.files.as_ref()) {
             Ok(destination) => {
+                destination.writer.set_capacity(log.queue_lines);
                 // The old writer's thread ends after it has written its queue.
                 let old = std::mem::replace(&mut *self.output.lock(), destination);
                 old.writer.flush(Duration::from_millis(500));
@@ -83,6 +86,10 @@ impl Logger {
             }
         }
     }
+}
+
+fn levels(log: &Log) -> Targets {
+    Targets::new().with_default(log.level).with_targets(log.modules.clone())
 }
 
 /// The log's present destination.
@@ -156,23 +163,32 @@ impl Drop for Line {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tracing::Level;
 
     #[test]
     fn level_format_and_directory_change_in_place() {
         let root = std::env::temp_dir().join(format!("primacy-reconfigure-{}", std::process::id()));
-        let log = |dir: &str, json, level| Log {
-            json,
-            level,
-            files: Some(LogFiles { dir: root.join(dir), count: 0, bytes: 0 }),
+        let log = |dir: &str, keys: &str| {
+            let yaml = format!(
+                "{{scope: s, name: n, restapi: {{listen: localhost}}, etcd3: {{host: localhost}}, \
+                 postgresql: {{listen: localhost, data_dir: /d}}, log: {{dir: {:?}, {keys}}}}}",
+                root.join(dir)
+            );
+            crate::config::Settings::parse(&yaml).expect("valid").log
         };
-        let (logger, dispatch) =
-            Logger::new(&log("plain", false, Level::INFO), &"db1".into()).expect("a log");
+        let (logger, dispatch) = Logger::new(&log("plain", ""), &"db1".into()).expect("a log");
         tracing::dispatcher::with_default(&dispatch, || {
             tracing::debug!("hidden");
             tracing::info!(leader = "a", lag_bytes = 5, error = %"no \"x\"", "first\u{1b}");
-            logger.reconfigure(&log("json", true, Level::DEBUG));
+            logger.reconfigure(&log("json", "type: json, level: DEBUG, static_fields: {app: pg, level: x}"));
             tracing::debug!(leader = "a", "second");
+            let keys =
+                "format: '%(levelname)s: %(message)s', loggers: {patroni.api: DEBUG, patroni.dcs: ERROR}";
+            logger.reconfigure(&log("python", keys));
+            tracing::debug!(target: "primacy::api::serve", leader = "a", "third");
+            tracing::warn!(target: "primacy_etcd::client", "hidden");
+            tracing::debug!("hidden");
+            logger.reconfigure(&log("fields", "type: json, format: [message], static_fields: {app: pg}"));
+            tracing::info!(lag_bytes = 5, "fourth");
         });
         logger.output.writer().flush(Duration::from_secs(20));
         let read =
@@ -184,6 +200,9 @@ mod tests {
         let fields = ["node", "level", "message", "leader"].map(|field| json[field].as_str());
         assert_eq!(fields, [Some("db1"), Some("DEBUG"), Some("second"), Some("a")]);
         assert!(json["timestamp"].is_string() && json["target"].is_string(), "{json}");
+        assert_eq!(json["app"], "pg");
+        assert_eq!(read("python"), "DEBUG: third leader=a\n");
+        assert_eq!(read("fields"), "{\"message\": \"fourth\", \"app\": \"pg\", \"lag_bytes\": 5}\n");
         std::fs::remove_dir_all(root).expect("removed");
     }
 }

@@ -5,6 +5,7 @@ mod format;
 pub mod journal;
 mod log;
 pub mod log_rotation;
+mod python_format;
 pub mod rate_limit;
 mod rotation;
 mod writer;

@@ -3,6 +3,7 @@
 use crate::config::LogFiles;
 use std::fs::{self, File};
 use std::io::Write;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 
 const FILE_NAME: &str = "primacy.log";
 
@@ -17,7 +18,12 @@ pub(super) struct RotatingFile {
 impl RotatingFile {
     pub(super) fn open(settings: &LogFiles) -> std::io::Result<RotatingFile> {
         fs::create_dir_all(&settings.dir)?;
-        let file = File::options().create(true).append(true).open(settings.dir.join(FILE_NAME))?;
+        let mode = settings.mode.unwrap_or(0o666);
+        let file = File::options().create(true).append(true).mode(mode).open(settings.dir.join(FILE_NAME))?;
+        if settings.mode.is_some() {
+            // This fails for a writable file of another user, which is still usable.
+            let _ = file.set_permissions(fs::Permissions::from_mode(mode));
+        }
         let bytes = file.metadata()?.len();
         Ok(RotatingFile { settings: settings.clone(), file, bytes })
     }
@@ -58,7 +64,7 @@ mod tests {
     #[test]
     fn rotates_and_limits_file_count() {
         let dir = std::env::temp_dir().join(format!("primacy-log-{}", std::process::id()));
-        let settings = LogFiles { dir: dir.clone(), count: 2, bytes: 12 };
+        let settings = LogFiles { dir: dir.clone(), count: 2, bytes: 12, mode: Some(0o660) };
         let mut log = RotatingFile::open(&settings).expect("a file");
         for line in ["one\n", "two\n", "three\n", "four\n", "and a long five\n", "six\n", "seven\n"] {
             log.write_all(line.as_bytes()).expect("written");
@@ -69,6 +75,7 @@ mod tests {
         let read = |name: &str| fs::read_to_string(dir.join(name)).unwrap_or_default();
         let files = ["", ".1", ".2", ".3"].map(|number| read(&format!("{FILE_NAME}{number}")));
         assert_eq!(files, ["eight\n", "six\nseven\n", "and a long five\n", ""]);
+        assert_eq!(dir.join(FILE_NAME).metadata().expect("a file").permissions().mode() & 0o777, 0o660);
         fs::remove_dir_all(dir).expect("removed");
     }
 }

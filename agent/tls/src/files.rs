@@ -122,7 +122,9 @@ fn key(file: &Path, password: Option<&Secret>) -> Result<PrivateKeyDer<'static>,
     match PrivateKeyDer::from_pem_slice(&text) {
         Ok(key) => Ok(key),
         Err(_) if text.windows(9).any(|word| word == b"ENCRYPTED") => match password {
-            Some(Secret(password)) => decrypted(&text, password).map_err(|why| Error::new(file, why)),
+            Some(Secret(password)) => {
+                decrypted(&text, password, "keyfile_password").map_err(|why| Error::new(file, why))
+            }
             None => Err(Error::new(file, "the key is encrypted; set keyfile_password")),
         },
         Err(pem::Error::NoItemsFound) => Err(Error::new(file, "the file contains no PEM private key")),
@@ -130,8 +132,22 @@ fn key(file: &Path, password: Option<&Secret>) -> Result<PrivateKeyDer<'static>,
     }
 }
 
-/// Decrypts a PKCS #8 key, as `openssl pkey -aes256` and `openssl req` write it.
-fn decrypted(text: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, String> {
+/// Returns the private key in `file` as unencrypted PEM, or `None` if the file has no encrypted PEM key.
+///
+/// # Errors
+/// If the file is unreadable, its encryption is unsupported, or the password is wrong.
+pub fn decrypt_key(file: &Path, password: &Secret) -> Result<Option<Secret>, Error> {
+    let text = read(file)?;
+    if !text.windows(9).any(|word| word == b"ENCRYPTED") {
+        return Ok(None);
+    }
+    let key = decrypted(&text, &password.0, "the password").map_err(|why| Error::new(file, why))?;
+    let pem = pkcs8::der::pem::encode_string("PRIVATE KEY", pkcs8::LineEnding::LF, key.secret_der());
+    pem.map(|pem| Some(Secret(pem))).map_err(|why| Error::new(file, why))
+}
+
+/// Decrypts a PKCS #8 key, as `openssl pkey -aes256` and `openssl req` write it. `setting` names the password in errors.
+fn decrypted(text: &[u8], password: &str, setting: &str) -> Result<PrivateKeyDer<'static>, String> {
     const BEGIN: &str = "-----BEGIN ENCRYPTED PRIVATE KEY-----";
     const END: &str = "-----END ENCRYPTED PRIVATE KEY-----";
     let text = String::from_utf8_lossy(text);
@@ -143,7 +159,7 @@ fn decrypted(text: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, Stri
     let info = EncryptedPrivateKeyInfo::try_from(document.as_bytes()).map_err(|why| {
         format!("the key uses an unsupported cipher ({why}); convert it with: openssl pkey -aes256 -in FILE")
     })?;
-    let key = info.decrypt(password).map_err(|_| "keyfile_password does not decrypt the key")?;
+    let key = info.decrypt(password).map_err(|_| format!("{setting} does not decrypt the key"))?;
     Ok(PrivateKeyDer::Pkcs8(key.as_bytes().to_vec().into()))
 }
 

@@ -9,6 +9,7 @@
 //!
 //! After the initial load, no connection waits for the disk.
 
+mod ciphers;
 mod client;
 mod compat;
 mod files;
@@ -19,9 +20,10 @@ pub mod testing;
 mod tests;
 mod verify;
 
+pub use ciphers::Ciphers;
 pub use client::{Client, ClientStream};
 pub use compat::*;
-pub use files::{Error, Files, Secret};
+pub use files::{Error, Files, Secret, decrypt_key};
 pub use reloading::reload_all;
 pub use server::{ClientAuth, Server, ServerStream, has_client_certificate};
 pub use verify::ServerVerification;

@@ -8,6 +8,7 @@ use rustls::server::WebPkiClientVerifier;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
+use crate::ciphers::Ciphers;
 use crate::files::{Error, Files, roots, trust_error};
 use crate::reloading::Reloading;
 use crate::verify::ClientVerifier;
@@ -28,7 +29,7 @@ pub enum ClientAuth {
 
 /// A TLS server configuration. Clones share the certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Server(Reloading<(Files, ClientAuth), ServerConfig>);
+pub struct Server(Reloading<(Files, ClientAuth, Ciphers), ServerConfig>);
 
 impl Server {
     /// Loads the files.
@@ -37,7 +38,15 @@ impl Server {
     /// If there is no certificate, client certificates are requested without a trusted file, a file is
     /// unreadable or invalid, or the key does not match the certificate.
     pub fn new(files: Files, clients: ClientAuth) -> Result<Server, Error> {
-        let source = (files, clients);
+        Server::with_ciphers(files, clients, Ciphers::default())
+    }
+
+    /// Like [`Server::new`], with only these cipher suites for TLS 1.2.
+    ///
+    /// # Errors
+    /// As for [`Server::new`].
+    pub fn with_ciphers(files: Files, clients: ClientAuth, ciphers: Ciphers) -> Result<Server, Error> {
+        let source = (files, clients, ciphers);
         Ok(Server(Reloading::new(config(&source)?, source, |source| {
             source.0.check_dates().and_then(|()| config(source))
         })))
@@ -63,11 +72,12 @@ pub fn has_client_certificate(stream: &ServerStream) -> bool {
     stream.get_ref().1.peer_certificates().is_some()
 }
 
-fn config((files, clients): &(Files, ClientAuth)) -> Result<ServerConfig, Error> {
+fn config((files, clients, ciphers): &(Files, ClientAuth, Ciphers)) -> Result<ServerConfig, Error> {
     let Some((chain, key)) = files.identity()? else {
         return Err(Error::new(files.identity_path(), "a TLS server requires a certificate file"));
     };
-    let provider = crate::verify::crypto_provider();
+    let mut provider = crate::verify::crypto_provider();
+    Arc::make_mut(&mut provider).cipher_suites.retain(|suite| ciphers.allows(suite.suite()));
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(|error| Error::new(files.identity_path(), error))?;

@@ -111,7 +111,7 @@ impl Postgres {
     /// The major version of the binaries, cached until they change. Running `postgres --version` takes longer
     /// than the rest of an inspection, and would delay the restart of a crashed primary.
     async fn major(&self, deadline: Instant) -> Result<String, Error> {
-        let program = fs::metadata(self.setup().bin_dir.join("postgres"));
+        let program = fs::metadata(crate::util::programs::path(&self.setup().bin_dir, "postgres"));
         let changed = program.and_then(|file| file.modified()).ok();
         let known = self.state().binaries.clone();
         if let Some((_, major)) = known.filter(|(at, _)| Some(*at) == changed) {

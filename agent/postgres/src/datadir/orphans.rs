@@ -6,6 +6,7 @@
 //! for it has been opened.
 
 use crate::error::Error;
+use crate::util::programs::is_named;
 use rustix::process::{Pid, PidfdFlags, Signal, geteuid, pidfd_open, pidfd_send_signal};
 use std::ffi::OsStr;
 use std::fs;
@@ -116,11 +117,9 @@ fn is_rewinding(pid: Pid, data_dir: &Path) -> bool {
 /// process.
 fn own_program(pid: Pid, programs: &[&'static str]) -> Option<&'static str> {
     let owner = fs::metadata(proc_path(pid, "")).ok()?.uid();
-    // After a package upgrade, the kernel shows the executable of a running process as deleted.
     let path = fs::read_link(proc_path(pid, "exe")).unwrap_or_default();
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let name = name.trim_end_matches(" (deleted)");
-    programs.iter().find(|program| owner == geteuid().as_raw() && **program == name).copied()
+    programs.iter().find(|program| owner == geteuid().as_raw() && is_named(&name, program)).copied()
 }
 
 fn has_argument(pid: Pid, argument: &OsStr) -> bool {

@@ -4,6 +4,7 @@ pub(crate) mod clone;
 pub(crate) mod crash_recovery;
 pub(crate) mod missing_wal;
 pub(crate) mod rewind;
+mod rewind_options;
 pub(crate) mod rewind_wal;
 pub(crate) mod script;
 pub(crate) mod space;

@@ -108,13 +108,14 @@ impl Postgres {
         }
         self.collect_wal(source, timeline, &control, deadline).await?;
         let login = settings.rewind_login(source, deadline).await?;
+        let options = self.usable_rewind_options(deadline).await?;
         self.warn_of_user_slots();
         let own = settings.own_files()?;
         let locations = || storage_dirs(&settings.data_dir);
         let file_systems =
             if syncfs_is_reliable() { Some(FileSystems::open(locations()?).await?) } else { None };
         begin().map_err(Error::io("record the start of the rewind"))?;
-        if self.run_pg_rewind(source, &login, &control, deadline).await? {
+        if self.run_pg_rewind(source, &login, &options, &control, deadline).await? {
             self.unstash_wal(control.segment).await.map_err(interrupted)?;
             self.fetch_wal(source, before, deadline).await.map_err(interrupted)?;
         }
@@ -131,6 +132,7 @@ impl Postgres {
         &self,
         source: &Upstream,
         login: &str,
+        options: &[String],
         control: &ControlData,
         deadline: Instant,
     ) -> Result<bool, Error> {
@@ -141,7 +143,7 @@ impl Postgres {
         // `pg_rewind` syncs file by file, which is slower than the `syncfs` that follows.
         let rewind = rewind.args(syncfs_is_reliable().then_some("--no-sync"));
         let rewind = rewind.args(["--progress", "--no-ensure-shutdown", "--source-server"]);
-        let rewind = rewind.arg(login);
+        let rewind = rewind.arg(login).args(options);
         let mut tracker = self.track("rewind");
         let (mut reads, mut changes) = (false, false);
         let ended = rewind.watch(&mut tracker, deadline, |line, tracker| {
@@ -152,6 +154,9 @@ impl Postgres {
             }
             let copied = track_copy_progress(line, tracker);
             changes |= copied;
+            if !copied && !line.is_empty() && options.iter().any(|option| option == "--debug") {
+                tracing::info!("{line}");
+            }
             copied
         });
         let ended = ended.await;

@@ -106,7 +106,7 @@ impl Postgres {
             tracing::warn!(%error, "could not rotate PostgreSQL's log; it keeps growing");
         }
         let control = self.setup().control(deadline).await?;
-        let mut tracker = self.track("start PostgreSQL");
+        let mut tracker = self.track_start();
         let mut argv = self.argv();
         if !primary {
             argv.extend(self.setup().raised_limits(&control.limits, deadline).await?);

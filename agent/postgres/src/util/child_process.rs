@@ -3,6 +3,7 @@
 
 use crate::error::Error;
 use crate::settings::Settings;
+use crate::util::programs;
 use crate::util::progress::ProgressTracker;
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process_group, set_parent_process_death_signal};
 use std::ffi::{OsStr, OsString};
@@ -52,7 +53,7 @@ impl Settings {
     /// A program of PostgreSQL. Its output is parsed, so it runs in the C locale and in UTC; only `initdb` gets the
     /// user's locale.
     pub(crate) fn program(&self, name: &'static str) -> Program {
-        let mut command = Command::new(self.bin_dir.join(name));
+        let mut command = Command::new(programs::path(&self.bin_dir, name));
         command.env_clear().env("PATH", "/usr/bin:/bin").envs(variables(&INHERITED));
         if name == "initdb" {
             command.envs(variables(&LOCALE));
@@ -265,6 +266,11 @@ impl Running {
                     output.extend([&text, "\n"]);
                 }
                 line.clear();
+            }
+            // A debug option can make a program write a line for each block.
+            if output.len() > 2 * STDERR_MAX {
+                let start = (output.len() - STDERR_MAX..).find(|at| output.is_char_boundary(*at));
+                output.drain(..start.unwrap_or_default());
             }
             if let Some(pid) = self.0.id() {
                 tracker.observe(pid);

@@ -7,6 +7,7 @@ pub(crate) mod files;
 pub mod layout;
 pub(crate) mod password;
 pub mod permissions;
+pub mod programs;
 pub(crate) mod progress;
 pub(crate) mod quoting;
 pub(crate) mod syncfs;

@@ -4,7 +4,7 @@ mod recover;
 mod status;
 
 use super::args::Cluster;
-use super::cluster::settings;
+use super::cluster::{check_member, settings};
 use super::etcd_args::{Config, EtcdCommand};
 use super::failure::{Code, Failure};
 use super::terminal::{confirmed, print};
@@ -12,7 +12,8 @@ use crate::host::service_user;
 use crate::store::managed;
 
 pub async fn run(command: &EtcdCommand) -> Result<(), Failure> {
-    let read = |config: &Config| settings(&Cluster { config: config.config.clone(), scope: None });
+    let cluster = |config: &Config| Cluster { config: config.config.clone(), ..Cluster::default() };
+    let read = |config: &Config| check_member(&cluster(config)).and_then(|()| settings(&cluster(config)));
     // Root must not write to, or take a process ID from, a directory in which the agent's user can place links.
     let read_as_owner = |config: &Config| {
         let settings = read(config)?;
@@ -22,7 +23,7 @@ pub async fn run(command: &EtcdCommand) -> Result<(), Failure> {
         Ok::<_, Failure>(settings)
     };
     match command {
-        EtcdCommand::Status { config, format } => status::run(&read(config)?, *format).await,
+        EtcdCommand::Status { config, format } => status::run(&settings(&cluster(config))?, *format).await,
         EtcdCommand::Leave { config, force } => {
             let settings = read_as_owner(config)?;
             confirm(*force, &format!("Take {} out of the etcd cluster and stop its etcd?", settings.name))?;

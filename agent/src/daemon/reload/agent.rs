@@ -220,7 +220,7 @@ impl AgentReloader {
 /// Loads the REST API's new TLS configuration. Returns `None` if the TLS settings are unchanged, and `Some(None)` if TLS
 /// has been turned off.
 fn load_server_if_changed(rest: &Rest, previous: &Rest) -> Result<Option<Option<Server>>, String> {
-    if (&rest.tls, rest.clients) == (&previous.tls, previous.clients) {
+    if (&rest.tls, rest.clients, rest.ciphers) == (&previous.tls, previous.clients, previous.ciphers) {
         return Ok(None);
     }
     let server = rest.server().map_err(|error| format!("{error:#}"))?;

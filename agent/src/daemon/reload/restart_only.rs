@@ -26,9 +26,13 @@ const AGENT_KEYS: &[&str] = &[
     "postgresql.basebackup",
     "postgresql.before_stop",
     "postgresql.callbacks",
+    "postgresql.krbsrvname",
+    "postgresql.pg_ctl_timeout",
+    "postgresql.pgpass",
     "postgresql.pre_promote",
     "postgresql.proxy_address",
     "postgresql.recovery_conf",
+    "postgresql.rewind",
     "postgresql.use_pg_rewind",
 ];
 
@@ -39,6 +43,7 @@ const RESTART_KEYS: &[&str] = &[
     "primacy.witness",
     "restapi.listen",
     "restapi.connect_address",
+    "restapi.request_queue_size",
     "postgresql.authentication.superuser.username",
     "postgresql.authentication.replication.username",
     "postgresql.authentication.rewind.username",
@@ -54,6 +59,7 @@ pub(super) fn keep_restart_only(new: &Settings, running: &Settings) -> Settings 
     settings.witness = running.witness;
     settings.rest.listen = running.rest.listen.clone();
     settings.rest.connect = running.rest.connect.clone();
+    settings.rest.backlog = running.rest.backlog;
     // A reload does not change `paused`: the node learns of maintenance mode through a command.
     (settings.core.me, settings.core.machine, settings.core.paused) =
         (running.core.me.clone(), running.core.machine, running.core.paused);
@@ -70,6 +76,7 @@ pub(super) fn keep_restart_only(new: &Settings, running: &Settings) -> Settings 
     postgres.data_dir.clone_from(&old.data_dir);
     postgres.run_dir.clone_from(&old.run_dir);
     postgres.bin_dir.clone_from(&old.bin_dir);
+    postgres.programs.names.clone_from(&old.programs.names);
     postgres.database.clone_from(&old.database);
     postgres.former_conf.clone_from(&old.former_conf);
     postgres.custom_conf.clone_from(&old.custom_conf);

@@ -1,7 +1,7 @@
 //! The connection to etcd, and the [`Backend`] operations on it.
 
-use super::maintenance;
 use super::roster::Roster;
+use super::{maintenance, srv};
 use crate::config::{Address, Settings, StoreSettings};
 use crate::host::clock::duration;
 use crate::host::machine;
@@ -34,9 +34,9 @@ impl EtcdClient {
     /// and watch the database size.
     ///
     /// # Errors
-    /// If a configured endpoint is invalid.
+    /// If a configured endpoint is invalid, or DNS is the only source of endpoints and has none.
     pub fn for_agent(settings: &Settings, run_dir: &Path) -> anyhow::Result<EtcdClient> {
-        let mut config = config(&settings.store, run_dir);
+        let mut config = config(&srv::resolve(&settings.store, run_dir)?, run_dir);
         let has_local_member =
             settings.store.managed.is_some() || machine::sort_local_first(&mut config.endpoints);
         let client = EtcdClient::new(config, &settings.prefix).context("etcd3.hosts")?;
@@ -45,8 +45,15 @@ impl EtcdClient {
             tokio::spawn(maintenance::prefer_local_member(client.etcd.clone()));
         }
         tokio::spawn(maintenance::monitor(client.etcd.clone(), run_dir.to_owned()));
-        // The supervisor of a managed etcd supplies the members.
-        if settings.store.managed.is_none() {
+        if let Some(records) = settings.store.srv.clone() {
+            tokio::spawn(srv::follow(
+                client.etcd.clone(),
+                records,
+                settings.store.discover_members,
+                run_dir.to_owned(),
+            ));
+        } else if settings.store.managed.is_none() {
+            // The supervisor of a managed etcd supplies the members.
             tokio::spawn(maintenance::discover_members(client.etcd.clone()));
         }
         Ok(client)
@@ -56,9 +63,12 @@ impl EtcdClient {
     /// client accepts only that cluster.
     ///
     /// # Errors
-    /// If a configured endpoint is invalid.
+    /// As for [`EtcdClient::for_agent`].
     pub fn for_command(settings: &Settings) -> Result<EtcdClient, StoreError> {
-        EtcdClient::new(config(&settings.store, &settings.postgres.run_dir()), &settings.prefix)
+        let run_dir = settings.postgres.run_dir();
+        let store = srv::resolve(&settings.store, &run_dir);
+        let store = store.map_err(|error| StoreError::new(format!("{error:#}"), false))?;
+        EtcdClient::new(config(&store, &run_dir), &settings.prefix)
     }
 
     /// Creates a client for the one member at `address`, whichever cluster it belongs to.
@@ -93,7 +103,7 @@ pub(in crate::store) fn last_used_cluster_id(settings: &Settings) -> Option<u64>
 fn config(settings: &StoreSettings, run_dir: &Path) -> Config {
     let user = settings.user.clone().map(|user| User { name: user.name, password: user.password.0 });
     let mut config = Config {
-        others: settings.discover_members.then(Vec::new),
+        others: (settings.discover_members || settings.srv.is_some()).then(Vec::new),
         try_timeout: ATTEMPT_TIMEOUT,
         cluster: maintenance::saved_cluster_id(run_dir),
         tls: settings.tls.clone(),

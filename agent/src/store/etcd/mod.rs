@@ -1,6 +1,7 @@
 //! The etcd v3 backend.
 
 mod client;
+mod dns;
 pub(super) mod health;
 mod latency;
 mod lease;
@@ -12,6 +13,7 @@ mod parity;
 mod publisher;
 mod record_store;
 pub(super) mod roster;
+mod srv;
 mod status_key;
 #[cfg(test)]
 pub mod testing;

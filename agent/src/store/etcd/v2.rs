@@ -64,7 +64,9 @@ pub async fn read_v2_keys(settings: &Settings) -> Result<Option<BTreeMap<String,
 impl Keyspace {
     /// Returns `None` unless Patroni would use API v2 with these settings.
     fn of(settings: &Settings) -> Option<Keyspace> {
-        settings.store.patroni_uses_v2.then(|| Keyspace(settings.store.clone()))
+        // Without endpoints, each check fails.
+        let store = || super::srv::resolve(&settings.store, &settings.postgres.run_dir());
+        settings.store.patroni_uses_v2.then(|| Keyspace(store().unwrap_or_else(|_| settings.store.clone())))
     }
 
     /// The cluster below `prefix`; `None` if there is none, or API v2 is disabled. Fails if no member answers.

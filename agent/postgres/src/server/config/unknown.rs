@@ -26,8 +26,9 @@ impl Postgres {
             .filter(|name| !name.contains('.'))
             .cloned()
             .collect();
-        let program =
-            fs::metadata(self.setup().bin_dir.join("postgres")).and_then(|file| file.modified()).ok();
+        let program = fs::metadata(crate::util::programs::path(&self.setup().bin_dir, "postgres"))
+            .and_then(|file| file.modified())
+            .ok();
         let mut cache = self.state().checked_names.clone();
         if cache.program != program {
             cache = CheckedNames { program, ..CheckedNames::default() };

@@ -139,7 +139,7 @@ impl Postgres {
     /// The command line of the postmaster.
     pub(crate) fn argv(&self) -> Vec<OsString> {
         let settings = self.setup();
-        let program = settings.bin_dir.join("postgres").into_os_string();
+        let program = crate::util::programs::path(&settings.bin_dir, "postgres").into_os_string();
         vec![program, "-D".into(), settings.data_dir.clone().into_os_string()]
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::error::Error;
 use crate::handle::Postgres;
+use crate::util::programs::is_named;
 use crate::util::progress::STALL_TIMEOUT;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::fs;
@@ -73,9 +74,7 @@ pub(crate) fn find_postmaster(data_dir: &Path) -> Option<(i32, OwnedFd)> {
     let works_here = fs::read_link(format!("/proc/{pid}/cwd")).ok()? == fs::canonicalize(data_dir).ok()?;
     let program = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
     let name = program.file_name()?.to_string_lossy().into_owned();
-    // After a package upgrade, the kernel shows the executable of a running process as deleted.
-    let is_postgres = name == "postgres" || name == "postgres (deleted)";
-    (works_here && is_postgres).then_some((pid, handle))
+    (works_here && is_named(&name, "postgres")).then_some((pid, handle))
 }
 
 /// Sleeps for one polling interval, or fails with a timeout of `what` if the deadline has passed.

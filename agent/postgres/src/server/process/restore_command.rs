@@ -26,7 +26,7 @@ pub(crate) fn is_interruptible(shell: Process) -> bool {
     let caught = field(shell.pid, "status", "SigCgt").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
     // Check the process name too: between fork and exec, the child still has the startup process's signal
     // handlers.
-    field(shell.pid, "status", "Name").is_some_and(|name| name != "postgres")
+    field(shell.pid, "status", "Name").is_some_and(|name| !crate::util::programs::is_named(&name, "postgres"))
         && caught.is_some_and(|mask| mask & (1 << (Signal::USR2.as_raw() - 1)) != 0)
 }
 

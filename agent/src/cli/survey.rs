@@ -1,0 +1,184 @@
+//! Reads the members' state from the store or, if that is unreachable, from the agents themselves.
+
+use super::cluster::read_cluster;
+use super::failure::{Code, Failure};
+use crate::config::{Endpoint, Rest, Settings};
+use crate::http;
+use crate::store::directory::Member;
+use crate::store::snapshot::Snapshot;
+use futures_util::future::join_all;
+use http_body_util::BodyExt as _;
+use primacy_core::Lsn;
+use primacy_postgres::format;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The state of a member whose agent did not answer.
+pub const NO_ANSWER: &str = "no answer";
+
+/// The state of a cluster.
+pub struct Survey {
+    /// Without the store it has only the members, and the leader if that has answered as the primary.
+    pub snapshot: Snapshot,
+    /// Whether the agents were asked because the store is unreachable.
+    pub from_agents: bool,
+}
+
+/// The REST endpoints that the last command saw, kept in the user's cache directory.
+#[derive(Default, Serialize, Deserialize)]
+struct Cache {
+    agents: BTreeSet<String>,
+}
+
+/// Reads the cluster. Without the store, the search for agents starts at `given`, at the member of the configuration and
+/// at the cached endpoints.
+pub async fn read(settings: &Settings, given: &[Endpoint]) -> Result<Survey, Failure> {
+    let why = match read_cluster(settings).await {
+        Ok(snapshot) => {
+            remember(settings, &snapshot);
+            return Ok(Survey { snapshot, from_agents: false });
+        }
+        Err(Failure(Code::Unreachable, why)) => why,
+        Err(other) => return Err(other),
+    };
+    let cached =
+        cache_path(settings).and_then(|path| format::decode::<Cache>(&std::fs::read(path).ok()?).ok());
+    let cached = cached.unwrap_or_default().agents.into_iter().filter_map(|text| text.parse().ok());
+    let seeds = given.iter().cloned().chain(settings.own_endpoint()).chain(cached).collect();
+    let snapshot = ask_agents(settings, seeds).await;
+    if snapshot.contents.members.values().all(|member| member.state == NO_ANSWER) {
+        return Err(Failure(
+            Code::Unreachable,
+            format!("{why}; no agent answered either; name one with --agent"),
+        ));
+    }
+    // A closed stderr must not fail the command.
+    let _ = writeln!(std::io::stderr(), "primacy: {why}; asking the agents instead");
+    Ok(Survey { snapshot, from_agents: true })
+}
+
+async fn ask_agents(settings: &Settings, seeds: BTreeSet<Endpoint>) -> Snapshot {
+    let mut known = BTreeMap::new();
+    let clusters = join_all(seeds.iter().map(|seed| get(&settings.rest, seed, "/cluster"))).await;
+    for (_, cluster) in clusters.iter().flatten() {
+        // An address may belong to another cluster by now.
+        let members = cluster["members"].as_array().filter(|_| cluster["scope"] == *settings.scope);
+        known.extend(members.into_iter().flatten().filter_map(addresses));
+    }
+    // An agent that has started during the outage knows no members, not even itself.
+    if settings.own_endpoint().is_some() && !settings.witness {
+        let (conn_url, api_url) =
+            (format!("postgres://{}/", settings.postgres.connect), settings.rest.url("/patroni"));
+        known.entry(settings.name.to_string()).or_insert(Member { conn_url, api_url, ..Member::default() });
+    }
+    let ask = async |(name, member): (String, Member)| {
+        let answer = match member.api_endpoint() {
+            Some(endpoint) => get(&settings.rest, &endpoint, "/primary").await,
+            None => None,
+        };
+        (name, member, answer)
+    };
+    snapshot(&settings.scope, join_all(known.into_iter().map(ask)).await)
+}
+
+/// Takes only the name and the addresses of a member in `GET /cluster`, because the rest is as old as the outage.
+fn addresses(member: &Value) -> Option<(String, Member)> {
+    let (host, port) = (member["host"].as_str()?, member["port"].as_u64()?);
+    let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+    let (conn_url, api_url) = (format!("postgres://{host}:{port}/"), member["api_url"].as_str()?.to_owned());
+    Some((member["name"].as_str()?.to_owned(), Member { conn_url, api_url, ..Member::default() }))
+}
+
+/// Whether a request returned 200, and its body.
+type Answer = (bool, Value);
+
+/// Combines the members' answers to `GET /primary`.
+fn snapshot(scope: &str, answers: Vec<(String, Member, Option<Answer>)>) -> Snapshot {
+    let (mut snapshot, mut primaries) = (Snapshot::default(), Vec::new());
+    for (name, mut member, answer) in answers {
+        let is_own =
+            |(_, status): &Answer| status["patroni"]["scope"] == scope && status["patroni"]["name"] == *name;
+        let (is_primary, status) = answer.filter(is_own).unwrap_or_default();
+        member.state = status["state"].as_str().unwrap_or(NO_ANSWER).to_owned();
+        member.role = status["role"].as_str().unwrap_or_default().to_owned();
+        member.more = status.as_object().cloned().unwrap_or_default();
+        for (field, location) in [("receive_lsn", "received_location"), ("replay_lsn", "replayed_location")] {
+            member.more.insert(field.to_owned(), json!(status["xlog"][location]));
+        }
+        if is_primary {
+            snapshot.wal_end = Lsn(status["xlog"]["location"].as_u64().unwrap_or_default());
+            primaries.push(name.clone());
+        }
+        snapshot.contents.members.insert(name, member);
+    }
+    // Two members can both answer as the primary if the role moved between their answers.
+    snapshot.contents.leader = primaries.pop().filter(|_| primaries.is_empty()).map(|name| (name, None));
+    snapshot
+}
+
+async fn get(rest: &Rest, endpoint: &Endpoint, path: &str) -> Option<Answer> {
+    let request = async {
+        let response = http::get(rest, endpoint, path).await.ok()?;
+        let passed = response.status() == 200;
+        Some((passed, serde_json::from_slice(&response.into_body().collect().await.ok()?.to_bytes()).ok()?))
+    };
+    tokio::time::timeout(AGENT_TIMEOUT, request).await.ok()?
+}
+
+/// The file is named after the store too, because test and production clusters often have the same name.
+fn cache_path(settings: &Settings) -> Option<PathBuf> {
+    let configured = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
+    let dir = configured.or_else(|| Some(std::env::home_dir()?.join(".cache")))?;
+    // With `sudo`, `HOME` can be another user's.
+    let owner = dir.ancestors().find_map(|dir| dir.metadata().ok())?.uid();
+    let store = settings.store.srv.iter().map(|srv| format!("{}{:?}", srv.domain, srv.suffix));
+    let identity: Vec<_> =
+        store.chain(settings.store.endpoints.clone()).chain([settings.prefix.clone()]).collect();
+    let hash = ring::digest::digest(&ring::digest::SHA256, identity.join("\n").as_bytes());
+    let name: String = hash.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+    (owner == rustix::process::geteuid().as_raw()).then(|| dir.join(format!("primacy/agents-{name}.json")))
+}
+
+/// Updates the cache. A failure only loses the fallback, so it is not reported.
+fn remember(settings: &Settings, snapshot: &Snapshot) {
+    let endpoints = snapshot.contents.members.values().filter_map(Member::api_endpoint);
+    let cache = Cache { agents: endpoints.map(|endpoint| endpoint.to_string()).collect() };
+    if let (Some(path), Ok(content)) = (cache_path(settings), format::encode(&cache))
+        && !cache.agents.is_empty()
+        && !std::fs::read(&path).is_ok_and(|old| old == content)
+        && path.parent().is_some_and(|dir| std::fs::create_dir_all(dir).is_ok())
+    {
+        let _ = primacy_postgres::files::replace(&path, &content);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_members_own_answer_makes_it_the_leader() {
+        let answer = |is_primary, scope: &str, name: &str| {
+            Some((
+                is_primary,
+                json!({"state": "running", "role": "primary", "patroni": {"scope": scope, "name": name}}),
+            ))
+        };
+        let leader = |a, b| {
+            let answers =
+                [("a", a), ("b", b)].map(|(name, answer)| (name.to_owned(), Member::default(), answer));
+            snapshot("x", answers.into()).contents.leader.map(|(name, _)| name)
+        };
+        assert_eq!(leader(None, answer(true, "x", "b")).as_deref(), Some("b"));
+        assert_eq!(leader(None, answer(false, "x", "b")), None);
+        assert_eq!(leader(answer(true, "other", "a"), answer(true, "x", "c")), None);
+        assert_eq!(leader(answer(true, "x", "a"), answer(true, "x", "b")), None);
+    }
+}
