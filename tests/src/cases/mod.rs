@@ -2,6 +2,7 @@
 
 mod archive;
 mod basics;
+mod clients;
 mod config;
 mod container;
 mod doctor;
@@ -13,6 +14,7 @@ mod formats;
 mod guard;
 pub mod harness;
 mod health;
+mod keys;
 mod live_upgrade;
 mod logs;
 mod managed_etcd;
@@ -63,6 +65,8 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("rolling", rolling_restart::CASES),
     ("health", health::CASES),
     ("reconfigure", reconfigure::CASES),
+    ("keys", keys::CASES),
+    ("clients", clients::CASES),
     ("logs", logs::CASES),
     ("migrate", migrate::CASES),
 ];

@@ -1,7 +1,7 @@
 //! Cases for storage layouts, full volumes and `primacy validate`.
 
 mod layouts;
-mod mounts;
+pub(super) mod mounts;
 mod space;
 mod validate;
 

@@ -26,7 +26,7 @@ pub(super) fn try_as_root(node: &Node, script: &str, args: &[&Path]) -> Result<O
 }
 
 /// Like [`try_as_root`], for a script that must succeed.
-pub(super) fn as_root(node: &Node, script: &str, args: &[&Path]) -> Result<String> {
+pub(in crate::cases) fn as_root(node: &Node, script: &str, args: &[&Path]) -> Result<String> {
     try_as_root(node, script, args)?.checked().with_context(|| format!("`{script}` failed"))
 }
 
