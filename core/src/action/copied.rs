@@ -10,7 +10,7 @@ use crate::state::State;
 use crate::types::DataDirId;
 
 /// Saves a new ID and the lineage in a stopped copy. Returns whether the data directory must not be used yet.
-pub(crate) fn identify(state: &mut State, out: &mut Output) -> bool {
+pub(crate) fn assign_id(state: &mut State, out: &mut Output) -> bool {
     let Instance::Stopped { data, signal, .. } = state.instance().clone() else { return false };
     if !startup::is_unidentified_copy(state) {
         return false;

@@ -106,17 +106,18 @@ pub fn highest_timeline(data: &Data, ended: impl IntoIterator<Item = u64>) -> Ep
 }
 
 /// The missing epoch records for the timelines that preceded the cluster, oldest first, as far as a data directory has them.
-pub(crate) fn missing_ancestors(view: &View, saved: &PersistentState, data: &Data) -> Vec<EpochRecord> {
-    if data.forks.keys().all(|epoch| view.epochs.contains_key(epoch)) {
-        return Vec::new();
-    }
-    let is_missing =
-        |step: &(Epoch, Nonce)| !view.epochs.contains_key(&step.0) && saved.lineage.contains(step);
-    let record = |(epoch, nonce)| {
-        let fork = data.forks.get(&epoch).copied();
-        EpochRecord { epoch, holder: "".into(), nonce, fork, checkpointed: true }
-    };
-    derived_lineage(data).into_iter().filter(is_missing).map(record).collect()
+pub(crate) fn missing_ancestors<'a>(
+    view: &'a View,
+    saved: &'a PersistentState,
+    data: &'a Data,
+) -> impl Iterator<Item = EpochRecord> + 'a {
+    let first_led = view.epochs.values().find(|record| !record.holder.as_str().is_empty());
+    let first_led = first_led.map_or(Epoch(0), |record| record.epoch);
+    let ancestors = saved.lineage.iter().take_while(move |(epoch, _)| *epoch < first_led);
+    ancestors.filter(|(epoch, _)| !view.epochs.contains_key(epoch)).filter_map(|&(epoch, nonce)| {
+        let fork = Some(*data.forks.get(&epoch)?);
+        Some(EpochRecord { epoch, holder: "".into(), nonce, fork, checkpointed: true })
+    })
 }
 
 fn is_initialized(saved: &PersistentState) -> bool {

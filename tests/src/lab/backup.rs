@@ -128,6 +128,12 @@ impl Archive {
         Ok(segment)
     }
 
+    /// The pgBackRest command, without shell variables, that restores a backup into the data directory of `host`.
+    pub fn restore_backup_command(&self, host: &Shell, label: &str, options: &str) -> String {
+        let program = pgbackrest(&self.root).replace("$HOME", &host.home().display().to_string());
+        format!("{program} --set={label} {options} restore")
+    }
+
     /// Restores a backup with the default recovery target, replacing any earlier restore. Returns a shell for the
     /// restored server once recovery has ended.
     pub fn restore(&self, label: &str) -> Result<Shell> {

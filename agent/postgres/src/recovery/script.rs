@@ -19,6 +19,7 @@ use crate::util::{files, layout};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
@@ -109,6 +110,11 @@ impl Postgres {
     pub fn restore_conninfo(&self, source: &Upstream) -> String {
         let database = conninfo(&[("dbname", self.options.database.clone())]);
         format!("{} {database}", self.setup().transfer_conninfo("is copied", source))
+    }
+
+    /// Sets the user's own configuration file, which a restore command may have created outside the data directory.
+    pub fn set_custom_conf(&self, path: Option<PathBuf>) {
+        self.edit_settings(|settings| settings.custom_conf = path);
     }
 
     /// Checks that the data directory is vacant, and frees the locations that a restore will write to.

@@ -139,6 +139,7 @@ async fn complete(
             return Err(unusable(&"it is of another major version than the programs in postgresql.bin_dir"));
         }
     };
+    postgres.set_custom_conf(ctx.settings().postgres.own_conf());
     postgres.sync_restored(by).await.map_err(text)?;
     let state = finish(convert::data(found.system_id, found.position, &found.forks)).await?;
     let identity = state_file::identity(&state).map_err(|error| error.to_string())?;

@@ -1,0 +1,162 @@
+//! Replaces data directories by old backups and by copies of other members' data directories.
+//!
+//! Invariant I34: such a directory never runs under an ID that its host has had or that another host has, and does not become
+//! writable before a leader has listed it, unless an operator has accepted the loss. I8 adds that it is not re-cloned without need.
+
+use super::state::Run;
+use crate::invariants::Violation;
+use crate::plan::{self, FaultKind, HOSTS, Plan};
+use crate::rng::Rng;
+use crate::world::World;
+use crate::world::event::{Event, Fault, HostId};
+use crate::world::postgres::{Data, Process};
+use primacy_core::instance::PersistentState;
+use primacy_core::{DataDirId, Epoch};
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+/// The seeds whose runs replace data directories. They are apart, so that all other seeds keep their runs.
+pub const RESTORE_SEEDS: Range<u64> = 500_000_000_000..1_000_000_000_000;
+
+/// The seed with restores that a sweep runs after `seed`. One in sixteen has one.
+pub fn restore_seed(seed: u64) -> Option<u64> {
+    (seed < RESTORE_SEEDS.start && seed % 16 == 3).then_some(RESTORE_SEEDS.start + seed / 16)
+}
+
+/// The number of backups that are kept.
+const BACKUPS_MAX: usize = 4;
+
+/// The backups of one run, and the data directories that were restored from them.
+#[derive(Clone, Debug)]
+pub(super) struct Restores {
+    rng: Rng,
+    next_at: u64,
+    backups: Vec<(Data, PersistentState)>,
+    /// For each host, the IDs that its data directories have had, up to the last replacement.
+    former_ids: [BTreeSet<DataDirId>; HOSTS as usize],
+    /// For each host, whether it has a restored data directory that no leader has listed yet.
+    unlisted: [bool; HOSTS as usize],
+}
+
+impl Restores {
+    /// `None` for a run without restores. A rollback of the store loses the records by which a copy is recognized.
+    pub(super) fn new(seed: u64, plan: &Plan) -> Option<Restores> {
+        let rolls_back = |kind| matches!(kind, FaultKind::StoreWiped | FaultKind::StoreRestored);
+        let is_wanted =
+            RESTORE_SEEDS.contains(&seed) && !plan.troubles.iter().any(|fault| rolls_back(fault.what));
+        is_wanted.then(|| Restores {
+            rng: Rng::new(seed.rotate_left(24)),
+            next_at: 0,
+            backups: Vec::new(),
+            former_ids: Default::default(),
+            unlisted: Default::default(),
+        })
+    }
+
+    /// A backup or copy to put on `host`, with the state that its agent will report.
+    fn choose(&mut self, world: &World, host: HostId) -> Option<(Data, PersistentState)> {
+        let index = self.rng.between(0, self.backups.len().checked_sub(1)? as u64) as usize;
+        let (data, saved) = self.backups[index].clone();
+        let mut others =
+            world.store.view.members.values().filter(|member| member.name != *world.setup.name(host));
+        let is_others = others.any(|member| member.copy == saved.copy);
+        let is_elected = leader_data(world).is_some_and(|leader| contains(leader, &data));
+        let saved = match self.rng.between(0, 2) {
+            // A copy of the files, which has no backup label.
+            0 if is_others => saved,
+            1 if is_elected => PersistentState::default(),
+            _ => PersistentState { copy: DataDirId(0), ..saved },
+        };
+        Some((data, saved))
+    }
+
+    fn check(&mut self, world: &World) -> Result<(), String> {
+        let Some(quorum_record) = &world.store.view.rule else { return Ok(()) };
+        for (index, machine) in world.hosts.iter().enumerate().take(usize::from(HOSTS)) {
+            let (name, id) = (world.setup.name(index as HostId), machine.saved.copy);
+            if !self.unlisted[index] || machine.postgres.process == Process::Down {
+                continue;
+            }
+            let is_shared = world.hosts.iter().filter(|other| other.saved.copy == id).count() > 1;
+            if id != DataDirId(0) && (is_shared || self.former_ids[index].contains(&id)) {
+                return Err(format!("{name} runs a copy under the ID of another data directory"));
+            }
+            // WAL from after the last activation proves that the copy has caught up, as for any other standby.
+            let parents = machine.postgres.data.iter().flat_map(|data| &data.timelines);
+            let newest = parents.filter(|it| usize::from(it.by) != index).map(|it| it.epoch).max();
+            if quorum_record.quorum.members.get(name) == Some(&id)
+                || newest.unwrap_or(Epoch(0)) > quorum_record.epoch
+            {
+                self.unlisted[index] = false;
+            } else if machine.postgres.process == Process::Primary {
+                self.unlisted[index] = false;
+                if !world.record.consented {
+                    return Err(format!(
+                        "{name} is promoted on a restored data directory that no leader has listed"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn leader_data(world: &World) -> Option<&Data> {
+    let leader = world.setup.host(&world.store.view.rule.as_ref()?.leader)?;
+    world.hosts[usize::from(leader)].postgres.data.as_ref().filter(|data| !data.torn)
+}
+
+fn contains(whole: &Data, part: &Data) -> bool {
+    part.timeline().is_some_and(|last| whole.holds(last.epoch, last.by, part.end))
+}
+
+impl Run {
+    /// Takes a backup or restores one, if that is due.
+    pub(super) fn apply_restore(&mut self) {
+        let (now, world) = (self.world.now, &self.world);
+        let Some(restores) = self.restores.as_mut().filter(|restores| now >= restores.next_at) else {
+            return;
+        };
+        restores.next_at = now + restores.rng.between(1_000_000, 15_000_000);
+        let host = restores.rng.between(0, u64::from(HOSTS) - 1) as HostId;
+        let (machine, name) = (&world.hosts[usize::from(host)], world.setup.name(host));
+        let (Some(lease), Some(quorum_record), Some(own)) =
+            (&world.store.view.reign, &world.store.view.rule, &machine.postgres.data)
+        else {
+            return;
+        };
+        if !machine.awake() || own.torn || own.damaged {
+            return;
+        }
+        if restores.rng.permille(600) {
+            if machine.postgres.process != Process::Down && machine.saved.copy != DataDirId(0) {
+                restores
+                    .backups
+                    .insert(0, (Data { clean: false, signal: true, ..own.clone() }, machine.saved.clone()));
+                restores.backups.truncate(BACKUPS_MAX);
+            }
+            return;
+        }
+        let leads = lease.holder == *name || quorum_record.leader == *name;
+        let loses_data = leads || !leader_data(world).is_some_and(|leader| contains(leader, own));
+        let is_wanted = !loses_data || restores.rng.permille(150);
+        let Some((data, saved)) = restores.choose(world, host).filter(|_| is_wanted) else { return };
+        restores.former_ids[usize::from(host)].insert(machine.saved.copy);
+        self.step(&Event::Fault(Fault::HostDies(host)));
+        self.world.record.forgetful |= loses_data;
+        self.world.replace_data(host, data, saved);
+        self.restores.iter_mut().for_each(|restores| restores.unlisted[usize::from(host)] = true);
+        *self.counts.told.entry("data directory restored").or_default() += 1;
+        self.add_trace_line(
+            None,
+            format_args!("  ! a backup replaces the data directory of {}", plan::name(host)),
+        );
+        self.step(&Event::Fault(Fault::HostStarts(host)));
+    }
+
+    pub(super) fn check_restores(&mut self) {
+        if let Some(Err(description)) = self.restores.as_mut().map(|restores| restores.check(&self.world)) {
+            self.record_violation(Violation { id: "I34", what: format!("restored data: {description}") });
+        }
+    }
+}
