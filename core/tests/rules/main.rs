@@ -31,6 +31,7 @@ mod promotion;
 mod rebuild;
 mod reconfiguration;
 mod reinit;
+mod restore;
 mod retry_timeout;
 mod rewind;
 mod shutdown;

@@ -9,6 +9,7 @@ use super::goals::{
 use super::initial::{
     cloned, diverged, healthy, isolated_from_store, isolated_with_retry_timeout, with_doubled_ttl,
 };
+use super::restore::{COPY_LISTED, recovered_twice, standby_restored};
 use super::spec::{NAMES, WorldSpec};
 use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::{MachineId, Span};
@@ -28,6 +29,11 @@ fn two_faults() -> Bounds {
         slow_stops: true,
         ..Bounds::default()
     }
+}
+
+/// Allows one killed agent, power loss or stalled store request.
+fn one_crash() -> Bounds {
+    Bounds { prompt: true, troubles: Some(1), agent_dies: ANY, host_dies: ANY, ..Bounds::default() }
 }
 
 /// The values that a world has unless it sets its own: a healthy cluster of two hosts with default settings.
@@ -184,6 +190,25 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[FIRST, SECOND, JOINED],
+        ..DEFAULT
+    },
+    WorldSpec {
+        name: "restored-bootstrap",
+        question: "does exactly one of two recovered backups begin the cluster, and is the other one re-cloned?",
+        limits: "two hosts, one crash or stalled request, exact clocks; stops at the second epoch",
+        prepare: recovered_twice,
+        bounds: || Bounds { epoch_max: 2, ..one_crash() },
+        goals: &[FIRST, SECOND, JOINED, QUARANTINED],
+        ..DEFAULT
+    },
+    WorldSpec {
+        name: "restored-standby",
+        question: "can an old backup of a synchronous standby be elected in its place?",
+        limits: "two hosts, one crash or stalled request, exact clocks; one failover",
+        configure: |config| config.acks = 1,
+        prepare: standby_restored,
+        bounds: || Bounds { epoch_max: 2, ..one_crash() },
+        goals: &[COPY_LISTED, ELECTED],
         ..DEFAULT
     },
     WorldSpec {

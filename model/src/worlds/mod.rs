@@ -5,6 +5,7 @@ mod cascade;
 mod catalogue;
 mod goals;
 mod initial;
+mod restore;
 mod spec;
 
 pub use catalogue::WORLDS;

@@ -5,7 +5,7 @@ use anyhow::{Result, bail};
 use primacy_sim::engine::Engine;
 use primacy_sim::invariants::Violation;
 use primacy_sim::junit::{self, Case};
-use primacy_sim::run::Counts;
+use primacy_sim::run::{Counts, RESTORE_SEEDS, restore_seed};
 use primacy_sim::{plan, report};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -50,9 +50,9 @@ pub fn run(engine: Engine, seeds: Range<u64>, length_ms: u64, junit: Option<&Pat
         };
         cases.push(Case { name: format!("seed {seed}"), seconds: None, failure: Some(failure) });
     }
-    // Seeds with a second site leave out some faults.
+    // Seeds with restores or a second site leave out some faults.
     let missed =
-        if seeds.start < plan::STANDBY_SEEDS { report::below_floor(&total, count) } else { Vec::new() };
+        if seeds.start < RESTORE_SEEDS.start { report::below_floor(&total, count) } else { Vec::new() };
     let missed = (count >= 100 && !missed.is_empty())
         .then(|| format!("the sweep's coverage is too low: {}", missed.join("; ")));
     let name = format!("seeds {}..{}", seeds.start, seeds.end);
@@ -69,12 +69,17 @@ pub fn run(engine: Engine, seeds: Range<u64>, length_ms: u64, junit: Option<&Pat
     }
 }
 
+/// The seed with a second site or with restores that is run after `seed`, if any.
+fn extra_seed(seed: u64) -> Option<u64> {
+    plan::standby_seed(seed).or(restore_seed(seed))
+}
+
 /// Runs one worker's share of the seeds, and returns their counts and the failing ones. Worker 0 prints the progress.
 fn run_share(engine: Engine, seeds: &Range<u64>, length_ms: u64, worker: Worker) -> (Counts, Vec<u64>) {
     let (mut total, mut failed) = (Counts::default(), Vec::new());
     let (started, mut last_report, count) = (Instant::now(), Instant::now(), seeds.end - seeds.start);
     for seed in seeds.clone().filter(|seed| seed % worker.count == worker.index) {
-        for seed in [seed].into_iter().chain(plan::standby_seed(seed).filter(|_| engine == Engine::World)) {
+        for seed in [seed].into_iter().chain(extra_seed(seed).filter(|_| engine == Engine::World)) {
             let outcome = engine.run(seed, &plan::from_seed(seed, length_ms), false);
             report::add(&mut total, &outcome.counts);
             if let Some(violation) = outcome.violation {
@@ -108,9 +113,9 @@ pub fn find_first(seeds: Range<u64>, length_ms: u64) -> Result<()> {
             }
             let run = |seed| (seed, Engine::World.run(seed, &plan::from_seed(seed, length_ms), false));
             let (mut ran, mut outcome) = run(seed);
-            if let Some(standby) = plan::standby_seed(seed).filter(|_| outcome.violation.is_none()) {
+            if let Some(extra) = extra_seed(seed).filter(|_| outcome.violation.is_none()) {
                 let earlier_us = outcome.counts.virtual_us;
-                (ran, outcome) = run(standby);
+                (ran, outcome) = run(extra);
                 outcome.counts.virtual_us += earlier_us;
             }
             if outcome.violation.is_some() {

@@ -9,6 +9,7 @@ mod labels;
 mod outcome;
 mod phases;
 mod reconfigure;
+mod restores;
 mod setup;
 mod state;
 mod step;
@@ -17,6 +18,7 @@ pub use labels::event_label;
 pub use outcome::{Counts, Outcome};
 pub(crate) use phases::panic_message;
 pub use phases::{finish, run};
+pub use restores::{RESTORE_SEEDS, restore_seed};
 pub use state::Run;
 
 deprecated_aliases!(run);

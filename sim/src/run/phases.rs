@@ -92,6 +92,9 @@ impl Run {
 
     /// Applies the next event, or enters the next phase.
     pub fn next(&mut self) {
+        if self.phase == Phase::Faults {
+            self.apply_restore();
+        }
         if self.apply_config_change() {
             return;
         }

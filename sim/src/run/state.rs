@@ -1,6 +1,7 @@
 //! The state of a run, from its creation to its outcome.
 
 use super::outcome::{Counts, Outcome};
+use super::restores::Restores;
 use super::setup::setup;
 use crate::archive::Archive;
 use crate::invariants::{Violation, failover_settings, needless_failover, progress};
@@ -29,6 +30,8 @@ pub struct Run {
     pub(crate) configs: Vec<(HostId, Arc<Config>)>,
     /// The configuration changes; `None` in a run without any.
     pub(super) reconfiguration: Option<Reconfiguration>,
+    /// The backups; `None` in a run that restores none.
+    pub(super) restores: Option<Restores>,
     pub(super) plan: Plan,
     pub(super) archive: Archive,
     pub(super) retention: crate::retention::Retention,
@@ -90,6 +93,7 @@ impl Run {
             film: None,
             configs: Vec::new(),
             reconfiguration: None,
+            restores: Restores::new(seed, plan).filter(|_| !outside),
             plan: plan.clone(),
             archive: Archive::new(seed, usize::from(HOSTS)),
             retention: crate::retention::Retention::new(seed, usize::from(HOSTS)),

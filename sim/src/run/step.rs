@@ -136,6 +136,7 @@ impl Run {
         if let Some(violation) = violation {
             self.record_violation(violation);
         }
+        self.check_restores();
         if let Some(changes) = &mut self.reconfiguration {
             let result = changes.check_lease(&self.world);
             self.record_reconfiguration(result);

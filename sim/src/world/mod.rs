@@ -11,6 +11,7 @@ mod apply;
 mod audit;
 mod bounds;
 mod cascade;
+mod copies;
 pub mod enumerate;
 pub mod event;
 pub mod faults;

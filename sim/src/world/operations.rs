@@ -91,7 +91,8 @@ impl World {
         }
         if !operation.op.replaces_data() && !machine.stuck {
             let saved = self.save(host, &operation.saved);
-            if !matches!(operation.op, Op::Look | Op::Stop | Op::Kill) {
+            let identifies = saved.is_err() && operation.op == Op::Look && self.awaits_identity(host);
+            if identifies || !matches!(operation.op, Op::Look | Op::Stop | Op::Kill) {
                 saved?;
             }
         }
@@ -132,12 +133,14 @@ impl World {
 
     /// Writes the persistent state, unless it describes a different data directory.
     fn save(&mut self, host: HostId, saved: &PersistentState) -> Result<(), Failure> {
+        let awaits_identity =
+            self.hosts[usize::from(host)].saved.copy != saved.copy && self.awaits_identity(host);
         let machine = self.host(host);
         if machine.postgres.full {
             return Err(Failure::Other("the disk is full".into()));
         }
         machine.saved.highest = machine.saved.highest.max(saved.highest);
-        if machine.saved.copy != saved.copy {
+        if machine.saved.copy != saved.copy && !awaits_identity {
             return Err(Failure::TimedOut);
         }
         machine.saved = saved.clone();

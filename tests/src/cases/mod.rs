@@ -22,6 +22,7 @@ mod managed_etcd_members;
 mod migrate;
 mod reconfigure;
 mod rejoin;
+mod restore;
 mod rolling_restart;
 mod setup;
 mod slots;
@@ -56,6 +57,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("rejoin", rejoin::CASES),
     ("topology", topology::CASES),
     ("slots", slots::CASES),
+    ("restore", restore::CASES),
     ("storage", storage::CASES),
     ("setup", setup::CASES),
     ("sql", sql::CASES),
