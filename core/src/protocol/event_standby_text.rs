@@ -27,6 +27,7 @@ impl Event {
                 "PostgreSQL cannot run on the standby leader; releasing the lease for a failover".into()
             }
             Event::HandsOver { to: Some(to) } => format!("handing the role of standby leader to {to}"),
+            Event::Rewound { .. } => "pg_rewind finished; this node can follow the upstream".into(),
             Event::Released { .. } => "released the leader lease".into(),
             _ => return None,
         })

@@ -39,6 +39,17 @@ pub(crate) fn wants_promotion(state: &State) -> bool {
     state.lease.is_standby() && wanted && !state.maintenance.is_requested()
 }
 
+/// Whether this standby leader is to be rewound. The agent reports it as lacking WAL only if it has diverged from the upstream, and
+/// has no commit after that point.
+pub(crate) fn is_rewind_due(state: &State) -> bool {
+    let Instance::Standby { starved: true, source: Some((source, _)), .. } = state.instance() else {
+        return false;
+    };
+    let allowed =
+        state.config().rewind && !state.local.is_unrewindable() && !state.maintenance.is_requested();
+    source.as_str() == REMOTE && allowed && state.options().standby_cluster && state.operations.is_idle()
+}
+
 /// Whether this member is to start a standby cluster in a scope that has never had a leader.
 pub(crate) fn may_create(state: &State) -> bool {
     let is_new = state.store.view().highest_epoch() == Epoch(0) && state.local.highest_epoch() == Epoch(0);

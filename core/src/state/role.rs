@@ -173,6 +173,10 @@ pub struct PrimaryState {
     /// An operator has asked a standby leader to re-clone from its upstream.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
     replaces_data: bool,
+
+    /// A standby leader is being stopped for a rewind to its upstream.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
+    rewinds: bool,
 }
 
 /// The progress of a demotion.
@@ -302,6 +306,14 @@ impl RoleState {
 
     pub fn replaces_data(&self) -> bool {
         self.primary().is_some_and(|primary| primary.replaces_data)
+    }
+
+    pub fn rewinds(&self) -> bool {
+        self.primary().is_some_and(|primary| primary.rewinds)
+    }
+
+    pub fn set_rewinds(&mut self, rewinds: bool) {
+        self.update_primary(|primary| primary.rewinds = rewinds);
     }
 
     pub fn set_replaces_data(&mut self, replaces: bool) {

@@ -28,6 +28,9 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
         return None;
     }
     let recloning = rejoin::is_reclone_due(state, out.now);
+    if standby_cluster::is_rewind_due(state) {
+        state.role.set_rewinds(true);
+    }
     match state.instance() {
         Instance::Primary { data, .. } => {
             out.emit(Event::UnorderedPromotion { position: data.position });
@@ -38,7 +41,9 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
             demote::give_up(state, out)
         }
         Instance::Unknown => operation::start(state, out, Op::Look),
-        Instance::Standby { .. } if recloning => operation::start(state, out, Op::Stop),
+        Instance::Standby { .. } if recloning || state.role.rewinds() => {
+            operation::start(state, out, Op::Stop)
+        }
         Instance::Standby { source, data, ready, .. } => {
             let (source, timeline, ready) = (source.clone(), data.position.epoch, *ready);
             return lead(state, out, source, timeline, ready);
@@ -52,12 +57,22 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
             start(state, out);
         }
         Instance::Stopped { .. } if recloning => operation::start(state, out, Op::SetAside),
+        Instance::Stopped { .. } if state.role.rewinds() => rewind(state, out),
         Instance::Stopped { .. } => start(state, out),
         Instance::Absent | Instance::Incomplete if !state.role.replaces_data() => demote::give_up(state, out),
         Instance::Incomplete => operation::start(state, out, Op::SetAside),
         Instance::Absent => operation::start(state, out, Op::Clone(REMOTE.into())),
     }
     None
+}
+
+/// Makes one attempt to rewind to the upstream. After a failure the present data stays in service.
+fn rewind(state: &mut State, out: &mut Output) {
+    let op = Op::Rewind(REMOTE.into());
+    if operation::can_start(state, out.now, &op) {
+        state.role.set_rewinds(false);
+        operation::start(state, out, op);
+    }
 }
 
 /// Starts PostgreSQL in recovery, or releases the lease if it keeps failing and another member can take over.

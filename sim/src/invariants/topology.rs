@@ -7,7 +7,8 @@ use primacy_core::Name;
 
 /// Reports standbys that stream from each other.
 pub(super) fn check(world: &World) -> Option<String> {
-    if !world.setup.has_cascade() {
+    // A new standby leader keeps its previous source until it is told to follow the other site.
+    if !world.setup.has_cascade() || world.is_standby_cluster() {
         return None;
     }
     let is_in_cycle = |host: &HostId| returns_to(world, *host, |host| world.streams(host));

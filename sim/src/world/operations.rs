@@ -441,7 +441,9 @@ impl World {
                 let named = source.map(|(from, epoch)| (self.setup.name(from).clone(), epoch));
                 let (streaming, ready) = (self.streams(host).is_some(), !postgres.replays);
                 let starved = source.is_some_and(|(from, _)| {
-                    upstream == Some(from) && self.lacks_required_wal(host, from, data)
+                    upstream == Some(from)
+                        && !self.is_remote(from)
+                        && self.lacks_required_wal(host, from, data)
                 });
                 Instance::Standby { data: observed, source: named, streaming, ready, starved }
             }

@@ -76,18 +76,29 @@ impl Postgres {
     pub async fn drain_wal_sources(&self, deadline: Instant) -> Result<bool, Error> {
         let began = Instant::now();
         let (mut position, mut advanced) = (None, began);
+        let (mut restores, running): (Vec<(u32, String)>, _) = (Vec::new(), self.running_restore());
         self.reload()?;
         while Instant::now() < deadline {
             let row = self.row("check for more WAL", SOURCES_QUERY, self.brief_deadline(deadline)).await?;
             let column = |at: usize| row.get(at).cloned().flatten();
             if std::mem::replace(&mut position, column(0)) != column(0) {
                 advanced = Instant::now();
+                restores.clear();
+            }
+            // Recovery does not pause between attempts if restore_command is slow, so also look for a repeated request.
+            let restore =
+                self.running_restore().filter(|pid| Some(*pid) != running).and_then(segment_request);
+            let repeats = restore.as_ref().is_some_and(|(pid, command)| {
+                restores.iter().any(|(earlier, same)| earlier != pid && same == command)
+            });
+            if restore.is_some() && restore.as_ref() != restores.last() {
+                restores.extend(restore);
             }
             // An upstream that is still written to never stays idle.
             let settled = advanced.elapsed() >= RETRY_TIME || began.elapsed() >= IDLE_MAX;
             let drained = match column(2).and_then(|bytes| bytes.parse::<i64>().ok()) {
                 Some(missing) => missing <= 0,
-                None => column(1).as_deref() == Some("t") || column(3).as_deref() == Some("f"),
+                None => repeats || column(1).as_deref() == Some("t") || column(3).as_deref() == Some("f"),
             };
             if drained && settled {
                 return Ok(true);
@@ -123,4 +134,10 @@ impl Postgres {
         }
         Ok(true)
     }
+}
+
+/// The command line of a running `restore_command`, with its process ID, unless it fetches a history file.
+fn segment_request(pid: u32) -> Option<(u32, String)> {
+    let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+    (command.contains("RECOVERYXLOG") && !command.contains("RECOVERYHISTORY")).then_some((pid, command))
 }

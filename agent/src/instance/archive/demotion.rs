@@ -80,7 +80,11 @@ impl Archiver {
         let record = node.view().epochs.get(&end.epoch)?;
         let wrote =
             record.holder == self.me && node.persistent_state().lineage.contains(&(end.epoch, record.nonce));
-        Some((History::of(node.view(), end.epoch).filter(|_| wrote && finished != Some(end))?, end))
+        Some((
+            History::of(node.view(), end.epoch)
+                .filter(|_| wrote && finished.is_none_or(|done| done.epoch != end.epoch))?,
+            end,
+        ))
     }
 
     /// Archives the queued files and then the last segment. Returns whether the archive has them all.

@@ -1,11 +1,15 @@
 //! The parts of operations that concern the upstream of a standby cluster.
 
 use super::methods::{Origin, ReplicaCreator};
+use super::rewind::kill_leftover_programs;
 use crate::config::Method;
+use crate::host::clock::instant;
 use crate::instance::context::Context;
-use crate::instance::convert::failure;
+use crate::instance::convert::{data, failure, state_failure};
+use crate::instance::datadir::state_file;
 use crate::instance::replication::remote;
-use primacy_core::instance::{Failure, Operation};
+use primacy_core::instance::{Failure, Instance, Operation, PersistentState};
+use primacy_core::policy::standby_cluster::divergence;
 use primacy_postgres::{Instant, Upstream};
 
 /// Creates the data directory from the upstream, with `standby_cluster.create_replica_methods`.
@@ -17,6 +21,40 @@ pub async fn clone(ctx: &Context, creator: &ReplicaCreator, operation: &Operatio
     let result = result.await;
     ctx.status.lock().remote_problem = result.as_ref().err().map(ToString::to_string);
     result
+}
+
+/// Rewinds a stopped standby leader to the upstream's history, unless that would discard a commit.
+pub async fn rewind(ctx: &Context, operation: &Operation, instance: &Instance) -> Result<(), Failure> {
+    let (postgres, by) = (&ctx.postgres, instant(operation.until));
+    let own = instance.data().ok_or(Failure::TooLate)?;
+    let cluster = remote::configured(&ctx.settings())?;
+    let found = remote::find_server(postgres, &cluster, Some(own.system)).await;
+    let (server, history) = found.map_err(|problem| Failure::Other(problem.into()))?;
+    let point =
+        divergence(own, &data(history.system_id, history.end, &history.forks)).ok_or(Failure::TooLate)?;
+    if !remote::is_lossless(postgres, own, point).await {
+        return Err(Failure::Hopeless);
+    }
+    tracing::info!(
+        "this cluster has diverged from its upstream at {point}, without a commit after that; running pg_rewind"
+    );
+    let begin = || state_file::begin_rewind(&ctx.data_dir, &operation.saved);
+    match postgres.rewind_to_remote(&server, history.end.timeline, begin, by).await {
+        Ok(()) => {
+            let state = PersistentState { mending: false, ..operation.saved.clone() };
+            let identity = state_file::identity(&state).map_err(state_failure)?;
+            postgres.set_identity(&identity).await.map_err(failure)?;
+            state_file::end_rewind(&ctx.data_dir).map_err(state_failure)
+        }
+        // The directory may be inconsistent, so the marker stays.
+        Err(error) if error.is_interrupted_rewind() => Err(failure(error)),
+        Err(error) => {
+            state_file::end_rewind(&ctx.data_dir).map_err(state_failure)?;
+            kill_leftover_programs(ctx).await;
+
+            Err(Failure::Other(error.to_string().into()))
+        }
+    }
 }
 
 /// Fails if a standby leader's data directory could not be replaced, so that it stays in place.

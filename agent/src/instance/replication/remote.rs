@@ -1,17 +1,17 @@
 //! Connects a standby leader to the upstream of its cluster, and explains why no WAL arrives from it.
 //!
-//! Nothing here changes the data directory: the upstream is outside the cluster's control, and may be the wrong one.
+//! The upstream is outside the cluster's control and may be the wrong one, so no committed transaction is discarded for its sake.
 
 use crate::config::{Settings, StandbyCluster};
 use crate::host::clock::{deadline, now};
 use crate::instance::context::Context;
-use crate::instance::convert::{data, failure};
+use crate::instance::convert::{data, failure, wal_position};
 use crate::instance::timing::probe_deadline;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::instance::{Data, Failure, Instance};
 use primacy_core::policy::standby_cluster::divergence;
 use primacy_core::policy::supervision::ReplicationStall;
-use primacy_core::{Span, SystemId, Time};
+use primacy_core::{Position, Span, SystemId, Time};
 use primacy_postgres::{
     Error, Instant, Postgres, RestoreChoice, SlotChoice, SourceHistory, Upstream, WalSources,
 };
@@ -25,6 +25,12 @@ const CHECK_TIMEOUT: Span = Span::secs(60);
 /// The pause between two attempts to verify the upstream.
 const CHECK_INTERVAL: Span = Span::secs(2);
 
+/// The pause after the first failed rewind. It doubles, because each attempt restarts PostgreSQL.
+const REWIND_INTERVAL: Span = Span::secs(15);
+
+/// More diverged WAL than this is assumed to hold commits, and is not read at every check.
+const EXAMINED_BYTES_MAX: u64 = 64 << 20;
+
 const NOT_CONFIGURED: &str = "the dynamic configuration has no valid standby_cluster section";
 
 /// The standby leader's connection to the upstream.
@@ -37,15 +43,30 @@ pub(super) struct Remote {
     verified: Cell<bool>,
     stall: RefCell<ReplicationStall>,
     /// Runs in the background, because an unreachable host must not delay probes.
-    check: RefCell<Option<JoinHandle<Result<(), String>>>>,
+    check: RefCell<Option<JoinHandle<Result<Verdict, String>>>>,
     next_check: Cell<Time>,
+    /// The history differs from the upstream's only by WAL without a commit.
+    rewindable: Cell<bool>,
+    /// The number of rewinds that were proposed since the upstream was last verified, and the earliest time for the next one.
+    rewinds: Cell<(u32, Time)>,
     errors: LogRateLimiter,
+}
+
+/// How a standby leader can follow its upstream.
+enum Verdict {
+    Stream,
+    Rewind,
 }
 
 impl Remote {
     pub fn new(ctx: Context) -> Remote {
-        let (applied, verified, stall, check, next_check, errors) = Default::default();
-        Remote { ctx, applied, verified, stall, check, next_check, errors }
+        let (applied, verified, stall, check, next_check, rewindable, rewinds, errors) = Default::default();
+        Remote { ctx, applied, verified, stall, check, next_check, rewindable, rewinds, errors }
+    }
+
+    /// Whether a rewind would let this member follow the upstream, and would discard no commit.
+    pub fn is_rewindable(&self) -> bool {
+        self.rewindable.get()
     }
 
     /// Makes PostgreSQL replicate from the configured upstream. Streaming begins once that has been verified.
@@ -67,6 +88,7 @@ impl Remote {
     pub fn reset(&self) {
         self.applied.take();
         self.verified.set(false);
+        self.rewindable.set(false);
         self.stall.take();
         self.next_check.take();
         self.forget_problem();
@@ -101,8 +123,16 @@ impl Remote {
         }
         let finished = self.check.borrow_mut().take_if(|check| check.is_finished());
         match if let Some(check) = finished { check.await.ok() } else { None } {
-            Some(Ok(())) => {
+            Some(Ok(Verdict::Rewind)) => {
+                let attempts = self.rewinds.get().0;
+                self.rewinds.set((attempts + 1, now() + Span(REWIND_INTERVAL.0 << attempts.min(12))));
+                self.rewindable.set(true);
+                return;
+            }
+            Some(Ok(Verdict::Stream)) => {
                 self.verified.set(true);
+                self.rewindable.set(false);
+                self.rewinds.take();
                 self.forget_problem();
                 self.next_check.set(now() + ReplicationStall::RETRY_INTERVAL);
                 self.reconnect().await;
@@ -112,8 +142,17 @@ impl Remote {
         }
         let is_due = !self.verified.get() || self.stall.borrow_mut().take_retry(now()).is_some();
         if is_due && self.check.borrow().is_none() && now() >= self.next_check.get() {
-            let check =
-                examine(self.ctx.postgres.clone(), settings.clone(), data.clone(), self.verified.get());
+            let may_rewind = settings.core.rewind && now() >= self.rewinds.get().1;
+            if may_rewind {
+                self.rewinds.set((self.rewinds.get().0, now() + REWIND_INTERVAL));
+            }
+            let check = examine(
+                self.ctx.postgres.clone(),
+                settings.clone(),
+                data.clone(),
+                self.verified.get(),
+                may_rewind,
+            );
             self.check.replace(Some(tokio::spawn(check)));
             self.next_check.set(now() + CHECK_INTERVAL);
         }
@@ -200,7 +239,8 @@ async fn examine(
     settings: Arc<Settings>,
     own: Data,
     is_stalled: bool,
-) -> Result<(), String> {
+    may_rewind: bool,
+) -> Result<Verdict, String> {
     let cluster = settings.standby_cluster.as_ref().ok_or(NOT_CONFIGURED)?;
     let (server, history) = find_server(&postgres, cluster, Some(own.system)).await?;
     let (upstream, remedy) = (
@@ -208,13 +248,16 @@ async fn examine(
         format!("to re-clone, run `primacy reinit --accept-loss` for {}", settings.name),
     );
     if let Some(point) = divergence(&own, &data(history.system_id, history.end, &history.forks)) {
+        if may_rewind && is_lossless(&postgres, &own, point).await {
+            return Ok(Verdict::Rewind);
+        }
         return Err(format!(
             "this cluster has diverged from the upstream {upstream} at {point}, and may have transactions that the upstream \
              lacks; {remedy}"
         ));
     }
     if !is_stalled {
-        return Ok(());
+        return Ok(Verdict::Stream);
     }
     let lacks_wal = postgres.source_lacks_wal(&server, &history.forks, deadline(CHECK_TIMEOUT)).await;
     if cluster.restore_command.is_none() && lacks_wal.is_ok_and(|lacks| lacks) {
@@ -224,6 +267,16 @@ async fn examine(
     }
     let cause = postgres.last_failure().unwrap_or_else(|| format!("see {}", postgres.log_path().display()));
     Err(format!("not streaming from the upstream {upstream}: {cause}"))
+}
+
+/// Whether the WAL of `own` after `point` is known to hold no commit and no prepared transaction.
+pub async fn is_lossless(postgres: &Postgres, own: &Data, point: Position) -> bool {
+    if own.position.lsn.0.saturating_sub(point.lsn.0) > EXAMINED_BYTES_MAX {
+        return false;
+    }
+    let loss =
+        postgres.measure_loss(wal_position(point), wal_position(own.position), deadline(CHECK_TIMEOUT)).await;
+    loss.is_ok_and(|loss| loss.transactions + loss.prepared == 0 && loss.missing.is_empty())
 }
 
 /// Whether a member with the data `own` has diverged from its standby leader `source`; false if that is unknown.
