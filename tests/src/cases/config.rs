@@ -82,14 +82,18 @@ fn refused_keys(c: &Cluster) -> Result<()> {
     refuses("work_mem")?;
     c.parameters(json!({ "work_mem": null }));
 
-    c.etcdctl(&["put", "/service/lab/config", r#"{"standby_cluster": {"restore_command": "false"}}"#])?;
-    ensure!(refusal(&a, "agent")?.contains("standby_cluster") && !a.data().exists());
+    c.etcdctl(&[
+        "put",
+        "/service/lab/config",
+        r#"{"postgresql": {"recovery_conf": {"recovery_target": "immediate"}}}"#,
+    ])?;
+    ensure!(refusal(&a, "agent")?.contains("recovery_target") && !a.data().exists());
     c.etcdctl(&["del", "/service/lab/config"])?;
 
     c.start::<1>()?;
     a.wait_ok("/config")?;
-    let edit = a.cli(&["edit-config", "--force", "--set", "standby_cluster.port=1"])?;
-    ensure!(edit.checked().is_err_and(|error| format!("{error:#}").contains("not supported")));
+    let edit = a.cli(&["edit-config", "--force", "--set", "standby_cluster.hots=a"])?;
+    ensure!(edit.checked().is_err_and(|error| format!("{error:#}").contains("unknown key")));
     a.stop()?;
     c.configure(method);
     c.start::<2>().map(drop)

@@ -79,6 +79,31 @@ impl Postgres {
         begin: impl FnOnce() -> std::io::Result<()>,
         deadline: Instant,
     ) -> Result<(), Error> {
+        self.rewind_with(source, timeline, true, begin, deadline).await
+    }
+
+    /// Like [`rewind`](Postgres::rewind), to a primary of another cluster, on which no slot is created.
+    ///
+    /// # Errors
+    /// As for [`rewind`](Postgres::rewind).
+    pub async fn rewind_to_remote(
+        &self,
+        source: &Upstream,
+        timeline: u32,
+        begin: impl FnOnce() -> std::io::Result<()>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        self.rewind_with(source, timeline, false, begin, deadline).await
+    }
+
+    async fn rewind_with(
+        &self,
+        source: &Upstream,
+        timeline: u32,
+        use_slot: bool,
+        begin: impl FnOnce() -> std::io::Result<()>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         self.kill_orphans(deadline).await?;
         if self.postmaster_pid().is_some() {
             return Err(Error::Unfit("cannot rewind while PostgreSQL is running".to_owned()));
@@ -89,7 +114,9 @@ impl Postgres {
         settings.write_passfile()?;
         settings.check_source(source, &control, deadline).await?;
         settings.rewind_login(source, deadline).await?;
-        self.reserve_slot(source, deadline).await;
+        if use_slot {
+            self.reserve_slot(source, deadline).await;
+        }
         self.spool_unarchived(deadline).await?;
         if !control.clean_primary {
             self.recover(deadline).await?;

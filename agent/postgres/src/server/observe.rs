@@ -85,7 +85,13 @@ impl Postgres {
         loop {
             let end = self.setup().wal_end_from(control.redo, control.segment, deadline).await;
             let after = self.live_control(deadline).await?;
-            if after.redo == control.redo {
+            // Recovery removes a segment before it renames the copy from the archive into place.
+            if self.setup().wal_dir().join("RECOVERYXLOG").exists()
+                && end.is_err()
+                && Instant::now() < deadline
+            {
+                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            } else if after.redo == control.redo {
                 return Ok((control, end?));
             }
             control = after;

@@ -133,6 +133,9 @@ impl Executor {
                 standby_cluster::clone(ctx, &self.replicas, operation).await
             }
             Op::Clone(leader) => self.replicas.clone_member(leader, operation).await,
+            Op::Rewind(source) if source.as_str() == REMOTE => {
+                standby_cluster::rewind(ctx, operation, &self.monitor.last()).await
+            }
             Op::Rewind(leader) => self.rewinder.rewind(leader, operation, &self.monitor.last()).await,
             Op::SetAside => {
                 standby_cluster::check_reclone(ctx).await?;

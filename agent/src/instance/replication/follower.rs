@@ -88,7 +88,10 @@ impl Follower {
     /// Whether neither the leader nor the archive has the WAL that the standby needs next. This is never reported while
     /// replay is paused: no WAL arrives then anyway, and a re-clone could destroy rows that an operator is rescuing.
     pub fn is_wal_missing(&self, streaming: bool, replay_paused: bool) -> bool {
-        self.source.borrow().is_some() && self.wal_search.is_wal_missing() && !streaming && !replay_paused
+        self.source.borrow().is_some()
+            && (self.wal_search.is_wal_missing() || self.remote.is_rewindable())
+            && !streaming
+            && !replay_paused
     }
 
     /// Whether `restore_command` is running and may have to be suspended soon.
