@@ -114,7 +114,8 @@ impl Run {
     /// Takes a backup or restores one, if that is due.
     pub(super) fn apply_restore(&mut self) {
         let (now, world) = (self.world.now, &self.world);
-        let Some(restores) = self.restores.as_mut().filter(|restores| now >= restores.next_at) else {
+        let Some(restores) = self.restores.as_mut().filter(|it| now >= it.next_at && !world.setup.outside)
+        else {
             return;
         };
         restores.next_at = now + restores.rng.between(1_000_000, 15_000_000);

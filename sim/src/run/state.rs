@@ -93,7 +93,7 @@ impl Run {
             film: None,
             configs: Vec::new(),
             reconfiguration: None,
-            restores: Restores::new(seed, plan).filter(|_| !outside),
+            restores: Restores::new(seed, plan),
             plan: plan.clone(),
             archive: Archive::new(seed, usize::from(HOSTS)),
             retention: crate::retention::Retention::new(seed, usize::from(HOSTS)),
