@@ -127,7 +127,7 @@ fn wal_missing_on_the_upstream(cluster: &Cluster) -> Result<()> {
 }
 
 fn cascaded_standby_does_not_acknowledge(cluster: &Cluster) -> Result<()> {
-    cluster.dcs(json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true}));
+    cluster.mode("quorum");
     let [primary, middle, last] = start_cascade(cluster, &json!({}))?;
     let is_awaited = format!("SELECT current_setting('synchronous_standby_names') LIKE '%{}%'", last.name());
     primary.wait_sql(&is_awaited, "f")?;
