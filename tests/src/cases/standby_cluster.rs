@@ -1,0 +1,245 @@
+//! Standby clusters. The first node is the cluster `lab`, and the others form the cluster `remote` at a second site.
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+
+use super::harness::{Case, Cluster, Node, TIMEOUT, Tool, wait_until};
+
+pub const CASES: &[Case] = &[
+    Case::full("standby-site-switchover", sites_switch_over_and_back),
+    Case::full("standby-site-archive", sites_switch_over_through_the_archive),
+    Case::full("standby-leader-failover", standby_leader_is_replaced),
+    Case::full("standby-bad-upstream", bad_upstream_destroys_nothing),
+    Case::full("standby-diverged", diverged_site_rejoins),
+    Case::full("standby-existing-data", starts_on_a_backup_and_follows_a_failover),
+];
+
+fn address(node: &Node) -> String {
+    node.host.address().to_string()
+}
+
+/// Makes `node` a member of the second site, whose file has this `standby_cluster` section.
+fn configure_remote(node: &Node, section: &Value) {
+    node.configure(json!({"scope": "remote", "bootstrap": {"dcs": {"standby_cluster": section}}}));
+}
+
+/// Starts the primary cluster with the table `t`, and a standby cluster of two members with this section.
+fn start_sites(cluster: &Cluster, section: &Value) -> Result<[Node; 3]> {
+    let [primary, leader, member] = cluster.nodes();
+    cluster.start::<1>()?;
+    primary.sql("CREATE TABLE t (id serial)")?;
+    for (node, path) in [(&leader, "/standby-leader"), (&member, "/replica")] {
+        configure_remote(node, section);
+        node.start()?;
+        node.wait_ok(path)?;
+    }
+    wait_listed(cluster, &member)?;
+    Ok([primary, leader, member])
+}
+
+fn wait_listed(cluster: &Cluster, member: &Node) -> Result<()> {
+    wait_until("the member is electable", TIMEOUT, || {
+        Ok(cluster.etcdctl(&["get", "/service/remote/primacy/rule"])?.contains(&member.name()))
+    })
+}
+
+fn insert(primary: &Node) -> Result<()> {
+    primary.sql("INSERT INTO t SELECT FROM generate_series(1, 10)").map(drop)
+}
+
+fn wait_rows(nodes: &[&Node], rows: u32) -> Result<()> {
+    nodes.iter().try_for_each(|node| node.wait_sql("SELECT count(*) FROM t", &rows.to_string()))
+}
+
+/// Marks the data directories. A mark is gone after a re-clone or a rewind.
+fn mark(nodes: &[&Node]) -> Result<()> {
+    nodes.iter().try_for_each(|node| node.sh("touch data/mark").map(drop))
+}
+
+fn assert_marked(nodes: &[&Node]) {
+    for node in nodes {
+        assert!(node.data().join("mark").exists(), "{node:?} was re-cloned or rewound");
+    }
+}
+
+fn assert_read_only(node: &Node) -> Result<()> {
+    ensure!(
+        node.sql("SELECT pg_is_in_recovery()")? == "t" && !node.is_ok("/primary"),
+        "{node:?} is writable"
+    );
+    Ok(())
+}
+
+fn cli(node: &Node, args: &[&str]) -> Result<String> {
+    node.cli(args)?.checked()
+}
+
+fn set_upstream(node: &Node, host: &str) -> Result<()> {
+    let response = node.rest("PATCH", "/config", json!({"standby_cluster": {"host": host}}))?;
+    ensure!(response.code == 200, "{}", response.text);
+    Ok(())
+}
+
+/// Demotes the cluster of `from`, and promotes that of `to` at once.
+fn switch_sites(from: &Node, to: &Node, upstream: &[&str]) -> Result<()> {
+    cli(from, &[&["demote-cluster", "--force"], upstream].concat())?;
+    assert_read_only(from)?;
+    cli(to, &["promote-cluster", "--force"])?;
+    to.wait_ok("/primary")
+}
+
+fn sites_switch_over_and_back(cluster: &Cluster) -> Result<()> {
+    cluster.mode("on");
+    let [first] = cluster.nodes();
+    let [a, b, c] = start_sites(cluster, &json!({"host": address(&first)}))?;
+    ensure!(cli(&c, &["list"])?.contains("Standby Leader") && b.is_ok("/leader") && !b.is_ok("/replica"));
+    assert_eq!(a.sql("SELECT count(*) FROM pg_replication_slots")?, "0");
+    mark(&[&a, &b, &c])?;
+    insert(&a)?;
+    switch_sites(&a, &b, &["--host", &format!("{},{}", address(&c), address(&b))])?;
+    assert_eq!(b.sql("SELECT count(*) FROM t")?, "10");
+    insert(&b)?;
+    wait_rows(&[&a, &c], 20)?;
+    c.wait_ok("/sync")?;
+
+    // The files still describe the original roles, and must not restore them.
+    for node in [&a, &c] {
+        node.stop()?;
+        node.start()?;
+    }
+    a.wait_ok("/standby-leader")?;
+    insert(&b)?;
+    wait_rows(&[&a, &c], 30)?;
+    assert_read_only(&a)?;
+
+    insert(&b)?;
+    switch_sites(&b, &a, &["--host", &address(&a)])?;
+    assert_eq!(a.sql("SELECT count(*) FROM t")?, "40");
+    insert(&a)?;
+    wait_rows(&[&b, &c], 50)?;
+    assert_marked(&[&a, &b, &c]);
+    Ok(())
+}
+
+fn sites_switch_over_through_the_archive(cluster: &Cluster) -> Result<()> {
+    let archive = cluster.archive(Tool::Cp)?;
+    let [first] = cluster.nodes();
+    let restore = archive.restore_command();
+    let section = json!({"host": address(&first), "restore_command": restore, "archive_cleanup_command": "touch ../cleaned"});
+    let [a, b, c] = start_sites(cluster, &section)?;
+    set_upstream(&b, "")?;
+    b.wait_sql("SHOW primary_conninfo", "")?;
+    assert_eq!(b.get("/standby-leader")?.body["replication_state"], "in archive recovery");
+    b.wait_sql("SHOW archive_cleanup_command", "touch ../cleaned")?;
+    mark(&[&a, &b, &c])?;
+    for (from, to, rows) in [(&a, &b, "10"), (&b, &a, "20")] {
+        insert(from)?;
+        switch_sites(from, to, &["--restore-command", &restore])?;
+        assert_eq!(to.sql("SELECT count(*) FROM t")?, rows);
+    }
+    insert(&a)?;
+    archive.flush(&a, TIMEOUT)?;
+    wait_rows(&[&b, &c], 30)?;
+    assert_marked(&[&a, &b, &c]);
+    Ok(())
+}
+
+fn standby_leader_is_replaced(cluster: &Cluster) -> Result<()> {
+    cluster.dcs(json!({"postgresql": {"parameters_standby_leader": {"work_mem": "7MB"}}}));
+    let [first] = cluster.nodes();
+    let [a, b, c] = start_sites(cluster, &json!({"host": address(&first)}))?;
+    mark(&[&b, &c])?;
+    b.wait_sql("SHOW work_mem", "7MB")?;
+    cli(&b, &["switchover", "--force", "--candidate", &c.name()])?;
+    c.wait_ok("/standby-leader")?;
+    c.wait_sql("SHOW work_mem", "7MB")?;
+    b.wait_sql("SHOW work_mem", "4MB")?;
+    insert(&a)?;
+    wait_rows(&[&c, &b], 10)?;
+    c.crash()?;
+    b.wait_ok("/standby-leader")?;
+    c.start()?;
+    insert(&a)?;
+    wait_rows(&[&b, &c], 20)?;
+    assert_eq!(a.sql("SELECT application_name FROM pg_stat_replication")?, b.name());
+    for node in [&b, &c] {
+        assert_read_only(node)?;
+    }
+    assert_marked(&[&b, &c]);
+    Ok(())
+}
+
+fn bad_upstream_destroys_nothing(cluster: &Cluster) -> Result<()> {
+    let [a, b, other] = cluster.nodes();
+    configure_remote(&b, &json!({"host": address(&a)}));
+    b.start()?;
+    b.wait_log("could not connect to the upstream")?;
+    ensure!(!b.data().join("PG_VERSION").exists() && !b.is_ok("/leader"), "a database was created");
+    a.start()?;
+    a.wait_ok("/primary")?;
+    a.sql("CREATE TABLE t (id serial)")?;
+    insert(&a)?;
+    wait_rows(&[&b], 10)?;
+    mark(&[&b])?;
+
+    other.configure(json!({"scope": "other"}));
+    other.start()?;
+    other.wait_ok("/primary")?;
+    set_upstream(&b, &address(&other))?;
+    b.wait_log("belongs to another database system")?;
+    // Not even an operator's consent replaces the data with that of another system.
+    b.rest("POST", "/reinitialize", json!({"consent": true}))?;
+    b.wait_log("could not quarantine the data directory")?;
+    set_upstream(&b, &address(&a))?;
+    insert(&a)?;
+    wait_rows(&[&b], 20)?;
+    assert_read_only(&b)?;
+    assert_marked(&[&b]);
+    Ok(())
+}
+
+fn diverged_site_rejoins(cluster: &Cluster) -> Result<()> {
+    let [first] = cluster.nodes();
+    let [a, b, c] = start_sites(cluster, &json!({"host": address(&first)}))?;
+    insert(&a)?;
+    wait_rows(&[&b], 10)?;
+    // In the wrong order, the first site writes WAL that the second lacks, though no commit.
+    cli(&b, &["promote-cluster", "--force"])?;
+    insert(&b)?;
+    cli(&a, &["demote-cluster", "--force", "--host", &address(&b)])?;
+    wait_rows(&[&a], 20)?;
+    ensure!(a.log().contains("pg_rewind finished"), "the first site was not rewound");
+    assert_eq!(b.sql("SELECT slot_name FROM pg_replication_slots")?, c.name());
+
+    cli(&a, &["promote-cluster", "--force"])?;
+    b.sql("CREATE TABLE kept ()")?;
+    insert(&a)?;
+    cli(&b, &["demote-cluster", "--force", "--host", &address(&a)])?;
+    b.wait_log("has diverged from the upstream")?;
+    assert_eq!(b.sql("SELECT to_regclass('kept')")?, "kept");
+    ensure!(cli(&b, &["reinit", "--force", &b.name()]).is_err(), "the re-clone needed no consent");
+    cli(&b, &["reinit", "--force", "--accept-loss", &b.name()])?;
+    wait_rows(&[&b, &c], 30)?;
+    c.wait_sql("SELECT to_regclass('kept')", "")
+}
+
+fn starts_on_a_backup_and_follows_a_failover(cluster: &Cluster) -> Result<()> {
+    let [a, standby] = cluster.start()?;
+    let [.., b] = cluster.nodes::<3>();
+    a.sql("CREATE TABLE t (id serial)")?;
+    b.sh(&format!(
+        "PGPASSWORD=lab-replication pg_basebackup -c fast -h {} -U replicator -D data",
+        address(&a)
+    ))?;
+    mark(&[&b])?;
+    configure_remote(&b, &json!({"host": [address(&standby), address(&a)]}));
+    b.start()?;
+    insert(&a)?;
+    wait_rows(&[&b, &standby], 10)?;
+    cluster.switchover(&a, &standby)?;
+    insert(&standby)?;
+    wait_rows(&[&b], 20)?;
+    b.wait_ok("/standby-leader")?;
+    assert_marked(&[&b]);
+    Ok(())
+}
