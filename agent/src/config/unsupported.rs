@@ -116,7 +116,13 @@ fn in_postgresql(path: &str, postgresql: &Value) -> Vec<Unsupported> {
     const REASON: &str = "recovery from another source or to a target is not supported; recover the data yourself and run \
                           primacy adopt, or remove this key";
     let mut all = Vec::new();
-    for section in ["recovery_conf", "parameters", "parameters_primary", "parameters_replica"] {
+    for section in [
+        "recovery_conf",
+        "parameters",
+        "parameters_primary",
+        "parameters_replica",
+        "parameters_standby_leader",
+    ] {
         let keys = entries(&postgresql[section])
             .filter(|(key, _)| KEYS.contains(&key.to_ascii_lowercase().as_str()));
         all.extend(

@@ -27,6 +27,7 @@ mod rolling_restart;
 mod setup;
 mod slots;
 mod sql;
+mod standby_cluster;
 mod storage;
 mod topology;
 mod upgrade;
@@ -58,6 +59,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("topology", topology::CASES),
     ("slots", slots::CASES),
     ("restore", restore::CASES),
+    ("standby-cluster", standby_cluster::CASES),
     ("storage", storage::CASES),
     ("setup", setup::CASES),
     ("sql", sql::CASES),
