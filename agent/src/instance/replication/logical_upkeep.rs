@@ -121,10 +121,12 @@ impl LogicalUpkeep {
             }
             // Record each slot at once, because creating the next one may take long.
             record(ctx, &recorded, &mut stored).await?;
+            if health == SlotHealth::Ready {
+                ctx.postgres.manage_slots(&BTreeSet::from([name.clone()])).await?;
+            }
             publish(ctx, name, health);
         }
-        record(ctx, &recorded, &mut stored).await?;
-        ctx.postgres.manage_slots(&(&recorded & &own_slots(plan, &found.local))).await
+        record(ctx, &recorded, &mut stored).await
     }
 
     async fn on_standby(
