@@ -6,7 +6,10 @@ use super::state::Api;
 use crate::peer::failsafe::Request;
 use axum::extract::State;
 use axum::http::StatusCode;
+use primacy_core::Name;
 use primacy_core::effect::Reply;
+use primacy_core::policy::standby_cluster::is_standby_cluster;
+use primacy_core::store::View;
 use primacy_postgres::format;
 use serde_json::Value;
 
@@ -24,10 +27,18 @@ pub(super) async fn get(State(api): State<Api>) -> ApiResponse {
     if !api.settings.get().core.failsafe {
         return ApiResponse::text(StatusCode::BAD_GATEWAY, "failsafe_mode is off");
     }
+    let view = api.status.lock().node.as_ref().map(|node| node.view().clone()).unwrap_or_default();
     let contents = api.directory.lock();
-    let members =
-        contents.members.iter().map(|(name, member)| (name.clone(), Value::from(member.api_url.clone())));
+    let members = contents.members.iter().filter(|(name, _)| is_listed(&view, &name.as_str().into()));
+    let members = members.map(|(name, member)| (name.clone(), Value::from(member.api_url.clone())));
     ApiResponse::json(StatusCode::OK, &Value::Object(members.collect()))
+}
+
+/// Whether a leader has seen this running member. As in Patroni, one that starts while there is no leader is not listed.
+fn is_listed(view: &View, name: &Name) -> bool {
+    let (Some(lease), Some(record)) = (&view.reign, &view.rule) else { return true };
+    let has_leader = lease.released.is_none() && (record.epoch == lease.epoch || is_standby_cluster(view));
+    has_leader || record.leader == *name || record.quorum.members.contains_key(name)
 }
 
 /// Handles the request of a leader that cannot reach etcd for a failsafe grant: this member's promise not to
