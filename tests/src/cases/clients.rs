@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::harness::{Case, Cluster, Node, Output, Signal, TIMEOUT, Target, wait_until};
 use super::storage::mounts::as_root;
-use crate::network::{CLIENT, DEVICE};
+use crate::network::CLIENT;
 use crate::system::command::capture;
 use crate::system::paths;
 
@@ -141,8 +141,10 @@ fn start_vip_managers(node: &Node, program: &Path) -> Result<()> {
             node.host.address()
         ),
     ];
+    // vip-manager refuses an interface without a hardware address, such as the lab's.
+    as_root(node, "ip tuntap add vip0 mode tap; ip link set vip0 up", &[])?;
     for (ip, source) in VIRTUAL_IPS.iter().zip(sources) {
-        let options = format!("--ip {ip} --netmask 24 --interface {DEVICE} --dcs-type {source}");
+        let options = format!("--ip {ip} --netmask 24 --interface vip0 --dcs-type {source}");
         as_root(node, &format!("\"$1\" {options} > vip-{ip}.log 2>&1 &"), &[program])?;
     }
     Ok(())
