@@ -40,6 +40,18 @@ fn named_successor_goes_before_any_priority() {
 }
 
 #[test]
+fn returning_leader_waits_only_if_a_standby_could_take_over() {
+    for (standbys, wait) in [(&["b"][..], secs(2)), (&[], Span::ZERO)] {
+        let mut store = store_led_by_a(1);
+        let released = Some(Released { end: Some(Lsn(100)), to: None });
+        write(&mut store, [Record::Rule(quorum_record(1, "a", standbys))]);
+        write(&mut store, [Record::Reign(LeaseRecord { released, ..lease_record(1, "a") })]);
+        let a = Host::started(config("a"), persistent_state("a", &[1]), store, in_recovery(at(1, 100)));
+        assert_eq!(a.node.eligibility().map(|(_, from)| from.since(START)), Some(wait));
+    }
+}
+
+#[test]
 fn exiting_leader_lists_a_standby_that_it_first_sees_after_its_checkpoint() {
     for store_answers in [true, false] {
         let mut a = Host::primary_of(&[("b", 200), ("c", 200)]);
