@@ -148,6 +148,13 @@ fn last_leader_time(state: &State, record: &LeaseRecord) -> Time {
     }
     match &record.released {
         Some(_) if was_never_activated(state, record) => after_turns(state, 0),
+        // No standby could take over after this clean shutdown, so waiting would only prolong the outage.
+        Some(released)
+            if released.end.is_some()
+                && state.store.quorum().is_some_and(|quorum| quorum.members.is_empty()) =>
+        {
+            after_turns(state, 0)
+        }
         // After a switchover, the old leader waits two turns so that the targets can claim the lease first.
         // If none does, it leads again.
         Some(_) => after_turns(state, 2),
