@@ -178,7 +178,7 @@ fn a_stale_file_in_config_dir_does_not_replace_edited_lines() {
             let earlier = Postgres::with_options(settings.clone(), options.clone());
             deploy(&earlier, &own, "local all ann peer\n").await.unwrap();
 
-            options.config_dir = Some(a.root.clone());
+            options.external_conf = Some(a.root.join("postgresql.conf"));
             let upgraded = Postgres::with_options(settings, options);
             let warning = upgraded.follow_hba(soon()).await.unwrap().unwrap();
             assert!(warning.contains("touch it and reload") && a.query(LOCAL) == "ann", "{warning}");
@@ -205,6 +205,33 @@ fn the_target_of_a_link_stays_the_source() {
             assert_eq!(a.query(LOCAL), "ann");
             deploy(&a.postgres, &target, "local all bob peer\n").await.unwrap();
             assert_eq!(a.query(LOCAL), "bob");
+        });
+    }
+}
+
+#[test]
+fn files_that_appear_in_config_dir_apply_at_the_next_start() {
+    if as_postgres("access::files_that_appear_in_config_dir_apply_at_the_next_start") {
+        runtime().block_on(async {
+            let mut a = primary("a").await;
+            let (mut settings, mut options) =
+                (a.postgres.current_settings().as_ref().clone(), Options::default());
+            settings.wishes.pg_hba.clear();
+            options.external_conf = Some(a.root.join("postgresql.conf"));
+            a.postgres.stop(&a.runner, soon()).await.unwrap();
+            a.postgres = Postgres::with_options(settings, options);
+            // `pg_createcluster` moves these files out of the data directory.
+            for (name, text) in [
+                ("postgresql.conf", "work_mem = 7MB\n"),
+                ("pg_hba.conf", "local all ann peer\n"),
+                ("pg_ident.conf", "admins root ann\n"),
+            ] {
+                fs::remove_file(a.root.join("data").join(name)).unwrap();
+                fs::write(a.root.join(name), text).unwrap();
+            }
+            a.postgres.start_primary(&a.runner, soon()).await.unwrap();
+            assert_eq!(["SHOW work_mem", LOCAL].map(|sql| a.query(sql)), ["7MB", "ann"]);
+            assert_eq!(Path::new(&a.query("SHOW ident_file")), a.root.join("pg_ident.conf"));
         });
     }
 }

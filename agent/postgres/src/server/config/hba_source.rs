@@ -160,7 +160,8 @@ impl Postgres {
         let explicit = self.role_config().parameters.get("hba_file").cloned();
         let replaces_initial = explicit.is_some() || self.options.bootstrap_hba.is_empty();
         let named = explicit.filter(|name| !name.is_empty()).map(|name| settings.data_dir.join(name));
-        let named = named.or_else(|| Some(self.options.config_dir.as_ref()?.join("pg_hba.conf")));
+        let named =
+            named.or_else(|| Some(self.options.external_conf.as_ref()?.with_file_name("pg_hba.conf")));
         let linked = || {
             let recorded = comment(&rules.own, LINKED).map(PathBuf::from);
             own.canonicalize().ok().filter(|_| own.is_symlink()).or(recorded)
@@ -186,7 +187,7 @@ impl Postgres {
 
     /// The `pg_ident.conf` in `config_dir`, if the server would otherwise read one without mappings.
     pub(crate) fn ident_source(&self) -> Option<PathBuf> {
-        let path = self.options.config_dir.as_ref()?.join("pg_ident.conf");
+        let path = self.options.external_conf.as_ref()?.with_file_name("pg_ident.conf");
         let is_named = self.role_config().parameters.contains_key("ident_file")
             || parameters_in(&self.setup().base_conf()).contains_key("ident_file");
         let own = file::split(&files::read_bytes(&self.setup().ident_path()).ok()?);

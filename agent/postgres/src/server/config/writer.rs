@@ -50,11 +50,26 @@ impl Postgres {
             (false, false) => files::write(base, Vec::new()).await?,
         }
         permissions::repair(dir);
+        self.include_new_external_conf();
         self.copy_hba_source().await?;
         self.write_desired_config(&self.startup_config()).await?;
         self.clean_auto_conf().await?;
         self.setup().write_initial_sync_conf().await?;
         self.setup().write_sources(&Sources::Closed).await
+    }
+
+    /// Makes the external configuration file the base file if it has appeared since the agent started. Debian's
+    /// `pg_createcluster`, as a bootstrap or replica method, creates it together with the data directory.
+    fn include_new_external_conf(&self) {
+        let settings = self.setup();
+        let directory = |path: &PathBuf| path.canonicalize().ok()?.parent().map(PathBuf::from);
+        let found = self.options.external_conf.as_ref().filter(|path| {
+            directory(path).is_some_and(|directory| settings.data_dir.canonicalize().ok() != Some(directory))
+        });
+        if settings.custom_conf.is_none() && found.is_some() {
+            self.edit_settings(|settings| settings.custom_conf = found.cloned());
+            self.state().default_sockets = None;
+        }
     }
 
     /// Writes the user's parameters, `pg_ident.conf` and `pg_hba.conf`. A start and a reload may call this
