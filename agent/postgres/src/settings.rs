@@ -102,8 +102,9 @@ pub struct Options {
     pub database: String,
     /// The lines of `pg_hba.conf` in a new cluster; without any, those of `initdb` stay.
     pub bootstrap_hba: Vec<String>,
-    /// The directory of the user's `pg_hba.conf` and `pg_ident.conf`, if it is not the data directory.
-    pub config_dir: Option<PathBuf>,
+    /// The user's main configuration file, if it is outside the data directory. It need not exist yet. The user's
+    /// `pg_hba.conf` and `pg_ident.conf` are beside it.
+    pub external_conf: Option<PathBuf>,
     /// The caller maintains the members' slots on a standby, so following a leader does not drop them.
     pub standby_slots: bool,
 }
@@ -113,7 +114,7 @@ impl Default for Options {
         Options {
             database: "postgres".to_owned(),
             bootstrap_hba: Vec::new(),
-            config_dir: None,
+            external_conf: None,
             standby_slots: false,
         }
     }

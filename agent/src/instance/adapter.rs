@@ -17,8 +17,8 @@ pub(super) fn create(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<Po
     options.standby_slots = true;
     options.database.clone_from(&settings.postgres.database);
     options.bootstrap_hba.clone_from(&settings.postgres.bootstrap_hba);
-    let config_dir = settings.postgres.former_conf.as_deref().and_then(Path::parent);
-    options.config_dir = config_dir.filter(|dir| *dir != settings.postgres.data_dir).map(Path::to_owned);
+    let is_external = |path: &PathBuf| path.parent() != Some(settings.postgres.data_dir.as_path());
+    options.external_conf = settings.postgres.former_conf.clone().filter(is_external);
     let postgres = Postgres::with_options(convert(settings, bin_dir(settings)?, run_dir), options);
     configure_programs(&postgres, settings);
     Ok(postgres)
