@@ -204,6 +204,16 @@ fn logical_slot_older_than_clone(cluster: &Cluster) -> Result<()> {
     a.wait_sql(position, &b.sql(position)?)?;
     if has_failover_slots(&a)? {
         a.wait_sql("SELECT failover, synced FROM pg_replication_slots WHERE slot_name = 'cdc'", "t|t")?;
+        // The copy of a user's failover slot keeps moving while the permanent slot is idle.
+        let consume =
+            |slot: &str| b.sql(&format!("SELECT FROM pg_logical_slot_get_changes('{slot}', NULL, NULL)"));
+        b.sql("SELECT pg_create_logical_replication_slot('own', 'test_decoding', failover => true)")?;
+        let position = position.replace("cdc", "own");
+        for slots in [&["own", "cdc"][..], &["own"]] {
+            b.sql(insert)?;
+            slots.iter().try_for_each(|slot| consume(slot).map(drop))?;
+            a.wait_sql(&position, &b.sql(&position)?)?;
+        }
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use primacy_core::policy::slots::logical::{
     CopyCheck, CopyStep, Decoding, LogicalSlot, Past, PrimaryStep, SlotHealth, on_primary, on_standby,
 };
 use primacy_core::{Lsn, Span, Time};
-use primacy_postgres::{Error, SlotList, Upstream};
+use primacy_postgres::{Error, ListedSlot, SlotList, Upstream};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The timeout for creating a slot, which waits for running transactions, and for fetching the WAL of a copy.
@@ -138,7 +138,13 @@ impl LogicalUpkeep {
     ) -> Result<(), Error> {
         ctx.postgres.manage_slots(&own_slots(plan, &found.local)).await?;
         let leftovers = self.drop_unwanted(ctx, plan, found).await?;
-        let mut must_synchronize = leftovers && !plan.cascaded;
+        // A synchronization also copies the user's own failover slots, which then need the next one to move on.
+        let is_stale = |slot: &ListedSlot| {
+            slot.synced && on_leader.get(&slot.name).is_none_or(|it| it.confirmed_lsn > slot.confirmed_lsn)
+        };
+        let mut others = found.local.slots.iter().filter(|slot| !plan.logical.contains_key(&slot.name));
+        let mut must_synchronize =
+            !plan.cascaded && (leftovers || !plan.logical.is_empty() && others.any(is_stale));
         // The feedback reaches the primary through the first slot on the path that is in use there.
         let feedback = plan.path.iter().filter_map(|name| on_leader.get(name)).find(|slot| slot.active);
         let (feedback, replayed) = (feedback.and_then(|slot| slot.catalog_xmin), Lsn(found.local.replayed));
