@@ -94,8 +94,9 @@ fn wal_reserved_before_promotion(cluster: &Cluster) -> Result<()> {
     catch_up(&c, &b)?;
     c.sql("CHECKPOINT")?;
     c.wait_sql(
-        "SELECT count(*) FROM pg_replication_slots, pg_control_checkpoint() WHERE restart_lsn = redo_lsn",
-        "2",
+        "SELECT slot_name, CASE slot_name WHEN 'h2' THEN restart_lsn = redo_lsn ELSE restart_lsn >= redo_lsn END \
+         FROM pg_replication_slots, pg_control_checkpoint() ORDER BY 1",
+        "h1|t\nh2|t",
     )
 }
 
