@@ -83,3 +83,48 @@ pub(crate) fn missing_records<'a>(
         (!is_stored).then(|| EpochRecord { epoch, holder: Name::from(""), nonce, fork, checkpointed: true })
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{Lsn, SystemId};
+    use alloc::sync::Arc;
+
+    fn at(timeline: u32, lsn: u64) -> Position {
+        Position { epoch: Epoch(timeline), lsn: Lsn(lsn) }
+    }
+
+    /// A data directory with these timelines after the first, each with its start, and with WAL up to `end`.
+    fn data(timelines: &[(u32, u64)], end: u64) -> Data {
+        let (mut forks, mut last) = (alloc::vec![(Epoch(1), at(0, 0))], 1);
+        for &(timeline, start) in timelines {
+            forks.push((Epoch(timeline), at(last, start)));
+            last = timeline;
+        }
+        Data { system: SystemId(1), position: at(last, end), forks: Arc::new(forks.into_iter().collect()) }
+    }
+
+    #[test]
+    fn server_on_the_same_history_has_not_diverged() {
+        for (own, upstream) in [
+            (data(&[], 50), data(&[], 90)),
+            (data(&[], 90), data(&[], 50)),
+            (data(&[], 50), data(&[(2, 50), (5, 70)], 90)),
+            (data(&[(2, 50)], 90), data(&[], 50)),
+        ] {
+            assert_eq!(divergence(&own, &upstream), None, "{own:?}");
+        }
+    }
+
+    #[test]
+    fn finds_the_first_difference() {
+        for (own, upstream, point) in [
+            (data(&[], 60), data(&[(2, 50)], 55), at(1, 50)),
+            (data(&[(2, 50)], 55), data(&[], 60), at(1, 50)),
+            (data(&[(2, 50)], 90), data(&[(2, 40)], 90), at(1, 40)),
+            (data(&[(2, 50), (3, 70)], 90), data(&[(2, 50), (4, 70)], 90), at(2, 70)),
+        ] {
+            assert_eq!(divergence(&own, &upstream), Some(point), "{own:?}");
+        }
+    }
+}

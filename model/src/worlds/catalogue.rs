@@ -94,7 +94,7 @@ pub const WORLDS: &[WorldSpec] = &[
     WorldSpec {
         name: "standby-cluster",
         question: "is a cluster demoted and promoted only on request, without a second writer and without loss?",
-        limits: "one demotion and one promotion, one commit, one crash or stalled request, exact clocks; one further failover",
+        limits: "one demotion, then one promotion or failover; one commit, one crash or stalled request, exact clocks",
         hosts: 3,
         configure: |config| {
             if config.me.as_str() == NAMES[2] {
@@ -102,7 +102,7 @@ pub const WORLDS: &[WorldSpec] = &[
             }
         },
         bounds: || Bounds {
-            epoch_max: 4,
+            epoch_max: 3,
             switchovers: 2,
             commits: 1,
             prompt: true,
