@@ -91,7 +91,7 @@ pub fn convert(input: &str, keeper: &Keeper, name: &str, address: &str) -> anyho
     let mut spec = Spec(spec.as_object().context("there is no cluster specification in it")?.clone());
     ensure!(
         spec.take::<String>("role")?.is_none_or(|role| role != "standby"),
-        "role: a standby cluster is not supported, and adopting it would promote it; keep it on Stolon"
+        "role: a standby cluster cannot be converted, and adopting it would promote it; create a new one with standby_cluster"
     );
     let mut dropped = Vec::new();
     let dcs = dynamic(&mut spec, &mut dropped)?;
@@ -220,7 +220,7 @@ fn reason(key: &str) -> &'static str {
             "there is no proxy; route clients by health checks or libpq's host list"
         }
         "maxStandbysPerSender" => "all standbys stream from the leader",
-        "standbyConfig" => "standby clusters are not supported",
+        "standbyConfig" => "not converted; configure standby_cluster instead",
         _ => "unknown key",
     }
 }
