@@ -9,6 +9,7 @@ use crate::plan::{self, FaultKind, HOSTS, Plan};
 use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::{Event, Fault, HostId};
+use crate::world::host::Host;
 use crate::world::postgres::{Data, Process};
 use primacy_core::instance::PersistentState;
 use primacy_core::{DataDirId, Epoch};
@@ -77,7 +78,11 @@ impl Restores {
             if !self.unlisted[index] || machine.postgres.process == Process::Down {
                 continue;
             }
-            let is_shared = world.hosts.iter().filter(|other| other.saved.copy == id).count() > 1;
+            // A copy of this directory on another host has its ID until that host's agent has seen it.
+            let in_use =
+                |(other, unlisted): &(&Host, bool)| !unlisted || other.postgres.process != Process::Down;
+            let users = world.hosts.iter().zip(self.unlisted).filter(in_use);
+            let is_shared = users.filter(|(other, _)| other.saved.copy == id).count() > 1;
             if id != DataDirId(0) && (is_shared || self.former_ids[index].contains(&id)) {
                 return Err(format!("{name} runs a copy under the ID of another data directory"));
             }

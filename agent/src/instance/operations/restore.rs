@@ -8,7 +8,7 @@ use crate::instance::context::Context;
 use crate::instance::convert;
 use crate::instance::fencing::environment;
 use primacy_core::instance::{Data, Failure, Operation};
-use primacy_core::{Epoch, Span};
+use primacy_core::{Epoch, Role, Span};
 use primacy_postgres::{DataDirState, Error, Instant, format};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -53,6 +53,9 @@ pub async fn bootstrap(ctx: &Context, failures: &Failures, operation: &Operation
         };
         if failures.pending(ctx, &method.0.name).is_none() {
             break method;
+        }
+        if ctx.with_node(|node| matches!(node.role(), Role::Bootstrap)) == Some(false) {
+            return Err(Failure::Other("this member no longer holds the bootstrap claim".into()));
         }
         ctx.status.lock().activity = Some("custom bootstrap failed");
         sleep(RETRY_POLL).await;
