@@ -26,6 +26,7 @@
 //! | I27 | `reconfiguration` | A new configuration applies in place, changes no role and shortens no held lease. |
 //! | I32 | `policies` | A data directory is deleted for a clone only with consent. |
 //! | I33 | [`standby_cluster`] | A standby cluster is never writable, and is promoted only on request and without loss. |
+//! | I34 | `run::restores` | A restored or copied data directory gets a new ID, and is not promoted before it is listed. |
 //! | I36 | `policies` | A logical consumer skips no commit after a failover. |
 //! | I35 | `topology` | Replication connections form no cycle, and cascades are restored after faults. |
 //! | I37 | `failover_settings` | A clean handover follows the priorities, and `retry_timeout` ends failsafe mode. |
