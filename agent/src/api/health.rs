@@ -235,6 +235,17 @@ mod tests {
     }
 
     #[test]
+    fn standby_leader_is_neither_primary_nor_replica() {
+        let leader = Facts { standby_leader: true, running: true, ..Facts::default() };
+        for path in ["/standby-leader", "/standby_leader", "/leader", "/read-only", "/health"] {
+            assert!(leader.healthy(path, &[]), "{path}");
+        }
+        for path in ["/", "/primary", "/master", "/read-write", "/replica", "/async"] {
+            assert!(!leader.healthy(path, &[]), "{path}");
+        }
+    }
+
+    #[test]
     fn paths_distinguish_sync_roles() {
         let kinds = [Some(SyncRole::Sync), Some(SyncRole::Quorum), None];
         let cases = [

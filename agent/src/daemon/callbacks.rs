@@ -240,6 +240,9 @@ mod tests {
             (State::Replica, Some(("on_role_change", "replica"))),
             (State::Down, None),
             (State::Replica, Some(("on_start", "replica"))),
+            (State::StandbyLeader, Some(("on_role_change", "standby_leader"))),
+            (State::Down, Some(("on_role_change", "demoted"))),
+            (State::Replica, Some(("on_role_change", "replica"))),
             (State::Exiting, Some(("on_stop", "replica"))),
         ];
         for (step, (state, expected)) in steps.into_iter().enumerate() {

@@ -75,9 +75,7 @@ fn cli(node: &Node, args: &[&str]) -> Result<String> {
 }
 
 fn set_upstream(node: &Node, host: &str) -> Result<()> {
-    let response = node.rest("PATCH", "/config", json!({"standby_cluster": {"host": host}}))?;
-    ensure!(response.code == 200, "{}", response.text);
-    Ok(())
+    cli(node, &["edit-config", "--force", "--set", &format!("standby_cluster.host={host}")]).map(drop)
 }
 
 /// Demotes the cluster of `from`, and promotes that of `to` at once.
@@ -127,7 +125,7 @@ fn sites_switch_over_through_the_archive(cluster: &Cluster) -> Result<()> {
     let restore = archive.restore_command();
     let section = json!({"host": address(&first), "restore_command": restore, "archive_cleanup_command": "touch ../cleaned"});
     let [a, b, c] = start_sites(cluster, &section)?;
-    set_upstream(&b, "")?;
+    set_upstream(&b, "null")?;
     b.wait_sql("SHOW primary_conninfo", "")?;
     assert_eq!(b.get("/standby-leader")?.body["replication_state"], "in archive recovery");
     b.wait_sql("SHOW archive_cleanup_command", "touch ../cleaned")?;
