@@ -82,6 +82,8 @@ fn use_own_answer(row: &mut Value, snapshot: &Snapshot) {
     let says = |field: &str| member.more.get(field).is_some_and(|value| *value == true);
     if member.state == NO_ANSWER {
         row["Role"] = json!("Unknown");
+    } else if row["Role"] == "Leader" && member.role == "standby_leader" {
+        row["Role"] = json!("Standby Leader");
     } else if says("sync_standby") {
         row["Role"] = json!("Sync Standby");
     } else if says("quorum_standby") {

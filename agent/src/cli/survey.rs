@@ -80,7 +80,7 @@ async fn ask_agents(settings: &Settings, seeds: BTreeSet<Endpoint>) -> Snapshot 
     }
     let ask = async |(name, member): (String, Member)| {
         let answer = match member.api_endpoint() {
-            Some(endpoint) => get(&settings.rest, &endpoint, "/primary").await,
+            Some(endpoint) => get(&settings.rest, &endpoint, "/leader").await,
             None => None,
         };
         (name, member, answer)
@@ -99,7 +99,7 @@ fn addresses(member: &Value) -> Option<(String, Member)> {
 /// Whether a request returned 200, and its body.
 type Answer = (bool, Value);
 
-/// Combines the members' answers to `GET /primary`.
+/// Combines the members' answers to `GET /leader`, which only a primary or a standby leader with a valid lease passes.
 fn snapshot(scope: &str, answers: Vec<(String, Member, Option<Answer>)>) -> Snapshot {
     let (mut snapshot, mut primaries) = (Snapshot::default(), Vec::new());
     for (name, mut member, answer) in answers {
@@ -113,7 +113,10 @@ fn snapshot(scope: &str, answers: Vec<(String, Member, Option<Answer>)>) -> Snap
             member.more.insert(field.to_owned(), json!(status["xlog"][location]));
         }
         if is_primary {
-            snapshot.wal_end = Lsn(status["xlog"]["location"].as_u64().unwrap_or_default());
+            snapshot.wal_end = Lsn(["location", "received_location"]
+                .iter()
+                .find_map(|it| status["xlog"][*it].as_u64())
+                .unwrap_or_default());
             primaries.push(name.clone());
         }
         snapshot.contents.members.insert(name, member);
