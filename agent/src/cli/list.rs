@@ -245,7 +245,7 @@ fn table(scope: &str, rows: &[Value], order: Order) -> String {
 /// The lines below the table that report a missing leader, members that wait or need an operator, and archive errors.
 fn problems(rows: &[Value]) -> String {
     let mut lines = Vec::new();
-    if rows.iter().all(|row| row["Role"] != "Leader") {
+    if !rows.iter().any(|row| row["Role"] == "Leader" || row["Role"] == "Standby Leader") {
         let from_agents = rows.iter().any(|row| row["Source"] == "agent");
         let finding =
             if from_agents { "No member answers as the primary" } else { "The cluster has no leader" };
@@ -316,6 +316,7 @@ mod tests {
         assert!(tsv_table(&leaderless).contains("\tyes\n"));
         snapshot.contents.leader = Some(("b".to_owned(), None));
         assert_eq!(problems(&rows("x", &snapshot, Order::ByName)), "\n a needs an operator: no pg_control");
+        assert_eq!(problems(&[json!({"Member": "a", "Role": "Standby Leader"})]), "");
     }
 
     #[test]
