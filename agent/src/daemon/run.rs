@@ -88,11 +88,7 @@ async fn run_member(
     let candidates = startup::consult_store(&client, &settings, &held).await?;
     let chosen = startup::choose_dynamic_config(&source, candidates, &data_dir, &run_dir).await;
     let (as_read, document, dynamic) = chosen.unwrap_or((settings, document, None));
-    preflight::check_start(&as_read, dynamic.is_some()).await?;
-    if as_read.standby_cluster.is_some() {
-        previous_cluster::forget_epochs(&as_read.prefix, &data_dir, &run_dir).await?;
-    }
-    startup::log_config_warnings(&as_read);
+    prepare_start(&as_read, dynamic.is_some(), &data_dir, &run_dir).await?;
 
     let ((status, commands), directory) = (StatusHandle::new(), Directory::default());
     let mut settings = on_this_host(&as_read, dynamic.is_some(), &held)?;
@@ -154,6 +150,21 @@ async fn run_member(
     // If etcd does not take the last update in time, the member key expires instead.
     let _ = tokio::join!(timeout(FLUSH_TIMEOUT, publisher), gate.close());
     etcd.finish().await
+}
+
+/// Checks the settings that the agent will run with, and prepares a data directory that starts a standby cluster.
+async fn prepare_start(
+    settings: &Settings,
+    has_dynamic: bool,
+    data_dir: &Path,
+    run_dir: &Path,
+) -> anyhow::Result<()> {
+    preflight::check_start(settings, has_dynamic).await?;
+    if settings.standby_cluster.is_some() {
+        previous_cluster::forget_epochs(&settings.prefix, data_dir, run_dir).await?;
+    }
+    startup::log_config_warnings(settings);
+    Ok(())
 }
 
 fn announce_start(settings: &Settings) {

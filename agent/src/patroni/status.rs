@@ -148,15 +148,7 @@ pub fn status(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64,
     if let Some(version) = snapshot.details.server_version {
         put("server_version", json!(version));
     }
-    if let Some(progress) = &snapshot.progress {
-        put("progress", json!(progress));
-    }
-    if let Some(archive) = &snapshot.archive {
-        put("archive", archive.summary());
-    }
-    if let Some(checksums) = &snapshot.checksums {
-        put("checksums", checksum_summary(checksums));
-    }
+    background_work(snapshot).for_each(|(field, value)| put(field, value));
     let instance = snapshot.node.as_ref().map(Node::instance);
     if let Some(data) = instance.and_then(Instance::data) {
         put("xlog", xlog(snapshot, data.position.lsn, instance));
@@ -220,6 +212,16 @@ pub fn status(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64,
     let is_idle = node.as_ref().is_some_and(|node| !node.is_restarting);
     put("primacy", extensions(snapshot, is_idle));
     Value::Object(status)
+}
+
+/// The fields about running operations, archiving and checksum failures.
+fn background_work(snapshot: &StatusSnapshot) -> impl Iterator<Item = (&'static str, Value)> {
+    let fields = [
+        ("progress", snapshot.progress.as_ref().map(|progress| json!(progress))),
+        ("archive", snapshot.archive.as_ref().map(|archive| archive.summary())),
+        ("checksums", snapshot.checksums.as_ref().map(checksum_summary)),
+    ];
+    fields.into_iter().filter_map(|(field, value)| Some((field, value?)))
 }
 
 /// The fields that other agents read. `is_idle` says that no restart is in progress.
