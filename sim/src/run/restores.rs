@@ -3,12 +3,10 @@
 //! Invariant I34: such a directory never runs under an ID that its host has had or that another host has, and does not become
 //! writable before a leader has listed it, unless an operator has accepted the loss. I8 adds that it is not re-cloned without need.
 
-use super::state::Run;
-use crate::invariants::Violation;
-use crate::plan::{self, FaultKind, HOSTS, Plan};
+use crate::plan::{FaultKind, HOSTS, Plan};
 use crate::rng::Rng;
 use crate::world::World;
-use crate::world::event::{Event, Fault, HostId};
+use crate::world::event::HostId;
 use crate::world::host::Host;
 use crate::world::postgres::{Data, Process};
 use primacy_core::instance::PersistentState;
@@ -39,6 +37,15 @@ pub(super) struct Restores {
     unlisted: [bool; HOSTS as usize],
 }
 
+/// A backup or copy that replaces the data directory of a host.
+pub(super) struct Replacement {
+    pub host: HostId,
+    pub data: Data,
+    pub saved: PersistentState,
+    /// The replaced directory is the leader's, or has WAL that the leader lacks.
+    pub loses_data: bool,
+}
+
 impl Restores {
     /// `None` for a run without restores. A rollback of the store loses the records by which a copy is recognized.
     pub(super) fn new(seed: u64, plan: &Plan) -> Option<Restores> {
@@ -52,6 +59,38 @@ impl Restores {
             former_ids: Default::default(),
             unlisted: Default::default(),
         })
+    }
+
+    /// Takes a backup, or chooses one to restore, if that is due. The caller must apply the result.
+    pub(super) fn advance(&mut self, world: &World) -> Option<Replacement> {
+        if world.now < self.next_at || world.setup.outside {
+            return None;
+        }
+        self.next_at = world.now + self.rng.between(1_000_000, 15_000_000);
+        let host = self.rng.between(0, u64::from(HOSTS) - 1) as HostId;
+        let (machine, name) = (&world.hosts[usize::from(host)], world.setup.name(host));
+        let (lease, quorum_record) = (world.store.view.reign.as_ref()?, world.store.view.rule.as_ref()?);
+        let own =
+            machine.postgres.data.as_ref().filter(|own| machine.awake() && !own.torn && !own.damaged)?;
+        if self.rng.permille(600) {
+            if machine.postgres.process != Process::Down && machine.saved.copy != DataDirId(0) {
+                self.backups
+                    .insert(0, (Data { clean: false, signal: true, ..own.clone() }, machine.saved.clone()));
+                self.backups.truncate(BACKUPS_MAX);
+            }
+            return None;
+        }
+        let leads = lease.holder == *name || quorum_record.leader == *name;
+        let loses_data = leads || !leader_data(world).is_some_and(|leader| contains(leader, own));
+        let is_wanted = !loses_data || self.rng.permille(150);
+        let (data, saved) = self.choose(world, host).filter(|_| is_wanted)?;
+        self.former_ids[usize::from(host)].insert(machine.saved.copy);
+        Some(Replacement { host, data, saved, loses_data })
+    }
+
+    /// Records that the data directory of `host` has been replaced.
+    pub(super) fn note_replaced(&mut self, host: HostId) {
+        self.unlisted[usize::from(host)] = true;
     }
 
     /// A backup or copy to put on `host`, with the state that its agent will report.
@@ -71,7 +110,8 @@ impl Restores {
         Some((data, saved))
     }
 
-    fn check(&mut self, world: &World) -> Result<(), String> {
+    /// Checks invariant I34.
+    pub(super) fn check(&mut self, world: &World) -> Result<(), String> {
         let Some(quorum_record) = &world.store.view.rule else { return Ok(()) };
         for (index, machine) in world.hosts.iter().enumerate().take(usize::from(HOSTS)) {
             let (name, id) = (world.setup.name(index as HostId), machine.saved.copy);
@@ -113,56 +153,4 @@ fn leader_data(world: &World) -> Option<&Data> {
 
 fn contains(whole: &Data, part: &Data) -> bool {
     part.timeline().is_some_and(|last| whole.holds(last.epoch, last.by, part.end))
-}
-
-impl Run {
-    /// Takes a backup or restores one, if that is due.
-    pub(super) fn apply_restore(&mut self) {
-        let (now, world) = (self.world.now, &self.world);
-        let Some(restores) = self.restores.as_mut().filter(|it| now >= it.next_at && !world.setup.outside)
-        else {
-            return;
-        };
-        restores.next_at = now + restores.rng.between(1_000_000, 15_000_000);
-        let host = restores.rng.between(0, u64::from(HOSTS) - 1) as HostId;
-        let (machine, name) = (&world.hosts[usize::from(host)], world.setup.name(host));
-        let (Some(lease), Some(quorum_record), Some(own)) =
-            (&world.store.view.reign, &world.store.view.rule, &machine.postgres.data)
-        else {
-            return;
-        };
-        if !machine.awake() || own.torn || own.damaged {
-            return;
-        }
-        if restores.rng.permille(600) {
-            if machine.postgres.process != Process::Down && machine.saved.copy != DataDirId(0) {
-                restores
-                    .backups
-                    .insert(0, (Data { clean: false, signal: true, ..own.clone() }, machine.saved.clone()));
-                restores.backups.truncate(BACKUPS_MAX);
-            }
-            return;
-        }
-        let leads = lease.holder == *name || quorum_record.leader == *name;
-        let loses_data = leads || !leader_data(world).is_some_and(|leader| contains(leader, own));
-        let is_wanted = !loses_data || restores.rng.permille(150);
-        let Some((data, saved)) = restores.choose(world, host).filter(|_| is_wanted) else { return };
-        restores.former_ids[usize::from(host)].insert(machine.saved.copy);
-        self.step(&Event::Fault(Fault::HostDies(host)));
-        self.world.record.forgetful |= loses_data;
-        self.world.replace_data(host, data, saved);
-        self.restores.iter_mut().for_each(|restores| restores.unlisted[usize::from(host)] = true);
-        *self.counts.told.entry("data directory restored").or_default() += 1;
-        self.add_trace_line(
-            None,
-            format_args!("  ! a backup replaces the data directory of {}", plan::name(host)),
-        );
-        self.step(&Event::Fault(Fault::HostStarts(host)));
-    }
-
-    pub(super) fn check_restores(&mut self) {
-        if let Some(Err(description)) = self.restores.as_mut().map(|restores| restores.check(&self.world)) {
-            self.record_violation(Violation { id: "I34", what: format!("restored data: {description}") });
-        }
-    }
 }
