@@ -9,6 +9,7 @@ mod labels;
 mod outcome;
 mod phases;
 mod reconfigure;
+mod restore_fault;
 mod restores;
 mod setup;
 mod state;
