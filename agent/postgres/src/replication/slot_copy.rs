@@ -113,13 +113,15 @@ impl Postgres {
         for name in missing {
             let partial = staging.join(name).with_extension("tmp");
             for offset in (0..size).step_by(CHUNK_BYTES as usize) {
+                let length = CHUNK_BYTES.min(size);
+                // A segment that was switched early consists mostly of zeros.
                 let chunk = base64_of(&format!(
-                    "pg_read_binary_file('pg_wal/{name}', {offset}, {CHUNK_BYTES}, false)"
+                    "rtrim(pg_read_binary_file('pg_wal/{name}', {offset}, {length}, false), decode('00', 'hex'))"
                 ));
                 let text = self.setup().query(primary, &format!("SELECT {chunk}"), deadline).await?;
                 let path = partial.clone();
                 // This bypasses the queue of small writes, for which a promotion may be waiting.
-                let written = spawn_blocking(move || write_chunk(&path, offset, &text)).await;
+                let written = spawn_blocking(move || write_chunk(&path, offset, length, &text)).await;
                 written.unwrap_or_else(|panic| Err(Error::io("write a WAL segment")(panic.into())))?;
             }
             files::rename(partial, staging.join(name)).await?;
@@ -248,8 +250,9 @@ fn decode(text: &str) -> Result<Vec<u8>, Error> {
     bytes.map_err(|why| Error::io("decode a file of the primary")(io::Error::other(why)))
 }
 
-fn write_chunk(path: &Path, offset: u64, text: &str) -> Result<(), Error> {
-    let bytes = decode(text)?;
+fn write_chunk(path: &Path, offset: u64, length: u64, text: &str) -> Result<(), Error> {
+    let mut bytes = decode(text)?;
+    bytes.resize(length as usize, 0);
     let write = || {
         path.parent().map_or(Ok(()), create_subdir)?;
         let mut file = File::options().create(true).append(true).open(path)?;

@@ -198,15 +198,16 @@ impl Postgres {
         Ok(slots.collect())
     }
 
-    /// Creates this member's slot on a source before streaming. Returns whether it exists.
+    /// Creates this member's slot on a source before streaming. Returns whether to stream through it.
     pub(crate) async fn try_create_slot(&self, source: &Upstream, deadline: Instant) -> bool {
         if !self.uses_member_slot() {
             return false;
         }
         let created = self.create_slot(source, deadline.min(Instant::now() + CREATE_TIMEOUT)).await;
-        created
-            .inspect_err(|error| tracing::debug!(%error, "could not create this member's slot on the source"))
-            .is_ok()
+        let Err(error) = created else { return true };
+        tracing::debug!(%error, "could not create this member's slot on the source");
+        // The copies of logical slots depend on this slot, and a source that is merely slow has usually created it.
+        matches!(error, Error::TimedOut(_)) && self.state().slots.feedback
     }
 
     /// Makes a source retain WAL for this member from now on, before a clone or a rewind. Returns whether it does.

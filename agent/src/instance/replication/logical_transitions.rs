@@ -103,9 +103,8 @@ async fn fetch<'a>(
 pub(super) async fn after_promotion(ctx: &Context) -> Result<(), Error> {
     let (postgres, settings, by) = (&ctx.postgres, ctx.settings(), deadline(TIMEOUT));
     let health = std::mem::take(&mut ctx.status.lock().logical_slots);
-    let local = postgres.list_slots(postgres.brief_deadline(by)).await?;
-    let (fork, mut known_end) =
-        (Lsn(local.replayed), ctx.with_node(Node::published_wal_end).unwrap_or_default());
+    let local = postgres.list_slots(probe_deadline()).await?;
+    let (fork, mut confirmed) = (Lsn(local.replayed), None);
     for name in settings.slots.logical.keys() {
         let Some(copy) = logical(&local, name).filter(|copy| !copy.invalidated) else { continue };
         if !survives_promotion(&copy, fork) {
@@ -116,7 +115,7 @@ pub(super) async fn after_promotion(ctx: &Context) -> Result<(), Error> {
             postgres.drop_idle_slot(name, by).await?;
             continue;
         }
-        known_end = known_end.max(copy.confirmed);
+        confirmed = confirmed.max(Some(copy.confirmed));
         if health.get(name) != Some(&SlotHealth::Ready) {
             tracing::warn!(
                 slot = name,
@@ -125,5 +124,8 @@ pub(super) async fn after_promotion(ctx: &Context) -> Result<(), Error> {
             );
         }
     }
+    // Without a copy, no consumer can continue.
+    let Some(confirmed) = confirmed else { return Ok(()) };
+    let known_end = ctx.with_node(Node::published_wal_end).unwrap_or_default().max(confirmed);
     postgres.skip_wal_to(first_commit_after(fork, known_end).0, by).await
 }

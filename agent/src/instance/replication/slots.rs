@@ -131,7 +131,8 @@ impl SlotManager {
     pub async fn configure(&self, instance: &Instance) -> bool {
         let (postgres, settings, plan) = (&self.ctx.postgres, self.ctx.settings(), self.plan());
         let mut wanted = postgres.slot_settings();
-        let changes_stream = wanted.no_member_slot != settings.slots.no_member_slots;
+        let changes_stream =
+            wanted.no_member_slot != settings.slots.no_member_slots || plan.feedback && !wanted.feedback;
         wanted.no_member_slot = settings.slots.no_member_slots;
         // Dropping a synchronized copy needs the same feedback and access as advancing it.
         wanted.feedback = plan.feedback || !self.ctx.status.lock().logical_slots.is_empty();
