@@ -43,3 +43,4 @@ mod successor;
 mod switchover;
 mod sync_replication;
 mod sync_standby_selection;
+mod sync_strict_failover;

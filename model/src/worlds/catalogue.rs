@@ -1,13 +1,14 @@
 //! The list of all worlds.
 
-use super::goals::{CLUSTER_PROMOTED, STANDBY_FAILOVER};
 use super::goals::{
-    DEMOTED_EARLY, ELECTED, FAILSAFE_EXTENDED, FENCED, FIRST, JOINED, KEY_GONE, LEFT_RUNNING, MISSED,
-    QUARANTINED, REFENCED, REJOINED, REPLACED_EARLY, RESTARTED, REWOUND, SECOND, SHUT_DOWN, SWITCHED_OVER,
-    SYNC_COMMIT, TAKEOVER, THIRD, TOO_SHORT, TORN, TTL_CHANGED, UNFENCED, WRITABLE,
+    AWAITS_FORMER_LEADER, DEMOTED_EARLY, ELECTED, FAILSAFE_EXTENDED, FENCED, FIRST, JOINED, KEY_GONE,
+    LEFT_RUNNING, MISSED, QUARANTINED, REFENCED, REJOINED, REPLACED_EARLY, RESTARTED, REWOUND, SECOND,
+    SHUT_DOWN, SWITCHED_OVER, SYNC_COMMIT, TAKEOVER, THIRD, TOO_SHORT, TORN, TTL_CHANGED, UNFENCED, WRITABLE,
 };
+use super::goals::{CLUSTER_PROMOTED, STANDBY_FAILOVER};
 use super::initial::{
-    cloned, diverged, healthy, isolated_from_store, isolated_with_retry_timeout, with_doubled_ttl,
+    cloned, diverged, failed_over, healthy, isolated_from_store, isolated_with_retry_timeout,
+    with_doubled_ttl,
 };
 use super::restore::{COPY_LISTED, recovered_twice, standby_restored};
 use super::spec::{NAMES, WorldSpec};
@@ -34,6 +35,11 @@ fn two_faults() -> Bounds {
 /// Allows one killed agent, power loss or stalled store request.
 fn one_crash() -> Bounds {
     Bounds { prompt: true, troubles: Some(1), agent_dies: ANY, host_dies: ANY, ..Bounds::default() }
+}
+
+/// Allows one commit, and [`one_crash`] with the election that follows it.
+fn one_fault_after_failover() -> Bounds {
+    Bounds { epoch_max: 3, commits: 1, replicate: true, ..one_crash() }
 }
 
 /// The values that a world has unless it sets its own: a healthy cluster of two hosts with default settings.
@@ -304,6 +310,26 @@ pub const WORLDS: &[WorldSpec] = &[
             ..Bounds::default()
         },
         goals: &[WRITABLE, SYNC_COMMIT, THIRD],
+        ..DEFAULT
+    },
+    WorldSpec {
+        name: "strict-failover",
+        question: "does a strict primary that waits for the former leader show only commits that every later primary has?",
+        limits: "two hosts, starting with a promotion after a power loss; one commit, one more fault, exact clocks",
+        configure: |config| (config.acks, config.strict) = (1, true),
+        prepare: failed_over,
+        bounds: one_fault_after_failover,
+        goals: &[AWAITS_FORMER_LEADER, THIRD],
+        ..DEFAULT
+    },
+    WorldSpec {
+        name: "strict-failover-diverged",
+        question: "does that also hold if the former leader has a commit that its successor lacks?",
+        limits: "two hosts, starting with a promotion after a power loss; one commit, one more fault, exact clocks",
+        configure: |config| (config.acks, config.strict) = (1, true),
+        prepare: diverged,
+        bounds: one_fault_after_failover,
+        goals: &[AWAITS_FORMER_LEADER, REWOUND],
         ..DEFAULT
     },
     WorldSpec {

@@ -6,6 +6,7 @@ use primacy_core::instance::Instance;
 use primacy_core::{Epoch, Event as NodeEvent, Name};
 use primacy_sim::world::World;
 use primacy_sim::world::event::{Event, Fault};
+use primacy_sim::world::host::Host;
 use primacy_sim::world::postgres::Process;
 
 pub(super) const ELECTED: Goal = Goal {
@@ -153,6 +154,17 @@ pub(super) const SYNC_COMMIT: Goal = Goal {
     is_reached: |step| {
         let promised = |world: &World| world.record.promised.get(&(Epoch(1), 0)).copied();
         promised(step.after) > promised(step.before)
+    },
+};
+
+pub(super) const AWAITS_FORMER_LEADER: Goal = Goal {
+    name: "a new primary admits clients and waits for the stopped former leader",
+    is_reached: |step| {
+        let waits = |machine: &Host| {
+            machine.postgres.process == Process::Primary
+                && machine.postgres.acks.members.contains(&Name::from("a"))
+        };
+        step.after.hosts[0].node().is_none() && step.after.hosts[1..].iter().any(waits)
     },
 };
 

@@ -45,6 +45,13 @@ pub(super) fn isolated_with_retry_timeout(world: &mut World) {
     world.set_retry_timeout(0, Some(Span(1)), &mut StepOutput::default());
 }
 
+/// A failover without divergence: the first primary has lost power, and the other host has just become writable.
+pub(super) fn failed_over(world: &mut World) {
+    healthy(world);
+    assert!(world.apply(&Event::Fault(Fault::HostDies(0)), &mut StepOutput::default()));
+    run_until(world, |world| world.hosts[1].postgres.process == Process::Primary);
+}
+
 /// A failover with divergence: the first primary acknowledged a commit that was never replicated and then
 /// lost power. The other host has just become writable.
 pub(super) fn diverged(world: &mut World) {

@@ -6,6 +6,7 @@
 //! | I2 | [`writer_lease`] | An instance that can acknowledge commits holds the store's lease. |
 //! | I3 | [`epoch_owner`] | An epoch has only one owner. |
 //! | I4 | [`sync_durability`] | A synchronous commit is on every later primary. |
+//! | I4 | `readable_wal` | Clients of a synchronous primary read only commits that enough electable members have. |
 //! | I5 | [`quorum_intersection`] | Every commit quorum intersects every election quorum. |
 //! | I6 | [`loss_bound`] | Every loss is reported, and a switchover loses nothing. |
 //! | I7 | [`timeline_unique`] | No timeline ID is used twice. |
@@ -43,6 +44,7 @@ pub(crate) mod needless_failover;
 pub mod progress;
 pub mod quiescence;
 pub mod quorum_intersection;
+mod readable_wal;
 pub mod single_writer;
 pub mod standby_cluster;
 pub mod succession;

@@ -1,9 +1,14 @@
 //! I4: a synchronous commit is present on every later primary that accepts clients.
 
+use super::readable_wal;
 use crate::world::{DataViolation, World};
 
-/// Reports a leader that was activated without such a commit.
+/// Reports a leader that was activated without such a commit, or that shows clients a commit that too few members have.
 pub fn check(world: &World) -> Option<String> {
+    lost_commit(world).or_else(|| readable_wal::check(world))
+}
+
+fn lost_commit(world: &World) -> Option<String> {
     let (host, violation) = world.record.wrong?;
     let name = world.setup.name(host);
     (violation == DataViolation::Forgotten)

@@ -19,6 +19,7 @@ mod live_upgrade;
 mod logs;
 mod managed_etcd;
 mod managed_etcd_members;
+mod member_name;
 mod migrate;
 mod reconfigure;
 mod rejoin;
@@ -29,6 +30,7 @@ mod slots;
 mod sql;
 mod standby_cluster;
 mod storage;
+mod synchronous;
 mod topology;
 mod upgrade;
 
@@ -63,6 +65,8 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("storage", storage::CASES),
     ("setup", setup::CASES),
     ("sql", sql::CASES),
+    ("synchronous", synchronous::CASES),
+    ("member-name", member_name::CASES),
     ("formats", formats::CASES),
     ("upgrade", upgrade::CASES),
     ("live", live_upgrade::CASES),
