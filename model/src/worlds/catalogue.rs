@@ -319,7 +319,7 @@ pub const WORLDS: &[WorldSpec] = &[
         configure: |config| (config.acks, config.strict) = (1, true),
         prepare: failed_over,
         bounds: one_fault_after_failover,
-        goals: &[AWAITS_FORMER_LEADER, THIRD],
+        goals: &[AWAITS_FORMER_LEADER, ELECTED],
         ..DEFAULT
     },
     WorldSpec {

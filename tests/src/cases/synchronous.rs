@@ -34,7 +34,7 @@ fn strict_failover_serves_reads(cluster: &Cluster) -> Result<()> {
     old.crash()?;
 
     new.wait_ok("/primary")?;
-    assert_eq!(new.sql_in("host=127.0.0.1 dbname=postgres", &["TABLE t"])?, "42");
+    assert_eq!(new.sql_in("host=192.0.2.2 dbname=postgres", &["TABLE t"])?, "42");
     wait_sync_key(cluster, &new, Some(&old))?;
     new.wait_log("commits are blocked by synchronous_mode_strict")?;
     let commit = new.spawn_sql("postgres", &["INSERT INTO t VALUES (43)"])?;
