@@ -4,6 +4,7 @@ use super::args::FailoverArgs;
 use super::cluster::{endpoint, read_cluster, settings};
 use super::failure::{Code, Failure};
 use super::terminal::{confirm_loss, print};
+use crate::config::tags;
 use crate::http;
 use crate::store::directory::{Contents, Member};
 use serde_json::json;
@@ -65,12 +66,7 @@ fn best(contents: &Contents) -> Option<String> {
     let leader = contents.leader.as_ref().map(|(name, _)| name);
     let others = contents.members.iter().filter(|(name, _)| Some(*name) != leader);
     let position = |member: &Member| (member.number("timeline"), member.number("xlog_location"));
-    let excluded = |member: &Member| {
-        member
-            .more
-            .get("tags")
-            .is_some_and(|tags| tags["nofailover"] == true || tags["failover_priority"] == 0)
-    };
+    let excluded = |member: &Member| member.more.get("tags").is_some_and(tags::forbids_failover);
     others.max_by_key(|(_, member)| (!excluded(member), position(member))).map(|(name, _)| name.clone())
 }
 

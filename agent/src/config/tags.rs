@@ -21,6 +21,16 @@ pub fn is_true(value: &Value) -> bool {
     flag(value) == Some(true)
 }
 
+/// Whether a member with these tags is never promoted. `nofailover` overrides `failover_priority`.
+pub fn forbids_failover(tags: &Value) -> bool {
+    let priority = &tags["failover_priority"];
+    let priority = priority.as_i64().or_else(|| priority.as_str()?.trim().parse().ok());
+    match &tags["nofailover"] {
+        Value::Null => priority.is_some_and(|priority| priority <= 0),
+        given => is_true(given),
+    }
+}
+
 /// The member that a `replicatefrom` tag names. YAML reads a name such as `2` as a number, and templates write `false` or an
 /// empty string for none.
 pub fn member_name(value: &Value) -> Option<Name> {
@@ -58,6 +68,19 @@ mod tests {
         let names =
             [json!("db-2"), json!(2), json!(""), json!(false), json!(null)].map(|it| member_name(&it));
         assert_eq!(names, [Some("db-2".into()), Some("2".into()), None, None, None]);
+    }
+
+    #[test]
+    fn nofailover_overrides_the_priority() {
+        for (tags, forbidden) in [
+            (json!({"nofailover": "true", "failover_priority": 2}), true),
+            (json!({"nofailover": false, "failover_priority": 0}), false),
+            (json!({"failover_priority": "0"}), true),
+            (json!({"failover_priority": "1"}), false),
+            (Value::Null, false),
+        ] {
+            assert_eq!(forbids_failover(&tags), forbidden, "{tags}");
+        }
     }
 
     #[test]

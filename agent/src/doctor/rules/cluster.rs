@@ -1,6 +1,7 @@
 //! Rules for the cluster as a whole: its leader, its members and its modes.
 
 use super::subjects::{NO_MEMBER, answering, same_version};
+use crate::config::tags;
 use crate::doctor::facts::{Facts, Member, MemberStatus};
 use crate::doctor::outcome::Outcome;
 
@@ -108,9 +109,7 @@ fn member(member: &Member) -> Outcome {
 
 pub(super) fn redundancy(facts: &Facts) -> Vec<Outcome> {
     let is_candidate = |status: &MemberStatus| {
-        let excluded = status.tags["nofailover"] == true
-            || status.tags["failover_priority"].as_i64().is_some_and(|priority| priority <= 0);
-        is_streaming(status) && !excluded && !status.watchdog_failed
+        is_streaming(status) && !tags::forbids_failover(&status.tags) && !status.watchdog_failed
     };
     let candidates: Vec<_> =
         answering(facts).filter(|(_, it)| is_candidate(it)).map(|(name, _)| name).collect();
