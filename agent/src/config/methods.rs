@@ -223,12 +223,14 @@ pub fn method_names(list: &Value) -> Vec<String> {
 pub(super) fn config(document: &Value, errors: &mut Errors) -> Methods {
     let both = [&document["bootstrap"]["dcs"]["postgresql"], &document["postgresql"]];
     let given = both.iter().filter_map(|section| section.as_object()).flatten();
-    let sections: Section = given
+    let mut sections: Section = given
         .filter(|(_, value)| !value.is_null())
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect();
     let lists = ["create_replica_methods", "create_replica_method"].map(|key| sections.get(key));
     let names = lists.into_iter().flatten().map(method_names).find(|names| !names.is_empty());
+    // Other keys would make a change of `listen` look like a change of the methods, and keep passwords in debug output.
+    sections.retain(|key, value| value.is_object() && key != "authentication");
     let bootstrap =
         document["bootstrap"]["method"].as_str().filter(|name| *name != "initdb").and_then(|name| {
             let keys = document["bootstrap"][name]
