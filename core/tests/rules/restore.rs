@@ -3,7 +3,7 @@
 use crate::host::*;
 use primacy_core::instance::{Data, Instance, Op, PersistentState};
 use primacy_core::policy::copied::{self, Mismatch};
-use primacy_core::store::{Key, LeaseRecord, Record, Released, View};
+use primacy_core::store::{Key, LeaseRecord, Member, Record, Released, View};
 use primacy_core::{
     Config, DataDirId, Epoch, Guard, Input, Lsn, Nonce, Options, Position, SystemId, lineage,
 };
@@ -162,4 +162,17 @@ fn backup_of_the_previous_cluster_is_usable_up_to_the_recovery_target() {
     let old = backup_of("a", &[1, 2]);
     assert_eq!(copied::verify(&a.store, &old, &data(at(2, 200))), Ok(a.durable.lineage.clone()));
     assert!(copied::verify(&a.store, &old, &data(at(2, 201))).is_err());
+}
+
+#[test]
+fn leader_does_not_list_a_copy_for_the_position_of_its_predecessor() {
+    let mut a = Host::primary_of(&[("b", 250)]);
+    let (probed, copy) = (a.postgres.clone(), DataDirId(999));
+    let is_listed = |a: &Host| a.store.rule.as_ref().unwrap().quorum.members.get(&"b".into()) == Some(&copy);
+    a.write_watched([Record::Member(Member { copy, ..member("b", 1) })]);
+    a.settle();
+    assert!(!is_listed(&a));
+    a.observe(probed);
+    a.settle();
+    assert!(is_listed(&a));
 }
