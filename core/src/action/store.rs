@@ -103,6 +103,11 @@ fn assume_earlier_grant(state: &mut State, now: Time) {
 /// Applies records that were written at `revision`.
 pub(crate) fn apply_records(state: &mut State, now: Time, records: Vec<Record>, revision: Revision) {
     let before = state.store.lease_version();
+    for record in &records {
+        if let Record::Member(member) = record {
+            note_member(state, member);
+        }
+    }
     state.store.apply_records(records, revision);
     react_to_change(state, now, &before);
 }
@@ -115,8 +120,16 @@ pub(crate) fn apply_view(state: &mut State, now: Time, view: View, floor: Revisi
         state.role.halt(NeedsOperator::StoreWentBack { seen: known, found: view.epoch() });
     }
     let before = state.store.lease_version();
+    view.members.values().for_each(|member| note_member(state, member));
     state.store.apply_view(view, floor);
     react_to_change(state, now, &before);
+}
+
+/// The last probe shows the position of a member's previous data directory, and its new one may be an old backup.
+fn note_member(state: &mut State, member: &Member) {
+    if state.store.was_recloned(&member.name, member.copy) {
+        state.local.forget_follower_position(&member.name);
+    }
 }
 
 fn react_to_change(state: &mut State, now: Time, before: &LeaseVersion) {

@@ -4,7 +4,7 @@ use crate::policy::{adopt, lineage, standby_cluster};
 use crate::protocol::instance::{Data, Instance, Observation, PersistentState};
 use crate::protocol::view::View;
 use crate::protocol::visitor::{StateVisitor, visit_persistent_state};
-use crate::types::{DataDirId, Epoch, Nonce};
+use crate::types::{DataDirId, Epoch, Lsn, Name, Nonce};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -142,6 +142,15 @@ impl LocalInstance {
     /// Replaces the state that a copied data directory has inherited from its source.
     pub fn identify(&mut self, persistent: PersistentState) {
         self.persistent = persistent;
+    }
+
+    /// Treats a standby as having no WAL until the next probe.
+    pub fn forget_follower_position(&mut self, name: &Name) {
+        if let Instance::Primary { followers, .. } = &mut self.instance
+            && let Some(flushed) = followers.get_mut(name)
+        {
+            *flushed = Lsn(0);
+        }
     }
 
     pub fn note_epoch(&mut self, epoch: Epoch) {

@@ -644,7 +644,7 @@ fn unknown_data_is_untouched_without_cluster() {
     assert_eq!((b.role(), &b.postgres), ("frozen", &stopped(at(1, 100))), "the data is untouched");
     assert_eq!(b.node.needs_operator(), Some(NeedsOperator::UnknownData));
 
-    let b = standby_without_rewind(PersistentState::default(), store_led_by_a(2), stopped(at(1, 100)));
+    let b = standby_without_rewind(PersistentState::default(), store_led_by_a(2), stopped(at(1, 101)));
     assert_eq!(b.op(), Some(&Op::SetAside), "an existing cluster has a primary to clone from");
 
     let ours = PersistentState { copy: DataDirId(7), ..PersistentState::default() };
