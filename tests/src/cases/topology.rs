@@ -141,6 +141,7 @@ fn cascaded_standby_does_not_acknowledge(cluster: &Cluster) -> Result<()> {
     middle.start()?;
     wait_upstream(&last, &middle)?;
     assert_eq!(primary.sql(&is_awaited)?, "f");
+    cluster.wait_electable(&[&middle])?;
     primary.crash()?;
     middle.wait_ok("/primary")?;
     replicate(&middle, &last, "promoted")

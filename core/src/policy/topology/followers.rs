@@ -9,6 +9,7 @@ use crate::protocol::records::Member;
 use crate::protocol::view::View;
 use crate::types::{Config, Lsn, Name};
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 /// What the leader's commits wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +46,7 @@ impl Topology {
         if commits.standbys == 0 {
             self.electable(connected, view)
         } else {
-            self.acknowledging(connected, view, commits)
+            self.acknowledging(&connected, view, commits)
         }
     }
 
@@ -77,7 +78,7 @@ impl Topology {
     /// connected, strict mode keeps them all. Otherwise only delayed ones are kept, unless commits would wait for the delay.
     fn acknowledging(
         &self,
-        mut followers: BTreeMap<Name, Lsn>,
+        connected: &BTreeMap<Name, Lsn>,
         view: &View,
         commits: Commits,
     ) -> BTreeMap<Name, Lsn> {
@@ -85,12 +86,29 @@ impl Topology {
             |name: &Name| view.members.get(name).is_some_and(|it| Member::may_acknowledge(it));
         let stays = |name: &Name| self.upstream(name) == Upstream::Leader;
         let is_preferred = |name: &Name| stays(name) && !self.is_delayed(name);
-        let preferred = followers.keys().filter(|name| may_acknowledge(name) && is_preferred(name)).count();
+        let preferred = connected.keys().filter(|name| may_acknowledge(name) && is_preferred(name)).count();
         let is_reserve = |name: &Name| commits.strict || (stays(name) && !commits.remote_apply);
-        followers.retain(|name, _| {
-            !may_acknowledge(name) || is_preferred(name) || (preferred < commits.standbys && is_reserve(name))
+        // Removing a synchronous standby before its replacement has caught up would empty the election quorum.
+        let is_listed = |name: &Name| {
+            view.rule.as_ref().is_some_and(|it| it.quorum.acks > 0 && it.quorum.members.contains_key(name))
+        };
+        let awaits_replacement = |flushed: &Lsn| {
+            let is_ready =
+                |name: &&Name| connected.get(*name).is_some_and(|end| end >= flushed || is_listed(name));
+            let expected = self
+                .members
+                .keys()
+                .filter(|name| may_acknowledge(name) && is_preferred(name) && self.is_following(name));
+            let (ready, late): (Vec<_>, Vec<_>) = expected.partition(is_ready);
+            ready.len() < commits.standbys && !late.is_empty()
+        };
+        let kept = connected.iter().filter(|(name, flushed)| {
+            !may_acknowledge(name)
+                || is_preferred(name)
+                || (preferred < commits.standbys && is_reserve(name))
+                || (is_listed(name) && awaits_replacement(flushed))
         });
-        followers
+        kept.map(|(name, flushed)| (name.clone(), *flushed)).collect()
     }
 
     fn is_delayed(&self, name: &Name) -> bool {

@@ -119,6 +119,19 @@ fn synchronous_standby_leaves_the_leader_only_once_it_is_replaced() {
 }
 
 #[test]
+fn synchronous_standby_is_kept_until_its_replacement_has_caught_up() {
+    let topology = cluster(&[("b", ""), ("c", "b")]);
+    let keeps = |replacement: Option<u64>, view: &View| {
+        let connected = replacement.map(|end| ("b", end)).into_iter().chain([("c", 9)]);
+        let connected = connected.map(|(name, end)| (Name::from(name), Lsn(end))).collect();
+        topology.followers(connected, view, SYNCHRONOUS).contains_key(&Name::from("c"))
+    };
+    assert_eq!([None, Some(8), Some(9)].map(|end| keeps(end, &view("", &["c"], 1))), [true, true, false]);
+    assert!(!keeps(Some(8), &view("", &["b", "c"], 1)));
+    assert!(!keeps(None, &view("b", &["c"], 1)), "no replacement will come");
+}
+
+#[test]
 fn standby_drains_an_upstream_that_has_lost_the_leader() {
     let (mut topology, view) = (cluster(&[("b", ""), ("c", "b")]), View::default());
     assert_eq!(topology.route(&"c".into(), &view, Some(&"b".into())), Upstream::Leader);
