@@ -209,11 +209,17 @@ fn logical_slot_older_than_clone(cluster: &Cluster) -> Result<()> {
             |slot: &str| b.sql(&format!("SELECT FROM pg_logical_slot_get_changes('{slot}', NULL, NULL)"));
         b.sql("SELECT pg_create_logical_replication_slot('own', 'test_decoding', failover => true)")?;
         let position = position.replace("cdc", "own");
-        for slots in [&["own", "cdc"][..], &["own"]] {
-            b.sql(insert)?;
-            slots.iter().try_for_each(|slot| consume(slot).map(drop))?;
-            a.wait_sql(&position, &b.sql(&position)?)?;
-        }
+        // PostgreSQL creates the copy only once the original has caught up with the standby.
+        wait_until("the standby has the user's slot", TIMEOUT, || {
+            b.sql_in("postgres", &[insert, "SELECT pg_log_standby_snapshot()"])?;
+            ["own", "cdc"].iter().try_for_each(|slot| consume(slot).map(drop))?;
+            Ok(!a.sql(&position)?.is_empty())
+        })?;
+        let permanent = position.replace("own", "cdc");
+        a.wait_sql(&permanent, &b.sql(&permanent)?)?;
+        b.sql(insert)?;
+        consume("own")?;
+        a.wait_sql(&position, &b.sql(&position)?)?;
     }
     Ok(())
 }
