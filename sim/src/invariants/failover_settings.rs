@@ -4,6 +4,7 @@ use crate::plan::HOSTS;
 use crate::world::World;
 use crate::world::event::HostId;
 use primacy_core::event::Eligibility;
+use primacy_core::policy::standby_cluster::is_standby_cluster;
 use primacy_core::{Event, Node, Role, Span, Time};
 
 /// The allowance for late timers and a slow clock.
@@ -48,7 +49,9 @@ impl Isolation {
             if std::mem::replace(deadline, current) != current {
                 *since = world.now;
             }
-            let node = node.filter(|node| matches!(node.role(), Role::Primary(_)))?;
+            // A standby leader accepts no writes.
+            let node = node
+                .filter(|node| matches!(node.role(), Role::Primary(_)) && !is_standby_cluster(node.view()))?;
             let (config, timeout) = (node.config(), node.options().retry_timeout?);
             // A leader knows that the store is unreachable only once a heartbeat has timed out.
             let limit = timeout.times(2).max(config.beat_every + config.store_patience) + GRACE;

@@ -33,14 +33,20 @@ impl World {
         let node = self.hosts[usize::from(host)]
             .node()
             .filter(|_| self.setup.replicates_from(host) == Some(upstream));
-        node.and_then(|node| self.setup.host(&node.view().epochs.get(&epoch)?.holder)).unwrap_or(upstream)
+        let leader = |view: &primacy_core::store::View| {
+            // A standby leader writes no epoch record.
+            let lease = view.reign.as_ref().filter(|lease| lease.epoch == epoch).map(|lease| &lease.holder);
+            self.setup.host(lease.or(view.epochs.get(&epoch).map(|record| &record.holder))?)
+        };
+        node.and_then(|node| leader(node.view())).unwrap_or(upstream)
     }
 
     /// The host from which a standby should stream to follow `leader` in `epoch`.
     pub(super) fn route(&self, host: HostId, leader: HostId, epoch: Epoch) -> HostId {
-        let (Some(named), Some(node)) =
-            (self.setup.replicates_from(host), self.hosts[usize::from(host)].node())
-        else {
+        let (Some(named), Some(node)) = (
+            self.setup.replicates_from(host).filter(|_| !self.is_remote(leader)),
+            self.hosts[usize::from(host)].node(),
+        ) else {
             return leader;
         };
         let avoided = (!self.can_stream(host, named)).then(|| self.setup.name(named));

@@ -127,7 +127,10 @@ fn sites_switch_over_through_the_archive(cluster: &Cluster) -> Result<()> {
     let [a, b, c] = start_sites(cluster, &section)?;
     set_upstream(&b, "null")?;
     b.wait_sql("SHOW primary_conninfo", "")?;
-    assert_eq!(b.get("/standby-leader")?.body["replication_state"], "in archive recovery");
+    b.wait_ok("/standby-leader")?;
+    wait_until("the standby leader restores from the archive", TIMEOUT, || {
+        Ok(b.get("/patroni")?.body["replication_state"] == "in archive recovery")
+    })?;
     b.wait_sql("SHOW archive_cleanup_command", "touch ../cleaned")?;
     mark(&[&a, &b, &c])?;
     for (from, to, rows) in [(&a, &b, "10"), (&b, &a, "20")] {
