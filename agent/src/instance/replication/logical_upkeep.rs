@@ -209,10 +209,19 @@ impl LogicalUpkeep {
             if slot.synced && found.local.timeline.is_none() {
                 leftovers.insert(&slot.name);
             } else if !slot.active && !ctx.in_maintenance() {
-                tracing::info!(
-                    slot = slot.name,
-                    "dropping a logical slot that is no longer configured for this member"
-                );
+                if ctx.is_standby_cluster() {
+                    // The upstream may remove the catalog rows that the slot needs, which PostgreSQL before 16 does not detect.
+                    tracing::warn!(
+                        slot = slot.name,
+                        "dropping a logical slot, because a standby cluster cannot keep it; resynchronize its consumer at the \
+                         other site"
+                    );
+                } else {
+                    tracing::info!(
+                        slot = slot.name,
+                        "dropping a logical slot that is no longer configured for this member"
+                    );
+                }
                 ctx.postgres.drop_idle_slot(&slot.name, probe_deadline()).await?;
             }
         }
