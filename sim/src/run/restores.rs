@@ -1,6 +1,6 @@
 //! Replaces data directories by old backups and by copies of other members' data directories.
 //!
-//! Invariant I34: such a directory never runs under an ID that its host has had or that another host has, and does not become
+//! Invariant I34: such a directory never runs under an ID that its host has used or that another host uses, and does not become
 //! writable before a leader has listed it, unless an operator has accepted the loss. I8 adds that it is not re-cloned without need.
 
 use crate::plan::{FaultKind, HOSTS, Plan};
@@ -84,7 +84,10 @@ impl Restores {
         let loses_data = leads || !leader_data(world).is_some_and(|leader| contains(leader, own));
         let is_wanted = !loses_data || self.rng.permille(150);
         let (data, saved) = self.choose(world, host).filter(|_| is_wanted)?;
-        self.former_ids[usize::from(host)].insert(machine.saved.copy);
+        // A copy that is replaced before its agent has seen it never had its ID as this member's.
+        let published = world.store.view.members.get(name).map(|member| member.copy);
+        let used = Some(machine.saved.copy).filter(|_| !self.unlisted[usize::from(host)]);
+        self.former_ids[usize::from(host)].extend(published.into_iter().chain(used));
         Some(Replacement { host, data, saved, loses_data })
     }
 
