@@ -18,20 +18,29 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     let question = "Make this cluster writable? Primacy cannot fence the other site, which must be demoted or stopped already.";
     let (leader, end) = change_role(args, Value::Null, question).await?;
-    print(&format!("the cluster is promoted: {leader} is the primary{end}"))
+    print(&format!("the cluster is promoted: {leader} is the primary{end}"))?;
+    print("the other site is not fenced: unless it is demoted or stopped, both sites now accept writes")
 }
 
 pub async fn demote(args: &DemoteArgs) -> Result<(), Failure> {
-    let section = json!({
-        "host": args.host, "port": args.port, "restore_command": args.restore_command,
+    // Other tools expect a single port to be a number.
+    let port = args.port.as_ref().map(|text| text.parse::<u16>().map_or_else(|_| json!(text), Value::from));
+    let section = json!({ "host": args.host, "port": port, "restore_command": args.restore_command,
         "primary_slot_name": args.primary_slot_name,
     });
     let upstream = StandbyCluster::parse(&section).map_err(Failure::not_done)?;
     let upstream =
         upstream.ok_or_else(|| Failure::not_done("--host or --restore-command must not be empty"))?;
-    let question = format!("Stop all writes, and replicate from {}?", upstream.describe());
+    let question = format!(
+        "Stop all writes, drop any permanent logical slots, and replicate from {}?",
+        upstream.describe()
+    );
     let (leader, end) = change_role(&args.common, section, &question).await?;
-    print(&format!("the cluster is demoted: {leader} is the standby leader{end}"))
+    print(&format!("the cluster is demoted: {leader} is the standby leader{end}"))?;
+    if let Some(slot) = &upstream.slot {
+        print(&format!("the slot {slot} must exist on the upstream; Primacy does not create it"))?;
+    }
+    Ok(())
 }
 
 /// Writes the `standby_cluster` section, and waits for its effect. Returns the leader, and a description of its WAL position.

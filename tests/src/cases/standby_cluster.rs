@@ -78,10 +78,12 @@ fn set_upstream(node: &Node, host: &str) -> Result<()> {
     cli(node, &["edit-config", "--force", "--set", &format!("standby_cluster.host={host}")]).map(drop)
 }
 
-/// Demotes the cluster of `from`, and promotes that of `to` at once.
+/// Demotes the cluster of `from`, and promotes that of `to` when it has all WAL.
 fn switch_sites(from: &Node, to: &Node, upstream: &[&str]) -> Result<()> {
     cli(from, &[&["demote-cluster", "--force"], upstream].concat())?;
     assert_read_only(from)?;
+    let end = from.sql("SELECT pg_last_wal_replay_lsn()")?;
+    to.wait_sql(&format!("SELECT pg_last_wal_replay_lsn() >= '{end}'"), "t")?;
     cli(to, &["promote-cluster", "--force"])?;
     to.wait_ok("/primary")
 }
