@@ -467,9 +467,9 @@ pub struct DemoteArgs {
     /// The server to replicate from, or several separated by commas, of which the primary is used
     #[arg(long, group = "upstream")]
     pub host: Option<String>,
-    /// The port of those servers [default: 5432]
+    /// The port of those servers, or one for each, separated by commas [default: 5432]
     #[arg(long, group = "upstream")]
-    pub port: Option<u16>,
+    pub port: Option<String>,
     /// The command that fetches WAL from the other cluster's archive
     #[arg(long, value_name = "COMMAND", group = "upstream")]
     pub restore_command: Option<String>,
