@@ -215,6 +215,9 @@ fn walk(section: &str, value: &Value, findings: &mut Findings) {
     };
     for (key, below) in map {
         let path = path_of(section, key);
+        if section == "tags" {
+            findings.unknown.extend(unknown::tag(key));
+        }
         match kind_of(section, key) {
             Some(Section) => walk(&path, below, findings),
             Some(Kind::Used(shape)) => findings.errors.extend(shape.check(&path, below)),

@@ -715,6 +715,17 @@ fn unknown_keys_are_warnings_and_likely_misspellings_are_marked() {
 }
 
 #[test]
+fn misspelled_tag_is_a_mistake_and_a_custom_one_is_not() {
+    let warnings = |name: &str| unknown_with("clonefrom: false", &format!("{name}: true"));
+    for name in ["nofailovr", "no_failover", "noloadbalanse", "NoSync"] {
+        assert!(matches!(&warnings(name)[..], [(message, true)] if message.contains(name)), "{name}");
+    }
+    for name in ["noloadbalance", "failover", "zone"] {
+        assert!(warnings(name).is_empty(), "{name}");
+    }
+}
+
+#[test]
 fn last_value_of_a_repeated_key_applies_with_a_warning() {
     let (line, by) = ("max_connections: 200", "max_connections: 200, max_connections: 300");
     assert_eq!(settings_with(line, by).postgres.parameters["max_connections"], "300");

@@ -63,6 +63,24 @@ pub(super) fn key(section: &str, key: &str, value: &Value, known: &[&str], elsew
     KeyWarning { selects_data, is_mistake: warning.is_mistake || selects_data, ..warning }
 }
 
+/// Describes a tag that is a likely misspelling of a built-in one. Any other name is a valid custom tag.
+pub(super) fn tag(name: &str) -> Option<KeyWarning> {
+    const BUILT_IN: [&str; 8] = [
+        "clonefrom",
+        "failover_priority",
+        "nofailover",
+        "noloadbalance",
+        "nostream",
+        "nosync",
+        "replicatefrom",
+        "sync_priority",
+    ];
+    // Users define such tags on purpose, two edits away from `nofailover` or `noloadbalance`.
+    let is_opposite = |meant: &str| meant.strip_prefix("no") == Some(name);
+    let meant = similar(name, BUILT_IN).filter(|meant| *meant != name && !is_opposite(meant))?;
+    Some(KeyWarning::mistake(format!("tags.{name}"), format!("not a built-in tag; did you mean {meant:?}?")))
+}
+
 /// Whether the key, spelled and placed correctly, would have the cluster restored or replicated instead of created empty.
 pub(super) fn selects_data(section: &str, key: &str, value: &Value) -> bool {
     let below = || value.as_object().into_iter().flatten();
