@@ -1,5 +1,6 @@
 //! Operator actions and their schedules. [`primacy_core::policy::schedule`] decides when a scheduled action is due.
 
+mod await_standby;
 mod leave_sync;
 pub mod pause;
 pub mod restart;
@@ -9,4 +10,5 @@ pub mod slot_restart;
 pub mod switchover;
 mod validate;
 
+pub use await_standby::await_standby;
 pub use validate::{ignored_in_dynamic, validate_dynamic};

@@ -134,7 +134,7 @@ async fn run_member(
         PostgresReloader::new(instance.postgres(), live.clone(), status.clone(), run_dir, dynamic.clone());
     let agent = AgentReloader::new(source, (as_read, document), dynamic, targets, status.clone());
     spawn_reloaders(agent, postgres, signals.hangup, &directory);
-    tokio::spawn(shut_down_on(signals.shutdown, status.clone()));
+    tokio::spawn(shut_down_on(signals.shutdown, status.clone(), directory.clone()));
 
     announce_start(&settings);
     let (inputs, published) = ((commands, config_changes), (published, resumed));

@@ -1,7 +1,9 @@
 //! Signal handling: `SIGTERM` and `SIGINT` shut the agent down, and `SIGHUP` reloads the configuration.
 
+use crate::control::await_standby;
 use crate::host::systemd;
 use crate::status::StatusHandle;
+use crate::store::directory::Directory;
 use anyhow::Context as _;
 use primacy_core::Command;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -31,7 +33,11 @@ impl Signals {
 }
 
 /// Asks the node for a clean shutdown. Repeated signals do not make it faster.
-pub(super) async fn shut_down_on([mut terminate, mut interrupt]: [Signal; 2], status: StatusHandle) {
+pub(super) async fn shut_down_on(
+    [mut terminate, mut interrupt]: [Signal; 2],
+    status: StatusHandle,
+    directory: Directory,
+) {
     loop {
         let name = tokio::select! {
             _ = terminate.recv() => "SIGTERM",
@@ -39,6 +45,7 @@ pub(super) async fn shut_down_on([mut terminate, mut interrupt]: [Signal; 2], st
         };
         tracing::info!("received {name}; shutting down");
         systemd::notify_stopping();
+        await_standby(&status, &directory).await;
         status.send(Command::Shutdown);
     }
 }

@@ -13,9 +13,31 @@ use crate::network::CLIENT;
 
 pub const CASES: &[Case] = &[
     Case::full("handover-priority", handover_priority),
+    Case::full("shutdown-awaits-standby", shutdown_awaits_standby),
     Case::full("failsafe-retry-timeout", retry_timeout),
     Case::full("watchdog-monitors-agent", watchdog_monitors_agent),
 ];
+
+/// A leader that is stopped while its only standby is disconnected lets it reconnect, so that the failover loses no commit.
+fn shutdown_awaits_standby(cluster: &Cluster) -> Result<()> {
+    let [primary, standby] = cluster.start()?;
+    cluster.wait_electable(&[&standby])?;
+    // PostgreSQL starts no WAL receiver while replay is paused.
+    standby.sql("SELECT pg_wal_replay_pause()")?;
+    standby.wait_sql("SELECT pg_get_wal_replay_pause_state()", "paused")?;
+    primary.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")?;
+    wait_until("the leader reports no standby", TIMEOUT, || {
+        Ok(!primary.get("/patroni")?.body.contains("application_name"))
+    })?;
+    primary.sql("CREATE TABLE t AS SELECT 42")?;
+    primary.supervise(false)?;
+    primary.signal(&[Target::Agent], Signal::Terminate)?;
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    standby.sql("SELECT pg_wal_replay_resume()")?;
+    standby.wait_ok("/primary")?;
+    assert_eq!(standby.sql("TABLE t")?.trim(), "42");
+    Ok(())
+}
 
 /// Each clean shutdown hands over to the standby with the highest priority, and `history` tells that from a failover.
 fn handover_priority(cluster: &Cluster) -> Result<()> {
