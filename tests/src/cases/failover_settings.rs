@@ -27,7 +27,7 @@ fn shutdown_awaits_standby(cluster: &Cluster) -> Result<()> {
     standby.wait_sql("SELECT pg_get_wal_replay_pause_state()", "paused")?;
     primary.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")?;
     wait_until("the leader reports no standby", TIMEOUT, || {
-        Ok(!primary.get("/patroni")?.body.contains("application_name"))
+        Ok(primary.get("/patroni")?.body["replication"].is_null())
     })?;
     primary.sql("CREATE TABLE t AS SELECT 42")?;
     primary.supervise(false)?;
