@@ -142,14 +142,18 @@ fn stop_for_restart(state: &mut State, out: &mut Output) {
 
 /// Hands over to a standby that has disk space, and returns whether it did. Without such a standby the primary keeps running, so
 /// that operators can delete data. Attempts back off, because a streaming standby may have lost its agent or the store.
-fn switch_over_if_disk_full(state: &mut State, out: &mut Output) -> bool {
+pub(super) fn switch_over_if_disk_full(state: &mut State, out: &mut Output) -> bool {
     if !state.local.is_disk_full()
         || state.health.next_disk_full_switchover().is_some_and(|next| out.now < next)
     {
         return false;
     }
-    let allowed = replication::may_hand_over(state) && !state.maintenance.is_requested();
-    let Some(target) = query::switchover::target(state, None).ok().filter(|_| allowed) else { return false };
+    let target = if state.lease.is_standby() {
+        query::standby_cluster::switchover_target(state, None).ok()
+    } else {
+        query::switchover::target(state, None).ok().filter(|_| replication::may_hand_over(state))
+    };
+    let Some(target) = target.filter(|_| !state.maintenance.is_requested()) else { return false };
     state.health.note_disk_full_switchover(out.now, state.settings.config());
     out.emit(Event::LacksRoom { to: target.clone() });
     demote::begin(state, out, DemotionReason::HandOver(Some(target)));

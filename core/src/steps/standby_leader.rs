@@ -1,6 +1,6 @@
 //! The leader of a standby cluster: keeps PostgreSQL in recovery behind the remote upstream, and promotes the cluster on request.
 
-use super::claiming;
+use super::{claiming, primary};
 use crate::action::output::Output;
 use crate::action::{demote, exit, operation, restart, switchover};
 use crate::policy::standby_cluster::REMOTE;
@@ -117,7 +117,9 @@ fn lead(
         restart::stop_server(state, out);
     } else if standby_cluster::wants_promotion(state) && ready {
         return promote_cluster(state, out, timeline);
-    } else if query::switchover::request(state).is_some_and(|request| switch_over(state, out, &request)) {
+    } else if query::switchover::request(state).is_some_and(|request| switch_over(state, out, &request))
+        || primary::switch_over_if_disk_full(state, out)
+    {
         return None;
     } else if source != Some((REMOTE.into(), epoch)) {
         let op = Op::Follow(REMOTE.into());
