@@ -14,7 +14,8 @@ use crate::types::NEVER;
 /// Sends the current kill deadline to the guard. A standby leader's guard stays idle, and so allows only recovery.
 pub(crate) fn arm(state: &mut State, out: &mut Output) {
     if state.lease.is_standby() {
-        return;
+        // The start in recovery disarms the guard. A remembered deadline may belong to an epoch of another cluster.
+        return state.fencing.note_idle();
     }
     if let (Some(epoch), Some(until)) = (state.lease.epoch(), lease::kill_deadline(state)) {
         out.push(Effect::Arm { epoch, until });

@@ -30,7 +30,8 @@ fn lease_invariants(state: &State, lease: &Lease, now: Time) {
     // The guard may have a later deadline from a longer TTL, as long as the lease record still covers that TTL.
     let longer = state.store.lease_record().map_or(Span::ZERO, |record| record.ttl - state.config().ttl);
     let latest = (kill_deadline + longer).max(state.settings.previous_kill_deadline().unwrap_or_default());
-    let armed = state.fencing.deadline_for(lease.epoch).filter(|until| *until < NEVER);
+    let armed =
+        state.fencing.deadline_for(lease.epoch).filter(|until| *until < NEVER && !state.lease.is_standby());
     assert!(armed.is_none_or(|until| until <= latest), "the guard is armed beyond the kill deadline");
     // The published WAL end must not decrease. Compare only with the last confirmed heartbeat: if the view
     // has a newer, unconfirmed one, the store will refuse the heartbeat in flight anyway.
