@@ -35,6 +35,7 @@ mod restore;
 mod retry_timeout;
 mod rewind;
 mod shutdown;
+mod standby_cluster;
 mod state_visitor;
 mod status;
 mod store;
