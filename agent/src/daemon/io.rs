@@ -30,12 +30,16 @@ use primacy_postgres::Timestamp;
 use serde_json::json;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{Notify, oneshot, watch};
+
+const OPERATION_PUBLISH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The agent's implementation of [`ExternalIo`].
 pub(super) struct AgentIo {
@@ -129,6 +133,20 @@ impl AgentIo {
         if let Some(node) = node {
             self.emit_role_change(None, node.role().label());
             self.publish(now(), &node);
+        }
+    }
+
+    /// Keeps the state and progress in the member key current during an operation, when the node may get no input for a long time.
+    pub(super) async fn publish_during_operations(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(OPERATION_PUBLISH_INTERVAL).await;
+            let node = {
+                let snapshot = self.status.lock();
+                snapshot.activity.and_then(|_| snapshot.node.clone())
+            };
+            if let Some(node) = node {
+                self.publish(now(), &node);
+            }
         }
     }
 

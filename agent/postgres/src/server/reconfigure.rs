@@ -126,7 +126,9 @@ impl Postgres {
     pub async fn reconfigure(&self, config: DesiredConfig, deadline: Instant) -> Result<bool, Error> {
         let _exclusive = self.reconfigure_lock.lock().await;
         self.state().default_sockets = None;
-        if self.postmaster_pid().is_none() {
+        // A backup gets its identity file only after its recovery.
+        let is_being_restored = self.identity().is_none() && self.progress().is_some();
+        if is_being_restored || self.postmaster_pid().is_none() {
             self.validate_parameters(&config, deadline).await?;
             // Write nothing: a clone or a rewind may be working on the data directory.
             self.set_desired(Arc::new(config));
