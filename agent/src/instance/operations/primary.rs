@@ -67,13 +67,12 @@ impl PrimarySetup {
         Ok(())
     }
 
-    /// Waits briefly for standbys to reconnect after a restart. Otherwise the core would first set an empty list of
+    /// Waits briefly for synchronous standbys to reconnect after a restart. Otherwise the core would first set an empty list of
     /// synchronous standbys, and clients would have to wait for a second change.
     async fn wait_for_standbys(&self) {
         let end = now() + RECONNECT_WAIT;
-        let has_members =
-            |node: &Node| node.view().rule.as_ref().is_some_and(|it| !it.quorum.members.is_empty());
-        let expected = self.ctx.with_node(has_members).unwrap_or(false);
+        let is_synchronous = |node: &Node| node.view().rule.as_ref().is_some_and(|it| it.quorum.acks > 0);
+        let expected = self.ctx.with_node(is_synchronous).unwrap_or(false);
         while expected && now() < end {
             match self.ctx.postgres.probe(instant(end)).await {
                 Ok(probe) if probe.followers.is_empty() => sleep(RETRY_INTERVAL).await,

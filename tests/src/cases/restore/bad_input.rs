@@ -51,7 +51,9 @@ pub(super) fn bootstrap(c: &Cluster) -> Result<()> {
     );
     bootstrap_with(&a, copy(json!({ "recovery_target": "immediate" })));
     a.cli(&["reload", "--force"])?.checked()?;
-    a.wait_sql(ROWS, "1")
+    a.wait_sql(ROWS, "1")?;
+    ensure!(!a.log().contains("configuration rejected"), "the reload was refused during the recovery");
+    Ok(())
 }
 
 pub(super) fn replica(c: &Cluster) -> Result<()> {
