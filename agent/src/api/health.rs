@@ -10,9 +10,33 @@ use crate::patroni;
 use crate::status::StatusSnapshot;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
-use primacy_core::Time;
-use primacy_core::status::SyncRole;
+use primacy_core::status::{PostgresState, SyncRole};
+use primacy_core::{Node, Role, Time};
 use serde_json::Value;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a check for the primary waits for a leader that is about to pass it.
+const TRANSITION_WAIT: Duration = Duration::from_millis(400);
+const TRANSITION_POLL: Duration = Duration::from_millis(10);
+
+/// Briefly delays a check for the primary while this leader starts or promotes PostgreSQL. The server accepts clients a moment
+/// before the agent has verified that, and a load balancer that got 503 just then would wait for its next check.
+pub(super) async fn await_transition(api: &Api, path: &str, query: &[(String, String)]) {
+    let is_pending = || {
+        let snapshot = api.status.lock();
+        let starts = snapshot.activity == Some(PostgresState::Starting.as_str());
+        let is_changing = |node: &Node| node.lease().is_some() && (starts || *node.role() == Role::Promoting);
+        snapshot.node.as_ref().is_some_and(is_changing) && {
+            let facts = Facts::at(now(), &snapshot, &api.settings.get());
+            !facts.healthy(path, query) && Facts { primary: true, ..facts }.healthy(path, query)
+        }
+    };
+    let end = Instant::now() + TRANSITION_WAIT;
+    while is_pending() && Instant::now() < end {
+        sleep(TRANSITION_POLL).await;
+    }
+}
 
 /// Answers the check that `path` names. The status code and the document describe the same instant.
 pub(super) fn check(api: &Api, path: &str, query: &[(String, String)], with_document: bool) -> ApiResponse {

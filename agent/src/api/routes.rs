@@ -56,7 +56,9 @@ pub(super) fn router(api: Api) -> Router {
 async fn unrouted(State(api): State<Api>, Query(query): Params, request: Request) -> ApiResult {
     let method = request.method();
     if [Method::GET, Method::HEAD, Method::OPTIONS].contains(method) {
-        return Ok(health::check(&api, request.uri().path(), &query, method == Method::GET));
+        let (path, with_document) = (request.uri().path().to_owned(), method == Method::GET);
+        health::await_transition(&api, &path, &query).await;
+        return Ok(health::check(&api, &path, &query, with_document));
     }
     if auth::is_mutating(method) {
         OptionalBody::from_request(request, &()).await?;
