@@ -255,6 +255,8 @@ fn recloned_target_is_listed_before_evaluation() {
         Record::Member(Member { copy: DataDirId(1), ..member("b", 1) }),
         Record::Switchover(switchover_request(Some("b"))),
     ]);
+    // Only a new probe shows the position of the new data directory.
+    a.observe(a.postgres.clone());
     assert_eq!((a.take_events(), a.op()), (vec![], None));
     a.respond(&heartbeat);
     let listing = a.take_heartbeat();
