@@ -29,7 +29,8 @@ pub(super) fn expected_upstream(world: &World, host: HostId, primary: HostId) ->
 
 /// The number of synchronous standbys in a healthy cluster that is configured for `wanted`.
 pub(super) fn expected_sync_standbys(world: &World, primary: HostId, wanted: usize) -> usize {
-    let standbys = (0..world.hosts.len() as HostId).filter(|host| *host != primary);
+    let standbys =
+        (0..world.hosts.len() as HostId).filter(|host| *host != primary && !world.is_remote(*host));
     let direct = standbys.filter(|host| expected_upstream(world, *host, primary) == primary).count();
     if world.setup.has_cascade() { wanted.min(direct) } else { wanted }
 }
