@@ -1,0 +1,1 @@
+//! A TCP proxy for PostgreSQL sessions.
