@@ -1,0 +1,70 @@
+//! Limits and timeouts of a proxy.
+
+use std::time::Duration;
+
+/// Limits and timeouts, which apply to all ports together.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Limits {
+    /// Maximum number of sessions, including held connections. Cancel requests do not count.
+    pub max_connections: usize,
+    /// Maximum number of connections that wait for a server.
+    pub max_held: usize,
+    /// How long a connection waits for a server before it is refused.
+    pub hold_timeout: Duration,
+    /// How long a server may take to accept a connection before another attempt is made.
+    pub connect_timeout: Duration,
+    /// How long a client may take to send a startup packet, and the only server to answer it.
+    pub startup_timeout: Duration,
+    /// Number of threads. Zero selects one per CPU, up to eight.
+    pub threads: usize,
+    /// File descriptors that clients cannot use up. The threads need three each, cancel requests up to eight per
+    /// backend, and the others remain for the rest of the process.
+    pub reserved_files: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            max_connections: 10_000,
+            max_held: 10_000,
+            hold_timeout: Duration::from_secs(30),
+            connect_timeout: Duration::from_secs(2),
+            startup_timeout: Duration::from_secs(10),
+            threads: 0,
+            reserved_files: 128,
+        }
+    }
+}
+
+/// How a port chooses among several backends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Balance {
+    /// The backend with the fewest sessions, and equally loaded backends in turn.
+    #[default]
+    LeastConnections,
+    /// The same backend for all connections from one client address, in every proxy.
+    ///
+    /// A cancel request inside TLS looks like a new session, so only this method routes it reliably.
+    Source,
+}
+
+/// A port on which the proxy accepts clients.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Listener {
+    /// Name of the port in log messages, such as `read-write`.
+    pub name: String,
+    /// The bound sockets, one for each address.
+    pub sockets: Vec<std::net::TcpListener>,
+    /// The balancing method.
+    pub balance: Balance,
+}
+
+impl Listener {
+    /// Creates a port with one socket and the default balancing method.
+    pub fn new(name: impl Into<String>, socket: std::net::TcpListener) -> Self {
+        Self { name: name.into(), sockets: vec![socket], balance: Balance::default() }
+    }
+}
