@@ -1,0 +1,56 @@
+//! Cancel requests.
+
+use crate::rig::*;
+use std::time::Duration;
+
+#[test]
+fn a_request_goes_to_every_server_and_waits_for_them() {
+    let (rig, open, kept) = (Rig::new(), Fake::new("a"), Fake::new("b"));
+    rig.proxy.publish(0, route(&[&open], &[&kept]));
+    for key_length in [4, 32, 256] {
+        let request = cancel_request(key_length);
+        let mut client = rig.client(&request);
+        drop(open.accept(&request));
+        let slow = kept.accept(&request);
+        client.expect_silence();
+        drop(slow);
+        assert_eq!(client.rest(), b"");
+    }
+    assert_eq!(rig.stats().cancel_requests_total, 3);
+}
+
+#[test]
+fn dead_servers_do_not_keep_a_request_from_the_others() {
+    let rig = Rig::with(|limits| limits.connect_timeout = Duration::from_secs(2));
+    let (unreachable, refusing, working) = (Fake::unreachable("a"), Fake::refusing("b"), Fake::new("c"));
+    rig.route(&[&unreachable, &refusing, &working]);
+    let request = cancel_request(4);
+    let mut clients: Vec<_> = (0..20).map(|_| rig.client(&request)).collect();
+    clients.iter().for_each(|_| drop(working.accept(&request)));
+    clients.iter_mut().for_each(|client| assert_eq!(client.rest(), b""));
+}
+
+#[test]
+fn a_request_after_declined_encryption_goes_to_every_server() {
+    let (rig, open, kept) = (Rig::new(), Fake::new("a"), Fake::new("b"));
+    rig.proxy.publish(0, route(&[&open], &[&kept]));
+    let (mut client, request) = (rig.client(SSL_REQUEST), cancel_request(32));
+    open.accept(SSL_REQUEST).tell(&mut client, b"N");
+    client.send(&request);
+    drop((open.accept(&request), kept.accept(&request)));
+    assert_eq!(client.rest(), b"");
+}
+
+#[test]
+fn requests_pass_at_the_connection_limit() {
+    let (rig, server) = (Rig::with(|limits| limits.max_connections = 1), Fake::new("a"));
+    rig.route(&[&server]);
+    let (_session, request) = (rig.session(&server), cancel_request(4));
+    let _plain = rig.client(&request);
+    server.accept(&request);
+    let mut prefers_tls = rig.client(SSL_REQUEST);
+    prefers_tls.expect(b"N");
+    prefers_tls.send(&request);
+    server.accept(&request);
+    assert_eq!(rig.stats().refused_limit_total, 0);
+}

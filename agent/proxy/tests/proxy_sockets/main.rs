@@ -1,0 +1,7 @@
+//! Tests of the proxy on loopback sockets. Each test plays both the client and the server, byte by byte.
+
+mod cancel;
+mod holding;
+mod limits;
+mod relaying;
+mod rig;
