@@ -5,6 +5,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand, ValueEnum};
+use primacy_tests::bench;
 use primacy_tests::cases::{self, fence};
 use primacy_tests::chaos;
 use primacy_tests::chaos::interrupt::Interrupt;
@@ -136,6 +137,8 @@ enum LabCommand {
     Samples,
     /// Installs the packages on three Debian hosts with real systemd, and operates the cluster.
     Deploy(deploy::Arguments),
+    /// Compares Primacy with Patroni under the same faults, or runs another benchmark.
+    Bench(bench::Arguments),
     /// Measures the agent's response times and memory use.
     #[command(visible_alias = "figures")]
     Benchmark,
@@ -208,6 +211,7 @@ fn run(arguments: Arguments, args: &[String]) -> Result<bool> {
         LabCommand::Exec { host, command } => exec(&options.name, &host, &command),
         LabCommand::Tools => tools(&options),
         LabCommand::Samples => Ok(print_totals(&patroni::run_samples(&bare(&options)?))),
+        LabCommand::Bench(arguments) => bench::run(&arguments, &options),
         LabCommand::Benchmark => {
             patroni::measure(&bare(&options)?).inspect(|lines| print!("{lines}")).map(|_| true)
         }
