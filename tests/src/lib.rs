@@ -5,6 +5,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
+//! | [`bench`](mod@bench) | Benchmarks: failover against Patroni, overload, the proxy and etcd sizing |
 //! | [`deploy`] | Checks of the packages and the Ansible role on Debian hosts with real systemd |
 //! | [`tools`] | Checks with HAProxy, PgBouncer, keepalived, patronictl and other third-party tools |
 //! | [`watchdog`] | The watchdog against the kernel's `softdog` in a QEMU guest |
@@ -21,6 +22,7 @@
 //! | [`system`], [`tally`] | The real machine's clock, paths, processes and packages; counting of results |
 
 pub mod analysis;
+pub mod bench;
 pub mod cases;
 pub mod chaos;
 pub mod client;
