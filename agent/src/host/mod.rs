@@ -3,6 +3,7 @@
 pub mod account;
 pub mod clock;
 pub mod directories;
+pub mod escape;
 pub mod files;
 pub mod init;
 pub mod machine;
