@@ -1,5 +1,7 @@
-//! Access control for requests that change something or describe the host: the allowlist, then the client certificate, then the password.
+//! Access control for requests that change something or describe the host: the browser's origin, the allowlist, the client
+//! certificate, then the password.
 
+use super::origin;
 use super::request::{CLIENT_TIMEOUT, ClientInfo};
 use super::response::ApiResponse;
 use super::state::Api;
@@ -8,7 +10,7 @@ use crate::store::directory::{Directory, Member};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use primacy_tls::ClientAuth;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -31,6 +33,9 @@ pub(super) async fn authorize(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiResponse> {
+    if is_mutating(request.method()) {
+        origin::check(&api.settings.get().rest, request.headers())?;
+    }
     let describes_host = first_segment(request.uri().path()) == "diagnostics";
     if (is_mutating(request.method()) || describes_host) && !is_join(&request) {
         let settings = api.settings.get();
@@ -44,7 +49,14 @@ pub(super) async fn authorize(
         if settings.rest.clients != ClientAuth::Anybody && !client.has_certificate {
             return Err(ApiResponse::text(StatusCode::FORBIDDEN, "client certificate required"));
         }
-        check_password(&settings.rest, request.headers())?;
+        if let Err(refusal) = check_password(&settings.rest, request.headers()) {
+            let mut response = refusal.into_response();
+            // A challenge would make the browser show its own password prompt, and cache the answer.
+            if origin::is_from_dashboard(request.headers()) {
+                response.headers_mut().remove(header::WWW_AUTHENTICATE);
+            }
+            return Ok(response);
+        }
     }
     Ok(next.run(request).await)
 }

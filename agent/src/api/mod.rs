@@ -1,6 +1,7 @@
 //! The REST API, with Patroni's paths, status codes and documents.
 //!
 //! `serve` accepts connections, `routes` maps requests to handlers, and `auth` guards every request that changes something.
+//! `ui` is the dashboard.
 
 mod audit;
 mod auth;
@@ -11,6 +12,7 @@ mod failover;
 mod failsafe;
 mod health;
 mod join;
+mod origin;
 mod reinitialize;
 mod reload;
 mod request;
@@ -21,6 +23,7 @@ mod serve;
 mod state;
 mod status;
 mod switchover;
+mod ui;
 pub mod witness;
 
 pub use reload::NUMBERED;

@@ -1,18 +1,18 @@
 //! Maps paths and methods to handlers.
 //!
-//! As in Patroni, only the first path segment selects a resource. Every other `GET`, and every `HEAD` and `OPTIONS`, is a
-//! health check.
+//! As in Patroni, only the first path segment selects a resource. The dashboard has a few exact paths. Every other `GET`,
+//! and every `HEAD` and `OPTIONS`, is a health check.
 
 use super::request::{OptionalBody, Params};
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use super::{
     audit, auth, diagnostics, dynamic, events, failover, failsafe, health, join, reinitialize, reload,
-    restart, status, switchover,
+    restart, status, switchover, ui,
 };
 use axum::Router;
 use axum::extract::{FromRequest as _, Query, Request, State};
-use axum::http::{Method, StatusCode};
+use axum::http::{Method, StatusCode, header};
 use axum::middleware::{from_fn_with_state, map_response_with_state};
 use axum::response::Response;
 use axum::routing::any;
@@ -44,7 +44,7 @@ pub(super) fn router(api: Api) -> Router {
             router = router.route(&format!("{path}{suffix}"), methods.clone());
         }
     }
-    router
+    ui::mount(router, &resource(), ui::Host::Member(Box::new(api.clone())))
         .fallback(unrouted)
         .layer(from_fn_with_state(api.clone(), auth::authorize))
         .layer(from_fn_with_state(api.clone(), audit::record))
@@ -66,9 +66,13 @@ async fn unrouted(State(api): State<Api>, Query(query): Params, request: Request
     Err(ApiResponse::empty(StatusCode::NOT_IMPLEMENTED))
 }
 
-/// Adds `restapi.http_extra_headers` and `restapi.https_extra_headers`.
+/// Adds `restapi.http_extra_headers` and `restapi.https_extra_headers`. They do not replace those of the dashboard, which
+/// is recognized by its content security policy.
 async fn add_extra_headers(State(api): State<Api>, mut response: Response) -> Response {
-    response.headers_mut().extend(api.settings.get().rest.headers.clone());
+    let headers = response.headers_mut();
+    let kept = headers.contains_key(header::CONTENT_SECURITY_POLICY).then(|| headers.clone());
+    headers.extend(api.settings.get().rest.headers.clone());
+    headers.extend(kept.unwrap_or_default());
     response
 }
 
@@ -114,6 +118,12 @@ mod tests {
             ("GET /cluster/any/%FF", [200, 200]),
             ("GET /patronix", [503, 503]),
             ("GET /switchover", [503, 503]),
+            ("GET /ui", [200, 200]),
+            ("GET /ui/", [302, 302]),
+            ("GET /ui/app.js", [200, 200]),
+            ("GET /ui/primary", [503, 503]),
+            ("HEAD /ui", [503, 503]),
+            ("POST /ui", [401, 501]),
             ("GET /diagnostics/", [401, 200]),
             ("GET /config", [502, 502]),
             ("HEAD /patroni", [503, 503]),

@@ -321,6 +321,14 @@ mod tests {
     }
 
     #[test]
+    fn extra_headers_do_not_replace_those_of_the_dashboard() {
+        let api = test_api("http_extra_headers: {Content-Security-Policy: sandbox, X-Site: west}");
+        let answer = read_all(send(start_api(api, 8), "GET /ui HTTP/1.0\r\n\r\n"));
+        assert!(answer.contains("frame-ancestors 'none'") && answer.contains("x-site: west"), "{answer}");
+        assert!(!answer.contains("sandbox"), "{answer}");
+    }
+
+    #[test]
     fn slow_clients_do_not_block_others() {
         let address = rest(4);
         let body = "POST /switchover HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\n{";
