@@ -3,12 +3,11 @@
 use super::args::EventsArgs;
 use super::cluster::{endpoint, read_cluster, settings};
 use super::failure::Failure;
-use super::terminal::check_write;
+use super::terminal::{self, check_write, printable};
 use crate::config::{Endpoint, Rest};
 use crate::http;
 use http_body_util::BodyExt;
 use serde_json::Value;
-use std::io::Write;
 use std::ops::ControlFlow;
 
 pub async fn events(args: &EventsArgs) -> Result<(), Failure> {
@@ -20,7 +19,7 @@ pub async fn events(args: &EventsArgs) -> Result<(), Failure> {
     for_each(&settings.rest, &address, &format!("follow={}", args.follow), |line| {
         let shown = if args.json { line.to_owned() } else { format_event(line) };
         // With `--follow` the stream never ends, so a closed pipe must end the command.
-        match writeln!(std::io::stdout(), "{shown}") {
+        match terminal::write(&shown) {
             Ok(()) => Ok(ControlFlow::Continue(())),
             Err(error) => check_write(Err(error)).map(ControlFlow::Break),
         }
@@ -88,12 +87,12 @@ impl Lines {
     }
 }
 
-/// Formats an event as its time and message. An invalid line is returned unchanged.
+/// Formats an event as its time and message. An invalid line is only escaped.
 pub fn format_event(line: &str) -> String {
     let event = parse(line);
     match (event["at"].as_str(), event["sentence"].as_str()) {
-        (Some(at), Some(sentence)) => format!("{at}  {sentence}"),
-        _ => line.to_owned(),
+        (Some(at), Some(sentence)) => printable(&format!("{at}  {sentence}")),
+        _ => printable(line),
     }
 }
 

@@ -4,7 +4,7 @@
 use super::args::ExplainArgs;
 use super::cluster::settings;
 use super::failure::Failure;
-use super::terminal::print;
+use super::terminal::{print, printable};
 use crate::status::wait_reason::wait_reason;
 use crate::telemetry::journal::reader::{Moment, moment};
 use jiff::{SignedDuration, Timestamp};
@@ -39,8 +39,9 @@ pub fn run(args: &ExplainArgs) -> Result<(), Failure> {
 fn explained(moment: &Moment, name: &Name, at: Timestamp, prefix: &str) -> String {
     let name = moment.state.as_ref().map_or(name, |(node, _)| &node.config().me);
     let mut text = format!("{name} at {at}\n");
-    let mut line =
-        |title: &str, value: &str| writeln!(text, "{title:12}{value}").expect("writing to a string");
+    let mut line = |title: &str, value: &str| {
+        writeln!(text, "{title:12}{}", printable(value)).expect("writing to a string")
+    };
     if let Some((node, now)) = &moment.state {
         line("Role:", node.role().label());
         line("PostgreSQL:", &postgres(node.instance()));

@@ -3,12 +3,11 @@
 use super::args::{FormatArgs, Output};
 use super::cluster::{read_cluster, settings};
 use super::failure::Failure;
-use super::terminal::{cell, print, tsv, yaml};
+use super::terminal::{cell, print, table, tsv, yaml};
 use crate::instance::losses::LossReport;
 use crate::patroni;
 use crate::status::elections;
 use crate::store::snapshot::Snapshot;
-use comfy_table::{Table, presets};
 use primacy_core::Lsn;
 use serde_json::{Value, json};
 
@@ -75,26 +74,19 @@ fn cells(change: &Value) -> Vec<String> {
 }
 
 fn tables(changes: &[Value], losses: &[LossReport]) -> String {
-    let table = |header: &[&str]| {
-        let mut table = Table::new();
-        table.load_style(presets::ASCII_FULL_CONDENSED).set_header(header);
-        table
-    };
-    let mut switches = table(&SWITCHES);
-    for change in changes {
+    let switch = |change: &Value| {
         let lsn = change[1].as_u64().map_or_else(|| cell(&change[1]), |lsn| Lsn(lsn).to_string());
         let cause = change[CAUSE].as_str().unwrap_or("unknown").to_owned();
-        switches.add_row([cell(&change[0]), lsn, cause, cell(&change[3]), cell(&change[4])]);
-    }
+        vec![cell(&change[0]), lsn, cause, cell(&change[3]), cell(&change[4])]
+    };
+    let switches = table(&SWITCHES, changes.iter().map(switch));
     if losses.is_empty() {
         return format!(
             "{switches}\nNo loss reported so far; a former primary reports its lost transactions when it rejoins"
         );
     }
-    let mut diverged = table(&LOSSES);
-    for report in losses {
-        diverged.add_row([&report.member, &report.at, &report.to_string()]);
-    }
+    let loss = |report: &LossReport| vec![report.member.clone(), report.at.clone(), report.to_string()];
+    let diverged = table(&LOSSES, losses.iter().map(loss));
     format!("{switches}\nDiverged transactions:\n{diverged}")
 }
 

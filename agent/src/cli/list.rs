@@ -4,14 +4,14 @@ use super::args::{ListArgs, Output};
 use super::cluster::settings;
 use super::failure::Failure;
 use super::survey::{self, NO_ANSWER, Survey};
-use super::terminal::{cell, check_write, print, printable, tsv, yaml};
+use super::terminal::{self, cell, check_write, print, printable, tsv, yaml};
 use super::tree;
 use crate::config::{Address, Section, pause};
 use crate::patroni;
 use crate::status::progress::ProgressReport;
 use crate::store::snapshot::Snapshot;
 use crate::store::switchover::ScheduledSwitchover;
-use comfy_table::{CellAlignment, Table, presets};
+use comfy_table::CellAlignment;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::io::{IsTerminal as _, Write as _};
@@ -31,8 +31,8 @@ pub async fn list(args: &ListArgs, order: Order) -> Result<(), Failure> {
     let mut stdout = std::io::stdout();
     let clear = if stdout.is_terminal() { "\x1b[H\x1b[2J" } else { "" };
     loop {
-        let text = render(args, order).await.unwrap_or_else(|Failure(_, why)| why);
-        if let Err(error) = writeln!(stdout, "{clear}{text}") {
+        let text = render(args, order).await.unwrap_or_else(|Failure(_, why)| printable(&why));
+        if let Err(error) = write!(stdout, "{clear}").and_then(|()| terminal::write(&text)) {
             return check_write(Err(error));
         }
         tokio::time::sleep(Duration::from_secs(every.into())).await;
@@ -220,26 +220,27 @@ fn tsv_table(rows: &[Value]) -> String {
 }
 
 fn table(scope: &str, rows: &[Value], order: Order) -> String {
-    let mut table = Table::new();
     let columns = columns(rows);
     let with_unit = |column: &&str| {
         if column.ends_with(" Lag") { format!("{column} (MB)") } else { (*column).to_owned() }
     };
-    table.load_style(presets::ASCII_FULL_CONDENSED).set_header(columns.iter().map(with_unit));
-    let flat = || rows.iter().map(|row| (0, row)).collect();
-    for (depth, row) in if order == Order::LeaderFirst { tree::order(rows) } else { flat() } {
+    let indented = |(depth, row): (usize, &Value)| {
         let mut cells = cells(row, &columns);
         if let Some(indent) = depth.checked_sub(1) {
             cells[0].insert_str(0, &format!("{}+ ", "  ".repeat(indent)));
         }
-        table.add_row(cells);
-    }
+        cells
+    };
+    let flat = || rows.iter().map(|row| (0, row)).collect();
+    let ordered = if order == Order::LeaderFirst { tree::order(rows) } else { flat() };
+    let header: Vec<_> = columns.iter().map(with_unit).collect();
+    let mut table = terminal::table(&header, ordered.into_iter().map(indented));
     for column in [4, 6, 8] {
         if let Some(column) = table.column_mut(column) {
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
-    format!("Cluster: {scope}\n{table}")
+    format!("Cluster: {}\n{table}", printable(scope))
 }
 
 /// The lines below the table that report a missing leader, members that wait or need an operator, and archive errors.
@@ -269,14 +270,16 @@ fn pause_footer(dynamic: &Section) -> String {
     let Some((until, reason)) = pause::details(dynamic) else { return String::new() };
     let until = until.map(|until| format!(" until {until}")).unwrap_or_default();
     let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
-    format!("\n Maintenance mode: on{until}{reason}")
+    format!("\n Maintenance mode: on{}", printable(&(until + &reason)))
 }
 
 /// patronictl's lines about a scheduled switchover.
 fn switchover_footer(scheduled: &ScheduledSwitchover) -> String {
     let at = scheduled.at.map(|at| format!("\n Switchover scheduled at: {at}"));
-    let from = scheduled.leader.as_ref().map(|name| format!("\n                    from: {name}"));
-    let to = scheduled.candidate.as_ref().map(|name| format!("\n                      to: {name}"));
+    let from =
+        scheduled.leader.as_ref().map(|name| format!("\n                    from: {}", printable(name)));
+    let to =
+        scheduled.candidate.as_ref().map(|name| format!("\n                      to: {}", printable(name)));
     at.map(|at| [Some(at), from, to].into_iter().flatten().collect()).unwrap_or_default()
 }
 

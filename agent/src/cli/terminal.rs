@@ -1,13 +1,28 @@
 //! Output on stdout, and questions to the operator on stderr.
+//!
+//! Every function escapes control characters. Text from etcd or from another member is written only through them.
 
 use super::failure::Failure;
+use crate::host::escape::{is_unsafe, printable_lines};
+pub use crate::host::escape::{notify, printable};
+use comfy_table::{Table, presets};
 use serde::Serialize;
 use serde_json::Value;
 use std::io::{BufRead as _, ErrorKind, IsTerminal as _, Write as _};
 
-/// Prints a line to stdout.
+/// Prints text of any number of lines to stdout. Values in it that may contain a newline must be [`printable`].
 pub fn print(text: &str) -> Result<(), Failure> {
-    check_write(writeln!(std::io::stdout(), "{text}"))
+    check_write(write(text))
+}
+
+/// Prints one line to stdout, whatever the values in it contain.
+pub fn print_line(text: &str) -> Result<(), Failure> {
+    print(&printable(text.trim_end()))
+}
+
+/// Like [`print`], for a command that must end when the pipe is closed.
+pub fn write(text: &str) -> std::io::Result<()> {
+    writeln!(std::io::stdout(), "{}", printable_lines(text))
 }
 
 /// Converts the result of a write to stdout. A closed pipe, as with `| head`, is not a failure.
@@ -29,22 +44,32 @@ pub fn cell(value: &Value) -> String {
     }
 }
 
-/// Escapes control characters, so that text from another program stays on its line and cannot control the terminal.
-pub fn printable(text: &str) -> String {
-    text.chars()
-        .map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() })
-        .collect()
+/// Builds a table with borders.
+pub fn table<C: AsRef<str>>(columns: &[C], rows: impl IntoIterator<Item = Vec<String>>) -> Table {
+    let mut table = Table::new();
+    table.load_style(presets::ASCII_FULL_CONDENSED).set_header(columns.iter().map(AsRef::as_ref));
+    table.add_rows(rows.into_iter().map(escape_cells));
+    table
 }
 
 /// Formats a table as tab-separated values, with a header line.
 pub fn tsv(columns: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
-    let rows = rows.into_iter().map(|cells| format!("\n{}", cells.join("\t")));
+    let rows = rows.into_iter().map(|cells| format!("\n{}", escape_cells(cells).join("\t")));
     columns.join("\t") + &rows.collect::<String>()
 }
 
-/// Formats a value as YAML.
+fn escape_cells(cells: Vec<String>) -> Vec<String> {
+    cells.iter().map(|cell| printable(cell)).collect()
+}
+
+/// Formats a value as YAML. If the serializer leaves a character that must be escaped, the result is in the JSON subset of
+/// YAML, where an escape keeps the value.
 pub fn yaml(value: &impl Serialize) -> Result<String, Failure> {
-    serde_saphyr::to_string(value).map_err(Failure::not_done)
+    let text = serde_saphyr::to_string(value).map_err(Failure::not_done)?;
+    if !text.contains(|c| is_unsafe(c) && c != '\n' && c != '\t') {
+        return Ok(text);
+    }
+    Ok(printable_lines(&serde_json::to_string_pretty(value).map_err(Failure::not_done)?) + "\n")
 }
 
 /// Asks a yes/no question. The answer is no if stdin is not a terminal.
@@ -65,7 +90,7 @@ pub fn prompt(question: &str) -> Option<String> {
     if !std::io::stdin().is_terminal() {
         return None;
     }
-    eprint!("{question} ");
+    eprint!("{} ", printable_lines(question));
     let _ = std::io::stderr().flush();
     let mut answer = String::new();
     std::io::stdin().lock().read_line(&mut answer).ok()?;
@@ -83,5 +108,21 @@ mod tests {
         assert!(check_write(Err(ErrorKind::BrokenPipe.into())).is_ok());
         let Failure(code, why) = check_write(Err(ErrorKind::StorageFull.into())).expect_err("a full disk");
         assert_eq!(code, Code::NotDone, "{why}");
+    }
+
+    #[test]
+    fn tables_keep_each_value_in_its_cell() {
+        let rows = || [vec!["a\tb\nc".to_owned(), "\x1b[2J".to_owned()]];
+        assert_eq!(tsv(&["X", "Y"], rows()), "X\tY\na\\tb\\nc\t\\u001b[2J");
+        assert!(table(&["X", "Y"], rows()).to_string().contains(r"| a\tb\nc | \u001b[2J |"));
+    }
+
+    #[test]
+    fn yaml_keeps_its_values() {
+        for text in ["plain", "a\nb", "\x1b[2J", "a\u{202e}b", "a\u{9b}b\u{2028}"] {
+            let value = serde_json::json!({ "tag": text });
+            let printed = printable_lines(&yaml(&value).expect("YAML"));
+            assert_eq!(serde_saphyr::from_str::<Value>(&printed).expect("YAML"), value, "{printed}");
+        }
     }
 }
