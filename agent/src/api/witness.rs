@@ -1,13 +1,15 @@
 //! The read-only REST API of a witness.
 
 use super::response::ApiResponse;
+use super::ui;
 use crate::config::Settings;
 use crate::patroni;
 use crate::status::etcd::EtcdReport;
 use axum::Router;
 use axum::http::StatusCode;
-use axum::routing::get;
+use axum::routing::{MethodRouter, get};
 use serde_json::json;
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// Every other path fails with 503, so that a load balancer never takes a witness for a database.
@@ -17,7 +19,7 @@ pub fn router(settings: &Settings, report: &watch::Receiver<EtcdReport>) -> Rout
         get(move || std::future::ready(respond(&settings, &report.borrow().clone())))
     };
     let supervisor = report.clone();
-    Router::new()
+    ui::mount(Router::new(), &MethodRouter::new(), ui::Host::Witness(Arc::new(settings.clone())))
         .route("/liveness", get(move || std::future::ready(check(supervisor.has_changed().is_ok()))))
         .route("/readiness", route(|_, report| check(report.is_healthy)))
         .route("/patroni", route(status))

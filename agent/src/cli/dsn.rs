@@ -4,12 +4,12 @@ use super::args::{DsnArgs, Role};
 use super::cluster::{has_role, no_matching_member, settings};
 use super::failure::Failure;
 use super::survey;
-use super::terminal::print;
+use super::terminal::print_line;
 use crate::config::Settings;
 use crate::store::snapshot::Snapshot;
 
 pub async fn run(args: &DsnArgs) -> Result<(), Failure> {
-    print(&find(&settings(&args.cluster)?, args).await?)
+    print_line(&find(&settings(&args.cluster)?, args).await?)
 }
 
 /// The connection string of the member that `args` select.

@@ -3,7 +3,7 @@
 use super::args::{EditArgs, FormatArgs, Output};
 use super::cluster::{settings, source, store_client};
 use super::failure::Failure;
-use super::terminal::{confirmed, print, tsv, yaml};
+use super::terminal::{confirmed, notify, print, tsv, yaml};
 use crate::config::{Section, document, patch};
 use crate::control::{ignored_in_dynamic, validate_dynamic};
 use crate::store::StoreClient;
@@ -40,7 +40,7 @@ pub async fn edit(args: &EditArgs) -> Result<(), Failure> {
         return print("no changes");
     }
     if !args.quiet {
-        lines.iter().for_each(|line| eprintln!("{line}"));
+        lines.iter().for_each(|line| notify(line));
     }
     if !args.force && !confirmed("Apply these changes?") {
         return Err(Failure::unconfirmed("--force"));
@@ -50,7 +50,7 @@ pub async fn edit(args: &EditArgs) -> Result<(), Failure> {
     let after = change(&client, replace, |before, after| validate_dynamic(&source, before, after)).await?;
     let known = ignored_in_dynamic(&source, &before.section).await;
     for warning in ignored_in_dynamic(&source, &after).await.iter().filter(|it| !known.contains(it)) {
-        eprintln!("warning: ignoring {warning}");
+        notify(&format!("warning: ignoring {warning}"));
     }
     print("changed the dynamic configuration")
 }

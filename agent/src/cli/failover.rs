@@ -3,7 +3,7 @@
 use super::args::FailoverArgs;
 use super::cluster::{endpoint, read_cluster, settings};
 use super::failure::{Code, Failure};
-use super::terminal::{confirm_loss, print};
+use super::terminal::{confirm_loss, print_line};
 use crate::config::tags;
 use crate::http;
 use crate::store::directory::{Contents, Member};
@@ -54,7 +54,7 @@ fn leader_is_unresponsive(contents: &Contents) -> bool {
 
 fn outcome(code: u16, text: String) -> Result<(), Failure> {
     match code {
-        200 => print(&text),
+        200 => print_line(&text),
         503 if text.contains("status unknown") => Err(Failure(Code::Unknown, text)),
         _ => Err(Failure::not_done(text)),
     }

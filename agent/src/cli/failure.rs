@@ -1,10 +1,10 @@
 //! Exit codes, and the error type of all commands.
 
+use crate::host::escape::notify;
 use crate::http;
 use crate::store::StoreError;
 use crate::store::dynamic_config::ChangeError;
 use std::fmt::Display;
-use std::io::Write as _;
 
 /// The exit code of a command. clap also exits with 2, for an invalid command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,8 +60,7 @@ impl Failure {
 
     /// Prints the message to stderr and returns the exit code.
     pub fn report(self) -> Code {
-        // If stderr is closed, the exit code still reports the failure.
-        let _ = writeln!(std::io::stderr(), "primacy: {}", self.1);
+        notify(&format!("primacy: {}", self.1));
         self.0
     }
 }

@@ -3,7 +3,7 @@
 use super::args::Members;
 use super::cluster::{read_cluster, settings_and_names, store_client};
 use super::failure::Failure;
-use super::terminal::print;
+use super::terminal::print_line;
 use crate::store::hosts;
 
 pub async fn run(args: &Members) -> Result<(), Failure> {
@@ -28,7 +28,7 @@ pub async fn run(args: &Members) -> Result<(), Failure> {
     let store = store_client(&settings)?;
     for name in &names {
         hosts::mark_removed(&store, name).await.map_err(Failure::write_failed)?;
-        print(&format!("{name} is recorded as removed"))?;
+        print_line(&format!("{name} is recorded as removed"))?;
     }
     Ok(())
 }

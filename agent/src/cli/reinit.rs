@@ -4,7 +4,7 @@ use super::args::{ReinitArgs, Role};
 use super::cluster::{members, read_cluster, settings_and_names};
 use super::events;
 use super::failure::{Code, Failure};
-use super::terminal::{confirm_loss, confirmed, print};
+use super::terminal::{confirm_loss, confirmed, print_line};
 use crate::config::{Endpoint, Rest};
 use crate::http;
 use serde_json::json;
@@ -47,7 +47,7 @@ async fn reinit(args: &ReinitArgs, rest: &Rest, name: &str, address: &Endpoint) 
     if code != 200 {
         return Err(Failure::not_done(format!("{name}: {text}")));
     }
-    print(&format!("{name}: {text}"))?;
+    print_line(&format!("{name}: {text}"))?;
     if args.wait { print_until_following(rest, address, before).await } else { Ok(()) }
 }
 
@@ -55,7 +55,7 @@ async fn reinit(args: &ReinitArgs, rest: &Rest, name: &str, address: &Endpoint) 
 async fn print_until_following(rest: &Rest, address: &Endpoint, before: u64) -> Result<(), Failure> {
     let mut done = false;
     events::for_each(rest, address, &format!("since={before}"), |line| {
-        print(&events::format_event(line))?;
+        print_line(&events::format_event(line))?;
         done = events::parse(line)["kind"] == "follows";
         Ok(if done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })

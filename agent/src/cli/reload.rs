@@ -4,7 +4,7 @@ use super::args::{ReloadArgs, Role};
 use super::cluster::{members, read_cluster, settings_and_names};
 use super::events;
 use super::failure::{Code, Failure};
-use super::terminal::print;
+use super::terminal::print_line;
 use crate::config::{Endpoint, Rest};
 use crate::http;
 use std::ops::ControlFlow;
@@ -19,7 +19,7 @@ pub async fn run(args: &ReloadArgs) -> Result<(), Failure> {
     if names == [settings.name.as_str()] && args.role == Role::Any {
         // Only the local member is named. Its address is in the configuration file, so skip the store, which
         // may be down.
-        return print(&format!(
+        return print_line(&format!(
             "{}: {}",
             settings.name,
             reload(&settings.rest, &settings.rest.endpoint()).await?
@@ -29,7 +29,7 @@ pub async fn run(args: &ReloadArgs) -> Result<(), Failure> {
     let mut code = Code::Done;
     for (name, address) in &members(&contents, &names, args.role)? {
         match reload(&settings.rest, address).await {
-            Ok(report) => print(&format!("{name}: {report}"))?,
+            Ok(report) => print_line(&format!("{name}: {report}"))?,
             // Continue after a failure: each member has its own configuration file, so the others may still
             // succeed.
             Err(Failure(failed, why)) => code = Failure(failed, format!("{name}: {why}")).report(),

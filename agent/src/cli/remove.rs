@@ -4,7 +4,7 @@ use super::args::RemoveArgs;
 use super::cluster::{read_cluster, settings, store_client};
 use super::failure::Failure;
 use super::offline::check_agent_stopped;
-use super::terminal::{print, prompt};
+use super::terminal::{print_line, prompt};
 
 pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
@@ -29,5 +29,5 @@ pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
             "a leader has written a heartbeat meanwhile; stop all agents; nothing was done",
         ));
     }
-    print(&format!("removed cluster {scope} from etcd"))
+    print_line(&format!("removed cluster {scope} from etcd"))
 }

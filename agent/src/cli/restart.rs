@@ -3,7 +3,7 @@
 use super::args::{RestartArgs, Role};
 use super::cluster::{members, read_cluster, settings_and_names, source, store_client};
 use super::failure::{Code, Failure};
-use super::terminal::{confirmed, print};
+use super::terminal::{confirmed, notify, print_line};
 use crate::config::{Endpoint, Rest, Settings};
 use crate::control::restart::parse_version;
 use crate::control::rolling::{Rollout, Selection, Stopped};
@@ -63,9 +63,9 @@ async fn roll(args: &RestartArgs, contents: &Contents, names: Vec<String>) -> Re
         (store_client(&settings)?, Selection { names, pending: args.pending, older_than });
     let mut rollout = Rollout::new(&store, &settings, selection, Duration::from_secs(args.timeout.into()));
     // A failure to print must not interrupt the restart.
-    match rollout.run(|step| drop(print(step))).await {
-        Ok(0) => print("no member needs a restart"),
-        Ok(_) => print("rolling restart complete: all members are running and replicating"),
+    match rollout.run(|step| drop(print_line(step))).await {
+        Ok(0) => print_line("no member needs a restart"),
+        Ok(_) => print_line("rolling restart complete: all members are running and replicating"),
         Err(Stopped { reason, outcome_unknown }) => Err(Failure(
             if outcome_unknown { Code::Unknown } else { Code::NotDone },
             format!("{reason}. The rolling restart has stopped; run it again to continue"),
@@ -102,16 +102,16 @@ async fn restart_in_order(
         // values.
         let has_replayed = |status: &Value| status["xlog"]["replayed_location"].as_u64() >= restarted_at;
         if restarted_at.is_some() && wait_for_status(&settings.rest, address, has_replayed).await.is_none() {
-            eprintln!(
+            notify(&format!(
                 "primacy: {name} has not replayed the primary's restart yet, and will need another restart afterwards"
-            );
+            ));
         }
         match http::post_within(&settings.rest, address, "/restart", &body, response_timeout).await {
             Ok((200 | 202, text)) => {
-                print(&format!("{name}: {text}"))?;
+                print_line(&format!("{name}: {text}"))?;
                 previous = Some((name.as_str(), address));
             }
-            Ok((503, text)) if text.contains("conditions") => print(&format!("{name}: {text}"))?,
+            Ok((503, text)) if text.contains("conditions") => print_line(&format!("{name}: {text}"))?,
             Ok((_, text)) if text.contains("still starting") => {
                 return Err(Failure(Code::Unknown, format!("{name}: {text}")));
             }
@@ -127,7 +127,7 @@ pub async fn flush(settings: &Settings, names: &[String]) -> Result<(), Failure>
     for (name, address) in members(&read_cluster(settings).await?.contents, names, Role::Any)? {
         let response = http::delete(&settings.rest, &address, "/restart").await;
         match response.map_err(|error| Failure::request_failed(&address, error))? {
-            (200 | 404, text) => print(&format!("{name}: {text}"))?,
+            (200 | 404, text) => print_line(&format!("{name}: {text}"))?,
             (_, text) => return Err(Failure::not_done(format!("{name}: {text}"))),
         }
     }

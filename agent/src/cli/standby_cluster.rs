@@ -3,7 +3,7 @@
 use super::args::{DemoteArgs, PromoteArgs};
 use super::cluster::{read_cluster, settings, source, store_client};
 use super::failure::{Code, Failure};
-use super::terminal::{confirmed, print};
+use super::terminal::{confirmed, print_line};
 use crate::config::{Section, Settings, StandbyCluster, pause};
 use crate::control::validate_dynamic;
 use crate::store::dynamic_config::{Change, change};
@@ -18,8 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     let question = "Make this cluster writable? Primacy cannot fence the other site, which must be demoted or stopped already.";
     let (leader, end) = change_role(args, Value::Null, question).await?;
-    print(&format!("the cluster is promoted: {leader} is the primary{end}"))?;
-    print("the other site is not fenced: unless it is demoted or stopped, both sites now accept writes")
+    print_line(&format!("the cluster is promoted: {leader} is the primary{end}"))?;
+    print_line("the other site is not fenced: unless it is demoted or stopped, both sites now accept writes")
 }
 
 pub async fn demote(args: &DemoteArgs) -> Result<(), Failure> {
@@ -36,9 +36,9 @@ pub async fn demote(args: &DemoteArgs) -> Result<(), Failure> {
         upstream.describe()
     );
     let (leader, end) = change_role(&args.common, section, &question).await?;
-    print(&format!("the cluster is demoted: {leader} is the standby leader{end}"))?;
+    print_line(&format!("the cluster is demoted: {leader} is the standby leader{end}"))?;
     if let Some(slot) = &upstream.slot {
-        print(&format!("the slot {slot} must exist on the upstream; Primacy does not create it"))?;
+        print_line(&format!("the slot {slot} must exist on the upstream; Primacy does not create it"))?;
     }
     Ok(())
 }

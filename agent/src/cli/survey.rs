@@ -2,6 +2,7 @@
 
 use super::cluster::read_cluster;
 use super::failure::{Code, Failure};
+use super::terminal::notify;
 use crate::config::{Endpoint, Rest, Settings};
 use crate::http;
 use crate::store::directory::Member;
@@ -13,7 +14,6 @@ use primacy_postgres::format;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -59,8 +59,7 @@ pub async fn read(settings: &Settings, given: &[Endpoint]) -> Result<Survey, Fai
             format!("{why}; no agent answered either; name one with --agent"),
         ));
     }
-    // A closed stderr must not fail the command.
-    let _ = writeln!(std::io::stderr(), "primacy: {why}; asking the agents instead");
+    notify(&format!("primacy: {why}; asking the agents instead"));
     Ok(Survey { snapshot, from_agents: true })
 }
 

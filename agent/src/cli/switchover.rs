@@ -3,7 +3,7 @@
 use super::args::SwitchoverArgs;
 use super::cluster::{read_cluster, settings, store_client};
 use super::failure::{Code, Failure};
-use super::terminal::{confirmed, print};
+use super::terminal::{confirmed, print_line};
 use crate::config::{Endpoint, Rest, Settings};
 use crate::http;
 use crate::store::directory::Contents;
@@ -40,14 +40,14 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
 /// `primacy flush switchover`.
 pub async fn flush(settings: &Settings) -> Result<(), Failure> {
     let Some(scheduled) = read_cluster(settings).await?.contents.switchover else {
-        return print("no switchover is scheduled");
+        return print_line("no switchover is scheduled");
     };
     if !switchover::remove(&store_client(settings)?, &scheduled).await.map_err(Failure::write_failed)? {
         return Err(Failure::not_done(
             "the switchover has started or was rescheduled meanwhile; check `primacy list`",
         ));
     }
-    print(&format!("cancelled {scheduled}"))
+    print_line(&format!("cancelled {scheduled}"))
 }
 
 /// The members' REST endpoints. The leader comes first, because it can act without waiting for the store's watch.
@@ -61,7 +61,7 @@ fn members(contents: &Contents, leader: &str) -> Vec<Endpoint> {
 async fn post(addresses: &[Endpoint], rest: &Rest, body: &str) -> Result<(), Failure> {
     for address in addresses {
         match http::post(rest, address, "/switchover", body).await {
-            Ok((200 | 202, text)) => return print(&text),
+            Ok((200 | 202, text)) => return print_line(&text),
             Ok((503, text)) if text.contains("status unknown") => return Err(Failure(Code::Unknown, text)),
             Ok((_, text)) => return Err(Failure::not_done(text)),
             Err(error @ http::Error::NotSent(_)) => drop(Failure::request_failed(address, error).report()),

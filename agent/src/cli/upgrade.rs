@@ -3,7 +3,7 @@
 use super::args::{Cli, Command, UpgradeArgs};
 use super::cluster::settings;
 use super::failure::{Code, Failure};
-use super::terminal::print;
+use super::terminal::{notify, print};
 use crate::config::Source;
 use crate::daemon::upgrade::preflight;
 use crate::daemon::upgrade::socket::{self, Report, Request};
@@ -109,7 +109,7 @@ async fn request(mut stream: UnixStream, timeout_s: u32) -> Option<Result<String
     let mut lines = BufReader::new(stream.take(REPORT_BYTES_MAX)).lines();
     loop {
         match serde_json::from_str(&lines.next_line().await.ok()??) {
-            Ok(Report::Progress(text)) => eprintln!("{text}"),
+            Ok(Report::Progress(text)) => notify(&text),
             Ok(Report::Done(text)) => return Some(Ok(text)),
             Ok(Report::Failed(text)) => return Some(Err(text)),
             // A later release may send other reports.

@@ -3,11 +3,11 @@
 use super::args::{Members, Role};
 use super::cluster::{members, read_cluster, settings_and_names};
 use super::failure::Failure;
-use super::terminal::{cell, print};
+use super::terminal::{cell, print_line};
 use crate::http;
 
 pub async fn run(args: &Members) -> Result<(), Failure> {
-    print(concat!("primacy ", env!("CARGO_PKG_VERSION")))?;
+    print_line(concat!("primacy ", env!("CARGO_PKG_VERSION")))?;
     if args.cluster.scope.is_none() {
         return Ok(());
     }
@@ -19,7 +19,7 @@ pub async fn run(args: &Members) -> Result<(), Failure> {
                 postgres.map(|number| format!(" PostgreSQL {}.{}", number / 10_000, number % 10_000));
             format!("primacy {}{}", cell(&status["primacy"]["version"]), postgres.unwrap_or_default())
         });
-        print(&format!("{name}: {}", versions.as_deref().unwrap_or("no answer")))?;
+        print_line(&format!("{name}: {}", versions.as_deref().unwrap_or("no answer")))?;
     }
     Ok(())
 }

@@ -3,12 +3,11 @@
 //! Every check comes before the first write, and the configuration file is written last. A command that is interrupted
 //! earlier has started nothing and begins again; one that is interrupted later only has to start the agent.
 
-/// Tells the operator about a step or a choice, on stderr. A closed stderr must not interrupt the command.
+/// Tells the operator about a step or a choice, on stderr.
 macro_rules! note {
-    ($($format:tt)*) => {{
-        use std::io::Write as _;
-        let _ = writeln!(std::io::stderr(), $($format)*);
-    }};
+    ($($format:tt)*) => {
+        $crate::host::escape::notify(&format!($($format)*))
+    };
 }
 
 mod address;

@@ -2,6 +2,7 @@
 
 use crate::cli::failure::Failure;
 use crate::cli::terminal::print;
+use crate::host::escape::printable_lines;
 use primacy_postgres::adoption::ParameterChange;
 use std::fmt::Display;
 
@@ -50,7 +51,7 @@ impl Report {
 
     /// Tells the operator about the changes that the adoption is making.
     pub fn announce_changes(&self) {
-        eprint!("{}", self.changes());
+        eprint!("{}", printable_lines(&self.changes()));
     }
 
     fn obstacles(&self) -> String {

@@ -7,7 +7,7 @@ use super::args::Cluster;
 use super::cluster::{check_member, settings};
 use super::etcd_args::{Config, EtcdCommand};
 use super::failure::{Code, Failure};
-use super::terminal::{confirmed, print};
+use super::terminal::{confirmed, print_line};
 use crate::host::service_user;
 use crate::store::managed;
 
@@ -41,12 +41,12 @@ pub async fn run(command: &EtcdCommand) -> Result<(), Failure> {
         }
         EtcdCommand::Snapshot { config, file } => {
             let bytes = managed::save_snapshot(&read(config)?, file).await?;
-            print(&format!("saved {} ({})", file.display(), status::size(bytes)))
+            print_line(&format!("saved {} ({})", file.display(), status::size(bytes)))
         }
         EtcdCommand::Defrag { config } => {
             let report = |name: &str, before, after| {
                 // A closed stdout must not end the command while it holds etcd's maintenance lock.
-                let _ = print(&format!("{name}: {} -> {}", status::size(before), status::size(after)));
+                let _ = print_line(&format!("{name}: {} -> {}", status::size(before), status::size(after)));
             };
             Ok(managed::defragment(&read(config)?, report).await?)
         }
@@ -54,7 +54,7 @@ pub async fn run(command: &EtcdCommand) -> Result<(), Failure> {
             recover::run(&read_as_owner(config)?, snapshot.as_deref(), *accept_loss).await
         }
         EtcdCommand::Stop { config } => match read_as_owner(config)?.store.managed {
-            Some(etcd) if managed::stop(&etcd).await? => print("stopped etcd"),
+            Some(etcd) if managed::stop(&etcd).await? => print_line("stopped etcd"),
             Some(_) | None => Ok(()),
         },
     }
@@ -70,7 +70,7 @@ fn report_removal(member: &str, voters: usize) -> Result<(), Failure> {
             "warning: etcd has two voting members, and stops if either fails; join another node or a witness"
         );
     }
-    print(&format!("{member} is no longer an etcd member; voting members: {voters}"))
+    print_line(&format!("{member} is no longer an etcd member; voting members: {voters}"))
 }
 
 impl From<managed::Error> for Failure {

@@ -2,10 +2,9 @@
 
 use crate::cli::etcd_args::Format;
 use crate::cli::failure::{Code, Failure};
-use crate::cli::terminal::print;
+use crate::cli::terminal::{print, printable, table};
 use crate::config::Settings;
 use crate::store::{EtcdHealth, EtcdMember, EtcdStatus, etcd_health, managed};
-use comfy_table::{Table, presets};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -69,8 +68,7 @@ fn fsync(status: &EtcdStatus) -> Option<Duration> {
 }
 
 fn text(health: &EtcdHealth, timing: Option<(Duration, Duration)>) -> String {
-    let (mut table, mut notes) = (Table::new(), String::new());
-    table.load_style(presets::ASCII_FULL_CONDENSED).set_header(COLUMNS);
+    let (mut rows, mut notes) = (Vec::new(), String::new());
     let time = |time| format!("{:.1} ms", milliseconds(time));
     for member in &health.members {
         let mut cells = [&member.name, &member.endpoint, role(member).unwrap_or_default(), state(member)]
@@ -86,19 +84,17 @@ fn text(health: &EtcdHealth, timing: Option<(Duration, Duration)>) -> String {
                 fsync(status).map(time).unwrap_or_default(),
             ]),
             Err(why) => {
-                notes += &format!(
-                    "\n{}: {why}",
-                    if member.name.is_empty() { &member.endpoint } else { &member.name }
-                )
+                let name = if member.name.is_empty() { &member.endpoint } else { &member.name };
+                notes.extend(["\n", &printable(&format!("{name}: {why}"))]);
             }
         }
-        table.add_row(cells);
+        rows.push(cells);
     }
     if let Some((heartbeat, election)) = timing {
         let (heartbeat, election) = (heartbeat.as_millis(), election.as_millis());
         notes += &format!("\nThis host: heartbeat interval {heartbeat} ms, election timeout {election} ms");
     }
-    format!("{table}{notes}")
+    format!("{}{notes}", table(&COLUMNS, rows))
 }
 
 /// IDs are hexadecimal strings, as in etcd's log: many JSON parsers round numbers of 64 bits.
