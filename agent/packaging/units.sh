@@ -2,7 +2,7 @@
 # Applies a package upgrade or removal to the systemd units that run the packaged executable.
 #
 #   units upgrade   switches each running agent and guard to the installed executable, without a restart
-#   units remove    stops each agent and its managed etcd, and disables the units
+#   units remove    stops each proxy, each agent and its managed etcd, and disables the units
 set -u
 
 program=/usr/bin/primacy
@@ -35,12 +35,19 @@ upgrade() {
             "then repeat 'primacy upgrade -c $config'." >&2
         status=1
     done
+    # A restart would cut the proxy's sessions, so the operator chooses the time.
+    for unit in $(units --state=active primacy-proxy.service 'primacy-proxy@*.service'); do
+        is_packaged "$unit" || continue
+        echo "primacy: $unit runs the previous version until 'systemctl restart $unit'."
+    done
     return $status
 }
 
 remove() {
     status=0
-    for unit in $(units --all primacy.service 'primacy@*.service'); do
+    # Proxies stop first, so that their sessions can finish.
+    for unit in $(units --all primacy-proxy.service 'primacy-proxy@*.service') \
+        $(units --all primacy.service 'primacy@*.service'); do
         is_packaged "$unit" || continue
         systemctl stop "$unit" || status=1
     done
@@ -50,7 +57,8 @@ remove() {
         systemctl stop "$unit" || status=1
     done
     # A later installation must not bring back, at the next boot, a member that has left its cluster.
-    for link in /etc/systemd/system/*.wants/primacy.service /etc/systemd/system/*.wants/primacy@*.service; do
+    for link in /etc/systemd/system/*.wants/primacy.service /etc/systemd/system/*.wants/primacy@*.service \
+        /etc/systemd/system/*.wants/primacy-proxy.service /etc/systemd/system/*.wants/primacy-proxy@*.service; do
         if [ -L "$link" ] && is_packaged "${link##*/}"; then
             systemctl disable --quiet "${link##*/}" || status=1
         fi

@@ -85,14 +85,15 @@ mod tests {
     /// systemd has no way to share settings between a unit and a template, so the files repeat them.
     #[test]
     fn templates_differ_from_the_plain_units_only_by_the_instance() {
-        for name in ["primacy", "primacy-etcd"] {
+        for name in ["primacy", "primacy-etcd", "primacy-proxy"] {
             let read = |suffix| {
                 std::fs::read_to_string(crate::tools::sources().join(format!("systemd/{name}{suffix}")))
                     .unwrap()
             };
             let template = read("@.service");
-            assert!(template.contains("/etc/primacy/%i.yml") && !template.contains("primacy.yml"));
-            let plain = template.replace(" (%i)", "").replace("@%i", "").replace("%i", "primacy");
+            assert!(template.contains("%i.yml") && !template.contains("primacy.yml"));
+            let plain =
+                template.replace(" (%i)", "").replace("@%i", "").replace("-%i", "").replace("%i", "primacy");
             assert_eq!(plain, read(".service"));
         }
     }
