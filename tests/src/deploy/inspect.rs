@@ -50,7 +50,7 @@ pub(super) fn rpm(hosts: &Hosts) -> Result<String> {
         version.lines().count() == 1 && version.contains("-2."),
         "installed after the upgrade: {version}"
     );
-    host.sh("systemctl enable primacy@a; rpm --erase primacy")?;
+    host.sh("systemctl enable primacy@a primacy-proxy primacy-proxy@a; rpm --erase primacy")?;
     host.sh("test ! -e /usr/bin/primacy -a -e /var/lib/primacy/data -a -e /etc/primacy/a.yml")?;
     check_idle(host)?;
     Ok(version)
@@ -69,6 +69,21 @@ pub(super) fn tarball(hosts: &Hosts) -> Result<String> {
     Ok("`primacy init` starts a primary".to_owned())
 }
 
+/// Runs the proxy's unit, with its sandbox, beside the member that [`tarball`] has started.
+pub(super) fn proxy(hosts: &Hosts) -> Result<String> {
+    let host = &hosts.all[2];
+    host.sh("cp -p /etc/primacy/primacy.yml /etc/primacy/proxy.yml
+        echo 'proxy: {read_write: \"localhost:5000\"}' >> /etc/primacy/proxy.yml
+        systemctl start primacy-proxy
+        pg_isready --host localhost --port 5000 --timeout 60
+        systemctl reload primacy-proxy
+        pg_isready --host localhost --port 5000 --timeout 60
+        test \"$(systemctl show --property=NRestarts --value primacy-proxy)\" = 0
+        systemctl stop primacy-proxy
+        ! systemctl is-failed primacy-proxy")?;
+    host.sh("systemd-analyze security --threshold=20 primacy-proxy.service | tail -n 1")
+}
+
 /// Checks that no unit of Primacy is active or enabled.
 pub(super) fn check_idle(host: &Host) -> Result<()> {
     let found = host.sh("systemctl list-units --state=active,activating --no-legend 'primacy*.service'
@@ -85,7 +100,7 @@ fn check_files(host: &Host, prefix: &str) -> Result<()> {
         complete -p primacy
         ls share/zsh/*/_primacy share/fish/*/primacy.fish"
     ))?;
-    let complaints = host.sh("systemd-analyze verify --man=no primacy{,-etcd}{,@a}.service 2>&1")?;
+    let complaints = host.sh("systemd-analyze verify --man=no primacy{,-etcd,-proxy}{,@a}.service 2>&1")?;
     ensure!(complaints.is_empty(), "systemd-analyze verify: {complaints}");
     Ok(())
 }

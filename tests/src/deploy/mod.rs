@@ -48,6 +48,7 @@ const GROUPS: &[(&str, &[Check])] = &[
             ("validate accepts the example configuration", inspect::example),
             ("the .rpm installs, upgrades and erases", inspect::rpm),
             ("the tarball runs from /usr/local", inspect::tarball),
+            ("the proxy's unit reaches the primary", inspect::proxy),
         ],
     ),
     (
