@@ -21,6 +21,7 @@ mod managed_etcd;
 mod managed_etcd_members;
 mod member_name;
 mod migrate;
+mod proxy_sessions;
 mod reconfigure;
 mod rejoin;
 mod restore;
@@ -76,6 +77,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("keys", keys::CASES),
     ("clients", clients::CASES),
     ("logs", logs::CASES),
+    ("proxy-sessions", proxy_sessions::CASES),
     ("migrate", migrate::CASES),
 ];
 

@@ -5,6 +5,7 @@ mod etcd_options;
 mod handle;
 pub mod journals;
 pub mod logs;
+pub mod program;
 pub mod shell;
 
 pub use etcd_options::EtcdOptions;
