@@ -1,0 +1,135 @@
+//! `primacy proxy`, and `primacy validate` for the configuration of a proxy.
+
+use super::failure::Failure;
+use super::terminal::print;
+use crate::config::{ClientOptions, ProxySettings, Settings, Source, StoreUrl};
+use crate::{http, proxy};
+use clap::Args;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+
+/// The arguments of `proxy`. Each option replaces the key of the same name in the `proxy` section.
+#[derive(Clone, Debug, Default, Args)]
+pub struct ProxyArgs {
+    /// Configuration file with scope, etcd3 and a proxy section, or any member's file [default: PRIMACY_* and
+    /// PATRONI_* environment variables, then /etc/primacy/primacy.yml]
+    config: Option<PathBuf>,
+    /// Address for sessions on the primary
+    #[arg(long, value_name = "HOST:PORT")]
+    read_write: Option<String>,
+    /// Address for sessions on standbys
+    #[arg(long, value_name = "HOST:PORT")]
+    read_only: Option<String>,
+    /// Address for metrics and health checks
+    #[arg(long, value_name = "HOST:PORT")]
+    http: Option<String>,
+    /// The cluster's name, if no file gives it
+    #[arg(long)]
+    scope: Option<String>,
+    /// Use this etcd instead of the configured one, as etcd3://HOST:PORT/NAMESPACE
+    #[arg(long, value_name = "URL")]
+    dcs_url: Option<StoreUrl>,
+    /// REST address of a member, which names the others; may be repeated. With it, etcd is optional
+    #[arg(long = "member", value_name = "[https://]HOST:PORT")]
+    members: Vec<String>,
+    /// Give no new session to a standby that has more WAL than this to replay [default: 16MB]
+    #[arg(long, value_name = "SIZE")]
+    max_lag: Option<String>,
+    /// Refuse clients beyond this number of connections [default: 10000]
+    #[arg(long, value_name = "N")]
+    max_connections: Option<u64>,
+    /// How long a connection may wait for a server [default: 30s]
+    #[arg(long, value_name = "DURATION")]
+    hold_timeout: Option<String>,
+}
+
+/// Runs the proxy until it is told to stop.
+pub async fn run(args: &ProxyArgs) -> Result<(), Failure> {
+    let (settings, use_store) = args.read().map_err(Failure::not_done)?;
+    for key in settings.unknown.iter().filter(|_| settings.client_only) {
+        eprintln!("warning: ignoring {key}");
+    }
+    Ok(proxy::standalone::run(settings, use_store, || Ok(args.read()?.0)).await?)
+}
+
+/// Checks the file of a standalone proxy. Returns `None` if it is a member's file or has no `proxy` section.
+pub async fn validate(path: Option<&Path>, ignore_ports: bool, strict: bool) -> Option<Result<(), Failure>> {
+    let args = ProxyArgs { config: path.map(Path::to_owned), ..ProxyArgs::default() };
+    let document = Source::of(path).document()?;
+    let is_member = ["postgresql", "primacy", "name"].iter().any(|key| !document[key].is_null());
+    if is_member || document.get("proxy").is_none() {
+        return None;
+    }
+    Some(check(&args, ignore_ports, strict).await)
+}
+
+async fn check(args: &ProxyArgs, ignore_ports: bool, strict: bool) -> Result<(), Failure> {
+    let (settings, _) = args.read().map_err(Failure::not_done)?;
+    let mut problems = settings.warnings.clone();
+    for key in &settings.unknown {
+        if strict || key.is_mistake {
+            problems.push(key.to_string());
+        } else {
+            eprintln!("warning: ignoring {key}");
+        }
+    }
+    let mut sockets = Vec::new();
+    for (key, address) in settings.proxy.ports.addresses().filter(|_| !ignore_ports) {
+        match proxy::bind(key, address).await {
+            Ok(socket) => sockets.push(socket),
+            Err(error) => problems.push(format!("{error:#}; pass -i if this proxy is running")),
+        }
+    }
+    if problems.is_empty() {
+        print(&format!("valid: proxy for cluster {}", settings.scope))
+    } else {
+        Err(Failure::not_done(problems.join("\n")))
+    }
+}
+
+impl ProxyArgs {
+    /// Reads the settings, and returns them with whether they name a store.
+    fn read(&self) -> Result<(Settings, bool), String> {
+        let read = |store| {
+            let options = ClientOptions { scope: self.scope.clone(), store, ..ClientOptions::default() };
+            Source::for_command(self.config.as_deref(), None, options).read(None)
+        };
+        let document = Source::of(self.config.as_deref()).document().unwrap_or_default();
+        let proxy = ProxySettings::read(&self.apply_to(&document["proxy"]));
+        if !proxy.errors.is_empty() && (self.config.is_none() || !document.is_null()) {
+            return Err(proxy.errors.join("\n"));
+        }
+        let has_store = self.dcs_url.is_some() || ["etcd", "etcd3"].iter().any(|key| !document[key].is_null());
+        let ((settings, _), use_store) = match read(self.dcs_url.clone()) {
+            // Settings cannot be without a store, so they get one that is never used.
+            Err(_) if !has_store && !proxy.members.is_empty() => (read(Some("".parse()?))?, false),
+            result => (result?, true),
+        };
+        if let Some(other) = self.scope.as_ref().filter(|scope| **scope != settings.scope) {
+            return Err(format!("this configuration belongs to cluster {}, not {other}", settings.scope));
+        }
+        let files = &settings.rest.client_tls;
+        if files.trusted.is_some() || files.certificate.is_some() {
+            http::tls_client(&settings.rest).map_err(|error| format!("ctl: TLS: {error}"))?;
+        }
+        Ok((Settings { proxy, ..settings }, use_store))
+    }
+
+    fn apply_to(&self, section: &Value) -> Value {
+        let mut section = if section.is_null() { json!({}) } else { section.clone() };
+        let options = [
+            ("read_write", json!(self.read_write)),
+            ("read_only", json!(self.read_only)),
+            ("http", json!(self.http)),
+            ("members", json!(Some(&self.members).filter(|members| !members.is_empty()))),
+            ("max_lag", json!(self.max_lag)),
+            ("max_connections", json!(self.max_connections)),
+            ("hold_timeout", json!(self.hold_timeout)),
+        ];
+        if let Some(section) = section.as_object_mut() {
+            let given = options.into_iter().filter(|(_, value)| !value.is_null());
+            section.extend(given.map(|(key, value)| (key.to_owned(), value)));
+        }
+        section
+    }
+}

@@ -1,0 +1,215 @@
+//! Runs the core's router on the answers of the store and the agents, and translates its decisions into addresses.
+
+use super::sources::{Observation, follow_agent, follow_store};
+use crate::config::live::LiveSettings;
+use crate::config::{Address, Endpoint};
+use crate::host::clock::{instant, now};
+use crate::status::routing::{MemberUrls, RoutingReport};
+use crate::store::Sighting;
+use primacy_core::policy::routing::{Route, Router};
+use primacy_core::{Epoch, Name, Span, Time};
+use std::collections::BTreeMap;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::sleep_until;
+
+/// How long an agent is still asked after the store and the other agents have stopped listing it.
+const UNLISTED_LIMIT: Span = Span::secs(600);
+
+/// A member's PostgreSQL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Server {
+    /// The member's name.
+    pub name: Name,
+    /// Its `postgresql.connect_address`.
+    pub address: Address,
+}
+
+/// A [`Route`] with addresses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Servers {
+    /// The servers that get new sessions before `until`.
+    pub open: Vec<Server>,
+    /// The end of the agents' confirmation of `open`.
+    pub until: Time,
+    /// The servers on which sessions continue. All other sessions are cut.
+    pub keep: Vec<Server>,
+}
+
+/// The current routing decisions, and the state of their sources.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Destinations {
+    /// The epoch of the newest known leader; 0 if there is none.
+    pub epoch: Epoch,
+    /// The leader. It is in `keep` until it is deposed, and in `open` while it admits clients.
+    pub read_write: Servers,
+    /// The standbys.
+    pub read_only: Servers,
+    /// Whether the last request to the store succeeded; `None` if there has been none.
+    pub store_reachable: Option<bool>,
+    /// Whether each member's agent answered the last request.
+    pub agents_reachable: BTreeMap<Name, bool>,
+}
+
+/// Starts following the cluster on the current runtime, until the returned receiver and its clones are dropped.
+pub fn start(settings: LiveSettings, use_store: bool) -> watch::Receiver<Destinations> {
+    let (destinations, receiver) = watch::channel(Destinations::default());
+    let (sender, observations) = mpsc::unbounded_channel();
+    let mut tasks = JoinSet::new();
+    if use_store {
+        tasks.spawn(follow_store(settings.clone(), sender.clone()));
+    }
+    let (agents, addresses) = Default::default();
+    let router = Router::default();
+    let discovery = Discovery { settings, router, agents, addresses, store_reachable: None, tasks, sender };
+    tokio::spawn(discovery.run(observations, destinations));
+    receiver
+}
+
+struct Discovery {
+    settings: LiveSettings,
+    router: Router,
+    agents: BTreeMap<Endpoint, Agent>,
+    /// The address of each member's PostgreSQL, and whether the member itself has reported it.
+    addresses: BTreeMap<Name, (Address, bool)>,
+    store_reachable: Option<bool>,
+    tasks: JoinSet<()>,
+    sender: mpsc::UnboundedSender<Observation>,
+}
+
+struct Agent {
+    task: AbortHandle,
+    name: Option<Name>,
+    listed_at: Time,
+    reachable: Option<bool>,
+}
+
+impl Discovery {
+    async fn run(
+        mut self,
+        mut observations: mpsc::UnboundedReceiver<Observation>,
+        destinations: watch::Sender<Destinations>,
+    ) {
+        let mut reloads = self.settings.subscribe();
+        loop {
+            let (settings, now) = (reloads.borrow_and_update().clone(), now());
+            for endpoint in settings.proxy.members.iter().cloned().chain(settings.own_endpoint()) {
+                self.agent(endpoint);
+            }
+            let latest = self.destinations(now);
+            destinations.send_if_modified(|known| std::mem::replace(known, latest) != *known);
+            let deadline = self.router.deadline(now);
+            tokio::select! {
+                Some(observation) = observations.recv() => self.observe(observation),
+                () = sleep_until(instant(deadline.unwrap_or(now))), if deadline.is_some() => {}
+                Ok(()) = reloads.changed() => {}
+                Some(_) = self.tasks.join_next() => {}
+                () = destinations.closed() => return,
+            }
+        }
+    }
+
+    fn observe(&mut self, observation: Observation) {
+        match observation {
+            Observation::Store(result) => {
+                match (self.store_reachable.replace(result.is_ok()), &result) {
+                    (Some(false), Ok(_)) => tracing::info!("routing: etcd answers again"),
+                    (None | Some(true), Err(error)) => {
+                        tracing::warn!(error, "routing: etcd does not answer; following the agents alone");
+                    }
+                    (None, Ok(found)) if found.is_empty() => tracing::warn!(
+                        "routing: etcd has no member below {}; check scope and namespace",
+                        self.settings.get().prefix
+                    ),
+                    _ => {}
+                }
+                for sighting in result.into_iter().flatten() {
+                    match sighting {
+                        Sighting::Lease(record, asked) => self.router.observe_lease(&record, asked, now()),
+                        Sighting::Member(name, member) => self.list(&name, &member.urls()),
+                    }
+                }
+            }
+            Observation::Agent(endpoint, result) => {
+                let Some(agent) = self.agents.get_mut(&endpoint) else { return };
+                match (agent.reachable.replace(result.is_ok()), &result) {
+                    (Some(false), Ok(_)) => tracing::info!("routing: the agent at {endpoint} answers"),
+                    (None | Some(true), Err(error)) => {
+                        tracing::warn!(error, "routing: the agent at {endpoint} does not answer");
+                    }
+                    _ => {}
+                }
+                if let Ok((report, asked)) = result {
+                    self.observe_report(endpoint, &report, asked);
+                }
+            }
+        }
+    }
+
+    fn observe_report(&mut self, endpoint: Endpoint, report: &RoutingReport, asked: Time) {
+        let (name, now) = (Name::from(report.name.as_str()), now());
+        let Ok(Endpoint { address, .. }) = report.address.parse() else { return };
+        self.agent(endpoint).name = Some(name.clone());
+        self.router.observe_answer(&name, &report.answer, asked, now);
+        self.addresses.insert(name, (address, true));
+        for (name, urls) in &report.members {
+            self.list(name, urls);
+        }
+        // Agents are dropped only while another one answers, so that a long outage leaves some to ask.
+        self.agents.retain(|_, agent| {
+            let is_needed = now < agent.listed_at + UNLISTED_LIMIT;
+            if !is_needed {
+                agent.task.abort();
+            }
+            is_needed
+        });
+    }
+
+    /// Notes a member that the store or an agent lists.
+    fn list(&mut self, name: &str, urls: &MemberUrls) {
+        let name = Name::from(name);
+        // A list may be outdated, and a change of the address would cut the member's sessions.
+        if let Some(server) = Endpoint::from_url(&urls.conn_url)
+            && !self.addresses.get(&name).is_some_and(|(_, is_own)| *is_own)
+        {
+            self.addresses.insert(name.clone(), (server.address, false));
+        }
+        if let Some(endpoint) = Endpoint::from_url(&urls.api_url) {
+            self.agent(endpoint).name.get_or_insert(name);
+        }
+    }
+
+    /// Starts or continues asking the agent at `endpoint`.
+    fn agent(&mut self, endpoint: Endpoint) -> &mut Agent {
+        let agent = self.agents.entry(endpoint).or_insert_with_key(|endpoint| {
+            let task = follow_agent(endpoint.clone(), self.settings.clone(), self.sender.clone());
+            Agent { task: self.tasks.spawn(task), name: None, listed_at: Time(0), reachable: None }
+        });
+        agent.listed_at = now();
+        agent
+    }
+
+    fn destinations(&self, now: Time) -> Destinations {
+        let routes = self.router.routes(self.settings.get().proxy.read_only, now);
+        let mut agents_reachable = BTreeMap::new();
+        for agent in self.agents.values() {
+            if let Some(name) = &agent.name {
+                *agents_reachable.entry(name.clone()).or_default() |= agent.reachable == Some(true);
+            }
+        }
+        Destinations {
+            epoch: routes.epoch,
+            read_write: self.servers(&routes.read_write),
+            read_only: self.servers(&routes.read_only),
+            store_reachable: self.store_reachable,
+            agents_reachable,
+        }
+    }
+
+    fn servers(&self, route: &Route) -> Servers {
+        let server =
+            |name: &Name| Some(Server { name: name.clone(), address: self.addresses.get(name)?.0.clone() });
+        let all = |names: &[Name]| names.iter().filter_map(server).collect();
+        Servers { open: all(&route.open), until: route.until, keep: all(&route.keep) }
+    }
+}

@@ -1,0 +1,58 @@
+//! The proxy inside an agent. It has its own threads, and none of its failures stops the agent.
+
+use super::service::Service;
+use crate::config::live::LiveSettings;
+use crate::config::{ProxySettings, Settings};
+use crate::host::clock::now;
+use crate::telemetry::rate_limit::LogRateLimiter;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The delay before a port that is in use is tried again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Runs the proxy from the time at which the settings ask for one until the agent exits.
+pub fn embed(settings: &LiveSettings) {
+    let settings = settings.clone();
+    tokio::spawn(async move {
+        let _ = settings.subscribe().wait_for(is_wanted).await;
+        let serve = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => runtime.block_on(run(&settings)),
+            Err(error) => tracing::error!(%error, "could not start the proxy"),
+        };
+        if let Err(error) = std::thread::Builder::new().name("routing".to_owned()).spawn(serve) {
+            tracing::error!(%error, "could not start the proxy");
+        }
+    });
+}
+
+fn is_wanted(settings: &Arc<Settings>) -> bool {
+    let ProxySettings { ports, embedded, errors, .. } = &settings.proxy;
+    *embedded && ports.has_port() && errors.is_empty()
+}
+
+async fn run(settings: &LiveSettings) {
+    let (mut reloads, failures) = (settings.subscribe(), LogRateLimiter::default());
+    while reloads.wait_for(is_wanted).await.is_ok() {
+        match Service::start(settings, true).await {
+            Ok(service) => {
+                let mut applied = settings.get().proxy.clone();
+                while reloads.changed().await.is_ok() && is_wanted(&settings.get()) {
+                    let latest = settings.get().proxy.clone();
+                    if latest != applied {
+                        service.check_reload(&latest.ports);
+                        applied = latest;
+                    }
+                }
+                tracing::info!("proxy: removed from the configuration; draining");
+                service.drain(applied.drain_timeout).await;
+            }
+            Err(error) => {
+                if failures.is_due(now(), "").is_some() {
+                    tracing::error!("{error:#}; the agent runs without its proxy, and keeps trying");
+                }
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+}

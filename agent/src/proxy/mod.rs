@@ -1,0 +1,19 @@
+//! The control side of the proxy: it finds the members, feeds their answers to the core's
+//! [router](primacy_core::policy::routing), and passes its decisions to [`primacy_proxy`], which forwards the sessions.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `standalone`, `embedded` | the life of `primacy proxy`, and of the proxy inside an agent |
+//! | `service` | binds the ports and publishes the routes |
+//! | `monitoring` | metrics and health checks |
+//! | `discovery` | runs the router; `sources` supplies its inputs from the store and the agents |
+
+pub mod discovery;
+mod embedded;
+mod monitoring;
+mod service;
+mod sources;
+pub mod standalone;
+
+pub use embedded::embed;
+pub use service::bind;

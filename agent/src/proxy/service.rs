@@ -1,0 +1,153 @@
+//! A running proxy: binds its ports, and passes each routing decision to the threads that forward sessions.
+
+use super::discovery::{self, Destinations, Server, Servers};
+use super::monitoring::{Monitor, Port};
+use crate::api;
+use crate::config::live::LiveSettings;
+use crate::config::{Address, ProxyPorts};
+use crate::host::clock::now;
+use crate::telemetry::rate_limit::LogRateLimiter;
+use anyhow::Context as _;
+use primacy_proxy::{Backend, Failure, Listener, Proxy, Route};
+use std::collections::BTreeMap;
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+
+/// Opens the listening socket for the setting `proxy.KEY`.
+///
+/// # Errors
+/// Names the address and the key.
+pub async fn bind(key: &str, address: &Address) -> anyhow::Result<TcpListener> {
+    let listener = tokio::net::TcpListener::bind(address.to_string()).await;
+    let listener = listener.and_then(tokio::net::TcpListener::into_std);
+    listener.with_context(|| format!("could not listen on {address} (proxy.{key})"))
+}
+
+/// A proxy that accepts connections. Dropping it cuts all sessions.
+pub(super) struct Service {
+    /// The settings with which it was started.
+    ports: ProxyPorts,
+    monitor: Arc<Monitor>,
+    http: Option<api::AcceptGate>,
+    publisher: tokio::task::AbortHandle,
+}
+
+impl Service {
+    pub(super) async fn start(settings: &LiveSettings, use_store: bool) -> anyhow::Result<Service> {
+        let ports = settings.get().proxy.ports.clone();
+        let (mut listeners, mut kinds, mut http) = (Vec::new(), Vec::new(), None);
+        for (key, address) in ports.addresses() {
+            let socket = bind(key, address).await?;
+            match Port::ALL.into_iter().find(|port| port.label() == key) {
+                Some(port) => {
+                    let mut listener = Listener::new(key, socket);
+                    listener.balance = ports.balance;
+                    listeners.push(listener);
+                    kinds.push(port);
+                }
+                None => http = Some(socket),
+            }
+        }
+        let (proxy, failures) =
+            Proxy::start(listeners, ports.limits.clone()).context("could not start the proxy")?;
+        let monitor = Arc::new(Monitor {
+            scope: settings.get().scope.clone(),
+            proxy,
+            ports: kinds,
+            destinations: discovery::start(settings.clone(), use_store),
+            is_draining: AtomicBool::new(false),
+        });
+        let serve = |socket| api::start_router(socket, Monitor::router(&monitor), watch::channel(None).1);
+        let http = http.map(serve).transpose().context("could not serve proxy.http")?;
+        http.iter().for_each(api::AcceptGate::open);
+        for (key, address) in ports.addresses() {
+            tracing::info!("proxy: listening on {address} ({key})");
+        }
+        let publisher = tokio::spawn(publish(Arc::clone(&monitor), failures)).abort_handle();
+        Ok(Service { ports, monitor, http, publisher })
+    }
+
+    /// Warns if a reload has changed settings that apply only at a start.
+    pub(super) fn check_reload(&self, ports: &ProxyPorts) {
+        if *ports != self.ports {
+            tracing::warn!("proxy: changes of addresses, balance, limits and timeouts need a restart");
+        }
+    }
+
+    /// Closes the ports, and waits up to `timeout` for the sessions to end. Sessions on a deposed primary are still cut.
+    pub(super) async fn drain(&self, timeout: Duration) {
+        self.monitor.is_draining.store(true, Ordering::Relaxed);
+        let cut = self.monitor.proxy.drain(timeout).await;
+        if cut > 0 {
+            tracing::warn!("proxy: cut {cut} sessions that outlasted proxy.drain_timeout");
+        }
+        if let Some(http) = &self.http {
+            http.close().await;
+        }
+    }
+}
+
+impl Drop for Service {
+    fn drop(&mut self) {
+        self.publisher.abort();
+    }
+}
+
+async fn publish(monitor: Arc<Monitor>, mut failures: mpsc::Receiver<Failure>) {
+    let (mut destinations, mut before) = (monitor.destinations.clone(), Destinations::default());
+    let mut failure_log = BTreeMap::<String, LogRateLimiter>::new();
+    destinations.mark_changed();
+    loop {
+        tokio::select! {
+            Ok(()) = destinations.changed() => {
+                let latest = destinations.borrow_and_update().clone();
+                for (index, port) in monitor.ports.iter().enumerate() {
+                    monitor.proxy.publish(index, route(*port, &latest));
+                    log_change(*port, port.servers(&before), port.servers(&latest));
+                }
+                before = latest;
+            }
+            Some(Failure { backend, error, .. }) = failures.recv() => {
+                if failure_log.entry(backend.name.clone()).or_default().is_due(now(), "").is_some() {
+                    let Backend { name, host, port, .. } = backend;
+                    tracing::warn!(error, host, port, "proxy: could not connect to {name}; retrying");
+                }
+            }
+            else => return,
+        }
+    }
+}
+
+fn route(port: Port, destinations: &Destinations) -> Route {
+    let backend = |it: &Server| Backend::new(it.name.as_str(), &it.address.host, it.address.port);
+    let servers = port.servers(destinations);
+    let mut route = Route::to(servers.open.iter().map(backend).collect());
+    route.keep = servers.keep.iter().filter(|it| !servers.open.contains(it)).map(backend).collect();
+    route.valid_until = Some(Duration::from_micros(servers.until.0));
+    route.reason = match port {
+        _ if !destinations.agents_reachable.values().any(|reachable| *reachable) => "no agent is reachable",
+        Port::ReadWrite => "no primary accepts connections",
+        Port::ReadOnly => "no standby is available",
+    }
+    .to_owned();
+    route
+}
+
+fn log_change(port: Port, before: &Servers, after: &Servers) {
+    let port = port.label();
+    for Server { name, .. } in before.keep.iter().filter(|server| !after.keep.contains(server)) {
+        tracing::info!("proxy: {port}: cutting any sessions on {name}, whose role has changed");
+    }
+    if before.open == after.open {
+        return;
+    }
+    let names: Vec<_> = after.open.iter().map(|it| format!("{} ({})", it.name, it.address)).collect();
+    if names.is_empty() {
+        tracing::info!("proxy: {port}: no server is available; holding new connections");
+    } else {
+        tracing::info!("proxy: {port}: routing to {}", names.join(", "));
+    }
+}

@@ -1,0 +1,129 @@
+//! The tasks that ask the store and the agents, and report to the router's task.
+
+use crate::config::Endpoint;
+use crate::config::live::LiveSettings;
+use crate::host::clock::{duration, now};
+use crate::http::{self, Connection};
+use crate::status::routing::RoutingReport;
+use crate::store::{Sighting, StoreClient};
+use primacy_core::Time;
+use primacy_core::policy::routing::{LONGEST_CONFIRMATION, LONGEST_WAIT};
+use std::time::Duration;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// How often the store is read in addition to the watch.
+const REREAD_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long the store may fail before the client is replaced, which resolves its endpoints again and accepts a rebuilt etcd.
+const RECONNECT_AFTER: Duration = Duration::from_secs(10);
+
+const STORE_RETRY_DELAY: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The first and the longest delay after a failed request to an agent.
+const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(500));
+
+/// The least time between two requests to one agent.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The outcome of a request.
+pub(super) enum Observation {
+    Store(Result<Vec<Sighting>, String>),
+    /// The answer of the agent at this endpoint, with the time at which the request was sent.
+    Agent(Endpoint, Result<(RoutingReport, Time), String>),
+}
+
+/// Reads and watches the store. Never ends.
+pub(super) async fn follow_store(settings: LiveSettings, observations: UnboundedSender<Observation>) {
+    // Sending fails only while this task is being aborted.
+    let report = |result| drop(observations.send(Observation::Store(result)));
+    loop {
+        let current = settings.get();
+        match blocking(move || StoreClient::for_command(&current)).await {
+            Ok(client) => {
+                let mut worked_at = Instant::now();
+                while worked_at.elapsed() < RECONNECT_AFTER {
+                    let next = Instant::now() + STORE_RETRY_DELAY;
+                    match client.follow_lease(REREAD_INTERVAL, |sightings| report(Ok(sightings))).await {
+                        Ok(()) => worked_at = Instant::now(),
+                        Err(error) => report(Err(error.to_string())),
+                    }
+                    sleep_until(next).await;
+                }
+            }
+            Err(error) => {
+                report(Err(error));
+                sleep(REREAD_INTERVAL).await;
+            }
+        }
+    }
+}
+
+/// Keeps one request waiting at the agent at `endpoint`. Never ends.
+pub(super) async fn follow_agent(
+    endpoint: Endpoint,
+    settings: LiveSettings,
+    observations: UnboundedSender<Observation>,
+) {
+    let report = |result| drop(observations.send(Observation::Agent(endpoint.clone(), result)));
+    let mut delay = RETRY_DELAYS.0;
+    loop {
+        let (mut seen, mut answers) = (String::new(), 0);
+        let error = match connect(&endpoint, &settings).await {
+            Ok(mut connection) => loop {
+                let (asked, next) = (now(), Instant::now() + REQUEST_INTERVAL);
+                match ask(&mut connection, &seen, &settings.get().scope).await {
+                    Ok(answer) => {
+                        seen.clone_from(&answer.version);
+                        answers += 1;
+                        report(Ok((answer, asked)));
+                    }
+                    Err(error) => break error,
+                }
+                sleep_until(next).await;
+            },
+            Err(error) => error,
+        };
+        if answers > 0 {
+            // An agent closes old connections in normal operation.
+            delay = RETRY_DELAYS.0;
+        } else {
+            report(Err(error));
+        }
+        sleep(delay).await;
+        delay = (delay * 2).min(RETRY_DELAYS.1);
+    }
+}
+
+async fn connect(endpoint: &Endpoint, settings: &LiveSettings) -> Result<Connection, String> {
+    let settings = settings.get();
+    let tls = if endpoint.tls { Some(blocking(move || http::tls_client(&settings.rest)).await?) } else { None };
+    let opened = timeout(CONNECT_TIMEOUT, Connection::open(tls.as_ref(), endpoint)).await;
+    opened.map_err(|_| "connection timed out".to_owned())?.map_err(|error| error.to_string())
+}
+
+async fn ask(connection: &mut Connection, seen: &str, scope: &str) -> Result<RoutingReport, String> {
+    let path = format!("/routing?seen={seen}");
+    // A later answer would have expired.
+    let response = timeout(duration(LONGEST_WAIT + LONGEST_CONFIRMATION), connection.get(&path)).await;
+    let (code, body) = response.map_err(|_| "no response".to_owned())?.map_err(|error| error.to_string())?;
+    if code != 200 {
+        return Err(format!("GET /routing returned {code}; this is a witness, or its agent needs an upgrade"));
+    }
+    let report: RoutingReport =
+        serde_json::from_str(&body).map_err(|error| format!("invalid response to GET /routing: {error}"))?;
+    if report.scope != scope {
+        return Err(format!("the agent belongs to cluster {:?}, not {scope:?}", report.scope));
+    }
+    Ok(report)
+}
+
+/// Runs `work`, which reads files or asks DNS, without delaying the other tasks.
+async fn blocking<T: Send + 'static, E: ToString>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, String> {
+    let result = spawn_blocking(|| work().map_err(|error| error.to_string())).await;
+    result.map_err(|error| error.to_string())?
+}
