@@ -36,7 +36,7 @@ const LONGEST_TIMEOUT: Duration = Duration::from_secs(86_400);
 /// The settings of the proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProxySettings {
-    /// The settings that cannot change while the proxy runs.
+    /// The settings of the forwarding threads.
     pub ports: ProxyPorts,
     /// REST APIs to ask in addition to those in the store.
     pub members: Vec<Endpoint>,

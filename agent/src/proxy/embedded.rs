@@ -40,7 +40,7 @@ async fn run(settings: &LiveSettings) {
                 while reloads.changed().await.is_ok() && is_wanted(&settings.get()) {
                     let latest = settings.get().proxy.clone();
                     if latest != applied {
-                        service.check_reload(&latest.ports);
+                        service.reload(&latest.ports);
                         applied = latest;
                     }
                 }

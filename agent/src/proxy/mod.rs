@@ -8,7 +8,7 @@
 //! | `monitoring` | metrics and health checks |
 //! | `discovery` | runs the router; `sources` supplies its inputs from the store and the agents |
 
-pub mod discovery;
+mod discovery;
 mod embedded;
 mod monitoring;
 mod service;

@@ -5,16 +5,13 @@ use super::monitoring::{Monitor, Port};
 use crate::api;
 use crate::config::live::LiveSettings;
 use crate::config::{Address, ProxyPorts};
-use crate::host::clock::now;
-use crate::telemetry::rate_limit::LogRateLimiter;
 use anyhow::Context as _;
-use primacy_proxy::{Backend, Failure, Listener, Proxy, Route};
-use std::collections::BTreeMap;
+use primacy_proxy::{Backend, Listener, Proxy, Route};
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 /// Opens the listening socket for the setting `proxy.KEY`.
 ///
@@ -51,7 +48,7 @@ impl Service {
                 None => http = Some(socket),
             }
         }
-        let (proxy, failures) =
+        let proxy =
             Proxy::start(listeners, ports.limits.clone()).context("could not start the proxy")?;
         let monitor = Arc::new(Monitor {
             scope: settings.get().scope.clone(),
@@ -66,14 +63,17 @@ impl Service {
         for (key, address) in ports.addresses() {
             tracing::info!("proxy: listening on {address} ({key})");
         }
-        let publisher = tokio::spawn(publish(Arc::clone(&monitor), failures)).abort_handle();
+        let publisher = tokio::spawn(publish(Arc::clone(&monitor))).abort_handle();
         Ok(Service { ports, monitor, http, publisher })
     }
 
-    /// Warns if a reload has changed settings that apply only at a start.
-    pub(super) fn check_reload(&self, ports: &ProxyPorts) {
-        if *ports != self.ports {
-            tracing::warn!("proxy: changes of addresses, balance, limits and timeouts need a restart");
+    /// Applies new limits, and warns about changes that need a restart.
+    pub(super) fn reload(&self, ports: &ProxyPorts) {
+        self.monitor.proxy.set_limits(ports.limits.clone());
+        let mut limits = self.ports.limits.clone();
+        limits.threads = ports.limits.threads;
+        if (ProxyPorts { limits, ..ports.clone() }) != self.ports {
+            tracing::warn!("proxy: changes of read_write, read_only, http, balance and threads need a restart");
         }
     }
 
@@ -96,28 +96,16 @@ impl Drop for Service {
     }
 }
 
-async fn publish(monitor: Arc<Monitor>, mut failures: mpsc::Receiver<Failure>) {
+async fn publish(monitor: Arc<Monitor>) {
     let (mut destinations, mut before) = (monitor.destinations.clone(), Destinations::default());
-    let mut failure_log = BTreeMap::<String, LogRateLimiter>::new();
     destinations.mark_changed();
-    loop {
-        tokio::select! {
-            Ok(()) = destinations.changed() => {
-                let latest = destinations.borrow_and_update().clone();
-                for (index, port) in monitor.ports.iter().enumerate() {
-                    monitor.proxy.publish(index, route(*port, &latest));
-                    log_change(*port, port.servers(&before), port.servers(&latest));
-                }
-                before = latest;
-            }
-            Some(Failure { backend, error, .. }) = failures.recv() => {
-                if failure_log.entry(backend.name.clone()).or_default().is_due(now(), "").is_some() {
-                    let Backend { name, host, port, .. } = backend;
-                    tracing::warn!(error, host, port, "proxy: could not connect to {name}; retrying");
-                }
-            }
-            else => return,
+    while destinations.changed().await.is_ok() {
+        let latest = destinations.borrow_and_update().clone();
+        for (index, port) in monitor.ports.iter().enumerate() {
+            monitor.proxy.publish(index, route(*port, &latest));
+            log_change(*port, port.servers(&before), port.servers(&latest));
         }
+        before = latest;
     }
 }
 

@@ -62,7 +62,7 @@ fn apply(new: Settings, settings: &LiveSettings, service: &Service) {
     if (&new.prefix, &new.store) != (&running.prefix, &running.store) {
         tracing::warn!("changes of scope, namespace and etcd3 need a restart");
     }
-    service.check_reload(&new.proxy.ports);
+    service.reload(&new.proxy.ports);
     telemetry::reconfigure(&new.log);
     settings.replace(Settings { proxy: new.proxy, rest: new.rest, ..Settings::clone(&running) });
     tracing::info!("reloaded the configuration");
