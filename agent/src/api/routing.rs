@@ -43,7 +43,8 @@ fn offer(api: &Api, now: Time) -> Offer {
     let snapshot = api.status.lock();
     let mut offer = snapshot.node.as_ref().map_or(Offer::Unknown, |node| node.offer(now));
     let details = &snapshot.details;
-    let (rejects, postmaster, replay_end) = (details.rejects_connections, details.postmaster, details.replayed);
+    let (rejects, postmaster, replay_end) =
+        (details.rejects_connections, details.postmaster, details.replayed);
     drop(snapshot);
     let is_closed = rejects || postmaster.is_some_and(has_exited);
     match &mut offer {

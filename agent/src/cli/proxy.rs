@@ -99,7 +99,8 @@ impl ProxyArgs {
         if !proxy.errors.is_empty() && (self.config.is_none() || !document.is_null()) {
             return Err(proxy.errors.join("\n"));
         }
-        let has_store = self.dcs_url.is_some() || ["etcd", "etcd3"].iter().any(|key| !document[key].is_null());
+        let has_store =
+            self.dcs_url.is_some() || ["etcd", "etcd3"].iter().any(|key| !document[key].is_null());
         let ((settings, _), use_store) = match read(self.dcs_url.clone()) {
             // Settings cannot be without a store, so they get one that is never used.
             Err(_) if !has_store && !proxy.members.is_empty() => (read(Some("".parse()?))?, false),

@@ -48,8 +48,7 @@ impl Service {
                 None => http = Some(socket),
             }
         }
-        let proxy =
-            Proxy::start(listeners, ports.limits.clone()).context("could not start the proxy")?;
+        let proxy = Proxy::start(listeners, ports.limits.clone()).context("could not start the proxy")?;
         let monitor = Arc::new(Monitor {
             scope: settings.get().scope.clone(),
             proxy,
@@ -73,7 +72,9 @@ impl Service {
         let mut limits = self.ports.limits.clone();
         limits.threads = ports.limits.threads;
         if (ProxyPorts { limits, ..ports.clone() }) != self.ports {
-            tracing::warn!("proxy: changes of read_write, read_only, http, balance and threads need a restart");
+            tracing::warn!(
+                "proxy: changes of read_write, read_only, http, balance and threads need a restart"
+            );
         }
     }
 

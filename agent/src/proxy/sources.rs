@@ -99,7 +99,8 @@ pub(super) async fn follow_agent(
 
 async fn connect(endpoint: &Endpoint, settings: &LiveSettings) -> Result<Connection, String> {
     let settings = settings.get();
-    let tls = if endpoint.tls { Some(blocking(move || http::tls_client(&settings.rest)).await?) } else { None };
+    let tls =
+        if endpoint.tls { Some(blocking(move || http::tls_client(&settings.rest)).await?) } else { None };
     let opened = timeout(CONNECT_TIMEOUT, Connection::open(tls.as_ref(), endpoint)).await;
     opened.map_err(|_| "connection timed out".to_owned())?.map_err(|error| error.to_string())
 }
@@ -110,7 +111,9 @@ async fn ask(connection: &mut Connection, seen: &str, scope: &str) -> Result<Rou
     let response = timeout(duration(LONGEST_WAIT + LONGEST_CONFIRMATION), connection.get(&path)).await;
     let (code, body) = response.map_err(|_| "no response".to_owned())?.map_err(|error| error.to_string())?;
     if code != 200 {
-        return Err(format!("GET /routing returned {code}; this is a witness, or its agent needs an upgrade"));
+        return Err(format!(
+            "GET /routing returned {code}; this is a witness, or its agent needs an upgrade"
+        ));
     }
     let report: RoutingReport =
         serde_json::from_str(&body).map_err(|error| format!("invalid response to GET /routing: {error}"))?;

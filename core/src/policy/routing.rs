@@ -220,7 +220,11 @@ impl Router {
         let leader = self.leader.as_ref().filter(|it| it.released_at.is_none() && may_be_writable(&it.name));
         let Some(leader) = leader else { return Route::default() };
         let (keep, until) = (Vec::from([leader.name.clone()]), leader.admits_until(now));
-        if now < until { Route { open: keep.clone(), until, keep } } else { Route { keep, ..Route::default() } }
+        if now < until {
+            Route { open: keep.clone(), until, keep }
+        } else {
+            Route { keep, ..Route::default() }
+        }
     }
 
     fn route_to_standbys(&self, options: ReadOnly, to_leader: &Route, now: Time) -> Route {

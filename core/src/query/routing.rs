@@ -13,7 +13,11 @@ pub(crate) fn offer(state: &State, now: Time) -> Offer {
     if let Some(lease) = state.lease.get().filter(|lease| now < lease.authority)
         && *state.role.get() != Role::Stopped
     {
-        return Offer::Leader { epoch: lease.epoch, admits_until: admits_until(state, now), wal_end: own_end };
+        return Offer::Leader {
+            epoch: lease.epoch,
+            admits_until: admits_until(state, now),
+            wal_end: own_end,
+        };
     }
     match (state.role.get(), state.instance()) {
         (Role::Starting | Role::Stopped, _) => Offer::Unknown,

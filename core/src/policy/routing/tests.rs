@@ -61,7 +61,10 @@ fn a_confirmation_counts_from_the_request_and_its_end_cuts_nothing() {
     let answer = Answer::new(leader(1, 1_100), at(100) + OFFSET, at(400) + OFFSET);
     router.observe_answer(&"a".into(), &answer, at(0), at(800));
     assert_eq!(router.deadline(at(800)), Some(at(998)));
-    assert_eq!([read_write(&router, 997), read_write(&router, 998), read_write(&router, 99_000)], ["a/a", "/a", "/a"]);
+    assert_eq!(
+        [read_write(&router, 997), read_write(&router, 998), read_write(&router, 99_000)],
+        ["a/a", "/a", "/a"]
+    );
 }
 
 #[test]
