@@ -1,4 +1,4 @@
-//! The agent's HTTP/1.1 client. Each request uses its own connection.
+//! The agent's HTTP/1.1 client. Except for repeated polls, each request uses its own connection.
 //!
 //! Errors distinguish a request that was not sent from one whose outcome is unknown, because only the former is safe to
 //! repeat.
@@ -50,7 +50,7 @@ pub fn tls_client(rest: &Rest) -> Result<Client, primacy_tls::Error> {
     Client::new(rest.client_tls.clone(), rest.check, "http/1.1")
 }
 
-/// An open connection for one request. Its methods have no timeout; the caller sets one.
+/// An open connection. Its methods have no timeout; the caller sets one.
 pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     /// The value of the `Host` header.
@@ -114,10 +114,21 @@ impl Connection {
         body: &str,
     ) -> Result<(u16, String), Error> {
         let response = self.send(method, path, authorization, body).await?;
-        let code = response.status().as_u16();
-        let body = response.into_body().collect().await.map_err(unknown)?.to_bytes();
-        Ok((code, String::from_utf8_lossy(&body).into_owned()))
+        read_response(response).await
     }
+
+    /// Like [`fetch`](Self::fetch) for a `GET`, but keeps the connection for another request.
+    pub async fn get(&mut self, path: &str) -> Result<(u16, String), Error> {
+        let request = Request::get(path).header(HOST, &self.authority).body(Full::default());
+        self.sender.ready().await.map_err(not_sent)?;
+        read_response(self.sender.send_request(request.map_err(not_sent)?).await.map_err(unknown)?).await
+    }
+}
+
+async fn read_response(response: Response<Incoming>) -> Result<(u16, String), Error> {
+    let code = response.status().as_u16();
+    let body = response.into_body().collect().await.map_err(unknown)?.to_bytes();
+    Ok((code, String::from_utf8_lossy(&body).into_owned()))
 }
 
 async fn start(

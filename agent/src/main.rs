@@ -8,6 +8,7 @@
 //! | Modules | Responsibility |
 //! |---|---|
 //! | [`cli`], [`daemon`] | subcommands; startup, reload and shutdown of the agent |
+//! | [`proxy`] | routing of clients to the primary and the standbys |
 //! | [`api`] | the REST API |
 //! | [`setup`], [`pki`] | the files of a new member; the cluster CA, certificate renewal and join tokens |
 //! | [`doctor`] | health checks of hosts, cluster and etcd |
@@ -32,6 +33,7 @@ mod instance;
 mod patroni;
 mod peer;
 mod pki;
+mod proxy;
 mod setup;
 mod status;
 mod store;

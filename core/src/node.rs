@@ -1,6 +1,7 @@
 //! The public interface of one member's state machine.
 
 use crate::machine;
+use crate::policy::routing::Offer;
 use crate::protocol::effect::Effect;
 use crate::protocol::event::{Eligibility, NeedsOperator};
 use crate::protocol::input::Input;
@@ -14,7 +15,7 @@ use crate::protocol::timer::Timer;
 use crate::protocol::view::View;
 use crate::protocol::visitor::StateVisitor;
 use crate::query::{
-    early_failover, election, failsafe, lease, maintenance, operator, rejoin, status, successor,
+    early_failover, election, failsafe, lease, maintenance, operator, rejoin, routing, status, successor,
 };
 use crate::state::State;
 use crate::state::lease::Lease;
@@ -110,6 +111,11 @@ impl Node {
     /// Whether this member is the [leader](Node::is_leader) of a [standby cluster](crate::policy::standby_cluster) at `now`.
     pub fn is_standby_leader(&self, now: Time) -> bool {
         status::is_standby_leader(&self.state, now)
+    }
+
+    /// The service that this member offers to [proxies](crate::policy::routing) at `now`.
+    pub fn offer(&self, now: Time) -> Offer {
+        routing::offer(&self.state, now)
     }
 
     /// The current role.

@@ -4,7 +4,7 @@ use super::request::Params;
 use super::response::ApiResponse;
 use super::state::Api;
 use super::status;
-use crate::config::Settings;
+use crate::config::{Settings, parse_bytes};
 use crate::host::clock::now;
 use crate::patroni;
 use crate::status::StatusSnapshot;
@@ -188,20 +188,6 @@ fn is_within(lag: Option<u64>, requested: Option<u64>, default: Option<u64>) -> 
 fn lag_max(query: &[(String, String)]) -> Option<u64> {
     let (_, text) = query.iter().find(|(name, _)| name == "lag")?;
     Some(parse_bytes(text).unwrap_or(0))
-}
-
-/// Parses a size in bytes, with an optional PostgreSQL unit such as `kB`.
-fn parse_bytes(text: &str) -> Option<u64> {
-    let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
-    let factor = match text[digits.len()..].trim() {
-        "" | "B" => 1,
-        "kB" => 1 << 10,
-        "MB" => 1 << 20,
-        "GB" => 1 << 30,
-        "TB" => 1 << 40,
-        _ => return None,
-    };
-    digits.parse::<u64>().ok()?.checked_mul(factor)
 }
 
 #[cfg(test)]

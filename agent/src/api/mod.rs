@@ -19,6 +19,7 @@ mod request;
 mod response;
 mod restart;
 mod routes;
+mod routing;
 mod serve;
 mod state;
 mod status;

@@ -8,7 +8,7 @@ use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use super::{
     audit, auth, diagnostics, dynamic, events, failover, failsafe, health, join, reinitialize, reload,
-    restart, status, switchover, ui,
+    restart, routing, status, switchover, ui,
 };
 use axum::Router;
 use axum::extract::{FromRequest as _, Query, Request, State};
@@ -25,6 +25,7 @@ pub(super) fn router(api: Api) -> Router {
         ("/cluster", resource().get(status::cluster)),
         ("/history", resource().get(status::history)),
         ("/metrics", resource().get(status::metrics)),
+        ("/routing", resource().get(routing::get)),
         ("/liveness", resource().get(health::liveness)),
         ("/readiness", resource().get(health::readiness)),
         ("/diagnostics", resource().get(diagnostics::get)),

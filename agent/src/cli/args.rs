@@ -49,6 +49,8 @@ pub enum Command {
         /// variables, then /etc/primacy/primacy.yml]
         config: Option<PathBuf>,
     },
+    /// Route clients to the primary and the standbys, and hold new connections during a failover
+    Proxy(super::proxy::ProxyArgs),
     /// Check a configuration and its requirements on this host, without changing anything
     Validate {
         /// Configuration file or directory [default: PRIMACY_* and PATRONI_* environment variables, then

@@ -24,6 +24,7 @@ mod offline;
 mod pause;
 mod playground;
 mod provision;
+mod proxy;
 mod query;
 mod rebuild;
 mod reinit;
@@ -61,6 +62,7 @@ pub async fn run(command: Command) -> Code {
         Command::Validate { config, ignore_listen_port, strict } => {
             validate::run(config.as_deref(), ignore_listen_port, strict).await
         }
+        Command::Proxy(args) => proxy::run(&args).await,
         Command::Init(args) => init::run(&args).await,
         Command::Join(args) => join::run(&args).await,
         Command::Token(args) => token::run(&args).await,

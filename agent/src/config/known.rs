@@ -35,6 +35,7 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
         "",
         &["restapi", "ctl", "etcd", "etcd3", "bootstrap", "postgresql", "tags", "log", "watchdog", "primacy"],
     ),
+    (LENIENT, "", &["proxy"]),
     (TEXT, "", &["scope", "namespace", "name"]),
     (TEXT, "watchdog", &["mode", "device", "driver", "monitor"]),
     (Kind::Used(Shape::Integer), "watchdog", &["safety_margin"]),

@@ -10,6 +10,7 @@ use super::log::{self, Log};
 use super::methods::{self, Method, Methods};
 use super::pki::{self, Pki};
 use super::postgres::{self, Postgres};
+use super::proxy::ProxySettings;
 use super::rest::{self, Rest};
 use super::section::Section;
 use super::slots::{self, Slots};
@@ -68,6 +69,8 @@ pub struct Settings {
     pub dynamic: Section,
     /// The user's callbacks and hooks.
     pub callbacks: CallbackCommands,
+    /// The proxy for clients.
+    pub proxy: ProxySettings,
     /// The agent's log.
     pub log: Log,
     /// The retention of quarantined data directories.
@@ -210,6 +213,7 @@ impl Settings {
             Invalid(errors)
         })?;
         settings.unknown = unknown;
+        settings.warnings.extend_from_slice(&settings.proxy.errors);
         settings.warnings.extend(settings.methods.problems());
         settings.warnings.append(&mut settings.slots.warnings);
         settings.warnings.extend(literals::unusable_passwords(&settings.postgres));
@@ -266,6 +270,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
         tags: document["tags"].as_object().cloned().unwrap_or_default(),
         automatic_restart: file.bootstrap.dcs.primacy.automatic_restart == Some(true),
         callbacks,
+        proxy: ProxySettings::read(&document["proxy"]),
         log,
         aside,
         methods,

@@ -56,6 +56,11 @@ impl Source {
         Source { text: self.path.as_deref().and_then(|path| text_at(path).ok()), ..self.clone() }
     }
 
+    /// The file's contents without any validation; `None` if there is no file or it is not YAML.
+    pub fn document(&self) -> Option<Value> {
+        read(&text_at(self.path.as_deref()?).ok()?).ok()
+    }
+
     /// Reads the settings, and returns them with the parsed document. `dynamic` replaces `bootstrap.dcs`.
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use serde_json::Value;
 const FLAGS: [&str; 3] = ["clonefrom", "noloadbalance", "nostream"];
 
 /// The value of a boolean tag. Templates often quote it.
-fn flag(value: &Value) -> Option<bool> {
+pub(super) fn flag(value: &Value) -> Option<bool> {
     let text = value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_ascii_lowercase());
     match text.as_str() {
         "true" | "on" | "yes" | "y" | "1" => Some(true),

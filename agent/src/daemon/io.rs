@@ -168,6 +168,7 @@ impl AgentIo {
         let member = patroni::member(&snapshot, &self.settings.get(), now);
         let notes = snapshot.notes.clone();
         drop(snapshot);
+        self.status.node_changed.send_replace(());
 
         if cluster_mode::options(&self.settings.get(), &self.directory, Some(node)) != *node.options() {
             self.options_outdated.notify_one();

@@ -243,7 +243,8 @@ impl Page {
     }
 }
 
-fn escaped(text: &str) -> String {
+/// Escapes the value of a label.
+pub fn escaped(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 

@@ -7,6 +7,7 @@ pub mod etcd;
 pub mod events;
 pub mod progress;
 pub mod restart;
+pub mod routing;
 pub mod upstream;
 pub mod wait_reason;
 
@@ -41,6 +42,8 @@ pub struct StatusHandle {
     pub config_revision: watch::Sender<i64>,
     /// This standby is about to restart, and asks the leader to choose another synchronous standby.
     pub leaving_sync: watch::Sender<bool>,
+    /// Notified when the snapshot has a new state of the node.
+    pub node_changed: watch::Sender<()>,
     snapshot: Arc<Mutex<StatusSnapshot>>,
     commands: mpsc::UnboundedSender<(Command, oneshot::Sender<Reply>)>,
 }
@@ -158,6 +161,7 @@ impl StatusHandle {
             reloads_completed: watch::Sender::default(),
             config_revision: watch::Sender::default(),
             leaving_sync: watch::Sender::default(),
+            node_changed: watch::Sender::default(),
             snapshot: Arc::default(),
             commands,
         };

@@ -8,6 +8,7 @@ use super::slot_status::SlotStatus;
 use super::switchover::ScheduledSwitchover;
 use crate::config::{Endpoint, Section, tags};
 use crate::status::Notes;
+use crate::status::routing::MemberUrls;
 use crate::status::upstream::{DELAYED_FIELD, ERROR_FIELD, Following, UPSTREAM_FIELD};
 use primacy_core::policy::clone_source::{self, Standby};
 use primacy_core::policy::topology::{Report, Topology};
@@ -75,6 +76,11 @@ impl Member {
     /// The host and port of the member's PostgreSQL.
     pub fn address(&self) -> Option<(String, u16)> {
         host_and_port(&self.conn_url)
+    }
+
+    /// The member's addresses as published.
+    pub fn urls(&self) -> MemberUrls {
+        MemberUrls { api_url: self.api_url.clone(), conn_url: self.conn_url.clone() }
     }
 
     /// The endpoint of the member's REST API.

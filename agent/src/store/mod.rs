@@ -19,6 +19,7 @@ pub mod switchover;
 
 pub use backend::StoreError;
 pub use etcd::health::{EtcdHealth, EtcdMember, EtcdStatus, etcd_health};
+pub use etcd::lease_watch::Sighting;
 pub use etcd::metrics::EtcdMetrics;
 pub use etcd::{EtcdClient as StoreClient, Membership, timeout_limit};
 #[cfg(test)]

@@ -12,6 +12,7 @@ pub mod reclone_space;
 pub mod rejoin;
 pub mod retry;
 pub mod rolling_restart;
+pub mod routing;
 pub mod schedule;
 pub mod signals;
 pub mod slots;

@@ -13,6 +13,7 @@ pub(crate) mod operator;
 pub(crate) mod ranking;
 pub(crate) mod rejoin;
 pub(crate) mod replication;
+pub(crate) mod routing;
 pub(crate) mod standby_cluster;
 pub(crate) mod startup;
 pub(crate) mod status;

@@ -20,6 +20,7 @@ const AGENT_KEYS: &[&str] = &[
     "ctl",
     "log",
     "primacy",
+    "proxy",
     "restapi",
     "tags",
     "postgresql.authentication",

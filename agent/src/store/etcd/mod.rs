@@ -5,6 +5,7 @@ mod dns;
 pub(super) mod health;
 mod latency;
 mod lease;
+pub(super) mod lease_watch;
 mod maintenance;
 mod membership;
 pub(super) mod metrics;
