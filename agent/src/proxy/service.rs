@@ -6,7 +6,7 @@ use crate::api;
 use crate::config::live::LiveSettings;
 use crate::config::{Address, ProxyPorts};
 use anyhow::Context as _;
-use primacy_proxy::{Backend, Listener, Proxy, Route};
+use primacy_proxy::{Backend, Limits, Listener, Proxy, Route};
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,13 +27,19 @@ pub async fn bind(key: &str, address: &Address) -> anyhow::Result<TcpListener> {
 pub(super) struct Service {
     /// The settings with which it was started.
     ports: ProxyPorts,
+    reserved_files: usize,
     monitor: Arc<Monitor>,
     http: Option<api::AcceptGate>,
     publisher: tokio::task::AbortHandle,
 }
 
 impl Service {
-    pub(super) async fn start(settings: &LiveSettings, use_store: bool) -> anyhow::Result<Service> {
+    /// Starts a proxy whose clients leave `reserved_files` file descriptors to the rest of the process.
+    pub(super) async fn start(
+        settings: &LiveSettings,
+        use_store: bool,
+        reserved_files: usize,
+    ) -> anyhow::Result<Service> {
         let ports = settings.get().proxy.ports.clone();
         let (mut listeners, mut kinds, mut http) = (Vec::new(), Vec::new(), None);
         for (key, address) in ports.addresses() {
@@ -48,7 +54,8 @@ impl Service {
                 None => http = Some(socket),
             }
         }
-        let proxy = Proxy::start(listeners, ports.limits.clone()).context("could not start the proxy")?;
+        let proxy =
+            Proxy::start(listeners, limits(&ports, reserved_files)).context("could not start the proxy")?;
         let monitor = Arc::new(Monitor {
             scope: settings.get().scope.clone(),
             proxy,
@@ -63,12 +70,12 @@ impl Service {
             tracing::info!("proxy: listening on {address} ({key})");
         }
         let publisher = tokio::spawn(publish(Arc::clone(&monitor))).abort_handle();
-        Ok(Service { ports, monitor, http, publisher })
+        Ok(Service { ports, reserved_files, monitor, http, publisher })
     }
 
     /// Applies new limits, and warns about changes that need a restart.
     pub(super) fn reload(&self, ports: &ProxyPorts) {
-        self.monitor.proxy.set_limits(ports.limits.clone());
+        self.monitor.proxy.set_limits(limits(ports, self.reserved_files));
         let mut limits = self.ports.limits.clone();
         limits.threads = ports.limits.threads;
         if (ProxyPorts { limits, ..ports.clone() }) != self.ports {
@@ -95,6 +102,12 @@ impl Drop for Service {
     fn drop(&mut self) {
         self.publisher.abort();
     }
+}
+
+fn limits(ports: &ProxyPorts, reserved_files: usize) -> Limits {
+    let mut limits = ports.limits.clone();
+    limits.reserved_files = reserved_files;
+    limits
 }
 
 async fn publish(monitor: Arc<Monitor>) {

@@ -11,6 +11,9 @@ use tokio::signal::unix::{SignalKind, signal};
 
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// File descriptors that clients cannot use up: for etcd, the agents and the HTTP port.
+const RESERVED_FILES: usize = 320;
+
 /// Serves until `SIGTERM` or `SIGINT`, and then drains. `SIGHUP` calls `reload`.
 ///
 /// # Errors
@@ -32,7 +35,7 @@ pub async fn run(
     };
     telemetry::init(&settings.log, &settings.name).context("could not start logging")?;
     let settings = LiveSettings::new(settings);
-    let service = Service::start(&settings, use_store).await?;
+    let service = Service::start(&settings, use_store, RESERVED_FILES).await?;
     tracing::info!(scope = settings.get().scope, version = env!("CARGO_PKG_VERSION"), "proxy started");
     systemd::notify_ready();
     loop {
