@@ -1,21 +1,41 @@
 //! `cargo lab bench`: the benchmarks behind the published figures.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `compare` | Primacy and Patroni under the same faults |
+//! | `overload` | Checks that overload causes no role change |
+//! | `cluster`, `system`, `watch` | A cluster under either system, its settings, and a watch on its etcd |
 
-use anyhow::{Context, Result};
+mod cluster;
+mod compare;
+mod overload;
+mod system;
+mod watch;
+
+use anyhow::Result;
 
 use crate::lab::Options;
 
 /// The command-line arguments of `cargo lab bench`.
 #[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct Arguments {
     #[command(subcommand)]
     benchmark: Option<Benchmark>,
+    #[command(flatten)]
+    comparison: compare::Arguments,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Benchmark {}
+enum Benchmark {
+    /// Overloads a cluster with clients, reconnect storms and bulk loads, and fails if a role changes.
+    Overload(overload::Arguments),
+}
 
 /// Runs the selected benchmark, and returns whether its checks passed.
 pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
-    let _ = options;
-    match *arguments.benchmark.as_ref().context("name a benchmark")? {}
+    match &arguments.benchmark {
+        None => compare::run(&arguments.comparison, options),
+        Some(Benchmark::Overload(arguments)) => overload::run(arguments, options),
+    }
 }

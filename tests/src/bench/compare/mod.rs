@@ -1,0 +1,240 @@
+//! Runs Primacy and Patroni through the same faults.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `outage`, `rejoin`, `cpu` | One run of a row |
+//! | `stage` | The state of the cluster before a run |
+//! | `probe`, `timeline` | The client that measures outages, and the times of logged events |
+//! | `row`, `results`, `table`, `plot` | The results as JSON, Markdown and SVG |
+
+mod cpu;
+mod outage;
+mod plot;
+mod probe;
+mod rejoin;
+mod results;
+mod row;
+mod stage;
+mod table;
+mod timeline;
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
+use serde_json::json;
+
+use self::results::{Results, Sample, Series};
+use self::row::Row;
+use self::stage::Stage;
+use super::cluster::Cluster;
+use super::system::{Setup, System};
+use crate::lab::Options;
+use crate::system::{paths, postgres};
+
+/// The options of the comparison.
+#[derive(Debug, clap::Args)]
+#[group(id = "comparison")]
+pub struct Arguments {
+    /// The rows to measure: netsplit-idle, netsplit-pgbench, switchover-idle, switchover-pgbench, crash-pgbench,
+    /// crash-restart, rejoin-agent, rejoin-direct, cpu, or the first word of a name.
+    #[arg(long, value_name = "ROW", value_delimiter = ',', value_parser = Row::parse_filter)]
+    only: Vec<String>,
+    /// Measures one system only.
+    #[arg(long)]
+    system: Option<System>,
+    /// The number of runs per row.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    runs: u32,
+    /// pgbench's scale. The bulk load writes 10 MB of WAL per unit before the netsplit.
+    #[arg(long, default_value_t = 40, value_parser = clap::value_parser!(u32).range(1..))]
+    scale: u32,
+    /// shared_buffers of each node.
+    #[arg(long, value_name = "SIZE", default_value = "1GB")]
+    shared_buffers: String,
+    /// The time for which pgbench runs between a checkpoint and the fault.
+    #[arg(long, value_name = "SECONDS", default_value_t = 8)]
+    warm_up: u64,
+    /// Puts etcd's leader on the faulted host, instead of on another one.
+    #[arg(long)]
+    fault_etcd_leader: bool,
+    /// Sets a key of Patroni's dynamic configuration, as --set does for Primacy.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = key_and_value)]
+    patroni_set: Vec<(String, String)>,
+    /// The directory for bench.md, bench.json and bench.svg [default: target/lab/bench].
+    #[arg(long, value_name = "DIRECTORY")]
+    out: Option<PathBuf>,
+    /// Starts from an earlier bench.json. New measurements and later files replace the same row of the same system.
+    #[arg(long, value_name = "FILE")]
+    merge: Vec<PathBuf>,
+    /// Measures nothing, and only writes the output for the merged files.
+    #[arg(long, requires = "merge")]
+    render: bool,
+    /// Keeps the logs of all hosts even if every run succeeds.
+    #[arg(long)]
+    logs: bool,
+}
+
+fn key_and_value(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or("expected KEY=VALUE")
+}
+
+/// Measures the selected rows and writes the output. Returns whether every run succeeded without losing a row.
+pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
+    let out = arguments.out.clone().unwrap_or_else(|| paths::reports().join("bench"));
+    let mut comparison = Comparison { arguments, out, results: Results::default() };
+    for file in &arguments.merge {
+        Results::read(file)?.series.into_iter().for_each(|series| comparison.results.insert(series));
+    }
+    let systems: Vec<System> =
+        System::value_variants().iter().copied().filter(|it| !arguments.rows(*it).is_empty()).collect();
+    ensure!(
+        arguments.render || !systems.is_empty(),
+        "none of the rows of --only is measured on that --system"
+    );
+    fs::create_dir_all(&comparison.out).with_context(|| format!("create {}", comparison.out.display()))?;
+    let mut passed = true;
+    for system in systems {
+        passed &= comparison.measure_system(system, options)?;
+    }
+    comparison.write()?;
+    print!("{}", table::markdown(&comparison.results));
+    eprintln!("results saved to {}", comparison.out.display());
+    Ok(passed)
+}
+
+impl Arguments {
+    /// The rows to measure on a system. The idle ones come first, because they need no data.
+    fn rows(&self, system: System) -> Vec<Row> {
+        let is_selected = |row: &Row| {
+            !self.render
+                && row.applies_to(system)
+                && self.system.is_none_or(|only| only == system)
+                && (self.only.is_empty() || self.only.iter().any(|filter| row.matches(filter)))
+        };
+        let mut rows: Vec<Row> = Row::value_variants().iter().copied().filter(is_selected).collect();
+        rows.sort_by_key(|row| row.is_loaded());
+        rows
+    }
+}
+
+struct Comparison<'a> {
+    arguments: &'a Arguments,
+    out: PathBuf,
+    results: Results,
+}
+
+impl Comparison<'_> {
+    /// Measures all rows of a system on one cluster. An error of that cluster does not affect the other system.
+    fn measure_system(&mut self, system: System, options: &Options) -> Result<bool> {
+        let arguments = self.arguments;
+        let overrides = if system == System::Patroni { &arguments.patroni_set } else { &options.dynamic };
+        let setup =
+            Setup { system, overrides, shared_buffers: &arguments.shared_buffers, max_connections: 100 };
+        let cluster = Cluster::start(options, &setup)?;
+        let passed = self.measure_rows(&cluster, &setup).unwrap_or_else(|error| {
+            eprintln!("{}: {error:#}", system.title());
+            false
+        });
+        if arguments.logs || !passed {
+            cluster.save_logs(&self.out.join(format!("{}-logs", system.title().to_lowercase())));
+        }
+        Ok(passed)
+    }
+
+    fn measure_rows(&mut self, cluster: &Cluster, setup: &Setup) -> Result<bool> {
+        let (arguments, system) = (self.arguments, cluster.system);
+        cluster.initialize()?;
+        probe::Probe::create_table(cluster, cluster.wait_until_healthy()?)?;
+        let stage = Stage {
+            cluster,
+            scale: arguments.scale,
+            warm_up: Duration::from_secs(arguments.warm_up),
+            faults_etcd_leader: arguments.fault_etcd_leader,
+        };
+        let (mut passed, mut is_loaded) = (true, false);
+        for row in arguments.rows(system) {
+            if row.is_loaded() && !std::mem::replace(&mut is_loaded, true) {
+                eprintln!("{}: loading pgbench at scale {}", system.title(), arguments.scale);
+                cluster.load_pgbench(arguments.scale)?;
+            }
+            let mut settings = setup.settings();
+            if row == Row::CrashRestart {
+                // This is Patroni's default. It stays set, because no other row follows on Patroni.
+                cluster
+                    .patch_config(cluster.wait_until_healthy()?, &json!({ "primary_start_timeout": 300 }))?;
+                settings["primary_start_timeout"] = 300.into();
+            }
+            let conditions = self.conditions(cluster, &settings)?;
+            passed &=
+                self.repeat(&stage, Series { row, system, conditions, samples: vec![], failures: vec![] })?;
+        }
+        Ok(passed)
+    }
+
+    /// Runs a row. The output is written after each run, so that an interruption loses only one.
+    fn repeat(&mut self, stage: &Stage, mut series: Series) -> Result<bool> {
+        for run in 1..=self.arguments.runs {
+            let started = Instant::now();
+            let result = match series.row {
+                Row::Cpu => cpu::measure(stage, run == 1),
+                Row::RejoinAgent => rejoin::by_agent(stage),
+                Row::RejoinDirect => rejoin::directly(stage),
+                row => outage::measure(stage, row),
+            };
+            let text = result.as_ref().map_or_else(|error| format!("failed: {error:#}"), describe);
+            let (system, row) = (series.system.title(), series.row.name());
+            eprintln!("{system} {row} {run} (took {} s): {text}", started.elapsed().as_secs());
+            let has_failed = result.is_err();
+            match result {
+                Ok(sample) => series.samples.push(sample),
+                Err(error) => series.failures.push(format!("{error:#}")),
+            }
+            self.results.insert(series.clone());
+            self.write()?;
+            stage.cluster.lab.set_rules(Vec::new())?;
+            if has_failed {
+                stage.cluster.wait_until_healthy().context("the cluster did not recover")?;
+            }
+        }
+        Ok(series.passed())
+    }
+
+    fn conditions(&self, cluster: &Cluster, settings: &serde_json::Value) -> Result<String> {
+        let Arguments { scale, shared_buffers, warm_up, fault_etcd_leader, .. } = self.arguments;
+        let (version, major, cores) =
+            (&cluster.version, postgres::major()?, std::thread::available_parallelism()?);
+        let place = if *fault_etcd_leader { "on" } else { "not on" };
+        Ok(format!(
+            "{version} with `{settings}`; PostgreSQL {major} with {shared_buffers} of shared buffers; scale {scale}; \
+             {warm_up} s of warm-up; {cores} cores; etcd's leader {place} the faulted host"
+        ))
+    }
+
+    fn write(&self) -> Result<()> {
+        let files = [
+            ("bench.json", Some(serde_json::to_string_pretty(&self.results)? + "\n")),
+            ("bench.md", Some(table::markdown(&self.results))),
+            ("bench.svg", plot::svg(&self.results)?),
+        ];
+        for (name, content) in files {
+            let (path, temporary) = (self.out.join(name), self.out.join(format!(".{name}")));
+            let Some(content) = content else { continue };
+            let written = fs::write(&temporary, content).and_then(|()| fs::rename(&temporary, &path));
+            written.with_context(|| format!("write {}", path.display()))?;
+            paths::chown_to_target_owner(&path);
+        }
+        Ok(())
+    }
+}
+
+fn describe(sample: &Sample) -> String {
+    let phases = row::OUTAGE_PHASES.iter().chain(&row::REJOIN_PHASES);
+    let mut details: Vec<(&String, &f64)> = sample.details.iter().collect();
+    details.sort_by_key(|(name, _)| phases.clone().position(|phase| phase == name).unwrap_or(usize::MAX));
+    let details: Vec<String> = details.iter().map(|(name, value)| format!("{name} {value:.3}")).collect();
+    let loss = if sample.lost > 0 { format!("; LOST {} ROWS", sample.lost) } else { String::new() };
+    format!("{:.3} ({}); {}{loss}", sample.value, details.join(", "), sample.note)
+}

@@ -1,0 +1,141 @@
+//! Measures the rejoin of a primary that was cut off during a bulk load, by its agent or by running the steps directly.
+//!
+//! Both begin when the old primary has been fenced and the network is repaired. Both end when it streams from the new
+//! primary and has replayed all WAL.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+
+use super::results::{Sample, named};
+use super::row::REJOIN_PHASES;
+use super::stage::Stage;
+use super::timeline::{Timeline, clock, split};
+use crate::bench::cluster::{Cluster, RECOVERY_TIMEOUT, others};
+use crate::host::Service;
+use crate::network::{Host, Rule};
+use crate::supervisor::protocol::Request;
+use crate::system::processes::{Signal, Target};
+use crate::system::time::Timestamp;
+
+/// The WAL that the load writes before the netsplit, per unit of scale.
+const WAL_PER_SCALE: u64 = 10 << 20;
+
+/// One endless transaction, so that the isolated primary keeps writing until it is fenced.
+const BULK_LOAD: &str = "INSERT INTO bulk SELECT generate_series(1, 2000000000), repeat('x', 84)";
+
+/// Measures the agent.
+pub fn by_agent(stage: &Stage) -> Result<Sample> {
+    let cluster = stage.cluster;
+    let old = isolate_during_load(stage)?;
+    let start = cluster.lab.set_rules(Vec::new())?;
+    let new = new_primary(cluster, old)?;
+    let end = wait_for_replay(cluster, new, &old.to_string())?;
+    let log = Timeline::read(cluster, old, start, end);
+    let rewound =
+        log.events(&["rewound"]).next_back().with_context(|| format!("{old} rejoined without a rewind"))?;
+    let began = log.events(&["rewinds"]).next().unwrap_or(start);
+    // Single-user recovery, if it is needed, belongs to the rewind operation, but is counted as recovery.
+    let recovered = log.lines("crash recovery finished".into()).next_back().unwrap_or(began);
+    Ok(sample(old, new, start, [recovered, rewound], end))
+}
+
+/// Measures crash recovery, `pg_rewind` and replay without an agent, and then returns the host to its agent.
+pub fn directly(stage: &Stage) -> Result<Sample> {
+    let cluster = stage.cluster;
+    let old = isolate_during_load(stage)?;
+    cluster.lab.request(Request::Service(old, Service::Agent, false))?;
+    cluster.lab.signal(old, &[Target::Agent], Signal::Kill)?;
+    // The guard may have exited with PostgreSQL.
+    let _ = cluster.lab.signal(old, &[Target::Guard], Signal::Kill);
+    let sample = run_steps(cluster, old);
+    let stopped = cluster.shell(old).try_run(&["pg_ctl", "stop", "-m", "fast", "-t", "300"]);
+    cluster.lab.request(Request::Service(old, Service::Agent, true))?;
+    stopped.and(sample)
+}
+
+fn run_steps(cluster: &Cluster, old: Host) -> Result<Sample> {
+    let shell = cluster.shell(old);
+    let run = |script: &str| shell.spawn(&["sh", "-ec", script])?.wait(RECOVERY_TIMEOUT)?.checked();
+    let start = cluster.lab.set_rules(Vec::new())?;
+    // `wal_keep_size` preserves the WAL that `pg_rewind` reads.
+    let recovery = shell.spawn(&[
+        "sh",
+        "-ec",
+        "rm -f data/postmaster.pid; postgres --single -c wal_keep_size=1TB template1",
+    ])?;
+    let new = new_primary(cluster, old)?;
+    cluster.query(new, "CHECKPOINT")?;
+    recovery.wait(RECOVERY_TIMEOUT)?.checked().context("crash recovery")?;
+    let recovered = Timestamp::now();
+    let source = new.address();
+    run(&format!("pg_rewind -D data --source-server 'host={source} user=postgres'")).context("pg_rewind")?;
+    let rewound = Timestamp::now();
+    // The configuration files are now those of the new primary.
+    run(&format!(
+        "touch data/standby.signal; pg_ctl start -W -l direct.log -o \"-c listen_addresses={} -k $PGHOST -c primary_slot_name= \
+         -c primary_conninfo='host={source} user=replicator password=lab-replication application_name=direct'\"",
+        old.address()
+    ))?;
+    let end = wait_for_replay(cluster, new, "direct")
+        .with_context(|| run("tail direct.log").unwrap_or_default())?;
+    Ok(sample(old, new, start, [recovered, rewound], end))
+}
+
+fn sample(old: Host, new: Host, start: Timestamp, marks: [Timestamp; 2], end: Timestamp) -> Sample {
+    Sample {
+        value: end.since(start),
+        details: named(&REJOIN_PHASES, split(start, &marks, end)),
+        note: format!("{old} follows {new}, fenced at {}", clock(start)),
+        ..Sample::default()
+    }
+}
+
+/// Returns the old primary once its PostgreSQL has been killed.
+fn isolate_during_load(stage: &Stage) -> Result<Host> {
+    let cluster = stage.cluster;
+    let table = "DROP TABLE IF EXISTS bulk; CREATE TABLE bulk (id int, filler text)";
+    cluster.query(cluster.wait_until_healthy()?, table)?;
+    let (old, _) = stage.prepare(|_| Ok(None::<()>))?;
+    let bytes = WAL_PER_SCALE * u64::from(stage.scale);
+    let goal = cluster.value(old, &format!("SELECT pg_current_wal_lsn() + {bytes}"))?;
+    let mut load = cluster.shell(old).spawn_sql("postgres", &[BULK_LOAD])?;
+    poll("the bulk load", || {
+        ensure!(load.is_running(), "the bulk load ended: {}", load.text());
+        Ok((cluster.value(old, &format!("SELECT pg_current_wal_lsn() >= '{goal}'"))? == "t").then_some(()))
+    })?;
+    cluster.lab.set_rules(Rule::isolate(old))?;
+    poll("fencing", || Ok((!load.is_running()).then_some(())))?;
+    Ok(old)
+}
+
+fn new_primary(cluster: &Cluster, old: Host) -> Result<Host> {
+    let is_primary =
+        |host: &Host| cluster.value(*host, "SELECT pg_is_in_recovery()").is_ok_and(|value| value == "f");
+    poll("a new primary", || Ok(others(old).into_iter().find(is_primary)))
+}
+
+/// Returns the time at which `standby` streams from `primary` and has replayed its WAL.
+fn wait_for_replay(cluster: &Cluster, primary: Host, standby: &str) -> Result<Timestamp> {
+    // The server polls, because a new session for each poll would slow the rejoin down.
+    let wait = format!(
+        "DO $$ BEGIN WHILE NOT EXISTS (SELECT FROM pg_stat_replication WHERE application_name = '{standby}' \
+         AND state = 'streaming' AND backend_start > now() AND pg_current_wal_lsn() - replay_lsn < 65536) \
+         LOOP PERFORM pg_sleep(0.02), pg_stat_clear_snapshot(); END LOOP; END $$"
+    );
+    cluster.query(primary, &wait).with_context(|| format!("wait until {standby} has caught up"))?;
+    Ok(Timestamp::now())
+}
+
+/// Unlike the lab's usual waits, this polls often enough for a measurement, and stops at the first error.
+fn poll<T>(description: &str, mut probe: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    let started = Instant::now();
+    loop {
+        if let Some(value) = probe()? {
+            return Ok(value);
+        }
+        ensure!(started.elapsed().as_secs() < RECOVERY_TIMEOUT, "timed out waiting for {description}");
+        sleep(Duration::from_millis(50));
+    }
+}

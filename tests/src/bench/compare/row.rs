@@ -1,0 +1,83 @@
+//! The rows of the comparison.
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+
+use crate::bench::system::System;
+
+/// One measurement. The order is that of the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum Row {
+    NetsplitIdle,
+    NetsplitPgbench,
+    SwitchoverIdle,
+    SwitchoverPgbench,
+    CrashPgbench,
+    CrashRestart,
+    RejoinAgent,
+    RejoinDirect,
+    Cpu,
+}
+
+/// The phases of an outage.
+pub const OUTAGE_PHASES: [&str; 4] = ["detection", "election", "promotion", "admission"];
+
+/// The phases of a rejoin.
+pub const REJOIN_PHASES: [&str; 3] = ["recovery", "rewind", "replay"];
+
+impl Row {
+    /// The name for `--only` and in JSON.
+    pub fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+
+    /// The name in tables.
+    pub fn title(self) -> &'static str {
+        match self {
+            Row::NetsplitIdle => "Netsplit, idle",
+            Row::NetsplitPgbench => "Netsplit, pgbench",
+            Row::SwitchoverIdle => "Switchover, idle",
+            Row::SwitchoverPgbench => "Switchover, pgbench",
+            Row::CrashPgbench => "Postmaster killed, pgbench",
+            Row::CrashRestart => "Postmaster killed, pgbench; Patroni restarts in place",
+            Row::RejoinAgent => "Rejoin after a netsplit in a bulk load",
+            Row::RejoinDirect => "The same steps, run directly",
+            Row::Cpu => "Idle agent CPU",
+        }
+    }
+
+    /// Whether the row measures a write outage.
+    pub fn is_outage(self) -> bool {
+        self <= Row::CrashRestart
+    }
+
+    /// Whether the row needs pgbench's tables.
+    pub fn is_loaded(self) -> bool {
+        !matches!(self, Row::NetsplitIdle | Row::SwitchoverIdle | Row::Cpu)
+    }
+
+    /// Whether the row is measured on a cluster of this system.
+    pub fn applies_to(self, system: System) -> bool {
+        match self {
+            Row::CrashRestart => system == System::Patroni,
+            Row::RejoinAgent | Row::RejoinDirect => system == System::Primacy,
+            _ => true,
+        }
+    }
+
+    /// Whether `filter` is the row's name or the first word of it.
+    pub fn matches(self, filter: &str) -> bool {
+        let name = self.name();
+        name == filter || name.split('-').next() == Some(filter)
+    }
+
+    /// Checks a value of `--only`.
+    pub fn parse_filter(filter: &str) -> Result<String, String> {
+        if Row::value_variants().iter().any(|row| row.matches(filter)) {
+            return Ok(filter.to_owned());
+        }
+        let names: Vec<String> = Row::value_variants().iter().map(|row| row.name()).collect();
+        Err(format!("use one of {}, or the first word of a name", names.join(", ")))
+    }
+}

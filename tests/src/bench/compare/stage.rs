@@ -1,0 +1,61 @@
+//! Brings a cluster into the same state before each run.
+
+use std::hash::{BuildHasher, RandomState};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+
+use crate::bench::cluster::Cluster;
+use crate::network::Host;
+
+const ATTEMPTS: u32 = 3;
+
+/// A cluster, and the options that define its state before a fault.
+pub struct Stage<'a> {
+    pub cluster: &'a Cluster,
+    /// pgbench's scale, which also sizes the bulk load.
+    pub scale: u32,
+    /// The time for which the load runs before the fault.
+    pub warm_up: Duration,
+    /// Whether etcd's leader is on the faulted host.
+    pub faults_etcd_leader: bool,
+}
+
+impl Stage<'_> {
+    /// Waits for a healthy cluster, writes checkpoints, starts the load if there is one, and waits until the cluster has
+    /// settled. Starts again if the cluster is disturbed meanwhile. Returns the primary and the load.
+    pub fn prepare<T>(&self, start_load: impl Fn(Host) -> Result<Option<T>>) -> Result<(Host, Option<T>)> {
+        let mut attempt = 1;
+        loop {
+            match self.settle(self.cluster.wait_until_healthy()?, &start_load) {
+                Err(error) if attempt < ATTEMPTS => {
+                    eprintln!("  disturbed before the fault; starting again: {error:#}")
+                }
+                result => return result,
+            }
+            attempt += 1;
+        }
+    }
+
+    fn settle<T>(
+        &self,
+        primary: Host,
+        start_load: impl Fn(Host) -> Result<Option<T>>,
+    ) -> Result<(Host, Option<T>)> {
+        let (cluster, healthy) = (self.cluster, Instant::now());
+        cluster.place_etcd_leader(primary, self.faults_etcd_leader)?;
+        cluster.checkpoint(primary)?;
+        let load = start_load(primary)?;
+        let warm_up = if load.is_some() { self.warm_up } else { Duration::ZERO };
+        sleep(warm_up.max(cluster.system.settling_time().saturating_sub(healthy.elapsed())));
+        ensure!(cluster.healthy_primary()? == primary, "{primary} is no longer the primary");
+        ensure!((cluster.etcd.leader()? == primary) == self.faults_etcd_leader, "etcd's leader has moved");
+        Ok((primary, load))
+    }
+
+    /// Waits for 0.5 to 1.5 s, so that the fault falls anywhere between two heartbeats of either system.
+    pub fn wait_randomly(&self) {
+        sleep(Duration::from_millis(500 + RandomState::new().hash_one(()) % 1_000));
+    }
+}

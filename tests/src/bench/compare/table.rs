@@ -1,0 +1,141 @@
+//! Formats the results as Markdown.
+
+use std::collections::BTreeMap;
+
+use super::cpu;
+use super::results::{Results, Series};
+use super::row::{OUTAGE_PHASES, REJOIN_PHASES, Row};
+use crate::bench::system::System;
+
+/// All tables, followed by the conditions of the measurements.
+pub fn markdown(results: &Results) -> String {
+    let sections = [
+        summary(results),
+        details(results, "Outage of the median run, in seconds", &OUTAGE_PHASES, Row::is_outage),
+        details(results, "Median rejoin, in seconds", &REJOIN_PHASES, |row| {
+            matches!(row, Row::RejoinAgent | Row::RejoinDirect)
+        }),
+        details(results, "Percent of one core, per host", &cpu::DETAILS, |row| row == Row::Cpu),
+        notes(results),
+    ];
+    sections.into_iter().filter(|section| !section.is_empty()).collect::<Vec<_>>().join("\n")
+}
+
+/// A figure with three significant digits, but at most three decimals.
+pub fn figure(value: f64) -> String {
+    let decimals = [100.0, 10.0, 1.0].into_iter().position(|limit| value >= limit).unwrap_or(3);
+    format!("{value:.decimals$}")
+}
+
+fn summary(results: &Results) -> String {
+    let mut text = String::from("| Median (min to max) | Patroni | Primacy | Ratio |\n|---|--:|--:|--:|\n");
+    let median = |row, system| Some(results.get(row, system)?.median()?.value);
+    for row in results.rows() {
+        let [patroni, primacy] =
+            [System::Patroni, System::Primacy].map(|system| results.get(row, system).map(cell));
+        let ratio = |a: Option<f64>, b: Option<f64>| Some(a? / b?);
+        let (own, other) = (median(row, System::Primacy), median(row, System::Patroni));
+        let ratio = match row {
+            Row::RejoinAgent => ratio(own, median(Row::RejoinDirect, System::Primacy))
+                .map(|it| format!("{it:.2} of the direct steps")),
+            Row::Cpu => ratio(own, other).map(|it| format!("{it:.2} of Patroni's")),
+            _ => ratio(other, own).map(|it| format!("{it:.1} times as fast")),
+        };
+        let cells = [patroni, primacy, ratio].map(Option::unwrap_or_default);
+        text += &format!("| {} | {} |\n", row.title(), cells.join(" | "));
+    }
+    text
+}
+
+fn cell(series: &Series) -> String {
+    let (median, (min, max)) = (series.median().unwrap_or_default().value, series.range());
+    let unit = if series.row == Row::Cpu { "%" } else { "s" };
+    format!("{} {unit} ({} to {})", figure(median), figure(min), figure(max))
+}
+
+fn details(results: &Results, title: &str, names: &[&str], is_listed: fn(Row) -> bool) -> String {
+    let line = |series: &Series| {
+        let median = series.median()?;
+        let cells: Vec<String> = names.iter().map(|name| figure(median.detail(name))).collect();
+        let system = if series.row == Row::RejoinDirect { "" } else { series.system.title() };
+        Some(format!("| {} | {system} | {} |\n", series.row.title(), cells.join(" | ")))
+    };
+    let lines: String =
+        results.series.iter().filter(|series| is_listed(series.row)).filter_map(line).collect();
+    if lines.is_empty() {
+        return lines;
+    }
+    let headings: Vec<String> = names.iter().map(|name| heading(name)).collect();
+    format!(
+        "| {title} | System | {} |\n|---|---|{}\n{lines}",
+        headings.join(" | "),
+        "--:|".repeat(names.len())
+    )
+}
+
+/// Capitalizes a name, except that of etcd.
+pub fn heading(name: &str) -> String {
+    if name == "etcd" { name.to_owned() } else { name[..1].to_uppercase() + &name[1..] }
+}
+
+fn notes(results: &Results) -> String {
+    let mut groups: BTreeMap<(System, &str, usize), Vec<String>> = BTreeMap::new();
+    for series in &results.series {
+        groups
+            .entry((series.system, &series.conditions, series.samples.len()))
+            .or_default()
+            .push(series.row.name());
+    }
+    let mut text = String::new();
+    for ((_, conditions, runs), rows) in groups {
+        text += &format!("- {conditions}. Runs: {runs} each of {}.\n", rows.join(", "));
+    }
+    for system in [System::Primacy, System::Patroni] {
+        let samples =
+            results.series.iter().filter(|series| series.system == system).flat_map(|series| &series.samples);
+        let (lost, all) =
+            samples.fold((0, 0), |(lost, all), sample| (lost + sample.lost, all + sample.acknowledged));
+        if all > 0 {
+            text += &format!("- {} lost {lost} of {all} acknowledged rows.\n", system.title());
+        }
+    }
+    for series in &results.series {
+        for failure in &series.failures {
+            let reason = failure.lines().next().unwrap_or_default();
+            text +=
+                &format!("- A run of {} on {} failed: {reason}\n", series.row.name(), series.system.title());
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bench::compare::results::tests::series;
+
+    #[test]
+    fn a_ratio_needs_both_systems() {
+        let mut results = Results::default();
+        results.insert(series(Row::NetsplitIdle, System::Primacy, &[0.8, 1.0, 0.7]));
+        assert!(markdown(&results).contains("| Netsplit, idle |  | 0.800 s (0.700 to 1.00) |  |\n"));
+        results.insert(series(Row::NetsplitIdle, System::Patroni, &[20.0]));
+        assert!(
+            markdown(&results)
+                .contains("| 20.0 s (20.0 to 20.0) | 0.800 s (0.700 to 1.00) | 25.0 times as fast |\n")
+        );
+    }
+
+    #[test]
+    fn lost_rows_and_failed_runs_are_shown() {
+        let mut bad = series(Row::CrashPgbench, System::Primacy, &[1.0]);
+        (bad.samples[0].acknowledged, bad.samples[0].lost) = (9, 2);
+        bad.failures.push("no write succeeded".into());
+        let text = markdown(&Results { series: vec![bad] });
+        assert!(
+            text.contains("Primacy lost 2 of 9 acknowledged rows")
+                && text.contains("failed: no write succeeded"),
+            "{text}"
+        );
+    }
+}
