@@ -13,7 +13,8 @@ const UNSAFE = /[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu;
  * @param {string} text
  */
 export function printable(text) {
-  return text.replace(UNSAFE, (c) => (c === "\n" ? "\\n" : `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`));
+  const escape = (/** @type {string} */ c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`;
+  return text.replace(UNSAFE, (c) => (c < " " ? JSON.stringify(c).slice(1, -1) : escape(c)));
 }
 
 /** @param {Child[]} children */
