@@ -5,6 +5,7 @@ mod basics;
 mod clients;
 mod config;
 mod container;
+mod dashboard;
 mod doctor;
 mod election;
 mod etcd;
@@ -51,6 +52,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("archive", archive::CASES),
     ("config", config::CASES),
     ("container", container::CASES),
+    ("dashboard", dashboard::CASES),
     ("doctor", doctor::CASES),
     ("election", election::CASES),
     ("failover-settings", failover_settings::CASES),

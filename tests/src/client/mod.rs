@@ -6,6 +6,7 @@
 //! primary on a partitioned host. A reader on each node checks which rows the node returns while it is a
 //! primary.
 
+pub mod browser;
 mod etcd;
 mod history;
 pub mod http;

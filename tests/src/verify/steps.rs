@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use super::{released, scripts};
+use super::{javascript, released, scripts};
 use Lane::{Background, Foreground, Setup};
 use Mode::{Always, Full, Quick};
 
@@ -97,6 +97,8 @@ const STEPS: &[Step] = &[
     step("scripts",     Always, Setup,        5, "").action(Action::Prepare(scripts::shellcheck)),
     step("yaml",        Always, Setup,        5, "").action(Action::Prepare(scripts::yamllint)).aliases(&["scripts"]),
     step("ansible",     Always, Setup,       10, "").action(Action::Prepare(scripts::ansible_lint)),
+    step("eslint",      Always, Setup,       10, "").action(Action::Prepare(javascript::eslint)).aliases(&["javascript"]),
+    step("tsc",         Always, Setup,       10, "").action(Action::Prepare(javascript::tsc)).aliases(&["javascript"]),
     step("workflows",   Full,   Setup,       10, "").action(Action::Prepare(scripts::actionlint)),
     step("build",       Always, Setup,       40, "cargo build --release --workspace --all-targets").required(),
     step("tidy",        Always, Setup,        5, "cargo test --release --workspace --test tidy"),
