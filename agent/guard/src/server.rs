@@ -4,6 +4,7 @@
 mod fencing;
 mod handover;
 mod options;
+mod session_watch;
 
 use crate::broadcast::Broadcast;
 use crate::cgroup;
@@ -30,6 +31,7 @@ use rustix::process::{
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime,
 };
+use session_watch::{Intervals, SessionWatch};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
@@ -48,8 +50,10 @@ pub use options::{LOCK, LOG, Options, SOCKET};
 pub const NEVER: u64 = 1 << 62;
 /// The reason for degraded fencing when the guard is not the postmaster's parent.
 const STARTED_MANUALLY: &str = "PostgreSQL was started manually and would survive if the guard died";
-/// How often an armed guard checks for new sessions and samples the CPU load.
-const ARMED_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+/// How often an armed guard lists the processes. It samples the CPU load at the shorter interval once a renewal is overdue.
+const ARMED_INTERVALS: Intervals = Intervals { busy: 100_000, quiet: 1_000_000 };
+/// How often an idle guard lists the processes.
+const IDLE_INTERVALS: Intervals = Intervals { busy: 1_000_000, quiet: 5_000_000 };
 /// The delay before retrying a kill, or a system call that failed for lack of memory or descriptors.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// The guard exits after this many microseconds without an agent or a PostgreSQL to supervise.
@@ -197,6 +201,7 @@ struct Guard {
     promotion_watch: Option<OwnedFd>,
     /// The reason why the inotify watch could not be created. The file is then checked once a second.
     watch_error: Option<String>,
+    sessions: SessionWatch,
     stage: Stage,
     /// During an unfinished kill: the notification to send when all processes have exited.
     pending_notification: Option<Notification>,
@@ -219,11 +224,20 @@ struct Ready {
     listener: bool,
     agent: bool,
     postmaster: bool,
+    promotion: bool,
+    session: bool,
 }
 
 fn add<'a>(fds: &mut Vec<PollFd<'a>>, fd: PollFd<'a>) -> usize {
     fds.push(fd);
     fds.len() - 1
+}
+
+fn timespec(micros: u64) -> Timespec {
+    Timespec {
+        tv_sec: (micros / 1_000_000).cast_signed(),
+        tv_nsec: (micros % 1_000_000 * 1_000).cast_signed(),
+    }
 }
 
 fn new_timer() -> io::Result<OwnedFd> {
@@ -269,6 +283,7 @@ impl Guard {
             timer: new_timer()?,
             promotion_watch: None,
             watch_error: None,
+            sessions: SessionWatch::default(),
             stage: Stage::Running,
             pending_notification: None,
             renewed: 0,
@@ -297,7 +312,7 @@ impl Guard {
         }
         self.suspend_if_overloaded();
         reap();
-        self.kill_if_promoted();
+        self.kill_if_promoted(ready.promotion);
         if ready.postmaster && self.postmaster.is_some() && self.pending_notification.is_none() {
             self.postmaster_ended();
         }
@@ -316,13 +331,36 @@ impl Guard {
         if self.released {
             return;
         }
-        self.register_processes();
+        if ready.session {
+            self.sessions.read();
+        }
+        if self.sessions.take_due(self.intervals()) {
+            self.register_processes();
+        }
         if let Some((request, upgrade)) = self.upgrade.take() {
             self.upgrade(request, &upgrade);
         }
     }
 
-    /// Waits for an event, for at most a second, so that orphans are reaped regularly.
+    fn intervals(&self) -> Intervals {
+        if self.state == State::Idle { IDLE_INTERVALS } else { ARMED_INTERVALS }
+    }
+
+    /// The longest wait in microseconds for the conditions that no descriptor reports.
+    fn longest_wait(&self) -> u64 {
+        match self.state {
+            _ if self.pending_notification.is_some() => 0,
+            State::Armed { until, .. } if self.load.is_some() => {
+                self.renewed.midpoint(until).saturating_sub(now_us()).max(ARMED_INTERVALS.busy)
+            }
+            State::Idle if self.promotion_watch.is_none() || self.last_kill_error.is_some() => {
+                IDLE_INTERVALS.busy
+            }
+            State::Armed { .. } | State::Idle => u64::MAX,
+        }
+    }
+
+    /// Waits for an event, for a few seconds at most, so that orphans are reaped regularly.
     ///
     /// If `poll` itself fails, the guard falls back to short sleeps. It must not exit, because that would
     /// kill PostgreSQL.
@@ -330,22 +368,31 @@ impl Guard {
         let mut fds =
             vec![PollFd::new(&self.listener, PollFlags::IN), PollFd::new(&self.timer, PollFlags::IN)];
         let agent = self.agent.as_ref().map(|agent| add(&mut fds, PollFd::new(&agent.stream, PollFlags::IN)));
-        fds.extend(self.promotion_watch.iter().map(|fd| PollFd::new(fd, PollFlags::IN)));
+        let promotion = self.promotion_watch.as_ref().map(|fd| add(&mut fds, PollFd::new(fd, PollFlags::IN)));
         let postmaster = self.postmaster.as_ref().map(|fd| add(&mut fds, PollFd::new(fd, PollFlags::IN)));
-        let pause = match self.state {
-            _ if self.pending_notification.is_some() => Timespec::default(),
-            State::Armed { .. } => ARMED_INTERVAL,
-            State::Idle => Timespec { tv_sec: 1, tv_nsec: 0 },
-        };
-        match poll(&mut fds, Some(&pause)) {
+        let (sessions, next_listing) = self.sessions.wait_for(self.intervals());
+        let session = sessions.map(|fd| add(&mut fds, PollFd::new(fd, PollFlags::IN)));
+        match poll(&mut fds, Some(&timespec(next_listing.min(self.longest_wait())))) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(_) => {
                 std::thread::sleep(RETRY_DELAY);
-                return Ready { listener: true, agent: true, postmaster: false };
+                return Ready {
+                    listener: true,
+                    agent: true,
+                    postmaster: false,
+                    promotion: true,
+                    session: true,
+                };
             }
         }
         let ready = |at: Option<usize>| at.is_some_and(|at| !fds[at].revents().is_empty());
-        Ready { listener: ready(Some(0)), agent: ready(agent), postmaster: ready(postmaster) }
+        Ready {
+            listener: ready(Some(0)),
+            agent: ready(agent),
+            postmaster: ready(postmaster),
+            promotion: ready(promotion),
+            session: ready(session),
+        }
     }
 
     fn deadline_expired(&self) -> bool {
@@ -356,8 +403,8 @@ impl Guard {
     ///
     /// A promotion removes `standby.signal` before its first write. The file is checked in every iteration,
     /// because the inotify watch may be missing or an earlier kill incomplete.
-    fn kill_if_promoted(&mut self) {
-        if let Some(watch) = &self.promotion_watch {
+    fn kill_if_promoted(&mut self, has_events: bool) {
+        if let Some(watch) = self.promotion_watch.as_ref().filter(|_| has_events) {
             let mut buffer = [std::mem::MaybeUninit::uninit(); 4096];
             let mut reader = inotify::Reader::new(watch, &mut buffer);
             while reader.next().is_ok() {}
@@ -422,6 +469,7 @@ impl Guard {
         (self.postmaster, self.promotion_watch, self.started_manually, self.found_as_primary) =
             (None, None, false, false);
         self.stage = Stage::Running;
+        self.sessions = SessionWatch::default();
         self.broadcast.iter_mut().for_each(Broadcast::clear);
     }
 
@@ -439,12 +487,7 @@ impl Guard {
             State::Idle => 0,
             State::Armed { until, .. } => until.max(now_us() + 1_000),
         };
-        let at = Timespec {
-            tv_sec: (until / 1_000_000).cast_signed(),
-            tv_nsec: (until % 1_000_000 * 1_000).cast_signed(),
-        };
-        let none = Timespec { tv_sec: 0, tv_nsec: 0 };
-        let timer = Itimerspec { it_interval: none, it_value: at };
+        let timer = Itimerspec { it_interval: Timespec::default(), it_value: timespec(until) };
         // This fails only for an invalid time.
         timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &timer)
             .expect("could not set the kill deadline timer");
@@ -472,7 +515,13 @@ impl Guard {
                     self.agent = None;
                     return;
                 }
-                Ok(n) => agent.buffer.extend_from_slice(&chunk[..n]),
+                Ok(n) => {
+                    agent.buffer.extend_from_slice(&chunk[..n]);
+                    // `poll` reports any data that remains.
+                    if n < chunk.len() {
+                        break;
+                    }
+                }
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
                 Err(_) => {
@@ -521,6 +570,10 @@ impl Guard {
     /// Carries out a request, and returns the reply unless that comes later.
     fn handle(&mut self, id: u64, command: protocol::Command) -> Option<Response> {
         use protocol::Command::{Fence, Release, Unknown, Upgrade, V1};
+        let is_renewal = matches!(command, V1(Request::Arm { .. })) && self.state != State::Idle;
+        if !is_renewal {
+            self.sessions.request_listing();
+        }
         let left = match command {
             V1(Request::Status) => Ok(None),
             V1(Request::Look) => Ok(Some(self.any_left())),
@@ -641,6 +694,7 @@ impl Guard {
                 )),
             ),
         };
+        self.sessions = SessionWatch::new(&self.data_dir);
         if let (Some(_), State::Armed { until, .. }) = (start.primary, self.state) {
             self.watchdog.close();
             self.watchdog.arm(until, until)?;

@@ -1,6 +1,7 @@
 //! Tests the guard as a real process. A copy of the shell named `postgres` stands in for PostgreSQL.
 
 mod margin;
+mod sessions;
 mod upgrade;
 
 use primacy_guard::kill::Instance;

@@ -160,6 +160,8 @@ impl Guard {
             timer: new_timer()?,
             promotion_watch: from.promotion_watch.map(adopt).transpose()?,
             watch_error: from.watch_error,
+            // A new watch would access storage, which may hang past the kill deadline.
+            sessions: super::SessionWatch::default(),
             stage: Stage::Running,
             pending_notification: None,
             renewed: from.renewed,
