@@ -17,6 +17,8 @@ use tokio::time::timeout;
 use tonic::transport::Uri;
 use tower_service::Service;
 
+use crate::coalesce::Coalescing;
+
 /// The time limit for establishing a connection, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -27,7 +29,7 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl Stream for TcpStream {}
 impl Stream for primacy_tls::ClientStream {}
 
-type Io = TokioIo<Box<dyn Stream>>;
+type Io = TokioIo<Coalescing<Box<dyn Stream>>>;
 
 /// Opens the single connection of a channel.
 #[derive(Clone, Debug)]
@@ -58,7 +60,7 @@ impl Service<Uri> for Connector {
                 None => Box::new(stream),
             };
             match once.take() {
-                true => Ok(TokioIo::new(stream)),
+                true => Ok(TokioIo::new(Coalescing::new(stream))),
                 false => Err(io::Error::new(io::ErrorKind::NotConnected, "the connection was lost")),
             }
         };

@@ -43,6 +43,7 @@
 
 mod admin;
 mod client;
+mod coalesce;
 mod compare;
 mod compat;
 mod config;

@@ -140,7 +140,24 @@ impl Client {
         from_revision: i64,
         deadline: Instant,
     ) -> Result<Watch, Error> {
-        let create = create_request(keys.into(), from_revision);
+        self.create_watch(create_request(keys.into(), from_revision), deadline).await
+    }
+
+    /// Like [`Client::watch`], but events have no `previous` entry. That spares etcd one read for each event and watch.
+    ///
+    /// # Errors
+    /// As for [`Client::watch`].
+    pub async fn watch_values(
+        &self,
+        keys: impl Into<Keys>,
+        from_revision: i64,
+        deadline: Instant,
+    ) -> Result<Watch, Error> {
+        let create = pb::WatchCreateRequest { prev_kv: false, ..create_request(keys.into(), from_revision) };
+        self.create_watch(create, deadline).await
+    }
+
+    async fn create_watch(&self, create: pb::WatchCreateRequest, deadline: Instant) -> Result<Watch, Error> {
         let connection = self.connection();
         let retirement = connection.retirement();
         let stream = self.once_over(&connection, deadline, |link| open(link, create.clone())).await?;
