@@ -122,6 +122,25 @@ pub(crate) struct SharedState {
     pub start_timeout: Duration,
     /// The cache of [`Postgres::unknown_parameters`].
     pub checked_names: CheckedNames,
+    /// The server's start time and transaction snapshot at the last probe; `None` if a command on a database may be running.
+    pub probed_snapshot: Option<String>,
+    /// The value of `probed_snapshot` before the last complete check of the sessions, and whether that included the login.
+    pub checked_snapshot: Option<(String, bool)>,
+    /// The postmaster's `/proc/PID/stat`. An open file stays bound to its process.
+    pub postmaster_stat: Option<std::fs::File>,
+    /// The last survey of `pg_hba.conf`, if it found nothing to change.
+    pub settled_hba: Option<SettledHba>,
+}
+
+/// The device, inode and change time of a file; `None` if it cannot be found.
+pub(crate) type FileStamp = Option<(u64, u64, SystemTime)>;
+
+/// The inputs and the warning of a survey of `pg_hba.conf`.
+#[derive(Clone, Debug)]
+pub(crate) struct SettledHba {
+    pub config: Arc<DesiredConfig>,
+    pub files: Vec<(std::path::PathBuf, FileStamp)>,
+    pub warning: Option<String>,
 }
 
 /// The answers of one `postgres` program about parameter names.

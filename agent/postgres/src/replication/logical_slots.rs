@@ -3,7 +3,7 @@
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::format_lsn;
-use crate::sql::session::{Libraries, Session, session_config};
+use crate::sql::session::{Libraries, Repeat, Session, session_config};
 use crate::util::quoting::literal;
 use crate::version::Feature;
 use std::collections::BTreeSet;
@@ -143,7 +143,11 @@ impl Postgres {
         let run = async {
             let session = Session::connect(&config).await.map_err(|error| error.during(what))?;
             let closed = || Error::Sql { what, why: "the connection was closed".to_owned(), state: None };
-            session.run(&script, deadline).await.ok_or_else(closed)?.map_err(|error| error.during(what))
+            session
+                .run(&script, Repeat::Never, deadline)
+                .await
+                .ok_or_else(closed)?
+                .map_err(|error| error.during(what))
         };
         timeout_at(deadline, run).await.map_err(|_| Error::TimedOut(what))?.map(drop)
     }

@@ -41,12 +41,38 @@ impl Target for Postgres {
 }
 
 impl Postgres {
+    /// Whether [`Postgres::check_sessions`] could find anything. It cannot if the last probe shows that no transaction has
+    /// ended since the previous check, and that no command on a database is running.
+    pub fn has_session_checks_due(&self, login: bool) -> bool {
+        let probed = self.probed_snapshot(login);
+        probed.is_none() || probed != self.state().checked_snapshot || self.is_stopping()
+    }
+
+    /// Runs [`Postgres::restore_login`] if `login` is set, and then [`Postgres::maintain_sessions`].
+    pub async fn check_sessions(&self, login: bool, deadline: Instant) {
+        let probed = self.probed_snapshot(login);
+        let has_login = !login || self.check_login(deadline).await;
+        let is_complete = self.check_databases(deadline).await && has_login;
+        self.state().checked_snapshot = probed.filter(|_| is_complete);
+    }
+
+    fn probed_snapshot(&self, login: bool) -> Option<(String, bool)> {
+        let checks_login = login && self.setup().synchronous;
+        Some((self.state().probed_snapshot.clone()?, checks_login))
+    }
+
     /// Records the fallback databases, and closes the sessions if a user's command or a smart shutdown waits for them.
     pub async fn maintain_sessions(&self, deadline: Instant) {
+        self.check_databases(deadline).await;
+    }
+
+    /// Returns whether the query succeeded.
+    async fn check_databases(&self, deadline: Instant) -> bool {
         if self.pool.is_empty() {
-            return;
+            return false;
         }
-        let row = self.row("list the databases", SESSIONS_QUERY, deadline).await.unwrap_or_default();
+        let row = self.read_row("list the databases", SESSIONS_QUERY, deadline).await.unwrap_or_default();
+        let has_succeeded = !row.is_empty();
         if row.get(1).and_then(Option::as_deref) == Some("t") || self.is_stopping() {
             self.pool.clear();
         }
@@ -60,5 +86,6 @@ impl Postgres {
                 }
             });
         }
+        has_succeeded
     }
 }

@@ -3,7 +3,7 @@
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::sql::pool::Target;
-use crate::sql::session::{Libraries, Session};
+use crate::sql::session::{Libraries, Repeat, Session};
 use tokio::time::{Instant, timeout_at};
 use tokio_postgres::SimpleQueryMessage;
 
@@ -56,7 +56,7 @@ impl Postgres {
         script: &str,
         deadline: Instant,
     ) -> Result<(), Error> {
-        self.pool.run(self, what, script, deadline).await.map(drop)
+        self.pool.run(self, what, (script, Repeat::Never), deadline).await.map(drop)
     }
 
     /// The first row of a query's result, as text.
@@ -66,7 +66,17 @@ impl Postgres {
         query: &str,
         deadline: Instant,
     ) -> Result<Vec<Option<String>>, Error> {
-        row_of(what, self.pool.run(self, what, query, deadline).await?)
+        row_of(what, self.pool.run(self, what, (query, Repeat::Never), deadline).await?)
+    }
+
+    /// Like [`Postgres::row`], but with one round trip instead of two, for a query that changes nothing.
+    pub(crate) async fn read_row(
+        &self,
+        what: &'static str,
+        query: &str,
+        deadline: Instant,
+    ) -> Result<Vec<Option<String>>, Error> {
+        row_of(what, self.pool.run(self, what, (query, Repeat::Harmless), deadline).await?)
     }
 
     /// The first column of the first row; empty if it is null.

@@ -173,15 +173,21 @@ impl Postgres {
     /// is still open. After the next restart the agent would have none, and could not set the synchronous
     /// standbys.
     pub async fn restore_login(&self, deadline: Instant) {
+        self.check_login(deadline).await;
+    }
+
+    /// Returns whether the login needs no further attention.
+    pub(crate) async fn check_login(&self, deadline: Instant) -> bool {
         if !self.setup().synchronous || self.pool.is_empty() {
-            return;
+            return !self.setup().synchronous;
         }
         let query = "SELECT rolcanlogin FROM pg_authid WHERE rolname = session_user";
         let login = self.value("read the superuser role", query, self.brief_deadline(deadline)).await;
-        if login.is_ok_and(|login| login == "f")
+        if login.as_ref().is_ok_and(|login| login == "f")
             && let Err(error) = self.prepare_roles(self.step_deadline(deadline)).await
         {
             tracing::warn!(%error, "the superuser cannot log in; run ALTER ROLE ... LOGIN before the next restart");
         }
+        login.is_ok_and(|login| login == "t")
     }
 }

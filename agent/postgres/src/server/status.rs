@@ -67,6 +67,8 @@ impl Timestamp {
 }
 
 /// The status query. It uses only functions, because a view or the catalog behind it can be locked.
+///
+/// The last column is for [`Postgres::has_session_checks_due`].
 const STATUS_QUERY: &str = "\
 WITH senders AS (SELECT usesysid, application_name, client_addr, sender.*
                    FROM pg_stat_get_wal_senders() AS sender JOIN pg_stat_get_activity(NULL) USING (pid))
@@ -92,7 +94,10 @@ SELECT (SELECT system_identifier FROM pg_control_system()),
        (SELECT json_agg(json_build_object('usename', pg_get_userbyid(usesysid), 'application_name', application_name,
                                           'client_addr', client_addr, 'state', state, 'sync_state', sync_state,
                                           'sync_priority', sync_priority))
-          FROM senders)";
+          FROM senders),
+       CASE WHEN NOT EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE pid <> pg_backend_pid()
+                                AND (state = 'disabled' OR state = 'active' AND lower(query COLLATE \"C\") LIKE '%database%'))
+            THEN pg_postmaster_start_time()::text || ' ' || pg_current_snapshot()::text END";
 
 impl Postgres {
     /// Queries the status of the running server.
@@ -101,7 +106,9 @@ impl Postgres {
     /// If the server refuses the connection or does not answer by the deadline, or its timeline history
     /// cannot be read.
     pub async fn probe(&self, deadline: Instant) -> Result<ServerStatus, Error> {
-        let row = self.row("query the server's status", STATUS_QUERY, deadline).await?;
+        self.state().probed_snapshot = None;
+        let mut row = self.read_row("query the server's status", STATUS_QUERY, deadline).await?;
+        self.state().probed_snapshot = row.pop().flatten();
         let row: Vec<Option<&str>> = row.iter().map(Option::as_deref).collect();
         let row = row.try_into().map_err(|_| parse_error())?;
         self.parse_status(row, deadline).await

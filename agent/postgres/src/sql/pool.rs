@@ -4,7 +4,7 @@
 //! abandoned, and there is at most one per database: a backend that waits for a lock does not notice that its client has left.
 
 use crate::error::Error;
-use crate::sql::session::{Libraries, Session, SqlError};
+use crate::sql::session::{Libraries, Repeat, Session, SqlError};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -142,7 +142,7 @@ impl Pool {
         self: &Arc<Self>,
         target: &impl Target,
         what: &'static str,
-        script: &str,
+        (script, repeat): (&str, Repeat),
         deadline: Instant,
     ) -> Result<Vec<SimpleQueryMessage>, Error> {
         let acquire_deadline = deadline.min(Instant::now() + ACQUIRE_TIMEOUT);
@@ -151,7 +151,8 @@ impl Pool {
             let pooled = acquired.map_err(|error| error.during(what))?;
             let (pool, script) = (Arc::clone(self), script.to_owned());
             let statement = tokio::spawn(async move {
-                let answer = timeout_at(deadline + ANSWER_GRACE, pooled.session.run(&script, deadline)).await;
+                let answer =
+                    timeout_at(deadline + ANSWER_GRACE, pooled.session.run(&script, repeat, deadline)).await;
                 let answer = answer.ok().flatten();
                 pool.update(|state| {
                     state.busy -= 1;

@@ -7,6 +7,7 @@ use crate::version::Feature;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use tokio_postgres::error::{DbError, Severity};
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 /// The settings of the agent's sessions. They are sent in the startup packet, so they override `ALTER
@@ -58,6 +59,13 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) enum Libraries {
     Load,
     Skip,
+}
+
+/// Whether a script may run twice. If so, it is sent without a first round trip that shows that the session works.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Repeat {
+    Harmless,
+    Never,
 }
 
 /// The parameters of a superuser connection through the socket in the run directory.
@@ -126,16 +134,24 @@ impl Session {
         self.client.is_closed()
     }
 
-    /// Runs the script. Returns `None` if the session turns out to be unusable before the script is sent.
+    /// Runs the script. Returns `None` if the session turns out to be unusable and the script can be sent to another one.
     pub async fn run(
         &self,
         script: &str,
+        repeat: Repeat,
         deadline: Instant,
     ) -> Option<Result<Vec<SimpleQueryMessage>, SqlError>> {
         let left = deadline.saturating_duration_since(Instant::now()) + CANCEL_DELAY;
         let statement = i32::try_from(left.as_millis()).unwrap_or(i32::MAX);
         let lock = (left / 8).min(LOCK_TIMEOUT).as_millis();
         let reset = format!("RESET ALL; SET statement_timeout = {statement}; SET lock_timeout = {lock}");
+        if repeat == Repeat::Harmless {
+            let is_fatal = |error: &DbError| error.parsed_severity() != Some(Severity::Error);
+            return match self.client.simple_query(&format!("{reset}; {script}")).await {
+                Err(error) if error.as_db_error().is_none_or(is_fatal) => None,
+                result => Some(result.map_err(SqlError::from)),
+            };
+        }
         self.client.batch_execute(&reset).await.ok()?;
         Some(self.client.simple_query(script).await.map_err(SqlError::from))
     }

@@ -4,7 +4,7 @@
 //! elsewhere is the *source* of the other lines: the agent copies it at a start and after a reload, and never writes it.
 
 use crate::error::Error;
-use crate::handle::Postgres;
+use crate::handle::{FileStamp, Postgres, SettledHba};
 use crate::server::config::hba_file::{self as file, Line, Rules};
 use crate::server::config::parser::parameters_in;
 use crate::util::files;
@@ -12,6 +12,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -56,6 +57,12 @@ impl Postgres {
     /// # Errors
     /// If the source cannot be read, or PostgreSQL rejects its lines. The previous lines then stay in effect.
     pub async fn follow_hba(&self, deadline: Instant) -> Result<Option<String>, Error> {
+        let (config, began) = (self.role_config(), SystemTime::now());
+        let settled = self.state().settled_hba.take().filter(|it| Arc::ptr_eq(&it.config, &config));
+        if let Some(settled) = settled.filter(|it| it.files.iter().all(|(path, known)| stamp(path) == *known))
+        {
+            return Ok(self.state().settled_hba.insert(settled).warning.clone());
+        }
         if self.postmaster_pid().is_none() {
             return Ok(None);
         }
@@ -66,6 +73,14 @@ impl Postgres {
         }
         if self.is_hba_due(&survey, deadline).await {
             self.apply_hba(&survey, deadline).await?;
+        } else if !survey.is_replaced && survey.found == survey.wanted {
+            let paths = survey.source.clone().into_iter().chain([self.setup().hba_path()]);
+            let files: Vec<_> = paths.map(|path| (path.clone(), stamp(&path))).collect();
+            // File times are coarse, so a recent one might stay the same after another change.
+            let is_old = |(_, stamp): &(_, FileStamp)| stamp.is_some_and(|(.., at)| at + SETTLE * 4 < began);
+            let warning = survey.unused_source();
+            self.state().settled_hba =
+                files.iter().all(is_old).then_some(SettledHba { config, files, warning });
         }
         Ok(survey.unused_source())
     }
@@ -243,6 +258,12 @@ impl Survey {
     }
 }
 
+fn stamp(path: &Path) -> FileStamp {
+    let file = fs::metadata(path).ok()?;
+    let changed = Duration::new(file.ctime().try_into().ok()?, file.ctime_nsec().try_into().ok()?);
+    Some((file.dev(), file.ino(), UNIX_EPOCH + changed))
+}
+
 /// The rest of the comment that begins with `start`.
 fn comment(lines: &[Line], start: &str) -> Option<String> {
     let rest = lines.iter().find_map(|line| line.strip_prefix(start.as_bytes()))?;
@@ -294,10 +315,7 @@ fn with_absolute_paths(line: &[u8], dir: &Path) -> Line {
 
 /// The time of the last change to a file. Unlike the modification time, a rename or a restore also sets it.
 fn change_time(path: &Path) -> SystemTime {
-    let since_epoch = |file: fs::Metadata| {
-        Duration::new(file.ctime().try_into().unwrap_or(0), file.ctime_nsec().try_into().unwrap_or(0))
-    };
-    UNIX_EPOCH + fs::metadata(path).map(since_epoch).unwrap_or_default()
+    stamp(path).map_or(UNIX_EPOCH, |(.., changed)| changed)
 }
 
 fn unix_time(time: SystemTime) -> Duration {
