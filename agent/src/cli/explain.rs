@@ -6,6 +6,7 @@ use super::cluster::settings;
 use super::failure::Failure;
 use super::terminal::{print, printable};
 use crate::status::wait_reason::wait_reason;
+use crate::telemetry::journal::WRITE_DELAY;
 use crate::telemetry::journal::reader::{Moment, moment};
 use jiff::{SignedDuration, Timestamp};
 use primacy_core::instance::Instance;
@@ -22,8 +23,12 @@ pub fn run(args: &ExplainArgs) -> Result<(), Failure> {
         Err(none) if none.kind() == ErrorKind::NotFound => Ok(String::new()),
         Err(why) => Err(Failure::not_done(format!("could not read {}: {why}", run_dir.join(name).display()))),
     };
-    let (old, current) = (read("journal.old")?, read("journal.jsonl")?);
     let at = args.at.unwrap_or_else(Timestamp::now);
+    if Timestamp::now().duration_since(at).unsigned_abs() < WRITE_DELAY {
+        // A running agent may not have written the inputs up to that time yet.
+        std::thread::sleep(WRITE_DELAY + WRITE_DELAY / 10);
+    }
+    let (old, current) = (read("journal.old")?, read("journal.jsonl")?);
     let around = SignedDuration::from_secs(args.around.into());
     let moment = moment(&[("journal.old", &old), ("journal.jsonl", &current)], at, around);
     if !moment.covered {

@@ -4,6 +4,7 @@
 
 use super::schedule::wall_time;
 use crate::config::{Section, parse_time, pause};
+use crate::host::clock::tick;
 use crate::status::StatusHandle;
 use crate::store::StoreClient;
 use crate::store::directory::Directory;
@@ -12,7 +13,6 @@ use jiff::Timestamp;
 use primacy_core::Command;
 use primacy_core::policy::schedule::Pause;
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// How often `pause_until` is compared with the wall clock.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,9 +34,15 @@ impl PauseWatcher {
     pub async fn run(self, mut paused: bool) {
         let mut dynamic = self.directory.lock().dynamic.subscribe();
         dynamic.mark_changed();
+        let mut is_timed = false;
         loop {
-            let _ = timeout(POLL_INTERVAL, dynamic.changed()).await;
+            tokio::select! {
+                Ok(()) = dynamic.changed() => {}
+                () = tick(POLL_INTERVAL), if is_timed => {}
+                else => return,
+            }
             let Some(Stored { section, revision }) = dynamic.borrow_and_update().clone() else { continue };
+            is_timed = [pause::UNTIL, pause::REASON].iter().any(|key| section.contains_key(*key));
             let enabled = pause::details(&section).is_some();
             if std::mem::replace(&mut paused, enabled) != enabled {
                 self.status.send(Command::Pause(enabled));

@@ -5,7 +5,7 @@
 
 use super::leave_sync::LeavingSync;
 use super::schedule::{describe, report, wall_time};
-use crate::host::clock::now;
+use crate::host::clock::{IDLE_TICK, now, tick};
 use crate::patroni;
 use crate::status::restart::{RestartConditions, ScheduledRestart};
 use crate::status::{StatusHandle, StatusSnapshot};
@@ -21,7 +21,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
 /// The file in the run directory that holds a scheduled restart.
 pub const FILE: &str = "restart.json";
@@ -141,7 +140,8 @@ impl RestartScheduler {
     pub async fn run(self) {
         let mut last_failure = String::new();
         loop {
-            sleep(POLL_INTERVAL).await;
+            let is_scheduled = self.status.lock().scheduled_restart.is_some();
+            tick(if is_scheduled { POLL_INTERVAL } else { IDLE_TICK }).await;
             let Some((restart, cancelled)) = self.take_due(Timestamp::now()) else { continue };
             let outcome = match cancelled {
                 Some(reason) => format!("cancelled: {reason}{last_failure}"),

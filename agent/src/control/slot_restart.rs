@@ -1,7 +1,7 @@
 //! Restarts a standby that must load the copy of a logical slot.
 
 use super::restart::execute;
-use crate::host::clock::now;
+use crate::host::clock::{IDLE_TICK, now, tick};
 use crate::status::StatusHandle;
 use crate::store::directory::{Directory, Member};
 use primacy_core::instance::Instance;
@@ -17,7 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub async fn run(me: Name, status: StatusHandle, directory: Directory) {
     let mut restarts = CopyRestarts::default();
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let has_slots = !status.lock().logical_slots.is_empty();
+        tick(if has_slots { POLL_INTERVAL } else { IDLE_TICK }).await;
         let wanted = {
             let snapshot = status.lock();
             let slots = &snapshot.logical_slots;

@@ -101,7 +101,11 @@ impl SwitchoverScheduler {
         let is_active =
             |node: &Node| (node.is_primary(now()) || node.is_standby_leader(now())) && !node.is_paused();
         loop {
-            let _ = timeout(POLL_INTERVAL, changed.notified()).await;
+            if state.maybe_deleted.is_some() || self.directory.lock().switchover.is_some() {
+                let _ = timeout(POLL_INTERVAL, changed.notified()).await;
+            } else {
+                changed.notified().await;
+            }
             self.poll(&mut state, || self.status.lock().node.as_ref().is_some_and(is_active)).await;
         }
     }

@@ -1,10 +1,12 @@
 //! Connects the event loop to the log, the journal, the status snapshot, the member key, operators and other members.
 
+mod gate;
+
 use super::callbacks::Callbacks;
 use super::cluster_mode;
 use super::reload::ConfigChange;
 use crate::config::live::LiveSettings;
-use crate::host::clock::now;
+use crate::host::clock::{now, tick};
 use crate::patroni;
 use crate::peer::client::PeerClient;
 use crate::peer::failsafe::FailsafeClient;
@@ -17,6 +19,7 @@ use crate::store::directory::Directory;
 use crate::telemetry;
 use crate::telemetry::journal::Journal;
 use crate::telemetry::rate_limit::LogRateLimiter;
+use gate::Gate;
 use primacy_core::effect::Reply;
 use primacy_core::event::{Eligibility, NeedsOperator};
 use primacy_core::instance::Instance;
@@ -49,6 +52,9 @@ pub(super) struct AgentIo {
     peers: Rc<PeerClient>,
     failsafe: FailsafeClient,
     successors: SuccessorFinder,
+    /// Lets leader probes and successor queries run.
+    contact_gate: Gate,
+    failsafe_gate: Gate,
     commands: RefCell<Commands>,
     /// The reply channels of commands that the node has not answered yet.
     pending_replies: RefCell<BTreeMap<RequestId, oneshot::Sender<Reply>>>,
@@ -104,6 +110,8 @@ impl AgentIo {
             ),
             failsafe: FailsafeClient::new(Rc::clone(&peers)),
             successors: SuccessorFinder::new(status.clone(), directory.clone(), Rc::clone(&peers)),
+            contact_gate: Gate::default(),
+            failsafe_gate: Gate::default(),
             status,
             directory,
             settings,
@@ -139,7 +147,7 @@ impl AgentIo {
     /// Keeps the state and progress in the member key current during an operation, when the node may get no input for a long time.
     pub(super) async fn publish_during_operations(&self) -> Infallible {
         loop {
-            tokio::time::sleep(OPERATION_PUBLISH_INTERVAL).await;
+            tick(OPERATION_PUBLISH_INTERVAL).await;
             let node = {
                 let snapshot = self.status.lock();
                 snapshot.activity.and_then(|_| snapshot.node.clone())
@@ -157,6 +165,8 @@ impl AgentIo {
 
     /// Publishes the node's new state to REST, the event feed, callbacks and the member key.
     fn publish(&self, now: Time, node: &Node) {
+        self.contact_gate.node_changed();
+        self.failsafe_gate.node_changed();
         let mut snapshot = self.status.lock();
         let previous = snapshot.node.replace(node.clone());
         snapshot.last_input = now;
@@ -194,6 +204,23 @@ impl AgentIo {
             *published = latest;
             changed
         });
+    }
+
+    /// Probes the leader or queries successors, whichever the node needs first.
+    async fn probe_or_query(&self) -> ProbeResult {
+        let target = || self.status.lock().node.as_ref()?.probe_target(now());
+        let leader = leader_probe::probe(&self.peers, || {
+            let target = target()?;
+            let leader = self.directory.lock().last_seen.get(target.holder.as_str())?.clone();
+            Some((target.epoch, leader))
+        });
+        // Discard a successor that is found while the leader is being probed. Returning it would cancel the
+        // probe and delay the failover.
+        let successor = async { Some(self.successors.find().await).filter(|_| target().is_none()) };
+        tokio::select! {
+            result = leader => result,
+            Some(result) = successor => result,
+        }
     }
 
     fn emit_role_change(&self, before: Option<&str>, role: &str) {
@@ -285,26 +312,23 @@ impl ExternalIo for AgentIo {
         (request, command)
     }
 
-    async fn contact(&self) -> ProbeResult {
-        let target = || self.status.lock().node.as_ref()?.probe_target(now());
-        let leader = leader_probe::probe(&self.peers, || {
-            let target = target()?;
-            let leader = self.directory.lock().last_seen.get(target.holder.as_str())?.clone();
-            Some((target.epoch, leader))
-        });
-        // Discard a successor that is found while the leader is being probed. Returning it would cancel the
-        // probe and delay the failover.
-        let successor = async { Some(self.successors.find().await).filter(|_| target().is_none()) };
-        tokio::select! {
-            result = leader => result,
-            Some(result) = successor => result,
-        }
+    fn contact(&self) -> impl Future<Output = ProbeResult> {
+        let is_needed = |time| {
+            let snapshot = self.status.lock();
+            snapshot.node.as_ref().is_some_and(|node| {
+                node.probe_target(time).is_some()
+                    || !node.peers_to_query(time, snapshot.replay_backlog()).is_empty()
+            })
+        };
+        self.contact_gate.run(is_needed, || self.probe_or_query())
     }
 
     fn promised(&self) -> impl Future<Output = FailsafeGrant> {
         let needed = || self.status.lock().node.as_ref()?.failsafe_request(now());
         let endpoint = |name: &Name| self.directory.lock().last_seen.get(name.as_str())?.api_endpoint();
-        self.failsafe.next_grant(needed, endpoint)
+        let is_needed =
+            |time| self.status.lock().node.as_ref().is_some_and(|node| node.failsafe_request(time).is_some());
+        self.failsafe_gate.run(is_needed, move || self.failsafe.next_grant(needed, endpoint))
     }
 
     fn handled(&self, now: Time, input: &Input, node: &Node) {

@@ -1,14 +1,14 @@
 //! The host's clock: `CLOCK_BOOTTIME`, which keeps running while the host is suspended.
 
+mod timers;
+
 use primacy_core::{Span, Time};
 use primacy_driver::Clock;
-use rustix::time::{
-    ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, clock_gettime,
-    timerfd_create, timerfd_settime,
-};
-use std::os::fd::OwnedFd;
+use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
-use tokio::io::unix::AsyncFd;
+
+/// The interval of periodic tasks that have nothing to wait for; see [`tick`].
+pub const IDLE_TICK: Duration = Duration::from_secs(1);
 
 /// The driver's [`Clock`], based on `CLOCK_BOOTTIME`.
 #[derive(Clone, Copy, Debug)]
@@ -40,11 +40,8 @@ pub async fn sleep_until(time: Time) {
     if now() >= time {
         return;
     }
-    match timer(time) {
-        Ok(timer) => {
-            // This fails only if the runtime does; the loop below then waits instead.
-            let _ = timer.readable().await;
-        }
+    match timers::Sleep::until(time) {
+        Ok(sleep) => return sleep.await,
         Err(error) => tracing::warn!(%error, "could not create a kernel timer; polling the clock instead"),
     }
     while now() < time {
@@ -57,21 +54,21 @@ pub async fn sleep(span: Span) {
     sleep_until(now() + span).await;
 }
 
-fn timer(time: Time) -> std::io::Result<AsyncFd<OwnedFd>> {
-    let fd = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-    let at = Timespec {
-        tv_sec: i64::try_from(time.0 / 1_000_000).unwrap_or(i64::MAX),
-        tv_nsec: i64::try_from(time.0 % 1_000_000).unwrap_or_default() * 1_000,
-    };
-    let never = Timespec { tv_sec: 0, tv_nsec: 0 };
-    timerfd_settime(&fd, TimerfdTimerFlags::ABSTIME, &Itimerspec { it_interval: never, it_value: at })?;
-    // SAFETY: the descriptor is open, and owned by the `AsyncFd` from here on; nothing else closes or replaces it.
-    Ok(unsafe { AsyncFd::register_with_interest(fd, tokio::io::Interest::READABLE) }?)
+/// Sleeps until the next multiple of `interval` on the clock. Periodic tasks that use this share their wake-ups, which are
+/// most of an idle agent's CPU time.
+pub async fn tick(interval: Duration) {
+    let interval = span(interval).0.max(1);
+    sleep_until(Time((now().0 / interval + 1) * interval)).await;
 }
 
 /// Converts a [`Span`] to a [`Duration`].
 pub fn duration(span: Span) -> Duration {
     Duration::from_micros(span.0)
+}
+
+/// Converts a [`Duration`] to a [`Span`].
+pub fn span(duration: Duration) -> Span {
+    Span(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
 }
 
 /// Converts `time` to an instant of Tokio's clock. A time in the past becomes the current instant.
@@ -102,6 +99,42 @@ mod tests {
     fn formats_time_like_patroni() {
         let text = calendar_now();
         assert_eq!((text.len(), &text[19..20], &text[26..]), (32, ".", "+00:00"), "{text}");
+    }
+
+    #[tokio::test(flavor = "current_thread")]
+    async fn sleeps_end_in_order_whichever_start_or_are_cancelled_first() {
+        let (start, ended) = (now(), std::cell::RefCell::new(Vec::new()));
+        let sleep = async |millis| {
+            sleep_until(start + Span::millis(millis)).await;
+            assert!(now() >= start + Span::millis(millis));
+            ended.borrow_mut().push(millis);
+        };
+        let cancelled = async {
+            tokio::select! {
+                biased;
+                () = sleep_until(Time(u64::MAX)) => unreachable!(),
+                () = sleep(1_000) => unreachable!(),
+                () = tokio::task::yield_now() => {}
+            }
+        };
+        let in_turn = async {
+            sleep(10).await;
+            sleep(20).await;
+        };
+        tokio::join!(sleep(1_500), cancelled, in_turn);
+        assert_eq!(*ended.borrow(), [10, 20, 1_500]);
+    }
+
+    #[test]
+    fn runtimes_on_one_thread_have_their_own_timers() {
+        let runtime =
+            || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let (first, second, interval) = (runtime(), runtime(), Duration::from_millis(5));
+        for runtime in [&first, &second, &first] {
+            let before = now();
+            runtime.block_on(tick(interval));
+            assert!(now().0 / 5_000 > before.0 / 5_000);
+        }
     }
 
     #[tokio::test(flavor = "current_thread")]

@@ -40,7 +40,7 @@ pub async fn start(live: LiveSettings, directory: Directory, run_dir: PathBuf) {
                     .for_each(|new| tracing::warn!("{new}"));
                 reported = problems;
             }
-            tokio::time::sleep(INTERVAL).await;
+            crate::host::clock::tick(INTERVAL).await;
         }
     });
 }

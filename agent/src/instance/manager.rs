@@ -3,14 +3,14 @@
 use super::context::Context;
 use super::datadir::{losses, retention, state_file, volume};
 use super::fencing::{self, GuardClient};
-use super::monitor::{Monitor, progress};
+use super::monitor::Monitor;
 use super::operations::Executor;
 use super::reconfigure::Reconfigurer;
 use super::replication::{Follower, SlotManager, member_addresses};
 use super::timing::{RETRY_INTERVAL, probe_deadline};
 use super::{adapter, archive};
 use crate::config::live::LiveSettings;
-use crate::host::clock::{sleep, sleep_until};
+use crate::host::clock::sleep_until;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
 use anyhow::Context as _;
@@ -61,7 +61,6 @@ impl InstanceManager {
 
         let archiver = archive::start(&ctx);
         losses::publish_existing(&ctx);
-        tokio::spawn(progress::publish(ctx.postgres.clone(), ctx.status.clone()));
         tokio::spawn(retention::run(ctx.clone()));
         tokio::spawn(crate::telemetry::log_rotation::run(ctx.postgres.log_path()));
         let unmanaged = fencing::take_over(&ctx, &guard).await;
@@ -123,13 +122,9 @@ impl InstanceManager {
     /// Starts the periodic checks of the superuser role and the agent's sessions, without waiting for them.
     fn check_sessions(&self, is_primary: bool) {
         let (postgres, check_login) = (self.postgres(), is_primary && !self.ctx.in_maintenance());
-        tokio::spawn(async move {
-            let by = probe_deadline();
-            if check_login {
-                postgres.restore_login(by).await;
-            }
-            postgres.maintain_sessions(by).await;
-        });
+        if postgres.has_session_checks_due(check_login) {
+            tokio::spawn(async move { postgres.check_sessions(check_login, probe_deadline()).await });
+        }
     }
 }
 
@@ -159,7 +154,7 @@ impl primacy_driver::Postgres for InstanceManager {
             biased;
             () = self.guard.postmaster_exit() => self.monitor.mark_changed(),
             () = self.reconfigurer.changed() => {}
-            () = sleep(self.monitor.interval()) => {}
+            () = self.monitor.wait() => {}
         }
         self.reconfigurer.apply().await;
         let observation = self.probe().await;

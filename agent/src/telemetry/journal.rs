@@ -4,21 +4,62 @@
 pub mod reader;
 
 use super::writer::NonBlockingWriter;
+use crate::host::clock::tick;
 use primacy_core::journal::CORE_VERSION;
 use primacy_core::{Config, Event, Incarnation, Input, Node, Options, Time};
 use primacy_postgres::format;
+use serde::Serialize;
 use serde_json::json;
 use std::cell::Cell;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 /// The size at which the file is rotated; one old file is kept. An idle member fills both in a day.
 const FILE_BYTES_MAX: u64 = 32 << 20;
 
+/// The longest time for which inputs that cause no event are collected, so that they wake the writing thread only once.
+pub const WRITE_DELAY: Duration = Duration::from_secs(1);
+
+/// Collected lines are written at once when they reach this size.
+const BATCH_BYTES: usize = 4 << 10;
+
+/// Lines that have not been passed to the writing thread yet.
+struct Batch {
+    writer: NonBlockingWriter,
+    lines: Mutex<Vec<u8>>,
+}
+
+impl Batch {
+    fn lines(&self) -> MutexGuard<'_, Vec<u8>> {
+        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn send(&self) {
+        let mut lines = self.lines();
+        if !lines.is_empty() {
+            self.writer.send(lines.drain(..).collect());
+        }
+    }
+}
+
+async fn send_periodically(batch: Weak<Batch>) {
+    while let Some(()) = batch.upgrade().map(|batch| batch.send()) {
+        tick(WRITE_DELAY).await;
+    }
+}
+
+#[derive(Serialize)]
+struct InputLine<'a> {
+    t: Time,
+    input: &'a Input,
+}
+
 /// Writes the journal without blocking the caller.
 pub struct Journal {
-    writer: NonBlockingWriter,
+    batch: Arc<Batch>,
     dropped: Cell<u64>,
     /// Bytes written since the last snapshot of the node.
     bytes: Cell<u64>,
@@ -31,13 +72,12 @@ impl Journal {
         config: &Config,
         options: &Options,
         boot: Incarnation,
-        saved: &impl serde::Serialize,
+        saved: &impl Serialize,
     ) -> std::io::Result<Journal> {
-        let journal = Journal {
-            writer: NonBlockingWriter::new("journal", JournalFile::open(path)?)?,
-            dropped: 0.into(),
-            bytes: 0.into(),
-        };
+        let writer = NonBlockingWriter::new("journal", JournalFile::open(path)?)?;
+        let batch = Arc::new(Batch { writer, lines: Mutex::default() });
+        tokio::spawn(send_periodically(Arc::downgrade(&batch)));
+        let journal = Journal { batch, dropped: 0.into(), bytes: 0.into() };
         let mut line = header();
         line["start"] = json!({"boot": boot, "config": config, "saved": saved});
         line["options"] = json!(options);
@@ -48,11 +88,11 @@ impl Journal {
     /// Records an input. Periodically it also records a snapshot of `node` after that input, because rotation
     /// may have deleted the start line.
     pub fn input(&self, now: Time, input: &Input, node: &Node) {
-        let dropped = self.writer.dropped();
+        let dropped = self.batch.writer.dropped();
         if dropped != self.dropped.replace(dropped) {
             self.write(&json!({"t": now, "dropped": dropped}));
         }
-        self.write(&json!({"t": now, "input": input}));
+        self.collect(&InputLine { t: now, input });
         if self.bytes.get() >= FILE_BYTES_MAX / 4 {
             let mut line = header();
             line["t"] = json!(now);
@@ -74,14 +114,36 @@ impl Journal {
 
     /// Waits up to 200 ms for queued lines to be written.
     pub fn flush(&self) {
-        self.writer.flush(std::time::Duration::from_millis(200));
+        self.batch.send();
+        self.batch.writer.flush(Duration::from_millis(200));
     }
 
     fn write(&self, line: &serde_json::Value) {
-        let mut text = line.to_string().into_bytes();
-        text.push(b'\n');
-        self.bytes.set(self.bytes.get() + text.len() as u64);
-        self.writer.send(text);
+        self.collect(line);
+        self.batch.send();
+    }
+
+    fn collect(&self, line: &impl Serialize) {
+        let mut lines = self.batch.lines();
+        let start = lines.len();
+        if serde_json::to_writer(&mut *lines, line).is_err() {
+            return lines.truncate(start);
+        }
+        lines.push(b'\n');
+        self.bytes.set(self.bytes.get() + (lines.len() - start) as u64);
+        if lines.len() >= BATCH_BYTES {
+            drop(lines);
+            self.batch.send();
+        }
+    }
+}
+
+impl Drop for Journal {
+    /// After a panic, the last inputs explain it.
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.flush();
+        }
     }
 }
 
@@ -113,7 +175,7 @@ impl JournalFile {
 }
 
 impl Write for JournalFile {
-    /// Writes the whole line or, on a full disk, nothing. A partial line would also corrupt the next one.
+    /// Writes whole lines or, on a full disk, nothing. A partial line would also corrupt the next one.
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
         if self.bytes >= FILE_BYTES_MAX {
             self.rotate()?;
@@ -137,8 +199,35 @@ mod tests {
     use primacy_core::Span;
     use primacy_core::instance::PersistentState;
 
-    #[test]
-    fn replay_applies_configuration_changes() {
+    #[tokio::test(flavor = "current_thread")]
+    async fn inputs_are_written_with_the_next_event_or_after_a_delay() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (path, config) = (dir.path().join("journal.jsonl"), Config::new("a".into(), Span::secs(5)));
+        let saved = PersistentState::default();
+        let journal =
+            Journal::open(&path, &config, &Options::default(), Incarnation(1), &saved).expect("a file");
+        let node = Node::new(Arc::new(config), Incarnation(1), saved);
+        let written = || {
+            journal.batch.writer.flush(Duration::from_secs(20));
+            std::fs::read_to_string(&path)
+                .expect("the journal")
+                .lines()
+                .skip(1)
+                .map(str::to_owned)
+                .collect::<Vec<_>>()
+        };
+        journal.input(Time(1), &Input::Wake, &node);
+        assert!(written().is_empty());
+        journal.event(Time(1), &Event::LivesOnPromises);
+        assert_eq!((written().len(), &*written()[0]), (2, r#"{"t":1,"input":"wake"}"#));
+        tokio::task::yield_now().await;
+        journal.input(Time(2), &Input::Wake, &node);
+        tokio::time::sleep(WRITE_DELAY * 2).await;
+        assert_eq!(written().len(), 3);
+    }
+
+    #[tokio::test(flavor = "current_thread")]
+    async fn replay_applies_configuration_changes() {
         let path = std::env::temp_dir().join(format!("primacy-journal-{}.jsonl", std::process::id()));
         let config = |ttl| Config::new("a".into(), Span::secs(ttl));
         let journal = Journal::open(
@@ -151,7 +240,7 @@ mod tests {
         .expect("a file");
         journal.write(&json!({"t": 1_000_000, "input": "wake"}));
         journal.config(Time(11_000_000), &config(30), &Options::default());
-        journal.writer.flush(std::time::Duration::from_secs(20));
+        journal.batch.writer.flush(Duration::from_secs(20));
         let text = std::fs::read_to_string(&path).expect("the journal");
         std::fs::remove_file(path).expect("removed");
 

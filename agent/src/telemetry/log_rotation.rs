@@ -2,7 +2,7 @@
 //!
 //! The server has the file open for appending, so it cannot be renamed. Its contents are copied and then removed in place.
 
-use crate::host::clock::now;
+use crate::host::clock::{now, tick};
 use crate::telemetry::rate_limit::LogRateLimiter;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, File};
@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub async fn run(log: PathBuf) {
     let warnings = LogRateLimiter::default();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tick(INTERVAL).await;
         let path = log.clone();
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || rotate(&path, SIZE_MAX)).await
             && warnings.is_due(now(), &error.to_string()).is_some()

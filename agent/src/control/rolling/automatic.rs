@@ -4,13 +4,14 @@ use super::rollout::{Attempts, Rollout};
 use super::selection::Selection;
 use crate::config::live::LiveSettings;
 use crate::host::clock::now;
+use crate::host::clock::tick;
 use crate::status::StatusHandle;
 use crate::store::StoreClient;
 use crate::store::directory::Directory;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit for each restart, and for each wait for a member.
@@ -36,7 +37,7 @@ impl AutomaticRestart {
         let (mut attempts, mut last_failure) = (Attempts::new(), String::new());
         let mut retry = (BTreeMap::new(), Instant::now());
         loop {
-            sleep(POLL_INTERVAL).await;
+            tick(POLL_INTERVAL).await;
             let pending = self.pending();
             // A member keeps its entry until it runs without pending parameters, so that it is not restarted in a loop.
             attempts.retain(|name, _| pending.contains_key(name) || !self.is_running(name));

@@ -6,7 +6,7 @@
 use super::job::{Changes, Job, Trigger, read};
 use crate::config::live::LiveSettings;
 use crate::config::{KeyWarning, Section, Settings, Source};
-use crate::host::clock::now;
+use crate::host::clock::{now, tick};
 use crate::instance::{desired_config, reload_postgres, skipped_by};
 use crate::status::StatusHandle;
 use crate::store::dynamic_config::{save_copy, save_patroni_copy};
@@ -16,7 +16,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::time::timeout;
 
 /// How often to query the parameters that need a restart. `ALTER SYSTEM` can add some without a reload.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
@@ -91,17 +90,22 @@ impl PostgresReloader {
         let mut last_round = Instant::now();
         loop {
             self.follow_role().await;
-            let (changes, delivery) = match timeout(RETRY_INTERVAL, jobs.recv()).await {
+            let next = tokio::select! {
+                biased;
+                job = jobs.recv() => Ok(job),
+                () = tick(RETRY_INTERVAL) => Err(()),
+            };
+            let (changes, delivery) = match next {
                 Ok(Some(job)) => {
                     (request, revision) = (job.request, job.revision);
                     (job.result.clone().unwrap_or_default(), self.process(job).await)
                 }
                 Ok(None) => return,
-                Err(_) if self.is_idle() && last_round.elapsed() < IDLE_INTERVAL => {
+                Err(()) if self.is_idle() && last_round.elapsed() < IDLE_INTERVAL => {
                     self.follow_hba().await;
                     continue;
                 }
-                Err(_) => (Changes::default(), self.retry().await),
+                Err(()) => (Changes::default(), self.retry().await),
             };
             last_round = Instant::now();
             self.follow_hba().await;

@@ -2,6 +2,7 @@
 
 use super::state::State;
 use super::survey::{self, Survey};
+use crate::host::clock::tick;
 use crate::instance::context::Context;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
@@ -9,6 +10,7 @@ use primacy_core::{Epoch, Name};
 use primacy_postgres::{Error, Instant, Postgres};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// The interval at which each task checks for work.
 pub(super) const TICK: Duration = Duration::from_millis(500);
@@ -31,6 +33,10 @@ pub struct Archiver {
     pub(super) status: StatusHandle,
     pub(super) directory: Directory,
     state: Arc<Mutex<State>>,
+    /// Notified after each survey. There are none while archiving is off.
+    pub(super) surveyed: Arc<Notify>,
+    /// Notified when PostgreSQL's archiver is held back.
+    pub(super) held: Arc<Notify>,
 }
 
 impl Archiver {
@@ -38,7 +44,15 @@ impl Archiver {
     pub(super) fn new(ctx: &Context) -> Archiver {
         let (postgres, status, directory) = (ctx.postgres.clone(), ctx.status.clone(), ctx.directory.clone());
         let state = Arc::new(Mutex::new(State::load(&postgres)));
-        Archiver { me: ctx.settings().name.clone(), postgres, status, directory, state }
+        Archiver {
+            me: ctx.settings().name.clone(),
+            postgres,
+            status,
+            directory,
+            state,
+            surveyed: Arc::default(),
+            held: Arc::default(),
+        }
     }
 
     /// Enables PostgreSQL's archiver on a new leader. If `recovery_target_timeline = latest` would not yet
@@ -48,6 +62,7 @@ impl Archiver {
         let timeline = self.status.lock().node.as_ref().map(|node| node.view().epoch()).unwrap_or_default();
         let may_open = self.state().may_open(timeline);
         self.state().hold = (!may_open).then(|| (timeline, Instant::now()));
+        self.held.notify_one();
         if may_open { self.postgres.enable_archiving(by).await } else { Ok(()) }
     }
 
@@ -67,7 +82,11 @@ impl Archiver {
     /// Waits one tick, and then until there is a current survey.
     pub(super) async fn next_survey(&self) -> Arc<Survey> {
         loop {
-            tokio::time::sleep(TICK).await;
+            if self.state().survey.is_none() {
+                self.surveyed.notified().await;
+            } else {
+                tick(TICK).await;
+            }
             if let Some(survey) = self.current() {
                 return survey;
             }

@@ -4,7 +4,7 @@
 //! that site were promoted at an earlier position, this cluster could not follow it.
 
 use super::archiver::{Archiver, TICK, query_deadline};
-use crate::host::clock::now;
+use crate::host::clock::{IDLE_TICK, now, tick};
 use crate::instance::fencing::environment;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::archive::History;
@@ -34,12 +34,14 @@ impl Archiver {
     /// Retries a failed upload, and drops the retention slot, which nothing advances in a standby cluster.
     pub(super) async fn maintain_standby_cluster(self) {
         let (mut released, errors) = (None, LogRateLimiter::default());
+        let mut interval = TICK;
         loop {
-            sleep(TICK).await;
+            tick(interval).await;
             let key = |node: &Node| {
                 is_standby_cluster(node.view()).then(|| (node.view().epoch(), node.persistent_state().copy))
             };
             let current = self.status.lock().node.as_ref().and_then(key);
+            interval = if current.is_some() { TICK } else { IDLE_TICK };
             if current.is_none() || !self.accepts_sql() || self.status.lock().activity.is_some() {
                 continue;
             }

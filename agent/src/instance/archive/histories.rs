@@ -156,7 +156,10 @@ impl Archiver {
     pub(super) async fn end_holds(self) {
         loop {
             sleep(TICK).await;
-            let Some((timeline, since)) = self.state().hold else { continue };
+            let Some((timeline, since)) = self.state().hold else {
+                self.held.notified().await;
+                continue;
+            };
             let unverified = self.state().failures.values().any(|failure| failure.lookup != Lookup::Absent);
             let expired = since.elapsed() >= if unverified { HOLD_FOR_DUPLICATE } else { HOLD };
             if !self.leads(timeline) {

@@ -2,7 +2,7 @@
 
 use super::archiver::{Archiver, TICK, query_deadline};
 use super::survey::{Survey, is_done, is_usable, leads, number};
-use crate::host::clock::now;
+use crate::host::clock::{IDLE_TICK, now, tick};
 use crate::instance::fencing::environment;
 use crate::status::archive::ArchiveStatus;
 use crate::telemetry::rate_limit::LogRateLimiter;
@@ -11,22 +11,32 @@ use primacy_core::{Name, lineage};
 use primacy_postgres::Instant;
 use primacy_postgres::archive::{Archive, Marker};
 use serde::Deserialize as _;
+use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The cached archive settings are read again after this long, to pick up changes in included files.
 const CONFIG_AGE: Duration = Duration::from_secs(60);
 
+/// While archiving is off, the settings are compared with the files at this interval, and after each reload or restart.
+const DISABLED_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The facts that change when archiving is turned on: the postmaster, the number of reloads, and the parameters that
+/// wait for a restart.
+type Trigger = (i32, u64, Option<Value>);
+
 impl Archiver {
     pub(super) async fn survey_files(self) {
         let (mut config, mut stored, errors) =
             (None, self.state().persistent.clone(), LogRateLimiter::default());
         loop {
-            tokio::time::sleep(TICK).await;
+            tick(TICK).await;
+            let trigger = self.trigger();
             let mut result = self.survey(&mut config).await;
+            let is_disabled = matches!(result, Ok(false));
             let persistent = self.state().persistent.clone();
             if persistent != stored {
-                result = result.and(persistent.store(&self.postgres).await);
+                result = result.and(persistent.store(&self.postgres).await.map(|()| true));
                 stored = persistent;
             }
             if let Err(error) = result
@@ -35,6 +45,30 @@ impl Archiver {
                 tracing::warn!(%error, "could not check for unarchived WAL; retrying");
             }
             self.publish();
+            if let Some((trigger, (archive, _))) = trigger.zip(config.as_ref()).filter(|_| is_disabled) {
+                self.wait_while_disabled(archive, &trigger).await;
+            }
+        }
+    }
+
+    /// `None` unless PostgreSQL is running.
+    fn trigger(&self) -> Option<Trigger> {
+        let reloads = *self.status.reloads_completed.borrow();
+        let snapshot = self.status.lock();
+        let postmaster = snapshot.details.postmaster.filter(|_| snapshot.activity.is_none())?;
+        Some((postmaster, reloads, snapshot.pending_restart.clone()))
+    }
+
+    async fn wait_while_disabled(&self, archive: &Archive, trigger: &Trigger) {
+        let mut compared = Instant::now();
+        while self.trigger().as_ref() == Some(trigger) {
+            if compared.elapsed() >= DISABLED_INTERVAL {
+                if !archive.is_current().await {
+                    return;
+                }
+                compared = Instant::now();
+            }
+            tick(IDLE_TICK).await;
         }
     }
 
@@ -59,34 +93,34 @@ impl Archiver {
         Ok(archive)
     }
 
-    async fn survey(&self, config: &mut Option<(Archive, Instant)>) -> anyhow::Result<()> {
+    /// Returns false if archiving is known to be off.
+    async fn survey(&self, config: &mut Option<(Archive, Instant)>) -> anyhow::Result<bool> {
         let node = {
             let snapshot = self.status.lock();
             snapshot.node.clone().filter(|node| snapshot.activity.is_none() && is_usable(node))
         };
         let Some((history, node)) = node.and_then(|node| Some((History::elected(node.view())?, node))) else {
-            return Ok(());
+            return Ok(true);
         };
         let archive = self.configuration(config).await?;
         if !archive.is_enabled() {
             self.state().survey = None;
-            return if node.instance().is_running() {
-                Ok(archive.release(query_deadline()).await?)
-            } else {
-                Ok(())
-            };
+            if node.instance().is_running() {
+                archive.release(query_deadline()).await?;
+            }
+            return Ok(false);
         }
         // Skip the survey while a rewind is pending: the crash recovery that precedes it appends WAL records
         // that no leader wrote, and these must not be archived.
         if !node.instance().is_running() && self.postgres.end_before_recovery()?.is_some() {
-            return Ok(());
+            return Ok(true);
         }
         let (view, size, timeline) = (node.view().clone(), archive.segment_size(), history.timeline());
         let end = node
             .instance()
             .data()
             .and_then(|data| lineage::divergence_point(&view, timeline, node.persistent_state(), data));
-        let Some(current) = end.map(|end| end.lsn.0 / size) else { return Ok(()) };
+        let Some(current) = end.map(|end| end.lsn.0 / size) else { return Ok(true) };
         // WAL that recovery before a rewind has appended is not part of the history.
         let current = self.postgres.end_before_recovery()?.map_or(current, |end| current.min(end.lsn / size));
         let others = self.others();
@@ -120,8 +154,9 @@ impl Archiver {
         };
         if unchanged {
             self.finish_survey(survey);
+            self.surveyed.notify_waiters();
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Updates the ledger from the status files, and makes the survey the current one.

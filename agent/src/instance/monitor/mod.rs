@@ -5,7 +5,7 @@ mod exits;
 mod health;
 mod observation;
 mod probe;
-pub mod progress;
+mod progress;
 mod remote_apply;
 mod storage;
 

@@ -3,8 +3,8 @@
 use super::checksums::ChecksumWatch;
 use super::exits::Exits;
 use super::health::HealthCheck;
-use super::{observation, remote_apply};
-use crate::host::clock::{deadline, now};
+use super::{observation, progress, remote_apply};
+use crate::host::clock::{deadline, duration, now, sleep, tick};
 use crate::host::process::has_exited;
 use crate::instance::adapter;
 use crate::instance::context::Context;
@@ -23,6 +23,8 @@ use primacy_postgres::{Error, ServerStatus};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
+use tokio::sync::Notify;
 
 /// The longest interval between probes of a running server; `loop_wait` can shorten it.
 const IDLE_INTERVAL: Span = Span::secs(1);
@@ -44,6 +46,8 @@ pub struct Monitor {
     health: HealthCheck,
     checksums: ChecksumWatch,
     exits: RefCell<Exits>,
+    /// Notified when an operation begins.
+    operations: Arc<Notify>,
     last: RefCell<Instance>,
     /// An operation may have changed the synchronous standbys or the role since `last` was observed.
     last_is_outdated: Cell<bool>,
@@ -56,9 +60,12 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Creates a monitor that has not probed yet.
+    /// Creates a monitor that has not probed yet, and starts publishing the progress of operations.
     pub fn new(ctx: Context, guard: Rc<GuardClient>, follower: Rc<Follower>, unmanaged: bool) -> Monitor {
+        let operations = Arc::new(Notify::new());
+        tokio::spawn(progress::publish(ctx.postgres.clone(), ctx.status.clone(), Arc::clone(&operations)));
         Monitor {
+            operations,
             health: HealthCheck::new(ctx.clone()),
             ctx,
             guard,
@@ -92,6 +99,7 @@ impl Monitor {
     /// Records that `op` begins.
     pub fn operation_began(&self, op: &Op) {
         self.mark_changed();
+        self.operations.notify_one();
         let stops = matches!(op, Op::Stop | Op::Kill);
         if stops {
             self.exits.borrow_mut().expect();
@@ -137,6 +145,14 @@ impl Monitor {
         }
     }
 
+    /// Sleeps until the next probe is due.
+    pub async fn wait(&self) {
+        match self.interval() {
+            IDLE_INTERVAL => tick(duration(IDLE_INTERVAL)).await,
+            interval => sleep(interval).await,
+        }
+    }
+
     /// Probes the instance. Returns what the core needs, and publishes the details in the status.
     pub async fn probe(&self) -> Observation {
         let (mut instance, details) = self.examine().await.unwrap_or_else(|error| {
@@ -162,7 +178,8 @@ impl Monitor {
         self.health.check_storage(&instance);
         self.checksums.observe(&self.ctx, &instance);
         self.follower.observe(&instance, details.paused);
-        let postmaster = instance.is_running().then(|| self.postmaster()).flatten();
+        let postmaster =
+            instance.is_running().then(|| details.postmaster.or_else(|| self.postmaster())).flatten();
         self.ctx.status.lock().details =
             Details { guard_weak: self.guard.degradation(), postmaster, ..details };
         if !observation::same_state(&self.last.replace(instance.clone()), &instance) {
@@ -176,6 +193,12 @@ impl Monitor {
     fn postmaster(&self) -> Option<i32> {
         let known = self.ctx.status.lock().details.postmaster;
         known.filter(|pid| !has_exited(*pid)).or_else(|| self.ctx.postgres.postmaster_pid())
+    }
+
+    /// The known process ID of the postmaster, if the server that has answered `probe` is the same one.
+    fn unchanged_postmaster(&self, probe: &ServerStatus) -> Option<i32> {
+        let known = &self.ctx.status.lock().details;
+        known.postmaster.filter(|_| known.postmaster_start_time.as_ref() == Some(&probe.started))
     }
 
     fn warn(&self, message: &str) {
@@ -211,7 +234,8 @@ impl Monitor {
                 self.health.check(&probe, by).await?;
                 remote_apply::use_replay_positions(&self.ctx, &mut probe, by).await;
                 self.sql_warnings.reset();
-                Ok((self.running(&probe), observation::details(&probe)))
+                let postmaster = self.unchanged_postmaster(&probe);
+                Ok((self.running(&probe), Details { postmaster, ..observation::details(&probe) }))
             }
             Err(error) => {
                 self.health.check_without_sql(&error, by).await?;
@@ -267,7 +291,7 @@ impl Monitor {
             tracing::warn!(%error, "PostgreSQL is running, but the agent cannot query it; using its files and processes");
         }
         let postgres = &self.ctx.postgres;
-        let mut details = self.ctx.status.lock().details.clone();
+        let mut details = Details { postmaster: None, ..self.ctx.status.lock().details.clone() };
         details.rejects_connections = error.is_starting() || !postgres.is_ready();
         // If reading the files fails, a primary's last observation can be reused, but not after a change of
         // the synchronous standbys: the core relies on the first WAL position reported after such a change.

@@ -1,15 +1,21 @@
 //! Publishes the progress of long operations such as a clone, with the transfer rate and the estimated time
 //! left.
 
+use crate::host::clock::{IDLE_TICK, tick};
 use crate::status::StatusHandle;
 use crate::status::progress::ProgressReport;
 use primacy_core::Lsn;
 use primacy_postgres::{Instant, Postgres, Progress};
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// The interval between two samples; short enough to show an operation that takes only a second.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long samples stay frequent after an operation has begun or shown progress.
+const BUSY_PERIOD: Duration = Duration::from_secs(5);
 
 /// The rate is averaged over this period. An average since the start would hide that the network has just slowed down.
 const RATE_WINDOW: Duration = Duration::from_secs(5);
@@ -59,9 +65,9 @@ impl RateMeter {
 }
 
 /// Updates the progress in the status, and emits a `progress` event once a second. This is a separate task
-/// because no probe runs during an operation.
-pub async fn publish(postgres: Postgres, status: StatusHandle) {
-    let (mut meter, mut emitted) = (RateMeter::default(), None);
+/// because no probe runs during an operation. `operations` is notified when one begins.
+pub async fn publish(postgres: Postgres, status: StatusHandle, operations: Arc<Notify>) {
+    let (mut meter, mut emitted, mut busy_at) = (RateMeter::default(), None, Instant::now());
     loop {
         let report = postgres.progress().map(|progress| meter.read(&progress, Instant::now()));
         if let Some(report) = &report
@@ -69,8 +75,14 @@ pub async fn publish(postgres: Postgres, status: StatusHandle) {
         {
             status.events.emit("progress", report, report);
         }
+        if report.is_some() || status.lock().activity.is_some() {
+            busy_at = Instant::now();
+        }
         status.lock().progress = report;
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::select! {
+            () = tick(if busy_at.elapsed() < BUSY_PERIOD { POLL_INTERVAL } else { IDLE_TICK }) => {}
+            () = operations.notified() => busy_at = Instant::now(),
+        }
     }
 }
 

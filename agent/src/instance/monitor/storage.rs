@@ -2,23 +2,26 @@
 //! commit can complete.
 //!
 //! While PostgreSQL is a primary, a dedicated thread repeatedly writes and syncs one small file in the WAL
-//! directory and one in the data directory, which may be on different volumes. Only a write that does not return counts as a hang; a write that
+//! directory, and one in the data directory if that is on another volume. Only a write that does not return counts as a hang; a write that
 //! fails does not. The thread also measures the free space, on standbys too.
 
 use primacy_core::{Span, Time};
 use primacy_postgres::names::STORAGE_PROBES;
 use rustix::fs::statvfs;
+use std::cell::Cell;
 use std::fs::File;
-use std::io::Write as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use crate::host::clock::now;
 
-/// The pause between two rounds of test writes and measurements.
-const INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum time between the starts of two rounds of test writes and measurements. It is a little shorter than the
+/// interval of idle probes, each of which requests a round.
+const INTERVAL: Span = Span::millis(900);
+
+const CONTENT: &[u8] = b"primacy\n";
 
 /// A volume with less free space than one WAL segment is full.
 const FULL_BYTES: u64 = 16 << 20;
@@ -35,6 +38,8 @@ pub struct StorageCheck {
     measurements: Arc<Mutex<Measurements>>,
     /// Requests another round; `true` includes the test writes.
     requests: SyncSender<bool>,
+    pause: Span,
+    next_round: Cell<Time>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,14 +70,23 @@ impl StorageCheck {
     pub fn start(data_dir: PathBuf) -> StorageCheck {
         let paths = STORAGE_PROBES.map(|name| data_dir.join(name));
         let dirs = paths.clone().map(|path| path.parent().map_or_else(PathBuf::new, Path::to_path_buf));
-        let writes = paths.map(|path| Box::new(move || write(&path)) as Write);
-        StorageCheck::spawn_thread(INTERVAL, Vec::from(writes), move || {
+        let ([in_wal_dir, in_data_dir], both) = (paths, dirs.clone());
+        let writes: Vec<Write> = vec![
+            Box::new(move || write(&in_wal_dir)),
+            Box::new(move || {
+                let [wal, data] = both.each_ref().map(|dir| dir.metadata().ok().map(|dir| dir.dev()));
+                if wal != data {
+                    write(&in_data_dir);
+                }
+            }),
+        ];
+        StorageCheck::spawn_thread(INTERVAL, writes, move || {
             dirs.iter().filter_map(|at| free_bytes(at)).min()
         })
     }
 
     fn spawn_thread(
-        pause: Duration,
+        pause: Span,
         writes: Vec<Write>,
         free: impl Fn() -> Option<u64> + Send + 'static,
     ) -> StorageCheck {
@@ -80,17 +94,19 @@ impl StorageCheck {
         let measurements = Arc::new(Mutex::new(Measurements::default()));
         let shared = Arc::clone(&measurements);
         let named = std::thread::Builder::new().name("storage".to_owned());
-        if let Err(error) = named.spawn(move || serve(&receiver, &shared, pause, writes, free)) {
+        if let Err(error) = named.spawn(move || serve(&receiver, &shared, writes, free)) {
             tracing::warn!(%error, "could not start the storage check; hung storage and a full disk will go undetected");
         }
-        StorageCheck { measurements, requests }
+        StorageCheck { measurements, requests, pause, next_round: Cell::default() }
     }
 
     /// Requests a measurement of the free space, and test writes if `primary`. Call this only while
     /// PostgreSQL runs.
     pub fn request_round(&self, primary: bool) {
         // The channel has no buffer, so the request is dropped while a round is in progress.
-        let _ = self.requests.try_send(primary);
+        if now() >= self.next_round.get() && self.requests.try_send(primary).is_ok() {
+            self.next_round.set(now() + self.pause);
+        }
     }
 
     /// The duration of the test write in progress, if it exceeds `longest`.
@@ -111,7 +127,6 @@ impl StorageCheck {
 fn serve(
     receiver: &Receiver<bool>,
     measurements: &Mutex<Measurements>,
-    pause: Duration,
     mut writes: Vec<Write>,
     free: impl Fn() -> Option<u64>,
 ) {
@@ -124,7 +139,6 @@ fn serve(
         if let Some(bytes) = free() {
             lock(measurements).record_free_space(now(), bytes);
         }
-        std::thread::sleep(pause);
     }
 }
 
@@ -132,9 +146,10 @@ fn lock(measurements: &Mutex<Measurements>) -> MutexGuard<'_, Measurements> {
     measurements.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Overwrites the file in place and syncs the data, as a commit does with the WAL.
 fn write(path: &Path) {
-    let written = File::options().create(true).truncate(true).write(true).open(path);
-    let written = written.and_then(|mut file| file.write_all(b"primacy\n").and_then(|()| file.sync_all()));
+    let written = File::options().create(true).truncate(false).write(true).open(path);
+    let written = written.and_then(|file| file.write_all_at(CONTENT, 0).and_then(|()| file.sync_data()));
     if let Err(error) = written.and_then(|()| primacy_postgres::permissions::apply(path)) {
         tracing::debug!(%error, path = %path.display(), "test write failed");
     }
@@ -149,6 +164,7 @@ fn free_bytes(dir: &Path) -> Option<u64> {
 mod tests {
     use super::*;
     use std::sync::mpsc::channel;
+    use std::time::Duration;
 
     #[test]
     fn reports_only_a_write_that_does_not_return() {
@@ -158,7 +174,7 @@ mod tests {
             begins.send(()).expect("the test is waiting");
             ended.recv().expect("the test ends the write");
         };
-        let storage = StorageCheck::spawn_thread(Duration::ZERO, vec![Box::new(write)], || None);
+        let storage = StorageCheck::spawn_thread(Span::ZERO, vec![Box::new(write)], || None);
         assert_eq!(storage.stalled_write(Span::ZERO), None);
         let start_round = || {
             while begun.try_recv().is_err() {
@@ -192,7 +208,7 @@ mod tests {
             };
             Box::new(write) as Write
         };
-        let storage = StorageCheck::spawn_thread(Duration::ZERO, vec![write(), write()], || None);
+        let storage = StorageCheck::spawn_thread(Span::ZERO, vec![write(), write()], || None);
         while begun.try_recv().is_err() {
             storage.request_round(true);
             std::thread::yield_now();
@@ -221,7 +237,7 @@ mod tests {
     #[test]
     fn standby_measures_space_without_writing() {
         let storage =
-            StorageCheck::spawn_thread(Duration::ZERO, vec![Box::new(|| panic!("a write"))], || Some(0));
+            StorageCheck::spawn_thread(Span::ZERO, vec![Box::new(|| panic!("a write"))], || Some(0));
         while !storage.is_full(Span::millis(2)) {
             storage.request_round(false);
             std::thread::yield_now();

@@ -3,7 +3,7 @@
 //! A member may connect from another address than it advertises, so each one also publishes the local addresses that its
 //! routing table selects for the others. Host names are resolved here: in `pg_hba.conf` they would need reverse DNS.
 
-use crate::host::clock::duration;
+use crate::host::clock::{duration, tick};
 use crate::instance::context::Context;
 use crate::status::SOURCE_ADDRESSES_FIELD;
 use crate::store::directory::Member;
@@ -69,6 +69,7 @@ struct Tracker {
     ctx: Context,
     cache: PathBuf,
     known: BTreeMap<String, Peer>,
+    routes: Routes,
 }
 
 /// Passes the cached addresses to the adapter, and starts a task that keeps them current.
@@ -76,7 +77,7 @@ pub fn track(ctx: Context) {
     let cache = ctx.run_dir.join(CACHE);
     let Cache { members: known } =
         format::decode(&std::fs::read(&cache).unwrap_or_default()).unwrap_or_default();
-    let tracker = Tracker { ctx, cache, known };
+    let tracker = Tracker { ctx, cache, known, routes: Routes::default() };
     tracker.ctx.postgres.set_member_addresses(tracker.addresses());
     tokio::spawn(tracker.run());
 }
@@ -86,14 +87,17 @@ impl Tracker {
         let changed = self.ctx.directory.lock().member_changed.clone();
         let (mut applied, mut cached, mut failed) = (None, Vec::new(), false);
         loop {
-            let _ = timeout(REFRESH, changed.notified()).await;
-            let members = self.ctx.directory.lock().members.clone();
+            tokio::select! {
+                () = changed.notified() => {}
+                () = tick(REFRESH) => {}
+            }
+            let members = self.published();
             if members.is_empty() {
                 // The member keys have not been read from etcd yet, or this member's own key would be among
                 // them.
                 continue;
             }
-            self.update(&members).await;
+            self.update(members).await;
             let (addresses, sources) = (self.addresses(), self.own_sources());
             self.ctx.status.lock().source_addresses = sources;
             if applied.as_ref() != Some(&addresses) {
@@ -113,18 +117,24 @@ impl Tracker {
         }
     }
 
-    async fn update(&mut self, members: &BTreeMap<String, Member>) {
+    /// The host and the source addresses in each member key.
+    fn published(&self) -> BTreeMap<String, Option<(String, BTreeSet<IpAddr>)>> {
+        let read = |member: &Member| {
+            let sources =
+                member.more.get(SOURCE_ADDRESSES_FIELD).and_then(|list| BTreeSet::deserialize(list).ok());
+            Some((member.address()?.0, sources.unwrap_or_default()))
+        };
+        self.ctx.directory.lock().members.iter().map(|(name, member)| (name.clone(), read(member))).collect()
+    }
+
+    async fn update(&mut self, members: BTreeMap<String, Option<(String, BTreeSet<IpAddr>)>>) {
         let settings = self.ctx.settings();
-        for (name, member) in members.iter().filter(|(name, _)| name.as_str() != settings.name.as_str()) {
-            let Some((host, _)) = member.address() else { continue };
-            let known = self.known.remove(name).filter(|peer| peer.host == host);
-            let sources = member
-                .more
-                .get(SOURCE_ADDRESSES_FIELD)
-                .and_then(|list| BTreeSet::deserialize(list).ok())
-                .unwrap_or_default();
+        for (name, member) in members.into_iter().filter(|(name, _)| name.as_str() != settings.name.as_str())
+        {
+            let Some((host, sources)) = member else { continue };
+            let known = self.known.remove(&name).filter(|peer| peer.host == host);
             let peer = Peer { sources, seen: Instant::now(), ..known.unwrap_or_else(|| Peer::new(host)) };
-            self.known.insert(name.clone(), peer);
+            self.known.insert(name, peer);
         }
         // Forget members that have been absent for long, except in maintenance mode, where a standby keeps
         // replicating even if its agent is stopped or cannot reach etcd.
@@ -146,8 +156,9 @@ impl Tracker {
         all
     }
 
-    fn own_sources(&self) -> BTreeSet<IpAddr> {
-        let routed = self.known.values().flat_map(|peer| &peer.advertised).copied().filter_map(source_for);
+    fn own_sources(&mut self) -> BTreeSet<IpAddr> {
+        let targets = self.known.values().flat_map(|peer| &peer.advertised);
+        let routed = targets.filter_map(|target| self.routes.source_for(*target));
         let settings = self.ctx.settings();
         let advertised = settings.postgres.connect.host.parse().ok();
         let all = routed.chain(settings.source_addresses.iter().copied());
@@ -155,11 +166,20 @@ impl Tracker {
     }
 }
 
-/// The local address of a connection to `target`. Connecting a UDP socket sends no packet.
-fn source_for(target: IpAddr) -> Option<IpAddr> {
-    let any: IpAddr =
-        if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect((target, 5432)).ok()?;
-    Some(socket.local_addr().ok()?.ip())
+/// Queries the routing table, with one UDP socket for each address family. Connecting such a socket sends no packet.
+#[derive(Default)]
+struct Routes([Option<UdpSocket>; 2]);
+
+impl Routes {
+    /// The local address of a connection to `target`.
+    fn source_for(&mut self, target: IpAddr) -> Option<IpAddr> {
+        let any: IpAddr =
+            if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let slot = &mut self.0[usize::from(target.is_ipv6())];
+        // A socket keeps its local address until it is disconnected.
+        let reused = slot.take().filter(|socket| rustix::net::connect_unspec(socket).is_ok());
+        let socket = slot.insert(reused.or_else(|| UdpSocket::bind((any, 0)).ok())?);
+        socket.connect((target, 5432)).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    }
 }

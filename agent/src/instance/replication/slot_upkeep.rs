@@ -43,6 +43,8 @@ pub(super) struct Upkeep {
     idle_since: BTreeMap<String, Time>,
     /// Since when the leader's slots have been unreadable.
     unreadable_since: Option<Time>,
+    /// The leader whose slots the last attempt has read.
+    last_read: Option<Upstream>,
 }
 
 impl Upkeep {
@@ -65,8 +67,17 @@ impl Upkeep {
                 publish(ctx, plan, &local, report.end);
                 (Some(member_positions(ctx, plan, &local, followers).await), None)
             }
+            // The query starts a process here and a session on the leader, so an idle cluster does without it.
+            Server::Standby { leader, .. }
+                if leader.is_some()
+                    && *leader == self.last_read
+                    && is_settled(ctx, plan, &local, &report) =>
+            {
+                (None, None)
+            }
             Server::Standby { leader, streaming } => {
                 let on_leader = self.read_leader(ctx, leader.as_ref(), *streaming).await;
+                self.last_read = leader.clone().filter(|_| on_leader.is_some());
                 let has_given_up =
                     self.unreadable_since.is_some_and(|since| now().since(since) >= UNREADABLE_MAX);
                 let positions =
@@ -148,6 +159,16 @@ fn volume(report: &SlotReport) -> WalVolume {
 fn is_advanced(slot: &SlotState, server: &Server, plan: &Plan) -> bool {
     let is_standby = matches!(server, Server::Standby { .. });
     slot.physical && (plan.members.contains(&slot.name) || is_standby && plan.permanent.contains(&slot.name))
+}
+
+/// Whether a standby has only members' slots, and none of them could advance, wherever the leader's slots are.
+fn is_settled(ctx: &Context, plan: &Plan, local: &SlotList, report: &SlotReport) -> bool {
+    let limit = |slot: &SlotState| if slot.name == plan.leader { report.redo } else { report.end };
+    plan.permanent.is_empty()
+        && ctx.settings().slots.logical.is_empty()
+        && ctx.status.lock().logical_slots.is_empty()
+        && local.slots.iter().all(|slot| slot.plugin.is_none() && plan.members.contains(&slot.name))
+        && report.slots.iter().all(|slot| slot.active || slot.restart_lsn >= limit(slot))
 }
 
 async fn create_and_drop(ctx: &Context, plan: &Plan) -> Result<(), Error> {

@@ -2,12 +2,12 @@
 
 use super::client::{EtcdClient, timeout_limit};
 use crate::config::live::LiveSettings;
-use crate::host::clock::{now, unix_seconds};
+use crate::host::clock::{now, sleep, span, unix_seconds};
 use crate::store::directory::Directory;
 use crate::store::dynamic_config;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -17,7 +17,7 @@ pub(super) async fn recover(client: EtcdClient, settings: LiveSettings, director
     let warnings = LogRateLimiter::default();
     loop {
         let (since, limit) = (unix_seconds(), timeout_limit(&settings.get().core));
-        sleep(INTERVAL.max(limit * 4)).await;
+        sleep(span(INTERVAL.max(limit * 4))).await;
         if directory.lock().last_contact >= since {
             continue;
         }

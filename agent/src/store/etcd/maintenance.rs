@@ -3,6 +3,7 @@
 //!
 //! The agent never compacts an external etcd, because it cannot know how much history other users of a shared etcd need.
 
+use crate::host::clock::tick;
 use primacy_etcd::{Client, Endpoint, Instant, Status};
 use primacy_postgres::files;
 use std::io::ErrorKind;
@@ -51,7 +52,7 @@ pub fn saved_cluster_id(run_dir: &Path) -> Option<u64> {
 /// Returns to the first endpoint, which is on this host, after the client had to use another one. Never ends.
 pub(super) async fn prefer_local_member(client: Client) {
     loop {
-        tokio::time::sleep(LOCAL_MEMBER_INTERVAL).await;
+        tick(LOCAL_MEMBER_INTERVAL).await;
         client.return_to_first_endpoint(Instant::now() + REQUEST_TIMEOUT).await;
     }
 }

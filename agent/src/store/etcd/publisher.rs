@@ -7,7 +7,7 @@ use super::client::EtcdClient;
 use super::lease::SharedLease;
 use crate::config::live::LiveSettings;
 use crate::config::{Endpoint, pause};
-use crate::host::clock::duration;
+use crate::host::clock::{duration, sleep, span};
 use crate::status::Notes;
 use crate::store::backend::StoreError;
 use crate::store::directory::{Directory, Member};
@@ -112,7 +112,7 @@ impl Publisher {
                 delay = delay.min(POSITION_INTERVAL);
             }
             tokio::select! {
-                () = tokio::time::sleep(delay.max(Duration::from_millis(10))) => {}
+                () = sleep(span(delay.max(Duration::from_millis(10)))) => {}
                 _ = settings.changed() => {}
                 changed = state.changed() => if changed.is_err() { break },
             }

@@ -5,7 +5,7 @@
 
 use super::client::{EtcdClient, entry};
 use crate::config::live::LiveSettings;
-use crate::host::clock::{duration, unix_seconds};
+use crate::host::clock::{sleep, unix_seconds};
 use crate::store::directory::Directory;
 use crate::store::paths::Meaning;
 use crate::store::records::{InvalidRecordLog, decode, revision};
@@ -63,7 +63,7 @@ impl Watcher {
         // Start at `from`, although its events are repeated, and not at `from + 1`: etcd ignores progress
         // requests for a watch that starts at a future revision.
         let keys = Keys::prefix(paths.prefix.clone());
-        let watch = etcd.watch(keys, from, Instant::now() + REQUEST_TIMEOUT).await.ok()?;
+        let watch = etcd.watch_values(keys, from, Instant::now() + REQUEST_TIMEOUT).await.ok()?;
         *last_revision = Some(from);
         Some(watch)
     }
@@ -93,11 +93,11 @@ impl Watcher {
     /// Waits for the next notice; `None` if the watch is dead. A leader changes a key with every heartbeat, so after
     /// two heartbeat intervals without a change, etcd is asked to confirm that the watch is alive.
     async fn next_notice(&self, watch: &mut Watch) -> Option<Notice> {
-        let idle_timeout = duration(self.settings.get().core.beat_every) * 2;
-        if let Ok(notice) = timeout(idle_timeout, watch.next()).await {
-            return Some(notice);
+        tokio::select! {
+            biased;
+            notice = watch.next() => return Some(notice),
+            () = sleep(self.settings.get().core.beat_every.times(2)) => watch.ping(),
         }
-        watch.ping();
         timeout(REQUEST_TIMEOUT.max(self.client.etcd.request_timeout()), watch.next()).await.ok()
     }
 
