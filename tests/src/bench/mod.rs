@@ -4,11 +4,13 @@
 //! |---|---|
 //! | `compare` | Primacy and Patroni under the same faults |
 //! | `overload` | Checks that overload causes no role change |
+//! | `proxy` | `primacy proxy` and HAProxy under the same load |
 //! | `cluster`, `system`, `watch` | A cluster under either system, its settings, and a watch on its etcd |
 
 mod cluster;
 mod compare;
 mod overload;
+mod proxy;
 mod system;
 mod watch;
 
@@ -30,6 +32,8 @@ pub struct Arguments {
 enum Benchmark {
     /// Overloads a cluster with clients, reconnect storms and bulk loads, and fails if a role changes.
     Overload(overload::Arguments),
+    /// Compares the throughput, CPU time and memory of `primacy proxy` with HAProxy's.
+    Proxy(proxy::Arguments),
 }
 
 /// Runs the selected benchmark, and returns whether its checks passed.
@@ -37,5 +41,6 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
     match &arguments.benchmark {
         None => compare::run(&arguments.comparison, options),
         Some(Benchmark::Overload(arguments)) => overload::run(arguments, options),
+        Some(Benchmark::Proxy(arguments)) => proxy::run(arguments, options),
     }
 }
