@@ -22,6 +22,7 @@ mod managed_etcd;
 mod managed_etcd_members;
 mod member_name;
 mod migrate;
+mod proxy;
 mod proxy_sessions;
 mod reconfigure;
 mod rejoin;
@@ -78,6 +79,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("reconfigure", reconfigure::CASES),
     ("keys", keys::CASES),
     ("clients", clients::CASES),
+    ("proxy", proxy::CASES),
     ("logs", logs::CASES),
     ("proxy-sessions", proxy_sessions::CASES),
     ("migrate", migrate::CASES),
