@@ -1,13 +1,13 @@
 //! Patroni compatibility checks, on clusters with Patroni-style configuration: three members and one etcd on one host.
 
 mod benchmark;
-mod cluster;
+pub(crate) mod cluster;
 pub(crate) mod ctl;
 pub(crate) mod install;
 mod migration;
 mod operations;
 mod responses;
-mod sample;
+pub(crate) mod sample;
 
 pub use benchmark::measure;
 pub use migration::migrate_and_revert;
