@@ -3,12 +3,14 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `compare` | Primacy and Patroni under the same faults |
+//! | `fleet` | One etcd under the traffic of many clusters |
 //! | `overload` | Checks that overload causes no role change |
 //! | `proxy` | `primacy proxy` and HAProxy under the same load |
 //! | `cluster`, `system`, `watch` | A cluster under either system, its settings, and a watch on its etcd |
 
 mod cluster;
 mod compare;
+mod fleet;
 mod overload;
 mod proxy;
 mod system;
@@ -30,6 +32,8 @@ pub struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum Benchmark {
+    /// Drives one three-member etcd with the traffic of many clusters.
+    Fleet(fleet::Arguments),
     /// Overloads a cluster with clients, reconnect storms and bulk loads, and fails if a role changes.
     Overload(overload::Arguments),
     /// Compares the throughput, CPU time and memory of `primacy proxy` with HAProxy's.
@@ -40,6 +44,7 @@ enum Benchmark {
 pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
     match &arguments.benchmark {
         None => compare::run(&arguments.comparison, options),
+        Some(Benchmark::Fleet(arguments)) => fleet::run(arguments, options),
         Some(Benchmark::Overload(arguments)) => overload::run(arguments, options),
         Some(Benchmark::Proxy(arguments)) => proxy::run(arguments, options),
     }

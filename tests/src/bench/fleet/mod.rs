@@ -1,0 +1,116 @@
+//! `cargo lab bench fleet`: drives one three-member etcd with the traffic of many clusters.
+//!
+//! The traffic of one real cluster is recorded for each profile. An emulator replays it, first for one cluster, whose
+//! counters in etcd must match those of the real one, and then for each fleet size.
+
+mod emulator;
+mod etcd;
+mod profile;
+mod report;
+mod statistics;
+mod traffic;
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::time::sleep;
+
+use crate::lab::{Lab, Options};
+use crate::patroni::cluster::{self, Cluster};
+use crate::patroni::sample::Sample;
+use crate::system::{packages, paths};
+use emulator::Fleet;
+use etcd::{Etcd, Rates, in_runtime};
+use profile::Profile;
+use report::Row;
+use traffic::Traffic;
+
+/// The command-line arguments of `cargo lab bench fleet`.
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// The numbers of three-member clusters.
+    #[arg(long, value_delimiter = ',', default_value = "100,1000", value_parser = clap::value_parser!(u32).range(1..=99_999))]
+    clusters: Vec<u32>,
+    /// The replication modes, `async` or `quorum`, each with an optional ttl in seconds, as in `async:30`.
+    #[arg(long, value_delimiter = ',', default_value = "async,quorum,quorum:10")]
+    profiles: Vec<Profile>,
+    /// The length of each fleet's measurement.
+    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(3..))]
+    seconds: u64,
+}
+
+/// Runs the benchmark and prints its tables. Returns whether the emulated traffic matched the real one.
+pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
+    // Each emulated member has a connection, and etcd inherits the limit.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
+        .context("raise the limit of open files")?;
+    packages::check()?;
+    let lab = Lab::start_powered_off(options)?;
+    let program = paths::lab_dir(&lab.name).join("bin/etcd");
+    let mut is_faithful = false;
+    let tables = cluster::with(&lab, "fleet", Sample::Plain, |cluster| {
+        let start_etcd = || Etcd::start(cluster, &program);
+        let recordings = profile::record(cluster, &start_etcd()?, &arguments.profiles)?;
+        let (mut comparisons, mut rows) = (Vec::new(), Vec::new());
+        for (profile, (traffic, real)) in arguments.profiles.iter().zip(&recordings) {
+            eprintln!("{profile}: emulating one cluster");
+            let etcd = start_etcd()?;
+            comparisons.push((*profile, real.clone(), in_runtime(emulate_one(&etcd, traffic))?));
+            drop(etcd);
+            rows.extend(measure_sizes(arguments, (cluster, &program), *profile, traffic)?);
+        }
+        let comparison;
+        (comparison, is_faithful) = report::comparison(&comparisons);
+        Ok(format!("{}\n{comparison}", report::fleets(&rows)))
+    })?;
+    print!("{tables}");
+    Ok(is_faithful)
+}
+
+fn measure_sizes(
+    arguments: &Arguments,
+    (cluster, program): (&Cluster, &std::path::Path),
+    profile: Profile,
+    traffic: &Traffic,
+) -> Result<Vec<Row>> {
+    let measure_size = |clusters: &u32| {
+        eprintln!("{profile}: emulating {clusters} clusters");
+        let etcd = Etcd::start(cluster, program)?;
+        in_runtime(measure(&etcd, (profile, traffic), *clusters, Duration::from_secs(arguments.seconds)))
+    };
+    arguments.clusters.iter().map(measure_size).collect()
+}
+
+/// Observes one emulated cluster exactly like the real one.
+async fn emulate_one(etcd: &Etcd, traffic: &Traffic) -> Result<Rates> {
+    Fleet::start(traffic, 1).await?;
+    Ok(traffic::observe(etcd, &emulator::prefix(0), traffic.timing).await?.1)
+}
+
+/// Measures a fleet. The database is compacted after two thirds of the time, so growth is measured before that.
+async fn measure(
+    etcd: &Etcd,
+    (profile, traffic): (Profile, &Traffic),
+    clusters: u32,
+    length: Duration,
+) -> Result<Row> {
+    let fleet = Fleet::start(traffic, clusters).await?;
+    let first = etcd.read().await?;
+    fleet.begin_measurement();
+    sleep(length * 2 / 3).await;
+    let before_compaction = etcd.read().await?;
+    let (compacted, ()) = tokio::join!(etcd.compact(), sleep(length / 3));
+    let (heartbeats, last) = (fleet.end_measurement(), etcd.read().await?);
+    Ok(Row {
+        profile,
+        clusters,
+        timing: traffic.timing,
+        wanted_rate: f64::from(clusters) / traffic.heartbeats.interval.as_secs_f64(),
+        heartbeats,
+        rates: last.since(&first),
+        growth: before_compaction.since(&first).database_growth,
+        has_compacted: compacted.is_ok(),
+    })
+}

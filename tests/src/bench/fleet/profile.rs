@@ -1,0 +1,118 @@
+//! The settings of a fleet, and the recording of a real cluster that has them.
+
+use std::fmt;
+use std::fs;
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::etcd::{Etcd, Rates, endpoints, in_runtime};
+use super::traffic::{Timing, Traffic, observe};
+use crate::patroni::cluster::{Cluster, request, retry};
+use crate::patroni::sample::{MEMBERS, PASSWORD, port};
+
+/// The time in which a change of the settings stops causing traffic of its own.
+const SETTLING_TIME: Duration = Duration::from_secs(3);
+
+/// A replication mode and a `ttl`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Profile {
+    is_quorum: bool,
+    /// In seconds; `None` for the default.
+    ttl: Option<u32>,
+}
+
+impl FromStr for Profile {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Profile, String> {
+        let (mode, ttl) = text.split_once(':').map_or((text, None), |(mode, ttl)| (mode, Some(ttl.parse())));
+        match (mode, ttl.transpose()) {
+            ("async" | "quorum", Ok(ttl)) => Ok(Profile { is_quorum: mode == "quorum", ttl }),
+            _ => Err("expected async or quorum, optionally with a ttl in seconds, as in async:30".to_owned()),
+        }
+    }
+}
+
+impl fmt::Display for Profile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.is_quorum { "quorum" } else { "async" })?;
+        self.ttl.map_or(Ok(()), |ttl| write!(f, ", ttl {ttl}"))
+    }
+}
+
+/// Runs one real cluster with continuous writes, and records its traffic in each profile.
+pub fn record(cluster: &Cluster, etcd: &Etcd, profiles: &[Profile]) -> Result<Vec<(Traffic, Rates)>> {
+    cluster.edit(|file| {
+        let first = MEMBERS.iter().position(|member| file["name"] == *member).unwrap_or_default();
+        file["etcd3"] = json!({"hosts": endpoints(first)});
+        if let Some(dynamic) = file["bootstrap"]["dcs"].as_object_mut() {
+            dynamic.retain(|key, _| key == "postgresql");
+        }
+    })?;
+    let _agents = cluster.start_agents()?;
+    let leader = cluster.wait_for_all()?;
+    // Members publish their WAL positions only while these advance.
+    let script = cluster.directory.join("writes.sql");
+    fs::write(&script, "CREATE TABLE writes ();\nINSERT INTO writes DEFAULT VALUES \\watch 0.2\n")?;
+    let mut psql = cluster.program("psql", &format!("-X -h 127.0.0.1 -p {} -U postgres -f", port(&leader)));
+    psql.arg(script).env("PGPASSWORD", PASSWORD);
+    let _writer = cluster.start(psql, "writes")?;
+
+    let record_one = |profile: &Profile| {
+        eprintln!("{profile}: recording a real cluster");
+        let timing = apply(cluster, &leader, *profile)?;
+        std::thread::sleep(SETTLING_TIME);
+        let recording = in_runtime(observe(etcd, "/service/batman/", timing))?;
+        ensure!(cluster.wait_for_all()? == leader, "the real cluster failed over; use a quieter machine");
+        Ok(recording)
+    };
+    profiles.iter().map(record_one).collect()
+}
+
+/// Changes the cluster's settings, and returns the timing that the leader has derived from them.
+fn apply(cluster: &Cluster, leader: &str, profile: Profile) -> Result<Timing> {
+    let mode = if profile.is_quorum { json!("quorum") } else { json!(false) };
+    let response =
+        request(leader, &format!("PATCH /config {}", json!({"synchronous_mode": mode, "ttl": profile.ttl})))?;
+    ensure!(response.code == 200, "the agent refused the profile {profile}: {}", response.text);
+    retry(|| {
+        let waits = !cluster.sql(leader, "SHOW synchronous_standby_names")?.is_empty();
+        ensure!(waits == profile.is_quorum, "the replication mode has not changed");
+        Ok(())
+    })?;
+    // The journal has the core's configuration, with all durations in microseconds.
+    let journal = fs::read_to_string(cluster.directory.join(format!("data/{leader}.run/journal.jsonl")))?;
+    let config = journal.lines().rev().find_map(|line| {
+        let line: Value = serde_json::from_str(line).ok()?;
+        line.get("config").or_else(|| line.pointer("/start/config")).cloned()
+    });
+    let config = config.context("the leader's journal has no configuration")?;
+    let span = |field: &str| {
+        let micros =
+            config[field].as_u64().with_context(|| format!("the core's configuration has no {field}"));
+        micros.map(Duration::from_micros)
+    };
+    Ok(Timing {
+        ttl: span("ttl")?,
+        request_timeout: span("store_patience")?,
+        retry_delay: span("retry_after")?,
+        watch_idle: span("beat_every")? * 2,
+        failover_delay: span(if profile.is_quorum { "suspect_after" } else { "ttl" })?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_modes_and_ttl() {
+        let shown = |text: &str| text.parse::<Profile>().ok().map(|profile| profile.to_string());
+        assert_eq!(shown("quorum").as_deref(), Some("quorum"));
+        assert_eq!(shown("async:30").as_deref(), Some("async, ttl 30"));
+        assert_eq!(["sync", "async:", "quorum:5s"].map(shown), [None, None, None]);
+    }
+}
