@@ -16,6 +16,9 @@ pub const STEP_TIMEOUT: Span = Span::secs(60);
 /// The pause between two attempts of a step that clients or an election may be waiting for.
 pub const RETRY_INTERVAL: Span = Span::millis(30);
 
+/// The interval between probes while a new primary waits for its first synchronous standby, which usually takes 100 ms.
+pub const ADMISSION_PROBE_INTERVAL: Span = Span::millis(4);
+
 /// The deadline of a short query that starts now.
 pub fn probe_deadline() -> Instant {
     deadline(PROBE_TIMEOUT)

@@ -10,6 +10,7 @@ use crate::util::child_process::Program;
 use crate::util::files;
 use std::fs::File;
 use std::io::Read as _;
+use std::os::unix::fs::FileExt as _;
 use tokio::time::Instant;
 
 const PAGE: u64 = 8192;
@@ -211,7 +212,13 @@ impl Settings {
     /// timeline. A standby that is killed while it receives that segment has a partial file on the new
     /// timeline and a complete one on the old. Recovery reads the new file, and could end before commits that
     /// were acknowledged.
-    pub(crate) async fn remove_partial_segments(&self, deadline: Instant) -> Result<(), Error> {
+    ///
+    /// Unless the server `is_running`, a power failure may have left gaps in the segment, so all of it is read.
+    pub(crate) async fn remove_partial_segments(
+        &self,
+        is_running: bool,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         let control = self.control(deadline).await?;
         let segment = control.segment;
         for child in self.histories()? {
@@ -221,7 +228,7 @@ impl Settings {
                 && fork.lsn >= control.redo.lsn
                 && self.has_segment(child, begin, segment)?
                 && self.has_segment(fork.timeline, begin, segment)?;
-            if !is_duplicated {
+            if !is_duplicated || is_running && self.has_reached_fork(child, fork, segment) {
                 continue;
             }
             let ends = async |timeline| {
@@ -237,6 +244,18 @@ impl Settings {
             }
         }
         Ok(())
+    }
+
+    /// Whether the first segment of `child` has the same WAL just before the switch point as its parent's. A segment is written in
+    /// order, so it is then complete. This takes microseconds, whereas scanning both segments would delay an election.
+    fn has_reached_fork(&self, child: u32, fork: Position, segment: u64) -> bool {
+        let end = fork.lsn % segment;
+        let tail = |timeline| {
+            let mut bytes = vec![0; end.min(PAGE) as usize];
+            let file = File::open(self.wal_dir().join(segment_name(timeline, fork.lsn, segment))).ok()?;
+            file.read_exact_at(&mut bytes, end - end.min(PAGE)).ok().map(|()| bytes)
+        };
+        tail(child).is_some_and(|own| own.iter().any(|byte| *byte != 0) && tail(fork.timeline) == Some(own))
     }
 }
 

@@ -4,7 +4,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::server::config::sources::Sources;
 use crate::server::process::children::{Kind, Process, children_of};
-use crate::server::process::postmaster::{BLOCKED_AFTER, SCAN_INTERVAL, wait};
+use crate::server::process::postmaster::{BLOCKED_AFTER, SCAN_INTERVAL, UrgentPoll};
 use crate::server::process::restore_command::{interrupt_shell, is_interruptible};
 use rustix::process::Signal;
 use std::time::Duration;
@@ -27,7 +27,7 @@ impl Postgres {
     /// reports the final WAL position.
     ///
     /// It returns once the postmaster has reloaded, both settings are empty, and the process table has shown
-    /// neither a WAL receiver nor a `restore_command` for a short time.
+    /// neither a WAL receiver nor a `restore_command` for a short time, or while the startup process waits for WAL.
     ///
     /// # Errors
     /// If that is not verified by the deadline. WAL may still arrive then.
@@ -43,18 +43,19 @@ impl Postgres {
             let why = format!("PostgreSQL did not apply its configuration files; see {}", log.display());
             return Err(Error::Unfit(why));
         }
-        let closed = Instant::now();
+        let (closed, poll) = (Instant::now(), UrgentPoll::start());
         let mut current = (self.wal_source()?, Instant::now());
         loop {
             let lasted = current.1.elapsed();
+            let is_waiting = current.0.is_none() && poll.is_urgent() && self.waits_for_wal_source().await;
             let source = self.wal_source()?;
             match source {
                 _ if source != current.0 => current = (source, Instant::now()),
                 // No more WAL is arriving. Remove a partly streamed first segment of a new timeline:
                 // promotion rereads the last WAL record, and panics if it opens that file instead of the
                 // parent timeline's complete one.
-                None if lasted >= SCAN_INTERVAL => {
-                    return self.setup().remove_partial_segments(deadline).await;
+                None if is_waiting || lasted >= SCAN_INTERVAL => {
+                    return self.setup().remove_partial_segments(true, deadline).await;
                 }
                 _ if closed.elapsed() < BLOCKED_AFTER => {}
                 // Terminate the WAL receiver, which the startup process does not do while replay is paused or
@@ -67,8 +68,17 @@ impl Postgres {
                 }
                 Some(WalSource::Restore(_)) | None => {}
             }
-            wait(deadline, "stop streaming and archive restore").await?;
+            poll.wait(deadline, "stop streaming and archive restore").await?;
         }
+    }
+
+    /// Whether the startup process sleeps because all its WAL sources have failed. It has then stopped its WAL receiver, and handles
+    /// a pending reload before it tries a source again.
+    async fn waits_for_wal_source(&self) -> bool {
+        let query = "SELECT count(*) FROM pg_stat_get_activity(NULL) \
+                      WHERE backend_type = 'startup' AND wait_event = 'RecoveryRetrieveRetryInterval'";
+        let count = self.value("check the startup process", query, Instant::now() + SCAN_INTERVAL).await;
+        count.is_ok_and(|count| count == "1")
     }
 
     fn wal_source(&self) -> Result<Option<WalSource>, Error> {

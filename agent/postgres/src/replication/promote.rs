@@ -5,7 +5,7 @@ use crate::handle::Postgres;
 use crate::names::STANDBY_SIGNAL;
 use crate::server::config::sources::Sources;
 use crate::server::process::children::{Kind, field, state};
-use crate::server::process::postmaster::{BLOCKED_AFTER, wait};
+use crate::server::process::postmaster::{BLOCKED_AFTER, UrgentPoll};
 use crate::util::files;
 use rustix::process::Signal;
 use std::convert::Infallible;
@@ -89,14 +89,20 @@ impl Postgres {
 
     /// Waits until the server is writable, and returns its timeline.
     async fn end_of_recovery(&self, deadline: Instant) -> Result<u32, Error> {
+        let (poll, startup) = (UrgentPoll::start(), self.children_of_kind(Kind::Startup).next());
         while self.postmaster_pid().is_some() {
+            // After a failed connection to the old primary, the startup process sleeps for `wal_retrieve_retry_interval`
+            // although it has seen the request. Repeating the postmaster's signal wakes it.
+            if let Some(startup) = startup.as_ref().filter(|_| poll.is_urgent()) {
+                startup.process.signal(Signal::USR2);
+            }
             if !files::exists(&self.setup().data_dir.join(STANDBY_SIGNAL))?
                 && self.is_ready()
                 && let Ok(Some(timeline)) = self.written_timeline(deadline).await
             {
                 return Ok(timeline);
             }
-            wait(deadline, "promote").await?;
+            poll.wait(deadline, "promote").await?;
         }
         Err(Error::Unfit(format!(
             "PostgreSQL exited during promotion: {}",

@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::parse_lsn;
 use crate::server::config::sync_standbys::{Form, SyncStandbys, requires_sync_standbys, senders_agree};
-use crate::server::process::postmaster::wait;
+use crate::server::process::postmaster::UrgentPoll;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -159,8 +159,9 @@ impl Postgres {
         // standby has confirmed.
         self.setup().write_sync_conf(&required.text(form), "restart_after_crash = off\n").await?;
         self.reload_and_wait(deadline).await?;
+        let poll = UrgentPoll::start();
         while !self.is_in_effect(required, form, deadline).await? {
-            wait(deadline, "apply synchronous_standby_names").await?;
+            poll.wait(deadline, "apply synchronous_standby_names").await?;
         }
         Ok(())
     }

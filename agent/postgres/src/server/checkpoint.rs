@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 const WHAT: &str = "checkpoint";
 
 /// A checkpoint that finishes within this time leaves little for the shutdown checkpoint to write.
-const SHORT: Duration = Duration::from_secs(2);
+const SHORT: Duration = Duration::from_millis(100);
 
 impl Postgres {
     /// Writes a checkpoint.
@@ -33,7 +33,7 @@ impl Postgres {
         }
     }
 
-    /// Repeats checkpoints until one takes at most two seconds, or is less than 25% faster than the previous
+    /// Repeats checkpoints until one takes at most 100 ms, or is less than 25% faster than the previous
     /// one.
     ///
     /// # Errors

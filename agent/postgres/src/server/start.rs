@@ -54,7 +54,7 @@ impl Postgres {
         self.write_config().await?;
         self.open_archive_for_backup(history, deadline).await?;
         self.setup().remove_placeholders()?;
-        self.setup().remove_partial_segments(deadline).await?;
+        self.setup().remove_partial_segments(false, deadline).await?;
         files::write(self.setup().data_dir.join(STANDBY_SIGNAL), Vec::new()).await?;
         files::remove(&self.setup().data_dir.join(SUSPENDED_SIGNAL))?;
         self.start(runner, false, deadline).await

@@ -3,7 +3,7 @@
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::runner::Runner;
-use crate::server::process::postmaster::{POLL_INTERVAL, SCAN_INTERVAL};
+use crate::server::process::postmaster::{SCAN_INTERVAL, UrgentPoll};
 use rustix::process::Signal;
 use std::fs;
 use std::time::Duration;
@@ -35,8 +35,9 @@ impl Postgres {
         // If the postmaster is already gone, its children exit by themselves or are killed below.
         self.request_shutdown()?;
         let gone = async {
+            let poll = UrgentPoll::start();
             while self.postmaster_pid().is_some() || !matches!(runner.any_left().await, Ok(false)) {
-                sleep(POLL_INTERVAL).await;
+                poll.pause().await;
             }
         };
         let lingering = async {

@@ -12,7 +12,9 @@ use crate::instance::convert::data;
 use crate::instance::datadir::state_file;
 use crate::instance::fencing::GuardClient;
 use crate::instance::replication::{Follower, cascade};
-use crate::instance::timing::{FAST_PROBE_INTERVAL, PROBE_TIMEOUT, RETRY_INTERVAL, probe_deadline};
+use crate::instance::timing::{
+    ADMISSION_PROBE_INTERVAL, FAST_PROBE_INTERVAL, PROBE_TIMEOUT, RETRY_INTERVAL, probe_deadline,
+};
 use crate::status::Details;
 use crate::status::wait_reason::wait_reason;
 use crate::telemetry::rate_limit::LogRateLimiter;
@@ -31,6 +33,9 @@ const IDLE_INTERVAL: Span = Span::secs(1);
 
 /// How long probes stay frequent after the instance has changed.
 const FAST_PERIOD: Span = Span::secs(5);
+
+/// How long a primary that rejects clients is probed at [`ADMISSION_PROBE_INTERVAL`].
+const ADMISSION_PERIOD: Span = Span::millis(500);
 
 /// The interval between probes while PostgreSQL is stopped, when only the data directory can change.
 const STOPPED_INTERVAL: Span = Span::secs(10);
@@ -138,7 +143,11 @@ impl Monitor {
             // A new synchronous primary blocks commits until a probe shows that a standby has caught up.
             let blocked =
                 matches!(&*last, Instance::Primary { acks, .. } if *acks == SyncStandbys::block_commits());
-            if blocked { RETRY_INTERVAL } else { FAST_PROBE_INTERVAL }
+            match blocked {
+                true if now().since(self.changed_at.get()) < ADMISSION_PERIOD => ADMISSION_PROBE_INTERVAL,
+                true => RETRY_INTERVAL,
+                false => FAST_PROBE_INTERVAL,
+            }
         } else {
             let loop_wait = u64::try_from(self.ctx.settings().loop_wait.as_micros()).unwrap_or(u64::MAX);
             Span(loop_wait).min(IDLE_INTERVAL)

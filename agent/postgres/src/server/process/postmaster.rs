@@ -86,6 +86,37 @@ pub(crate) async fn wait(deadline: Instant, what: &'static str) -> Result<(), Er
     Ok(())
 }
 
+/// Paces the polling for a step that clients are waiting for. Such a step usually ends within milliseconds, so the first polls
+/// are frequent.
+pub(crate) struct UrgentPoll(Instant);
+
+impl UrgentPoll {
+    const INTERVAL: Duration = Duration::from_millis(1);
+    /// After this time the step is polled like any other.
+    const PERIOD: Duration = Duration::from_millis(500);
+
+    pub(crate) fn start() -> UrgentPoll {
+        UrgentPoll(Instant::now())
+    }
+
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.0.elapsed() < Self::PERIOD
+    }
+
+    pub(crate) async fn pause(&self) {
+        sleep(if self.is_urgent() { Self::INTERVAL } else { POLL_INTERVAL }).await;
+    }
+
+    /// Like [`wait`].
+    pub(crate) async fn wait(&self, deadline: Instant, what: &'static str) -> Result<(), Error> {
+        if Instant::now() >= deadline {
+            return Err(Error::TimedOut(what));
+        }
+        self.pause().await;
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::find_postmaster;
