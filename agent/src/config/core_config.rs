@@ -42,6 +42,11 @@ pub(super) fn retry_timeout(dcs: &raw::Dcs) -> Option<Span> {
     dcs.retry_timeout.map(|seconds| Span::secs(seconds.clamp(RETRY_SECONDS_MIN, TTL_SECONDS_MAX)))
 }
 
+/// Whether a failover may replace crash recovery. A configured start timeout states how long to wait for the recovery.
+pub(super) fn crash_failover(dcs: &raw::Dcs, early_failover: Option<bool>) -> bool {
+    early_failover.unwrap_or(true) && dcs.primary_start_timeout.or(dcs.master_start_timeout).is_none()
+}
+
 fn from_dynamic(name: &str, dcs: &raw::Dcs, tags: &raw::Tags, errors: &mut Errors) -> Config {
     let mut ttl = dcs.ttl.unwrap_or(TTL_SECONDS);
     if ttl > TTL_SECONDS_MAX {

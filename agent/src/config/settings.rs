@@ -59,6 +59,8 @@ pub struct Settings {
     pub core: Config,
     /// How long a leader in failsafe mode retries its requests for grants, if that is limited.
     pub retry_timeout: Option<Span>,
+    /// A crashed synchronous primary fails over if that is faster than its recovery.
+    pub crash_failover: bool,
     /// Patroni's `loop_wait`: the interval of routine checks.
     pub loop_wait: Duration,
     /// The leader runs a rolling restart when a parameter needs one.
@@ -266,6 +268,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
         dynamic: initial_dynamic(document, &core, loop_wait),
         core,
         retry_timeout: core_config::retry_timeout(&file.bootstrap.dcs),
+        crash_failover: core_config::crash_failover(&file.bootstrap.dcs, file.primacy.early_failover),
         loop_wait: Duration::from_secs(loop_wait),
         tags: document["tags"].as_object().cloned().unwrap_or_default(),
         automatic_restart: file.bootstrap.dcs.primacy.automatic_restart == Some(true),

@@ -4,6 +4,7 @@ pub mod adopt;
 pub mod archive;
 pub mod clone_source;
 pub mod copied;
+pub mod crash;
 pub mod etcd;
 pub mod lineage;
 pub mod quorum;

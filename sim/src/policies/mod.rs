@@ -5,6 +5,7 @@
 mod adopt;
 mod adopt_running;
 mod clone_source;
+mod crash;
 mod etcd_maintenance;
 mod etcd_membership;
 mod logical_slots;
@@ -28,6 +29,7 @@ pub(crate) struct Policies {
     adopt: adopt::Check,
     adopt_running: adopt_running::Check,
     clone_source: clone_source::Check,
+    crash: crash::Check,
     etcd_maintenance: etcd_maintenance::Check,
     etcd_membership: etcd_membership::Check,
     logical_slots: logical_slots::Check,
@@ -48,6 +50,7 @@ impl Policies {
             adopt: adopt::Check::default(),
             adopt_running: adopt_running::Check::default(),
             clone_source: clone_source::Check::default(),
+            crash: crash::Check::new(seed),
             etcd_maintenance: etcd_maintenance::Check::new(seed),
             etcd_membership: etcd_membership::Check::new(seed),
             logical_slots: logical_slots::Check::new(seed),
@@ -69,6 +72,7 @@ impl Policies {
         }
         self.next_round = world.now + INTERVAL_US;
         let violated = |id, name| move |description| Violation { id, what: format!("{name}: {description}") };
+        self.crash.advance().map_err(violated("I41", "crash of the primary"))?;
         self.etcd_membership.advance().map_err(violated("I28", "etcd membership"))?;
         self.etcd_maintenance.advance().map_err(violated("I29", "etcd maintenance"))?;
         self.rolling_restart.advance().map_err(violated("I30", "rolling restart"))?;

@@ -14,6 +14,7 @@ use crate::network::CLIENT;
 pub const CASES: &[Case] = &[
     Case::full("handover-priority", handover_priority),
     Case::full("shutdown-awaits-standby", shutdown_awaits_standby),
+    Case::full("crash-fails-over", crash_fails_over),
     Case::full("failsafe-retry-timeout", retry_timeout),
     Case::full("watchdog-monitors-agent", watchdog_monitors_agent),
 ];
@@ -37,6 +38,31 @@ fn shutdown_awaits_standby(cluster: &Cluster) -> Result<()> {
     standby.wait_ok("/primary")?;
     assert_eq!(standby.sql("TABLE t")?.trim(), "42");
     Ok(())
+}
+
+/// A synchronous primary restarts in place after a crash with little WAL to replay, and fails over after one with much.
+fn crash_fails_over(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    let [primary, second, third] = cluster.start()?;
+    let crash = |rows: u32| -> Result<()> {
+        cluster.wait_electable(&[&second, &third])?;
+        primary.sql("CHECKPOINT")?;
+        primary.sql(&format!("INSERT INTO t SELECT repeat('x', 1000) FROM generate_series(1, {rows})"))?;
+        let end = primary.sql("SELECT pg_current_wal_flush_lsn()")?;
+        for standby in [&second, &third] {
+            standby.wait_sql(&format!("SELECT pg_last_wal_replay_lsn() >= '{}'", end.trim()), "t")?;
+        }
+        primary.signal(&[Target::Postmaster], Signal::Kill)
+    };
+    primary.sql("CREATE TABLE t (filler text)")?;
+    crash(1)?;
+    wait_until("the primary runs again", TIMEOUT, || primary.sql("CHECKPOINT").map(|_| true))?;
+    cluster.wait_healthy()?;
+    assert_eq!(cluster.wait_primary()?, primary);
+    crash(30_000)?;
+    wait_until("a standby is promoted", TIMEOUT, || Ok(cluster.wait_primary()? != primary))?;
+    cluster.wait_primary()?.wait_sql("SELECT count(*) FROM t", "30001")?;
+    cluster.wait_healthy().map(drop)
 }
 
 /// Each clean shutdown hands over to the standby with the highest priority, and `history` tells that from a failover.

@@ -108,6 +108,14 @@ impl Postgres {
         }))
     }
 
+    /// The LSN at which crash recovery would start.
+    ///
+    /// # Errors
+    /// If `pg_control` cannot be read.
+    pub async fn redo_lsn(&self, deadline: Instant) -> Result<u64, Error> {
+        Ok(self.setup().control(deadline).await?.redo.lsn)
+    }
+
     /// The major version of the binaries, cached until they change. Running `postgres --version` takes longer
     /// than the rest of an inspection, and would delay the restart of a crashed primary.
     async fn major(&self, deadline: Instant) -> Result<String, Error> {

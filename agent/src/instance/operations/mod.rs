@@ -2,6 +2,7 @@
 
 mod bootstrap;
 mod clone;
+mod crash;
 mod executor;
 mod hooks;
 mod methods;
