@@ -1,5 +1,7 @@
 //! Names, tags and messages that try to become markup or terminal commands.
 
+use std::fs;
+
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
@@ -14,7 +16,10 @@ const SHOWN: &str = r#"<img src=//192.0.2.9/x onerror=document.title=1>"'\u001b[
 /// Starts one member with a hostile tag, and writes the keys that only another program or an intruder could write.
 fn start(cluster: &Cluster) -> Result<Node> {
     cluster.configure(json!({"tags": {"note": HOSTILE}}));
-    let [node] = cluster.start()?;
+    let [node] = cluster.nodes();
+    // YAML allows this character only as an escape.
+    fs::write(node.config_file(), fs::read_to_string(node.config_file())?.replace('\u{9b}', r"\u009b"))?;
+    cluster.start::<1>()?;
     let member = json!({
         "conn_url": "postgres://192.0.2.2:5432/postgres",
         "api_url": "javascript://192.0.2.2:8008/patroni",

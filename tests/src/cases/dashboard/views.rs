@@ -52,6 +52,7 @@ pub(super) fn failover(cluster: &Cluster) -> Result<()> {
     browser.wait_text(&chain(&[&first, &second]), &["quorum", "Quorum standby"])?;
     browser.wait_text(&tile("Replication"), &["Quorum", "Commits wait for h2"])?;
     browser.wait_text("#verdict", &["Healthy", "h1 is the primary"])?;
+    browser.wait_text(&tile("WAL archive"), &["Up to date"])?;
     shows_themes_and_sizes(&browser)?;
     assert_clean(&browser, &origin(&third), &[])
 }
@@ -68,7 +69,7 @@ fn shows_lag(browser: &Browser, primary: &Node, standby: &Node) -> Result<()> {
 
 fn shows_themes_and_sizes(browser: &Browser) -> Result<()> {
     let background = || browser.run("return getComputedStyle(document.body).backgroundColor", json!([]));
-    browser.resize(1280, 800)?;
+    browser.resize(1280, 820)?;
     browser.screenshot("dashboard")?;
     let light = background()?;
     browser.click("#theme")?;

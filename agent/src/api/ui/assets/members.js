@@ -66,21 +66,25 @@ function progressBar(progress) {
   return el("div", "progress", el("strong", "", what), bar, el("span", "muted", figures));
 }
 
+/** @param {Member} member */
+function tags(member) {
+  const items = Object.entries(member.tags ?? {}).map(([name, value]) => {
+    const text = typeof value === "string" ? value : JSON.stringify(value);
+    return el("span", "", el("bdi", "", name), ": ", el("bdi", "", text));
+  });
+  return el("span", "tags", ...items);
+}
+
 /**
  * The facts that most members do not have.
  * @param {Member} member
  */
 function notes(member) {
-  const tags = Object.entries(member.tags ?? {}).map(([name, value]) => {
-    const text = typeof value === "string" ? value : JSON.stringify(value);
-    return el("span", "tag", el("bdi", "", name), ": ", el("bdi", "", text));
-  });
   return [
     member.progress && progressBar(member.progress),
-    member.pending_restart && status("warning", `Restart pending: ${member.pending_restart.join(", ")}`),
+    member.pending_restart && status("info", `Restart pending: ${member.pending_restart.join(", ")}`),
     member.scheduled_restart && status("info", `Restart scheduled for ${time(member.scheduled_restart)}`),
     member.delayed && status("info", "Delayed replay"),
-    ...tags,
   ].filter(Boolean);
 }
 
@@ -90,7 +94,7 @@ function notes(member) {
  */
 function rows(member, state) {
   const leads = member.name === state.leader;
-  /** @type {(label: string, text: string | Node, detail?: string) => HTMLElement} */
+  /** @type {(label: string, text: string | Node, detail?: string | Node) => HTMLElement} */
   const cell = (label, text, detail = "") => el("td", { "data-label": label }, text, el("small", "", detail));
   /** @type {(label: string, lag: ?number, isHigh: boolean) => HTMLElement} */
   const lagCell = (label, lag, isHigh) => {
@@ -105,7 +109,7 @@ function rows(member, state) {
     "tr",
     "",
     el("th", { scope: "row" }, el("bdi", "", member.name), el("small", "", member.address)),
-    cell("Role", el("span", leads ? "role leads" : "role", role(member))),
+    cell("Role", el("span", leads ? "role leads" : "role", role(member)), tags(member)),
     cell(
       "State",
       status(...condition(member)),

@@ -24,14 +24,14 @@ function* ofMember(member, state) {
   else if (member.source === "etcd") yield ["warning", `${name} does not answer. Its state is its last report in etcd.`];
   else if (member.needs_operator) yield ["critical", `${name} needs an operator: ${member.needs_operator}`];
   else if (member.progress) yield ["warning", `${name} is not ready: ${member.progress.what}.`];
-  else if (level !== "ok") yield [level, `${name}: ${text.toLowerCase()}.`];
+  else if (level !== "ok") yield [level, `PostgreSQL on ${name}: ${text.toLowerCase()}.`];
   if (member.source === "agent" && member.has_key === false) yield ["warning", `${name} runs, but has no member key in etcd.`];
   if (member.role === "primary" && name !== state.leader) {
     yield ["critical", `${name} also answered as the primary. If this persists, check that it is fenced.`];
   }
   if (member.waits) yield ["warning", `${name} is waiting: ${member.waits}`];
   if (member.failsafe) yield ["warning", `${name} cannot reach etcd, and remains the leader in failsafe mode.`];
-  if (isLagging(member)) yield ["warning", `${name} is ${bytes(member.replay_lag ?? 0)} behind the leader.`];
+  if (isLagging(member)) yield ["warning", `${name} is ${bytes((member.delayed ? member.receive_lag : member.replay_lag) ?? 0)} behind the leader.`];
   if (member.guard) yield ["warning", `Fencing on ${name} is ${member.guard}`];
   if (member.topology_error) yield ["warning", `${name}: ${member.topology_error}`];
   if (member.checksum_failures) yield ["critical", `${name} has ${plural(member.checksum_failures, "checksum failure")}.`];
@@ -80,7 +80,10 @@ function* ofCluster({ replication, maintenance, scheduled_switchover: scheduled,
   } else if (replication.mode !== "off" && replication.needed === 0 && !state.standby_cluster) {
     yield ["warning", "Synchronous mode is on, but commits wait for no standby."];
   }
-  if (replication.electable.length === 0) yield ["warning", "No standby can take over if the leader fails."];
+  const isUp = (/** @type {Member} */ member) => member.source !== "none" && member.name !== state.leader;
+  if (!state.members.some((member) => isUp(member) && replication.electable.includes(member.name))) {
+    yield ["warning", "No standby can take over if the leader fails."];
+  }
 }
 
 /**

@@ -55,7 +55,7 @@ function etcd({ etcd, store, served_by: me }) {
   const learners = etcd.members.filter((member) => member.is_learner).length;
   const detail = joined(
     `${up.length} of ${plural(etcd.members.length, "member")} up`,
-    leader && `leader ${leader.name}`,
+    leader && etcd.members.length > 1 && `leader ${leader.name}`,
     learners > 0 && plural(learners, "learner"),
   );
   const alarm = etcd.members.flatMap((member) => member.alarms)[0];

@@ -36,11 +36,13 @@ function cause(change) {
 function loss(change) {
   // Reports of several members cover the same WAL, so they are not added up.
   const most = Math.max(0, ...change.reports.map((report) => report.transactions));
+  // The report of a standby covers only the WAL that had reached it.
+  const bound = change.reports.some((report) => report.member === change.from) ? "" : "At least ";
   switch (change.loss) {
     case "lost":
-      return ["critical", `${plural(most, "transaction")} lost`];
+      return ["critical", `${bound}${plural(most, "transaction")} lost`];
     case "unacknowledged":
-      return ["warning", `${plural(most, "unreplicated commit")} discarded`];
+      return ["warning", `${bound}${plural(most, "unreplicated commit")} discarded`];
     case "none":
       return ["ok", "No commit lost"];
     case "none_acknowledged":
