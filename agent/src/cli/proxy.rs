@@ -87,12 +87,23 @@ async fn check(args: &ProxyArgs, ignore_ports: bool, strict: bool) -> Result<(),
     }
 }
 
+/// Replaces the remedies that apply only to agents and to other commands.
+fn with_own_remedies(error: String) -> String {
+    let error = error.replace("name the cluster after the command", "pass --scope");
+    match error.split_once('\n') {
+        Some((first, details)) if first.starts_with("no configuration") => format!(
+            "no configuration: pass a file, or --scope together with --member or --dcs-url:\n{details}"
+        ),
+        _ => error,
+    }
+}
+
 impl ProxyArgs {
     /// Reads the settings, and returns them with whether they name a store.
     fn read(&self) -> Result<(Settings, bool), String> {
         let read = |store| {
             let options = ClientOptions { scope: self.scope.clone(), store, ..ClientOptions::default() };
-            Source::for_command(self.config.as_deref(), None, options).read(None)
+            Source::for_command(self.config.as_deref(), None, options).read(None).map_err(with_own_remedies)
         };
         let document = Source::of(self.config.as_deref()).document().unwrap_or_default();
         let proxy = ProxySettings::read(&self.apply_to(&document["proxy"]));

@@ -33,7 +33,7 @@ pub async fn run(
             _ = interrupt.recv() => {}
         }
     };
-    telemetry::init(&settings.log, &settings.name).context("could not start logging")?;
+    telemetry::init(&settings.log, &"proxy".into()).context("could not start logging")?;
     let settings = LiveSettings::new(settings);
     let service = Service::start(&settings, use_store, RESERVED_FILES).await?;
     tracing::info!(scope = settings.get().scope, version = env!("CARGO_PKG_VERSION"), "proxy started");
