@@ -61,6 +61,17 @@ fn a_client_that_closes_its_half_still_gets_the_result() {
     rig.wait_sessions(0);
 }
 
+/// Otherwise each session would leave one of the proxy's local ports in TIME_WAIT.
+#[test]
+fn the_server_gets_time_to_close_first() {
+    let (rig, server) = started();
+    let (client, mut backend) = rig.session(&server);
+    let start = std::time::Instant::now();
+    drop(client);
+    assert_eq!(backend.rest(), b"");
+    assert!(start.elapsed() >= Duration::from_millis(200));
+}
+
 #[test]
 fn the_last_message_of_a_server_reaches_a_client_that_is_still_sending() {
     let (rig, server) = started();
