@@ -1,9 +1,11 @@
 //! A three-member cluster under either system, with the queries that the benchmarks share.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use rustix::process::{Pid, setpriority_process};
 use serde_json::Value;
 use tokio::time::timeout;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
@@ -42,6 +44,9 @@ impl Cluster {
         packages::check()?;
         let lab = Lab::start(options)?;
         lab.power_on_idle(CLIENT)?;
+        if let Err(error) = prioritize_network(&lab) {
+            eprintln!("cannot raise the priority of the lab's network, so load delays packets: {error:#}");
+        }
         let version = setup.install(&paths::lab_dir(&lab.name))?;
         let etcd = Etcd { namespace: lab.namespace(CLIENT)? };
         etcd.wait_until_complete()?;
@@ -64,7 +69,8 @@ impl Cluster {
 
     /// Starts pgbench on the client host, against `host`.
     pub fn pgbench(&self, host: Host, arguments: &str) -> Result<Job> {
-        let command = format!("pgbench -n -h {} -U {ROLE} {arguments} postgres", host.address());
+        // In its own session, pgbench does not take the CPU share of the measuring threads.
+        let command = format!("setsid pgbench -n -h {} -U {ROLE} {arguments} postgres", host.address());
         self.shell(CLIENT).spawn(&command.split(' ').collect::<Vec<_>>())
     }
 
@@ -162,6 +168,22 @@ impl Cluster {
             Err(error) => eprintln!("cannot save the logs: {error:#}"),
         }
     }
+}
+
+/// Lets the switch run ahead of the hosts' processes, because a real network does not wait for their CPU.
+fn prioritize_network(lab: &Lab) -> Result<()> {
+    let supervisor = PathBuf::from(format!("/proc/{}", lab.status()?.supervisor));
+    for thread in fs::read_dir(supervisor.join("task"))?.flatten() {
+        if fs::read_to_string(thread.path().join("comm")).is_ok_and(|name| name.trim() == "switch") {
+            let id = Pid::from_raw(thread.file_name().to_string_lossy().parse()?).context("a thread ID")?;
+            setpriority_process(Some(id), -20)?;
+        }
+    }
+    let autogroup = supervisor.join("autogroup");
+    if autogroup.exists() {
+        fs::write(autogroup, "-20")?;
+    }
+    Ok(())
 }
 
 /// The nodes other than `host`.

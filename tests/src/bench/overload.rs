@@ -23,9 +23,8 @@ const STORM_CLIENTS: u32 = 100;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The events by which a member takes or leaves the primary role.
-const ROLE_CHANGES: [&str; 8] = [
-    "took",
+/// The events by which a member stops being a running primary. One incident can log several.
+const PRIMARY_STOPS: [&str; 7] = [
     "lease_ends",
     "lost_lease",
     "released",
@@ -95,7 +94,8 @@ fn measure(cluster: &Cluster, arguments: &Arguments) -> Result<bool> {
     let last = cluster.wait_until_healthy()?;
     let transactions: f64 = cluster.value(last, "SELECT count(*) FROM pgbench_history")?.parse()?;
     let rows = [
-        ("Role changes", count(&ROLE_CHANGES).to_string()),
+        ("Role changes", count(&["took"]).to_string()),
+        ("Events that stopped the primary", count(&PRIMARY_STOPS).to_string()),
         ("Elections begun", count(&["holder_is_silent", "lapsed", "saw_release"]).to_string()),
         (
             "Failed health checks on the primary",
@@ -117,7 +117,9 @@ fn measure(cluster: &Cluster, arguments: &Arguments) -> Result<bool> {
     rows.iter().for_each(|(name, value)| println!("| {name} | {value} |"));
     let panics = logs.panics();
     ensure!(panics.is_empty(), "{}", panics.join("\n"));
-    Ok(count(&ROLE_CHANGES) == 0 && last == primary && steady.failed + storms.failed + bulk.failed == 0)
+    Ok(count(&["took"]) + count(&PRIMARY_STOPS) == 0
+        && last == primary
+        && steady.failed + storms.failed + bulk.failed == 0)
 }
 
 /// A program that is started again after a pause whenever it ends.

@@ -163,7 +163,7 @@ fn install_patroni(root: &Path) -> Result<()> {
     capture(copy)?;
     // The service runs `primacy agent FILE`.
     let script = format!(
-        "#!/bin/sh\nTZ=UTC PYTHONPATH={} exec {PYTHON} -c 'from patroni.__main__ import main; main()' \"$2\"\n",
+        "#!/bin/sh\nTZ=UTC PYTHONPATH={0} exec {PYTHON} {0}/bin/patroni \"$2\"\n",
         packages.display()
     );
     for host in NODES {

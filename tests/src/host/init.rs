@@ -130,7 +130,10 @@ impl Init {
 fn start(unit: &Unit) -> Result<Pid> {
     let log = OpenOptions::new().create(true).append(true).open(&unit.log).context("open the log")?;
     let (program, arguments) = unit.command.split_first().context("an empty command")?;
-    let child = Command::new(program)
+    // Like systemd, give each service its own session. A kernel with autogroups shares the CPU between sessions, and
+    // every PostgreSQL backend has its own.
+    let child = Command::new("setsid")
+        .arg(program)
         .args(arguments)
         .env_clear()
         .envs(unit.environment.iter().map(|(key, value)| (key, value)))
