@@ -1,0 +1,72 @@
+//! Connects to the admin console: TLS and authentication.
+
+use super::console::{Console, Stream, message};
+use crate::config::{Address, PgBouncer};
+use anyhow::{Context, Result, bail, ensure};
+use bytes::BytesMut;
+use postgres_protocol::authentication::md5_hash;
+use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
+use postgres_protocol::message::backend::Message;
+use postgres_protocol::message::frontend;
+use primacy_tls::{Client, Files, ServerVerification};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+/// Opens the TCP connection.
+pub async fn connect(address: &Address) -> Result<TcpStream> {
+    let stream = TcpStream::connect(address.to_string()).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// Logs in to the database `pgbouncer`.
+pub async fn log_in(stream: TcpStream, address: &Address, settings: &PgBouncer) -> Result<Console> {
+    let mut console = Console::new(match &settings.tls {
+        Some(files) => start_tls(stream, address, files).await?,
+        None => Box::new(stream),
+    });
+    let user = settings.username.as_str();
+    let password = || {
+        let password = settings.password.as_ref().context("primacy.pgbouncer.password is not set");
+        password.map(|password| password.0.as_bytes())
+    };
+    let (mut output, mut scram) = (BytesMut::new(), None::<ScramSha256>);
+    let parameters = [("user", user), ("database", "pgbouncer"), ("application_name", "primacy")];
+    frontend::startup_message(parameters, &mut output)?;
+    loop {
+        console.send(&output.split()).await?;
+        match (console.receive().await?, &mut scram) {
+            (Message::ReadyForQuery(_), _) => return Ok(console),
+            (Message::ErrorResponse(body), _) => bail!("the login as {user} failed: {}", message(&body)),
+            (Message::AuthenticationCleartextPassword, _) => {
+                frontend::password_message(password()?, &mut output)?;
+            }
+            (Message::AuthenticationMd5Password(body), _) => {
+                let hash = md5_hash(user.as_bytes(), password()?, body.salt());
+                frontend::password_message(hash.as_bytes(), &mut output)?;
+            }
+            (Message::AuthenticationSasl(_), _) => {
+                let scram = scram.insert(ScramSha256::new(password()?, ChannelBinding::unsupported()));
+                frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), &mut output)?;
+            }
+            (Message::AuthenticationSaslContinue(body), Some(scram)) => {
+                scram.update(body.data())?;
+                frontend::sasl_response(scram.message(), &mut output)?;
+            }
+            (Message::AuthenticationSaslFinal(body), Some(scram)) => scram.finish(body.data())?,
+            _ => {}
+        }
+    }
+}
+
+async fn start_tls(mut stream: TcpStream, address: &Address, files: &Files) -> Result<Box<dyn Stream>> {
+    let client = Client::new(files.clone(), ServerVerification::Names, "postgresql")?;
+    let mut request = BytesMut::new();
+    frontend::ssl_request(&mut request);
+    stream.write_all(&request).await?;
+    ensure!(
+        stream.read_u8().await? == b'S',
+        "it does not offer TLS; set its client_tls_sslmode, or remove primacy.pgbouncer.cacert"
+    );
+    Ok(Box::new(client.connect(&address.host, stream).await.context("the TLS handshake failed")?))
+}

@@ -1,0 +1,270 @@
+//! When an agent pauses, repoints and resumes a connection pooler.
+//!
+//! PgBouncer keeps a pause until it is told to resume, even if the connection that requested the pause is gone. No step
+//! here therefore depends on the agent that paused it. A pause sets a *marker* in the pooler together with the pause
+//! itself, and every agent watches the markers:
+//!
+//! - The primary pauses the pooler before a planned shutdown, and waits for the open transactions.
+//! - A primary that is not about to stop points the pooler at itself, and ends every marked pause.
+//! - Any agent ends a marked pause that has lasted for [`Options::pause_timeout`].
+//!
+//! A pause without a marker is an operator's, and is left alone. Each agent has one [`Controller`] for each pooler.
+
+#[cfg(test)]
+mod tests;
+
+use crate::types::{Epoch, Span, Time};
+use alloc::vec::Vec;
+
+/// The time between two observations of a pooler while nothing happens.
+pub const POLL_INTERVAL: Span = Span::secs(1);
+
+/// The time between two observations while a shutdown waits for the pooler.
+const DRAIN_POLL_INTERVAL: Span = Span::millis(2);
+
+/// An older observation causes no command. The agent may have been frozen, and an operator may have paused the pooler since.
+pub const OBSERVATION_AGE_MAX: Span = Span::secs(1);
+
+/// After this time without an observation, a marker may belong to a new pause.
+const OBSERVATION_GAP_MAX: Span = Span::secs(5);
+
+/// How long a pause waits for logins to the server. PgBouncer counts a login that a pause interrupts as failed, and then
+/// rejects clients until the next one succeeds.
+const LOGIN_WAIT: Span = Span::millis(500);
+
+/// How long the pooler may take to deliver the last results of a server that has shut down cleanly.
+const CLOSE_WAIT: Span = Span::secs(1);
+
+/// The settings of the policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Options {
+    /// The longest time for which a shutdown waits for open transactions.
+    pub drain_timeout: Span,
+    /// The time after which any agent ends a pause.
+    pub pause_timeout: Span,
+    /// The time that a load balancer between the pooler and the members needs to find the new primary.
+    pub resume_delay: Span,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options { drain_timeout: Span::secs(5), pause_timeout: Span::secs(30), resume_delay: Span::ZERO }
+    }
+}
+
+/// The state of the agent's own member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Member {
+    /// Since when the member has been the primary and has admitted clients; `None` if it does not now.
+    pub primary_since: Option<Time>,
+    /// A planned shutdown of its PostgreSQL has begun, with the checkpoint that precedes it.
+    pub is_stopping: bool,
+    /// The agent exits and no standby streams, so there may be no agent left to end a pause.
+    pub is_last: bool,
+    /// The last activated epoch.
+    pub epoch: Epoch,
+}
+
+/// A set of pools that is paused as a whole, and has one marker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Group {
+    /// The marker is set.
+    pub is_marked: bool,
+    /// The pools are known to be paused.
+    pub is_paused: bool,
+}
+
+/// The server to which a pooler connects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Target {
+    /// A proxy or a virtual address, which needs no repointing.
+    #[default]
+    Fixed,
+    /// This member.
+    Here,
+    /// Another member.
+    Other,
+    /// No member, as after a start of the pooler.
+    Unset,
+}
+
+/// The state of a pooler at one time.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Observation {
+    /// When the agent began to read the state.
+    pub at: Time,
+    /// The server to which the pooler connects.
+    pub target: Target,
+    /// The groups of pools that serve this cluster.
+    pub groups: Vec<Group>,
+    /// The open transactions. Needed only while [`Controller::is_draining`].
+    pub transactions: u64,
+    /// The logins to the server that are in progress. Needed only while [`Controller::is_draining`].
+    pub logins: u64,
+}
+
+/// The commands for a pooler. Groups are named by their index in [`Observation::groups`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Step {
+    /// Observe again after this time, or when the [`Member`] changes.
+    Wait(Span),
+    /// Set the marker of each group and pause it, in one atomic action.
+    Pause(Vec<usize>),
+    /// Let the shutdown go ahead.
+    EndDrain {
+        /// The transactions that the shutdown will abort.
+        transactions: u64,
+    },
+    /// Send clients to this member.
+    Serve {
+        /// Point the pooler at this member first.
+        repoint: bool,
+        /// Resume each of these groups and clear its marker, in one atomic action.
+        resume: Vec<usize>,
+    },
+    /// Resume these groups as for [`Step::Serve`], because their pause has lasted too long.
+    Expire(Vec<usize>),
+    /// Close the connections that still lead to the previous primary. An unreachable host never closes them, so they would
+    /// occupy the pools. This step is repeated until [`Controller::closed_old_connections`] is called.
+    CloseOldConnections,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Drain {
+    since: Time,
+    has_paused: bool,
+}
+
+/// One agent's memory about one pooler. Losing it only restarts the timeouts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Controller {
+    options: Options,
+    drain: Option<Drain>,
+    /// When a marker was first seen, and the epoch at that time.
+    marked: Option<(Time, Epoch)>,
+    last_observation: Time,
+    next_repoint: Time,
+    next_resume: Time,
+    close_old_at: Option<Time>,
+}
+
+impl Controller {
+    /// Creates a controller that knows nothing about its pooler.
+    pub fn new(options: Options) -> Controller {
+        Controller { options, ..Controller::default() }
+    }
+
+    /// Records that a shutdown waits for [`Step::EndDrain`].
+    pub fn begin_drain(&mut self, now: Time) {
+        self.drain = Some(Drain { since: now, has_paused: false });
+    }
+
+    /// Whether a shutdown waits for this pooler.
+    pub fn is_draining(&self) -> bool {
+        self.drain.is_some()
+    }
+
+    /// Records that the connection to the pooler has failed, so the last commands may be lost.
+    pub fn lost_connection(&mut self) {
+        if let Some(drain) = &mut self.drain {
+            drain.has_paused = false;
+        }
+    }
+
+    /// Records that the pooler is unreachable. The shutdown does not wait for it, because the other poolers are paused.
+    pub fn abandon_drain(&mut self) {
+        self.drain = None;
+    }
+
+    /// Records that [`Step::CloseOldConnections`] has succeeded.
+    pub fn closed_old_connections(&mut self) {
+        self.close_old_at = None;
+    }
+
+    /// Decides the next step. After every step but [`Step::Wait`], observe the pooler again at once.
+    pub fn step(&mut self, now: Time, member: &Member, pooler: &Observation) -> Step {
+        if now.since(pooler.at) > OBSERVATION_AGE_MAX {
+            return Step::Wait(Span::ZERO);
+        }
+        let marked = groups(pooler, |group| group.is_marked);
+        let expiry = self.expiry(now, member.epoch, !marked.is_empty());
+        if let Some(drain) = self.drain {
+            return self.continue_drain(now, drain, member, pooler);
+        }
+        let serves_at =
+            member.primary_since.filter(|_| !member.is_stopping).map(|at| at + self.options.resume_delay);
+        // A command that fails is repeated only at the usual interval.
+        let may_resume = !marked.is_empty() && now >= self.next_resume;
+        let resumes = may_resume && serves_at.is_some_and(|at| now >= at);
+        let is_elsewhere = matches!(pooler.target, Target::Other | Target::Unset);
+        let repoint = member.primary_since.is_some() && is_elsewhere && (resumes || now >= self.next_repoint);
+        if repoint {
+            self.next_repoint = now + POLL_INTERVAL;
+            if pooler.target == Target::Other {
+                self.close_old_at = Some(if marked.is_empty() { now } else { now + CLOSE_WAIT });
+            }
+        }
+        if resumes {
+            self.next_resume = now + POLL_INTERVAL;
+            return Step::Serve { repoint, resume: marked };
+        }
+        if repoint {
+            return Step::Serve { repoint, resume: Vec::new() };
+        }
+        if may_resume && expiry.is_some_and(|at| now >= at) {
+            self.next_resume = now + POLL_INTERVAL;
+            return Step::Expire(marked);
+        }
+        let is_in_use = member.primary_since.is_some() && pooler.target == Target::Here && marked.is_empty();
+        if is_in_use && self.close_old_at.is_some_and(|at| now >= at) {
+            self.close_old_at = Some(now + POLL_INTERVAL);
+            return Step::CloseOldConnections;
+        }
+        let due = [expiry, serves_at, self.close_old_at].into_iter().flatten().filter(|at| *at > now);
+        Step::Wait(due.map(|at| at.since(now)).fold(POLL_INTERVAL, Span::min))
+    }
+
+    /// Records an observation of the markers, and returns when the present pause must end. A new epoch restarts the
+    /// timeout, because its primary may have resumed and paused again between two observations.
+    fn expiry(&mut self, now: Time, epoch: Epoch, is_marked: bool) -> Option<Time> {
+        let is_continuous = now.since(self.last_observation) <= OBSERVATION_GAP_MAX;
+        let known = self.marked.filter(|(_, first)| *first == epoch && is_continuous);
+        self.marked = is_marked.then(|| known.unwrap_or((now, epoch)));
+        self.last_observation = now;
+        if !is_marked {
+            self.next_resume = now;
+        }
+        self.marked.map(|(since, _)| since + self.options.pause_timeout)
+    }
+
+    fn continue_drain(&mut self, now: Time, drain: Drain, member: &Member, pooler: &Observation) -> Step {
+        let waited = now.since(drain.since);
+        let is_wanted = member.primary_since.is_some() && member.is_stopping && !member.is_last;
+        if is_wanted && !drain.has_paused {
+            if pooler.logins > 0 && waited < LOGIN_WAIT.min(self.options.drain_timeout) {
+                return Step::Wait(DRAIN_POLL_INTERVAL);
+            }
+            self.drain = Some(Drain { has_paused: true, ..drain });
+            let running = groups(pooler, |group| !group.is_paused);
+            if !running.is_empty() {
+                return Step::Pause(running);
+            }
+        }
+        let is_held = pooler.groups.iter().any(|group| group.is_paused || group.is_marked);
+        if is_wanted && is_held && pooler.transactions > 0 && waited < self.options.drain_timeout {
+            return Step::Wait(DRAIN_POLL_INTERVAL);
+        }
+        self.drain = None;
+        Step::EndDrain { transactions: if is_wanted { pooler.transactions } else { 0 } }
+    }
+}
+
+fn groups(pooler: &Observation, is_chosen: impl Fn(&Group) -> bool) -> Vec<usize> {
+    pooler.groups.iter().enumerate().filter(|(_, group)| is_chosen(group)).map(|(index, _)| index).collect()
+}
