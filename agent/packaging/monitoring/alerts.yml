@@ -1,0 +1,256 @@
+# Prometheus alert rules for Primacy. `manual` is a page of Primacy's manual that has the remedy.
+# PrimacyTargetDown expects the names of the scrape jobs to begin with `primacy`.
+groups:
+  - name: primacy
+    rules:
+      - alert: PrimacyNoPrimary
+        expr: sum by (job, scope) (patroni_primary + patroni_standby_leader) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Cluster {{ $labels.scope }} has no primary"
+          description: "Run primacy list, which gives the reason."
+          manual: docs/operations/runbook.md#no-leader-is-elected
+      - alert: PrimacyMultiplePrimaries
+        expr: sum by (job, scope) (patroni_primary) > 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Cluster {{ $labels.scope }} has more than one primary"
+          description: "Stop one primary, save the logs and report a bug."
+          manual: docs/concepts/guarantees-and-limits.md
+      - alert: PrimacyTargetDown
+        expr: up{job=~"primacy.*"} == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The agent or proxy at {{ $labels.instance }} does not answer"
+          description: "Check the host, and the log of its service."
+          manual: docs/operations/troubleshooting.md#the-agent-does-not-start
+      - alert: PrimacyNeedsOperator
+        expr: primacy_needs_operator == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.scope }}/{{ $labels.name }} has stopped and needs an operator"
+          description: "Run primacy list, which names the state."
+          manual: docs/operations/runbook.md
+      - alert: PrimacyMemberBlocked
+        expr: primacy_waits == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.scope }}/{{ $labels.name }} waits for other members or for disk space"
+          description: "Read waits in GET /patroni."
+          manual: docs/operations/runbook.md#primary-waits-for-synchronous-standbys
+      - alert: PrimacyPostgresDown
+        expr: patroni_postgres_running == 0 unless patroni_postgres_state == 4
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "PostgreSQL is not running on {{ $labels.scope }}/{{ $labels.name }}"
+          description: "Read PostgreSQL's log."
+          manual: docs/operations/troubleshooting.md#postgresql-does-not-start
+      - alert: PrimacyLeaderChanged
+        expr: |
+          max by (job, scope) (patroni_postgres_timeline)
+          > (max by (job, scope) (max_over_time(patroni_postgres_timeline[1h] offset 10m)) > 0)
+        labels:
+          severity: info
+        annotations:
+          summary: "Cluster {{ $labels.scope }} has had a failover or switchover in the last 10 minutes"
+          description: "Run primacy history, which shows any data loss."
+          manual: docs/operations/troubleshooting.md#why-did-a-member-do-that
+      - alert: PrimacyStandbyNotReplicating
+        expr: |
+          patroni_replica == 1
+          unless patroni_postgres_streaming == 1
+          unless changes(patroni_xlog_replayed_location[5m]) > 0
+          unless (primacy_lag_bytes == 0 and patroni_postgres_in_archive_recovery == 1)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The standby {{ $labels.scope }}/{{ $labels.name }} receives no WAL"
+          description: "Read the standby's log."
+          manual: docs/operations/troubleshooting.md#a-standby-does-not-stream
+      - alert: PrimacyStandbyLagging
+        expr: primacy_lag_bytes > 1e9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The standby {{ $labels.scope }}/{{ $labels.name }} is more than 1 GB behind"
+          description: "Check its network and disk. It cannot be promoted while it lags."
+          manual: docs/concepts/failover.md#which-standby-is-promoted
+      - alert: PrimacyNoFailoverCandidate
+        expr: |
+          (sum by (job, scope) (patroni_primary) > 0)
+          unless count by (job, scope) (patroni_postgres_streaming == 1 and patroni_failover_priority > 0)
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.scope }} has no streaming standby that can be promoted"
+          description: "Repair a standby or add one."
+          manual: docs/operations/members.md
+      - alert: PrimacyEtcdUnreachable
+        expr: timestamp(patroni_dcs_last_seen) - patroni_dcs_last_seen > 30
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.scope }}/{{ $labels.name }} cannot reach etcd"
+          description: "Run primacy doctor on that host."
+          manual: docs/operations/doctor.md
+      - alert: PrimacyFailsafeActive
+        expr: patroni_failsafe_mode_is_active == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The primary {{ $labels.scope }}/{{ $labels.name }} runs without etcd, so failover is impossible"
+          description: "Restore etcd."
+          manual: docs/concepts/failsafe.md#during-an-etcd-outage
+      - alert: PrimacyMaintenanceMode
+        expr: max by (job, scope) (patroni_is_paused) == 1
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.scope }} is in maintenance mode, so failover is disabled"
+          description: "Run primacy resume when the work is done."
+          manual: docs/operations/maintenance.md#maintenance-mode
+      - alert: PrimacyRestartPending
+        expr: patroni_pending_restart == 1
+        for: 30m
+        labels:
+          severity: info
+        annotations:
+          summary: "A changed parameter needs a restart of {{ $labels.scope }}/{{ $labels.name }}"
+          description: "Run primacy restart --rolling --pending."
+          manual: docs/operations/maintenance.md#rolling-restart
+      - alert: PrimacyFencingDegraded
+        expr: primacy_guard_weak == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Fencing is degraded on {{ $labels.scope }}/{{ $labels.name }}"
+          description: "Read guard in GET /patroni."
+          manual: docs/concepts/fencing.md#degraded-fencing
+      - alert: PrimacySynchronousCommitBypassed
+        expr: primacy_opted_out > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Roles or databases on {{ $labels.scope }}/{{ $labels.name }} bypass synchronous replication"
+          description: "Reset their synchronous_commit."
+          manual: docs/concepts/replication-modes.md#limits
+      - alert: PrimacyChecksumFailure
+        expr: primacy_checksum_failures_total > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "PostgreSQL has read a corrupted page on {{ $labels.scope }}/{{ $labels.name }}"
+          description: "Run primacy doctor on that host."
+          manual: docs/operations/doctor.md
+      - alert: PrimacyArchiveFailing
+        expr: primacy_archive_error == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "WAL archiving fails on {{ $labels.scope }}/{{ $labels.name }}"
+          description: "Read archive in GET /patroni."
+          manual: docs/operations/backups.md#monitoring
+  - name: primacy-managed-etcd
+    rules:
+      - alert: PrimacyEtcdNoQuorum
+        expr: max by (job, scope) (primacy_etcd_has_quorum) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The etcd of cluster {{ $labels.scope }} has no quorum"
+          description: "Start the missing hosts, or recover etcd."
+          manual: docs/operations/managed-etcd.md#recovering-from-a-lost-quorum
+      - alert: PrimacyEtcdMemberUnhealthy
+        expr: primacy_etcd_healthy == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The etcd member on {{ $labels.scope }}/{{ $labels.name }} is unhealthy"
+          description: "Run primacy etcd status."
+          manual: docs/operations/managed-etcd.md#the-etcd-process
+      - alert: PrimacyEtcdAlarm
+        expr: max by (job, scope) (primacy_etcd_alarm) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "An alarm blocks writes to the etcd of cluster {{ $labels.scope }}"
+          description: "Run primacy etcd status."
+          manual: docs/operations/managed-etcd.md#automatic-maintenance
+  - name: primacy-clients
+    rules:
+      - alert: PrimacyPgBouncerFailing
+        expr: primacy_pgbouncer_failing > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.scope }}/{{ $labels.name }} cannot pause or repoint a PgBouncer"
+          description: "Read the agent's log, which names the instance and the reason."
+          manual: docs/operations/pgbouncer.md#troubleshooting
+      - alert: PrimacyPgBouncerPaused
+        expr: max by (job, scope) (primacy_pgbouncer_paused) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A PgBouncer of cluster {{ $labels.scope }} has been paused for 2 minutes"
+          description: "Resume it in its admin console."
+          manual: docs/operations/pgbouncer.md#troubleshooting
+      - alert: PrimacyProxyNoPrimary
+        expr: primacy_proxy_route_available{port="read_write"} == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The proxy at {{ $labels.instance }} has no route to a primary"
+          description: "Check that it reaches the members' REST API and PostgreSQL."
+          manual: docs/operations/proxy.md#running-it
+      - alert: PrimacyProxyRefusesClients
+        expr: sum without (port) (increase(primacy_proxy_sessions_refused_total[5m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The proxy at {{ $labels.instance }} has refused clients ({{ $labels.reason }})"
+          description: "Raise max_connections or hold_timeout."
+          manual: docs/operations/proxy.md#settings
+      - alert: PrimacyProxyNearLimit
+        expr: sum without (port) (primacy_proxy_sessions) / primacy_proxy_max_connections > 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The proxy at {{ $labels.instance }} uses more than 90% of its connection limit"
+          description: "Raise max_connections."
+          manual: docs/operations/proxy.md#settings
+      - alert: PrimacyProxyEtcdUnreachable
+        expr: primacy_proxy_store_reachable == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The proxy at {{ $labels.instance }} cannot reach etcd"
+          description: "Restore its access to etcd. It follows the agents meanwhile."
+          manual: docs/operations/proxy.md#guarantees
