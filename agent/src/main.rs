@@ -13,6 +13,7 @@
 //! | [`setup`], [`pki`] | the files of a new member; the cluster CA, certificate renewal and join tokens |
 //! | [`doctor`] | health checks of hosts, cluster and etcd |
 //! | [`control`] | switchovers, restarts, maintenance mode and their schedules |
+//! | [`pgbouncer`] | pausing, repointing and resuming PgBouncer |
 //! | [`instance`], [`peer`] | operations on the local PostgreSQL; requests to other members |
 //! | [`patroni`] | Patroni's documents, metrics and command lines |
 //! | [`store`] | the cluster's records in etcd |
@@ -32,6 +33,7 @@ mod http;
 mod instance;
 mod patroni;
 mod peer;
+mod pgbouncer;
 mod pki;
 mod proxy;
 mod setup;

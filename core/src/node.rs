@@ -7,7 +7,7 @@ use crate::protocol::event::{Eligibility, NeedsOperator};
 use crate::protocol::input::Input;
 use crate::protocol::instance::{Instance, PersistentState};
 use crate::protocol::obstacle::Obstacle;
-use crate::protocol::operation::Operation;
+use crate::protocol::operation::{Op, Operation};
 use crate::protocol::peer::{Candidacy, FailsafeRequest, ProbeResult, ProbeTarget};
 use crate::protocol::records::LeaseRecord;
 use crate::protocol::status::Status;
@@ -161,6 +161,11 @@ impl Node {
     /// Whether the agent is shutting down.
     pub fn is_exiting(&self) -> bool {
         self.state.requests.is_exiting()
+    }
+
+    /// Whether PostgreSQL is shutting down cleanly, or is writing the checkpoint that precedes a planned shutdown.
+    pub fn is_stopping_postgres(&self) -> bool {
+        matches!(self.state.operations.running(), Some(Op::Checkpoint | Op::Stop))
     }
 
     /// Whether a restart requested by an operator is in progress.

@@ -54,6 +54,7 @@ pub(super) struct Primacy {
     pub run_dir: Option<String>,
     pub early_failover: Option<bool>,
     pub tls: Option<super::pki::Raw>,
+    pub pgbouncer: Option<super::pgbouncer::Raw>,
     #[serde(deserialize_with = "or_empty")]
     pub source_addresses: Vec<String>,
     pub etcd: Option<ManagedEtcd>,

@@ -8,6 +8,7 @@ use super::etcd::{self, StoreSettings};
 use super::lenient::Notes;
 use super::log::{self, Log};
 use super::methods::{self, Method, Methods};
+use super::pgbouncer::{self, PgBouncer};
 use super::pki::{self, Pki};
 use super::postgres::{self, Postgres};
 use super::proxy::ProxySettings;
@@ -51,6 +52,8 @@ pub struct Settings {
     pub postgres: Postgres,
     /// Certificate renewal with the cluster CA, if there is one.
     pub pki: Option<Pki>,
+    /// The PgBouncer instances to pause, repoint and resume.
+    pub pgbouncer: Option<PgBouncer>,
     /// Options for creating a data directory.
     pub bootstrap: Bootstrap,
     /// The commands that restore a data directory from a backup.
@@ -238,6 +241,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
     let log = log::config(&file.log, &mut errors, &mut notes);
     let source_addresses = source_addresses(&file.primacy.source_addresses, &mut errors);
     let pki = pki::config(file.primacy.tls.as_ref(), &mut errors);
+    let pgbouncer = pgbouncer::config(file.primacy.pgbouncer.as_ref(), &mut errors);
     let aside = retention(&file.primacy.aside, &mut errors);
     let watchdog = watchdog::device(&file.watchdog, &core, &mut errors);
     let mut warnings = file.tags.contradictions();
@@ -264,6 +268,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
         client_only: false,
         postgres,
         pki,
+        pgbouncer,
         bootstrap: Bootstrap { initdb: file.bootstrap.initdb.list(), basebackup },
         dynamic: initial_dynamic(document, &core, loop_wait),
         core,

@@ -191,7 +191,7 @@ fn on_this_host(as_read: &Settings, has_dynamic: bool, held: &Held) -> anyhow::R
     Ok(settings)
 }
 
-/// Starts the tasks that run scheduled switchovers and automatic restarts, follow maintenance mode, and run the proxy.
+/// Starts the tasks that run scheduled switchovers and automatic restarts, follow maintenance mode, run the proxy, and control PgBouncer.
 fn spawn_schedulers(client: &StoreClient, live: &LiveSettings, status: &StatusHandle, directory: &Directory) {
     let (client, status, directory) = (client.clone(), status.clone(), directory.clone());
     let settings = live.get();
@@ -203,6 +203,7 @@ fn spawn_schedulers(client: &StoreClient, live: &LiveSettings, status: &StatusHa
     };
     tokio::spawn(restart.run());
     crate::proxy::embed(live);
+    tokio::spawn(crate::pgbouncer::run(live.clone(), status.clone()));
     tokio::spawn(crate::control::slot_restart::run(settings.name.clone(), status.clone(), directory.clone()));
     tokio::spawn(clear_removal(client.clone(), settings.name.to_string()));
     let pause = PauseWatcher { client: client.clone(), directory: directory.clone(), status: status.clone() };

@@ -5,6 +5,7 @@ use super::status::{VERSION, state, status};
 use crate::config::Settings;
 use crate::status::StatusSnapshot;
 use crate::status::etcd::EtcdReport;
+use crate::status::pgbouncer::Reports;
 use primacy_core::{Status, Time};
 use serde_json::Value;
 use std::fmt::{Display, Write};
@@ -133,6 +134,15 @@ pub fn metrics(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64
 pub fn witness_metrics(report: &EtcdReport, settings: &Settings) -> String {
     let mut page = Page::new(settings);
     managed_etcd(&mut page, report);
+    page.text
+}
+
+/// Renders the metrics of the PgBouncer instances; nothing if there are none.
+pub fn pgbouncer_metrics(reports: &Reports, settings: &Settings) -> String {
+    let mut page = Page::new(settings);
+    for (name, help, value) in reports.metrics() {
+        page.put(name, "gauge", help, value);
+    }
     page.text
 }
 

@@ -10,6 +10,6 @@ mod sync_role;
 
 pub use arguments::{arguments, ctl_file, default_ctl_file};
 pub use cluster::{cluster, history, leader};
-pub use metrics::{escaped, metrics, witness_metrics};
+pub use metrics::{escaped, metrics, pgbouncer_metrics, witness_metrics};
 pub use status::{member, role, state, status};
 pub use sync_role::is_quorum_mode;

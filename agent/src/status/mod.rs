@@ -5,6 +5,7 @@ pub mod archive;
 pub mod elections;
 pub mod etcd;
 pub mod events;
+pub mod pgbouncer;
 pub mod progress;
 pub mod restart;
 pub mod routing;
@@ -44,6 +45,8 @@ pub struct StatusHandle {
     pub leaving_sync: watch::Sender<bool>,
     /// Notified when the snapshot has a new state of the node.
     pub node_changed: watch::Sender<()>,
+    /// The state of each PgBouncer, and the requests to pause them.
+    pub pgbouncer: pgbouncer::PgBouncers,
     snapshot: Arc<Mutex<StatusSnapshot>>,
     commands: mpsc::UnboundedSender<(Command, oneshot::Sender<Reply>)>,
 }
@@ -162,6 +165,7 @@ impl StatusHandle {
             config_revision: watch::Sender::default(),
             leaving_sync: watch::Sender::default(),
             node_changed: watch::Sender::default(),
+            pgbouncer: pgbouncer::PgBouncers::default(),
             snapshot: Arc::default(),
             commands,
         };

@@ -7,6 +7,7 @@ pub mod copied;
 pub mod crash;
 pub mod etcd;
 pub mod lineage;
+pub mod pooler;
 pub mod quorum;
 pub mod rebuild;
 pub mod reclone_space;

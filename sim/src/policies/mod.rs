@@ -9,6 +9,7 @@ mod crash;
 mod etcd_maintenance;
 mod etcd_membership;
 mod logical_slots;
+mod pooler;
 mod reclone_space;
 mod retry;
 mod rolling_restart;
@@ -33,6 +34,7 @@ pub(crate) struct Policies {
     etcd_maintenance: etcd_maintenance::Check,
     etcd_membership: etcd_membership::Check,
     logical_slots: logical_slots::Check,
+    pooler: pooler::Check,
     reclone_space: reclone_space::Check,
     retry: retry::Check,
     rolling_restart: rolling_restart::Check,
@@ -54,6 +56,7 @@ impl Policies {
             etcd_maintenance: etcd_maintenance::Check::new(seed),
             etcd_membership: etcd_membership::Check::new(seed),
             logical_slots: logical_slots::Check::new(seed),
+            pooler: pooler::Check::new(seed),
             reclone_space: reclone_space::Check::new(seed),
             retry: retry::Check::default(),
             rolling_restart: rolling_restart::Check::new(seed),
@@ -77,6 +80,7 @@ impl Policies {
         self.etcd_maintenance.advance().map_err(violated("I29", "etcd maintenance"))?;
         self.rolling_restart.advance().map_err(violated("I30", "rolling restart"))?;
         self.logical_slots.advance().map_err(violated("I36", "logical slots"))?;
+        self.pooler.advance().map_err(violated("I40", "pooler"))?;
         let rng = &mut self.rng;
         self.adopt.advance(world, rng).map_err(violated("I21", "adoption"))?;
         self.adopt_running.advance(world, rng).map_err(violated("I31", "running adoption"))?;

@@ -22,6 +22,8 @@ mod managed_etcd;
 mod managed_etcd_members;
 mod member_name;
 mod migrate;
+mod monitoring;
+mod pgbouncer;
 mod proxy;
 mod proxy_sessions;
 mod reconfigure;
@@ -75,6 +77,8 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("upgrade", upgrade::CASES),
     ("live", live_upgrade::CASES),
     ("rolling", rolling_restart::CASES),
+    ("pgbouncer", pgbouncer::CASES),
+    ("monitoring", monitoring::CASES),
     ("health", health::CASES),
     ("reconfigure", reconfigure::CASES),
     ("keys", keys::CASES),

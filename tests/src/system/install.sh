@@ -39,4 +39,5 @@ apt-get -o Dpkg::Use-Pty=0 -o DPkg::Lock::Timeout=120 install -q -y --no-install
 case " $* " in *" postgresql-15 "*) disable postgresql ;; esac
 case " $* " in *" etcd-server "*) disable etcd ;; esac
 case " $* " in *" pgbouncer "*) disable pgbouncer ;; esac
+case " $* " in *" prometheus "*) disable prometheus ;; esac
 case " $* " in *" keepalived "*) disable keepalived ;; esac

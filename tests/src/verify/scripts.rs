@@ -1,4 +1,4 @@
-//! Lints the repository's shell scripts, Ansible role and GitHub workflows.
+//! Lints the repository's shell scripts, Ansible role, alert rules and GitHub workflows.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,6 +26,7 @@ pub(super) fn yamllint() -> Result<Command> {
     let mut command = Command::new("yamllint");
     command.args(["--strict", "--format=parsable", "--config-data", rules]);
     command.args([".github", "agent/packaging/ansible", "agent/packaging/primacy.yml.example"]);
+    command.arg("agent/packaging/monitoring");
     Ok(command)
 }
 
@@ -34,6 +35,15 @@ pub(super) fn ansible_lint() -> Result<Command> {
     packages::install_for(&[Requirement { package: "ansible-lint", program: "ansible-lint" }])?;
     let mut command = Command::new("ansible-lint");
     command.args(["--offline", "--strict", "agent/packaging/ansible/playbook.yml"]).env("LC_ALL", "C.UTF-8");
+    Ok(command)
+}
+
+/// Like [`shellcheck`], for the Prometheus alert rules and their unit tests.
+pub(super) fn promtool() -> Result<Command> {
+    packages::install_for(&[Requirement { package: "prometheus", program: "promtool" }])?;
+    let mut command = Command::new("sh");
+    let script = "cd agent/packaging/monitoring && promtool check rules --lint-fatal alerts.yml && promtool test rules alerts.test.yml";
+    command.args(["-c", script]);
     Ok(command)
 }
 

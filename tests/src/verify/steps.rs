@@ -99,6 +99,7 @@ const STEPS: &[Step] = &[
     step("ansible",     Always, Setup,       10, "").action(Action::Prepare(scripts::ansible_lint)),
     step("eslint",      Always, Setup,       10, "").action(Action::Prepare(javascript::eslint)).aliases(&["javascript"]),
     step("tsc",         Always, Setup,       10, "").action(Action::Prepare(javascript::tsc)).aliases(&["javascript"]),
+    step("alerts",      Always, Setup,       10, "").action(Action::Prepare(scripts::promtool)),
     step("workflows",   Full,   Setup,       10, "").action(Action::Prepare(scripts::actionlint)),
     step("build",       Always, Setup,       40, "cargo build --release --workspace --all-targets").required(),
     step("tidy",        Always, Setup,        5, "cargo test --release --workspace --test tidy"),

@@ -184,7 +184,12 @@ impl Executor {
             }
             Op::Checkpoint => {
                 postgres.restore_login(by).await;
-                postgres.checkpoint_until_short(by).await.map_err(failure)
+                let written = postgres.checkpoint_until_short(by).await;
+                let is_primary = ctx.with_node(|node| node.is_primary(now())) == Some(true);
+                if is_primary && ctx.status.pgbouncer.drain().await.was_long() {
+                    return postgres.checkpoint_until_short(by).await.map_err(failure);
+                }
+                written.map_err(failure)
             }
             Op::Stop => {
                 hooks::before_stop(ctx, &self.guard, operation).await;
