@@ -5,15 +5,7 @@ use crate::host::clock::now;
 use crate::status::StatusHandle;
 use primacy_core::instance::Instance;
 use primacy_core::policy::pooler::Member;
-use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::sleep;
-
-/// How often the member's state is read. A promotion takes longer than this.
-const INTERVAL: Duration = Duration::from_millis(50);
-
-/// The same while the member is about to admit clients, which wait for the resume.
-const TRANSITION_INTERVAL: Duration = Duration::from_millis(4);
 
 /// The shared state.
 pub struct Shared {
@@ -54,13 +46,11 @@ impl Shared {
 
     /// Keeps [`member`](Self::member) current. It never returns.
     pub async fn watch_member(&self) {
+        let mut changes = self.status.node_changed.subscribe();
         loop {
-            let member = self.refresh_member();
-            let leads = self.status.lock().node.as_ref().is_some_and(|node| {
-                node.lease().is_some() && !node.is_standby_leader(now()) && !node.is_paused()
-            });
-            let is_changing = leads && (member.primary_since.is_none() || member.is_stopping);
-            sleep(if is_changing { TRANSITION_INTERVAL } else { INTERVAL }).await;
+            self.refresh_member();
+            // The sender is part of `self.status`, so it is never dropped.
+            let _ = changes.changed().await;
         }
     }
 }
