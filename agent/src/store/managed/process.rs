@@ -7,17 +7,20 @@ use super::program;
 use anyhow::{Context, bail};
 use rustix::fs::{FlockOperation, Mode, OFlags, fcntl_lock};
 use rustix::process::{
-    Flock, FlockType, Pid, Signal, WaitOptions, fcntl_getlk, kill_process, set_parent_process_death_signal,
-    setsid, waitpid,
+    Flock, FlockType, Pid, PidfdFlags, Signal, WaitOptions, fcntl_getlk, kill_process, pidfd_open,
+    set_parent_process_death_signal, setsid, waitpid,
 };
 use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Seek, SeekFrom};
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::time::{Instant, sleep, timeout};
 
 const PID_FILE: &str = "etcd.pid";
@@ -122,8 +125,20 @@ impl Process {
         })
     }
 
+    /// A descriptor that becomes readable when the process exits.
+    fn watch_exit(&self) -> Option<AsyncFd<OwnedFd>> {
+        let process = pidfd_open(self.pid, PidfdFlags::empty()).ok()?;
+        // SAFETY: the descriptor is open, and owned by the `AsyncFd` from here on; nothing else closes or replaces it.
+        unsafe { AsyncFd::register_with_interest(process, Interest::READABLE) }.ok()
+    }
+
     /// Waits for the exit, and describes it.
     pub async fn exited(&self) -> String {
+        // Open the pidfd first: if the lock is still held afterwards, the number was not reused.
+        if let Some(exit) = self.watch_exit().filter(|_| self.is_running()) {
+            // After an error, the loop below waits instead.
+            let _ = exit.readable().await;
+        }
         while self.is_running() {
             sleep(POLL_INTERVAL).await;
         }

@@ -2,7 +2,7 @@
 
 use super::local::LocalEtcd;
 use crate::config::Endpoint;
-use crate::host::clock::now;
+use crate::host::clock::{now, tick};
 use crate::http::Connection;
 use crate::status::etcd::EtcdReport;
 use crate::store::etcd::metrics::{EtcdMetrics, Histogram};
@@ -18,7 +18,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -72,7 +72,7 @@ pub(super) async fn run(
             probes.iter_mut().for_each(|probe| probe.round_trip_due = Instant::now());
         }
         let samples = join_all(probes.iter_mut().map(|probe| probe.sample(local, tuner)));
-        tokio::join!(samples, sleep(INTERVAL));
+        tokio::join!(samples, tick(INTERVAL));
     }
 }
 

@@ -5,7 +5,7 @@ use super::lock::{Lock, TASK_TIMEOUT};
 use super::observer::{Answer, Observation, TIMEOUT};
 use super::snapshots;
 use super::supervisor::{INTERVAL, SHORT_INTERVAL, Supervisor};
-use crate::host::clock::now;
+use crate::host::clock::{now, sleep, span};
 use anyhow::bail;
 use primacy_core::Span;
 use primacy_core::policy::etcd::maintenance::{self, Maintenance, Task};
@@ -14,7 +14,6 @@ use primacy_core::policy::etcd::view::MemberId;
 use primacy_etcd::{AlarmKind, Code, Error, Instant};
 use std::convert::Infallible;
 use std::time::Duration;
-use tokio::time::sleep;
 
 /// The first and the longest delay before etcd is started again. It doubles while etcd keeps exiting.
 const RESTART_DELAY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
@@ -97,7 +96,7 @@ impl<'a> Upkeep<'a> {
                     });
                 }
             }
-            sleep(delay).await;
+            sleep(span(delay)).await;
         }
     }
 
@@ -147,7 +146,7 @@ impl<'a> Upkeep<'a> {
                     return stop;
                 }
             }
-            sleep(self.interval(&seen, last_change.elapsed() < SETTLING_TIME)).await;
+            sleep(span(self.interval(&seen, last_change.elapsed() < SETTLING_TIME))).await;
         }
     }
 

@@ -52,7 +52,7 @@ const FIGURES: [(&str, Cell); 14] = [
     ("Memory of the largest member, MB", |row| format!("{:.0}", row.rates.largest_resident_bytes / 1e6)),
     ("Disk writes per member, MB/s", |row| format!("{:.1}", row.rates.written_bytes / 1e6)),
     ("Disk syncs per member and second", |row| format!("{:.0}", row.rates.syncs)),
-    ("Database growth, MB/h", |row| format!("{:.0}", row.growth * 3600.0 / 1e6)),
+    ("Database growth, MB/h", |row| format!("{:.0}", row.growth.max(0.0) * 3600.0 / 1e6)),
     // Periodic compaction keeps up to twice the retention time.
     ("Longest retention within half of the default quota, min", |row| match row.growth > 0.0 {
         true => format!("{:.0}", QUOTA_BYTES / 2.0 / (2.0 * row.growth) / 60.0),
