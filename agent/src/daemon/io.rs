@@ -24,10 +24,13 @@ use primacy_core::effect::Reply;
 use primacy_core::event::{Eligibility, NeedsOperator};
 use primacy_core::instance::Instance;
 use primacy_core::instance::Op;
+use primacy_core::policy::retry::{FAILSAFE_DELAY, PROBE_DELAY};
 use primacy_core::status::ServiceRole;
+use primacy_core::store::{Key, Record, Response, TxnResult, WatchEvent};
 use primacy_core::{
     Command, Config, Event, FailsafeGrant, Input, Name, Node, Options, ProbeResult, RequestId, Time,
 };
+use primacy_core::{Revision, Span, Status};
 use primacy_driver::ExternalIo;
 use primacy_postgres::Timestamp;
 use serde_json::json;
@@ -43,6 +46,11 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{Notify, oneshot, watch};
 
 const OPERATION_PUBLISH_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Heartbeats alone rebuild the member key at this interval, which picks up the changes that other tasks have made.
+const PUBLISHED_AGE: Span = Span::secs(1);
+
+type LeaderRevisions = Option<[Revision; 2]>;
 
 /// The agent's implementation of [`ExternalIo`].
 pub(super) struct AgentIo {
@@ -64,6 +72,8 @@ pub(super) struct AgentIo {
     current_change: Cell<Option<ConfigChange>>,
     journal: Option<Journal>,
     published: watch::Sender<Published>,
+    /// When the node was last published in full, with its status and [`leader_revisions`].
+    last_published: RefCell<Option<(Time, Status, LeaderRevisions)>>,
     callbacks: Callbacks,
     elections: Elections,
     /// Limits the log lines of operations that are retried until they succeed.
@@ -123,6 +133,7 @@ impl AgentIo {
             current_change: Cell::new(None),
             journal,
             published,
+            last_published: RefCell::default(),
             elections: Elections::default(),
             failure_log: LogRateLimiter::default(),
             failsafe_log: LogRateLimiter::default(),
@@ -163,13 +174,27 @@ impl AgentIo {
         self.journal.iter().for_each(Journal::flush);
     }
 
-    /// Publishes the node's new state to REST, the event feed, callbacks and the member key.
-    fn publish(&self, now: Time, node: &Node) {
+    /// Makes `node` the state that REST and the other tasks see, and returns the previous one.
+    fn store_node(&self, now: Time, node: &Node) -> Option<Node> {
         self.contact_gate.node_changed();
         self.failsafe_gate.node_changed();
         let mut snapshot = self.status.lock();
-        let previous = snapshot.node.replace(node.clone());
         snapshot.last_input = now;
+        snapshot.node.replace(node.clone())
+    }
+
+    /// Whether everything that is derived from the node is recent, and would stay the same.
+    fn is_published(&self, now: Time, node: &Node) -> bool {
+        let last = self.last_published.borrow();
+        last.as_ref().is_some_and(|(at, status, revisions)| {
+            now < *at + PUBLISHED_AGE && *revisions == leader_revisions(node) && *status == node.status(now)
+        })
+    }
+
+    /// Publishes the node's new state to REST, the event feed, callbacks and the member key.
+    fn publish(&self, now: Time, node: &Node) {
+        let previous = self.store_node(now, node);
+        let mut snapshot = self.status.lock();
         if let Some(started) = &snapshot.details.postmaster_start_time
             && self.postmaster.replace(Some(started.clone())).is_some_and(|before| before != *started)
         {
@@ -184,6 +209,8 @@ impl AgentIo {
             self.options_outdated.notify_one();
         }
         let status = node.status(now);
+        let is_settled = status.needs_operator.is_none() && !self.resuming.get();
+        self.last_published.replace(is_settled.then(|| (now, status.clone(), leader_revisions(node))));
         let known = previous.as_ref().and_then(Node::needs_operator);
         if let Some(reason) =
             self.unreported.replace(status.needs_operator.filter(|reason| known != Some(*reason)))
@@ -208,7 +235,7 @@ impl AgentIo {
 
     /// Probes the leader or queries successors, whichever the node needs first.
     async fn probe_or_query(&self) -> ProbeResult {
-        let target = || self.status.lock().node.as_ref()?.probe_target(now());
+        let target = || self.status.lock().node.as_ref()?.probe_target(now() - PROBE_DELAY);
         let leader = leader_probe::probe(&self.peers, || {
             let target = target()?;
             let leader = self.directory.lock().last_seen.get(target.holder.as_str())?.clone();
@@ -251,6 +278,22 @@ impl AgentIo {
         drop(self.published);
         self.callbacks.finish(postgres_stopped).await;
     }
+}
+
+/// Whether `input` is one of those that every heartbeat causes.
+fn is_heartbeat(input: &Input) -> bool {
+    match input {
+        Input::Wake | Input::Guard(_) | Input::Answered(_, Response::Transact(TxnResult::Committed(_))) => {
+            true
+        }
+        Input::News(WatchEvent::Changed(_, records)) => matches!(records[..], [Record::Beat(_)]),
+        _ => false,
+    }
+}
+
+/// The revisions of the lease and quorum records, if the node is the leader.
+fn leader_revisions(node: &Node) -> LeaderRevisions {
+    node.lease().map(|_| [Key::Reign, Key::Rule].map(|key| node.view().revision(&key)))
 }
 
 /// Receives the next message without holding the borrow across polls. Never completes if the channel is closed.
@@ -313,10 +356,10 @@ impl ExternalIo for AgentIo {
     }
 
     fn contact(&self) -> impl Future<Output = ProbeResult> {
-        let is_needed = |time| {
+        let is_needed = |time: Time| {
             let snapshot = self.status.lock();
             snapshot.node.as_ref().is_some_and(|node| {
-                node.probe_target(time).is_some()
+                node.probe_target(time - PROBE_DELAY).is_some()
                     || !node.peers_to_query(time, snapshot.replay_backlog()).is_empty()
             })
         };
@@ -324,10 +367,13 @@ impl ExternalIo for AgentIo {
     }
 
     fn promised(&self) -> impl Future<Output = FailsafeGrant> {
-        let needed = || self.status.lock().node.as_ref()?.failsafe_request(now());
+        let needed_at = |time: Time| {
+            let snapshot = self.status.lock();
+            let node = snapshot.node.as_ref()?;
+            node.failsafe_request(if node.is_in_failsafe() { time } else { time - FAILSAFE_DELAY })
+        };
+        let (needed, is_needed) = (move || needed_at(now()), move |time| needed_at(time).is_some());
         let endpoint = |name: &Name| self.directory.lock().last_seen.get(name.as_str())?.api_endpoint();
-        let is_needed =
-            |time| self.status.lock().node.as_ref().is_some_and(|node| node.failsafe_request(time).is_some());
         self.failsafe_gate.run(is_needed, move || self.failsafe.next_grant(needed, endpoint))
     }
 
@@ -335,7 +381,11 @@ impl ExternalIo for AgentIo {
         if let Some(journal) = &self.journal {
             journal.input(now, input, node);
         }
-        self.publish(now, node);
+        if is_heartbeat(input) && self.is_published(now, node) {
+            drop(self.store_node(now, node));
+        } else {
+            self.publish(now, node);
+        }
     }
 
     async fn next_config(&self) -> Arc<Config> {

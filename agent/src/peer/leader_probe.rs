@@ -12,14 +12,18 @@ use futures_util::StreamExt as _;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use primacy_core::policy::retry::{
-    POLL_INTERVAL, PROBE_AGENT_OFFSETS, PROBE_INTERVAL, PROBE_POSTGRES_OFFSETS, PROBE_TIMEOUT,
+    PROBE_AGENT_OFFSETS, PROBE_INTERVAL, PROBE_POSTGRES_OFFSETS, PROBE_TIMEOUT,
 };
 use primacy_core::{Epoch, ProbeResult};
 use std::future::ready;
 use std::net::SocketAddr;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
+
+/// How often the target is checked. The caller suspends the probe while heartbeats arrive in time.
+const TARGET_POLL: Duration = Duration::from_millis(10);
 
 /// The request to the agent. An agent that expects TLS rejects it, which also counts as a response.
 const LIVENESS_REQUEST: &[u8] = b"HEAD /liveness HTTP/1.0\r\n\r\n";
@@ -38,7 +42,7 @@ async fn probe_with(dns: &DnsCache, target: impl Fn() -> Option<(Epoch, Member)>
         let (epoch, leader) = loop {
             match target() {
                 Some(target) => break target,
-                None => sleep(duration(POLL_INTERVAL)).await,
+                None => sleep(TARGET_POLL).await,
             }
         };
         let (agent, postgres) =
@@ -83,7 +87,6 @@ async fn responds(address: SocketAddr, request: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
     use tokio::net::TcpListener;
 
     async fn listening() -> (TcpListener, u16) {

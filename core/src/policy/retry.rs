@@ -14,6 +14,12 @@ pub const PROBE_TIMEOUT: Span = Span::millis(400);
 /// The pause between two probes, so that a leader whose heartbeats are slightly late is not flooded.
 pub const PROBE_INTERVAL: Span = Span::millis(100);
 
+/// A leader is probed once its heartbeat has been missing for this long, so that ordinary jitter causes no probe.
+pub const PROBE_DELAY: Span = Span::millis(40);
+
+/// The first failsafe request is sent once a heartbeat has been unconfirmed for this long.
+pub const FAILSAFE_DELAY: Span = Span::millis(25);
+
 /// When a probe connects to the leader's REST API, counted from the start of the probe. It makes several attempts because
 /// TCP would retransmit a lost SYN only after [`PROBE_TIMEOUT`].
 pub const PROBE_AGENT_OFFSETS: [Span; 3] = [Span::ZERO, Span::millis(130), Span::millis(300)];

@@ -10,9 +10,6 @@ use std::task::Poll;
 /// How long the future keeps running after the last need. This exceeds the timeout of every request to another member.
 const LINGER: Span = Span::secs(3);
 
-/// A need that arises with time must last this long, so that a heartbeat with ordinary jitter causes no request.
-const JITTER: Span = Span::millis(20);
-
 /// The precision with which the time of the next need is found, and the number of such steps that are searched.
 const STEP: Span = Span::millis(5);
 const STEPS: u64 = 1 << 9;
@@ -75,13 +72,12 @@ impl Gate {
     }
 
     async fn wait_for_need(&self, is_needed: impl Fn(Time) -> bool) {
-        let is_due = |time: Time| is_needed(time - JITTER);
-        while !is_due(now()) {
+        while !is_needed(now()) {
             self.node_changed.set(false);
             tokio::select! {
                 biased;
                 () = poll_fn(|_| if self.node_changed.get() { Poll::Ready(()) } else { Poll::Pending }) => {}
-                () = sleep_until(next_check(now(), is_due)) => {}
+                () = sleep_until(next_check(now(), &is_needed)) => {}
             }
         }
         self.needed_at.set(Some(now()));
