@@ -119,7 +119,7 @@ const ATTEMPTS: &str = r#"
 
 /// How many requests for `path` the agent has answered with `status`.
 fn logged(node: &Node, path: &str, status: u16) -> usize {
-    let fields = format!("path=\"{path}\" status={status}");
+    let fields = format!("path={path} status={status}");
     node.log().lines().filter(|line| line.contains(&fields)).count()
 }
 

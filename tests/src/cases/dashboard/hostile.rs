@@ -1,25 +1,20 @@
 //! Names, tags and messages that try to become markup or terminal commands.
 
-use std::fs;
-
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::page::{LAST_CHANGE, assert_clean, open, origin};
 use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_until};
 
-const HOSTILE: &str = "<img src=//192.0.2.9/x onerror=document.title=1>\"'\x1b[2J\u{9b}\u{202e}\t\nFORGED";
+const HOSTILE: &str = "<img src=//192.0.2.9/x onerror=document.title=1>\"'\x1b[2J\u{202e}\t\nFORGED";
 
 /// The text that the user sees for [`HOSTILE`].
-const SHOWN: &str = r#"<img src=//192.0.2.9/x onerror=document.title=1>"'\u001b[2J\u009b\u202e\t\nFORGED"#;
+const SHOWN: &str = r#"<img src=//192.0.2.9/x onerror=document.title=1>"'\u001b[2J\u202e\t\nFORGED"#;
 
 /// Starts one member with a hostile tag, and writes the keys that only another program or an intruder could write.
 fn start(cluster: &Cluster) -> Result<Node> {
     cluster.configure(json!({"tags": {"note": HOSTILE}}));
-    let [node] = cluster.nodes();
-    // YAML allows this character only as an escape.
-    fs::write(node.config_file(), fs::read_to_string(node.config_file())?.replace('\u{9b}', r"\u009b"))?;
-    cluster.start::<1>()?;
+    let [node] = cluster.start()?;
     let member = json!({
         "conn_url": "postgres://192.0.2.2:5432/postgres",
         "api_url": "javascript://192.0.2.2:8008/patroni",
@@ -30,7 +25,8 @@ fn start(cluster: &Cluster) -> Result<Node> {
         "pending_restart": true,
         "pending_restart_reason": {HOSTILE: {}},
         "upstream": {"member": HOSTILE},
-        "waits": HOSTILE,
+        // YAML does not allow this control character, so it cannot be in a tag or in the dynamic configuration.
+        "waits": format!("{HOSTILE}\u{9b}"),
         "archive": {"error": HOSTILE},
     });
     let at = |lsn: &str| json!({"timeline": 1, "lsn": lsn});
@@ -58,7 +54,10 @@ pub(super) fn in_browser(cluster: &Cluster) -> Result<()> {
     let browser = open(cluster, &node)?;
     browser.wait_text("#members [data-member=h1]", &[&format!("note: {SHOWN}")])?;
     browser.wait_text("#members tbody th", &[SHOWN])?;
-    browser.wait_text("#verdict", &[&format!("Reason: {SHOWN}"), &format!("{SHOWN} is waiting: {SHOWN}")])?;
+    browser.wait_text(
+        "#verdict",
+        &[&format!("Reason: {SHOWN}"), &format!("{SHOWN} is waiting: {SHOWN}\\u009b")],
+    )?;
     browser.wait_text("#topology", &[SHOWN])?;
     browser.wait_text(LAST_CHANGE, &[SHOWN])?;
     browser.click("#switchover")?;
