@@ -14,6 +14,7 @@ pub const CASES: &[Case] = &[
     Case::full("pgbouncer-switchovers", planned::twenty_switchovers),
     Case::full("pgbouncer-planned", planned::every_kind),
     Case::full("pgbouncer-haproxy", planned::behind_haproxy),
+    Case::full("pgbouncer-proxy", planned::behind_the_proxy),
     Case::full("pgbouncer-operator", planned::operator_and_long_transactions),
     Case::full("pgbouncer-crashes", faults::crashes_during_a_pause),
     Case::full("pgbouncer-failover", faults::black_holed_primary),

@@ -111,7 +111,7 @@ pub fn every_kind(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// PgBouncer is not repointed, and one of its databases is paused. HAProxy closes the sessions to a member that fails its check.
+/// HAProxy closes the sessions to a member that fails its check.
 pub fn behind_haproxy(cluster: &Cluster) -> Result<()> {
     packages::install_tools()?;
     let client = cluster.client();
@@ -126,11 +126,24 @@ pub fn behind_haproxy(cluster: &Cluster) -> Result<()> {
     fs::write(client.home().join("haproxy.cfg"), proxy)?;
     let haproxy = paths::program("haproxy").unwrap_or_default().display().to_string();
     let _proxy = client.spawn(&[&haproxy, "-db", "-f", "haproxy.cfg"])?;
-    let entries = "[databases]\npostgres = host=127.0.0.1 port=5000\nprimacy_pause_postgres = port=1";
-    let pooler = Pooler::start(&client, CLIENT, entries)?;
+    switch_behind(cluster, "127.0.0.1", 2)
+}
+
+/// `primacy proxy` holds new connections, so the resume needs no delay.
+pub fn behind_the_proxy(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    let [first] = cluster.nodes();
+    first.configure(json!({ "proxy": { "read_write": format!("{}:5000", first.host.address()) } }));
+    switch_behind(cluster, &first.host.address(), 0)
+}
+
+/// Switches over while PgBouncer connects to port 5000 of `proxy`, and only its database `postgres` is paused.
+fn switch_behind(cluster: &Cluster, proxy: &str, resume_delay: u64) -> Result<()> {
+    let entries = format!("[databases]\npostgres = host={proxy} port=5000\nprimacy_pause_postgres = port=1");
+    let pooler = Pooler::start(&cluster.client(), CLIENT, &entries)?;
     cluster.configure(section(&[&pooler]));
     cluster.configure(json!({ "primacy": { "pgbouncer": long_timeouts() } }));
-    let keys = json!({ "config_dir": null, "databases": ["postgres"], "resume_delay": 2 });
+    let keys = json!({ "config_dir": null, "databases": ["postgres"], "resume_delay": resume_delay });
     cluster.configure(json!({ "primacy": { "pgbouncer": keys } }));
     let nodes = cluster.start::<2>()?;
     create_tables(&nodes[0])?;
