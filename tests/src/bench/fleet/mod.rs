@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::lab::{Lab, Options};
-use crate::patroni::cluster::{self, Cluster};
+use crate::patroni::cluster;
 use crate::patroni::sample::Sample;
 use crate::system::{packages, paths};
 use emulator::Fleet;
@@ -53,34 +53,30 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
     let tables = cluster::with(&lab, "fleet", Sample::Plain, |cluster| {
         let start_etcd = || Etcd::start(cluster, &program);
         let recordings = profile::record(cluster, &start_etcd()?, &arguments.profiles)?;
-        let (mut comparisons, mut rows) = (Vec::new(), Vec::new());
+        let (mut comparisons, mut rows, mut failures) = (Vec::new(), Vec::new(), String::new());
         for (profile, (traffic, real)) in arguments.profiles.iter().zip(&recordings) {
             eprintln!("{profile}: emulating one cluster");
             let etcd = start_etcd()?;
             comparisons.push((*profile, real.clone(), in_runtime(emulate_one(&etcd, traffic))?));
             drop(etcd);
-            rows.extend(measure_sizes(arguments, (cluster, &program), *profile, traffic)?);
+            for &clusters in &arguments.clusters {
+                eprintln!("{profile}: emulating {clusters} clusters");
+                let length = Duration::from_secs(arguments.seconds);
+                match in_runtime(measure(&start_etcd()?, (*profile, traffic), clusters, length)) {
+                    Ok(row) => rows.push(row),
+                    // A fleet that is too large for the machine must not cost the other results.
+                    Err(error) => {
+                        failures += &format!("\n{clusters} {profile} was not measured: {error:#}\n")
+                    }
+                }
+            }
         }
         let comparison;
         (comparison, is_faithful) = report::comparison(&comparisons);
-        Ok(format!("{}\n{comparison}", report::fleets(&rows)))
+        Ok(format!("{}{failures}\n{comparison}", report::fleets(&rows)))
     })?;
     print!("{tables}");
     Ok(is_faithful)
-}
-
-fn measure_sizes(
-    arguments: &Arguments,
-    (cluster, program): (&Cluster, &std::path::Path),
-    profile: Profile,
-    traffic: &Traffic,
-) -> Result<Vec<Row>> {
-    let measure_size = |clusters: &u32| {
-        eprintln!("{profile}: emulating {clusters} clusters");
-        let etcd = Etcd::start(cluster, program)?;
-        in_runtime(measure(&etcd, (profile, traffic), *clusters, Duration::from_secs(arguments.seconds)))
-    };
-    arguments.clusters.iter().map(measure_size).collect()
 }
 
 /// Observes one emulated cluster exactly like the real one.
@@ -101,7 +97,7 @@ async fn measure(
     fleet.begin_measurement();
     sleep(length * 2 / 3).await;
     let before_compaction = etcd.read().await?;
-    let (compacted, ()) = tokio::join!(etcd.compact(), sleep(length / 3));
+    let (compacted, ()) = tokio::join!(timeout(length / 3, etcd.compact()), sleep(length / 3));
     let (heartbeats, last) = (fleet.end_measurement(), etcd.read().await?);
     Ok(Row {
         profile,
@@ -111,6 +107,6 @@ async fn measure(
         heartbeats,
         rates: last.since(&first),
         growth: before_compaction.since(&first).database_growth,
-        has_compacted: compacted.is_ok(),
+        has_compacted: matches!(compacted, Ok(Ok(()))),
     })
 }

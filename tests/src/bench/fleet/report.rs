@@ -58,7 +58,7 @@ const FIGURES: [(&str, Cell); 14] = [
         true => format!("{:.0}", QUOTA_BYTES / 2.0 / (2.0 * row.growth) / 60.0),
         false => "unknown".to_owned(),
     }),
-    ("Compaction", |row| if row.has_compacted { "done" } else { "failed" }.to_owned()),
+    ("Compaction", |row| if row.has_compacted { "done" } else { "not confirmed" }.to_owned()),
     ("etcd leader changes", |row| format!("{:.0}", row.rates.leader_changes)),
     ("Connections", |row| row.rates.connections.to_string()),
 ];
