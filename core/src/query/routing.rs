@@ -5,7 +5,7 @@ use crate::policy::routing::Offer;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::state::State;
-use crate::state::role::{ClaimKind, Role};
+use crate::state::role::Role;
 use crate::types::{Lsn, NEVER, Time};
 
 pub(crate) fn offer(state: &State, now: Time) -> Offer {
@@ -20,8 +20,7 @@ pub(crate) fn offer(state: &State, now: Time) -> Offer {
         };
     }
     match (state.role.get(), state.instance()) {
-        (Role::Starting | Role::Stopped, _) => Offer::Unknown,
-        (Role::Claiming(claim), _) if claim.kind == ClaimKind::Resume => Offer::Unknown,
+        (Role::Starting | Role::Claiming(_) | Role::Stopped, _) => Offer::Unknown,
         (Role::Standby | Role::Candidate(_), Instance::Standby { source, ready: true, .. })
             if !is_stopping(state) =>
         {

@@ -170,14 +170,17 @@ fn role_changes_refuse_no_connection(cluster: &Cluster) -> Result<()> {
 /// After an early failover the old primary runs until its long lease ends, and the proxy can still reach it.
 fn sessions_on_a_deposed_primary_are_cut(cluster: &Cluster) -> Result<()> {
     cluster.mode("quorum");
-    cluster.dcs(json!({ "ttl": 60 }));
+    cluster.dcs(json!({ "ttl": 30 }));
     let nodes = cluster.start::<3>()?;
     let [old, second, third] = &nodes;
     cluster.wait_electable(&[second, third])?;
     let proxy = ProxyHost::start(cluster)?;
     let (session, client) = (proxy.session(READ_WRITE, old)?, proxy.connect_repeatedly()?);
-    let peers = [second, third].map(|node| drop_between(old.host, node.host, &[])).concat();
-    cluster.lab().set_rules([peers, drop_between(old.host, CLIENT, &[2379]).to_vec()].concat())?;
+    let to_peers = |ports| [second, third].map(|node| drop_between(old.host, node.host, ports)).concat();
+    // A standby takes no part in an early failover for `ttl` after its start or a failsafe grant.
+    cluster.lab().set_rules(to_peers(&[8008]))?;
+    std::thread::sleep(Duration::from_secs(30));
+    cluster.lab().set_rules([to_peers(&[]), drop_between(old.host, CLIENT, &[2379]).to_vec()].concat())?;
     let new = wait_successor(old, &nodes)?;
     let ended = session.wait(TIMEOUT)?;
     ensure!(!ended.success, "{}", ended.text);

@@ -40,7 +40,7 @@ pub enum Offer {
     },
     /// The server must not be given clients.
     Down,
-    /// The agent is starting or has exited, so its earlier answers stand.
+    /// The agent is starting, claims the lease or has exited, so its earlier answers stand.
     #[cfg_attr(feature = "serde", serde(other))]
     Unknown,
 }
