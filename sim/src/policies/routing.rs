@@ -1,0 +1,183 @@
+//! Checks [`primacy_core::policy::routing`] with a proxy that follows the simulated cluster, after every step.
+//!
+//! Invariant I38: no session is routed to a deposed primary, and its sessions are cut once the proxy has seen a later epoch.
+//!
+//! Invariant I39: sessions on the leader's server are never cut, and a primary whose agent the proxy reaches gets new sessions,
+//! with or without the store.
+//!
+//! The faults are those of the world, and in addition the proxy's own: slow and lost messages, stalled watches, a clock that
+//! runs at another rate, and restarts.
+
+mod network;
+
+use self::network::{DELAY_US, Message, Network, REREAD_US, TIMEOUT_US};
+use crate::invariants::Violation;
+use crate::rng::Rng;
+use crate::world::World;
+use crate::world::event::HostId;
+use crate::world::postgres::Process;
+use primacy_core::instance::Op;
+use primacy_core::policy::routing::{FORGET_AFTER, Offer, ReadOnly, Router, Routes};
+use primacy_core::{Epoch, Revision, Span, Time};
+
+/// The largest error of a clock's rate that the router allows for, in parts per million.
+const RATE_PPM: u64 = 1_000;
+
+/// How much earlier than its agent the proxy may stop regarding a member as primary.
+const MARGIN: Span = Span::millis(20);
+
+#[derive(Clone, Debug)]
+pub(super) struct Check {
+    network: Network,
+    router: Router,
+    routes: Routes,
+    /// When `routes` must be computed again, on the proxy's clock.
+    deadline: Option<Time>,
+    /// The highest epoch in any message that the proxy has received.
+    seen: Epoch,
+    /// The host and epoch of the last primary that got sessions.
+    serving: Option<(HostId, Epoch)>,
+    /// The true times of the proxy's start and of its next restart.
+    life: (u64, u64),
+    /// The store's revision at the last step, and whether it has ever gone back.
+    revision: Revision,
+    rolled_back: bool,
+    /// The last true time at which a member held a lease that the store did not show, or no member was primary.
+    ambiguous_at: u64,
+    rng: Rng,
+}
+
+impl Check {
+    pub(super) fn new(seed: u64) -> Check {
+        Check {
+            network: Network::new(seed),
+            router: Router::default(),
+            routes: Routes::default(),
+            deadline: None,
+            seen: Epoch(0),
+            serving: None,
+            life: (0, 0),
+            revision: Revision(0),
+            rolled_back: false,
+            ambiguous_at: 0,
+            rng: Rng::new(seed.rotate_left(39)),
+        }
+    }
+
+    pub(super) fn advance(&mut self, world: &World) -> Result<(), Violation> {
+        if world.hosts.iter().any(|host| host.clock.ppm.unsigned_abs() > RATE_PPM) {
+            return Ok(());
+        }
+        self.run_proxy(world);
+        let violated = |id| move |description| Violation { id, what: format!("routing: {description}") };
+        for host in (0..).take(world.hosts.len()) {
+            let Some(epoch) = writable_epoch(world, host) else { continue };
+            self.check_deposed(world, host, epoch).map_err(violated("I38"))?;
+            self.check_served(world, host, epoch).map_err(violated("I39"))?;
+        }
+        Ok(())
+    }
+
+    fn run_proxy(&mut self, world: &World) {
+        let now = self.network.clock.at(world.now);
+        if world.now >= self.life.1 {
+            (self.router, self.seen, self.serving) = (Router::default(), Epoch(0), None);
+            (self.life, self.deadline) =
+                ((world.now, world.now + self.rng.between(1, 200) * 1_000_000), Some(now));
+        }
+        let revision = std::mem::replace(&mut self.revision, world.store.view.as_of);
+        self.rolled_back |= self.revision < revision || world.record.forgotten.is_some();
+        if self.rolled_back && !has_undisputed_primary(world) {
+            self.ambiguous_at = world.now;
+        }
+        let messages = self.network.advance(world);
+        for message in &messages {
+            match message {
+                Message::Lease(record, asked) => {
+                    self.seen = self.seen.max(record.epoch);
+                    self.router.observe_lease(record, *asked, now);
+                }
+                Message::Answer(host, answer, asked) => {
+                    if let Offer::Leader { epoch, admits_until: Some(_), .. } = answer.offer {
+                        self.seen = self.seen.max(epoch);
+                    }
+                    self.router.observe_answer(world.setup.name(*host), answer, *asked, now);
+                }
+            }
+        }
+        if !messages.is_empty() || self.deadline.is_some_and(|deadline| now >= deadline) {
+            (self.routes, self.deadline) =
+                (self.router.routes(ReadOnly::default(), now), self.router.deadline(now));
+        }
+    }
+
+    /// Checks the routes to a server that is writable in `epoch`, if a later epoch has been granted.
+    fn check_deposed(&self, world: &World, host: HostId, epoch: Epoch) -> Result<(), String> {
+        let (name, now) = (world.setup.name(host), self.network.clock.at(world.now));
+        let Some(lease) = world.lease_record().filter(|lease| lease.epoch > epoch && lease.holder != *name)
+        else {
+            return Ok(());
+        };
+        for route in [&self.routes.read_write, &self.routes.read_only] {
+            let is_open = route.open.contains(name) && now < route.until;
+            if is_open && !world.is_unknowingly_replaced(name, epoch) {
+                return Err(format!(
+                    "{name} gets sessions in epoch {epoch}, but {} holds {}",
+                    lease.holder, lease.epoch
+                ));
+            }
+        }
+        if self.seen > epoch && !self.rolled_back && self.routes.read_write.keep.contains(name) {
+            return Err(format!(
+                "{name} keeps its sessions of epoch {epoch} after the proxy saw {}",
+                self.seen
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks the routes to a server that is writable in `epoch`, if that is the store's current one.
+    fn check_served(&mut self, world: &World, host: HostId, epoch: Epoch) -> Result<(), String> {
+        let (name, machine, route) =
+            (world.setup.name(host), &world.hosts[usize::from(host)], &self.routes.read_write);
+        let lease = world.store.view.reign.as_ref();
+        if !lease.is_some_and(|it| it.epoch == epoch && it.holder == *name && it.released.is_none()) {
+            return Ok(());
+        }
+        if self.serving == Some((host, epoch)) && !route.keep.contains(name) && !self.rolled_back {
+            return Err(format!("the sessions on {name} were cut although it leads epoch {epoch}"));
+        }
+        if route.open.contains(name) {
+            self.serving = Some((host, epoch));
+            return Ok(());
+        }
+        let stops = machine.order.as_ref().is_some_and(|(_, it)| matches!(it.op, Op::Stop | Op::Kill));
+        let is_primary = machine.running().is_some_and(|node| node.is_primary(world.local(host) + MARGIN));
+        let mut due = self.network.agent_faulty_at(host).max(self.life.0) + TIMEOUT_US + DELAY_US;
+        if self.rolled_back && self.routes.epoch >= epoch {
+            due = due.max(self.network.store_faulty_at()).max(self.ambiguous_at) + FORGET_AFTER.0 + REREAD_US;
+        }
+        if is_primary && !stops && world.now > due {
+            return Err(format!(
+                "connections are held although {name} is primary and its agent is reachable"
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn has_undisputed_primary(world: &World) -> bool {
+    let mut holders = (0..).zip(&world.hosts).filter_map(|(host, machine)| {
+        let node = machine.running()?;
+        Some(node.lease()?.epoch == world.store.view.epoch() && node.is_primary(world.local(host)))
+    });
+    holders.next() == Some(true) && holders.next().is_none()
+}
+
+/// The epoch in which an agent has made the server on `host` writable, if it is.
+fn writable_epoch(world: &World, host: HostId) -> Option<Epoch> {
+    let machine = &world.hosts[usize::from(host)];
+    let timeline = machine.postgres.data.as_ref()?.timeline()?;
+    let is_writable = machine.awake() && machine.postgres.process == Process::Primary;
+    (is_writable && !timeline.is_by_hand()).then_some(timeline.epoch)
+}
