@@ -13,6 +13,7 @@ mod pooler;
 mod reclone_space;
 mod retry;
 mod rolling_restart;
+mod routing;
 mod schedule;
 mod slots;
 mod supervision;
@@ -38,6 +39,7 @@ pub(crate) struct Policies {
     reclone_space: reclone_space::Check,
     retry: retry::Check,
     rolling_restart: rolling_restart::Check,
+    routing: routing::Check,
     schedule: schedule::Check,
     slots: slots::Check,
     supervision: supervision::Check,
@@ -60,6 +62,7 @@ impl Policies {
             reclone_space: reclone_space::Check::new(seed),
             retry: retry::Check::default(),
             rolling_restart: rolling_restart::Check::new(seed),
+            routing: routing::Check::new(seed),
             schedule: schedule::Check::default(),
             slots: slots::Check::default(),
             supervision: supervision::Check::default(),
@@ -68,8 +71,9 @@ impl Policies {
         }
     }
 
-    /// Runs a round of checks if one is due.
+    /// Checks routing, and runs a round of the other checks if one is due.
     pub(crate) fn advance(&mut self, world: &World) -> Result<(), Violation> {
+        self.routing.advance(world)?;
         if world.now < self.next_round {
             return Ok(());
         }
