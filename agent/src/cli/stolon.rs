@@ -217,7 +217,7 @@ fn reason(key: &str) -> &'static str {
         }
         "requestTimeout" => "request timeouts follow from ttl",
         "proxyCheckInterval" | "proxyTimeout" => {
-            "there is no proxy; route clients by health checks or libpq's host list"
+            "`primacy proxy` learns of changes at once, and keeps serving without the store"
         }
         "maxStandbysPerSender" => "all standbys stream from the leader",
         "standbyConfig" => "not converted; configure standby_cluster instead",

@@ -31,6 +31,7 @@
 //! | I36 | `policies` | A logical consumer skips no commit after a failover. |
 //! | I35 | `topology` | Replication connections form no cycle, and cascades are restored after faults. |
 //! | I37 | `failover_settings` | A clean handover follows the priorities, and `retry_timeout` ends failsafe mode. |
+//! | I38, I39 | `policies` | A proxy routes no session to a deposed primary, and keeps serving the current one. |
 
 pub mod data_dir_integrity;
 pub mod data_preservation;

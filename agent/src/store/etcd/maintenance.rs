@@ -42,7 +42,8 @@ pub fn saved_cluster_id(run_dir: &Path) -> Option<u64> {
             Ok(id) => return Some(id),
             Err(error) => error.to_string(),
         },
-        Err(error) if error.kind() == ErrorKind::NotFound => return None,
+        // A client configuration has a placeholder for the run directory.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return None,
         Err(error) => error.to_string(),
     };
     tracing::warn!(path = %path.display(), error, "could not read the saved etcd cluster ID; ignoring it");
