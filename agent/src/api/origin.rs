@@ -63,14 +63,14 @@ fn is_own_host(rest: &Rest, authority: &str) -> bool {
 mod tests {
     use super::*;
     use crate::api::state::test_api;
-    use axum::http::HeaderName;
+    use axum::http::{HeaderName, HeaderValue};
 
     const CLOSED: &str = "authentication: {username: u, password: p}";
 
     /// `headers` has the form `name=value name=value`.
     fn passes(restapi: &str, headers: &str) -> bool {
         let pairs = headers.split_whitespace().filter_map(|pair| pair.split_once('='));
-        let parse = |(name, value): (&str, &str)| -> (HeaderName, _) {
+        let parse = |(name, value): (&str, &str)| -> (HeaderName, HeaderValue) {
             (name.parse().expect("a name"), value.parse().expect("a value"))
         };
         check(&test_api(restapi).settings.get().rest, &pairs.map(parse).collect()).is_ok()

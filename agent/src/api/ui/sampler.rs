@@ -37,7 +37,10 @@ impl<T: Send + Sync + 'static> Sampler<T> {
         if previous.as_ref().is_some_and(|sample| sample.ended.elapsed() < self.interval) {
             return previous;
         }
-        if let Ok(permit) = self.permit.clone().try_acquire_owned() {
+        // The observation in progress may have ended since `previous` was read.
+        if let Ok(permit) = self.permit.clone().try_acquire_owned()
+            && !updates.borrow().has_changed()
+        {
             let latest = self.latest.clone();
             let work = move || {
                 let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {

@@ -36,7 +36,7 @@ export function time(at) {
  */
 export function ago(at, now) {
   const elapsed = now - Date.parse(at);
-  return Number.isNaN(elapsed) ? "" : `${duration(elapsed / 1000)} ago`;
+  return Number.isNaN(elapsed) ? "at an unknown time" : `${duration(elapsed / 1000)} ago`;
 }
 
 /**
