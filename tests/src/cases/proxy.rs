@@ -359,7 +359,7 @@ fn errors_reload_and_drain(cluster: &Cluster) -> Result<()> {
     ensure!(
         session.is_running() && proxy.get("/health").is_err_and(|why| format!("{why:#}").contains("503"))
     );
-    drop(session);
+    node.sql("SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")?;
     let ended = proxy.job.take().context("no process")?.wait(TIMEOUT)?;
     ensure!(ended.success && !ended.text.contains("outlasted"), "{}", ended.text);
     Ok(())
