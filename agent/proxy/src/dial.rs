@@ -55,10 +55,11 @@ pub async fn establish(
 ) -> Result<Option<Established>, Stop> {
     let deadline = Instant::now() + limits.hold_timeout;
     let mut held = None;
+    let mut has_failed = false;
     let mut silent_closes = 0;
     loop {
         let changed = port.on_change.notified();
-        let retry = match port.choose(client.address.ip()) {
+        let retry = match port.choose(client.address.ip(), has_failed) {
             Choice::Refuse => return Err(Stop::Unavailable(port.reason())),
             Choice::Hold => false,
             Choice::RetryLater => true,
@@ -74,6 +75,7 @@ pub async fn establish(
                     Err(Setback::Withdrawn) => continue,
                     Err(Setback::Failed(error)) => {
                         port.report_failure(server, &error);
+                        has_failed = true;
                         if port.has_alternative(server) {
                             continue;
                         }

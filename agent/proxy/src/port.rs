@@ -106,7 +106,10 @@ impl Port {
     }
 
     /// Chooses a server for a connection from `client`.
-    pub fn choose(&self, client: IpAddr) -> Choice {
+    ///
+    /// A connection that `has_failed` before rechecks no failing server while another works. Otherwise several
+    /// unreachable servers could take turns delaying it.
+    pub fn choose(&self, client: IpAddr, has_failed: bool) -> Choice {
         let mut table = lock(&self.table);
         table.turn = table.turn.wrapping_add(1);
         let mut targets: Vec<_> = table.targets().iter().collect();
@@ -122,6 +125,9 @@ impl Port {
             Balance::Source => targets.sort_by_cached_key(|server| rank(client, &server.backend.name)),
         }
         let all_failing = targets.iter().all(|server| server.is_failing());
+        if has_failed && !all_failing {
+            targets.retain(|server| !server.is_failing());
+        }
         let interval = if all_failing { RETRY_INTERVAL } else { RECHECK_INTERVAL };
         let chosen = targets.into_iter().find(|server| server.claim_attempt(interval));
         chosen.map_or(Choice::RetryLater, |server| Choice::Server(Assignment::new(server)))
