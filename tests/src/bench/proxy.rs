@@ -9,6 +9,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
 
 use crate::cases::harness::{Cluster, Node};
 use crate::client::{REST_PORT, in_namespace};
@@ -23,6 +24,11 @@ const POSTGRES_PORT: u16 = 5432;
 const IDLE_SERVER_PORT: u16 = 5433;
 /// The file descriptors that Primacy's proxy does not use for sessions.
 const RESERVED_FILES: u64 = 256;
+
+const STARTUP: &[u8] = b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0";
+const AUTHENTICATION_OK: &[u8] = b"R\0\0\0\x08\0\0\0\0";
+const QUERY: &[u8] = &[b'Q'; 100];
+const RESULT: &[u8] = &[b'D'; 16_000];
 
 /// The arguments of `cargo lab bench proxy`.
 #[derive(Debug, clap::Args)]
@@ -208,27 +214,42 @@ fn memory(cluster: &Cluster, node: &Node, path: &Path, count: u64) -> Result<Str
 
 /// Plays both ends of `count` sessions. Once all are open, each carries a query and a result of 16 kB.
 async fn open_sessions(host: &str, port: u16, count: u64) -> Result<Vec<std::net::TcpStream>> {
-    const STARTUP: &[u8] = b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0";
-    const AUTHENTICATION_OK: &[u8] = b"R\0\0\0\x08\0\0\0\0";
-    async fn pass(from: &mut TcpStream, to: &mut TcpStream, bytes: &[u8]) -> Result<()> {
-        let mut received = vec![0; bytes.len()];
-        tokio::try_join!(from.write_all(bytes), to.read_exact(&mut received))?;
-        ensure!(received == bytes, "the proxy changed the data");
-        Ok(())
-    }
     let listener = TcpListener::bind((host, IDLE_SERVER_PORT)).await?;
-    let mut sessions = Vec::new();
+    let (sender, mut served) = mpsc::unbounded_channel();
+    // The proxy may abandon a connection and repeat its startup, so the server does not count connections.
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(serve(stream, sender.clone()));
+        }
+    });
+    let mut clients = Vec::new();
     for _ in 0..count {
         let mut client = TcpStream::connect((host, port)).await?;
-        client.write_all(STARTUP).await?;
-        let (mut server, _) = listener.accept().await?;
-        server.read_exact(&mut [0; STARTUP.len()]).await?;
-        pass(&mut server, &mut client, AUTHENTICATION_OK).await?;
-        sessions.push([client, server]);
+        exchange(&mut client, STARTUP, AUTHENTICATION_OK).await?;
+        clients.push(client);
     }
-    for [client, server] in &mut sessions {
-        pass(client, server, &[b'Q'; 100]).await?;
-        pass(server, client, &[b'D'; 16_000]).await?;
+    let mut sockets = Vec::new();
+    for mut client in clients {
+        exchange(&mut client, QUERY, RESULT).await?;
+        sockets.push(client.into_std()?);
+        sockets.push(served.recv().await.context("the server has stopped")?.into_std()?);
     }
-    sessions.into_iter().flatten().map(|stream| Ok(stream.into_std()?)).collect()
+    Ok(sockets)
+}
+
+async fn exchange(client: &mut TcpStream, request: &[u8], expected: &[u8]) -> Result<()> {
+    let mut received = vec![0; expected.len()];
+    client.write_all(request).await?;
+    client.read_exact(&mut received).await?;
+    ensure!(received == expected, "unexpected answer: {}", received.escape_ascii());
+    Ok(())
+}
+
+/// Answers the startup packet and one query, and passes the open socket to `served`.
+async fn serve(mut stream: TcpStream, served: mpsc::UnboundedSender<TcpStream>) -> Result<()> {
+    for (request, answer) in [(STARTUP, AUTHENTICATION_OK), (QUERY, RESULT)] {
+        stream.read_exact(&mut vec![0; request.len()]).await?;
+        stream.write_all(answer).await?;
+    }
+    Ok(served.send(stream)?)
 }
