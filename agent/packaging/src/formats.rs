@@ -13,6 +13,8 @@ use crate::tools::{CARGO_DEB, CARGO_GENERATE_RPM, run};
 const TARBALL: &[(&str, &str)] = &[
     ("primacy", "bin/primacy"),
     ("systemd", "lib/systemd/system"),
+    ("monitoring/alerts.yml", "share/primacy/monitoring/alerts.yml"),
+    ("monitoring/grafana-dashboard.json", "share/primacy/monitoring/grafana-dashboard.json"),
     ("man", "share/man/man1"),
     ("completions/bash", "share/bash-completion/completions/primacy"),
     ("completions/zsh", "share/zsh/site-functions/_primacy"),

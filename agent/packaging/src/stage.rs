@@ -28,8 +28,8 @@ impl Stage {
         let directory = target().join(format!("package-stage-{}", std::process::id()));
         let stage = Stage { directory, version: version.to_owned(), timestamp: timestamp()? };
         fs::create_dir_all(stage.path("completions"))?;
-        let data =
-            ["debian", "rpm", "systemd", "primacy.yml.example", "units.sh"].map(|name| sources().join(name));
+        let data = ["debian", "monitoring", "rpm", "systemd", "primacy.yml.example", "units.sh"]
+            .map(|name| sources().join(name));
         let documents = ["CHANGELOG.md", "LICENSE"].map(|name| repository().join(name));
         run(Command::new("cp").arg("-R").args(data).args(documents).arg(&stage.directory))?;
         run(stage.command("strip").args(["--remove-section=.comment", "-o", "primacy"]).arg(binary))?;

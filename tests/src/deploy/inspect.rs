@@ -98,7 +98,8 @@ fn check_files(host: &Host, prefix: &str) -> Result<()> {
         zgrep --quiet switchover share/man/man1/primacy.1.gz
         source share/bash-completion/completions/primacy
         complete -p primacy
-        ls share/zsh/*/_primacy share/fish/*/primacy.fish"
+        ls share/zsh/*/_primacy share/fish/*/primacy.fish
+        ls share/primacy/monitoring/alerts.yml share/primacy/monitoring/grafana-dashboard.json"
     ))?;
     let complaints = host.sh("systemd-analyze verify --man=no primacy{,-etcd,-proxy}{,@a}.service 2>&1")?;
     ensure!(complaints.is_empty(), "systemd-analyze verify: {complaints}");
