@@ -165,7 +165,10 @@ impl Network {
         let (received, agent) = *request.received.get_or_insert((local, machine.boot));
         let offer = node.offer(local);
         let is_due = link.seen != Some(offer.without_positions()) || local >= received + LONGEST_WAIT;
-        if is_due && agent == machine.boot {
+        if agent != machine.boot {
+            // The request was lost with the previous agent, which may have been replaced within one step.
+            link.faulty_at = now;
+        } else if is_due {
             let arrives = now + quality.delay(&mut self.rng);
             let answer = Message::Answer(host, Answer::new(offer, received, local), request.asked);
             self.in_flight.push((arrives, answer));
