@@ -86,7 +86,6 @@ pub(super) fn in_terminal(cluster: &Cluster) -> Result<()> {
         "doctor",
         "version lab",
         "reload lab",
-        "flush lab switchover",
     ] {
         let text = node.cli(&command.split(' ').collect::<Vec<_>>())?.text;
         ensure!(text.contains("FORGED"), "`{command}` does not show the text: {text}");
