@@ -1,14 +1,41 @@
 //! Crash recovery in single-user mode, which a rewind needs first.
 
+use crate::datadir::control::ControlData;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{STANDBY_SIGNAL, SUSPENDED_SIGNAL};
+use crate::settings::{Setup, Upstream};
 use crate::util::files;
 use std::fs;
 use std::path::Path;
 use tokio::time::Instant;
 
 impl Postgres {
+    /// Whether [`Postgres::recover`] must precede a rewind to the source's `timeline`. In doubt, it must.
+    ///
+    /// Recovery repeats all replay since the last restartpoint and writes every changed page, only for `pg_rewind` to
+    /// overwrite these pages. That is not necessary on a standby whose `pg_control` describes all of its WAL.
+    pub(crate) async fn needs_recovery(
+        &self,
+        source: &Upstream,
+        timeline: u32,
+        control: &ControlData,
+        deadline: Instant,
+    ) -> bool {
+        if control.clean_primary {
+            return false;
+        }
+        // `pg_rewind` before version 16 takes the target's timeline from its last checkpoint.
+        if !control.clean || control.in_backup || control.recovery_end.timeline != control.checkpoint.timeline
+        {
+            return true;
+        }
+        let replayed = self.setup().has_replayed_diverged_wal(source, timeline, control, deadline).await;
+        !replayed
+            .inspect_err(|error| tracing::debug!(%error, "could not examine the replayed WAL"))
+            .unwrap_or(false)
+    }
+
     /// Recovers to the end of the local WAL and shuts down cleanly.
     pub(crate) async fn recover(&self, deadline: Instant) -> Result<(), Error> {
         let (settings, dir) = (&self.setup(), &self.setup().data_dir);
@@ -33,13 +60,40 @@ impl Postgres {
         let single =
             settings.program("postgres").args(options).args(no_archive).arg("-D").arg(dir).arg("template1");
         let mut tracker = self.track("recover to the end of the WAL");
+        let started = Instant::now();
         let ended = single.watch(&mut tracker, deadline, |_, _| false).await?;
         // The single-user session starts only after recovery. If the session fails, for example because
         // `template1` is missing, recovery has still succeeded if `pg_control` shows a clean shutdown.
         if ended.succeeded || settings.control(deadline).await?.clean_primary {
+            tracing::info!(duration_ms = started.elapsed().as_millis(), "crash recovery finished");
             return Ok(());
         }
         Err(Error::Unrecovered(ended.into_error().to_string()))
+    }
+}
+
+impl Setup {
+    /// Whether a cleanly stopped standby has replayed all its WAL, beyond the divergence point, and has written all pages
+    /// that were changed before the checkpoint from which `pg_rewind` starts.
+    async fn has_replayed_diverged_wal(
+        &self,
+        source: &Upstream,
+        timeline: u32,
+        control: &ControlData,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        let (_, _, fork) = self.compare_histories(source, timeline, control, deadline).await?;
+        let end = self.wal_end_from(control.redo, control.segment, deadline).await?;
+        if end != control.recovery_end || end.lsn <= fork {
+            return Ok(false);
+        }
+        if control.checkpoint.lsn >= fork {
+            return Ok(true);
+        }
+        // A standby makes no restartpoint for a checkpoint record that it replays while pages of dropped relations are
+        // missing, and its shutdown then discards the changed pages.
+        let (redo, is_complete) = self.last_redo(control.checkpoint, fork, control.segment, deadline).await?;
+        Ok(is_complete && redo == Some(control.redo.lsn))
     }
 }
 

@@ -4,7 +4,8 @@
 //! so crash recovery runs first, in single-user mode: without clients, and on the existing timeline. That
 //! also replays WAL that a standby had received but not applied, and writes a checkpoint. Otherwise
 //! `pg_rewind` would see neither that such a standby was ahead of the source, nor the last timeline that it
-//! had followed.
+//! had followed. It is skipped if a standby's own shutdown has already recorded all of this, as on a former
+//! primary that has recovered in standby mode.
 //!
 //! `pg_rewind` also copies the source's configuration files and identity file. These are restored or removed
 //! afterwards.
@@ -118,7 +119,7 @@ impl Postgres {
             self.reserve_slot(source, deadline).await;
         }
         self.spool_unarchived(deadline).await?;
-        if !control.clean_primary {
+        if self.needs_recovery(source, timeline, &control, deadline).await {
             self.recover(deadline).await?;
             control = settings.control(deadline).await?;
             self.spool_unarchived(deadline).await?;

@@ -46,19 +46,17 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<(), Error> {
         let (settings, segment) = (&self.setup(), control.segment);
-        let ours = settings.timeline_history(control.checkpoint.timeline)?;
-        let theirs = settings.source_history(source, timeline, deadline).await?;
-        let fork = divergence(&ours, &theirs).ok_or_else(|| {
-            Error::Unrewindable("its history does not diverge from the source's".to_owned())
-        })?;
+        let (ours, theirs, fork) = settings.compare_histories(source, timeline, control, deadline).await?;
         if let Some(received) = self.end_before_recovery()?.filter(|received| received.lsn < fork) {
             return Err(Error::Unrewindable(format!(
                 "an earlier recovery wrote local WAL after {received}, before the divergence point {}",
                 format_lsn(fork)
             )));
         }
-        if control.checkpoint.lsn < fork {
-            // The last checkpoint precedes the divergence point, so `pg_rewind` has nothing to undo.
+        // A position within the last record: the shutdown checkpoint, or the last record that a standby has replayed.
+        let last = control.checkpoint.lsn.max(control.recovery_end.lsn.saturating_sub(1));
+        if last < fork {
+            // That record precedes the divergence point, so `pg_rewind` has nothing to undo.
             return Ok(());
         }
         let names = settings.query(source, "SELECT pg_ls_dir('pg_wal', true, false)", deadline).await?;
@@ -66,7 +64,8 @@ impl Postgres {
         fresh_dir(&settings.wal_stash()?)?;
         let tracker = self.track("collect WAL for the rewind");
         let mut collector = Collector { settings, source, on_source, fork, segment, tracker, deadline };
-        collector.collect_target(&ours, control.checkpoint.lsn).await?;
+        let redo = (control.checkpoint.lsn < fork).then_some(control.redo.lsn);
+        collector.collect_target(&ours, last, redo).await?;
         collector.collect_fork_segment(&theirs).await?;
         remove_all(settings.wal_dir().join(FETCHED_WAL), deadline).await
     }
@@ -116,10 +115,15 @@ impl Postgres {
 }
 
 impl Collector<'_> {
-    /// Goes back from the end of the target's WAL to the redo point of the last common checkpoint.
-    async fn collect_target(&mut self, history: &TimelineHistory, end: u64) -> Result<(), Error> {
+    /// Goes back from the end of the target's WAL to the redo point of the last common checkpoint, which is searched
+    /// for unless `redo` is given.
+    async fn collect_target(
+        &mut self,
+        history: &TimelineHistory,
+        end: u64,
+        mut redo: Option<u64>,
+    ) -> Result<(), Error> {
         let (settings, segment) = (self.settings, self.segment);
-        let mut redo = None;
         for number in (1..=end / segment).rev() {
             let start = segment_start(history, number, segment);
             let name = segment_name(start.timeline, start.lsn, segment);
@@ -195,10 +199,8 @@ impl Collector<'_> {
         let next = start.lsn + self.segment;
         let continues = self.settings.has_segment(start.timeline, next, self.segment)?;
         let end = self.fork.min(if continues { next + OVERLAP } else { next });
-        let mut redo = None;
-        let dump = self.settings.dump(start, end, self.segment).arg("--rmgr=XLOG");
-        // The exit status is ignored: `pg_waldump` fails at an incomplete record.
-        dump.stream_lines(self.deadline, |line| redo = redo_in(line).or(redo)).await?;
+        // `pg_waldump` fails at a record that is incomplete within the range.
+        let (redo, _) = self.settings.last_redo(start, end, self.segment, self.deadline).await?;
         Ok(redo)
     }
 }
@@ -226,6 +228,35 @@ impl Setup {
         let receive = self.program("pg_receivewal").arg("-D").arg(directory);
         let receive = receive.args(["--no-loop", "--no-password", "--endpos", &format_lsn(end)]);
         Ok((receive.arg("-d").arg(self.transfer_conninfo("is rewound", source)), seed))
+    }
+
+    /// The redo point of the last checkpoint record in a range, and whether the whole range could be read.
+    pub(crate) async fn last_redo(
+        &self,
+        from: Position,
+        end: u64,
+        segment: u64,
+        deadline: Instant,
+    ) -> Result<(Option<u64>, bool), Error> {
+        let (mut redo, dump) = (None, self.dump(from, end, segment).arg("--rmgr=XLOG"));
+        let read = dump.stream_lines(deadline, |line| redo = redo_in(line).or(redo)).await?;
+        Ok((redo, read.succeeded))
+    }
+
+    /// The history of this data directory, that of the source's `timeline`, and their divergence point.
+    pub(crate) async fn compare_histories(
+        &self,
+        source: &Upstream,
+        timeline: u32,
+        control: &ControlData,
+        deadline: Instant,
+    ) -> Result<(TimelineHistory, TimelineHistory, u64), Error> {
+        let ours = self.timeline_history(control.checkpoint.timeline)?;
+        let theirs = self.source_history(source, timeline, deadline).await?;
+        let fork = divergence(&ours, &theirs).ok_or_else(|| {
+            Error::Unrewindable("its history does not diverge from the source's".to_owned())
+        })?;
+        Ok((ours, theirs, fork))
     }
 
     async fn source_history(
