@@ -198,3 +198,78 @@ fn local_wal_before_the_divergence_point_is_not_rewound() {
         });
     }
 }
+
+/// Attempts a rewind that is abandoned just before `pg_rewind`, and returns whether crash recovery has written WAL.
+async fn recovers_before_rewind(target: &Node, source: &Node) -> bool {
+    let before = target.inspected().await.position;
+    let abandon = || Err(std::io::Error::other("abandoned"));
+    let error = target.postgres.rewind(&source.upstream(), 2, abandon, soon()).await.unwrap_err();
+    assert!(error.to_string().ends_with("abandoned"), "{error}");
+    target.inspected().await.position > before
+}
+
+#[test]
+fn primary_that_recovered_as_a_standby_is_not_recovered_again() {
+    if as_postgres("rewind::primary_that_recovered_as_a_standby_is_not_recovered_again") {
+        runtime().block_on(async {
+            let (a, b) = diverged_after_spread_checkpoint().await;
+            a.runner.kill_all().await.unwrap();
+            a.postgres.start_standby(&a.runner, soon()).await.unwrap();
+            a.postgres.stop(&a.runner, soon()).await.unwrap();
+            elect(&b).await;
+            assert!(!recovers_before_rewind(&a, &b).await);
+            rewinds(&a, &b).await;
+        });
+    }
+}
+
+/// `pg_rewind` starts from the last common checkpoint record, although the standby has written no pages for it.
+#[test]
+fn standby_that_skipped_a_restartpoint_is_recovered() {
+    if as_postgres("rewind::standby_that_skipped_a_restartpoint_is_recovered") {
+        runtime().block_on(async {
+            let a = start_new_primary(without_spare_wal("a")).await;
+            let (b, c) = (follower("b", &a).await, follower("c", &a).await);
+            a.query("CREATE TABLE dropped AS SELECT 1 AS n; CREATE TABLE t AS SELECT 1 AS n, 'both' AS held");
+            a.query("CREATE TABLE early AS SELECT 'old' AS held");
+            a.query("CHECKPOINT");
+            wait_for_replay(&c, &a).await;
+            c.query("CHECKPOINT");
+            // Without a full-page image, a second replay lacks this page until the table is dropped.
+            set_full_page_writes(&a, "off").await;
+            a.query("INSERT INTO dropped VALUES (2)");
+            set_full_page_writes(&a, "on").await;
+            for statement in ["UPDATE early SET held = 'new'", "CHECKPOINT", "DROP TABLE dropped"] {
+                a.query(statement);
+            }
+            b.wait_for_wal(a.position().await).await;
+            b.postgres.stop_wal_sources(soon()).await.unwrap();
+            a.query("UPDATE t SET held = 'lost'");
+            wait_for_replay(&c, &a).await;
+            a.runner.kill_all().await.unwrap();
+            c.runner.kill_all().await.unwrap();
+            c.postgres.start_standby(&c.runner, soon()).await.unwrap();
+            until("the second replay ends", || c.query("SELECT held FROM t") == "lost").await;
+            c.postgres.stop(&c.runner, soon()).await.unwrap();
+            elect(&b).await;
+            let recovered = recovers_before_rewind(&c, &b).await;
+            rewinds(&c, &b).await;
+            assert_eq!((c.query("SELECT held FROM early").as_str(), recovered), ("new", true));
+        });
+    }
+}
+
+async fn wait_for_replay(standby: &Node, primary: &Node) {
+    let replayed =
+        format!("SELECT pg_last_wal_replay_lsn() >= '{}'", primary.query("SELECT pg_current_wal_lsn()"));
+    until("the WAL is replayed", || standby.query(&replayed) == "t").await;
+}
+
+/// Returns when the checkpointer has logged the change.
+async fn set_full_page_writes(node: &Node, value: &str) {
+    node.query(&format!("ALTER SYSTEM SET full_page_writes = {value}"));
+    let position = || node.query("SELECT pg_current_wal_insert_lsn()");
+    let before = position();
+    node.query("SELECT pg_reload_conf()");
+    until("the change is logged", || position() != before).await;
+}
