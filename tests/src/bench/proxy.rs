@@ -23,7 +23,7 @@ const POSTGRES_PORT: u16 = 5432;
 /// The port of the stand-in for PostgreSQL. Ten thousand real backends would need tens of gigabytes.
 const IDLE_SERVER_PORT: u16 = 5433;
 /// The file descriptors that Primacy's proxy does not use for sessions.
-const RESERVED_FILES: u64 = 256;
+const RESERVED_FILES: u64 = 448;
 
 const STARTUP: &[u8] = b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0";
 const AUTHENTICATION_OK: &[u8] = b"R\0\0\0\x08\0\0\0\0";
