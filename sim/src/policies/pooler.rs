@@ -150,7 +150,7 @@ impl Check {
             self.fail_agent(index);
         }
         if self.rng.permille(4) {
-            self.pooler = Pooler { disturbed: self.now, ..Pooler::default() };
+            self.pooler = Pooler { disturbed: self.now, series: self.pooler.series, ..Pooler::default() };
         }
         if self.rng.permille(30) {
             let group = &mut self.pooler.groups[self.rng.between(0, 1) as usize];

@@ -94,18 +94,18 @@ fn the_resume_waits_for_the_load_balancer() {
 
 #[test]
 fn any_member_ends_a_pause_that_it_has_watched_for_the_timeout() {
-    let first_expiry = |member: &dyn Fn(u64) -> Member, seconds: &mut dyn Iterator<Item = u64>| {
+    let first_expiry = |member: &dyn Fn(u64) -> Member, seconds: Vec<u64>| {
         let mut controller = Controller::default();
         seconds.into_iter().find(|second| {
             let pooler = seen(second * 1_000, Target::Here, &[OURS, OPERATORS]);
             step(&mut controller, member(*second), pooler) == Step::Expire(vec![0])
         })
     };
-    assert_eq!(first_expiry(&|_| STANDBY, &mut (0..99)), Some(30));
-    assert_eq!(first_expiry(&|_| STOPPING, &mut (0..99)), Some(30));
-    assert_eq!(first_expiry(&|_| STANDBY, &mut (0..5).chain(20..99)), Some(50), "a gap");
+    assert_eq!(first_expiry(&|_| STANDBY, (0..99).collect()), Some(30));
+    assert_eq!(first_expiry(&|_| STOPPING, (0..99).collect()), Some(30));
+    assert_eq!(first_expiry(&|_| STANDBY, (0..5).chain(20..99).collect()), Some(50), "a gap");
     let elects = |second| Member { epoch: Epoch(if second < 10 { 1 } else { 2 }), ..STANDBY };
-    assert_eq!(first_expiry(&elects, &mut (0..99)), Some(40));
+    assert_eq!(first_expiry(&elects, (0..99).collect()), Some(40));
 }
 
 #[test]
