@@ -119,7 +119,7 @@ const STEPS: &[Step] = &[
     step("model",       Full,   Background,  30, "@primacy-model check"),
     step("model-bugs",  Full,   Background,  60, "@primacy-model bugs").aliases(&["bugs", "mistakes"]),
 
-    step("tests",       Always, Foreground,  30, "cargo test --release --workspace --no-fail-fast --lib --bins --test rules --test etcd --test guard"),
+    step("tests",       Always, Foreground,  30, "cargo test --release --workspace --no-fail-fast --lib --bins --test rules --test etcd --test guard --test proxy_sockets"),
     step("doc-tests",   Always, Foreground,  10, "cargo test --release --workspace --doc").aliases(&["tests"]),
     step("server",      Quick,  Foreground,  30, "cargo test --release --workspace --test server -- lifecycle:: sync_mode:: rewind:: loss::").aliases(&["tests"]),
     step("server",      Full,   Foreground,  30, "cargo test --release --workspace --test server").aliases(&["tests", "server-all"]),
@@ -190,8 +190,8 @@ mod tests {
     #[test]
     fn every_integration_test_target_has_a_step() {
         let crates = ["core", "sim", "model", "tests", "tests/scenarios", "agent"].map(String::from);
-        let adapters =
-            ["driver", "etcd", "guard", "packaging", "postgres", "tls"].map(|name| format!("agent/{name}"));
+        let adapters = ["driver", "etcd", "guard", "packaging", "postgres", "proxy", "tls"]
+            .map(|name| format!("agent/{name}"));
         let directories = crates
             .iter()
             .chain(&adapters)
