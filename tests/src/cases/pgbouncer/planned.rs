@@ -169,7 +169,9 @@ pub fn operator_and_long_transactions(cluster: &Cluster) -> Result<()> {
     pooler.wait_marked(true)?;
     let held = pooler.spawn_sql(&["SELECT host(inet_server_addr())"])?;
     switchover.wait(TIMEOUT)?.checked()?;
-    assert_eq!(held.wait(TIMEOUT)?.checked()?, second.host.address());
+    // PgBouncer 1.25 sends a notice to a client that has waited for 5 s.
+    let output = held.wait(TIMEOUT)?.checked()?;
+    ensure!(output.ends_with(&second.host.address()), "the held query returned {output}");
     ensure!(!long.wait(TIMEOUT)?.success, "the long transaction has succeeded");
     first.wait_log("the shutdown will abort them")?;
     ensure!(pooler.is_paused("other")?, "the operator's pause of one database has ended");
