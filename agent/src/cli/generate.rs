@@ -3,7 +3,7 @@
 use super::adopt_args::GenerateArgs;
 use super::failure::Failure;
 use super::stolon::{self, Conversion, Keeper};
-use super::terminal::{print, yaml};
+use super::terminal::{notify, print, yaml};
 use crate::config::Section;
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
@@ -96,7 +96,7 @@ fn from_stolon(
                 .to_owned(),
         );
     }
-    notes.iter().for_each(|note| eprintln!("primacy: {note}"));
+    notes.iter().for_each(|note| notify(&format!("primacy: {note}")));
     Ok((document, notes.iter().map(|note| format!("# Note: {note}\n")).collect()))
 }
 

@@ -1,7 +1,7 @@
 //! `primacy proxy`, and `primacy validate` for the configuration of a proxy.
 
 use super::failure::Failure;
-use super::terminal::print;
+use super::terminal::{notify, print};
 use crate::config::{ClientOptions, ProxySettings, Settings, Source, StoreUrl};
 use crate::{http, proxy};
 use clap::Args;
@@ -47,7 +47,7 @@ pub struct ProxyArgs {
 pub async fn run(args: &ProxyArgs) -> Result<(), Failure> {
     let (settings, use_store) = args.read().map_err(Failure::not_done)?;
     for key in settings.unknown.iter().filter(|_| settings.client_only) {
-        eprintln!("warning: ignoring {key}");
+        notify(&format!("warning: ignoring {key}"));
     }
     Ok(proxy::standalone::run(settings, use_store, || Ok(args.read()?.0)).await?)
 }
@@ -70,7 +70,7 @@ async fn check(args: &ProxyArgs, ignore_ports: bool, strict: bool) -> Result<(),
         if strict || key.is_mistake {
             problems.push(key.to_string());
         } else {
-            eprintln!("warning: ignoring {key}");
+            notify(&format!("warning: ignoring {key}"));
         }
     }
     let mut sockets = Vec::new();

@@ -2,7 +2,7 @@
 
 use super::cluster::read_settings;
 use super::failure::Failure;
-use super::terminal::print;
+use super::terminal::{notify, print};
 use crate::config::{Settings, Source, TTL_SECONDS};
 use crate::daemon::checks;
 use crate::host::{directories, service_user};
@@ -19,7 +19,7 @@ pub async fn run(path: Option<&Path>, ignore_ports: bool, strict: bool) -> Resul
     let settings = read_settings(&source)?;
     let mut problems = Vec::new();
     if let Some(user) = service_user::become_owner_of(&settings.postgres.data_dir)? {
-        eprintln!("note: checking as the user {user}, because the agent does not run as root");
+        notify(&format!("note: checking as the user {user}, because the agent does not run as root"));
         problems.extend(source.read(None).err().map(|why| format!("as the user {user}: {why}")));
     }
     problems
@@ -28,7 +28,7 @@ pub async fn run(path: Option<&Path>, ignore_ports: bool, strict: bool) -> Resul
         if strict {
             problems.push(warning.to_string());
         } else {
-            eprintln!("warning: ignoring {warning}");
+            notify(&format!("warning: ignoring {warning}"));
         }
     }
     if !problems.is_empty() {
@@ -52,44 +52,44 @@ fn print_notes(settings: &Settings) {
         _ => false,
     };
     if settings.postgres.hba.iter().any(is_shadowed) {
-        eprintln!(
+        notify(
             "note: pg_hba: your `local` lines do not apply to the superuser. Over the Unix socket only the agent's \
-             operating system user can log in as the superuser; other users must connect over TCP"
+             operating system user can log in as the superuser; other users must connect over TCP",
         );
     }
     let (postgres, run_dir) = (&settings.postgres, settings.postgres.run_dir());
     if postgres.run_dir.is_none()
         && run_dir.parent() != directories::resolve(&postgres.data_dir).unwrap_or_default().parent()
     {
-        eprintln!(
+        notify(&format!(
             "note: the run directory is {}, because it cannot be beside the data directory; primacy.run_dir sets another",
             run_dir.display()
-        );
+        ));
     }
     if let Some(path) =
         postgres.former_conf.as_ref().filter(|path| !path.exists() && postgres.own_conf().is_none())
     {
-        eprintln!(
+        notify(&format!(
             "note: postgresql.config_dir: {} does not exist, so only the configuration in the data directory applies",
             path.display()
-        );
+        ));
     }
     if postgres.parameters.contains_key("hba_file") && !postgres.hba.is_empty() {
-        eprintln!("note: postgresql.parameters.hba_file: the file is not used, because pg_hba is set");
+        notify("note: postgresql.parameters.hba_file: the file is not used, because pg_hba is set");
     }
     if settings.store.patroni_uses_v2 {
-        eprintln!(
+        notify(
             "note: etcd: with this section Patroni uses etcd's v2 keyspace, but Primacy uses v3. It refuses to bootstrap \
-             while the v2 keyspace has a cluster of this name"
+             while the v2 keyspace has a cluster of this name",
         );
     }
     let ttl = settings.core.ttl;
     if ttl > Span::secs(TTL_SECONDS) {
-        eprintln!(
+        notify(&format!(
             "note: bootstrap.dcs.ttl: a failover can take {ttl}; remove this key to use the default of {TTL_SECONDS} s"
-        );
+        ));
     }
     if !settings.ignored.is_empty() {
-        eprintln!("note: these keys have no effect in Primacy: {}", settings.ignored.join(", "));
+        notify(&format!("note: these keys have no effect in Primacy: {}", settings.ignored.join(", ")));
     }
 }

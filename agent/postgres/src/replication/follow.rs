@@ -23,6 +23,9 @@ pub struct WalSources {
     pub restore: RestoreChoice,
     /// Keywords of libpq that override those for `upstream`, such as a list of hosts.
     pub connection: Vec<(&'static str, String)>,
+    /// New segments are not filled with zeros first. That saves writing and syncing a whole segment before the first WAL of a new
+    /// timeline can be confirmed, but makes each later flush to that segment slower.
+    pub sparse_segments: bool,
 }
 
 /// The replication slot that a standby streams through.
@@ -115,7 +118,10 @@ impl Postgres {
         if !sources.connection.is_empty() {
             walsender_options += &format!(" {}", conninfo(&sources.connection));
         }
-        self.setup().write_sources(&Sources::Open { source, slot, restore, walsender_options }).await?;
+        let sparse_segments = sources.sparse_segments;
+        self.setup()
+            .write_sources(&Sources::Open { source, slot, restore, walsender_options, sparse_segments })
+            .await?;
         self.reload()?;
         if let Some(source) = source.filter(|_| needed && sources.slot == SlotChoice::Own) {
             self.try_create_slot(source, deadline).await;

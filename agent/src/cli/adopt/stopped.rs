@@ -8,7 +8,7 @@ use crate::cli::args::Cluster;
 use crate::cli::cluster::{settings, store_client};
 use crate::cli::failure::Failure;
 use crate::cli::offline::{is_listening, write_records};
-use crate::cli::terminal::{confirm_loss, print};
+use crate::cli::terminal::{confirm_loss, notify, print};
 use crate::config::{Address, Settings, pause};
 use crate::host::random;
 use crate::instance::adoption::Candidate;
@@ -94,8 +94,8 @@ async fn check_members_stopped(source: &Source, report: &mut Report) {
     }
     if members.keys().all(|name| name == me) {
         // Patroni's member keys expire soon after it stops.
-        eprintln!(
-            "primacy: etcd lists no other members, so it was not checked that their PostgreSQL is stopped"
+        notify(
+            "primacy: etcd lists no other members, so it was not checked that their PostgreSQL is stopped",
         );
     }
     for (name, member) in &members {
@@ -212,9 +212,9 @@ async fn end_pause(settings: &Settings) {
     if let Err(error) =
         dynamic_config::change(&client, Change::Patch(pause::disable()), async |_, _| Ok(())).await
     {
-        eprintln!(
+        notify(&format!(
             "primacy: could not turn off Patroni's maintenance mode ({error}); PostgreSQL will not start until you run \
              `primacy resume`"
-        );
+        ));
     }
 }

@@ -14,9 +14,12 @@ use primacy_core::instance::{Failure, Instance};
 use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::policy::supervision::{ReplayPause, ReplicationStall};
 use primacy_core::policy::topology::Upstream;
-use primacy_core::{Epoch, Name, Span};
+use primacy_core::{Epoch, Name, Span, Time};
 use primacy_postgres::{Instant, RestoreChoice, WalSources};
 use std::cell::{Cell, RefCell};
+
+/// How long a standby creates sparse WAL segments at most, if it does not reach the leader's timeline.
+const SPARSE_PERIOD: Span = Span::secs(2);
 
 /// The upstream of the local standby, and the state of its replication.
 pub struct Follower {
@@ -29,6 +32,8 @@ pub struct Follower {
     delay: DelayWatch,
     /// The connection settings have changed since they were last written.
     outdated: Cell<bool>,
+    /// Set while the commits of a new primary may be waiting for this standby's first segment on the new timeline.
+    sparse_until: Cell<Option<Time>>,
     stall: RefCell<ReplicationStall>,
     replay: RefCell<ReplayPause>,
     wal_search: WalSearch,
@@ -45,6 +50,7 @@ impl Follower {
             ctx,
             source: RefCell::default(),
             outdated: Cell::new(false),
+            sparse_until: Cell::new(None),
             stall: RefCell::default(),
             replay: RefCell::default(),
             wal_search: WalSearch::default(),
@@ -65,6 +71,9 @@ impl Follower {
             self.remote.connect(by).await?;
         } else {
             self.remote.reset();
+            let switches = self.ctx.with_node(|node| is_before(node.instance(), epoch)).unwrap_or(false);
+            let is_awaited = switches && self.ctx.settings().core.acks > 0;
+            self.sparse_until.set(is_awaited.then(|| now() + SPARSE_PERIOD));
             self.connect(leader, self.router.choose(leader, epoch, None), by).await?;
         }
         self.source.replace(Some((leader.clone(), epoch)));
@@ -124,6 +133,10 @@ impl Follower {
         }
         self.watch_restore(instance).await;
         let Some((leader, epoch)) = self.source() else { return };
+        if self.sparse_until.get().is_some_and(|until| now() >= until || !is_before(instance, epoch)) {
+            self.sparse_until.set(None);
+            self.settings_changed();
+        }
         if matches!(instance, Instance::Standby { .. }) {
             let (current, chosen) =
                 (self.router.upstream(), self.router.choose(&leader, epoch, Some(instance)));
@@ -163,6 +176,7 @@ impl Follower {
             Upstream::Member(name) => WalSources::streaming(self.ctx.upstream(name)?),
             _ => WalSources::streaming(self.ctx.upstream(leader)?),
         };
+        sources.sparse_segments = self.sparse_until.get().is_some();
         if self.ctx.is_standby_cluster() {
             // The store has no record of the upstream's timelines.
             let command = self.ctx.settings().postgres.restore_command.clone();
@@ -279,4 +293,9 @@ impl Follower {
             "no WAL received from {member}; retrying the replication connection"
         );
     }
+}
+
+/// Whether the WAL of `instance` ends on an earlier timeline than that of `epoch`.
+fn is_before(instance: &Instance, epoch: Epoch) -> bool {
+    instance.data().is_some_and(|data| data.position.epoch < epoch)
 }

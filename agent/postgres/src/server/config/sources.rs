@@ -38,6 +38,8 @@ pub(crate) enum Sources<'a> {
         restore: String,
         /// The end of `primary_conninfo`, with parameters for this member's WAL sender.
         walsender_options: String,
+        /// Whether `wal_init_zero` is turned off.
+        sparse_segments: bool,
     },
 }
 
@@ -58,7 +60,7 @@ impl Setup {
     fn text(&self, sources: &Sources<'_>) -> String {
         let (conninfo, slot, restore) = match sources {
             Sources::Closed | Sources::Archiving => (String::new(), "", ""),
-            Sources::Open { source, slot, restore, walsender_options } => {
+            Sources::Open { source, slot, restore, walsender_options, .. } => {
                 let conninfo = source.map(|source| self.conninfo(source) + walsender_options);
                 (conninfo.unwrap_or_default(), slot.as_str(), restore.as_str())
             }
@@ -71,7 +73,9 @@ impl Setup {
         ];
         let suspended = ["archive_command", "archive_library"].map(|name| (name, ""));
         let suspended = suspended.into_iter().filter(|(name, _)| self.is_suspended(name, sources));
-        for (name, value) in settings.into_iter().chain(suspended) {
+        let sparse = matches!(sources, Sources::Open { sparse_segments: true, .. })
+            .then_some(("wal_init_zero", "off"));
+        for (name, value) in settings.into_iter().chain(suspended).chain(sparse) {
             writeln!(text, "{name} = {}", quoted(value)).expect("writing to a string");
         }
         text
