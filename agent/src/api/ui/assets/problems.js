@@ -24,6 +24,7 @@ function* ofMember(member, state) {
   else if (member.source === "etcd") yield ["warning", `${name} does not answer. Its state is its last report in etcd.`];
   else if (member.needs_operator) yield ["critical", `${name} needs an operator: ${member.needs_operator}`];
   else if (member.progress) yield ["warning", `${name} is not ready: ${member.progress.what}.`];
+  else if (text === "Running") yield [level, `${name} is changing its role.`];
   else if (level !== "ok") yield [level, `PostgreSQL on ${name}: ${text.toLowerCase()}.`];
   if (member.source === "agent" && member.has_key === false) yield ["warning", `${name} runs, but has no member key in etcd.`];
   if (member.role === "primary" && name !== state.leader) {
