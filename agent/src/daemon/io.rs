@@ -383,6 +383,8 @@ impl ExternalIo for AgentIo {
         }
         if is_heartbeat(input) && self.is_published(now, node) {
             drop(self.store_node(now, node));
+            // A proxy needs each renewal, because its last confirmation ends after two heartbeat intervals.
+            self.status.node_changed.send_replace(());
         } else {
             self.publish(now, node);
         }

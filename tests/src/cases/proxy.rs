@@ -10,6 +10,7 @@ use crate::network::{Action, CLIENT, Host, Peer, Rule};
 
 pub const CASES: &[Case] = &[
     Case::full("proxy-role-changes", role_changes_refuse_no_connection),
+    Case::full("proxy-steady", heartbeats_renew_the_route),
     Case::full("proxy-deposed", sessions_on_a_deposed_primary_are_cut),
     Case::full("proxy-outages", outages_of_etcd_and_agent_cut_nothing),
     Case::full("proxy-read-only", read_only_port),
@@ -139,6 +140,19 @@ fn drop_between(one: Host, other: Host, ports: &[u16]) -> [Rule; 2] {
 fn wait_successor(old: &Node, nodes: &[Node]) -> Result<Node> {
     let find = || Ok(nodes.iter().find(|node| *node != old && node.is_ok("/primary")).cloned());
     wait_for("another primary", TIMEOUT, find)
+}
+
+/// The route to an idle primary never lapses. With this `ttl`, a proxy that misses heartbeats loses it every 6 s.
+fn heartbeats_renew_the_route(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    cluster.dcs(json!({ "ttl": 30 }));
+    let [primary, _] = cluster.start()?;
+    let proxy = ProxyHost::start(cluster)?;
+    proxy.wait_targets(READ_WRITE, &[&primary])?;
+    let before = proxy.log().len();
+    std::thread::sleep(std::time::Duration::from_secs(15));
+    ensure!(!proxy.log()[before..].contains("read_write: no server is available"), "the route has lapsed");
+    Ok(())
 }
 
 fn role_changes_refuse_no_connection(cluster: &Cluster) -> Result<()> {
