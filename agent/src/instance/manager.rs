@@ -141,7 +141,12 @@ impl primacy_driver::Postgres for InstanceManager {
                 return OperationResult { failure: Some(Failure::TimedOut), found: Observation::NOTHING };
             }
         };
-        let observation = self.probe().await;
+        let observation = tokio::select! {
+            biased;
+            observation = self.probe() => observation,
+            // A slow disk must not turn a successful kill into a timeout.
+            () = sleep_until(operation.until), if operation.op == Op::Kill && failure.is_none() => Observation::NOTHING,
+        };
         self.monitor.operation_ended(&operation.op);
         let wrong_timeline = operation.op == Op::Promote
             && matches!(&observation.instance, Instance::Primary { data, .. } if data.position.epoch != operation.epoch);
