@@ -77,7 +77,9 @@ async fn check(args: &ProxyArgs, ignore_ports: bool, strict: bool) -> Result<(),
     for (key, address) in settings.proxy.ports.addresses().filter(|_| !ignore_ports) {
         match proxy::bind(key, address).await {
             Ok(socket) => sockets.push(socket),
-            Err(error) => problems.push(format!("{error:#}; pass -i if this proxy is running")),
+            Err(error) => {
+                problems.push(format!("{error:#}; pass --ignore-listen-port if this proxy is running"))
+            }
         }
     }
     if problems.is_empty() {

@@ -115,7 +115,10 @@ impl Discovery {
                 match (self.store_reachable.replace(result.is_ok()), &result) {
                     (Some(false), Ok(_)) => tracing::info!("routing: etcd answers again"),
                     (None | Some(true), Err(error)) => {
-                        tracing::warn!(error, "routing: etcd does not answer; following the agents alone");
+                        tracing::warn!(
+                            error,
+                            "routing: etcd does not answer; using only the known agents. If this persists, check etcd3.hosts and its TLS settings"
+                        );
                     }
                     (None, Ok(found)) if found.is_empty() => tracing::warn!(
                         "routing: etcd has no member below {}; check scope and namespace",
@@ -135,7 +138,12 @@ impl Discovery {
                 match (agent.reachable.replace(result.is_ok()), &result) {
                     (Some(false), Ok(_)) => tracing::info!("routing: the agent at {endpoint} answers"),
                     (None | Some(true), Err(error)) => {
-                        tracing::warn!(error, "routing: the agent at {endpoint} does not answer");
+                        let hint = if endpoint.tls {
+                            ""
+                        } else {
+                            "; if its REST API uses TLS, write https:// before its address"
+                        };
+                        tracing::warn!(error, "routing: the agent at {endpoint} does not answer{hint}");
                     }
                     _ => {}
                 }

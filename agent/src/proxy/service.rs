@@ -130,7 +130,9 @@ fn route(port: Port, destinations: &Destinations) -> Route {
     route.keep = servers.keep.iter().filter(|it| !servers.open.contains(it)).map(backend).collect();
     route.valid_until = Some(Duration::from_micros(servers.until.0));
     route.reason = match port {
-        _ if !destinations.agents_reachable.values().any(|reachable| *reachable) => "no agent is reachable",
+        _ if !destinations.agents_reachable.values().any(|reachable| *reachable) => {
+            "no agent is reachable; see the proxy's log"
+        }
         Port::ReadWrite => "no primary accepts connections",
         Port::ReadOnly => "no standby is available",
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// The longest that recovery is delayed by a standby that does not answer.
-const QUERY_TIMEOUT: Duration = Duration::from_millis(300);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Whether the leader should release its lease instead of restarting the server that the last probe found as `instance`.
 pub(super) async fn prefers_failover(ctx: &Context, instance: &Instance) -> bool {
@@ -41,9 +41,15 @@ pub(super) async fn prefers_failover(ctx: &Context, instance: &Instance) -> bool
     let fails_over = has_successor && crash.prefers_failover(&quorum, &answers);
     if fails_over {
         tracing::warn!(
-            "crash recovery would replay {} MB of WAL; failing over to a synchronous standby instead. \
-             Set primary_start_timeout to wait for the recovery",
+            "crash recovery would replay {} MB of WAL; treating the start as timed out, and failing over to a \
+             synchronous standby. Set primary_start_timeout to wait for the recovery",
             crash.replay_bytes >> 20
+        );
+    } else {
+        tracing::info!(
+            electable = names.len(),
+            answered = answers.len(),
+            "starting crash recovery instead of a failover, because too few standbys answer or one has much WAL to replay"
         );
     }
     fails_over
