@@ -21,7 +21,7 @@ use primacy_core::policy::copied;
 use primacy_core::policy::reclone_space::Consent;
 use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::{DataDirId, Node, Span};
-use primacy_postgres::{SyncStandbys, files};
+use primacy_postgres::{Instant, SyncStandbys, files};
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -182,15 +182,7 @@ impl Executor {
                     .await
                     .map_err(failure)
             }
-            Op::Checkpoint => {
-                postgres.restore_login(by).await;
-                let written = postgres.checkpoint_until_short(by).await;
-                let is_primary = ctx.with_node(|node| node.is_primary(now())) == Some(true);
-                if is_primary && ctx.status.pgbouncer.drain().await.was_long() {
-                    return postgres.checkpoint_until_short(by).await.map_err(failure);
-                }
-                written.map_err(failure)
-            }
+            Op::Checkpoint => self.prepare_stop(by).await,
             Op::Stop => {
                 hooks::before_stop(ctx, &self.guard, operation).await;
                 postgres.stop(&runner, instant(operation.until - KILL_RESERVE)).await.map_err(failure)
@@ -203,6 +195,18 @@ impl Executor {
                 Ok(())
             }
         }
+    }
+
+    /// Writes a checkpoint and drains PgBouncer. After a long drain the checkpoint is repeated, so that the shutdown stays short.
+    async fn prepare_stop(&self, by: Instant) -> Result<(), Failure> {
+        let (ctx, postgres) = (&self.ctx, &self.ctx.postgres);
+        postgres.restore_login(by).await;
+        let written = postgres.checkpoint_until_short(by).await;
+        let is_primary = ctx.with_node(|node| node.is_primary(now())) == Some(true);
+        if is_primary && ctx.status.pgbouncer.drain().await.was_long() {
+            return postgres.checkpoint_until_short(by).await.map_err(failure);
+        }
+        written.map_err(failure)
     }
 
     /// Delays the start of a standby that keeps exiting, unless the leader fails meanwhile: the election may need it.
