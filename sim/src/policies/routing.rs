@@ -26,6 +26,10 @@ const RATE_PPM: u64 = 1_000;
 /// How much earlier than its agent the proxy may stop regarding a member as primary.
 const MARGIN: Span = Span::millis(20);
 
+/// How long connections may be held without a visible reason, in microseconds. Under the driver, a node knows that it is stopping
+/// its server before the world has received that operation.
+const HOLD_US: u64 = 100_000;
+
 #[derive(Clone, Debug)]
 pub(super) struct Check {
     network: Network,
@@ -37,6 +41,8 @@ pub(super) struct Check {
     seen: Epoch,
     /// The host and epoch of the last primary that got sessions.
     serving: Option<(HostId, Epoch)>,
+    /// The epoch and the true time at which connections began to be held without a visible reason.
+    held_since: Option<(Epoch, u64)>,
     /// The true times of the proxy's start and of its next restart.
     life: (u64, u64),
     /// The store's revision at the last step, and whether it has ever gone back.
@@ -56,6 +62,7 @@ impl Check {
             deadline: None,
             seen: Epoch(0),
             serving: None,
+            held_since: None,
             life: (0, 0),
             revision: Revision(0),
             rolled_back: false,
@@ -70,11 +77,14 @@ impl Check {
         }
         self.run_proxy(world);
         let violated = |id| move |description| Violation { id, what: format!("routing: {description}") };
+        let mut is_writable = false;
         for host in (0..).take(world.hosts.len()) {
             let Some(epoch) = writable_epoch(world, host) else { continue };
+            is_writable = true;
             self.check_deposed(world, host, epoch).map_err(violated("I38"))?;
             self.check_served(world, host, epoch).map_err(violated("I39"))?;
         }
+        self.held_since.take_if(|_| !is_writable);
         Ok(())
     }
 
@@ -147,6 +157,7 @@ impl Check {
         if self.serving == Some((host, epoch)) && !route.keep.contains(name) && !self.rolled_back {
             return Err(format!("the sessions on {name} were cut although it leads epoch {epoch}"));
         }
+        let held_since = self.held_since.take().filter(|(held, _)| *held == epoch);
         if route.open.contains(name) {
             self.serving = Some((host, epoch));
             return Ok(());
@@ -157,7 +168,9 @@ impl Check {
         if self.rolled_back && self.routes.epoch >= epoch {
             due = due.max(self.network.store_faulty_at()).max(self.ambiguous_at) + FORGET_AFTER.0 + REREAD_US;
         }
-        if is_primary && !stops && world.now > due {
+        self.held_since =
+            (is_primary && !stops && world.now > due).then(|| held_since.unwrap_or((epoch, world.now)));
+        if self.held_since.is_some_and(|(_, since)| world.now > since + HOLD_US) {
             return Err(format!(
                 "connections are held although {name} is primary and its agent is reachable"
             ));
