@@ -20,7 +20,7 @@ pub fn print_line(text: &str) -> Result<(), Failure> {
     print(&printable(text.trim_end()))
 }
 
-/// Like [`print`], for a command that must end when the pipe is closed.
+/// Like [`print()`], for a command that must end when the pipe is closed.
 pub fn write(text: &str) -> std::io::Result<()> {
     writeln!(std::io::stdout(), "{}", printable_lines(text))
 }

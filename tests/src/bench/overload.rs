@@ -142,7 +142,8 @@ impl Load {
             let output = job.wait(1)?;
             if !output.success {
                 self.failed += 1;
-                eprintln!("a load failed: {}", output.text.lines().last().unwrap_or_default());
+                let mut errors = output.text.lines().filter(|line| line.to_lowercase().contains("error"));
+                eprintln!("a load failed: {}", errors.next().unwrap_or(&output.text));
             }
             self.due = Instant::now() + self.pause;
         }

@@ -60,6 +60,7 @@ fn crash_fails_over(cluster: &Cluster) -> Result<()> {
     cluster.wait_healthy()?;
     assert_eq!(cluster.wait_primary()?, primary);
     crash(30_000)?;
+    primary.wait_log("failing over to a synchronous standby")?;
     wait_until("a standby is promoted", TIMEOUT, || Ok(cluster.wait_primary()? != primary))?;
     cluster.wait_primary()?.wait_sql("SELECT count(*) FROM t", "30001")?;
     cluster.wait_healthy().map(drop)
