@@ -69,8 +69,11 @@ impl Cluster {
 
     /// Starts pgbench on the client host, against `host`.
     pub fn pgbench(&self, host: Host, arguments: &str) -> Result<Job> {
-        // In its own session, pgbench does not take the CPU share of the measuring threads.
-        let command = format!("setsid pgbench -n -h {} -U {ROLE} {arguments} postgres", host.address());
+        // In its own session, pgbench does not take the CPU share of the measuring threads. A login can take long under overload.
+        let command = format!(
+            "setsid env PGCONNECT_TIMEOUT=0 pgbench -n -h {} -U {ROLE} {arguments} postgres",
+            host.address()
+        );
         self.shell(CLIENT).spawn(&command.split(' ').collect::<Vec<_>>())
     }
 
