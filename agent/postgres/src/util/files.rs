@@ -256,15 +256,17 @@ mod tests {
         let directory = std::env::temp_dir().join(format!("primacy-slow-{}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();
         let (path, (answers, disk)) = (directory.join("x.json"), std::sync::mpsc::channel::<()>());
-        let old = path.clone();
+        let (old, (start, started)) = (path.clone(), tokio::sync::oneshot::channel());
         let mut cancelled = Box::pin(run_queued(move |_| {
+            start.send(()).expect("the test waits for the write");
             disk.recv().expect("the test releases the write");
             replace(&old, b"old")
         }));
+        // Other tests share the queue, so the write may have to wait for its turn.
         tokio::select! {
             biased;
             _ = &mut cancelled => panic!("the blocked write finished"),
-            () = tokio::task::yield_now() => {}
+            started = started => started.unwrap(),
         }
         drop(cancelled);
         let mut later = Box::pin(write(path.clone(), b"new".to_vec()));
