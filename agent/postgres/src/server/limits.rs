@@ -7,14 +7,23 @@
 use crate::datadir::control::{LIMITS, LimitValues};
 use crate::error::Error;
 use crate::handle::Postgres;
+use crate::server::config::parser::parameters_in;
 use crate::settings::Settings;
 use std::ffi::OsString;
 use tokio::time::Instant;
-use tokio::try_join;
+
+/// The lowest built-in default of each of [`LIMITS`] among the supported versions.
+const DEFAULTS: LimitValues = [100, 8, 10, 0, 64];
 
 /// Whether a hot standby needs at least its primary's value of this parameter.
 pub fn is_hot_standby_limit(setting: &str) -> bool {
     LIMITS.iter().any(|(name, _)| *name == setting)
+}
+
+/// Whether a parameter with this value in the files certainly reaches `minimum`. PostgreSQL reads a leading zero as octal.
+fn is_at_least(value: Option<&str>, default: u64, minimum: u64) -> bool {
+    let decimal = |text: &str| text.parse().ok().filter(|number: &u64| number.to_string() == text);
+    value.map_or(Some(default), decimal).is_some_and(|value| value >= minimum)
 }
 
 impl Settings {
@@ -24,13 +33,16 @@ impl Settings {
         minimum: &LimitValues,
         deadline: Instant,
     ) -> Result<Vec<OsString>, Error> {
-        let reads = LIMITS.map(|(name, _)| {
-            self.program("postgres").arg("-D").arg(&self.data_dir).args(["-C", name]).run(deadline)
-        });
-        let [a, b, c, d, e] = reads;
-        let configured: [String; LIMITS.len()] = try_join!(a, b, c, d, e)?.into();
+        let mut in_files = parameters_in(&self.data_dir.join("postgresql.conf"));
+        in_files.extend(parameters_in(&self.data_dir.join("postgresql.auto.conf")));
         let mut options = Vec::new();
-        for (((name, _), minimum), configured) in LIMITS.into_iter().zip(minimum).zip(&configured) {
+        for (((name, _), minimum), default) in LIMITS.into_iter().zip(minimum).zip(DEFAULTS) {
+            // Asking PostgreSQL takes about as long as starting it, so that is done only in doubt.
+            if is_at_least(in_files.get(name).map(String::as_str), default, *minimum) {
+                continue;
+            }
+            let ask = self.program("postgres").arg("-D").arg(&self.data_dir).args(["-C", name]);
+            let configured = ask.run(deadline).await?;
             if configured.trim().parse::<u64>().is_ok_and(|configured| configured < *minimum) {
                 let configured = configured.trim();
                 tracing::warn!(
@@ -60,5 +72,19 @@ impl Postgres {
         Ok(configured
             .zip(minimum)
             .any(|(configured, minimum)| configured.is_some_and(|configured| configured < minimum)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_at_least;
+
+    #[test]
+    fn only_plain_numbers_and_defaults_are_trusted() {
+        assert!(is_at_least(Some("200"), 100, 200) && is_at_least(None, 100, 100));
+        assert!(!is_at_least(None, 100, 101));
+        for value in ["199", "0200", "0xff", "2e2", ""] {
+            assert!(!is_at_least(Some(value), 1000, 200), "{value}");
+        }
     }
 }
