@@ -6,6 +6,7 @@ use crate::settings::Settings;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 
 /// The parameters that a standby must not have lower than its primary, each with its label in `pg_controldata`.
@@ -61,6 +62,15 @@ const FILE_BYTES: u64 = 8192;
 /// The warning that `pg_controldata` prints for a corrupt file, before it prints the fields anyway.
 const CRC_WARNING: &str = "Calculated CRC checksum does not match";
 
+/// The directory of `pg_controldata` and the contents of `pg_control`, with the result of decoding them.
+type Decoded = ((PathBuf, Vec<u8>), ControlData);
+
+/// The last result. A role change reads the unchanged file several times while clients wait.
+fn last_decoded() -> MutexGuard<'static, Option<Decoded>> {
+    static LAST: Mutex<Option<Decoded>> = Mutex::new(None);
+    LAST.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 impl Settings {
     pub(crate) async fn control(&self, deadline: Instant) -> Result<ControlData, Error> {
         let path = self.control_path();
@@ -82,11 +92,21 @@ impl Settings {
         if file.len() < FILE_BYTES {
             return Ok(Err("the file is truncated"));
         }
+        let read = || fs::read(&path).ok().map(|bytes| (self.bin_dir.clone(), bytes));
+        let input = read();
+        if let Some((_, control)) = last_decoded().as_ref().filter(|(known, _)| Some(known) == input.as_ref())
+        {
+            return Ok(Ok(control.clone()));
+        }
         let output = self.program("pg_controldata").arg("-D").arg(&self.data_dir).run(deadline).await?;
         if output.contains(CRC_WARNING) {
             return Ok(Err("its checksum is wrong"));
         }
         let control = parse(&output);
+        // The server may have changed the file meanwhile.
+        if read() == input {
+            *last_decoded() = input.zip(control.clone());
+        }
         control.map(Ok).ok_or_else(|| Error::Unfit("cannot parse the output of pg_controldata".to_owned()))
     }
 }

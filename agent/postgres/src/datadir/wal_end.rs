@@ -22,7 +22,26 @@ impl Settings {
     /// The end of the last complete record, following timeline switches.
     pub(crate) async fn wal_end(&self, control: &ControlData, deadline: Instant) -> Result<Position, Error> {
         let start = if control.clean { control.checkpoint } else { control.redo };
-        self.wal_end_from(start, control.segment, deadline).await.map(|end| end.max(control.recovery_end))
+        let end = match self.end_after_shutdown(control, deadline).await? {
+            Some(end) => self.follow_timelines(end, control.segment, deadline).await?,
+            None => self.wal_end_from(start, control.segment, deadline).await?,
+        };
+        Ok(end.max(control.recovery_end))
+    }
+
+    /// A shortcut for a switchover: a primary writes nothing after its shutdown checkpoint, so `pg_waldump` prints little and
+    /// runs only once. `None` if the shortcut does not apply.
+    async fn end_after_shutdown(
+        &self,
+        control: &ControlData,
+        deadline: Instant,
+    ) -> Result<Option<Position>, Error> {
+        let (start, segment) = (control.checkpoint, control.segment);
+        let end = (start.lsn / segment + 1) * segment;
+        if !control.clean_primary || self.segments_end(start, segment)? != end {
+            return Ok(None);
+        }
+        Ok(self.last_printed(start, end, segment, deadline).await?.map(|lsn| Position { lsn, ..start }))
     }
 
     /// Like [`Settings::wal_end`], scanning from `start`.
@@ -32,7 +51,16 @@ impl Settings {
         segment: u64,
         deadline: Instant,
     ) -> Result<Position, Error> {
-        let mut end = self.scan(start, segment, deadline).await?;
+        self.follow_timelines(self.scan(start, segment, deadline).await?, segment, deadline).await
+    }
+
+    /// The end of the WAL, given the `end` of one of its timelines.
+    async fn follow_timelines(
+        &self,
+        mut end: Position,
+        segment: u64,
+        deadline: Instant,
+    ) -> Result<Position, Error> {
         while let Some((next, fork)) = self.next_timeline(end, segment)? {
             end = self.scan(Position { timeline: next, lsn: fork }, segment, deadline).await?;
         }

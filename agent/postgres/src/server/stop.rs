@@ -3,7 +3,7 @@
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::runner::Runner;
-use crate::server::process::postmaster::{SCAN_INTERVAL, UrgentPoll};
+use crate::server::process::postmaster::{POLL_INTERVAL, SCAN_INTERVAL, UrgentPoll};
 use rustix::process::Signal;
 use std::fs;
 use std::time::Duration;
@@ -72,19 +72,19 @@ impl Postgres {
     }
 
     /// Waits until `pg_control` shows a clean shutdown: the shutdown checkpoint is written, and no session is
-    /// left.
+    /// left. The file is decoded while the postmaster still frees its memory, and the next probe reuses the result.
     async fn wait_for_clean_shutdown(&self) {
-        let control = self.setup().data_dir.join("global/pg_control");
-        let mut last_modified = None;
+        let read = || fs::read(self.setup().control_path()).ok();
+        let (mut last, began, mut is_checked) = (read(), Instant::now(), false);
         loop {
-            let written = fs::metadata(&control).and_then(|file| file.modified()).ok();
-            if written.is_none() || written != last_modified {
-                last_modified = written;
+            sleep(if began.elapsed() < GRACE { POLL_INTERVAL } else { SCAN_INTERVAL }).await;
+            let current = read();
+            if current != last || began.elapsed() >= GRACE && (!is_checked || current.is_none()) {
+                (last, is_checked) = (current, true);
                 if self.is_shut_down().await {
                     return;
                 }
             }
-            sleep(SCAN_INTERVAL).await;
         }
     }
 
