@@ -75,16 +75,23 @@ impl Postgres {
             let resume = "SELECT pg_wal_replay_resume()";
             self.execute("resume replay", resume, self.brief_deadline(deadline)).await.unwrap_or_default();
         }
-        let reached = tokio::select! {
-            biased;
-            reached = self.end_of_recovery(deadline) => reached?,
-            stalled = self.stalled("replay what is left of the WAL") => return Err(stalled),
-            never = self.end_conflicts(deadline) => match never {},
+        // New sessions are rejected by now, so the existing ones can be terminated while PostgreSQL copies the last segment.
+        let terminate =
+            async { if self.setup().synchronous { self.terminate_clients(deadline).await } else { Ok(()) } };
+        let promote = async {
+            tokio::select! {
+                biased;
+                reached = self.end_of_recovery(deadline) => reached,
+                stalled = self.stalled("replay what is left of the WAL") => Err(stalled),
+                never = self.end_conflicts(deadline) => match never {},
+            }
         };
+        let (reached, terminated) = tokio::join!(promote, terminate);
+        let reached = reached?;
         if reached != timeline {
             return Err(Error::Unfit(format!("promoted to timeline {reached} instead of {timeline}")));
         }
-        if self.setup().synchronous { self.terminate_clients(deadline).await } else { Ok(()) }
+        terminated
     }
 
     /// Waits until the server is writable, and returns its timeline.
