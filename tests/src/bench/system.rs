@@ -10,11 +10,11 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::network::{Host, NODES, SUBNET};
+use crate::lab::member_config;
+use crate::network::{Host, NODES};
 use crate::patroni::ctl::PYTHON;
 use crate::patroni::install::python_tools;
 use crate::system::command::capture;
-use crate::system::postgres;
 
 /// A program that manages PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
@@ -95,36 +95,13 @@ impl Setup<'_> {
     }
 
     fn file(&self, host: Host, directory: &Path) -> Result<Value> {
-        let (rest, server) = (format!("{}:8008", host.address()), format!("{}:5432", host.address()));
         let mut dcs = self.settings();
         dcs["postgresql"] = json!({ "use_pg_rewind": true, "parameters": self.parameters() });
-        let mut file = json!({
-            "scope": "lab",
-            "namespace": "/service/",
-            "name": host,
-            "restapi": { "listen": rest, "connect_address": rest },
-            "etcd3": { "hosts": NODES.map(|node| format!("{}:2379", node.address())) },
-            "bootstrap": { "dcs": dcs, "initdb": [{ "encoding": "UTF8" }, { "locale": "C.UTF-8" }, "data-checksums"] },
-            "postgresql": {
-                "listen": server,
-                "connect_address": server,
-                "data_dir": directory.join("postgres/data"),
-                "bin_dir": postgres::bin_dir()?,
-                "pgpass": directory.join("postgres/pgpass"),
-                "authentication": {
-                    "superuser": { "username": "postgres", "password": "lab-superuser" },
-                    "replication": { "username": "replicator", "password": "lab-replication" },
-                    "rewind": { "username": "rewinder", "password": "lab-rewind" },
-                },
-                "pg_hba": [
-                    "local all all trust",
-                    "local replication all trust",
-                    format!("host replication replicator {SUBNET} scram-sha-256"),
-                    format!("host all all {SUBNET} trust"),
-                ],
-                "parameters": { "unix_socket_directories": directory.join("run") },
-            },
-        });
+        let mut file = member_config::common(host, directory)?;
+        file["namespace"] = "/service/".into();
+        file["etcd3"] = json!({ "hosts": NODES.map(|node| format!("{}:2379", node.address())) });
+        file["bootstrap"] = json!({ "dcs": dcs, "initdb": [{ "encoding": "UTF8" }, { "locale": "C.UTF-8" }, "data-checksums"] });
+        file["postgresql"]["pgpass"] = json!(directory.join("postgres/pgpass"));
         if self.system == System::Patroni {
             // Primacy does all of this by default.
             for key in ["use_unix_socket", "use_unix_socket_repl", "remove_data_directory_on_rewind_failure"]

@@ -14,11 +14,12 @@ use crate::client::{REST_PORT, in_namespace};
 use crate::host::Service;
 use crate::lab::Lab;
 use crate::lab::logs::events;
+use crate::lab::member_config;
 use crate::lab::shell::{Output, Shell, wait_until};
-use crate::network::{CLIENT, Host, SUBNET};
+use crate::network::{CLIENT, Host};
 use crate::supervisor::protocol::{HostStatus, Request};
+use crate::system::paths;
 use crate::system::processes::{Signal, Target};
-use crate::system::{paths, postgres};
 
 /// Seconds that the harness waits for a state change. Generous, so that a busy machine does not fail a case.
 pub const TIMEOUT: u64 = 120;
@@ -260,34 +261,12 @@ fn merge(target: &mut Value, patch: Value) {
 }
 
 fn default_config(host: Host, directory: &Path) -> Result<Value> {
-    let [rest, postgres] = [REST_PORT, 5432].map(|port| format!("{}:{port}", host.address()));
-    Ok(json!({
-        "scope": "lab",
-        "name": host,
-        "restapi": { "listen": rest, "connect_address": rest },
-        "etcd3": { "hosts": format!("{}:2379", CLIENT.address()) },
-        "watchdog": { "mode": "off" },
-        "bootstrap": {
-            "dcs": { "postgresql": { "use_pg_rewind": true, "parameters": { "shared_buffers": "32MB" } } },
-            "initdb": [{ "encoding": "UTF8" }, "data-checksums"],
-        },
-        "postgresql": {
-            "listen": postgres,
-            "connect_address": postgres,
-            "data_dir": directory.join("postgres/data"),
-            "bin_dir": postgres::bin_dir()?,
-            "authentication": {
-                "superuser": { "username": "postgres", "password": "lab-superuser" },
-                "replication": { "username": "replicator", "password": "lab-replication" },
-                "rewind": { "username": "rewinder", "password": "lab-rewind" },
-            },
-            "pg_hba": [
-                "local all all trust",
-                "local replication all trust",
-                format!("host replication replicator {SUBNET} scram-sha-256"),
-                format!("host all all {SUBNET} trust"),
-            ],
-            "parameters": { "unix_socket_directories": directory.join("run") },
-        },
-    }))
+    let mut config = member_config::common(host, directory)?;
+    config["etcd3"] = json!({ "hosts": format!("{}:2379", CLIENT.address()) });
+    config["watchdog"] = json!({ "mode": "off" });
+    config["bootstrap"] = json!({
+        "dcs": { "postgresql": { "use_pg_rewind": true, "parameters": { "shared_buffers": "32MB" } } },
+        "initdb": [{ "encoding": "UTF8" }, "data-checksums"],
+    });
+    Ok(config)
 }
