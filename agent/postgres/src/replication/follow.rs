@@ -5,11 +5,18 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::SPOOL_PENDING;
 use crate::server::config::sources::{Sources, slot_name};
+use crate::server::observe::has_received;
+use crate::server::process::children::{Child, Kind, Process};
+use crate::server::process::postmaster::wait;
 use crate::server::process::restore_command::interruptible;
 use crate::settings::Upstream;
 use crate::util::files;
 use crate::util::quoting::conninfo;
+use std::time::Duration;
 use tokio::time::Instant;
+
+/// How long a standby in synchronous mode tries to stream before it assumes that its slot is missing.
+const STREAMING_WAIT: Duration = Duration::from_millis(150);
 
 /// Where a standby gets its WAL. The default is the archive alone, through the member's `restore_command`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -103,9 +110,8 @@ impl Postgres {
         files::off_thread(move || settings.write_passfile().map(drop)).await?;
         self.clean_auto_conf().await?;
         // Synchronous mode requires a slot, which admits only one connection. Otherwise the source could
-        // count both a dead connection of this standby and the new one. Streaming starts before the attempt
-        // to create the slot, because the new primary has usually created it already and its commits are
-        // waiting.
+        // count both a dead connection of this standby and the new one. The slot is created only if streaming
+        // does not start, because the new primary has usually created it already and its commits are waiting.
         let (source, needed) = (sources.upstream.as_ref(), self.setup().synchronous);
         let slot = match (source, &sources.slot) {
             (Some(source), SlotChoice::Own) if needed || self.try_create_slot(source, deadline).await => {
@@ -119,16 +125,34 @@ impl Postgres {
             walsender_options += &format!(" {}", conninfo(&sources.connection));
         }
         let sparse_segments = sources.sparse_segments;
-        self.setup()
-            .write_sources(&Sources::Open { source, slot, restore, walsender_options, sparse_segments })
-            .await?;
+        let open = Sources::Open { source, slot, restore, walsender_options, sparse_segments };
+        let replaced = if self.setup().has_connection(&open)? { None } else { self.wal_receiver() };
+        self.setup().write_sources(&open).await?;
         self.reload()?;
-        if let Some(source) = source.filter(|_| needed && sources.slot == SlotChoice::Own) {
+        if let Some(source) = source.filter(|_| needed && sources.slot == SlotChoice::Own)
+            && !self.starts_streaming(replaced.map(|child| child.process), deadline).await
+        {
             self.try_create_slot(source, deadline).await;
         }
         if let Err(error) = self.drop_leftover_slots(self.brief_deadline(deadline)).await {
             tracing::warn!(%error, "could not drop this standby's leftover replication slots; they still retain WAL");
         }
         Ok(())
+    }
+
+    fn wal_receiver(&self) -> Option<Child> {
+        self.children_of_kind(Kind::WalReceiver).next()
+    }
+
+    /// Whether a WAL receiver other than the `replaced` one receives WAL within [`STREAMING_WAIT`].
+    async fn starts_streaming(&self, replaced: Option<Process>, deadline: Instant) -> bool {
+        let deadline = deadline.min(Instant::now() + STREAMING_WAIT);
+        let is_streaming = |child: Child| Some(child.process) != replaced && has_received(&child);
+        while !self.wal_receiver().is_some_and(is_streaming) {
+            if wait(deadline, "start streaming").await.is_err() {
+                return false;
+            }
+        }
+        true
     }
 }

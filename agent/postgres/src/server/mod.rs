@@ -16,3 +16,4 @@ pub(crate) mod senders;
 pub(crate) mod start;
 pub(crate) mod status;
 pub(crate) mod stop;
+pub(crate) mod wal_switch;

@@ -71,8 +71,7 @@ impl Postgres {
                 && !self.is_stopping()
                 && !files::exists(&self.setup().data_dir.join("backup_label"))?,
             replaying: child(Kind::Startup).and_then(segment),
-            streaming: child(Kind::WalReceiver)
-                .is_some_and(|receiver| has_received(receiver, control.segment)),
+            streaming: child(Kind::WalReceiver).is_some_and(has_received),
             has_senders: child(Kind::WalSender).is_some(),
             acks: self.setup().written_sync_standbys()?,
         })
@@ -124,9 +123,10 @@ impl Postgres {
 
 /// Whether the WAL receiver has received any WAL. Its process title changes only when new WAL is flushed, so
 /// an open segment file also counts.
-fn has_received(receiver: &Child, segment: u64) -> bool {
+pub(crate) fn has_received(receiver: &Child) -> bool {
     let open = fs::read_dir(format!("/proc/{}/fd", receiver.process.pid)).into_iter().flatten().flatten();
+    // Only the form of the name matters, so any segment size will do.
     let mut segments = open
-        .filter_map(|fd| segment_start_lsn(fs::read_link(fd.path()).ok()?.file_name()?.to_str()?, segment));
+        .filter_map(|fd| segment_start_lsn(fs::read_link(fd.path()).ok()?.file_name()?.to_str()?, 1 << 20));
     receiver.title.starts_with("walreceiver streaming") || segments.next().is_some()
 }

@@ -1,7 +1,7 @@
 //! Synchronous standbys: a change is reported as applied only when every server process uses it.
 
-use crate::common::{Node, as_postgres, process, runtime, soon, standby, start_new_primary};
-use primacy_postgres::{Error, Instant, Runner, SyncStandbys, requires_sync_standbys};
+use crate::common::{Node, as_postgres, join_as_standby, process, runtime, soon, standby, start_new_primary};
+use primacy_postgres::{Error, Instant, Runner, SyncStandbys, TimelineHistory, requires_sync_standbys};
 use rustix::process::{Pid, Signal, kill_process};
 use std::process::{Child, Stdio};
 use std::time::Duration;
@@ -275,6 +275,60 @@ fn fixed_standbys_show_as_sync_and_a_stale_priority_confirms_nothing() {
                 (a.query("SHOW synchronous_standby_names"), a.query(states)),
                 ("sc".into(), "async sync".into())
             );
+        });
+    }
+}
+
+#[test]
+fn standby_creates_its_slot_only_if_streaming_does_not_start() {
+    if as_postgres("sync_mode::standby_creates_its_slot_only_if_streaming_does_not_start") {
+        runtime().block_on(async {
+            let synchronous = |node: Node| node.reconfigured(|settings| settings.synchronous = true);
+            let a = Node::with("sa", &[], &[("log_replication_commands", "on")]);
+            let (a, history) = (start_new_primary(synchronous(a)).await, TimelineHistory::new());
+            let b = standby("sb", &a).await;
+            let c = join_as_standby(synchronous(Node::new("sc")), &a, &history).await;
+            let attempts = || {
+                let log = std::fs::read_to_string(a.postgres.log_path()).unwrap();
+                log.matches(r#"command: CREATE_REPLICATION_SLOT "sc""#).count()
+            };
+            a.query("CHECKPOINT");
+            c.wait_for_wal(a.position().await).await;
+            let before = attempts();
+            c.postgres.follow(&a.upstream(), &history, soon()).await.unwrap();
+            assert_eq!(attempts(), before, "the standby already streams through its slot");
+
+            // The WAL receiver of the previous source must not count.
+            c.postgres.follow(&b.upstream(), &history, soon()).await.unwrap();
+            assert_eq!(b.query("SELECT slot_name FROM pg_replication_slots"), "sc");
+            b.wait_for_standbys(&["sc"]).await;
+        });
+    }
+}
+
+#[test]
+fn wal_is_switched_only_if_that_shortens_a_promotion() {
+    if as_postgres("sync_mode::wal_is_switched_only_if_that_shortens_a_promotion") {
+        runtime().block_on(async {
+            let a = start_new_primary(Node::with("wa", &[], &[("wal_keep_size", "0")])).await;
+            let switch = async || a.postgres.switch_wal_for_promotion(soon()).await.unwrap();
+            let write = |megabytes: u32| {
+                a.query(&format!(
+                    "SELECT pg_logical_emit_message(true, 'test', repeat('x', {megabytes} << 20))"
+                ))
+            };
+            let b = standby("wb", &a).await;
+            a.wait_for_standbys(&["wb"]).await;
+            write(3);
+            assert!(!switch().await, "the next segment does not exist");
+
+            // The checkpoint recycles the old segments.
+            a.query("CHECKPOINT");
+            assert!(switch().await);
+            let position = a.position().await;
+            assert!(position.lsn % (16 << 20) < 1 << 20, "{position:?}");
+            b.wait_for_wal(position).await;
+            assert!(!switch().await, "the segment is nearly empty");
         });
     }
 }

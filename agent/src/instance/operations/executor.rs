@@ -201,8 +201,11 @@ impl Executor {
     async fn prepare_stop(&self, by: Instant) -> Result<(), Failure> {
         let (ctx, postgres) = (&self.ctx, &self.ctx.postgres);
         postgres.restore_login(by).await;
-        let written = postgres.checkpoint_until_short(by).await;
+        let mut written = postgres.checkpoint_until_short(by).await;
         let is_primary = ctx.with_node(|node| node.is_primary(now())) == Some(true);
+        if is_primary && written.is_ok() && postgres.switch_wal_for_promotion(by).await.unwrap_or(false) {
+            written = postgres.checkpoint(by).await;
+        }
         if is_primary && ctx.status.pgbouncer.drain().await.was_long() {
             return postgres.checkpoint_until_short(by).await.map_err(failure);
         }

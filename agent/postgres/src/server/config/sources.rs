@@ -57,6 +57,13 @@ impl Setup {
         Ok(files::read(&self.data_dir.join(SOURCES_CONF))? == Some(self.text(sources)))
     }
 
+    /// Whether the file already has the connection and the slot of this state, so that a WAL receiver keeps running.
+    pub(crate) fn has_connection(&self, sources: &Sources<'_>) -> Result<bool, Error> {
+        let current = files::read(&self.data_dir.join(SOURCES_CONF))?.unwrap_or_default();
+        let is_connection = |line: &&str| line.starts_with("primary_");
+        Ok(current.lines().filter(is_connection).eq(self.text(sources).lines().filter(is_connection)))
+    }
+
     fn text(&self, sources: &Sources<'_>) -> String {
         let (conninfo, slot, restore) = match sources {
             Sources::Closed | Sources::Archiving => (String::new(), "", ""),
