@@ -2,11 +2,11 @@
 
 use super::address::{Address, parse_address};
 use super::errors::Errors;
+use super::raw;
 use super::time::{DURATION_SYNTAX, parse_duration};
 use primacy_core::Span;
 use primacy_core::policy::pooler::Options;
 use primacy_tls::{Files, Secret};
-use serde::Deserialize;
 use std::path::PathBuf;
 
 const KEY: &str = "primacy.pgbouncer";
@@ -17,23 +17,6 @@ const DATABASE_BYTES_MAX: usize = 47;
 
 /// The console takes a value of 255 bytes, which includes its quotes, the member's name and `.ini`.
 const CONFIG_DIR_BYTES_MAX: usize = 180;
-
-/// The section as it is written.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Raw {
-    hosts: Option<Vec<String>>,
-    username: Option<String>,
-    password: Option<String>,
-    cacert: Option<String>,
-    certfile: Option<String>,
-    keyfile: Option<String>,
-    config_dir: Option<String>,
-    databases: Option<Vec<String>>,
-    drain_timeout: Option<String>,
-    pause_timeout: Option<String>,
-    resume_delay: Option<String>,
-}
 
 /// The settings for all PgBouncer instances of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +38,7 @@ pub struct PgBouncer {
     pub options: Options,
 }
 
-pub(super) fn config(given: Option<&Raw>, errors: &mut Errors) -> Option<PgBouncer> {
+pub(super) fn config(given: Option<&raw::PgBouncer>, errors: &mut Errors) -> Option<PgBouncer> {
     let given = given?;
     let path = |text: &Option<String>| text.as_ref().filter(|text| !text.is_empty()).map(PathBuf::from);
     let (trusted, certificate, key) = (path(&given.cacert), path(&given.certfile), path(&given.keyfile));
@@ -125,7 +108,7 @@ fn databases(given: &[String], errors: &mut Errors) -> Vec<String> {
     databases
 }
 
-fn options(given: &Raw, errors: &mut Errors) -> Options {
+fn options(given: &raw::PgBouncer, errors: &mut Errors) -> Options {
     let mut options = Options::default();
     for (key, text, value) in [
         ("drain_timeout", &given.drain_timeout, &mut options.drain_timeout),

@@ -1,8 +1,8 @@
 //! The `primacy.tls` section: the certificates that this member issues to itself from the cluster CA.
 
 use super::errors::Errors;
+use super::raw;
 use super::time::{DURATION_SYNTAX, parse_duration};
-use serde::Deserialize;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -12,15 +12,6 @@ const DAY: u64 = 86_400;
 
 /// The permitted validity of a member's certificate, in seconds.
 const VALIDITY: RangeInclusive<u64> = 10..=1_825 * DAY;
-
-/// The section as it is written.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Raw {
-    dir: Option<String>,
-    validity: Option<String>,
-    names: Option<Vec<String>>,
-}
 
 /// The settings of certificate renewal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +31,7 @@ impl Pki {
     }
 }
 
-pub(super) fn config(given: Option<&Raw>, errors: &mut Errors) -> Option<Pki> {
+pub(super) fn config(given: Option<&raw::Tls>, errors: &mut Errors) -> Option<Pki> {
     let given = given?;
     let dir = PathBuf::from(errors.required("primacy.tls.dir", given.dir.clone()));
     let mut pki = Pki::new(std::path::absolute(&dir).unwrap_or(dir), given.names.clone().unwrap_or_default());

@@ -2,6 +2,7 @@
 
 use super::address::{Address, address, connect_address, parse_port};
 use super::errors::Errors;
+use super::known::RECOVERY;
 use super::lenient::Notes;
 use super::programs::{self, Programs};
 use super::raw;
@@ -184,11 +185,6 @@ pub(super) fn config(
         ..postgres
     }
 }
-
-/// The keys of `recovery_conf` that the agent does not manage itself. They are treated as ordinary
-/// parameters.
-pub(super) const RECOVERY: &[&str] =
-    &["restore_command", "recovery_min_apply_delay", "archive_cleanup_command", "recovery_end_command"];
 
 /// Merges two sets of parameters; the second takes precedence, and a null value removes a parameter.
 fn merged(sections: [&raw::Parameters; 2], errors: &mut Errors) -> BTreeMap<String, String> {

@@ -8,6 +8,7 @@ use super::etcd::{self, StoreSettings};
 use super::lenient::Notes;
 use super::log::{self, Log};
 use super::methods::{self, Method, Methods};
+use super::parsed::{Parsed, member_name};
 use super::pgbouncer::{self, PgBouncer};
 use super::pki::{self, Pki};
 use super::postgres::{self, Postgres};
@@ -20,8 +21,7 @@ use super::time::{DURATION_SYNTAX, parse_duration};
 use super::unknown::KeyWarning;
 use super::unsupported::{self, Prevents, Unsupported};
 use super::watchdog::{self, WatchdogPolicy};
-use super::yaml::{check_unquoted_passwords, read, repeated_key};
-use super::{core_config, environment, known, literals, managed_etcd, raw, storage};
+use super::{core_config, environment, literals, managed_etcd, raw, storage};
 use primacy_core::{Config, Name, Options, Span};
 use primacy_guard::watchdog::WatchdogConfig;
 use primacy_postgres::RetentionPolicy;
@@ -164,31 +164,10 @@ impl Settings {
         variables: impl Iterator<Item = (OsString, OsString)>,
         command: Option<&ClientOptions>,
     ) -> Result<(Settings, Value), Invalid> {
-        let yaml = if yaml.trim().is_empty() { "{}" } else { yaml };
-        check_unquoted_passwords(yaml)?;
-        let mut document: Value = read(yaml)?;
-        let in_file = unsupported::in_dynamic(&document["bootstrap"]["dcs"]);
-        let repeated = Vec::from_iter(repeated_key(yaml));
-        let misspelled =
-            unsupported::misspelled(&[known::check(&document).unknown, repeated.clone()].concat());
-        // The file's `bootstrap.dcs` is not validated if the dynamic configuration replaces it.
-        if let (Some(dynamic), Some(document)) = (dynamic, document.as_object_mut()) {
-            let bootstrap = document.entry("bootstrap").or_insert(Value::Null);
-            if bootstrap.is_null() || bootstrap.is_object() {
-                bootstrap["dcs"] = Value::Object(dynamic.clone());
-            }
-        }
-        let known::Findings { mut ignored, errors, mut unknown } = known::check(&document);
-        unknown.extend(repeated);
-        if !errors.is_empty() {
-            return Err(Invalid(errors));
-        }
-        let mut file: raw::File = read(yaml)?;
-        if let Some(dynamic) = dynamic {
-            // Parse the dynamic configuration as YAML, so that its scalars are converted to strings exactly
-            // as in a file.
-            file.bootstrap.dcs = read(&Value::Object(dynamic.clone()).to_string())?;
-        }
+        let Parsed { mut file, document, written, mut ignored, unknown, unknown_as_written } =
+            Parsed::read(yaml, dynamic)?;
+        let in_file = unsupported::in_dynamic(&written["bootstrap"]["dcs"]);
+        let misspelled = unsupported::misspelled(&unknown_as_written);
         let applied = environment::apply(&mut file, variables).map_err(Invalid)?;
         let client_only =
             command.map_or(Ok(false), |it| client::apply(&mut file, it)).map_err(Invalid::one)?;
@@ -299,12 +278,7 @@ fn scope_and_name(file: &raw::File, errors: &mut Errors) -> (String, String) {
     if scope.contains('/') {
         errors.push("scope: must not contain a slash, because it is part of the etcd keys");
     }
-    let name = errors.required("name", file.name.clone().or_else(|| file.postgresql.name.clone()));
-    if !name.is_empty() && !is_member_name(&name) {
-        errors.push(format!(
-            "name: {name:?} is not usable as application_name; use 1 to 63 characters of A-Z, a-z, 0-9, _, . and -"
-        ));
-    }
+    let name = member_name(file, errors);
     if name.eq_ignore_ascii_case(primacy_postgres::PLACEHOLDER_STANDBY) {
         errors.push(format!("name: {name:?} is reserved for synchronous_standby_names; choose another name"));
     }
@@ -359,13 +333,6 @@ fn basebackup_options(sections: [&raw::Options; 2], ignored: &mut Vec<String>) -
     // Only the name is reported, because the value may be a secret.
     ignored.extend(reserved.iter().map(|option| format!("postgresql.basebackup.{}", name(option))));
     others
-}
-
-/// Whether `text` is a valid member name. The primary identifies standbys by `application_name`, which
-/// PostgreSQL truncates and sanitizes. A member whose name is altered that way could never be elected.
-pub fn is_member_name(text: &str) -> bool {
-    let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
-    (1..=63).contains(&text.len()) && text.chars().all(allowed)
 }
 
 /// `/NAMESPACE/SCOPE/`, with repeated slashes squeezed.

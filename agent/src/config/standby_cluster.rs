@@ -2,22 +2,12 @@
 
 use super::address::Address;
 use super::errors::Errors;
+use super::known::STANDBY_CLUSTER as KEYS;
 use super::postgres::Postgres;
 use serde_json::Value;
 
 const PATH: &str = "bootstrap.dcs.standby_cluster";
 const RETRY_INTERVAL: &str = "wal_retrieve_retry_interval";
-
-/// The keys of the section.
-pub(super) const KEYS: &[&str] = &[
-    "host",
-    "port",
-    "primary_slot_name",
-    "create_replica_methods",
-    "restore_command",
-    "archive_cleanup_command",
-    "recovery_min_apply_delay",
-];
 
 /// The upstream of a standby cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

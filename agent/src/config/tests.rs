@@ -1,7 +1,7 @@
 use super::address::parse_address;
 use super::errors::Invalid;
 use super::etcd::StoreUser;
-use super::settings::is_member_name;
+use super::parsed::is_member_name;
 use super::yaml::read;
 use super::*;
 use primacy_core::Span;

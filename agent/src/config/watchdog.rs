@@ -1,9 +1,9 @@
 //! The `watchdog` section.
 
 use super::errors::Errors;
+use super::raw;
 use primacy_core::{Config, Span};
 use primacy_guard::watchdog::{Margin, WatchdogConfig};
-use serde::Deserialize;
 use std::path::PathBuf;
 
 /// The `safety_margin` that stands for half of `ttl`.
@@ -15,16 +15,6 @@ const TESTING_MARGIN: i64 = 5;
 /// No `safety_margin` shortens the device's timeout below this many seconds. A margin that was chosen for a long `ttl` would
 /// otherwise turn a brief stall into a reset once `ttl` is lowered.
 const TIMEOUT_MIN: u64 = 10;
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Raw {
-    mode: Option<String>,
-    device: Option<String>,
-    driver: Option<String>,
-    safety_margin: Option<i64>,
-    monitor: Option<String>,
-}
 
 /// The settings that decide whether the watchdog may reset the host before the lease deadline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,7 +39,7 @@ impl WatchdogPolicy {
 }
 
 /// The device, unless the watchdog is off.
-pub(super) fn device(given: &Raw, core: &Config, errors: &mut Errors) -> Option<WatchdogConfig> {
+pub(super) fn device(given: &raw::Watchdog, core: &Config, errors: &mut Errors) -> Option<WatchdogConfig> {
     let mode = given.mode.as_deref().unwrap_or("off").to_ascii_lowercase();
     let required = match mode.as_str() {
         "off" | "false" | "no" | "disable" | "disabled" => return None,
@@ -67,7 +57,11 @@ pub(super) fn device(given: &Raw, core: &Config, errors: &mut Errors) -> Option<
 
 /// Reads `driver`, `safety_margin` and `monitor`. A bad value of the first two is only a warning, because a member that has one
 /// must still start after an upgrade.
-pub(super) fn policy(given: &Raw, warnings: &mut Vec<String>, errors: &mut Errors) -> WatchdogPolicy {
+pub(super) fn policy(
+    given: &raw::Watchdog,
+    warnings: &mut Vec<String>,
+    errors: &mut Errors,
+) -> WatchdogPolicy {
     let driver = given.driver.as_deref().unwrap_or("default");
     if !["default", "testing"].contains(&driver) {
         warnings

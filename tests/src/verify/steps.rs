@@ -190,7 +190,7 @@ mod tests {
     #[test]
     fn every_integration_test_target_has_a_step() {
         let crates = ["core", "sim", "model", "tests", "tests/scenarios", "agent"].map(String::from);
-        let adapters = ["driver", "etcd", "guard", "packaging", "postgres", "proxy", "tls"]
+        let adapters = ["config", "driver", "etcd", "guard", "packaging", "postgres", "proxy", "tls"]
             .map(|name| format!("agent/{name}"));
         let directories = crates
             .iter()

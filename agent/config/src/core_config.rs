@@ -23,7 +23,8 @@ const RETRY_SECONDS_MIN: u64 = 3;
 
 const SECONDS_PER_DAY: u64 = 86_400;
 
-pub(super) fn config(name: &str, file: &raw::File, errors: &mut Errors) -> Config {
+/// The settings of the failover protocol for the member `name`.
+pub fn config(name: &str, file: &raw::File, errors: &mut Errors) -> Config {
     let mut core = from_dynamic(name, &file.bootstrap.dcs, &file.tags, errors);
     let use_pg_rewind = file.postgresql.use_pg_rewind.or(file.bootstrap.dcs.postgresql.use_pg_rewind);
     core.rewind = use_pg_rewind.unwrap_or(core.rewind);
@@ -38,12 +39,12 @@ pub(super) fn config(name: &str, file: &raw::File, errors: &mut Errors) -> Confi
 }
 
 /// The value of [`Options::retry_timeout`](primacy_core::Options::retry_timeout).
-pub(super) fn retry_timeout(dcs: &raw::Dcs) -> Option<Span> {
+pub fn retry_timeout(dcs: &raw::Dcs) -> Option<Span> {
     dcs.retry_timeout.map(|seconds| Span::secs(seconds.clamp(RETRY_SECONDS_MIN, TTL_SECONDS_MAX)))
 }
 
 /// Whether a failover may replace crash recovery. A configured start timeout states how long to wait for the recovery.
-pub(super) fn crash_failover(dcs: &raw::Dcs, early_failover: Option<bool>) -> bool {
+pub fn crash_failover(dcs: &raw::Dcs, early_failover: Option<bool>) -> bool {
     early_failover.unwrap_or(true) && dcs.primary_start_timeout.or(dcs.master_start_timeout).is_none()
 }
 

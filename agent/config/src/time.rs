@@ -6,7 +6,7 @@ use jiff::tz::TimeZone;
 use std::time::Duration;
 
 /// The syntax that [`parse_duration`] accepts, for error messages.
-pub(super) const DURATION_SYNTAX: &str = "a number of seconds, or a number with the unit s, min, h or d";
+pub const DURATION_SYNTAX: &str = "a number of seconds, or a number with the unit s, min, h or d";
 
 /// Parses a number of seconds, or a number with one of PostgreSQL's units `s`, `min`, `h` and `d`.
 pub fn parse_duration(text: &str) -> Option<Duration> {

@@ -6,22 +6,24 @@
 pub struct Invalid(pub Vec<String>);
 
 impl Invalid {
-    pub(super) fn one(error: impl Into<String>) -> Invalid {
+    /// A list of one error.
+    pub fn one(error: impl Into<String>) -> Invalid {
         Invalid(vec![error.into()])
     }
 }
 
 /// The errors found so far. Each begins with the key that it concerns.
 #[derive(Default)]
-pub(super) struct Errors(pub Vec<String>);
+pub struct Errors(pub Vec<String>);
 
 impl Errors {
-    pub(super) fn push(&mut self, error: impl Into<String>) {
+    /// Records an error.
+    pub fn push(&mut self, error: impl Into<String>) {
         self.0.push(error.into());
     }
 
     /// Returns `value`, or records an error and returns an empty string if it is missing or empty.
-    pub(super) fn required(&mut self, key: &str, value: Option<String>) -> String {
+    pub fn required(&mut self, key: &str, value: Option<String>) -> String {
         value.filter(|value| !value.is_empty()).unwrap_or_else(|| {
             self.push(format!("{key}: missing; this key is required"));
             String::new()

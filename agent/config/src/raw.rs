@@ -1,5 +1,10 @@
 //! The configuration file as written. Every key is optional here; required keys are checked during validation.
 
+#![allow(
+    missing_docs,
+    reason = "the names are those of the keys, which the configuration reference describes"
+)]
+
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -16,7 +21,7 @@ where
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct File {
+pub struct File {
     pub scope: Option<String>,
     pub namespace: Option<String>,
     pub name: Option<String>,
@@ -37,7 +42,7 @@ pub(super) struct File {
     #[serde(deserialize_with = "or_empty")]
     pub log: Log,
     #[serde(deserialize_with = "or_empty")]
-    pub watchdog: super::watchdog::Raw,
+    pub watchdog: Watchdog,
     #[serde(deserialize_with = "or_empty")]
     pub primacy: Primacy,
 }
@@ -45,7 +50,7 @@ pub(super) struct File {
 /// Settings that Patroni does not have.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Primacy {
+pub struct Primacy {
     #[serde(deserialize_with = "or_empty")]
     pub aside: Aside,
     /// A number of seconds, or a number with a unit.
@@ -53,8 +58,8 @@ pub(super) struct Primacy {
     pub kill_budget: Option<String>,
     pub run_dir: Option<String>,
     pub early_failover: Option<bool>,
-    pub tls: Option<super::pki::Raw>,
-    pub pgbouncer: Option<super::pgbouncer::Raw>,
+    pub tls: Option<Tls>,
+    pub pgbouncer: Option<PgBouncer>,
     #[serde(deserialize_with = "or_empty")]
     pub source_addresses: Vec<String>,
     pub etcd: Option<ManagedEtcd>,
@@ -63,7 +68,7 @@ pub(super) struct Primacy {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct ManagedEtcd {
+pub struct ManagedEtcd {
     pub data_dir: Option<String>,
     pub address: Option<String>,
     pub listen: Option<String>,
@@ -76,16 +81,50 @@ pub(super) struct ManagedEtcd {
     pub snapshot_keep: Option<usize>,
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Watchdog {
+    pub mode: Option<String>,
+    pub device: Option<String>,
+    pub driver: Option<String>,
+    pub safety_margin: Option<i64>,
+    pub monitor: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Tls {
+    pub dir: Option<String>,
+    pub validity: Option<String>,
+    pub names: Option<Vec<String>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct PgBouncer {
+    pub hosts: Option<Vec<String>>,
+    pub username: Option<String>,
+    pub password: Option<String>,
+    pub cacert: Option<String>,
+    pub certfile: Option<String>,
+    pub keyfile: Option<String>,
+    pub config_dir: Option<String>,
+    pub databases: Option<Vec<String>>,
+    pub drain_timeout: Option<String>,
+    pub pause_timeout: Option<String>,
+    pub resume_delay: Option<String>,
+}
+
 /// Cluster-wide settings that Patroni does not have.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct DynamicPrimacy {
+pub struct DynamicPrimacy {
     pub automatic_restart: Option<bool>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Aside {
+pub struct Aside {
     pub keep: Option<usize>,
     /// A number of seconds, or a number with a unit.
     pub max_age: Option<String>,
@@ -95,7 +134,7 @@ pub(super) struct Aside {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Restapi {
+pub struct Restapi {
     pub listen: Option<String>,
     pub connect_address: Option<String>,
     pub certfile: Option<String>,
@@ -119,7 +158,7 @@ pub(super) struct Restapi {
 /// Client settings for requests to other members.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Ctl {
+pub struct Ctl {
     #[serde(deserialize_with = "or_empty")]
     pub authentication: Credentials,
     pub insecure: Option<bool>,
@@ -131,7 +170,7 @@ pub(super) struct Ctl {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Etcd {
+pub struct Etcd {
     pub host: Option<String>,
     pub hosts: Option<OneOrMany>,
     pub url: Option<String>,
@@ -150,13 +189,13 @@ pub(super) struct Etcd {
 /// A list, or one comma-separated string.
 #[derive(Clone, Deserialize)]
 #[serde(untagged)]
-pub(super) enum OneOrMany {
+pub enum OneOrMany {
     One(String),
     Many(Vec<String>),
 }
 
 impl OneOrMany {
-    pub(super) fn list(self) -> Vec<String> {
+    pub fn list(self) -> Vec<String> {
         match self {
             OneOrMany::Many(texts) => texts,
             OneOrMany::One(text) => text.split(',').map(|text| text.trim().to_owned()).collect(),
@@ -167,12 +206,12 @@ impl OneOrMany {
 impl Etcd {
     /// Clears the hosts from the file, which would otherwise take precedence over those from an environment
     /// variable.
-    pub(super) fn without_hosts(&mut self) -> &mut Etcd {
+    pub fn without_hosts(&mut self) -> &mut Etcd {
         (self.hosts, self.host, self.url) = (None, None, None);
         self
     }
 
-    pub(super) fn hosts(&self) -> Vec<String> {
+    pub fn hosts(&self) -> Vec<String> {
         let one = [&self.host, &self.url, &self.proxy].into_iter().find_map(Clone::clone).map(OneOrMany::One);
         self.hosts.clone().or(one).map(OneOrMany::list).unwrap_or_default()
     }
@@ -180,7 +219,7 @@ impl Etcd {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Bootstrap {
+pub struct Bootstrap {
     #[serde(deserialize_with = "or_empty")]
     pub dcs: Dcs,
     #[serde(deserialize_with = "or_empty")]
@@ -194,7 +233,7 @@ pub(super) struct Bootstrap {
 /// Options of a program: names, with or without values.
 #[derive(Clone, Deserialize)]
 #[serde(untagged)]
-pub(super) enum Options {
+pub enum Options {
     Many(Vec<Options>),
     Valued(BTreeMap<String, Value>),
     Alone(String),
@@ -207,7 +246,7 @@ impl Default for Options {
 }
 
 impl Options {
-    pub(super) fn list(&self) -> Vec<String> {
+    pub fn list(&self) -> Vec<String> {
         match self {
             Options::Many(options) => options.iter().flat_map(Options::list).collect(),
             Options::Valued(map) => map.iter().filter_map(|(name, value)| option(name, value)).collect(),
@@ -228,7 +267,7 @@ fn option(name: &str, value: &Value) -> Option<String> {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Dcs {
+pub struct Dcs {
     #[serde(deserialize_with = "or_empty")]
     pub primacy: DynamicPrimacy,
     pub ttl: Option<u64>,
@@ -261,11 +300,11 @@ pub(super) struct Dcs {
 }
 
 /// PostgreSQL parameters. A null value removes a parameter.
-pub(super) type Parameters = BTreeMap<String, Option<String>>;
+pub type Parameters = BTreeMap<String, Option<String>>;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct DcsPostgresql {
+pub struct DcsPostgresql {
     /// Values are read as strings, so that PostgreSQL gets them as written (`on`, `0700`).
     #[serde(deserialize_with = "or_empty")]
     pub parameters: Parameters,
@@ -312,7 +351,7 @@ pub(super) struct DcsPostgresql {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Postgresql {
+pub struct Postgresql {
     pub use_pg_rewind: Option<bool>,
     #[serde(deserialize_with = "or_empty")]
     pub basebackup: Options,
@@ -372,7 +411,7 @@ pub(super) struct Postgresql {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Authentication {
+pub struct Authentication {
     #[serde(deserialize_with = "or_empty")]
     pub superuser: Role,
     #[serde(deserialize_with = "or_empty")]
@@ -384,7 +423,7 @@ pub(super) struct Authentication {
 /// A database role's credentials and libpq connection options.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Role {
+pub struct Role {
     pub username: Option<String>,
     pub password: Option<String>,
     sslmode: Option<String>,
@@ -401,7 +440,7 @@ pub(super) struct Role {
 
 impl Role {
     /// The keys that are libpq connection options.
-    pub(super) const CONNECTION: [&str; 8] = [
+    pub const CONNECTION: [&str; 8] = [
         "sslmode",
         "sslcert",
         "sslkey",
@@ -413,7 +452,7 @@ impl Role {
     ];
 
     /// The field for `key`, if there is one.
-    pub(super) fn key(&mut self, key: &str) -> Option<&mut Option<String>> {
+    pub fn key(&mut self, key: &str) -> Option<&mut Option<String>> {
         Some(match key {
             "username" => &mut self.username,
             "password" => &mut self.password,
@@ -434,14 +473,14 @@ impl Role {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Credentials {
+pub struct Credentials {
     pub username: Option<String>,
     pub password: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Tags {
+pub struct Tags {
     pub nofailover: Option<bool>,
     pub failover_priority: Option<i64>,
     pub nosync: Option<bool>,
@@ -450,7 +489,7 @@ pub(super) struct Tags {
 
 impl Tags {
     /// Describes tags that contradict each other, in Patroni's wording, which existing alerts may match.
-    pub(super) fn contradictions(&self) -> Vec<String> {
+    pub fn contradictions(&self) -> Vec<String> {
         let pairs = [
             ("nofailover", "failover_priority", self.nofailover.zip(self.failover_priority)),
             ("nosync", "sync_priority", self.nosync.zip(self.sync_priority)),
@@ -466,12 +505,12 @@ impl Tags {
     }
 
     /// The failover priority; 0 excludes the member. `nofailover` overrides `failover_priority`.
-    pub(super) fn priority(&self) -> u32 {
+    pub fn priority(&self) -> u32 {
         priority(self.nofailover, self.failover_priority)
     }
 
     /// The priority as a synchronous standby; 0 excludes the member. `nosync` overrides `sync_priority`.
-    pub(super) fn sync_priority(&self) -> u32 {
+    pub fn sync_priority(&self) -> u32 {
         priority(self.nosync, self.sync_priority)
     }
 }
@@ -487,7 +526,7 @@ fn priority(never: Option<bool>, given: Option<i64>) -> u32 {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Log {
+pub struct Log {
     pub r#type: Option<String>,
     pub level: Option<String>,
     pub dir: Option<String>,

@@ -7,7 +7,7 @@ use serde_json::Value;
 const FLAGS: [&str; 3] = ["clonefrom", "noloadbalance", "nostream"];
 
 /// The value of a boolean tag. Templates often quote it.
-pub(super) fn flag(value: &Value) -> Option<bool> {
+pub fn flag(value: &Value) -> Option<bool> {
     let text = value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_ascii_lowercase());
     match text.as_str() {
         "true" | "on" | "yes" | "y" | "1" => Some(true),
@@ -42,7 +42,7 @@ pub fn member_name(value: &Value) -> Option<Name> {
 }
 
 /// Describes the tags whose values cannot be understood, and which therefore have no effect.
-pub(super) fn problems(tags: &Value) -> Vec<String> {
+pub fn problems(tags: &Value) -> Vec<String> {
     let problems = tags.as_object().into_iter().flatten().filter_map(|(name, value)| {
         let expected = match (name.as_str(), value) {
             (name, _) if FLAGS.contains(&name) && flag(value).is_none() => "true or false",

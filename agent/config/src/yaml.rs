@@ -33,7 +33,10 @@ pub(super) fn repeated_key(yaml: &str) -> Option<KeyWarning> {
 
 /// Deserializes YAML. An error gives the position but no excerpt, which could contain a password. The last value of
 /// a repeated key applies, as in Patroni.
-pub(super) fn read<T: DeserializeOwned>(yaml: &str) -> Result<T, Invalid> {
+///
+/// # Errors
+/// Gives the line and the problem.
+pub fn read<T: DeserializeOwned>(yaml: &str) -> Result<T, Invalid> {
     read_with(yaml, DuplicateKeyPolicy::LastWins)
 }
 

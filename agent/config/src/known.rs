@@ -3,7 +3,6 @@
 //! An unknown key causes a warning that suggests the closest known key. Patroni keys that Primacy does not implement
 //! are accepted and listed in one warning.
 
-use super::postgres::RECOVERY;
 use super::raw::Role;
 use super::shape::Shape;
 use super::unknown::{self, KeyWarning};
@@ -115,7 +114,7 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (Kind::Used(Shape::Names), "bootstrap.dcs", &["slots", "permanent_slots", "permanent_replication_slots"]),
     (Kind::Used(Shape::Any), "bootstrap.dcs", &["ignore_slots"]),
     (Section, "bootstrap.dcs", &["postgresql", "primacy", "standby_cluster"]),
-    (Kind::Used(Shape::Any), "bootstrap.dcs.standby_cluster", super::standby_cluster::KEYS),
+    (Kind::Used(Shape::Any), "bootstrap.dcs.standby_cluster", STANDBY_CLUSTER),
     (Kind::Used(Shape::Flag), "bootstrap.dcs.primacy", &["automatic_restart"]),
     (Ignored, "bootstrap.dcs", &["check_timeline", "primary_race_backoff"]),
     (SETTINGS, "bootstrap.dcs.postgresql", PARAMETER_KEYS),
@@ -156,6 +155,22 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (TEXT, "postgresql.authentication.replication", &["sslpassword", "sslnegotiation"]),
     (TEXT, "postgresql.authentication.rewind", &["sslpassword", "sslnegotiation"]),
     (Ignored, "postgresql", POSTGRESQL_IGNORED),
+];
+
+/// The keys of `recovery_conf` that the agent does not manage itself. They are treated as ordinary
+/// parameters.
+pub const RECOVERY: &[&str] =
+    &["restore_command", "recovery_min_apply_delay", "archive_cleanup_command", "recovery_end_command"];
+
+/// The keys of `standby_cluster`.
+pub const STANDBY_CLUSTER: &[&str] = &[
+    "host",
+    "port",
+    "primary_slot_name",
+    "create_replica_methods",
+    "restore_command",
+    "archive_cleanup_command",
+    "recovery_min_apply_delay",
 ];
 
 const PARAMETER_KEYS: &[&str] =
@@ -199,6 +214,7 @@ pub(super) fn check(document: &Value) -> Findings {
     findings
 }
 
+/// The result of [`check`].
 #[derive(Default)]
 pub(super) struct Findings {
     /// Known keys without effect.

@@ -15,7 +15,7 @@ pub struct KeyWarning {
     /// The key is probably a mistake, which `validate` and a change of the dynamic configuration refuse.
     pub is_mistake: bool,
     /// The key was probably meant to create the cluster from existing data.
-    pub(super) selects_data: bool,
+    pub selects_data: bool,
 }
 
 impl fmt::Display for KeyWarning {

@@ -45,7 +45,7 @@ fn compare(path: &str, before: &Value, after: &Value, keys: &mut Vec<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::yaml::read;
+    use crate::yaml::read;
     use serde_json::json;
 
     #[test]
