@@ -16,6 +16,7 @@ mod compat;
 
 mod archive;
 pub mod bugs;
+pub mod cluster;
 pub mod driver;
 pub mod engine;
 pub mod exhaust;

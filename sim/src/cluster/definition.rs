@@ -1,0 +1,76 @@
+//! The description of a cluster.
+
+use super::hardware::{Durations, Workload};
+use primacy_core::{Config, Span};
+
+/// The largest number of members with a database.
+pub const MEMBERS_MAX: usize = 7;
+
+/// A validated cluster. Sites and members are referred to by their index.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Cluster {
+    /// The members with a database, sorted by name, which is the order that breaks ties in an election.
+    pub members: Vec<Member>,
+    /// The hosts that run only an agent and etcd.
+    pub witnesses: Vec<Witness>,
+    /// The member that is primary before a fault.
+    pub primary: usize,
+    /// The names of the sites.
+    pub sites: Vec<String>,
+    /// The round-trip time between each pair of sites, and within each site.
+    pub rtt: Vec<Vec<Span>>,
+    /// The voting members of etcd, in the order in which an agent tries those on other hosts.
+    pub etcd: Vec<EtcdMember>,
+    /// Whether the agents run etcd.
+    pub managed_etcd: bool,
+    /// The durations of operations.
+    pub durations: Durations,
+    /// The clients' writes.
+    pub workload: Workload,
+    /// Assumptions, approximations and suspicious settings, for the reader of a report.
+    pub notes: Vec<String>,
+}
+
+/// A member with a database.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Member {
+    /// The settings that its agent gives to the core, including its name.
+    pub config: Config,
+    /// The value of [`Options::retry_timeout`](primacy_core::Options::retry_timeout).
+    pub retry_timeout: Option<Span>,
+    /// Whether it fails over after a crash if that is faster than recovery.
+    pub crash_failover: bool,
+    /// The member that its `replicatefrom` tag names.
+    pub replicate_from: Option<usize>,
+    /// Its site.
+    pub site: usize,
+}
+
+/// A host without a database.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Witness {
+    /// Its name.
+    pub name: String,
+    /// Its site.
+    pub site: usize,
+}
+
+/// A voting member of etcd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EtcdMember {
+    /// Its site.
+    pub site: usize,
+    /// The database member on the same host, if there is one.
+    pub member: Option<usize>,
+}
+
+impl Member {
+    /// The member's name.
+    pub fn name(&self) -> &str {
+        self.config.me.as_str()
+    }
+}

@@ -1,0 +1,148 @@
+use super::*;
+use primacy_core::Span;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+const TWO_SITES: &str =
+    "sites:\n  east: {members: [a.yml, b.yml], rtt: {west: 20ms}}\n  west: {members: [c.yml]}\n";
+
+/// Loads the files named in `arguments`. Besides `files`, there are the minimal members `a.yml` to `h.yml`.
+fn try_load(arguments: &[&str], files: &[(&str, &str)]) -> Result<Cluster, String> {
+    static COUNT: AtomicUsize = AtomicUsize::new(0);
+    let name = format!("primacy-cluster-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+    let directory = std::env::temp_dir().join(name);
+    std::fs::create_dir_all(&directory).unwrap();
+    for name in 'a'..='h' {
+        std::fs::write(directory.join(format!("{name}.yml")), format!("name: {name}")).unwrap();
+    }
+    files.iter().for_each(|(name, text)| std::fs::write(directory.join(name), text).unwrap());
+    let result = load(&arguments.iter().map(|name| directory.join(name)).collect::<Vec<_>>());
+    std::fs::remove_dir_all(&directory).unwrap();
+    result.map_err(|error| format!("{error:#}").replace(&format!("{}/", directory.display()), ""))
+}
+
+fn placement(cluster: &Cluster) -> Vec<(usize, Option<usize>)> {
+    cluster.etcd.iter().map(|etcd| (etcd.site, etcd.member)).collect()
+}
+
+#[test]
+fn reads_the_example() {
+    let cluster =
+        load(&[PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("examples/two-sites/cluster.yml")]).unwrap();
+    assert_eq!((cluster.members.len(), cluster.primary, cluster.managed_etcd), (5, 0, true));
+    assert_eq!(cluster.rtt, [[Span(500), Span::millis(20)], [Span::millis(20), Span(500)]]);
+    assert_eq!(placement(&cluster), [(0, Some(0)), (0, Some(1)), (0, Some(2)), (1, Some(3)), (1, Some(4))]);
+    let settings: Vec<_> = cluster.members.iter().map(|it| (it.config.acks, it.config.priority)).collect();
+    assert_eq!(settings, [(1, 2), (1, 2), (1, 2), (1, 1), (1, 1)], "bootstrap.dcs of db1 applies to all");
+    assert_eq!(cluster.notes, [""; 0]);
+}
+
+#[test]
+fn reads_files_with_a_byte_order_mark_and_crlf() {
+    let topology = format!("\u{feff}{TWO_SITES}etcd: [a, east, c]\ndcs: {{ttl: 10}}\n").replace('\n', "\r\n");
+    let member = "\u{feff}name: b\r\ntags:\r\n  replicatefrom: c\r\n  failover_priority: 3\r\n";
+    let cluster = try_load(&["t.yml"], &[("t.yml", &topology), ("b.yml", member)]).unwrap();
+    assert_eq!(placement(&cluster), [(0, Some(0)), (0, None), (1, Some(2))]);
+    let member = &cluster.members[1];
+    assert_eq!((cluster.primary, member.replicate_from, member.config.ttl), (1, Some(2), Span::secs(10)));
+}
+
+#[test]
+fn finds_etcd_on_the_members_hosts() {
+    let file = |name: &str| {
+        format!(
+            "{{name: {name}, restapi: {{connect_address: '{name}:8008'}}, etcd3: {{hosts: 'https://b:2379,x,a'}}}}"
+        )
+    };
+    let cluster = try_load(&["b.yml", "a.yml"], &[("a.yml", &file("a")), ("b.yml", &file("b"))]).unwrap();
+    assert_eq!(placement(&cluster), [(0, Some(1)), (0, None), (0, Some(0))]);
+    assert_eq!(cluster.members[cluster.primary].name(), "b");
+    assert!(cluster.notes[0].starts_with("1 of 3 etcd members"), "{:?}", cluster.notes);
+}
+
+#[test]
+fn two_managed_members_need_a_witness() {
+    let files = [
+        ("a.yml", "{name: a, primacy: {etcd: {data_dir: /x}}}"),
+        ("b.yml", "{name: b, primacy: {etcd: {data_dir: /x}}}"),
+        ("w.yml", "{name: w, primacy: {witness: true, etcd: {data_dir: /x}}}"),
+    ];
+    assert_eq!(placement(&try_load(&["a.yml", "b.yml"], &files).unwrap()), [(0, Some(0))]);
+    let cluster = try_load(&["a.yml", "b.yml", "w.yml"], &files).unwrap();
+    assert_eq!(placement(&cluster), [(0, Some(0)), (0, Some(1)), (0, None)]);
+    assert_eq!((cluster.members.len(), cluster.witnesses[0].name.as_str()), (2, "w"));
+}
+
+#[test]
+fn one_file_can_describe_several_members() {
+    let topology = "sites: {s: {members: [{file: x.yml, name: n2}, {file: x.yml, name: n1}]}}";
+    let member = "{bootstrap: {dcs: {tll: 9}}, tags: {nofailovr: true}}";
+    let cluster = try_load(&["t.yml"], &[("t.yml", topology), ("x.yml", member)]).unwrap();
+    assert_eq!(cluster.members.iter().map(Member::name).collect::<Vec<_>>(), ["n1", "n2"]);
+    for key in ["bootstrap.dcs.tll", "tags.nofailovr"] {
+        assert!(cluster.notes.iter().any(|note| note.contains(key)), "{:?}", cluster.notes);
+    }
+}
+
+#[test]
+fn topology_errors_name_the_place_and_the_remedy() {
+    let with = |line: &str| format!("{TWO_SITES}{line}\n");
+    let placed = |line: &str| with(&format!("etcd: [a, b, c]\n{line}"));
+    for (text, place, remedy) in [
+        (with(""), "etcd: missing", "etcd: [a, east, west]"),
+        (with("etcd: []"), "etcd: found 0", "1 to 9"),
+        (with("etcd: [a, a, c]"), "etcd: a", "twice"),
+        (with("etcd: [north]"), "etcd: \"north\"", "(east, west)"),
+        (placed("primry: a"), "line 5", "primary"),
+        (placed("etcd: [a]"), "line 5", "duplicate"),
+        (placed("primary: z"), "primary: \"z\"", "a, b, c"),
+        (placed("dcs: {ttl: 1}"), "dcs.ttl", "at least 3 s"),
+        (placed("dcs: {tll: 10}"), "dcs.tll", "did you mean"),
+        (
+            placed("dcs: {standby_cluster: {host: x}}"),
+            "bootstrap.dcs.standby_cluster",
+            "standby_cluster: null",
+        ),
+        (
+            placed("dcs: {synchronous_mode: on, synchronous_node_count: 3, synchronous_mode_strict: true}"),
+            "bootstrap.dcs",
+            "lower it",
+        ),
+        (placed("durations: {promote: 3}"), "line 5", "unit"),
+        (placed("durations: {promote: 3s..1s}"), "line 5", "shorter duration first"),
+        (placed("workload: {commits_per_second: 0}"), "workload.commits_per_second", "1 to"),
+        (placed("").replace(", rtt: {west: 20ms}", ""), "sites.east.rtt.west", "add the round-trip time"),
+        (placed("").replace("west: 20ms", "wets: 20ms"), "sites.east.rtt.wets", "east, west"),
+        (placed("").replace("20ms", "20"), "sites.east.rtt.west", "unit"),
+        (placed("").replace("[c.yml]", "[c.yml], rtt: {east: 1ms}"), "sites.west.rtt.east", "remove one"),
+        (placed("").replace("c.yml", "a.yml"), "a.yml: name", "its own"),
+        (placed("").replace("c.yml", "z.yml"), "could not read z.yml", "No such file"),
+        (placed("").replace("c.yml", "{fil: c.yml}"), "line 3", "{file: FILE, name: NAME}"),
+        (with("etcd: [a]").replace("c.yml", ""), "sites.west", "remove the site"),
+        (with("").replace("c.yml", "c.yml, d.yml, e.yml, f.yml, g.yml, h.yml"), "found 8", "1 to 7"),
+        ("sites: {'<b>': {}}".to_owned(), "sites: \"<b>\"", "A-Z"),
+    ] {
+        let error = try_load(&["t.yml"], &[("t.yml", &text)]).unwrap_err();
+        assert!(error.starts_with(&format!("t.yml: {place}")) && error.contains(remedy), "{text}\n{error}");
+    }
+}
+
+#[test]
+fn member_errors_name_the_file() {
+    for (text, place, remedy) in [
+        ("name: [", "b.yml: line 1", ""),
+        ("scope: x", "b.yml: name: missing", "{file: FILE, name: NAME}"),
+        ("name: b c", "b.yml: name", "A-Z"),
+        (
+            "{name: b, bootstrap: {dcs: {synchronous_mode: all}}}",
+            "b.yml: bootstrap.dcs.synchronous_mode",
+            "quorum",
+        ),
+        ("{name: b, primacy: {kill_budget: 4s}}", "b.yml: primacy.kill_budget", "raise"),
+        ("{name: b, primacy: {witness: true}}", "b.yml: primacy.witness", "primacy.etcd.data_dir"),
+        ("sites: {}", "b.yml is a topology file", "alone"),
+    ] {
+        let error = try_load(&["a.yml", "b.yml"], &[("b.yml", text)]).unwrap_err();
+        assert!(error.starts_with(place) && error.contains(remedy), "{text}\n{error}");
+    }
+}
