@@ -82,6 +82,11 @@ fn abort_for_exit(state: &mut State, out: &mut Output) {
 /// if no standby has connected in time.
 fn prepare_for_standbys(state: &mut State, out: &mut Output) {
     if replication::lacks_initial_setting(state) {
+        // Synchronous mode was turned off, but an activation with a synchronous quorum may still be applied. Its standbys could
+        // then replace this leader early, so commits must stay blocked until the outcome is known.
+        if state.config().acks == 0 && state.lease.quorum_may_change() {
+            return;
+        }
         return operation::start(state, out, Op::Require(replication::initial_standbys(state)));
     }
     let late = out.now >= replication::grace_period_end(state);

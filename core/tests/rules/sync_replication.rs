@@ -78,6 +78,28 @@ fn activation_waits_until_standby_has_epoch_start() {
 }
 
 #[test]
+fn turning_synchronous_mode_off_waits_for_an_unconfirmed_activation() {
+    for is_applied in [true, false] {
+        let mut a = promoted(sync_config());
+        a.observe(sync_primary(100, &[("b", 100)], SyncStandbys::block_commits()));
+        let activation = a.take_heartbeat();
+        assert!(activation.put().contains(&Record::Rule(sync_quorum(1, &["b"]))));
+        a.reconfigure(config("a"));
+        assert_eq!(a.op(), None, "b could replace a early while a acknowledges commits on its own");
+        if is_applied {
+            a.respond(&activation);
+        } else {
+            a.time_out(&activation);
+            assert_eq!(a.op(), None, "the write may still be applied");
+        }
+        a.pass_retry_delay();
+        a.settle();
+        assert_eq!((a.role(), stored_quorum(&a).quorum.acks), ("primary", 0));
+        assert_eq!(a.postgres, sync_primary(100, &[("b", 100)], SyncStandbys::default()));
+    }
+}
+
+#[test]
 fn falls_back_to_async_unless_strict() {
     let mut a = promoted(sync_config());
     a.wake_at(START + secs(1) - us(1));
