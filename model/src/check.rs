@@ -1,17 +1,22 @@
-//! `cargo model check`: explores worlds and reports the results.
+//! The `check` command: explores worlds and reports the results.
 
-use crate::liveness::{self, End};
-use crate::scenario;
-use crate::search::{Counterexample, SearchResult, explore};
-use crate::step::{Next, next};
+use crate::cli::CheckOptions;
+use crate::cluster::Description;
+use crate::counts;
+use crate::coverage::Coverage;
+use crate::limits::{self, Limits};
+use crate::outcome::{Counterexample, Outcome, Search};
+use crate::report::{InvariantName, Report, Verdict, WorldReport};
 use crate::worlds::{WORLDS, WorldSpec};
-use primacy_sim::junit::Case;
-use primacy_sim::report;
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use anyhow::{Context, Result, ensure};
+use primacy_sim::invariants::state_invariants;
+use primacy_sim::{bugs, junit};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
-/// A world with more states than this is assumed to be unbounded.
-const STATES_MAX: usize = 20_000_000;
+#[cfg(test)]
+mod tests;
 
 /// Liveness is checked from every state of a world that has at most this many states.
 const SMALL: usize = 30_000;
@@ -19,48 +24,170 @@ const SMALL: usize = 30_000;
 /// In a larger world, liveness is checked from about this many sampled states.
 const LIVENESS_SAMPLES: u64 = 1_000;
 
-/// The roles and effects that the default worlds must cover together. The `frozen` role is missing because no
-/// world rolls back the store.
-const REQUIRED_COVERAGE: [&str; 31] = [
-    "starting",
-    "vacant",
-    "bootstrap",
-    "standby",
-    "candidate",
-    "claiming",
-    "promoting",
-    "primary",
-    "leaving",
-    "stopped",
-    "read",
-    "write",
-    "probe",
-    "initdb",
-    "clone",
-    "rewind",
-    "quarantine",
-    "start standby",
-    "start in place",
-    "follow",
-    "stop WAL sources",
-    "promote",
-    "finish promotion",
-    "set synchronous standbys",
-    "checkpoint",
-    "stop",
-    "kill",
-    "arm",
-    "reply",
-    "emit event",
-    "exit",
-];
+/// In a world whose size is not recorded, liveness is checked from one in this many states.
+const LIVENESS_INTERVAL: u64 = 100;
 
 /// A world with more states than this takes about a minute to explore.
 const LARGE: usize = 300_000;
 
+/// A `check` command whose input is valid.
+pub struct Check {
+    options: CheckOptions,
+    worlds: Vec<&'static WorldSpec>,
+    cluster: Option<Description>,
+    threads: usize,
+    limits: Limits,
+    /// The file in which the state counts are recorded instead of compared.
+    counts: Option<PathBuf>,
+}
+
+impl Check {
+    /// Reads the input and creates the output directory, so that a mistake shows before a long search.
+    ///
+    /// # Errors
+    /// A world is unknown, a cluster's file is invalid, or the results would have no place.
+    pub fn new(options: CheckOptions) -> Result<Check> {
+        let available = options.source.load()?;
+        let mut worlds =
+            options.worlds.iter().map(|name| available.find(name)).collect::<Result<Vec<_>>>()?;
+        if worlds.is_empty() {
+            worlds.extend(available.all.iter().filter(|spec| options.full || !spec.long));
+        }
+        if options.within.is_some() {
+            worlds = rotated(worlds, bugs::rotation());
+        }
+        ensure!(
+            options.memory_limit.is_none() || limits::resident_mib().is_some(),
+            "--memory-limit: /proc/self/status is not readable; mount /proc, or omit the option"
+        );
+        let counts_file = || counts::file(options.out.as_deref(), &std::env::current_dir()?);
+        let counts = options.write.then(counts_file).transpose()?;
+        if let Some(out) = &options.out {
+            std::fs::create_dir_all(out).with_context(|| {
+                format!("--out: could not create {}; name a writable directory", out.display())
+            })?;
+        }
+        // One thread gives the same violation in every run.
+        let cores =
+            if options.first { 1 } else { std::thread::available_parallelism().map_or(1, usize::from) };
+        let threads = options.threads.map_or(cores, |threads| threads.get().into());
+        let limits = Limits {
+            deadline: after(options.time_limit),
+            memory_mib: options.memory_limit.or_else(limits::default_memory_mib),
+            ..Limits::default()
+        };
+        Ok(Check { options, worlds, cluster: available.cluster, threads, limits, counts })
+    }
+
+    /// Explores the worlds, prints the results to `stdout`, and writes the requested files.
+    ///
+    /// # Errors
+    /// A result cannot be written.
+    pub fn run(self, stdout: &mut dyn Write) -> Result<Verdict> {
+        if self.options.first {
+            return self.find_first(stdout);
+        }
+        let mut text = String::new();
+        let mut print = |part: String| {
+            text.push_str(&part);
+            if self.options.json { Ok(()) } else { stdout.write_all(part.as_bytes()) }
+        };
+        print(self.cluster.as_ref().map(ToString::to_string).unwrap_or_default())?;
+        let (end, coverage, mut worlds) = (after(self.options.within), Coverage::default(), Vec::new());
+        for spec in self.worlds.iter().take_while(|_| end.is_none_or(|end| Instant::now() < end)) {
+            let world = self.check(spec, &coverage)?;
+            print(world.to_string())?;
+            worlds.push(world);
+        }
+        let report = self.report(worlds, &coverage);
+        print(report.to_string())?;
+        let json = serde_json::to_string_pretty(&report)? + "\n";
+        if self.options.json {
+            stdout.write_all(json.as_bytes())?;
+        }
+        if let Some(out) = &self.options.out {
+            write_results(out, &report, &text, &json)?;
+        }
+        if let Some(path) = &self.options.junit {
+            junit::write(path, "model check", &report.cases())?;
+        }
+        Ok(report.result)
+    }
+
+    fn explore(&self, spec: &'static WorldSpec) -> Outcome {
+        let (threads, limits) = (self.threads, self.limits.for_next_search());
+        self.options.checker.explore(&Search {
+            spec,
+            threads,
+            limits,
+            liveness_interval: liveness_interval(spec),
+        })
+    }
+
+    fn check(&self, spec: &'static WorldSpec, coverage: &Coverage) -> Result<WorldReport> {
+        let started = Instant::now();
+        let outcome = self.explore(spec);
+        coverage.add(&outcome.coverage);
+        let expected = (self.counts.is_none() && self.cluster.is_none()).then(|| spec.states());
+        let world = WorldReport::new(spec, &outcome, started.elapsed().as_secs_f64(), expected);
+        if let Some(file) = self.counts.as_ref().filter(|_| world.result == Verdict::Proved) {
+            counts::write(file, spec.name, world.states)?;
+        }
+        Ok(world)
+    }
+
+    fn report(&self, worlds: Vec<WorldReport>, coverage: &Coverage) -> Report {
+        let is_exhausted = |spec: &WorldSpec| {
+            worlds.iter().any(|it| it.name == spec.name && it.limit.is_none() && it.counterexample.is_none())
+        };
+        let has_all = self.cluster.is_none() && WORLDS.iter().filter(|spec| !spec.long).all(is_exhausted);
+        let mut report = Report {
+            result: Verdict::Incomplete,
+            checker: self.options.checker,
+            threads: self.threads,
+            invariants: state_invariants().map(|it| InvariantName { id: it.id, name: it.name }).collect(),
+            cluster: self.cluster.clone(),
+            skipped: self.worlds[worlds.len()..].iter().map(|spec| spec.name).collect(),
+            worlds,
+            uncovered: has_all.then(|| coverage.missing()),
+            peak_memory_mib: limits::peak_mib(),
+        };
+        report.result = report.verdict();
+        report
+    }
+
+    /// Explores the worlds up to the first violation, and prints it in the format that `bugs` reads.
+    fn find_first(&self, stdout: &mut dyn Write) -> Result<Verdict> {
+        // Silence panics: a violation is expected here, and a node's assertion may be the check that finds it.
+        std::panic::set_hook(Box::new(|_| {}));
+        let mut verdict = Verdict::Proved;
+        for spec in &self.worlds {
+            let (Outcome { states, counterexample, limit, .. }, name) = (self.explore(spec), spec.name);
+            if let Some(Counterexample { id, what, events, .. }) = counterexample {
+                let steps = events.len();
+                writeln!(
+                    stdout,
+                    "caught by {id} after {states} states, {steps} steps in world {name}: {what}"
+                )?;
+                return Ok(Verdict::Failed);
+            }
+            if let Some(limit) = limit {
+                writeln!(stdout, "{name}: incomplete: {limit}")?;
+                verdict = Verdict::Incomplete;
+            }
+        }
+        Ok(verdict)
+    }
+}
+
+/// The time this many seconds from now; `None` if the clock never gets there.
+fn after(seconds: Option<u64>) -> Option<Instant> {
+    Instant::now().checked_add(Duration::from_secs(seconds?))
+}
+
 /// Orders the worlds with the small ones first. The large ones follow, rotated by `rotation`, so that each commit
 /// starts with a different one.
-pub fn rotated(worlds: Vec<&'static WorldSpec>, rotation: usize) -> Vec<&'static WorldSpec> {
+fn rotated(worlds: Vec<&'static WorldSpec>, rotation: usize) -> Vec<&'static WorldSpec> {
     let (mut large, mut ordered): (Vec<_>, Vec<_>) =
         worlds.into_iter().partition(|spec| spec.states() > LARGE);
     let first = rotation % large.len().max(1);
@@ -69,189 +196,24 @@ pub fn rotated(worlds: Vec<&'static WorldSpec>, rotation: usize) -> Vec<&'static
     ordered
 }
 
-/// Explores these worlds and returns a result for each. No world is started after `end`. With `write`, state
-/// counts are recorded instead of compared.
-pub fn all(worlds: &[&WorldSpec], end: Option<Instant>, write: bool) -> Vec<Case> {
-    let mut coverage = BTreeSet::new();
-    let in_time = |_: &&&WorldSpec| end.is_none_or(|end| Instant::now() < end);
-    let mut cases: Vec<Case> =
-        worlds.iter().take_while(in_time).map(|spec| one(spec, &mut coverage, write)).collect();
-    let (worlds, left) = worlds.split_at(cases.len());
-    if !left.is_empty() {
-        let names: Vec<_> = left.iter().map(|spec| spec.name).collect();
-        println!("skipped for lack of time: {}", names.join(", "));
-    }
-    if WORLDS.iter().filter(|spec| !spec.long).all(|spec| worlds.iter().any(|one| one.name == spec.name)) {
-        let never: Vec<_> = REQUIRED_COVERAGE.into_iter().filter(|what| !coverage.contains(what)).collect();
-        let failure = (!never.is_empty()).then(|| format!("not covered by any world: {}", never.join(", ")));
-        println!("roles and effects: {}", failure.as_deref().unwrap_or("all covered"));
-        cases.push(Case { name: "roles and effects".to_owned(), seconds: None, failure });
-    }
-    let failed = cases.iter().filter(|case| case.failure.is_some()).count();
-    if let Some(most) = memory() {
-        println!("peak memory: {most}");
-    }
-    println!("test result: {} passed; {failed} failed", cases.len() - failed);
-    cases
-}
-
-/// The peak resident memory of this process, as Linux reports it.
-fn memory() -> Option<String> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let most = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    let kibibytes: u64 = most.trim().strip_suffix(" kB")?.parse().ok()?;
-    Some(format!("{} MiB", kibibytes / 1_024))
-}
-
-/// Explores these worlds up to the first violation, and returns whether there was one.
-pub fn first(worlds: &[&WorldSpec]) -> bool {
-    // Silence panics: a violation is expected here, and a node's assertion may be the check that finds it.
-    std::panic::set_hook(Box::new(|_| {}));
-    worlds.iter().any(|spec| {
-        let result = explore(spec, STATES_MAX, liveness_interval(spec));
-        let counterexample = result.counterexample.as_ref();
-        if let Some(counterexample) = counterexample {
-            let (states, steps) = (result.states, counterexample.events.len());
-            println!(
-                "caught by {} after {states} states, {steps} steps in world {}: {}",
-                counterexample.id, spec.name, counterexample.what
-            );
-        }
-        counterexample.is_some()
+/// The sampling interval of the liveness check, or `None` if the world has no such check.
+fn liveness_interval(spec: &WorldSpec) -> Option<u64> {
+    spec.checks_liveness.then_some(match spec.states() {
+        0 => LIVENESS_INTERVAL,
+        1..=SMALL => 1,
+        states => states as u64 / LIVENESS_SAMPLES,
     })
 }
 
-fn one(spec: &WorldSpec, coverage: &mut BTreeSet<&'static str>, write: bool) -> Case {
-    let mut result = explore(spec, STATES_MAX, liveness_interval(spec));
-    coverage.append(&mut result.coverage);
-    println!(
-        "{}: {} states, {} transitions, depth {}, {:.1} s, {}",
-        spec.name,
-        result.states,
-        result.steps,
-        result.depth,
-        result.seconds,
-        if result.exhausted { "fully explored" } else { "not fully explored" }
-    );
-    if let Some(counterexample) = &result.counterexample {
-        print_counterexample(spec, counterexample);
+fn write_results(out: &Path, report: &Report, text: &str, json: &str) -> Result<()> {
+    let scenarios = report.worlds.iter().filter_map(|world| {
+        Some((format!("{}.txt", world.name), world.counterexample.as_ref()?.scenario.as_deref()?))
+    });
+    for (name, contents) in
+        [("model.txt".into(), text), ("model.json".into(), json)].into_iter().chain(scenarios)
+    {
+        let path = out.join(name);
+        std::fs::write(&path, contents).with_context(|| format!("could not write {}", path.display()))?;
     }
-    for (goals, depth) in spec.goals.iter().zip(&result.reached) {
-        match depth {
-            Some(depth) => println!("           reached after {depth} steps: {}", goals.name),
-            None => println!("           NOT REACHED: {}", goals.name),
-        }
-    }
-    if spec.checks_liveness {
-        print_liveness(&result.ends);
-    }
-    let failures = failures(spec, &result, write);
-    let failure = (!failures.is_empty()).then(|| failures.join("\n"));
-    Case { name: spec.name.to_owned(), seconds: Some(result.seconds), failure }
-}
-
-/// The sampling interval of the liveness check, or `None` if the world has no such check.
-fn liveness_interval(spec: &WorldSpec) -> Option<u64> {
-    let every = if spec.states() <= SMALL { 1 } else { spec.states() as u64 / LIVENESS_SAMPLES };
-    spec.checks_liveness.then_some(every)
-}
-
-/// Prints the results of the liveness check.
-fn print_liveness(ends: &[End]) {
-    let mut operators: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut steps = Vec::new();
-    for end in ends {
-        match end {
-            End::Healthy(after) => steps.push(*after),
-            End::NeedsOperator(why) => *operators.entry(why).or_default() += 1,
-        }
-    }
-    let most = steps.iter().max().copied().unwrap_or_default();
-    println!(
-        "           liveness: of {} sampled states, {} become healthy within {most} steps",
-        ends.len(),
-        steps.len()
-    );
-    for (why, count) in operators {
-        println!("           {count} need an operator: {why}");
-    }
-}
-
-/// Lists the reasons why the world fails: a violation, an unreached goal, or an incomplete or changed state
-/// count.
-fn failures(spec: &WorldSpec, result: &SearchResult, write: bool) -> Vec<String> {
-    let counterexample = result.counterexample.iter();
-    let mut failures: Vec<String> = counterexample
-        .map(|counterexample| {
-            format!("{} {} in {} steps", counterexample.id, counterexample.what, counterexample.events.len())
-        })
-        .collect();
-    let reached = spec.goals.iter().zip(&result.reached);
-    failures.extend(
-        reached.filter(|(_, depth)| depth.is_none()).map(|(goals, _)| format!("not reached: {}", goals.name)),
-    );
-    if !result.exhausted {
-        failures.push("not fully explored".to_owned());
-    }
-    if write && failures.is_empty() {
-        failures.extend(spec.write_states(result.states).err().map(|error| format!("{error:#}")));
-    } else if result.states != spec.states() {
-        let expected = spec.states();
-        println!("           expected {expected} states; if the change is intended, run again with --write");
-        failures.push(format!("{} states instead of {expected}", result.states));
-    }
-    failures
-}
-
-/// Prints a counterexample: each event with the nodes' reactions, the final state of the hosts, and an
-/// equivalent scenario.
-fn print_counterexample(spec: &WorldSpec, counterexample: &Counterexample) {
-    println!(
-        "           VIOLATED {} {} in {} steps:",
-        counterexample.id,
-        counterexample.what,
-        counterexample.events.len()
-    );
-    if counterexample.events.is_empty() {
-        return;
-    }
-    let mut world = spec.initial_state();
-    for event in &counterexample.events {
-        println!("             {event}");
-        let Next::World(after, output) = next(&world, event) else { break };
-        for (host, emitted) in &output.told {
-            println!("               {}: {emitted}", spec.name_of(*host));
-        }
-        world = *after;
-    }
-    if counterexample.id == "I16" {
-        for line in liveness::trace(spec, &world) {
-            println!("             {line}");
-        }
-    }
-    for row in report::hosts(&world) {
-        println!("           {row}");
-    }
-    println!("           as a simulator scenario, for tests/scenarios/{}.txt:", spec.name);
-    for line in scenario::of(spec, &counterexample.what, &counterexample.events).lines() {
-        println!("             {line}");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{LARGE, rotated};
-    use crate::worlds::WORLDS;
-
-    #[test]
-    fn rotation_covers_every_large_world() {
-        let all = || WORLDS.iter().collect::<Vec<_>>();
-        let small = WORLDS.iter().filter(|spec| spec.states() <= LARGE).count();
-        let mut firsts: Vec<_> =
-            (0..WORLDS.len() - small).map(|rotation| rotated(all(), rotation)[small].name).collect();
-        assert!(rotated(all(), 7)[..small].iter().all(|spec| spec.states() <= LARGE));
-        firsts.sort_unstable();
-        firsts.dedup();
-        assert_eq!(firsts.len(), WORLDS.len() - small);
-    }
+    Ok(())
 }

@@ -2,21 +2,44 @@
 
 use crate::worlds::WorldSpec;
 use anyhow::{Context, Result};
+use std::path::{Path, PathBuf};
 
 const COUNTS: &str = include_str!("../states.txt");
-const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/states.txt");
+
+/// The place of the counts in a checkout.
+const IN_CHECKOUT: &str = "model/states.txt";
 
 impl WorldSpec {
     /// The expected number of states; 0 if none is recorded.
     pub fn states(&self) -> usize {
-        COUNTS.lines().find_map(|line| count(line, self.name)).unwrap_or(0)
+        let recorded = COUNTS.lines().find_map(|line| count(line, self.name));
+        recorded.filter(|_| self.members.is_empty()).unwrap_or(0)
     }
+}
 
-    /// Records a new count and keeps those of the other worlds.
-    pub fn write_states(&self, states: usize) -> Result<()> {
-        let text = std::fs::read_to_string(PATH).with_context(|| format!("read {PATH}"))?;
-        std::fs::write(PATH, with_count(&text, self.name, states)).with_context(|| format!("write {PATH}"))
-    }
+/// The file in which `--write` records the counts: in the output directory if there is one, and otherwise in the checkout
+/// that contains `directory`.
+///
+/// # Errors
+/// There is neither.
+pub fn file(out: Option<&Path>, directory: &Path) -> Result<PathBuf> {
+    let in_checkout = || directory.ancestors().map(|it| it.join(IN_CHECKOUT)).find(|it| it.is_file());
+    out.map(|out| out.join("states.txt")).or_else(in_checkout).with_context(|| {
+        format!(
+            "--write: found no {IN_CHECKOUT} in or above {}; run it in a checkout of Primacy, or add --out DIRECTORY",
+            directory.display()
+        )
+    })
+}
+
+/// Records a new count and keeps those of the other worlds. A new file starts with the built-in counts.
+///
+/// # Errors
+/// The file cannot be read or written.
+pub fn write(file: &Path, world: &str, states: usize) -> Result<()> {
+    let text = if file.exists() { std::fs::read_to_string(file) } else { Ok(COUNTS.to_owned()) };
+    let written = text.and_then(|text| std::fs::write(file, with_count(&text, world, states)));
+    written.with_context(|| format!("could not update {}", file.display()))
 }
 
 fn count(line: &str, world: &str) -> Option<usize> {
@@ -35,7 +58,18 @@ fn with_count(text: &str, world: &str, states: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::with_count;
+    use super::{file, with_count};
+
+    #[test]
+    fn counts_go_only_to_the_output_directory_or_the_current_checkout() {
+        let directory = tempfile::tempdir().unwrap();
+        let (top, model) = (directory.path(), directory.path().join("model"));
+        assert!(file(None, top).unwrap_err().to_string().contains("add --out"));
+        std::fs::create_dir(&model).unwrap();
+        std::fs::write(model.join("states.txt"), "").unwrap();
+        assert_eq!(file(None, &model).unwrap(), model.join("states.txt"));
+        assert_eq!(file(Some(top), &model).unwrap(), top.join("states.txt"));
+    }
 
     #[test]
     fn only_the_named_world_is_replaced_or_added() {

@@ -8,6 +8,9 @@ use primacy_sim::invariants::{first_violation, progress};
 use primacy_sim::world::event::{Event, Fault};
 use primacy_sim::world::{StepOutput, World};
 
+/// The invariant under which a failure of this check is reported.
+pub const ID: &str = "I16";
+
 /// The number of steps after which a cluster is assumed never to recover. Clusters that do recover need far
 /// fewer.
 const STEPS_MAX: usize = 3_000;

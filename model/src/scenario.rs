@@ -1,7 +1,7 @@
 //! Converts a counterexample into a simulator scenario, which can be drawn as a picture and varied with
 //! `cargo sim exhaust`.
 
-use crate::step::{Next, next};
+use crate::step::Next;
 use crate::worlds::WorldSpec;
 use primacy_core::Command;
 use primacy_sim::plan::{FaultKind, PlannedFault};
@@ -29,6 +29,11 @@ enum End {
     Arrives(Site, Site),
 }
 
+/// Whether a scenario can have the hosts and settings of this world.
+pub fn can_express(spec: &WorldSpec) -> bool {
+    spec.hosts <= 3 && spec.members.is_empty()
+}
+
 /// The text of a file for `tests/scenarios`. The timing is approximate: a delayed message becomes a cut link,
 /// and clocks lose no ticks.
 pub fn of(spec: &WorldSpec, title: &str, events: &[Event]) -> String {
@@ -50,16 +55,26 @@ pub fn of(spec: &WorldSpec, title: &str, events: &[Event]) -> String {
             one.fault.for_ms = (now - one.fault.at_ms).max(1);
             one.until = None;
         }
-        if let Some((kind, until)) = planned_fault(&world, event) {
+        let simultaneous = spec.simultaneous(&world, event).iter().map(|fault| Event::Fault(*fault));
+        for (kind, until) in
+            [event.clone()].into_iter().chain(simultaneous).filter_map(|it| planned_fault(&world, &it))
+        {
             open.push(Open { fault: PlannedFault { at_ms: now, for_ms: 0, what: kind }, until });
         }
-        let Next::World(after, _) = next(&world, event) else { break };
+        let Next::World(after, _) = spec.next(&world, event) else { break };
         world = *after;
     }
     let end = now + TTL_MS;
     let mut text = format!("# {title}\n");
-    if let acks @ 1.. = spec.initial_state().setup.configs[0].acks {
+    let first = spec.initial_state();
+    if let acks @ 1.. = first.setup.configs[0].acks {
         writeln!(text, "synchronous standbys {acks}").expect("writing to a string");
+    }
+    // A scenario's hosts all begin in synchronous mode.
+    for (host, _) in
+        (0..).zip(&first.hosts).filter(|(_, machine)| machine.trusting && first.setup.remote_site().is_none())
+    {
+        writeln!(text, "1s {}", FaultKind::ModeChanged(host)).expect("writing to a string");
     }
     writeln!(text, "lasts {}s", end.div_ceil(1_000)).expect("writing to a string");
     for Open { fault: PlannedFault { at_ms, for_ms, what: kind }, until } in open {
@@ -85,14 +100,20 @@ fn planned_fault(world: &World, event: &Event) -> Option<(FaultKind, Option<End>
         Event::Fault(Fault::HostDies(host)) => {
             until_fault(FaultKind::HostDies(*host), Fault::HostStarts(*host))
         }
+        Event::Fault(Fault::Cut(from, to)) => {
+            until_fault(FaultKind::LinkCut(*from, *to), Fault::Heal(*from, *to))
+        }
         Event::Fault(Fault::Paused) => until_fault(FaultKind::Paused, Fault::Resumed),
         Event::Fault(Fault::StoreDown) => until_fault(FaultKind::StoreDown, Fault::StoreUp),
         Event::Fault(Fault::GuardDies(host)) => instant(FaultKind::GuardDies(*host)),
         Event::Fault(Fault::PostgresDies(host)) => instant(FaultKind::PostgresDies(*host)),
         Event::Fault(Fault::PromotedByHand(host)) => instant(FaultKind::PromotedByHand(*host)),
         Event::Fault(Fault::WatchBreaks(host)) => instant(FaultKind::WatchBreaks(*host)),
-        // A scenario can change the TTL only by restarting the agent.
+        // A scenario can change a setting only by restarting the agent.
         Event::Fault(Fault::TtlChanged(host)) => instant(FaultKind::TtlChanged(*host)),
+        Event::Fault(Fault::ModeChanged(host)) if world.setup.remote_site().is_none() => {
+            instant(FaultKind::ModeChanged(*host))
+        }
         Event::Fault(Fault::LeaderKeyGone) => instant(FaultKind::LeaderKeyGone),
         Event::Operate(host, Command::Switchover { .. }) => instant(FaultKind::Switchover(*host, None)),
         Event::Operate(host, Command::Restart) => instant(FaultKind::Restart(*host)),

@@ -1,4 +1,4 @@
-//! The transition relation that the search and the explorer share.
+//! The transition relation that both checkers and the Explorer share.
 
 use crate::canon::canonicalise;
 use primacy_sim::world::event::{Event, Fault};
@@ -27,18 +27,28 @@ pub enum Next {
     Assertion(String),
 }
 
-/// Applies an event to a clone of the world.
-pub fn next(before: &World, event: &Event) -> Next {
+/// Applies an event to a clone of the world. The `simultaneous` faults follow in the same step, and do not count
+/// against the world's bounds.
+pub fn next(before: &World, event: &Event, simultaneous: &[Fault]) -> Next {
     let step = || {
         let (mut after, mut output) = (Box::new(before.clone()), StepOutput::default());
-        let happened = after.apply(event, &mut output);
+        if !after.apply(event, &mut output) {
+            return None;
+        }
+        for fault in simultaneous {
+            after.apply(&Event::Fault(*fault), &mut output);
+        }
         match event {
-            // A model applies a new TTL in place. That is an operator's action, so it does not use up a fault.
-            Event::Fault(Fault::TtlChanged(host)) => after.reload_config(*host, &mut output),
+            // A model applies a new setting in place. That is an operator's action, so it does not use up a fault.
+            Event::Fault(Fault::TtlChanged(host) | Fault::ModeChanged(host))
+                if after.setup.remote_site() != Some(*host) =>
+            {
+                after.reload_config(*host, &mut output)
+            }
             _ => after.count_event(event),
         }
         canonicalise(&mut after);
-        happened.then_some((after, output))
+        Some((after, output))
     };
     match catch_panic(step) {
         Ok(Some((after, output))) => Next::World(after, output),

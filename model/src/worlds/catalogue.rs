@@ -7,11 +7,10 @@ use super::goals::{
 };
 use super::goals::{CLUSTER_PROMOTED, STANDBY_FAILOVER};
 use super::initial::{
-    cloned, diverged, failed_over, healthy, isolated_from_store, isolated_with_retry_timeout,
-    with_doubled_ttl,
+    cloned, diverged, failed_over, isolated_from_store, isolated_with_retry_timeout, with_doubled_ttl,
 };
 use super::restore::{COPY_LISTED, recovered_twice, standby_restored};
-use super::spec::{NAMES, WorldSpec};
+use super::spec::{DEFAULT, NAMES, WorldSpec};
 use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::{MachineId, Span};
 use primacy_sim::world::enumerate::{ANY, Bounds};
@@ -41,22 +40,6 @@ fn one_crash() -> Bounds {
 fn one_fault_after_failover() -> Bounds {
     Bounds { epoch_max: 3, commits: 1, replicate: true, ..one_crash() }
 }
-
-/// The values that a world has unless it sets its own: a healthy cluster of two hosts with default settings.
-const DEFAULT: WorldSpec = WorldSpec {
-    name: "",
-    alias: None,
-    question: "",
-    limits: "",
-    long: false,
-    checks_liveness: true,
-    hosts: 2,
-    configure: |_| {},
-    prepare: healthy,
-    bounds: Bounds::default,
-    may_change_ttl: |_| false,
-    goals: &[],
-};
 
 /// All worlds, in the order in which they are checked.
 pub const WORLDS: &[WorldSpec] = &[
@@ -312,6 +295,11 @@ pub const WORLDS: &[WorldSpec] = &[
         goals: &[WRITABLE, SYNC_COMMIT, THIRD],
         ..DEFAULT
     },
+    super::quorum::FIVE_HOSTS,
+    super::quorum::MODE_OFF,
+    super::quorum::MODE_ON,
+    super::quorum::QUORUM_OFF,
+    super::quorum::QUORUM_ON,
     WorldSpec {
         name: "strict-failover",
         question: "does a strict primary that waits for the former leader show only commits that every later primary has?",
@@ -568,10 +556,21 @@ pub const WORLDS: &[WorldSpec] = &[
     },
 ];
 
+#[cfg(test)]
 impl WorldSpec {
     /// The world with this name or alias.
     pub fn find(name: &str) -> Option<&'static WorldSpec> {
-        WORLDS.iter().find(|spec| spec.name == name || spec.alias == Some(name))
+        WORLDS.iter().find(|spec| spec.is_named(name))
+    }
+
+    /// A world with a violation: without a margin, the guard may kill PostgreSQL in the tick in which the lease expires.
+    pub fn without_margin() -> &'static WorldSpec {
+        Box::leak(Box::new(WorldSpec {
+            name: "without-margin",
+            configure: |config| config.drift = Span::ZERO,
+            checks_liveness: false,
+            ..*WorldSpec::find("agent-freeze").expect("the world")
+        }))
     }
 }
 
@@ -583,7 +582,7 @@ mod tests {
     use primacy_sim::world::event::{Event, Fault};
 
     fn after(world: &World, event: &Event) -> World {
-        match next(world, event) {
+        match next(world, event, &[]) {
             Next::World(after, _) => *after,
             Next::Nothing | Next::Assertion(_) => panic!("event is not enabled: {event}"),
         }

@@ -6,6 +6,9 @@ use primacy_sim::world::event::{Event, Fault, Site};
 use primacy_sim::world::postgres::Process;
 use primacy_sim::world::{StepOutput, World};
 
+/// The ticks within which a leader has listed its standbys and chosen the synchronous ones.
+const SETTLE_TICKS: u64 = 10;
+
 /// Runs an empty world without faults until the cluster is healthy and idle, with all standbys eligible.
 pub(super) fn healthy(world: &mut World) {
     let mut output = StepOutput::default();
@@ -22,6 +25,23 @@ pub(super) fn healthy(world: &mut World) {
             && listed + 1 + usize::from(world.setup.remote_site().is_some()) == world.hosts.len()
             && world.flights.is_empty()
     });
+}
+
+/// Lets the host whose agent is running bootstrap the cluster, starts the others, and runs until all of them stream and the
+/// cluster is idle. Unlike [`healthy`], this allows for members that are not eligible.
+pub fn settled(world: &mut World) {
+    let is_primary =
+        |world: &World, host: u8| world.hosts[usize::from(host)].postgres.process == Process::Primary;
+    let hosts = 0..world.hosts.len() as u8;
+    run_until(world, |world| hosts.clone().any(|host| is_primary(world, host)));
+    for host in hosts.clone() {
+        world.apply(&Event::Fault(Fault::AgentStarts(host)), &mut StepOutput::default());
+    }
+    run_until(world, |world| {
+        hosts.clone().all(|host| is_primary(world, host) || world.streams(host).is_some())
+    });
+    let end = world.now + SETTLE_TICKS;
+    run_until(world, |world| world.now >= end && world.flights.is_empty());
 }
 
 /// A healthy cluster whose primary has twice the usual TTL.

@@ -5,8 +5,11 @@ mod cascade;
 mod catalogue;
 mod goals;
 mod initial;
+mod quorum;
 mod restore;
+pub mod restrict;
 mod spec;
 
 pub use catalogue::WORLDS;
-pub use spec::WorldSpec;
+pub use initial::settled;
+pub use spec::{DEFAULT, Goal, WorldSpec, ticks};

@@ -103,12 +103,17 @@ impl fmt::Display for Violation {
     }
 }
 
-/// The first safety invariant that this state violates.
-pub fn first_violation(world: &World) -> Option<Violation> {
+/// All invariants that [`first_violation`] checks, in its order.
+pub fn state_invariants() -> impl Iterator<Item = &'static Invariant> {
     const STANDBY: Invariant =
         Invariant { id: "I33", name: "standby cluster", check: standby_cluster::check };
     const TOPOLOGY: Invariant = Invariant { id: "I35", name: "topology", check: topology::check };
-    [&STANDBY].into_iter().chain(&SAFETY).chain([&TOPOLOGY]).find_map(|invariant| {
+    [&STANDBY].into_iter().chain(&SAFETY).chain([&TOPOLOGY])
+}
+
+/// The first safety invariant that this state violates.
+pub fn first_violation(world: &World) -> Option<Violation> {
+    state_invariants().find_map(|invariant| {
         let description = (invariant.check)(world)?;
         Some(Violation { id: invariant.id, what: format!("{}: {description}", invariant.name) })
     })

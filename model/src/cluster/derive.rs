@@ -1,0 +1,99 @@
+//! The worlds of a cluster: one for each outage, and one for a switchover.
+
+use super::bounds::{restrict, with_outages};
+use super::outage::{Outage, Part};
+use super::settings;
+use crate::worlds::restrict::new_primary;
+use crate::worlds::{DEFAULT, Goal, WorldSpec, settled};
+use primacy_sim::cluster::Cluster;
+use primacy_sim::world::enumerate::Bounds;
+use primacy_sim::world::event::{Event, Fault, HostId, name};
+
+/// The worlds of this cluster. Their names and settings live until the process exits, like those of the built-in worlds.
+pub fn worlds(cluster: &Cluster) -> Vec<WorldSpec> {
+    let base = WorldSpec {
+        checks_liveness: settings::liveness_obstacle(cluster).is_none(),
+        hosts: cluster.members.len(),
+        members: settings::configs(cluster).leak(),
+        bootstraps: Some(cluster.primary as HostId),
+        prepare: settled,
+        bounds: || with_outages(1),
+        restrict,
+        goals: &[OUTAGE],
+        queries: &[FAILOVER, LOSS],
+        ..DEFAULT
+    };
+    let mut worlds: Vec<WorldSpec> = Vec::new();
+    for (name, Outage { faults, text }) in outages(cluster) {
+        // A site with one member fails like that member, and two sites have only one partition.
+        if !faults.is_empty() && worlds.iter().all(|world| world.outage != faults) {
+            let question =
+                "do the invariants hold during this outage, and can it cause a failover or lose a commit?";
+            worlds.push(WorldSpec {
+                name: name.leak(),
+                question,
+                limits: text.leak(),
+                outage: faults.leak(),
+                ..base
+            });
+        }
+    }
+    worlds.push(WorldSpec {
+        name: "switchover",
+        question: "do the invariants hold during a switchover, and can it lose a commit?",
+        limits: "one switchover, no fault",
+        bounds: || Bounds { switchovers: 1, ..with_outages(0) },
+        goals: &[SWITCHOVER],
+        ..base
+    });
+    worlds
+}
+
+/// Each outage with the name of its world.
+fn outages(cluster: &Cluster) -> Vec<(String, Outage)> {
+    let (primary, host) = (Part::host(cluster, cluster.primary), cluster.primary as HostId);
+    let single = |fault, text: &str| Outage { faults: vec![fault], text: format!("{text} {}", name(host)) };
+    let named = [
+        ("primary-loss", primary.loss()),
+        ("primary-isolation", primary.isolation()),
+        ("primary-agent-crash", single(Fault::AgentDies(host), "crash of the agent of")),
+        ("primary-agent-freeze", single(Fault::AgentFreezes(host), "freeze of the agent of")),
+        ("primary-postgres-crash", single(Fault::PostgresDies(host), "crash of PostgreSQL on")),
+        ("etcd-outage", Outage { faults: vec![Fault::StoreDown], text: "etcd loses its quorum".to_owned() }),
+    ];
+    let mut outages: Vec<_> = named.into_iter().map(|(name, outage)| (name.to_owned(), outage)).collect();
+    for (at, standby) in cluster.members.iter().enumerate().filter(|(at, _)| *at != cluster.primary) {
+        outages.push((format!("standby-loss-{}", standby.name()), Part::host(cluster, at).loss()));
+    }
+    for (at, site) in cluster.sites.iter().enumerate().filter(|_| cluster.sites.len() > 1) {
+        let part = Part::site(cluster, at);
+        outages.push((format!("site-loss-{site}"), part.loss()));
+        outages.push((format!("site-isolation-{site}"), part.isolation()));
+    }
+    outages
+}
+
+const OUTAGE: Goal = Goal {
+    name: "the outage follows a commit",
+    is_reached: |step| {
+        step.before.spent.commits > 0 && step.after.spent.troubles > step.before.spent.troubles
+    },
+};
+
+const SWITCHOVER: Goal = Goal {
+    name: "a switchover is requested after a commit",
+    is_reached: |step| step.before.spent.commits > 0 && matches!(step.event, Event::Operate(..)),
+};
+
+const FAILOVER: Goal =
+    Goal { name: "a new primary accepts writes", is_reached: |step| new_primary(step.after).is_some() };
+
+const LOSS: Goal = Goal {
+    name: "the new primary lacks an acknowledged commit",
+    is_reached: |step| {
+        let data = new_primary(step.after)
+            .and_then(|host| step.after.hosts[usize::from(host)].postgres.data.as_ref());
+        let mut acknowledged = step.after.record.acknowledged.iter();
+        data.is_some_and(|data| acknowledged.any(|((epoch, by), end)| !data.holds(*epoch, *by, *end)))
+    },
+};

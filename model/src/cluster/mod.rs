@@ -1,0 +1,12 @@
+//! Derives bounded worlds from a user's cluster, as [`primacy_sim::cluster`] reads it.
+
+mod bounds;
+mod derive;
+mod description;
+mod outage;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+pub use derive::worlds;
+pub use description::Description;

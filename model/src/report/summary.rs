@@ -1,0 +1,62 @@
+//! The results of all worlds.
+
+use super::verdict::Verdict;
+use super::world::WorldReport;
+use crate::checker::Checker;
+use crate::cluster::Description;
+use primacy_sim::junit::Case;
+use serde::Serialize;
+
+/// The results of all worlds.
+#[derive(Serialize)]
+pub struct Report {
+    pub result: Verdict,
+    pub checker: Checker,
+    pub threads: usize,
+    /// The invariants that were checked in every state.
+    pub invariants: Vec<InvariantName>,
+    /// The user's cluster, if the worlds were derived from one.
+    pub cluster: Option<Description>,
+    pub worlds: Vec<WorldReport>,
+    /// The worlds that `--within` had no time to start.
+    pub skipped: Vec<&'static str>,
+    /// The required roles and effects that no world covers; `None` unless all default worlds were explored.
+    pub uncovered: Option<Vec<&'static str>>,
+    pub peak_memory_mib: Option<u64>,
+}
+
+#[derive(Serialize)]
+pub struct InvariantName {
+    pub id: &'static str,
+    pub name: &'static str,
+}
+
+impl Report {
+    /// The verdict that follows from the other fields.
+    pub fn verdict(&self) -> Verdict {
+        let skipped = (!self.skipped.is_empty()).then_some(Verdict::Partial);
+        let uncovered = self.coverage_failure().map(|_| Verdict::Failed);
+        let verdicts = self.worlds.iter().map(|world| world.result).chain(skipped).chain(uncovered);
+        verdicts.max().unwrap_or(Verdict::Partial)
+    }
+
+    /// The results as test cases. An incomplete world is a failure.
+    pub fn cases(&self) -> Vec<Case> {
+        let worlds = self.worlds.iter().map(|world| Case {
+            name: world.name.to_owned(),
+            seconds: Some(world.seconds),
+            failure: (world.result != Verdict::Proved).then(|| world.failures.join("\n")),
+        });
+        let coverage = self.uncovered.iter().map(|_| Case {
+            name: "roles and effects".to_owned(),
+            seconds: None,
+            failure: self.coverage_failure(),
+        });
+        worlds.chain(coverage).collect()
+    }
+
+    pub(super) fn coverage_failure(&self) -> Option<String> {
+        let uncovered = self.uncovered.as_ref().filter(|uncovered| !uncovered.is_empty())?;
+        Some(format!("not covered by any world: {}", uncovered.join(", ")))
+    }
+}

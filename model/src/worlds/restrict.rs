@@ -1,0 +1,89 @@
+//! Restrictions that keep worlds of many hosts small enough to exhaust. Each removes some of the enabled events of a state,
+//! and must be named in the limits of a world that uses it.
+
+use crate::step::{Next, next};
+use primacy_sim::world::World;
+use primacy_sim::world::event::{Event, Fault, HostId};
+use primacy_sim::world::host::Message;
+
+/// No fault is repaired. The liveness check still repairs them in the states that it samples.
+pub fn no_repairs(_: &World, events: &mut Vec<Event>) {
+    use Fault::{AgentStarts, AgentThaws, Heal, HostStarts, StoreUp};
+    events.retain(|event| {
+        !matches!(event, Event::Fault(AgentStarts(_) | AgentThaws(_) | HostStarts(_) | Heal(..) | StoreUp))
+    });
+}
+
+/// Clients commit only in the first epoch.
+pub fn commits_before_failover(world: &World, events: &mut Vec<Event>) {
+    events.retain(|event| world.epoch().0 == 1 || !matches!(event, Event::Commit(_)));
+}
+
+/// Only the first leader sends failsafe requests, and only after a fault. They arrive at once if they can.
+pub fn prompt_failsafe_requests(world: &World, events: &mut Vec<Event>) {
+    let mut requests = world.flights.iter().filter(|envelope| matches!(envelope.cargo, Message::Plea { .. }));
+    if let Some(request) = requests.find(|request| events.contains(&Event::Deliver(request.id))) {
+        *events = vec![Event::Deliver(request.id)];
+    } else if world.spent.troubles == 0 || world.epoch().0 > 1 {
+        events.retain(|event| !matches!(event, Event::Plead(_)));
+    }
+}
+
+/// No store request is delayed, unless the store or the sender has failed.
+pub fn no_stalls(_: &World, events: &mut Vec<Event>) {
+    events.retain(|event| !matches!(event, Event::Stall(_)));
+}
+
+/// A probe of the leader fails only after a fault, but then also if the leader is alive.
+pub fn probes_after_fault(world: &World, events: &mut Vec<Event>) {
+    events.retain(|event| world.spent.troubles > 0 || !matches!(event, Event::Contact(..)));
+}
+
+/// A probe of the leader fails only if the leader is unreachable, and then at once, for the standbys in the order of their names.
+pub fn accurate_probes(world: &World, events: &mut Vec<Event>) {
+    let fails = |event: &&Event| {
+        matches!(event, Event::Contact(host, _) if world.can_reach_leader(*host) == Some(false))
+            && has_effect(world, event)
+    };
+    match events.iter().find(fails) {
+        Some(probe) => *events = vec![probe.clone()],
+        None => events.retain(|event| !matches!(event, Event::Contact(..))),
+    }
+}
+
+/// Timers that are due together fire in one order, and store requests that are sent together arrive in one order.
+pub fn fixed_order(world: &World, events: &mut Vec<Event>) {
+    let is_prompt = |event: &Event| {
+        world.flights.iter().any(|envelope| *event == Event::Deliver(envelope.id) && !envelope.stalled)
+    };
+    let is_timer = |event: &Event| matches!(event, Event::Wake(_));
+    let request = events.iter().find(|event| is_prompt(event)).cloned();
+    let timer = events.iter().find(|event| is_timer(event) && has_effect(world, event)).cloned();
+    events.retain(|event| {
+        !(is_prompt(event) || is_timer(event)) || request.iter().chain(&timer).any(|it| it == event)
+    });
+}
+
+/// The search ends when a new primary accepts writes.
+pub fn until_new_primary(world: &World, events: &mut Vec<Event>) {
+    if new_primary(world).is_some() {
+        events.clear();
+    }
+}
+
+/// The host that reports itself as the primary of a later epoch than the first.
+pub fn new_primary(world: &World) -> Option<HostId> {
+    (0..world.hosts.len() as HostId).find(|host| {
+        world.hosts[usize::from(*host)].running().is_some_and(|node| {
+            node.is_primary(world.local(*host)) && node.lease().is_some_and(|lease| lease.epoch.0 > 1)
+        })
+    })
+}
+
+fn has_effect(world: &World, event: &Event) -> bool {
+    match next(world, event, &[]) {
+        Next::World(after, _) => *after != *world,
+        Next::Nothing => false,
+        Next::Assertion(_) => true,
+    }
+}
