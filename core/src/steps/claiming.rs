@@ -149,7 +149,11 @@ pub(super) fn step(state: &mut State, out: &mut Output, claim: &Claim) -> Option
     let record_unchanged = state.store.lease_record() == claim.base.record();
     // A resumed lease has the same nonce as before, so the record must also have been rewritten.
     if is_own_record(state, claim) && !record_unchanged {
-        return Some(on_won(state, out, claim));
+        return Some(if may_be_own_heartbeat(state, claim) {
+            Role::Starting
+        } else {
+            on_won(state, out, claim)
+        });
     }
     let seal_withdrawn = claim.electors.iter().any(|(key, revision)| state.store.revision(key) != *revision);
     let overtaken = state.store.lease_version() != claim.base || seal_withdrawn;
@@ -178,6 +182,16 @@ pub(super) fn step(state: &mut State, out: &mut Output, claim: &Claim) -> Option
         send_claim(state, out, claim);
     }
     None
+}
+
+/// Whether a late heartbeat of the lease that this agent has lost may have rewritten the record, instead of the claim that resumes
+/// it. The lease would then count from too late. Such a heartbeat changes the record's timings, and a second claim does not.
+fn may_be_own_heartbeat(state: &State, claim: &Claim) -> bool {
+    let base = claim
+        .base
+        .record()
+        .filter(|base| claim.kind == ClaimKind::Resume && base.boot == state.ids.incarnation());
+    base.zip(state.store.lease_record()).is_some_and(|(base, stored)| base.value != stored.value)
 }
 
 fn is_own_record(state: &State, claim: &Claim) -> bool {
