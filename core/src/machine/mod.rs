@@ -53,7 +53,7 @@ fn allow_for_suspension(state: &mut State, now: Time) {
     let previous = state.health.note_input(now);
     let leads = state.role.is_promoting() || state.role.is_primary();
     let overslept = || deadline(state, previous).is_some_and(|(due, _)| now > due + SUSPEND_THRESHOLD);
-    if leads && state.health.can_extend() && overslept() {
+    if leads && now > previous + SUSPEND_THRESHOLD && state.health.can_extend() && overslept() {
         state.health.extend(now, state.settings.config());
     }
 }

@@ -42,9 +42,12 @@ impl History {
 
     /// The history of `timeline`; `None` unless the store has all its switch points.
     pub fn of(view: &View, timeline: Epoch) -> Option<History> {
-        let path = lineage::path(view, timeline)?;
-        let steps = path.iter().map(|(epoch, _)| Some((*epoch, view.epochs.get(epoch)?.fork?)));
-        Some(History { steps: steps.collect::<Option<_>>()?, timeline, nonce: path.last()?.1 })
+        let steps = lineage::ancestry(view, timeline, |epoch, _, fork| (epoch, fork))?;
+        Some(History {
+            steps,
+            timeline,
+            nonce: view.epochs.get(&timeline).filter(|_| timeline != Epoch(0))?.nonce,
+        })
     }
 
     /// The newest timeline.
@@ -128,9 +131,14 @@ impl Ledger {
     ) -> Ledger {
         let (timeline, nonce) = (history.timeline, history.nonce);
         let mut merged = Ledger { timeline, nonce, histories: Epoch(1), ..Ledger::default() };
+        // The ledgers usually name the same timeline.
+        let mut last = None;
         for ledger in ledgers {
-            let theirs = History::of(view, ledger.timeline).filter(|theirs| theirs.nonce == ledger.nonce);
-            let Some(shared) = theirs.map(|theirs| history.shared(&theirs, size)) else { continue };
+            last.take_if(|(known, _)| *known != ledger.timeline);
+            let (_, theirs) =
+                last.get_or_insert_with(|| (ledger.timeline, History::of(view, ledger.timeline)));
+            let theirs = theirs.as_ref().filter(|theirs| theirs.nonce == ledger.nonce);
+            let Some(shared) = theirs.map(|theirs| history.shared(theirs, size)) else { continue };
             for range in ledger.segments.ranges() {
                 merged.segments.insert(range.start..range.end.min(shared));
             }

@@ -11,7 +11,21 @@ use alloc::vec::Vec;
 /// The chain of timelines from the first one to `epoch`, oldest first. `None` if an epoch record on the way
 /// is missing or has no switch point yet.
 pub fn path(view: &View, epoch: Epoch) -> Option<Vec<(Epoch, Nonce)>> {
-    let mut steps = Vec::new();
+    ancestry(view, epoch, |at, nonce, _| (at, nonce))
+}
+
+/// Whether [`path`] finds a chain.
+pub(crate) fn has_path(view: &View, epoch: Epoch) -> bool {
+    ancestry(view, epoch, |_, _, _| ()).is_some()
+}
+
+/// The timelines of [`path`], each converted by `step` from its number, nonce and switch point.
+pub(crate) fn ancestry<T>(
+    view: &View,
+    epoch: Epoch,
+    step: impl Fn(Epoch, Nonce, Position) -> T,
+) -> Option<Vec<T>> {
+    let mut steps = Vec::with_capacity(view.epochs.len());
     let mut at = epoch;
     while at != Epoch(0) {
         let record = view.epochs.get(&at)?;
@@ -19,7 +33,7 @@ pub fn path(view: &View, epoch: Epoch) -> Option<Vec<(Epoch, Nonce)>> {
         if fork.epoch >= at {
             return None;
         }
-        steps.push((at, record.nonce));
+        steps.push(step(at, record.nonce, fork));
         at = fork.epoch;
     }
     steps.reverse();
@@ -36,8 +50,11 @@ pub fn path(view: &View, epoch: Epoch) -> Option<Vec<(Epoch, Nonce)>> {
 pub fn contains(view: &View, epoch: Epoch, saved: &PersistentState, data: &Data) -> Option<bool> {
     let (path, position) = (path(view, epoch)?, data.position);
     let through = data.forks.keys().filter(|timeline| **timeline <= position.epoch);
-    let followed = through.map(|timeline| saved.lineage.iter().find(|(e, _)| e == timeline).copied());
-    let Some(own) = followed.collect::<Option<Vec<_>>>() else { return Some(false) };
+    let mut own = Vec::with_capacity(data.forks.len());
+    for timeline in through {
+        let Some(followed) = saved.lineage.iter().find(|(e, _)| e == timeline) else { return Some(false) };
+        own.push(*followed);
+    }
     if own.last().map(|(e, _)| *e) != Some(position.epoch) || !path.starts_with(&own) {
         return Some(false);
     }
@@ -62,7 +79,7 @@ pub fn contains(view: &View, epoch: Epoch, saved: &PersistentState, data: &Data)
 pub fn is_known(saved: &PersistentState, data: &Data) -> bool {
     let known = |timeline: &Epoch| saved.lineage.iter().any(|(epoch, _)| epoch == timeline);
     known(&data.position.epoch)
-        && data.forks.range(..=data.position.epoch).all(|(timeline, _)| known(timeline))
+        && data.forks.keys().take_while(|timeline| **timeline <= data.position.epoch).all(known)
 }
 
 /// Adds the epochs of `path` to a lineage before following a leader, which sends the WAL of all of them,

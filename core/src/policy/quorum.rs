@@ -46,6 +46,9 @@ pub fn next(
     has_all: &dyn Fn(&Name) -> bool,
 ) -> Option<Step> {
     if wanted.matches(acks) {
+        if wanted == quorum {
+            return None;
+        }
         let candidate =
             if wanted.acks == 0 { asynchronous_quorum(quorum, wanted, has_all) } else { wanted.clone() };
         return (candidate != *quorum && candidate.is_backed(has_all)).then_some(Step::Store(candidate));

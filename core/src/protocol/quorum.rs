@@ -38,6 +38,12 @@ impl SyncStandbys {
         SyncStandbys { members: BTreeSet::new(), needed: 1 }
     }
 
+    /// Whether this is the setting [`SyncStandbys::block_commits`].
+    #[inline]
+    pub fn blocks_commits(&self) -> bool {
+        self.needed == 1 && self.members.is_empty()
+    }
+
     /// The weakest condition that a commit can wait for while this setting changes to `next`. Each walsender applies its
     /// own setting, but counts the standbys of both (`SyncRepGetCandidateStandbys` in PostgreSQL).
     pub(crate) fn during_change_to(&self, next: &SyncStandbys) -> SyncStandbys {

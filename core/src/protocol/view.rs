@@ -55,6 +55,7 @@ pub struct View {
 
 impl View {
     /// The epoch of the lease record; 0 if there is none.
+    #[inline]
     pub fn epoch(&self) -> Epoch {
         self.reign.as_ref().map_or(Epoch(0), |reign| reign.epoch)
     }

@@ -92,9 +92,12 @@ pub(crate) fn failsafe_request(state: &State, now: Time) -> Option<FailsafeReque
     // so that the last heartbeat before it does not appear overdue.
     let since = lease::confirmed_at(state)?.max(state.settings.synchronous_since().unwrap_or_default());
     let unconfirmed = failsafe::is_active(state) || now >= since + interval;
+    if !(useful && unconfirmed) {
+        return None;
+    }
     let due = |name: &Name| lease.grants().get(name).is_none_or(|asked| now >= *asked + interval);
     let others = state.store.view().members.keys().filter(|name| *name != state.me() && due(name));
-    let members: Vec<_> = others.filter(|_| useful && unconfirmed).cloned().collect();
+    let members: Vec<_> = others.cloned().collect();
     let (epoch, nonce, ttl) = (lease.epoch, lease.nonce, state.config().ttl);
     let end = lease::wal_end_to_publish(state, epoch, false);
     (!members.is_empty()).then_some(FailsafeRequest { epoch, nonce, ttl, end, members })

@@ -69,7 +69,8 @@ fn due_ancestor_records(state: &State) -> impl Iterator<Item = Record> {
 fn due_epoch_records(state: &State, now: Time) -> impl Iterator<Item = Record> {
     let history = state.local.data().into_iter().flat_map(|data| data.forks.iter());
     history.filter_map(move |(epoch, fork)| {
-        let stored = state.store.view().epochs.get(epoch)?;
+        let stored =
+            state.store.view().epochs.get(epoch).filter(|it| it.fork.is_none() || !it.checkpointed)?;
         let ours = state.local.persistent().lineage.contains(&(*epoch, stored.nonce));
         let wanted = EpochRecord { fork: stored.fork.or(Some(*fork)), ..EpochRecord::clone(stored) };
         ours.then(|| with_checkpoint(state, wanted, now))

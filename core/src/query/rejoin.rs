@@ -11,8 +11,7 @@ use crate::types::{DataDirId, Epoch, Name, Position, Time};
 pub(crate) fn upstream(state: &State) -> Option<Name> {
     let record = state.store.lease_record()?;
     let usable = record.released.is_none() && record.holder != *state.me();
-    let published =
-        state.store.is_standby_cluster() || lineage::path(state.store.view(), record.epoch).is_some();
+    let published = state.store.is_standby_cluster() || lineage::has_path(state.store.view(), record.epoch);
     let verified = published && state.store.reported_rollback().is_none();
     (usable && verified && record.epoch >= state.local.highest_epoch()).then(|| record.holder.clone())
 }

@@ -112,8 +112,7 @@ fn wanted_quorum(state: &State, now: Time) -> Quorum {
         usable.sort_by_key(|member| selection_order(state, member));
         usable.truncate(config.acks);
     }
-    let mut members: BTreeMap<_, _> =
-        usable.iter().map(|member| (member.name.clone(), member.copy)).collect();
+    let mut members = with_data_dirs(usable.into_iter().map(|member| &**member));
     // Commits block in any case. If they wait for the former leader, clients can at least read.
     if members.len() < config.acks && now >= grace_period_end(state) {
         let former = former_leader(state).filter(|member| member.may_acknowledge());
@@ -121,6 +120,13 @@ fn wanted_quorum(state: &State, now: Time) -> Quorum {
     }
     let available = if config.strict { usize::MAX } else { members.len() };
     Quorum { acks: config.acks.min(available), members }
+}
+
+/// This runs after every input of a leader, and inserting is faster than `collect` for so few entries.
+fn with_data_dirs<'a>(members: impl Iterator<Item = &'a Member>) -> BTreeMap<Name, DataDirId> {
+    let mut map = BTreeMap::new();
+    map.extend(members.map(|member| (member.name.clone(), member.copy)));
+    map
 }
 
 /// The sort key for choosing fixed synchronous standbys. Lagging standbys come last, and current ones win ties.
@@ -152,8 +158,7 @@ fn asynchronous_quorum(state: &State, epoch: Epoch, now: Time) -> Quorum {
     let complete = complete.filter(|(_, flushed)| state.lease.covers_synchronous_commits(**flushed));
     let streaming =
         complete.filter_map(|(name, _)| state.store.member(name)).filter(|member| member.priority > 0);
-    let mut members: BTreeMap<Name, DataDirId> =
-        streaming.map(|member| (member.name.clone(), member.copy)).collect();
+    let mut members = with_data_dirs(streaming.map(|member| &**member));
     let (forget_after, others_stream) = (state.config().forget_after, !members.is_empty());
     let forgotten = |name: &Name| {
         others_stream
@@ -225,9 +230,8 @@ fn next_step(state: &State, now: Time) -> Option<Step> {
     };
     step_from(state, acks, stored, now).or_else(|| {
         // In strict mode with too few standbys, an asynchronous quorum must not let any of them be elected.
-        let wanted = wanted_quorum(state, now);
-        let short = wanted.members.len() < wanted.acks;
-        (short && !stored.is_lossless()).then(|| Step::Store(Quorum::default()))
+        let wanted = (!stored.is_lossless()).then(|| wanted_quorum(state, now))?;
+        (wanted.members.len() < wanted.acks).then(|| Step::Store(Quorum::default()))
     })
 }
 

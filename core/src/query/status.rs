@@ -2,7 +2,6 @@
 
 use super::{early_failover, failsafe, lease, maintenance, operator};
 use crate::protocol::instance::Instance;
-use crate::protocol::quorum::SyncStandbys;
 use crate::protocol::records::{LeaseRecord, QuorumRecord};
 use crate::protocol::status::{Blocked, MemberRole, PostgresState, ServiceRole, Status};
 use crate::state::State;
@@ -48,7 +47,7 @@ pub(crate) fn status(state: &State, now: Time) -> Status {
 
 pub(crate) fn is_primary(state: &State, now: Time) -> bool {
     let accepts_commits =
-        matches!(state.instance(), Instance::Primary { acks, .. } if *acks != SyncStandbys::block_commits());
+        matches!(state.instance(), Instance::Primary { acks, .. } if !acks.blocks_commits());
     accepts_commits && is_leader(state, now) && !state.lease.is_standby()
 }
 

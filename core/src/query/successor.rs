@@ -24,7 +24,10 @@ pub(crate) fn peers_to_query(state: &State, now: Time, backlog: u64) -> Vec<Name
         Role::Standby | Role::Candidate(_) => backlog > BACKLOG_MARGIN,
         _ => false,
     };
-    state.store.view().members.keys().filter(|name| needed && *name != state.me()).cloned().collect()
+    if !needed {
+        return Vec::new();
+    }
+    state.store.view().members.keys().filter(|name| *name != state.me()).cloned().collect()
 }
 
 pub(crate) fn find(

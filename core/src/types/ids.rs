@@ -152,10 +152,11 @@ impl fmt::Debug for Position {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct Name(Arc<str>);
 
-/// Compares pointers first, because most names are clones of the same allocation.
+/// Compares pointers first, because most names are clones of the same allocation. Names are too short for `memcmp` to pay.
 impl PartialEq for Name {
+    #[inline]
     fn eq(&self, other: &Name) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
+        Arc::ptr_eq(&self.0, &other.0) || self.0.bytes().eq(other.0.bytes())
     }
 }
 
@@ -172,8 +173,9 @@ impl PartialOrd for Name {
 }
 
 impl Ord for Name {
+    #[inline]
     fn cmp(&self, other: &Name) -> Ordering {
-        if Arc::ptr_eq(&self.0, &other.0) { Ordering::Equal } else { self.0.cmp(&other.0) }
+        if Arc::ptr_eq(&self.0, &other.0) { Ordering::Equal } else { self.0.bytes().cmp(other.0.bytes()) }
     }
 }
 

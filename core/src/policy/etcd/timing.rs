@@ -7,7 +7,6 @@
 use crate::types::{Span, Time};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
-use alloc::vec::Vec;
 
 /// The longest election timeout that etcd accepts.
 pub const ELECTION_MAX: Span = Span::secs(50);
@@ -131,7 +130,10 @@ struct Samples(BTreeMap<String, VecDeque<(Time, Span)>>);
 
 impl Samples {
     fn record(&mut self, now: Time, member: &str, value: Span) {
-        let window = self.0.entry(member.into()).or_default();
+        let window = match self.0.get_mut(member) {
+            Some(window) => window,
+            None => self.0.entry(member.into()).or_default(),
+        };
         if window.len() == WINDOW {
             window.pop_front();
         }
@@ -139,17 +141,24 @@ impl Samples {
     }
 
     fn expire(&mut self, now: Time) {
+        let is_current = |(at, _): &(Time, Span)| now.since(*at) < SAMPLE_LIFETIME;
+        if self.0.values().all(|window| window.iter().all(is_current)) {
+            return;
+        }
         self.0.retain(|_, window| {
-            window.retain(|(at, _)| now.since(*at) < SAMPLE_LIFETIME);
+            window.retain(is_current);
             !window.is_empty()
         });
     }
 
     fn worst_quartile(&self, quartile: usize) -> Option<Span> {
         let of_member = |window: &VecDeque<(Time, Span)>| {
-            let mut values: Vec<Span> = window.iter().map(|(_, value)| *value).collect();
-            values.sort_unstable();
-            values[(values.len() - 1) * quartile / 4]
+            let mut values = [Span(u64::MAX); WINDOW];
+            values.iter_mut().zip(window).for_each(|(slot, (_, value))| *slot = *value);
+            // The sample of that rank is the largest one with at most that many below it. Counting needs no branches.
+            let rank = (window.len() - 1) * quartile / 4;
+            let below = |value: Span| values.iter().filter(|other| other.0 < value.0).count();
+            Span(values.iter().map(|value| if below(*value) <= rank { value.0 } else { 0 }).fold(0, u64::max))
         };
         self.0.values().filter(|window| window.len() >= SAMPLES_MIN).map(of_member).max()
     }
