@@ -1,10 +1,10 @@
 //! Selects the code that drives the nodes in a run.
 
-use crate::plan::Plan;
+use crate::plan::{self, Plan};
 use crate::reconfiguration::{self, Reconfiguration};
 use crate::recording::Recording;
 use crate::run::{Outcome, Run};
-use crate::{driver, run};
+use crate::{checkout, policies, run};
 use serde::{Deserialize, Serialize};
 
 /// A way to run a plan.
@@ -17,13 +17,50 @@ pub enum Engine {
     Driver,
 }
 
+const NO_MADSIM: &str = "this build of primacy-sim lacks the madsim engine, which runs the agent's event loop. Use the one in \
+    Primacy's packages, or install it with: RUSTFLAGS='--cfg madsim' cargo install --force --locked --git URL primacy-sim. In a \
+    checkout, unset RUSTFLAGS and use `cargo sim`";
+
 impl Engine {
+    /// Checks that this build has the engine. Running a missing one panics.
+    ///
+    /// # Errors
+    /// The message says how to get the engine.
+    pub fn require(self) -> anyhow::Result<Engine> {
+        anyhow::ensure!(self == Engine::World || cfg!(madsim), NO_MADSIM);
+        Ok(self)
+    }
+
     /// Runs a plan to its end, or to the first violation.
     ///
     /// One seed in four is then run a second time, with configuration changes for the running nodes, and one in eight
     /// with cascading standbys. If only such a run fails, its outcome is returned.
     pub fn run(self, seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
+        let mut outcome = self.run_cluster(seed, plan, with_trace);
+        check_models(seed, &mut outcome);
+        outcome
+    }
+
+    /// Like [`Engine::run`], without the policy checks that have models of their own and never see the cluster.
+    pub fn run_cluster(self, seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
         self.run_both(seed, Run::new(seed, plan, self == Engine::Driver, with_trace))
+    }
+
+    /// Runs a seed. Also returns its plan, which for a [biased](plan::BIASED_SEEDS) seed includes the faults that the run added.
+    /// [`Engine::run`] repeats the run from that plan.
+    pub fn run_seed(self, seed: u64, length_ms: u64, with_trace: bool) -> (Plan, Outcome) {
+        let mut plan = plan::from_seed(seed, length_ms);
+        if !plan::BIASED_SEEDS.contains(&seed) {
+            let outcome = self.run(seed, &plan, with_trace);
+            return (plan, outcome);
+        }
+        let new_run = |plan: &Plan| Run::new(seed, plan, self == Engine::Driver, with_trace);
+        let (run, added) = new_run(&plan).with_bias(seed);
+        let first = self.finish(seed, run);
+        plan.troubles.append(&mut added.lock().expect("no holder of the lock panics"));
+        let mut outcome = self.run_variants(seed, variants(seed, &new_run(&plan)), first);
+        check_models(seed, &mut outcome);
+        (plan, outcome)
     }
 
     /// Runs a plan and records it for a picture.
@@ -39,10 +76,13 @@ impl Engine {
     }
 
     fn run_both(self, seed: u64, run: Run) -> Outcome {
-        let second = Reconfiguration::applies_to(seed).then(|| run.clone().with_config_changes(seed));
-        let cascade = run.with_cascade(seed);
-        let mut outcome = self.finish(seed, run);
-        for second in second.into_iter().chain(cascade) {
+        let variants = variants(seed, &run);
+        self.run_variants(seed, variants, self.finish(seed, run))
+    }
+
+    /// Performs the further runs of a seed, given the outcome of its first.
+    fn run_variants(self, seed: u64, variants: Vec<Run>, mut outcome: Outcome) -> Outcome {
+        for second in variants {
             if outcome.violation.is_some() {
                 break;
             }
@@ -66,7 +106,10 @@ impl Engine {
     fn finish(self, seed: u64, run: Run) -> Outcome {
         match self {
             Engine::World => run::finish(run),
-            Engine::Driver => driver::finish(seed, run),
+            #[cfg(madsim)]
+            Engine::Driver => crate::driver::finish(seed, run),
+            #[cfg(not(madsim))]
+            Engine::Driver => panic!("seed {seed}: {NO_MADSIM}"),
         }
     }
 
@@ -77,14 +120,60 @@ impl Engine {
             300_000 => String::new(),
             length_ms => format!(" --seconds {}", length_ms / 1_000),
         };
-        format!("cargo sim {command} --seed {seed}{length} --trace")
+        format!("{} {command} --seed {seed}{length} --trace", checkout::program())
+    }
+}
+
+/// The further runs of a seed, given its first one before the start.
+fn variants(seed: u64, run: &Run) -> Vec<Run> {
+    let reconfigured = Reconfiguration::applies_to(seed).then(|| run.clone().with_config_changes(seed));
+    reconfigured.into_iter().chain(run.with_cascade(seed)).collect()
+}
+
+/// Runs the policies' own models for as long as the cluster's run has lasted, unless that has failed.
+fn check_models(seed: u64, outcome: &mut Outcome) {
+    if outcome.violation.is_none() && outcome.world.setup.remote_site().is_none() {
+        outcome.violation = policies::check_models(seed, outcome.world.now).err();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{self, Knobs};
+    use crate::invariants::first_violation;
+    use crate::plan::Knobs;
+
+    #[test]
+    fn plan_of_a_biased_seed_repeats_its_run() {
+        let mut added = 0;
+        for seed in plan::BIASED_SEEDS.take(12) {
+            let (plan, biased) = Engine::World.run_seed(seed, 300_000, true);
+            added += plan.troubles.len() - plan::from_seed(seed, 300_000).troubles.len();
+            let again = Engine::World.run(seed, &plan, true);
+            assert_eq!((again.fingerprint, again.story), (biased.fingerprint, biased.story), "seed {seed}");
+        }
+        assert!(added > 50, "only {added} faults were added");
+    }
+
+    /// Clocks that are far too slow make leases overlap, and some exemptions end between two inputs.
+    #[test]
+    fn steady_steps_hide_no_violation() {
+        let mut violations = 0;
+        for seed in 0..60 {
+            let mut plan = plan::from_seed(seed, 300_000);
+            plan.knobs.clock_ppm = vec![-300_000, 0, -150_000];
+            let mut run = Run::new(seed, &plan, false, false);
+            while run.due().is_some() {
+                let steps = run.steps();
+                run.next();
+                if run.steps() > steps && first_violation(&run.world).is_some() {
+                    assert_eq!(run.due(), None, "seed {seed} continues after a violation");
+                    violations += 1;
+                }
+            }
+        }
+        assert!(violations > 5, "only {violations} runs have a violation");
+    }
 
     #[test]
     fn config_changes_alone_cause_no_failover() {

@@ -4,11 +4,8 @@
 //! seed, [`run`] executes it, and the [`invariants`] are checked after every step. The model checker uses the
 //! same world.
 
-#[cfg(not(madsim))]
-compile_error!(
-    "build with --cfg madsim: .cargo/config.toml sets it, but an exported RUSTFLAGS, or building from outside the \
-     workspace, hides that file"
-);
+// Some functions serve only the madsim engine.
+#![cfg_attr(not(madsim), allow(dead_code))]
 
 // Declared first: the other modules invoke its macro.
 #[macro_use]
@@ -16,7 +13,9 @@ mod compat;
 
 mod archive;
 pub mod bugs;
+pub mod checkout;
 pub mod cluster;
+#[cfg(madsim)]
 pub mod driver;
 pub mod engine;
 pub mod exhaust;

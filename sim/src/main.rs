@@ -7,7 +7,7 @@ use clap::Parser;
 use cli::args::{Cli, Command};
 use cli::{bench, single, sweep};
 use primacy_sim::engine::Engine;
-use primacy_sim::{bugs, exhaust, journal, scenario, states};
+use primacy_sim::{bugs, checkout, exhaust, journal, scenario, states};
 
 /// A run makes many small, short-lived allocations, for which mimalloc is faster than the system allocator.
 #[global_allocator]
@@ -25,19 +25,27 @@ fn main() -> Result<()> {
         Command::Run { seed, trace, seconds, reconfigure: true, .. } => {
             single::run_with_config_changes(seed, trace, seconds * 1_000)
         }
-        Command::Run { seed, trace, seconds, picture, reconfigure: false } => {
-            single::run_seed(Engine::World, seed, trace, seconds * 1_000, picture.as_deref())
+        Command::Run { seed, trace, seconds, picture, output, reconfigure: false } => {
+            single::run_seed(Engine::World, seed, trace, seconds * 1_000, picture.as_deref(), &output)
         }
-        Command::Replay { file, picture } => single::replay_saved(&file, picture.as_deref()),
-        Command::Sweep { seeds, seconds, first: true, .. } => sweep::find_first(seeds, seconds * 1_000),
-        Command::Sweep { seeds, seconds, first: false, junit } => {
-            sweep::run(Engine::World, seeds, seconds * 1_000, junit.as_deref())
+        Command::Replay { file: Some(file), picture } => single::replay_saved(&file, picture.as_deref()),
+        Command::Replay { file: None, .. } => single::replay_embedded(),
+        Command::Sweep { selection, seconds, first: true, unbiased, .. } => {
+            sweep::find_first(selection.resolve("sweep"), seconds * 1_000, !unbiased)
         }
-        Command::Driver { seed: Some(seed), trace, seconds, picture, .. } => {
-            single::run_seed(Engine::Driver, seed, trace, seconds * 1_000, picture.as_deref())
+        Command::Sweep { selection, seconds, junit, output, .. } => {
+            sweep::run(Engine::World, &selection, seconds * 1_000, junit.as_deref(), &output)
         }
-        Command::Driver { seeds, seconds, junit, .. } => {
-            sweep::run(Engine::Driver, seeds, seconds * 1_000, junit.as_deref())
+        Command::Driver { seed: Some(seed), trace, seconds, picture, output, .. } => single::run_seed(
+            Engine::Driver.require()?,
+            seed,
+            trace,
+            seconds * 1_000,
+            picture.as_deref(),
+            &output,
+        ),
+        Command::Driver { selection, seconds, junit, output, .. } => {
+            sweep::run(Engine::Driver.require()?, &selection, seconds * 1_000, junit.as_deref(), &output)
         }
         Command::Scenario { names, write } => scenario::command(&names, write),
         Command::Exhaust(options) => exhaust::command(&options),
@@ -45,7 +53,10 @@ fn main() -> Result<()> {
             print!("{}", states::document());
             Ok(())
         }
-        Command::States { write: true } => Ok(std::fs::write(states::path(), states::document())?),
+        Command::States { write: true } => {
+            checkout::require("states --write")?;
+            Ok(std::fs::write(states::path(), states::document())?)
+        }
         Command::Journal { files, trace } => journal::command(&files, trace),
         Command::Bugs(options) => bugs::command(&[CHECKER, bugs::RULES], &options),
         Command::Bench { seeds } => {

@@ -7,7 +7,7 @@
 //! I27: a delivered configuration is in effect at once (a leader's lease timings follow with a later heartbeat), causes no
 //! role change in a working cluster, and never shortens a lease that is held.
 
-use crate::plan::{HOSTS, Knobs, name};
+use crate::plan::{HOSTS_MAX, Knobs, name};
 use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::HostId;
@@ -100,16 +100,17 @@ impl fmt::Display for Change {
 #[derive(Clone, Debug)]
 pub(crate) struct Reconfiguration {
     rng: Rng,
-    /// The highest number of synchronous standbys to configure. Strict mode with two could not survive the loss of a host.
+    hosts: HostId,
+    /// The highest number of synchronous standbys to configure. Strict mode must survive the loss of a host.
     max_standbys: usize,
     /// The remaining edits of configuration files with their true times in microseconds, latest first.
     edits: Vec<(u64, HostId, Change)>,
     /// The `retry_timeout` of all agents.
     pub(crate) retry_timeout: Option<Span>,
     /// For each host, whether its file has changed since its agent last read it.
-    pub(crate) unread: [bool; HOSTS as usize],
+    pub(crate) unread: [bool; HOSTS_MAX as usize],
     /// For each host, the latest lease deadline that rested on failsafe grants instead of the store.
-    failsafe_deadline: [Time; HOSTS as usize],
+    failsafe_deadline: [Time; HOSTS_MAX as usize],
 }
 
 impl Reconfiguration {
@@ -122,7 +123,8 @@ impl Reconfiguration {
     pub(crate) fn new(seed: u64, knobs: &Knobs, length_ms: u64) -> Reconfiguration {
         let mut changes = Reconfiguration {
             rng: Rng::new(seed.rotate_left(48)),
-            max_standbys: if knobs.strict { 1 } else { 2 },
+            hosts: knobs.hosts(),
+            max_standbys: usize::from(knobs.hosts().saturating_sub(1 + u8::from(knobs.strict))),
             edits: Vec::new(),
             retry_timeout: Rng::new(seed.rotate_left(52)).permille(500).then_some(Span::secs(1)),
             unread: Default::default(),
@@ -148,7 +150,7 @@ impl Reconfiguration {
             *standbys = self.max_standbys.min(*standbys);
         }
         let mut end = start;
-        for host in 0..HOSTS {
+        for host in 0..self.hosts {
             if let Change::Priority(priority) = &mut change {
                 *priority = (*priority + self.rng.between(0, 1) as u32) % 3;
             }
@@ -163,7 +165,7 @@ impl Reconfiguration {
     /// Makes all remaining edits due at `now`, and clears `nofailover` everywhere so that liveness can be required.
     pub(crate) fn finish(&mut self, now: u64) {
         self.edits.iter_mut().for_each(|(at, ..)| *at = now);
-        self.edits.splice(0..0, (0..HOSTS).map(|host| (now, host, Change::Priority(1))));
+        self.edits.splice(0..0, (0..self.hosts).map(|host| (now, host, Change::Priority(1))));
     }
 
     /// Removes the next edit if it is due by the time `until`.

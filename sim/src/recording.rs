@@ -15,7 +15,7 @@ const AFTERMATH_US: u64 = 2_000_000;
 /// The recorded history of a run. All times are true time in microseconds.
 #[derive(Clone, Debug, Default)]
 pub struct Recording {
-    /// The hosts, in order.
+    /// The first three hosts. [`Recording::lanes`] returns all of them.
     pub hosts: [Lane; HOSTS as usize],
     /// The leader according to the store.
     pub lease: Track,
@@ -47,6 +47,10 @@ pub struct Lane {
     /// When commits were acknowledged.
     pub commits: Vec<u64>,
     acknowledged: Option<u64>,
+    /// Set if the cluster has fewer hosts.
+    is_unused: bool,
+    /// In the third lane, those of any further hosts. The type of [`Recording::hosts`] is part of the released interface.
+    further: Vec<Lane>,
 }
 
 /// The history of one property, without states that lasted no time.
@@ -124,6 +128,12 @@ impl Lane {
 }
 
 impl Recording {
+    /// The history of each host, in order.
+    pub fn lanes(&self) -> impl Iterator<Item = &Lane> {
+        let [.., third] = &self.hosts;
+        self.hosts.iter().filter(|lane| !lane.is_unused).chain(&third.further)
+    }
+
     /// Whether the recorded run should continue at time `now`.
     pub fn continues_at(&self, now: u64) -> bool {
         self.violation.as_ref().is_none_or(|(at, _)| now < at + AFTERMATH_US)
@@ -149,7 +159,12 @@ impl Recording {
         let lease = world.store.view.reign.as_ref().map(|lease| &*lease.value);
         let leader = lease.filter(|lease| lease.released.is_none());
         self.lease.record(now, leader.map(|r| ("lease", format!("{}, epoch {}", r.holder, r.epoch))));
-        for (host, (lane, machine)) in (0..).zip(self.hosts.iter_mut().zip(&world.hosts)) {
+        let members = usize::from(members(world));
+        self.hosts.iter_mut().skip(members).for_each(|lane| lane.is_unused = true);
+        let mut further = std::mem::take(&mut self.hosts[2].further);
+        further.resize_with(members.saturating_sub(self.hosts.len()), Lane::default);
+        for (host, (lane, machine)) in (0..).zip(self.hosts.iter_mut().chain(&mut further).zip(&world.hosts))
+        {
             let faults = active_faults(world, schedule, host).join(", ");
             lane.troubles.record(now, (!faults.is_empty()).then_some(("fault", faults)));
             lane.role.record(now, machine.node().filter(|_| machine.up).map(|node| role(node.role())));
@@ -158,7 +173,13 @@ impl Recording {
             lane.record_leases(now, machine, holds);
             lane.record_commits(world, host);
         }
+        self.hosts[2].further = further;
     }
+}
+
+/// The number of hosts without a second site.
+fn members(world: &World) -> HostId {
+    world.setup.remote_site().unwrap_or(world.hosts.len() as HostId)
 }
 
 impl Lane {
@@ -242,7 +263,7 @@ fn active_faults(world: &World, schedule: &Schedule, host: HostId) -> Vec<String
     let mut items: Vec<_> =
         conditions.iter().filter(|(active, _)| *active).map(|(_, label)| (*label).to_owned()).collect();
     let me = Site::Host(host);
-    for site in (0..HOSTS).map(Site::Host).chain([Site::Store]).filter(|site| *site != me) {
+    for site in (0..members(world)).map(Site::Host).chain([Site::Store]).filter(|site| *site != me) {
         let blackout =
             if site == Site::Store { schedule.store_blackout(host, world.now) } else { [false; 2] };
         let out = blackout[0] || world.cuts.contains(&(me, site));

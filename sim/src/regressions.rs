@@ -4,7 +4,7 @@
 use crate::engine::Engine;
 use crate::invariants::Violation;
 use crate::plan::Plan;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -34,7 +34,14 @@ impl SavedPlan {
     /// The file is unreadable or is not a saved plan.
     pub fn read(file: &Path) -> Result<SavedPlan> {
         let text = fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
-        serde_json::from_str(&text).with_context(|| format!("{} is not a saved plan", file.display()))
+        SavedPlan::parse(&file.display().to_string(), &text)
+    }
+
+    fn parse(place: &str, text: &str) -> Result<SavedPlan> {
+        let saved: SavedPlan = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+            .with_context(|| format!("{place} is not a saved plan"))?;
+        crate::run::validate(&saved.plan).map_err(|problem| anyhow!("{place}: {problem}"))?;
+        Ok(saved)
     }
 
     /// Writes the plan into `directory` and returns the file's path.
@@ -45,14 +52,25 @@ impl SavedPlan {
         let engine = if self.engine == Engine::World { "seed" } else { "driver" };
         let path = directory.join(format!("{engine}-{}.json", self.seed));
         let text = serde_json::to_string_pretty(self)? + "\n";
-        fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
+        fs::create_dir_all(directory)
+            .and_then(|()| fs::write(&path, text))
+            .with_context(|| format!("write {}", path.display()))?;
         Ok(path)
     }
 }
 
 /// The directory of the plans that the tests replay.
 pub fn directory() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions")
+    crate::checkout::path("sim/regressions")
+}
+
+/// The saved plans that are built into this program, with their names.
+///
+/// # Errors
+/// A file was not a saved plan.
+pub fn embedded() -> Result<Vec<(String, SavedPlan)>> {
+    const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/regressions.rs"));
+    FILES.iter().map(|(name, text)| Ok(((*name).to_owned(), SavedPlan::parse(name, text)?))).collect()
 }
 
 /// Reads all saved plans in a directory, with their file names.
@@ -76,6 +94,27 @@ mod tests {
     fn saved_plans_pass() {
         for (file, saved) in all(&directory()).unwrap() {
             assert_eq!(saved.run(), None, "{file}: {}", saved.why);
+        }
+    }
+
+    #[test]
+    fn every_saved_plan_is_embedded() {
+        let plans =
+            |list: Vec<(String, SavedPlan)>| list.into_iter().map(|(_, saved)| saved).collect::<Vec<_>>();
+        assert_eq!(plans(embedded().unwrap()), plans(all(&directory()).unwrap()));
+    }
+
+    #[test]
+    fn impossible_plan_is_refused() {
+        let text = serde_json::to_string(&failing_plan()).unwrap();
+        assert_eq!(SavedPlan::parse("x", &format!("\u{feff}{text}\r\n")).unwrap(), failing_plan());
+        for (good, bad, message) in [
+            ("[-600000,-600000,0]", "[]", "x: clock_ppm has 0 entries"),
+            ("\"host_cut_off\":0", "\"host_cut_off\":4", "needs a host that the cluster lacks"),
+            ("\"ttl_ms\":5000", "\"ttl_ms\":100", "ttl"),
+        ] {
+            let error = SavedPlan::parse("x", &text.replace(good, bad)).unwrap_err().to_string();
+            assert!(error.contains(message), "{error}");
         }
     }
 

@@ -1,14 +1,16 @@
 //! Runs the scenario files of `tests/scenarios` and compares their traces.
 
+use crate::checkout;
 use crate::invariants::progress;
 use crate::plan::{FaultKind, HOSTS, Knobs, Plan, name};
-use crate::run::{Outcome, Run, finish};
+use crate::run::{self, Outcome, Run, finish};
 use crate::world::World;
 use crate::world::event::HostId;
 use anyhow::{Context, Result, anyhow, bail};
-use primacy_scenarios::{Expect, RejoinMethod, Scenario, Step};
+use primacy_scenarios::{Expect, ROLES, RejoinMethod, Scenario, Step};
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::PathBuf;
 deprecated_aliases!(scenario);
 /// The seed of every scenario. It determines message delays and which member is the first primary.
 pub const SEED: u64 = 0;
@@ -23,22 +25,95 @@ pub struct ScenarioResult {
     pub wrong: Vec<String>,
 }
 
-/// The directory of the scenario files.
+/// The directory of the scenario files in a checkout.
 pub fn directory() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/scenarios")
+    checkout::path("tests/scenarios")
 }
 
-/// Loads the scenarios with these names, or all if `names` is empty.
+/// The name and text of each scenario that is built into this program.
+const EMBEDDED: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/scenarios.rs"));
+
+/// The text of a scenario, before it is parsed.
+struct Source {
+    name: String,
+    /// `None` for an embedded scenario.
+    file: Option<PathBuf>,
+    text: String,
+}
+
+impl Source {
+    fn read(file: PathBuf) -> Result<Source> {
+        let text = fs::read_to_string(&file).with_context(|| format!("could not read {}", file.display()))?;
+        let name = file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        Ok(Source { name, file: Some(file), text })
+    }
+
+    fn place(&self) -> String {
+        self.file.as_ref().map_or_else(|| self.name.clone(), |file| file.display().to_string())
+    }
+
+    /// Parses the text, and checks that the simulator knows its faults and can run its settings.
+    fn parse(&self) -> Result<Scenario> {
+        let place = self.place();
+        let scenario =
+            primacy_scenarios::parse(&self.name, &self.text).map_err(|e| anyhow!("{place}: {e}"))?;
+        for step in &scenario.steps {
+            let line = 1 + self
+                .text
+                .lines()
+                .take_while(|line| line.starts_with('#') || !line.contains(&step.what))
+                .count();
+            let letter = |role: &str| {
+                Ok(name(ROLES.iter().take_while(|it| **it != role).count() as HostId).to_string())
+            };
+            let text = Step { what: step.fault(), ..step.clone() }.resolved(letter);
+            text.and_then(|text| text.parse::<FaultKind>())
+                .map_err(|e| anyhow!("{place}: line {line}: {e}"))?;
+        }
+        run::validate(&plan_of(&scenario)).map_err(|e| anyhow!("{place}: {e}"))?;
+        Ok(scenario)
+    }
+}
+
+/// The scenarios of the checkout, or else the embedded ones.
+fn built_in() -> Result<Vec<Source>> {
+    if checkout::root().is_none() {
+        let source =
+            |(name, text): &(&str, &str)| Source { name: (*name).into(), file: None, text: (*text).into() };
+        return Ok(EMBEDDED.iter().map(source).collect());
+    }
+    let entries =
+        fs::read_dir(directory()).with_context(|| format!("could not list {}", directory().display()))?;
+    let mut files: Vec<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "txt"));
+    files.sort();
+    files.into_iter().map(Source::read).collect()
+}
+
+/// Finds the scenarios. An argument with a slash or a dot is a file.
+fn sources(names: &[String]) -> Result<Vec<Source>> {
+    let (files, named): (Vec<_>, Vec<_>) = names.iter().partition(|name| name.contains(['/', '.']));
+    let mut sources = built_in()?;
+    let known: Vec<_> = sources.iter().map(|source| source.name.clone()).collect();
+    if let Some(unknown) = named.iter().find(|name| !known.contains(name)) {
+        bail!(
+            "unknown scenario {unknown}; name a file such as ./{unknown}.txt, or use one of: {}",
+            known.join(", ")
+        );
+    }
+    sources.retain(|source| names.is_empty() || named.contains(&&source.name));
+    for file in files {
+        sources.push(Source::read(file.into())?);
+    }
+    Ok(sources)
+}
+
+/// Loads the scenarios with these names or file paths, or all built-in ones if `names` is empty.
 ///
 /// # Errors
 /// A file cannot be parsed, or a name is unknown.
 pub fn load(names: &[String]) -> Result<Vec<Scenario>> {
-    let all = primacy_scenarios::all(&directory()).map_err(|e| anyhow!(e))?;
-    let known: Vec<_> = all.iter().map(|scenario| scenario.name.clone()).collect();
-    if let Some(unknown) = names.iter().find(|name| !known.contains(name)) {
-        bail!("unknown scenario {unknown}; use one of: {}", known.join(", "));
-    }
-    Ok(all.into_iter().filter(|scenario| names.is_empty() || names.contains(&scenario.name)).collect())
+    sources(names)?.iter().map(Source::parse).collect()
 }
 
 /// Validates a scenario name on the command line.
@@ -46,7 +121,7 @@ pub fn load(names: &[String]) -> Result<Vec<Scenario>> {
 /// # Errors
 /// The name is unknown. The message lists the valid names.
 pub fn parse_name(text: &str) -> Result<String, String> {
-    load(&[text.to_owned()]).map(|_| text.to_owned()).map_err(|error| error.to_string())
+    load(&[text.to_owned()]).map(|_| text.to_owned()).map_err(|error| format!("{error:#}"))
 }
 
 /// Runs one scenario.
@@ -71,9 +146,12 @@ pub fn play(scenario: &Scenario) -> Result<ScenarioResult> {
 
 /// Creates a run with the scenario's settings but none of its faults.
 pub fn new_run(scenario: &Scenario, with_trace: bool) -> Run {
+    Run::new(SEED, &plan_of(scenario), false, with_trace)
+}
+
+fn plan_of(scenario: &Scenario) -> Plan {
     let knobs = Knobs { acks: scenario.acks, failsafe: scenario.failsafe, ..Knobs::quiet(scenario.ttl_ms) };
-    let plan = Plan { knobs, troubles: Vec::new(), length_ms: scenario.lasts_ms, bereaved: false };
-    Run::new(SEED, &plan, false, with_trace)
+    Plan { knobs, troubles: Vec::new(), length_ms: scenario.lasts_ms, bereaved: false }
 }
 
 /// Advances the run to the start time of a step and schedules its fault.
@@ -101,7 +179,8 @@ fn primary(world: &World) -> Option<HostId> {
 }
 
 fn in_role(world: &World, role: &str) -> Result<String, String> {
-    let primary = primary(world).ok_or("there is no primary at that time")?;
+    let primary = primary(world)
+        .ok_or("there is no primary at that time; use another time, or name the host as a, b or c")?;
     let mut others = (0..HOSTS).filter(|host| *host != primary);
     let (standby, other) = (others.next(), others.next());
     let host = match role {
@@ -167,16 +246,28 @@ fn trace_since(trace: &str, from: u64) -> String {
 /// # Errors
 /// A scenario cannot be parsed or fails.
 pub fn command(names: &[String], write: bool) -> Result<()> {
-    let scenarios = load(names)?;
+    let sources = sources(names)?;
+    if write && sources.iter().any(|source| source.file.is_none()) {
+        checkout::require("scenario --write NAME")?;
+    }
     let mut failed = Vec::new();
-    for scenario in &scenarios {
-        let result = play(scenario).with_context(|| scenario.name.clone())?;
-        if write {
-            let file = directory().join(format!("{}.txt", scenario.name));
-            let text = std::fs::read_to_string(&file)?;
-            std::fs::write(&file, Scenario::with_trace(&text, &result.told))?;
+    for source in &sources {
+        let scenario = &source.parse()?;
+        let result = play(scenario).with_context(|| source.place())?;
+        if let Some(file) = source.file.as_ref().filter(|_| write) {
+            fs::write(file, Scenario::with_trace(&source.text, &result.told))
+                .with_context(|| format!("could not write {}", file.display()))?;
         }
-        let failures = failures(scenario, &result, write);
+        // A user's own file needs no trace.
+        let is_own = !names.is_empty() && !names.contains(&source.name);
+        let mut failures = failures(scenario, &result, write || is_own && scenario.told.is_empty());
+        if failures.len() > result.wrong.len() {
+            let argument = if is_own { source.place() } else { source.name.clone() };
+            failures.push(format!(
+                "if the change is intended: {} scenario --write {argument}",
+                checkout::program()
+            ));
+        }
         let verdict = if failures.is_empty() { "passed" } else { "FAILED" };
         println!("{verdict}  {:20} {}", scenario.name, scenario.title);
         failures.iter().for_each(|failure| println!("        {failure}"));
@@ -202,7 +293,6 @@ fn failures(scenario: &Scenario, result: &ScenarioResult, written: bool) -> Vec<
         let line = |text: &str| text.lines().nth(same).unwrap_or("(end of trace)").to_owned();
         failures.push(format!("line {} of the trace is {:?}", same + 1, line(&result.told)));
         failures.push(format!("the file has {:?}", line(&scenario.told)));
-        failures.push(format!("if the change is intended: cargo sim scenario --write {}", scenario.name));
     }
     failures
 }
@@ -223,6 +313,27 @@ mod tests {
                 "{} needs a title and an expectation",
                 scenario.name
             );
+        }
+    }
+
+    #[test]
+    fn every_scenario_is_embedded() {
+        let files: Vec<_> = built_in().unwrap();
+        assert_eq!(files.iter().map(|it| (&*it.name, &*it.text)).collect::<Vec<_>>(), EMBEDDED);
+    }
+
+    #[test]
+    fn malformed_scenario_names_the_place_and_the_remedy() {
+        for (text, place, remedy) in [
+            ("# x\n\n8s host explodes primary\n", "x.txt: line 3: unknown fault", "host dies"),
+            ("8s host dies z\n", "x.txt: line 1: unknown fault", "a, b, c"),
+            ("ttl 0.2s\n", "x.txt: a ttl of", "use 3s or more"),
+            ("synchronous standbys 3\n", "x.txt: 3 synchronous standbys", "at most 2"),
+            ("last 40s\n", "x.txt: line 1:", "lasts"),
+        ] {
+            let source = Source { name: "x".into(), file: Some("x.txt".into()), text: text.into() };
+            let error = source.parse().unwrap_err().to_string();
+            assert!(error.starts_with(place) && error.contains(remedy), "{error}");
         }
     }
 

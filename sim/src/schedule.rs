@@ -8,8 +8,6 @@ use crate::world::postgres::Postgres;
 use primacy_core::OpId;
 use primacy_core::instance::Op;
 use primacy_core::store::{Record, Request};
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 deprecated_aliases!(schedule);
 
 /// The entry of `wakes` for an agent with no timer queued.
@@ -20,9 +18,8 @@ const NO_TIMER: (u64, u64) = (u64::MAX, u64::MAX);
 pub struct Schedule {
     rng: Rng,
     knobs: Knobs,
-    queue: BinaryHeap<Reverse<(u64, u64, QueuedEvent)>>,
-    /// Counts queued events, to keep those with equal times in insertion order.
-    sequence: u64,
+    /// The next event is last. Most new events are due soon, so this is faster than a heap.
+    queue: Vec<(u64, Event)>,
     /// For each agent, its next deadline and the (possibly later) time for which its timer is queued.
     wakes: Vec<(u64, u64)>,
     /// For each host, the arrival time of its last watch event. A watch delivers in order.
@@ -37,35 +34,13 @@ pub struct Schedule {
     pub calm: bool,
 }
 
-/// An event that compares equal to all others, so that the queue is ordered by time and insertion alone.
-#[derive(Clone)]
-struct QueuedEvent(Event);
-
-impl PartialEq for QueuedEvent {
-    fn eq(&self, _: &QueuedEvent) -> bool {
-        true
-    }
-}
-impl Eq for QueuedEvent {}
-impl PartialOrd for QueuedEvent {
-    fn partial_cmp(&self, other: &QueuedEvent) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl Ord for QueuedEvent {
-    fn cmp(&self, _: &QueuedEvent) -> std::cmp::Ordering {
-        std::cmp::Ordering::Equal
-    }
-}
-
 impl Schedule {
     /// Creates an empty queue.
     pub fn new(seed: u64, knobs: Knobs, hosts: usize) -> Schedule {
         Schedule {
             rng: Rng::new(seed),
             knobs,
-            queue: BinaryHeap::new(),
-            sequence: 0,
+            queue: Vec::new(),
             wakes: vec![NO_TIMER; hosts],
             watch_arrivals: vec![0; hosts],
             guard_arrivals: vec![[0; 2]; hosts],
@@ -81,13 +56,13 @@ impl Schedule {
 
     /// The time of the next event, in microseconds.
     pub fn next_at(&self) -> Option<u64> {
-        self.queue.peek().map(|Reverse((at, _, _))| *at)
+        self.queue.last().map(|(at, _)| *at)
     }
 
     /// Removes the next event. Returns `None` if the queue is empty or the event is a timer that was since
     /// moved.
     pub fn pop(&mut self) -> Option<(u64, Event)> {
-        let Reverse((at, _, QueuedEvent(event))) = self.queue.pop()?;
+        let (at, event) = self.queue.pop()?;
         if let Event::Wake(host) = event {
             let wake = &mut self.wakes[usize::from(host)];
             if wake.1 != at {
@@ -98,10 +73,15 @@ impl Schedule {
         Some((at, event))
     }
 
-    /// Queues an event for the time `at`, in microseconds.
+    /// Queues an event for the time `at`, in microseconds. Events with equal times keep their order.
     pub fn at(&mut self, at: u64, event: Event) {
-        self.sequence += 1;
-        self.queue.push(Reverse((at, self.sequence, QueuedEvent(event))));
+        let index = self.queue.iter().rposition(|(other, _)| *other > at).map_or(0, |later| later + 1);
+        self.queue.insert(index, (at, event));
+    }
+
+    /// Whether an event is queued for exactly this time, in microseconds.
+    pub(crate) fn has_event_at(&self, at: u64) -> bool {
+        self.queue.iter().any(|(other, _)| *other == at)
     }
 
     /// Queues an event that a step has enabled, at a random time that suits its kind.

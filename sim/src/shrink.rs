@@ -10,11 +10,11 @@ const TRIES: usize = 2_000;
 /// Returns the simplest plan found that violates the same invariant, and its outcome with a trace.
 pub fn shrink(engine: Engine, seed: u64, length_ms: u64) -> (Plan, Outcome) {
     let mut tree = plan::tree(seed, length_ms);
-    let mut best = tree.current();
-    let outcome = engine.run(seed, &best, false);
+    let (mut best, outcome) = engine.run_seed(seed, length_ms, false);
     let Some(id) = outcome.violation.as_ref().map(|violation| violation.id) else { return (best, outcome) };
     let mut tries = 0;
-    let mut simpler = tree.simplify();
+    // The tree lacks the faults that a biased run has added, and large clusters are too slow for so many tries.
+    let mut simpler = best.knobs.hosts() <= plan::HOSTS && best == tree.current() && tree.simplify();
     while simpler && tries < TRIES {
         tries += 1;
         let candidate = tree.current();
@@ -41,10 +41,18 @@ fn remove_unneeded_faults(mut plan: Plan, fails: impl Fn(&Plan) -> bool) -> Plan
         fewer.troubles.remove(at);
         fewer
     };
-    while let Some(fewer) = (0..plan.troubles.len()).map(|at| without(&plan, at)).find(&fails) {
-        plan = fewer;
+    loop {
+        let before = plan.troubles.len();
+        for at in (0..before).rev() {
+            let fewer = without(&plan, at);
+            if fails(&fewer) {
+                plan = fewer;
+            }
+        }
+        if plan.troubles.len() == before {
+            return plan;
+        }
     }
-    plan
 }
 
 #[cfg(test)]

@@ -14,7 +14,10 @@ const SEEDS: u64 = 600;
 pub fn observed_transitions() -> BTreeSet<Transition> {
     let mut counts = Counts::default();
     for seed in 0..SEEDS {
-        report::add(&mut counts, &Engine::World.run(seed, &plan::from_seed(seed, 300_000), false).counts);
+        report::add(
+            &mut counts,
+            &Engine::World.run_cluster(seed, &plan::from_seed(seed, 300_000), false).counts,
+        );
     }
     counts.moves.into_keys().collect()
 }
@@ -48,7 +51,7 @@ pub fn document() -> String {
 
 /// The path of the generated page.
 pub fn path() -> std::path::PathBuf {
-    std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/internals/state-machine.md")
+    crate::checkout::path("docs/internals/state-machine.md")
 }
 
 #[cfg(test)]

@@ -10,8 +10,9 @@ use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::{HostId, Site};
 use member::Member;
+use primacy_core::Node;
 use primacy_core::archive::{History, Ledger, RESERVATION};
-use primacy_core::{Name, Node};
+use primacy_core::store::View;
 use repository::{File, Repository, SEGMENT, history_file};
 
 /// The interval between two runs of `archive_command` on a host, in microseconds.
@@ -28,6 +29,8 @@ pub struct Archive {
     /// `archive_command` fails on all hosts until this time, in microseconds.
     fails_until: u64,
     next_round: u64,
+    /// Set while a restore lets the members finish. Its world is frozen, so a member with a stale view would never catch up.
+    is_draining: bool,
 }
 
 impl Archive {
@@ -36,7 +39,15 @@ impl Archive {
         let mut rng = Rng::new(!seed);
         let slowness = if rng.permille(500) { 700 } else { 0 };
         let members = vec![Member::default(); hosts];
-        Archive { repository: Repository::default(), members, rng, slowness, fails_until: 0, next_round: 0 }
+        Archive {
+            repository: Repository::default(),
+            members,
+            rng,
+            slowness,
+            fails_until: 0,
+            next_round: 0,
+            is_draining: false,
+        }
     }
 
     /// Archives the files that are due by now.
@@ -54,7 +65,8 @@ impl Archive {
         let view = &world.store.view;
         // An election after the next heartbeat sees the reserved timeline number, unless etcd is restored
         // from a backup.
-        if let (Some(used), Some(heartbeat)) = (view.pledges.get(&Name::from(RESERVATION)), &view.beat)
+        let reservation = view.pledges.values().find(|seal| seal.member.as_str() == RESERVATION);
+        if let (Some(used), Some(heartbeat)) = (reservation, &view.beat)
             && heartbeat.revision > used.revision
             && heartbeat.epoch < used.epoch
             && world.backup.is_none()
@@ -72,7 +84,7 @@ impl Archive {
     pub fn restore(&self, world: &World, primary: HostId) -> Result<u64, String> {
         let data = world.hosts[usize::from(primary)].postgres.data.as_ref();
         let Some(data) = data.filter(|_| is_covered(world)) else { return Ok(0) };
-        let mut drained = Archive { slowness: 0, fails_until: 0, ..self.clone() };
+        let mut drained = Archive { slowness: 0, fails_until: 0, is_draining: true, ..self.clone() };
         // A round that archives nothing may still exchange ledgers, which can unblock the next round.
         while drained.round(world)? || drained.round(world)? {}
         let (repository, timeline) = (&drained.repository, data.position().epoch);
@@ -119,7 +131,10 @@ impl Archive {
         let Some(node) = host.running() else { return false };
         let Some(history) = History::elected(node.view()) else { return false };
         let online = |id: HostId| {
+            let epoch = |view: &View| view.rule.as_ref().map(|quorum_record| quorum_record.epoch);
+            let is_stale = |node: &Node| epoch(node.view()) != epoch(&world.store.view);
             world.store.up
+                && !(self.is_draining && world.hosts[usize::from(id)].node().is_some_and(is_stale))
                 && world.hosts[usize::from(id)].listens()
                 && world.passes(Site::Host(id), Site::Store)
         };
@@ -127,8 +142,10 @@ impl Archive {
             || (0..).zip(&self.members).filter(|(peer, _)| *peer != id && online(id) && online(*peer));
         let ledgers = peers().map(|(_, peer)| &peer.ledger).chain([&self.members[at].ledger]);
         let ledger = Ledger::merged(node.view(), &history, SEGMENT, ledgers);
-        let others: Vec<_> =
-            peers().map(|(id, peer)| (world.setup.name(id).clone(), peer.pending.clone())).collect();
+        let others: Vec<_> = peers()
+            .filter(|(_, peer)| peer.pending.last().is_some())
+            .map(|(id, peer)| (world.setup.name(id).clone(), peer.pending.clone()))
+            .collect();
         let member = &mut self.members[at];
         member.ledger = ledger;
         member.retain(&history, &self.repository);

@@ -6,6 +6,7 @@ use super::inject::{Mutation, Sources};
 use super::repository;
 use super::results::Results;
 use super::workspace::Workspace;
+use crate::checkout;
 use anyhow::{Result, ensure};
 use std::fs;
 use std::time::{Duration, Instant};
@@ -35,6 +36,7 @@ pub struct Options {
 
 /// Resolves a bug's name or alias on the command line.
 fn canonical_name(text: &str) -> Result<String, String> {
+    checkout::require("bugs").map_err(|error| error.to_string())?;
     let bugs = definition::all().map_err(|error| format!("{error:#}"))?;
     let names = || bugs.iter().map(|bug| &*bug.name).collect::<Vec<_>>().join(", ");
     let bug = bugs.iter().find(|bug| bug.is_named(text));
@@ -59,6 +61,7 @@ impl Options {
 /// # Errors
 /// Fails if a bug does not apply, does not compile or is not caught, or if a control run fails.
 pub fn command(checkers: &[Checker], options: &Options) -> Result<()> {
+    checkout::require("bugs")?;
     let all = definition::all()?;
     let sources = Sources::read()?;
     let (mut bugs, mutations, mut failed) = mutate(&sources, options.select(&all));

@@ -1,4 +1,4 @@
-//! The checkout that this program was built from.
+//! The files and the commit of the checkout.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -6,14 +6,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The top directory of the checkout.
 pub(super) fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("sim has a parent directory").to_path_buf()
+    crate::checkout::path("")
 }
 
-/// The abbreviated hash of the current commit, with a suffix if there are uncommitted changes; `None` outside Git.
+/// The abbreviated hash of the working directory's commit, with a suffix if there are uncommitted changes; `None` outside Git.
 pub fn commit() -> Option<String> {
     let mut git = Command::new("git");
     git.args(["describe", "--always", "--abbrev=10", "--exclude=*", "--dirty=, changed since"]);
-    let output = git.current_dir(root()).output().ok().filter(|output| output.status.success())?;
+    let output = git.output().ok().filter(|output| output.status.success())?;
     String::from_utf8(output.stdout).ok().map(|text| text.trim().to_owned())
 }
 

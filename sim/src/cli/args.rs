@@ -1,13 +1,13 @@
 //! The subcommands and their options.
 
-use clap::{Parser, Subcommand};
+use super::seeds::Selection;
+use clap::{ArgGroup, Parser, Subcommand};
 use primacy_sim::{bugs, exhaust, scenario};
-use std::ops::Range;
 use std::path::PathBuf;
 
 /// Run deterministic, seeded simulations of Primacy clusters.
 #[derive(Parser)]
-#[command(name = "cargo sim", version)]
+#[command(name = "primacy-sim", version)]
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,
@@ -28,28 +28,35 @@ pub enum Command {
         #[arg(long, alias = "story")]
         trace: bool,
         /// The length of the fault phase, in virtual seconds.
-        #[arg(long, default_value_t = 300)]
+        #[arg(long, default_value_t = 300, value_parser = seconds())]
         seconds: u64,
         /// Draw the run into this HTML file. A failing run is shrunk first.
         #[arg(long, value_name = "FILE")]
         picture: Option<PathBuf>,
+        #[command(flatten)]
+        output: Output,
     },
-    /// Replay a saved plan and print its trace.
+    /// Replay a saved plan and print its trace, or replay all built-in plans.
     #[command(alias = "kept")]
     Replay {
-        /// The plan's file, for example from sim/regressions.
-        file: PathBuf,
+        /// The plan's file, or the name of a built-in plan such as seed-832.
+        file: Option<PathBuf>,
         /// Draw the run into this HTML file.
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = "FILE", requires = "file")]
         picture: Option<PathBuf>,
     },
     /// Run many seeds. Fails on a violation, or if the runs cover too few events.
+    #[command(group = ArgGroup::new("range").args(["seeds", "commit_seeds"]).required(true))]
     Sweep {
-        /// The seeds, as A..B (B excluded).
-        #[arg(long, value_parser = seed_range)]
-        seeds: Range<u64>,
+        #[command(flatten)]
+        selection: Selection,
+        #[command(flatten)]
+        output: Output,
+        /// With --first, leave out the seeds that are biased toward rare transitions, to measure their effect.
+        #[arg(long, requires = "first")]
+        unbiased: bool,
         /// The length of each seed's fault phase, in virtual seconds.
-        #[arg(long, default_value_t = 300)]
+        #[arg(long, default_value_t = 300, value_parser = seconds())]
         seconds: u64,
         /// Print only a one-line summary of the first violation; used to check injected bugs.
         #[arg(long)]
@@ -58,19 +65,20 @@ pub enum Command {
         #[arg(long, value_name = "FILE", conflicts_with = "first")]
         junit: Option<PathBuf>,
     },
-    /// Run one seed or many with the agent's real async loop, under madsim.
+    /// Run one seed or many with the agent's real async loop, under madsim. The default is --seeds 0..200.
     Driver {
         /// Run only this seed. If it fails, shrink its plan, save it and print the command that replays it.
-        #[arg(long, conflicts_with = "seeds")]
+        #[arg(long, conflicts_with_all = ["seeds", "commit_seeds", "shard"])]
         seed: Option<u64>,
         /// Print every fault and node event of --seed.
         #[arg(long, alias = "story", requires = "seed")]
         trace: bool,
-        /// The seeds, as A..B (B excluded).
-        #[arg(long, value_parser = seed_range, default_value = "0..200")]
-        seeds: Range<u64>,
+        #[command(flatten)]
+        selection: Selection,
+        #[command(flatten)]
+        output: Output,
         /// The length of each seed's fault phase, in virtual seconds.
-        #[arg(long, default_value_t = 300)]
+        #[arg(long, default_value_t = 300, value_parser = seconds())]
         seconds: u64,
         /// Also write the results to this file as JUnit XML.
         #[arg(long, value_name = "FILE", conflicts_with = "seed")]
@@ -79,9 +87,9 @@ pub enum Command {
         #[arg(long, value_name = "FILE", requires = "seed")]
         picture: Option<PathBuf>,
     },
-    /// Run the scenarios in tests/scenarios and compare their traces with the files.
+    /// Run scenarios and compare their traces with the files.
     Scenario {
-        /// Scenario names; all if omitted. With a single name, the trace is printed.
+        /// Scenario names or files; all built-in ones if omitted. With a single name, the trace is printed.
         #[arg(value_parser = scenario::parse_name)]
         names: Vec<String>,
         /// Write the traces into the files instead of comparing them.
@@ -118,11 +126,16 @@ pub enum Command {
     },
 }
 
-fn seed_range(text: &str) -> Result<Range<u64>, String> {
-    let (from, to) = text.split_once("..").ok_or("write the seeds as A..B")?;
-    let number = |text: &str| text.parse::<u64>().map_err(|e| format!("{text:?}: {e}"));
-    let (from, to) = (number(from)?, number(to)?);
-    if from < to { Ok(from..to) } else { Err(format!("the range {from}..{to} is empty")) }
+#[derive(clap::Args)]
+pub struct Output {
+    /// Save the plan and the picture of a failing seed in this directory. Default: target/sim in a checkout, else nowhere.
+    #[arg(long, value_name = "DIR")]
+    pub out: Option<PathBuf>,
+}
+
+/// Faults begin after 5 s.
+fn seconds() -> clap::builder::RangedU64ValueParser {
+    clap::value_parser!(u64).range(6..1_000_000)
 }
 
 #[cfg(test)]

@@ -2,5 +2,6 @@
 
 pub mod args;
 pub mod bench;
+pub mod seeds;
 pub mod single;
 pub mod sweep;

@@ -1,13 +1,16 @@
 //! Runs a range of seeds on all cores.
 
+use super::args::Output;
+use super::seeds::Selection;
 use super::single::report_failure;
 use anyhow::{Result, bail};
 use primacy_sim::engine::Engine;
 use primacy_sim::invariants::Violation;
 use primacy_sim::junit::{self, Case};
-use primacy_sim::run::{Counts, RESTORE_SEEDS, restore_seed};
-use primacy_sim::{plan, report};
-use std::collections::BTreeSet;
+use primacy_sim::plan::{self, Plan};
+use primacy_sim::report;
+use primacy_sim::run::{Counts, Outcome, restore_seed};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Mutex;
@@ -26,40 +29,69 @@ const FAILURES_SAMPLED: usize = 3;
 /// With `--first`, further failures are sought only among this many seeds once one has been found.
 const SAMPLED_SEEDS: u64 = 300;
 
-/// `cargo sim sweep` and `cargo sim driver --seeds`.
-pub fn run(engine: Engine, seeds: Range<u64>, length_ms: u64, junit: Option<&Path>) -> Result<()> {
-    let started = Instant::now();
-    let (mut total, mut failed) = (Counts::default(), Vec::new());
-    for (counts, failures) in on_all_cores(|worker| run_share(engine, &seeds, length_ms, worker)) {
-        report::add(&mut total, &counts);
-        failed.extend(failures);
+/// The results of some seeds.
+#[derive(Default)]
+struct Tally {
+    counts: Counts,
+    /// The counts without wide and biased seeds, to which the coverage minimums apply.
+    ordinary: Counts,
+    /// The number of seeds, including added ones, by their number of hosts.
+    sizes: BTreeMap<u8, u64>,
+    failed: Vec<u64>,
+}
+
+impl Tally {
+    fn add(&mut self, seed: u64, plan: &Plan, outcome: Outcome) {
+        report::add(&mut self.counts, &outcome.counts);
+        if !plan::WIDE_SEEDS.contains(&seed) && !plan::BIASED_SEEDS.contains(&seed) {
+            report::add(&mut self.ordinary, &outcome.counts);
+        }
+        *self.sizes.entry(plan.knobs.hosts()).or_default() += 1;
+        if let Some(violation) = outcome.violation {
+            eprintln!("seed {seed} fails: {violation}");
+            self.failed.push(seed);
+        }
     }
+}
+
+/// `cargo sim sweep` and `cargo sim driver --seeds`.
+pub fn run(
+    engine: Engine,
+    selection: &Selection,
+    length_ms: u64,
+    junit: Option<&Path>,
+    output: &Output,
+) -> Result<()> {
+    let command = if engine == Engine::World { "sweep" } else { "driver" };
+    let (seeds, started) = (selection.resolve(command), Instant::now());
+    let Tally { counts, ordinary, sizes, mut failed } = run_all(engine, &seeds, length_ms);
     failed.sort_unstable();
     let (count, seconds) = (seeds.end - seeds.start, started.elapsed().as_secs_f64());
-    print!("{}", report::counts(&total));
-    println!("seeds     {count} in {seconds:.1} s");
+    print!("{}", report::counts(&counts));
+    let by_size: Vec<_> = sizes.iter().map(|(hosts, seeds)| format!("{hosts} in {seeds} seeds")).collect();
+    println!("nodes     {}", by_size.join(", "));
+    println!("seeds     {count} in {seconds:.1} s, and {} added ones", sizes.values().sum::<u64>() - count);
     if let Some(seed) = failed.first() {
         println!("first failing seed {seed}");
     }
     let mut cases = Vec::new();
     for (nth, seed) in failed.iter().enumerate() {
         let failure = if nth < FAILURES_REPORTED {
-            report_failure(engine, *seed, length_ms, None)?
+            report_failure(engine, *seed, length_ms, None, output)?
         } else {
             "not shrunk; run this seed alone for details".to_owned()
         };
         cases.push(Case { name: format!("seed {seed}"), seconds: None, failure: Some(failure) });
     }
-    // Seeds with restores or a second site leave out some faults.
-    let missed =
-        if seeds.start < RESTORE_SEEDS.start { report::below_floor(&total, count) } else { Vec::new() };
+    // Other kinds of seed have other faults. Seeds from a commit must not fail a build by chance.
+    let has_minimums = seeds.start < plan::WIDE_SEEDS.start && selection.commit_seeds.is_none();
+    let missed = if has_minimums { report::below_floor(&ordinary, count) } else { Vec::new() };
     let missed = (count >= 100 && !missed.is_empty())
         .then(|| format!("the sweep's coverage is too low: {}", missed.join("; ")));
     let name = format!("seeds {}..{}", seeds.start, seeds.end);
     cases.push(Case { name, seconds: Some(seconds), failure: missed.clone() });
     if let Some(path) = junit {
-        let command = if engine == Engine::World { "sim sweep" } else { "sim driver" };
-        junit::write(path, command, &cases)?;
+        junit::write(path, &format!("sim {command}"), &cases)?;
     }
     let failed: Vec<_> = failed.iter().map(u64::to_string).collect();
     match missed {
@@ -69,51 +101,52 @@ pub fn run(engine: Engine, seeds: Range<u64>, length_ms: u64, junit: Option<&Pat
     }
 }
 
-/// The seed with a second site or with restores that is run after `seed`, if any.
-fn extra_seed(seed: u64) -> Option<u64> {
-    plan::standby_seed(seed).or(restore_seed(seed))
+/// The seed of another kind that is run after `seed`, if any. No seed has two.
+fn extra_seed(seed: u64, biased: bool) -> Option<u64> {
+    let ordinary = plan::standby_seed(seed).or(restore_seed(seed)).filter(|_| seed < plan::WIDE_SEEDS.start);
+    ordinary.or(plan::wide_seed(seed)).or(plan::biased_seed(seed).filter(|_| biased))
 }
 
-/// Runs one worker's share of the seeds, and returns their counts and the failing ones. Worker 0 prints the progress.
-fn run_share(engine: Engine, seeds: &Range<u64>, length_ms: u64, worker: Worker) -> (Counts, Vec<u64>) {
-    let (mut total, mut failed) = (Counts::default(), Vec::new());
-    let (started, mut last_report, count) = (Instant::now(), Instant::now(), seeds.end - seeds.start);
-    for seed in seeds.clone().filter(|seed| seed % worker.count == worker.index) {
-        for seed in [seed].into_iter().chain(extra_seed(seed).filter(|_| engine == Engine::World)) {
-            let outcome = engine.run(seed, &plan::from_seed(seed, length_ms), false);
-            report::add(&mut total, &outcome.counts);
-            if let Some(violation) = outcome.violation {
-                eprintln!("seed {seed} fails: {violation}");
-                failed.push(seed);
+/// Runs the seeds on all cores, and prints the progress.
+fn run_all(engine: Engine, seeds: &Range<u64>, length_ms: u64) -> Tally {
+    let (started, count) = (Instant::now(), seeds.end - seeds.start);
+    let (remaining, shared) = (Mutex::new(seeds.clone()), Mutex::new((Tally::default(), started)));
+    let next = || remaining.lock().expect("another worker panicked").next();
+    on_all_cores(|| {
+        while let Some(base) = next() {
+            for seed in [base].into_iter().chain(extra_seed(base, true).filter(|_| engine == Engine::World)) {
+                let (plan, outcome) = engine.run_seed(seed, length_ms, false);
+                let (tally, last_report) = &mut *shared.lock().expect("another worker panicked");
+                tally.add(seed, &plan, outcome);
+                if last_report.elapsed() > PROGRESS_INTERVAL {
+                    *last_report = Instant::now();
+                    let done = base + 1 - seeds.start;
+                    let left = started.elapsed().as_secs_f64() * (count - done) as f64 / done as f64;
+                    eprintln!("about {done} of {count} seeds done, {} min left", (left / 60.0).ceil());
+                }
             }
         }
-        if worker.index == 0 && last_report.elapsed() > PROGRESS_INTERVAL {
-            last_report = Instant::now();
-            let done = seed + 1 - seeds.start;
-            let left = started.elapsed().mul_f64((count - done) as f64 / done as f64);
-            eprintln!("about {done} of {count} seeds done, {} min left", left.as_secs().div_ceil(60));
-        }
-    }
-    (total, failed)
+    });
+    shared.into_inner().expect("a worker panicked").0
 }
 
 /// `cargo sim sweep --first`: prints the first violation and the median cost of finding one.
 ///
 /// The cost is counted in seeds and virtual seconds as if the seeds ran in order, so it is the same on every machine.
-pub fn find_first(seeds: Range<u64>, length_ms: u64) -> Result<()> {
+pub fn find_first(seeds: Range<u64>, length_ms: u64, biased: bool) -> Result<()> {
     // Workers start no seed at or beyond `end`, which is lowered as failures are found.
     let (next, end) = (AtomicU64::new(seeds.start), AtomicU64::new(seeds.end));
     let failing = Mutex::new(BTreeSet::new());
-    let search = |_| {
+    let search = || {
         let mut results = Vec::new();
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= end.load(Ordering::Relaxed) {
                 return results;
             }
-            let run = |seed| (seed, Engine::World.run(seed, &plan::from_seed(seed, length_ms), false));
+            let run = |seed| (seed, Engine::World.run_seed(seed, length_ms, false).1);
             let (mut ran, mut outcome) = run(seed);
-            if let Some(extra) = extra_seed(seed).filter(|_| outcome.violation.is_none()) {
+            if let Some(extra) = extra_seed(seed, biased).filter(|_| outcome.violation.is_none()) {
                 let earlier_us = outcome.counts.virtual_us;
                 (ran, outcome) = run(extra);
                 outcome.counts.virtual_us += earlier_us;
@@ -157,19 +190,11 @@ pub fn find_first(seeds: Range<u64>, length_ms: u64) -> Result<()> {
     bail!("seed {seed} fails")
 }
 
-#[derive(Clone, Copy)]
-struct Worker {
-    index: u64,
-    count: u64,
-}
-
 /// Calls `work` in one thread per core and collects the results.
-fn on_all_cores<T: Send>(work: impl Fn(Worker) -> T + Sync) -> Vec<T> {
-    let count = std::thread::available_parallelism().map_or(1, usize::from) as u64;
+fn on_all_cores<T: Send>(work: impl Fn() -> T + Sync) -> Vec<T> {
+    let count = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
-        let work = &work;
-        let workers: Vec<_> =
-            (0..count).map(|index| scope.spawn(move || work(Worker { index, count }))).collect();
+        let workers: Vec<_> = (0..count).map(|_| scope.spawn(&work)).collect();
         workers.into_iter().map(|worker| worker.join().expect("a worker panicked")).collect()
     })
 }

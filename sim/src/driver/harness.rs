@@ -1,7 +1,6 @@
 //! Connects a run's world to the agent tasks that madsim drives.
 
 use super::process::{AgentProcess, TaskState};
-use crate::plan::HOSTS;
 use crate::run::{Outcome, Run};
 use crate::world::event::HostId;
 use crate::world::{StepOutput, World};
@@ -29,9 +28,9 @@ impl Harness {
     /// Must be called inside the madsim runtime.
     pub fn new(run: Run) -> Rc<Harness> {
         Rc::new(Harness {
+            tasks: RefCell::new(vec![None; usize::from(run.hosts())]),
             run: RefCell::new(run),
             time: TimeHandle::current(),
-            tasks: RefCell::new(vec![None; usize::from(HOSTS)]),
             last_op: Cell::new(0),
             stepper: RefCell::new(None),
         })

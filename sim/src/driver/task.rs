@@ -3,7 +3,6 @@
 use super::harness::Harness;
 use super::process::{AgentProcess, Inbox, TaskState};
 use crate::invariants::Violation;
-use crate::plan::HOSTS;
 use crate::run::panic_message;
 use crate::world::event::HostId;
 use crate::world::host::Agent;
@@ -64,7 +63,8 @@ impl Harness {
             run.world.now = run.world.now.max(self.now());
             run.next();
         }
-        for host in 0..HOSTS {
+        let hosts = self.run.borrow().hosts();
+        for host in 0..hosts {
             self.sync_task(host);
         }
         let inputs = std::mem::take(&mut self.run.borrow_mut().inputs);

@@ -3,6 +3,7 @@
 
 mod progress;
 
+use crate::checkout;
 use crate::plan::{self, FaultKind};
 use crate::report;
 use crate::rng::Rng;
@@ -13,13 +14,14 @@ use primacy_scenarios::{Scenario, Step};
 use progress::{Progress, StepResults};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Instant;
 deprecated_aliases!(exhaust);
 /// The arguments of `cargo sim exhaust`.
 #[derive(clap::Args)]
 pub struct Options {
-    /// Scenario names; all scenarios if omitted.
+    /// Scenario names or files; all built-in scenarios if omitted.
     #[arg(value_parser = crate::scenario::parse_name)]
     scenarios: Vec<String>,
     /// The number of random pairs of faults to try in addition to single faults.
@@ -38,6 +40,9 @@ pub struct Options {
     /// a for 12.5s". Repeat the option for a pair.
     #[arg(long, value_name = "STEP: FAULT")]
     only: Vec<ExtraFault>,
+    /// Keep the progress in this directory, so that an interrupted run resumes. Default: target/sim in a checkout, else none.
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
 }
 
 /// The durations of an extra fault as fractions of the TTL: one shorter than any timeout, one longer than any
@@ -240,7 +245,13 @@ fn exhaust(scenario: &Scenario, options: &Options) -> Result<()> {
         search.runs()
     );
     let key = format!("{} {} {} {:x}", options.pairs, options.every, options.seed, search.plain_fingerprint);
-    let progress = Progress::open(&scenario.name, &key, options.no_resume, search.runs())?;
+    let progress = Progress::open(
+        checkout::output(options.out.as_deref()).as_deref(),
+        &scenario.name,
+        &key,
+        options.no_resume,
+        search.runs(),
+    )?;
     let workers = std::thread::available_parallelism().map_or(1, usize::from) as u64;
     std::thread::scope(|scope| {
         for worker in 0..workers {
@@ -256,15 +267,17 @@ fn exhaust(scenario: &Scenario, options: &Options) -> Result<()> {
         total.changed,
         total.flagged
     );
-    report_failures(scenario, &total)
+    let is_its_file =
+        |name: &&String| Path::new(name).file_stem().is_some_and(|stem| *stem == *scenario.name);
+    report_failures(scenario, options.scenarios.iter().find(is_its_file).unwrap_or(&scenario.name), &total)
 }
 
-fn report_failures(scenario: &Scenario, total: &StepResults) -> Result<()> {
+fn report_failures(scenario: &Scenario, argument: &str, total: &StepResults) -> Result<()> {
     for (extra, violation) in total.failures.iter().take(FAILURES_SHOWN) {
         let only: Vec<_> = extra.split(" + ").map(|one| format!(" --only {one:?}")).collect();
         println!(
-            "FAILED  {extra}\n        {violation}\nreplay  cargo sim exhaust {}{}",
-            scenario.name,
+            "FAILED  {extra}\n        {violation}\nreplay  {} exhaust {argument}{}",
+            checkout::program(),
             only.join("")
         );
     }

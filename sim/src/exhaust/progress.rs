@@ -26,7 +26,8 @@ pub struct StepResults {
 
 /// The progress of one scenario, shared by the worker threads.
 pub struct Progress {
-    path: PathBuf,
+    /// `None` if the progress is not saved.
+    path: Option<PathBuf>,
     /// The total number of runs.
     expected: u64,
     /// The steps that an earlier invocation completed.
@@ -36,7 +37,7 @@ pub struct Progress {
 }
 
 struct Shared {
-    file: File,
+    file: Box<dyn Write + Send>,
     total: StepResults,
     /// The number of runs in this invocation.
     runs: u64,
@@ -49,21 +50,29 @@ impl Progress {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn open(name: &str, key: &str, no_resume: bool, expected: u64) -> Result<Progress> {
-        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/exhaust");
-        Progress::open_in(&directory, name, &format!("{key} {:x}", executable_hash()?), no_resume, expected)
-    }
-
-    fn open_in(directory: &Path, name: &str, key: &str, no_resume: bool, expected: u64) -> Result<Progress> {
-        fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;
-        let path = directory.join(format!("{name}.jsonl"));
-        let old = fs::read_to_string(&path).unwrap_or_default();
+    pub fn open(
+        directory: Option<&Path>,
+        name: &str,
+        key: &str,
+        no_resume: bool,
+        expected: u64,
+    ) -> Result<Progress> {
+        let key = &format!("{key} {:x}", executable_hash()?);
+        let path = directory.map(|directory| directory.join(format!("{name}.jsonl")));
+        let old = path.as_ref().and_then(|path| fs::read_to_string(path).ok()).unwrap_or_default();
         let mut lines = old.lines();
         let same = lines.next() == Some(key) && !no_resume;
         // The last line may be incomplete.
         let results: Vec<StepResults> =
             lines.filter(|_| same).filter_map(|line| serde_json::from_str(line).ok()).collect();
-        let mut file = File::create(&path).with_context(|| format!("write {}", path.display()))?;
+        let mut file: Box<dyn Write + Send> = match directory.zip(path.as_ref()) {
+            Some((directory, path)) => Box::new(
+                fs::create_dir_all(directory)
+                    .and_then(|()| File::create(path))
+                    .with_context(|| format!("write {}", path.display()))?,
+            ),
+            None => Box::new(std::io::sink()),
+        };
         writeln!(file, "{key}")?;
         let (mut total, mut before) = (StepResults::default(), BTreeSet::new());
         for one in results {
@@ -112,7 +121,7 @@ impl Progress {
     /// # Errors
     /// The file cannot be deleted.
     pub fn finish(self) -> Result<StepResults> {
-        fs::remove_file(&self.path)?;
+        self.path.iter().try_for_each(fs::remove_file)?;
         Ok(self.shared.into_inner().expect("another worker panicked").total)
     }
 }
@@ -141,7 +150,7 @@ mod tests {
     #[test]
     fn resumes_only_matching_progress() {
         let directory = std::env::temp_dir().join(format!("primacy-exhaust-{}", std::process::id()));
-        let open = |key, no_resume| Progress::open_in(&directory, "x", key, no_resume, 9).unwrap();
+        let open = |key, no_resume| Progress::open(Some(&directory), "x", key, no_resume, 9).unwrap();
         let failures = vec![("0: store down".into(), "I1".into())];
         let one = StepResults { step: 3, runs: 4, changed: 2, flagged: 1, failures };
         let progress = open("a", false);

@@ -6,7 +6,7 @@ fn switchover() -> Scenario {
 }
 
 fn options(pairs: u64, every: u64, seed: u64) -> Options {
-    Options { scenarios: Vec::new(), pairs, every, seed, no_resume: false, only: Vec::new() }
+    Options { scenarios: Vec::new(), pairs, every, seed, no_resume: false, only: Vec::new(), out: None }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! I37: `failover_priority` orders a clean handover, and `retry_timeout` limits how long an isolated primary accepts writes.
 
-use crate::plan::HOSTS;
+use crate::plan::HOSTS_MAX;
 use crate::world::World;
 use crate::world::event::HostId;
 use primacy_core::event::Eligibility;
@@ -37,14 +37,14 @@ pub(crate) fn check_handover(world: &World, host: HostId, event: &Event) -> Opti
 
 /// For each host, its lease deadline and the last true time at which it had no reason to give up failsafe mode.
 #[derive(Clone, Default)]
-pub(crate) struct Isolation([(Option<Time>, u64); HOSTS as usize]);
+pub(crate) struct Isolation([(Option<Time>, u64); HOSTS_MAX as usize]);
 
 impl Isolation {
     /// Describes the violation if a leader in failsafe mode has stayed primary for too long without any renewal of its lease.
     pub(crate) fn advance(&mut self, world: &World) -> Option<String> {
         world.hosts.iter().zip(&mut self.0).find_map(|(machine, (deadline, since))| {
             let limited = |node: &&Node| node.options().retry_timeout.is_some() && node.is_in_failsafe();
-            let node = machine.running().filter(|node| machine.listens() && limited(node));
+            let node = machine.running().filter(limited);
             let current = node.and_then(Node::lease_deadline);
             if std::mem::replace(deadline, current) != current {
                 *since = world.now;

@@ -48,6 +48,7 @@ pub mod quorum_intersection;
 mod readable_wal;
 pub mod single_writer;
 pub mod standby_cluster;
+pub(crate) mod steady;
 pub mod succession;
 pub mod sync_durability;
 pub mod timeline_unique;

@@ -2,7 +2,7 @@
 //!
 //! The leader acts on observations that are slightly old, so this invariant is checked against the recent history of a run.
 
-use crate::plan::HOSTS;
+use crate::plan::HOSTS_MAX;
 use crate::world::World;
 use crate::world::event::HostId;
 use crate::world::postgres::Process;
@@ -16,9 +16,9 @@ const NOTICE_US: u64 = 3_000_000;
 #[derive(Clone, Default)]
 pub(crate) struct History {
     /// The last time at which the server was not working or its agent could not observe it.
-    unhealthy: [u64; HOSTS as usize],
+    unhealthy: [u64; HOSTS_MAX as usize],
     /// The last time at which the host had a possible successor.
-    replaceable: [u64; HOSTS as usize],
+    replaceable: [u64; HOSTS_MAX as usize],
 }
 
 impl History {

@@ -4,7 +4,6 @@
 use crate::world::World;
 use crate::world::event::HostId;
 use crate::world::postgres::Process;
-use primacy_core::quorum::SyncStandbys;
 
 /// Reports a primary whose clients can read commits that too few electable members have.
 pub(super) fn check(world: &World) -> Option<String> {
@@ -13,7 +12,7 @@ pub(super) fn check(world: &World) -> Option<String> {
     let postgres = &world.hosts[usize::from(host)].postgres;
     let timelines = &postgres.data.as_ref()?.timelines;
     let leads = postgres.process == Process::Primary && timelines.last()?.epoch == record.epoch;
-    if !leads || postgres.acks.needed == 0 || postgres.acks == SyncStandbys::block_commits() {
+    if !leads || postgres.acks.needed == 0 || postgres.acks.blocks_commits() {
         return None;
     }
     let last = timelines.iter().rfind(|timeline| timeline.start < postgres.began)?;

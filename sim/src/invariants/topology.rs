@@ -32,7 +32,7 @@ pub(super) fn expected_sync_standbys(world: &World, primary: HostId, wanted: usi
     let standbys =
         (0..world.hosts.len() as HostId).filter(|host| *host != primary && !world.is_remote(*host));
     let direct = standbys.filter(|host| expected_upstream(world, *host, primary) == primary).count();
-    if world.setup.has_cascade() { wanted.min(direct) } else { wanted }
+    wanted.min(direct)
 }
 
 /// Checks the role of a cascaded standby in an otherwise healthy cluster.

@@ -33,10 +33,10 @@ struct Figure<'a> {
 /// line.
 pub fn detail(recording: &Recording, from: u64, to: u64, main: bool) -> String {
     let mut figure = Figure { recording, from, to, svg: String::new(), labels: String::new() };
-    let store = TOP + recording.hosts.len() as f64 * (LANE + GAP);
+    let store = TOP + recording.lanes().count() as f64 * (LANE + GAP);
     let bottom = store + STORE;
     figure.axis(bottom);
-    for (host, lane) in (0u8..).zip(&recording.hosts) {
+    for (host, lane) in (0u8..).zip(recording.lanes()) {
         figure.host(host, lane, TOP + f64::from(host) * (LANE + GAP));
     }
     figure.lane("store", store, STORE);
@@ -55,9 +55,9 @@ pub fn detail(recording: &Recording, from: u64, to: u64, main: bool) -> String {
 pub fn overview(recording: &Recording, large: (u64, u64)) -> String {
     let mut figure =
         Figure { recording, from: 0, to: recording.end, svg: String::new(), labels: String::new() };
-    let bottom = 8.0 + 12.0 * recording.hosts.len() as f64;
+    let bottom = 8.0 + 12.0 * recording.lanes().count() as f64;
     figure.axis(bottom);
-    for (host, lane) in (0u8..).zip(&recording.hosts) {
+    for (host, lane) in (0u8..).zip(recording.lanes()) {
         let y = 6.0 + f64::from(host) * 12.0;
         figure.caption(&name(host).to_string(), y + 8.0);
         figure.bars(&lane.troubles, y, 9.0);

@@ -19,9 +19,9 @@ const LEAD_US: u64 = 1_500_000;
 /// The time covered by one row of a whole run, in microseconds.
 const ROW_US: u64 = 30_000_000;
 
-/// The directory for pictures of failing seeds.
+/// A checkout's directory for pictures of failing seeds.
 pub fn directory() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("target").join("sim")
+    crate::checkout::path("target/sim")
 }
 
 /// Runs a plan and writes its picture. `replay` is the command that reproduces the run.

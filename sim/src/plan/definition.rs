@@ -1,6 +1,7 @@
 //! The contents of a plan. These types are the format of saved plans.
 
 use super::fault::{HOSTS, PlannedFault};
+use crate::world::event::HostId;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -26,7 +27,7 @@ pub struct Knobs {
     pub ttl_ms: u64,
     /// The maximum clock rate error that the nodes are configured to tolerate, in parts per million.
     pub rate_ppm: u64,
-    /// The actual rate error of each host's clock in parts per million, within `rate_ppm`.
+    /// The actual rate error of each host's clock in parts per million, within `rate_ppm`. Its length is the number of hosts.
     pub clock_ppm: Vec<i64>,
     /// The maximum one-way message delay in microseconds. Most messages are much faster.
     pub delay_us: u64,
@@ -65,6 +66,11 @@ pub struct Knobs {
 }
 
 impl Knobs {
+    /// The number of hosts, which excludes a second site.
+    pub fn hosts(&self) -> HostId {
+        self.clock_ppm.len() as HostId
+    }
+
     /// Parameters without background faults: punctual timers, exact clocks and no message loss.
     pub fn quiet(ttl_ms: u64) -> Knobs {
         Knobs {
@@ -93,9 +99,10 @@ impl fmt::Display for Knobs {
         let clocks: Vec<_> = self.clock_ppm.iter().map(i64::to_string).collect();
         write!(
             f,
-            "{HOSTS} nodes, ttl {} s, clock errors {} ppm (limit {} ppm), message delay up to {} us, \
+            "{} nodes, ttl {} s, clock errors {} ppm (limit {} ppm), message delay up to {} us, \
              message loss {}/1000, store blackouts {}/1000, timers late up to {} ms, \
              failing operations {}/1000, operation time {}/10, maximum lag {} records, ",
+            self.hosts(),
             self.ttl_ms / 1_000,
             clocks.join("/"),
             self.rate_ppm,

@@ -4,8 +4,11 @@ use crate::world::event::{Fault, HostId, Site, name};
 use primacy_core::{Command, Name};
 use serde::{Deserialize, Serialize};
 
-/// The number of hosts in a seeded run.
+/// The number of hosts in a scenario, and in a seeded run unless its seed draws another.
 pub const HOSTS: HostId = 3;
+
+/// The largest number of hosts in a plan.
+pub const HOSTS_MAX: HostId = 7;
 
 /// A fault with its start time and duration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,8 +87,18 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// The world faults that are applied at its start.
+    /// The world faults that are applied at its start, in a cluster of three.
     pub fn start_faults(self) -> Vec<Fault> {
+        self.start_faults_among(HOSTS)
+    }
+
+    /// The world faults that repair it when its duration ends, in a cluster of three.
+    pub fn end_faults(self) -> Vec<Fault> {
+        self.end_faults_among(HOSTS)
+    }
+
+    /// The world faults that are applied at its start.
+    pub fn start_faults_among(self, hosts: HostId) -> Vec<Fault> {
         match self {
             FaultKind::AgentDies(h) => vec![Fault::AgentDies(h)],
             FaultKind::AgentDiesAfterOrder(h) => vec![Fault::AgentDiesAfterOrder(h), Fault::AgentDies(h)],
@@ -118,7 +131,9 @@ impl FaultKind {
             }
             FaultKind::HostDiesForgetting(h) => vec![Fault::HostDies(h), Fault::WritesLost(h)],
             FaultKind::HostSuspends(h) => vec![Fault::HostSuspends(h)],
-            FaultKind::HostCutOff(h) => links(h).into_iter().map(|(from, to)| Fault::Cut(from, to)).collect(),
+            FaultKind::HostCutOff(h) => {
+                links_among(h, hosts).into_iter().map(|(from, to)| Fault::Cut(from, to)).collect()
+            }
             FaultKind::StoreCutOff(h) => {
                 vec![Fault::Cut(Site::Host(h), Site::Store), Fault::Cut(Site::Store, Site::Host(h))]
             }
@@ -158,7 +173,7 @@ impl FaultKind {
     }
 
     /// The world faults that repair it when its duration ends.
-    pub fn end_faults(self) -> Vec<Fault> {
+    pub fn end_faults_among(self, hosts: HostId) -> Vec<Fault> {
         match self {
             FaultKind::AgentDies(h)
             | FaultKind::AgentDiesAfterOrder(h)
@@ -182,7 +197,7 @@ impl FaultKind {
             FaultKind::HostDiesDamaged(h) => vec![Fault::ControlPutBack(h)],
             FaultKind::HostSuspends(h) => vec![Fault::HostWakes(h)],
             FaultKind::HostCutOff(h) => {
-                links(h).into_iter().map(|(from, to)| Fault::Heal(from, to)).collect()
+                links_among(h, hosts).into_iter().map(|(from, to)| Fault::Heal(from, to)).collect()
             }
             FaultKind::StoreCutOff(h) => {
                 vec![Fault::Heal(Site::Host(h), Site::Store), Fault::Heal(Site::Store, Site::Host(h))]
@@ -212,13 +227,18 @@ impl FaultKind {
     }
 }
 
-/// Every kind of fault, for every host and link.
+/// Every kind of fault, for every host and link of a cluster of three.
 pub fn all_faults() -> Vec<FaultKind> {
-    let sites: Vec<Site> = (0..HOSTS).map(Site::Host).chain([Site::Store]).collect();
+    faults_among(HOSTS)
+}
+
+/// Every kind of fault, for every host and link.
+pub(crate) fn faults_among(hosts: HostId) -> Vec<FaultKind> {
+    let sites: Vec<Site> = (0..hosts).map(Site::Host).chain([Site::Store]).collect();
     let links = sites.iter().flat_map(|from| sites.iter().map(|to| FaultKind::LinkCut(*from, *to)));
     let links = links.filter(|link| !matches!(link, FaultKind::LinkCut(from, to) if from == to));
     let for_host = |host: HostId| {
-        let to = [None].into_iter().chain((0..HOSTS).map(Some));
+        let to = [None].into_iter().chain((0..hosts).map(Some));
         let switchovers = to.map(move |to| FaultKind::Switchover(host, to));
         let constructors = [
             FaultKind::AgentDies,
@@ -270,11 +290,15 @@ pub fn all_faults() -> Vec<FaultKind> {
         FaultKind::WalRecycled,
         FaultKind::Paused,
     ];
-    (0..HOSTS).flat_map(for_host).chain(links).chain(global).collect()
+    (0..hosts).flat_map(for_host).chain(links).chain(global).collect()
 }
 
-/// All links to and from a host.
+/// All links to and from a host in a cluster of three.
 pub fn links(host: HostId) -> Vec<(Site, Site)> {
-    let others = (0..HOSTS).filter(|other| *other != host).map(Site::Host).chain([Site::Store]);
+    links_among(host, HOSTS)
+}
+
+fn links_among(host: HostId, hosts: HostId) -> Vec<(Site, Site)> {
+    let others = (0..hosts).filter(|other| *other != host).map(Site::Host).chain([Site::Store]);
     others.flat_map(|site| [(Site::Host(host), site), (site, Site::Host(host))]).collect()
 }

@@ -3,7 +3,8 @@
 use super::definition::{Knobs, Plan};
 use super::fault::{FaultKind, HOSTS, PlannedFault};
 use super::standby_cluster::{STANDBY_SEEDS, with_remote_site};
-use crate::world::event::Site;
+use super::wide;
+use crate::world::event::{HostId, Site};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
@@ -16,10 +17,14 @@ pub fn tree(seed: u64, length_ms: u64) -> Box<dyn ValueTree<Value = Plan>> {
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &bytes);
     let mut runner = TestRunner::new_with_rng(Config::default(), rng);
     if seed >= STANDBY_SEEDS {
-        let plans = with_remote_site(plan(length_ms), length_ms);
+        let plans = with_remote_site(plan(length_ms, HOSTS), length_ms);
         return Box::new(plans.new_tree(&mut runner).expect("the strategies reject nothing"));
     }
-    let tree = plan(length_ms).new_tree(&mut runner).expect("the strategies reject nothing");
+    if let Some(hosts) = wide::hosts(seed) {
+        let plans = wide::widened(plan(length_ms, hosts), length_ms, hosts);
+        return Box::new(plans.new_tree(&mut runner).expect("the strategies reject nothing"));
+    }
+    let tree = plan(length_ms, HOSTS).new_tree(&mut runner).expect("the strategies reject nothing");
     Box::new(tree)
 }
 
@@ -28,15 +33,15 @@ pub fn from_seed(seed: u64, length_ms: u64) -> Plan {
     tree(seed, length_ms).current()
 }
 
-fn plan(length_ms: u64) -> impl Strategy<Value = Plan> {
+fn plan(length_ms: u64, hosts: HostId) -> impl Strategy<Value = Plan> {
     let faults = (length_ms / 15_000) as usize;
     let blackouts = prop_oneof![2 => Just(0), 1 => 1..60u32];
-    let faults = prop::collection::vec(planned_fault(length_ms), 0..=faults);
+    let faults = prop::collection::vec(planned_fault(length_ms, hosts), 0..=faults);
     let kinds = prop_oneof![3 => Just(usize::MAX), 1 => 1..4usize];
     let acks = prop_oneof![3 => Just((0, false)), 2 => Just((1, false)), 1 => Just((1, true)), 1 => Just((2, false))];
     let early = prop_oneof![3 => Just(true), 1 => Just(false)];
     // New strategies go at the end of the tuple below, so that existing seeds keep their earlier values.
-    let mode = (5_000..length_ms, 0..HOSTS).prop_map(|(at_ms, host)| PlannedFault {
+    let mode = (5_000..length_ms, 0..hosts).prop_map(|(at_ms, host)| PlannedFault {
         at_ms,
         for_ms: 0,
         what: FaultKind::ModeChanged(host),
@@ -44,14 +49,19 @@ fn plan(length_ms: u64) -> impl Strategy<Value = Plan> {
     let modes = prop_oneof![3 => Just(Vec::new()), 1 => prop::collection::vec(mode, 1..4)];
     let chosen = prop_oneof![2 => Just(false), 1 => Just(true)];
     let failsafe = prop_oneof![2 => Just(true), 1 => Just(false)];
-    let waits = (5_000..length_ms, 3_000..60_000u64, 0..HOSTS).prop_map(|(at_ms, for_ms, host)| {
+    let waits = (5_000..length_ms, 3_000..60_000u64, 0..hosts).prop_map(|(at_ms, for_ms, host)| {
         PlannedFault { at_ms, for_ms, what: FaultKind::WaitsCancelled(host) }
     });
     let waits = prop_oneof![2 => Just(Vec::new()), 1 => prop::collection::vec(waits, 1..6)];
     let drill = prop::option::weighted(0.1, 5_000..length_ms);
-    let later_additions =
-        (waits, maintenance_periods(length_ms), restarts(length_ms), sql_faults(length_ms), drill);
-    let all = (knobs(), faults, blackouts, kinds, acks, early, modes, chosen, failsafe, later_additions);
+    let later_additions = (
+        waits,
+        maintenance_periods(length_ms, hosts),
+        restarts(length_ms, hosts),
+        sql_faults(length_ms, hosts),
+        drill,
+    );
+    let all = (knobs(hosts), faults, blackouts, kinds, acks, early, modes, chosen, failsafe, later_additions);
     all.prop_map(
         move |(
             knobs,
@@ -82,17 +92,18 @@ fn plan(length_ms: u64) -> impl Strategy<Value = Plan> {
 }
 
 /// In one of five runs SQL is unavailable at times. The fault applies to every host that has the role at that moment.
-fn sql_faults(length_ms: u64) -> impl Strategy<Value = Vec<PlannedFault>> {
-    let fault = (5_000..length_ms, 2_000..60_000u64, any::<bool>()).prop_map(|(at_ms, for_ms, primary)| {
-        let kind = if primary { FaultKind::PrimarySlow } else { FaultKind::StandbyWithoutSql };
-        (0..HOSTS).map(|host| PlannedFault { at_ms, for_ms, what: kind(host) }).collect::<Vec<_>>()
-    });
+fn sql_faults(length_ms: u64, hosts: HostId) -> impl Strategy<Value = Vec<PlannedFault>> {
+    let fault =
+        (5_000..length_ms, 2_000..60_000u64, any::<bool>()).prop_map(move |(at_ms, for_ms, primary)| {
+            let kind = if primary { FaultKind::PrimarySlow } else { FaultKind::StandbyWithoutSql };
+            (0..hosts).map(|host| PlannedFault { at_ms, for_ms, what: kind(host) }).collect::<Vec<_>>()
+        });
     prop_oneof![4 => Just(Vec::new()), 1 => prop::collection::vec(fault, 1..5).prop_map(|all| all.concat())]
 }
 
 /// In one of four runs, operators request PostgreSQL restarts.
-fn restarts(length_ms: u64) -> impl Strategy<Value = Vec<PlannedFault>> {
-    let restart = (5_000..length_ms, 0..HOSTS).prop_map(|(at_ms, host)| PlannedFault {
+fn restarts(length_ms: u64, hosts: HostId) -> impl Strategy<Value = Vec<PlannedFault>> {
+    let restart = (5_000..length_ms, 0..hosts).prop_map(|(at_ms, host)| PlannedFault {
         at_ms,
         for_ms: 0,
         what: FaultKind::Restart(host),
@@ -101,13 +112,13 @@ fn restarts(length_ms: u64) -> impl Strategy<Value = Vec<PlannedFault>> {
 }
 
 /// In one of four runs, operators turn on maintenance mode and work on hosts meanwhile.
-fn maintenance_periods(length_ms: u64) -> impl Strategy<Value = Vec<PlannedFault>> {
+fn maintenance_periods(length_ms: u64, hosts: HostId) -> impl Strategy<Value = Vec<PlannedFault>> {
     let tasks = (
         100..30_000u64,
         100..20_000u64,
         prop_oneof![
-            2 => (0..HOSTS).prop_map(FaultKind::WorkedOn),
-            2 => (0..HOSTS).prop_map(FaultKind::AgentStops),
+            2 => (0..hosts).prop_map(FaultKind::WorkedOn),
+            2 => (0..hosts).prop_map(FaultKind::AgentStops),
             1 => Just(FaultKind::StoreDown),
         ],
     );
@@ -131,12 +142,12 @@ fn repeat(faults: &mut [PlannedFault], kinds: usize) {
     }
 }
 
-fn knobs() -> impl Strategy<Value = Knobs> {
+fn knobs(hosts: HostId) -> impl Strategy<Value = Knobs> {
     let ttl = prop_oneof![3 => Just(5_000), 1 => Just(3_000), 1 => Just(10_000)];
     // Only a large clock error tests the drift margin: the error of good clocks is shorter than an election.
     let rate = prop_oneof![Just(1_000u64), Just(50_000)];
     let clock_error = prop_oneof![1 => Just(0i64), 2 => -900..=900i64, 2 => Just(-900), 2 => Just(900)];
-    let clock_error = prop::collection::vec(clock_error, usize::from(HOSTS));
+    let clock_error = prop::collection::vec(clock_error, usize::from(hosts));
     let delay = prop_oneof![4 => Just(2_000), 2 => 500..30_000u64, 1 => 30_000..150_000u64];
     let loss = prop_oneof![3 => Just(0), 2 => 1..30u32, 1 => 30..200u32];
     let late = prop_oneof![3 => Just(0), 2 => 1..50u64, 1 => 50..800u64];
@@ -180,17 +191,17 @@ fn knobs() -> impl Strategy<Value = Knobs> {
     )
 }
 
-fn planned_fault(length_ms: u64) -> impl Strategy<Value = PlannedFault> {
+fn planned_fault(length_ms: u64, hosts: HostId) -> impl Strategy<Value = PlannedFault> {
     let duration = prop_oneof![2 => 50..3_000u64, 3 => 3_000..20_000u64, 1 => 20_000..60_000u64];
-    (5_000..length_ms, duration, kind()).prop_map(|(at_ms, for_ms, kind)| PlannedFault {
+    (5_000..length_ms, duration, kind(hosts)).prop_map(|(at_ms, for_ms, kind)| PlannedFault {
         at_ms,
         for_ms,
         what: kind,
     })
 }
 
-fn kind() -> impl Strategy<Value = FaultKind> {
-    let host = || 0..HOSTS;
+fn kind(hosts: HostId) -> impl Strategy<Value = FaultKind> {
+    let host = || 0..hosts;
     let site = || prop_oneof![3 => host().prop_map(Site::Host), 1 => Just(Site::Store)];
     prop_oneof![
         4 => host().prop_map(FaultKind::AgentDies),

@@ -5,12 +5,14 @@ mod fault;
 mod generate;
 mod names;
 mod standby_cluster;
+mod wide;
 
 pub use crate::world::event::name;
 pub use definition::{Knobs, Plan};
-pub use fault::{FaultKind, HOSTS, PlannedFault, all_faults, links};
+pub use fault::{FaultKind, HOSTS, HOSTS_MAX, PlannedFault, all_faults, links};
 pub use generate::{from_seed, tree};
 
 deprecated_aliases!(plan);
-pub(crate) use standby_cluster::REMOTE_SITE;
+pub(crate) use fault::faults_among;
 pub use standby_cluster::{STANDBY_SEEDS, standby_seed};
+pub use wide::{BIASED_SEEDS, WIDE_SEEDS, biased_seed, wide_seed};

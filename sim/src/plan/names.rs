@@ -134,7 +134,7 @@ impl std::str::FromStr for FaultKind {
         known.iter().copied().find(|kind| kind.to_string() == current).ok_or_else(|| {
             let labels: BTreeSet<_> = known.iter().map(|kind| kind.label()).collect();
             let labels: Vec<_> = labels.into_iter().collect();
-            format!("unknown fault {text:?}; use one of these, followed by its host: {}", labels.join(", "))
+            format!("unknown fault {text:?}; use one of these, followed by its host (a, b, c, primary, standby or other): {}", labels.join(", "))
         })
     }
 }

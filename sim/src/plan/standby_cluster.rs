@@ -10,7 +10,7 @@ use proptest::prelude::*;
 pub const STANDBY_SEEDS: u64 = 1_000_000_000_000;
 
 /// The host that stands for the second site.
-pub(crate) const REMOTE_SITE: HostId = HOSTS;
+const REMOTE_SITE: HostId = HOSTS;
 
 /// The seed with a second site that a sweep runs after `seed`. One in eight has one.
 pub fn standby_seed(seed: u64) -> Option<u64> {
@@ -21,13 +21,14 @@ impl Plan {
     /// Whether a fault of the plan involves the second site.
     pub(crate) fn has_remote_site(&self) -> bool {
         let remote = Site::Host(REMOTE_SITE);
-        self.troubles.iter().any(|fault| match fault.what {
-            FaultKind::ModeChanged(host) | FaultKind::HostDies(host) | FaultKind::PromotedByHand(host) => {
-                host == REMOTE_SITE
-            }
-            FaultKind::LinkCut(from, to) => from == remote || to == remote,
-            _ => false,
-        })
+        self.knobs.hosts() == HOSTS
+            && self.troubles.iter().any(|fault| match fault.what {
+                FaultKind::ModeChanged(host)
+                | FaultKind::HostDies(host)
+                | FaultKind::PromotedByHand(host) => host == REMOTE_SITE,
+                FaultKind::LinkCut(from, to) => from == remote || to == remote,
+                _ => false,
+            })
     }
 }
 

@@ -6,15 +6,11 @@
 //! WAL; the policy sees only timeline numbers and switch points.
 
 use crate::rng::Rng;
-use crate::world::World;
 use primacy_core::instance::{Data, PersistentState};
 use primacy_core::policy::adopt::{self, FreshIds};
 use primacy_core::store::{EpochRecord, LeaseRecord, Record, View};
 use primacy_core::{DataDirId, Epoch, Lsn, Nonce, Position, Revision, Span, SystemId, rebuild};
 use std::sync::Arc;
-
-#[derive(Clone, Debug, Default)]
-pub(super) struct Check {}
 
 /// The true history of a data directory.
 #[derive(Clone)]
@@ -44,26 +40,24 @@ impl History {
     }
 }
 
-impl Check {
-    pub(super) fn advance(&mut self, _world: &World, rng: &mut Rng) -> Result<(), String> {
-        let mut first = History { timelines: Vec::new(), end: 0 };
-        (0..rng.between(1, 3)).for_each(|_| first.promote(rng));
-        let (other, was_standby) = other_member(&first, rng);
-        let view = start_cluster(&first.data(), rng).ok_or("the first data directory was refused")?;
+pub(super) fn check(rng: &mut Rng) -> Result<(), String> {
+    let mut first = History { timelines: Vec::new(), end: 0 };
+    (0..rng.between(1, 3)).for_each(|_| first.promote(rng));
+    let (other, was_standby) = other_member(&first, rng);
+    let view = start_cluster(&first.data(), rng).ok_or("the first data directory was refused")?;
 
-        let (data, fresh) = (other.data(), fresh_ids(rng));
-        let saved = adopt::adopted_state(&view, &PersistentState::default(), &data, was_standby, fresh);
-        let reported = adopt::loss_start(&view, &saved, &data).map(|start| start.lsn.0);
-        match ((0..other.end).find(|lsn| other.writer_at(*lsn) != first.writer_at(*lsn)), reported) {
-            (Some(lost), reported) if reported.is_none_or(|start| start > lost) => Err(format!(
-                "the cluster lacks an adopted member's WAL from {}, and that is not reported",
-                Lsn(lost)
-            )),
-            (None, Some(start)) if was_standby => {
-                Err(format!("a loss from {} is reported for a standby whose WAL the cluster has", Lsn(start)))
-            }
-            _ => Ok(()),
+    let (data, fresh) = (other.data(), fresh_ids(rng));
+    let saved = adopt::adopted_state(&view, &PersistentState::default(), &data, was_standby, fresh);
+    let reported = adopt::loss_start(&view, &saved, &data).map(|start| start.lsn.0);
+    match ((0..other.end).find(|lsn| other.writer_at(*lsn) != first.writer_at(*lsn)), reported) {
+        (Some(lost), reported) if reported.is_none_or(|start| start > lost) => Err(format!(
+            "the cluster lacks an adopted member's WAL from {}, and that is not reported",
+            Lsn(lost)
+        )),
+        (None, Some(start)) if was_standby => {
+            Err(format!("a loss from {} is reported for a standby whose WAL the cluster has", Lsn(start)))
         }
+        _ => Ok(()),
     }
 }
 

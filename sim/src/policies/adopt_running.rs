@@ -5,7 +5,6 @@
 //! faults happen. The check knows the true state; the policy sees only what a member can observe.
 
 use crate::rng::Rng;
-use crate::world::World;
 use primacy_core::instance::{Data, PersistentState};
 use primacy_core::pause::FOREVER;
 use primacy_core::policy::adopt::running::{self, Cluster, Manager, Peer, Registration, Role, Server};
@@ -16,8 +15,12 @@ use std::sync::Arc;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-#[derive(Clone, Debug, Default)]
-pub(super) struct Check {}
+/// The values that all rounds share.
+pub(super) struct Check {
+    names: [Name; 3],
+    /// The data of a server on timeline 1, and of one on timeline 2.
+    data: [Data; 2],
+}
 
 /// The true state of a member.
 #[derive(Clone, Default)]
@@ -31,7 +34,8 @@ struct Host {
 }
 
 /// The true state of the cluster. Member 0 is the primary that Patroni had elected.
-struct Truth {
+struct Truth<'a> {
+    shared: &'a Check,
     hosts: [Host; 3],
     paused: bool,
     has_leader_key: bool,
@@ -41,7 +45,16 @@ struct Truth {
 }
 
 impl Check {
-    pub(super) fn advance(&mut self, _world: &World, rng: &mut Rng) -> Result<(), String> {
+    pub(super) fn new() -> Check {
+        let at = |epoch, lsn| Position { epoch: Epoch(epoch), lsn: Lsn(lsn) };
+        let data = |timeline| {
+            let forks = (1..=timeline).map(|epoch| (Epoch(epoch), at(epoch - 1, u64::from(epoch - 1) * 100)));
+            Data { system: SystemId(7), position: at(timeline, 500), forks: Arc::new(forks.collect()) }
+        };
+        Check { names: NAMES.map(Name::from), data: [1, 2].map(data) }
+    }
+
+    pub(super) fn advance(&self, rng: &mut Rng) -> Result<(), String> {
         let host = |at: usize, rng: &mut Rng| Host {
             reachable: true,
             upstream: (at > 0).then_some(0),
@@ -49,6 +62,7 @@ impl Check {
             ..Host::default()
         };
         let mut truth = Truth {
+            shared: self,
             hosts: [0, 1, 2].map(|at| host(at, rng)),
             paused: true,
             has_leader_key: rng.permille(500),
@@ -71,7 +85,7 @@ impl Check {
     }
 }
 
-impl Truth {
+impl Truth<'_> {
     fn inject_fault(&mut self, rng: &mut Rng) {
         let at = rng.between(0, 2) as usize;
         match rng.between(0, 4) {
@@ -117,22 +131,22 @@ impl Truth {
         let others = (0..NAMES.len()).filter(|at| *at != me);
         let cluster = Cluster {
             paused: self.paused,
-            leader: self.has_leader_key.then(|| NAMES[0].into()),
+            leader: self.has_leader_key.then(|| self.shared.names[0].clone()),
             system: Some(SystemId(7)),
             timeline: Epoch(1),
-            peers: others.map(|at| (NAMES[at].into(), peer(&self.hosts[at]))).collect(),
+            peers: others.map(|at| (self.shared.names[at].clone(), peer(&self.hosts[at]))).collect(),
         };
-        let members = self.sync_standby.iter().map(|at| Name::from(NAMES[*at])).collect();
+        let members = self.sync_standby.iter().map(|at| self.shared.names[*at].clone()).collect();
         let sync_standbys = Some(SyncStandbys { members, needed: usize::from(self.sync_standby.is_some()) });
         let (role, timeline) = match self.hosts[me].upstream {
             Some(upstream) => (Role::Standby { streaming: upstream == 0 || !self.has_leader_key }, 1),
             None => (Role::Primary { sync_standbys, checkpointed: true }, if me == 0 { 1 } else { 2 }),
         };
-        let at = |epoch, lsn| Position { epoch: Epoch(epoch), lsn: Lsn(lsn) };
-        let forks = (1..=timeline).map(|epoch| (Epoch(epoch), at(epoch - 1, u64::from(epoch - 1) * 100)));
-        let data =
-            Data { system: SystemId(7), position: at(timeline, 500), forks: Arc::new(forks.collect()) };
-        (cluster, Server { name: NAMES[me].into(), data, role, managed: self.hosts[me].patroni_runs })
+        let data = self.shared.data[timeline - 1].clone();
+        (
+            cluster,
+            Server { name: self.shared.names[me].clone(), data, role, managed: self.hosts[me].patroni_runs },
+        )
     }
 
     fn check_takeover(&self, me: usize) -> Result<(), String> {
@@ -141,7 +155,7 @@ impl Truth {
             self.view.reign.as_ref().is_none_or(|lease| lease.ttl != FOREVER || lease.released.is_some());
         let electable = self.view.rule.as_ref().map(|record| record.quorum.members.len());
         let stays_synchronous = |at: usize| {
-            self.view.members.get(&Name::from(NAMES[at])).is_some_and(|member| member.priority > 0)
+            self.view.members.get(&self.shared.names[at]).is_some_and(|member| member.priority > 0)
         };
         let violation = if writers != [me] {
             "the new leader is not the only writable server"

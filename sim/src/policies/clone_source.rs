@@ -22,9 +22,11 @@ impl Check {
     pub(super) fn advance(&mut self, world: &World, rng: &mut Rng) -> Result<(), String> {
         let epoch = world.store.view.epoch();
         let elected = world.record.promotions.get(&epoch);
-        let primaries = world.hosts.iter().filter(|host| host.postgres.process == Process::Primary);
-        let mut primaries = primaries.filter_map(|host| host.postgres.data.as_ref());
-        let Some(primary) = primaries.find(|data| data.timeline() == elected) else { return Ok(()) };
+        let primaries = (0..).zip(&world.hosts).filter(|(_, host)| host.postgres.process == Process::Primary);
+        let mut primaries = primaries.filter_map(|(id, host)| Some((id, host.postgres.data.as_ref()?)));
+        let Some((primary_host, primary)) = primaries.find(|(_, data)| data.timeline() == elected) else {
+            return Ok(());
+        };
         // Once the store has lost data or a server was promoted manually, timeline numbers are ambiguous. Only the
         // lineage check after the clone protects against that.
         let mut timelines =
@@ -34,9 +36,11 @@ impl Check {
         }
         let (mut standbys, mut safe, mut ideal) = (Vec::new(), Vec::new(), false);
         let me = NAMES[rng.between(0, world.hosts.len() as u64 - 1) as usize % NAMES.len()];
-        for (host, name) in world.hosts.iter().zip(NAMES) {
+        for ((id, host), name) in (0..).zip(&world.hosts).zip(NAMES) {
             let Some(data) = &host.postgres.data else { continue };
-            let streaming = matches!(host.postgres.process, Process::Recovery(Some(_)));
+            // A primary whose storage has lost writes can be behind its standbys, which then cannot stream.
+            let streaming = matches!(host.postgres.process, Process::Recovery(Some(_)))
+                && (!world.record.forgetful || world.streams(id) == Some(primary_host));
             let (offers_clone, end) = (rng.permille(800), data.position());
             let replay_lag = if rng.permille(200) { rng.between(0, 2 * SEGMENT_BYTES) } else { 0 };
             let (received, replayed) = (Lsn(end.lsn.0 + replay_lag), end.lsn);

@@ -35,6 +35,8 @@ pub(super) struct Check {
     /// The bytes of history. The revision is the number of steps.
     history: u64,
     locked_until: Time,
+    /// Updated in place before each decision.
+    view: View,
 }
 
 #[derive(Clone, Debug)]
@@ -67,6 +69,9 @@ impl Check {
         };
         let hosts = vec![host; [1, 2, 3, 3, 3, 5][rng.between(0, 5) as usize]];
         let (now, locked_until) = (Time(0), Time(0));
+        let member =
+            |index: usize| Member { id: index as u64, name: NAMES[index].into(), ..Member::default() };
+        let view = View { cluster_id: 1, members: (0..hosts.len()).map(member).collect(), ..View::default() };
         Check {
             rng,
             now,
@@ -77,6 +82,7 @@ impl Check {
             no_space: false,
             history: 0,
             locked_until,
+            view,
         }
     }
 
@@ -114,17 +120,20 @@ impl Check {
 
     fn run_etcd(&mut self) {
         let available = self.available();
+        let count = available.clone().count();
         let is_lasting = |leader: usize| {
             let is_patient = |host: &usize| {
                 self.hosts[*host].running.election.min(self.hosts[leader].running.election)
                     >= self.round_trip(leader, *host).times(2)
             };
-            available.contains(&leader) && available.iter().all(is_patient)
+            available.clone().any(|host| host == leader) && available.clone().all(|host| is_patient(&host))
         };
-        if available.len() * 2 <= self.hosts.len() {
+        if count * 2 <= self.hosts.len() {
             self.leader = None;
         } else if !self.leader.is_some_and(|(leader, _)| is_lasting(leader)) {
-            self.elect(available[self.term as usize % available.len()]);
+            self.elect(
+                available.clone().nth(self.term as usize % count).expect("the index is below the count"),
+            );
         }
         let in_use = LIVE_BYTES + self.history;
         for host in available {
@@ -134,7 +143,7 @@ impl Check {
     }
 
     fn tune(&mut self, me: usize) -> Result<(), String> {
-        for other in self.available().into_iter().filter(|other| *other != me) {
+        for other in self.available().filter(|other| *other != me) {
             let retransmission = Span::secs(u64::from(self.rng.permille(50)));
             let sample =
                 Span(self.round_trip(me, other).0 * self.rng.between(100, 120) / 100) + retransmission;
@@ -157,9 +166,10 @@ impl Check {
     }
 
     fn maintain(&mut self, me: usize) -> Result<(), String> {
-        let (now, view, host) = (self.now, self.view(), &mut self.hosts[me]);
+        self.update_view();
+        let (now, view, host) = (self.now, &self.view, &mut self.hosts[me]);
         let (primary, running, wanted) = (Some(NAMES[self.primary]), host.running, host.wanted);
-        let seen = Observation { view: &view, me: me as u64, primary, running, wanted, snapshot_age: None };
+        let seen = Observation { view, me: me as u64, primary, running, wanted, snapshot_age: None };
         let Some(task) = host.policy.next(now, &SETTINGS, &seen) else { return Ok(()) };
         if task.needs_lock() && (now < self.locked_until || self.no_space || self.leader.is_none()) {
             return Ok(());
@@ -198,7 +208,7 @@ impl Check {
     fn interrupt(&mut self, host: usize, task: Task) -> Result<(), String> {
         let working =
             self.leader.filter(|(_, since)| self.now.since(*since) >= Span::secs(15) && !self.no_space);
-        let left = self.available().into_iter().filter(|other| *other != host).count();
+        let left = self.available().filter(|other| *other != host).count();
         if working.is_some_and(|(leader, _)| leader == host || left * 2 <= self.hosts.len()) {
             return Err(format!("interrupts a working cluster with {task:?}"));
         }
@@ -249,28 +259,22 @@ impl Check {
         if from == to { Span::ZERO } else { self.hosts[from].distance + self.hosts[to].distance }
     }
 
-    fn available(&self) -> Vec<usize> {
-        (0..self.hosts.len()).filter(|host| self.now >= self.hosts[*host].unavailable_until).collect()
+    fn available(&self) -> impl Iterator<Item = usize> + Clone + use<> {
+        let bits = self
+            .hosts
+            .iter()
+            .rfold(0, |bits, host| bits << 1 | u32::from(self.now >= host.unavailable_until));
+        (0..self.hosts.len()).filter(move |host| bits >> host & 1 == 1)
     }
 
-    fn view(&self) -> View {
+    fn update_view(&mut self) {
         let (leader, db_size_in_use) =
             (self.leader.map(|(leader, _)| leader as u64), LIVE_BYTES + self.history);
-        let member = |(index, host): (usize, &Host)| Member {
-            id: index as u64,
-            name: NAMES[index].into(),
-            status: Some(Status { leader, applied_index: 0, db_size: host.db_size, db_size_in_use })
-                .filter(|_| self.now >= host.unavailable_until),
-            ..Member::default()
-        };
-        let members = self.hosts.iter().enumerate().map(member).collect();
-        View {
-            cluster_id: 1,
-            leader,
-            term: self.term,
-            revision: self.revision(),
-            no_space: self.no_space,
-            members,
+        self.view.revision = self.revision();
+        (self.view.leader, self.view.term, self.view.no_space) = (leader, self.term, self.no_space);
+        for (member, host) in self.view.members.iter_mut().zip(&self.hosts) {
+            member.status = Some(Status { leader, applied_index: 0, db_size: host.db_size, db_size_in_use })
+                .filter(|_| self.now >= host.unavailable_until);
         }
     }
 }

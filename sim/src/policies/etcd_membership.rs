@@ -29,6 +29,8 @@ pub(super) struct Check {
     leader: MemberId,
     last_id: MemberId,
     requests: Vec<Request>,
+    /// Updated in place before each decision.
+    view: View,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -64,7 +66,16 @@ impl Check {
         let mut hosts = vec![Host::default(); rng.between(2, NAMES.len() as u64) as usize];
         hosts[0].data = Some(Identity { cluster_id: 1, member_id: 1, was_voter: true });
         let members = vec![Entry { id: 1, host: 0, is_learner: false, has_started: true }];
-        Check { rng, step: 0, hosts, members, leader: 1, last_id: 1, requests: Vec::new() }
+        Check {
+            rng,
+            step: 0,
+            hosts,
+            members,
+            leader: 1,
+            last_id: 1,
+            requests: Vec::new(),
+            view: View { cluster_id: 1, ..View::default() },
+        }
     }
 
     pub(super) fn advance(&mut self) -> Result<(), String> {
@@ -102,7 +113,8 @@ impl Check {
         if self.rng.permille(50) {
             let id = self.members[self.rng.between(0, self.members.len() as u64 - 1) as usize].id;
             let decide = if self.rng.permille(500) { membership::leave } else { membership::remove };
-            if let Ok(Some(change)) = decide(&self.view(), id) {
+            self.update_view();
+            if let Ok(Some(change)) = decide(&self.view, id) {
                 self.send(host, change);
             }
         }
@@ -112,21 +124,22 @@ impl Check {
         if self.hosts[index].is_down || self.requests.iter().any(|request| request.host == index) {
             return Ok(());
         }
-        let (now, view) = (Time(STEP.0 * u64::from(self.step)), self.view());
+        self.update_view();
+        let (now, view) = (Time(STEP.0 * u64::from(self.step)), &self.view);
         let host = &mut self.hosts[index];
         if let Some(identity) = host.data.as_mut().filter(|_| host.is_etcd_running) {
             // etcd exits when it has been removed.
             let own = view.member(identity.member_id);
             host.is_etcd_running = own.is_some();
             identity.was_voter |= own.is_some_and(|own| !own.is_learner);
-            let change = host.policy.tend(now, identity.member_id, &view);
+            let change = host.policy.tend(now, identity.member_id, view);
             change.into_iter().for_each(|change| self.send(index, change));
             return Ok(());
         }
         let (name, peer_url, identity) = (NAMES[index], URLS[index], host.data);
         let local = Local { name, peer_url, has_data: identity.is_some(), identity, ..Local::default() };
         let is_reachable = is_calm || !self.rng.permille(200);
-        match host.policy.start(now, &local, Some(&view).filter(|_| is_reachable)) {
+        match host.policy.start(now, &local, Some(view).filter(|_| is_reachable)) {
             Start::Bootstrap => return Err(format!("host {index} creates a second cluster")),
             Start::Existing => host.is_etcd_running = true,
             Start::Join(id) => {
@@ -148,8 +161,10 @@ impl Check {
             }
             Start::Wait(_) | Start::Refuse(_) => {}
         }
-        let running = self.running();
-        self.requests.iter_mut().for_each(|request| request.seen_running.extend(&running));
+        if !self.requests.is_empty() {
+            let running = self.running();
+            self.requests.iter_mut().for_each(|request| request.seen_running.extend(&running));
+        }
         Ok(())
     }
 
@@ -206,23 +221,31 @@ impl Check {
         self.voters().filter(|voter| ids.contains(&voter.id)).count() * 2 > self.voters().count()
     }
 
-    fn running(&self) -> BTreeSet<MemberId> {
-        let ids = self.hosts.iter().filter(|host| host.is_etcd_running).filter_map(|host| host.data);
-        ids.map(|it| it.member_id).filter(|id| self.members.iter().any(|member| member.id == *id)).collect()
+    /// A member ID belongs to one host only.
+    fn is_running(&self, member: &Entry) -> bool {
+        let host = &self.hosts[member.host];
+        host.is_etcd_running && host.data.is_some_and(|it| it.member_id == member.id)
     }
 
-    fn view(&mut self) -> View {
-        let running = self.running();
-        let candidates = self.voters().map(|voter| voter.id).filter(|id| running.contains(id));
-        let leader = candidates.min_by_key(|id| *id != self.leader).filter(|_| self.is_majority(&running));
-        self.leader = leader.unwrap_or_default();
-        let member = |entry: &Entry| Member {
-            id: entry.id,
-            name: if entry.has_started { NAMES[entry.host].into() } else { String::new() },
-            peer_url: URLS[entry.host].into(),
-            is_learner: entry.is_learner,
-            status: running.contains(&entry.id).then(|| Status { leader, ..Status::default() }),
-        };
-        View { cluster_id: 1, leader, members: self.members.iter().map(member).collect(), ..View::default() }
+    fn running(&self) -> BTreeSet<MemberId> {
+        self.members.iter().filter(|member| self.is_running(member)).map(|member| member.id).collect()
+    }
+
+    fn update_view(&mut self) {
+        let candidates = || self.voters().filter(|voter| self.is_running(voter)).map(|voter| voter.id);
+        let has_quorum = candidates().count() * 2 > self.voters().count();
+        let leader = candidates().min_by_key(|id| *id != self.leader).filter(|_| has_quorum);
+        (self.leader, self.view.leader) = (leader.unwrap_or_default(), leader);
+        let mut members = std::mem::take(&mut self.view.members);
+        members.resize_with(self.members.len(), Member::default);
+        for (member, entry) in members.iter_mut().zip(&self.members) {
+            if (member.id, !member.name.is_empty()) != (entry.id, entry.has_started) {
+                member.name = if entry.has_started { NAMES[entry.host].into() } else { String::new() };
+                (member.id, member.peer_url) = (entry.id, URLS[entry.host].into());
+            }
+            member.is_learner = entry.is_learner;
+            member.status = self.is_running(entry).then(|| Status { leader, ..Status::default() });
+        }
+        self.view.members = members;
     }
 }

@@ -25,20 +25,11 @@ use crate::world::World;
 /// Virtual time between two rounds of checks, in microseconds.
 const INTERVAL_US: u64 = 2_000_000;
 
-/// The state of all policy checks in one run.
+/// The state of the policy checks that follow the simulated cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Policies {
-    adopt: adopt::Check,
-    adopt_running: adopt_running::Check,
     clone_source: clone_source::Check,
-    crash: crash::Check,
-    etcd_maintenance: etcd_maintenance::Check,
-    etcd_membership: etcd_membership::Check,
-    logical_slots: logical_slots::Check,
-    pooler: pooler::Check,
-    reclone_space: reclone_space::Check,
     retry: retry::Check,
-    rolling_restart: rolling_restart::Check,
     routing: routing::Check,
     schedule: schedule::Check,
     slots: slots::Check,
@@ -51,17 +42,8 @@ impl Policies {
     /// Creates the checks. Their faults are drawn from `seed`, independently of the world's faults.
     pub(crate) fn new(seed: u64) -> Policies {
         Policies {
-            adopt: adopt::Check::default(),
-            adopt_running: adopt_running::Check::default(),
             clone_source: clone_source::Check::default(),
-            crash: crash::Check::new(seed),
-            etcd_maintenance: etcd_maintenance::Check::new(seed),
-            etcd_membership: etcd_membership::Check::new(seed),
-            logical_slots: logical_slots::Check::new(seed),
-            pooler: pooler::Check::new(seed),
-            reclone_space: reclone_space::Check::new(seed),
             retry: retry::Check::default(),
-            rolling_restart: rolling_restart::Check::new(seed),
             routing: routing::Check::new(seed),
             schedule: schedule::Check::default(),
             slots: slots::Check::default(),
@@ -71,28 +53,53 @@ impl Policies {
         }
     }
 
-    /// Checks routing, and runs a round of the other checks if one is due.
-    pub(crate) fn advance(&mut self, world: &World) -> Result<(), Violation> {
-        self.routing.advance(world)?;
-        if world.now < self.next_round {
-            return Ok(());
+    /// Checks routing, and runs a round of the other checks if one is due. `roles_may_differ` is false if the last step only
+    /// added WAL.
+    #[inline]
+    pub(crate) fn advance(&mut self, world: &World, roles_may_differ: bool) -> Result<(), Violation> {
+        if roles_may_differ || self.routing.is_due(world.now) {
+            self.routing.advance(world)?;
         }
+        if world.now < self.next_round { Ok(()) } else { self.round(world) }
+    }
+
+    fn round(&mut self, world: &World) -> Result<(), Violation> {
         self.next_round = world.now + INTERVAL_US;
-        let violated = |id, name| move |description| Violation { id, what: format!("{name}: {description}") };
-        self.crash.advance().map_err(violated("I41", "crash of the primary"))?;
-        self.etcd_membership.advance().map_err(violated("I28", "etcd membership"))?;
-        self.etcd_maintenance.advance().map_err(violated("I29", "etcd maintenance"))?;
-        self.rolling_restart.advance().map_err(violated("I30", "rolling restart"))?;
-        self.logical_slots.advance().map_err(violated("I36", "logical slots"))?;
-        self.pooler.advance().map_err(violated("I40", "pooler"))?;
         let rng = &mut self.rng;
-        self.adopt.advance(world, rng).map_err(violated("I21", "adoption"))?;
-        self.adopt_running.advance(world, rng).map_err(violated("I31", "running adoption"))?;
         self.clone_source.advance(world, rng).map_err(violated("I22", "clone source"))?;
         self.slots.advance(world, rng).map_err(violated("I23", "replication slots"))?;
         self.supervision.advance(world, rng).map_err(violated("I24", "supervision"))?;
         self.schedule.advance(world, rng).map_err(violated("I25", "schedule"))?;
-        self.reclone_space.advance().map_err(violated("I32", "space for a clone"))?;
         self.retry.advance(world, rng).map_err(violated("I26", "peer requests"))
     }
+}
+
+/// Runs the checks that have models of their own, for as many rounds as fit into `length_us`. They depend only on the seed, so
+/// once is enough for all runs of a seed.
+pub(crate) fn check_models(seed: u64, length_us: u64) -> Result<(), Violation> {
+    let repeat = |round: &mut dyn FnMut() -> Result<(), String>| {
+        (0..=length_us / INTERVAL_US).try_for_each(|_| round())
+    };
+    let mut rng = Rng::new(seed.rotate_left(21));
+    repeat(&mut || adopt::check(&mut rng)).map_err(violated("I21", "adoption"))?;
+    let check = adopt_running::Check::new();
+    repeat(&mut || check.advance(&mut rng)).map_err(violated("I31", "running adoption"))?;
+    let mut check = crash::Check::new(seed);
+    repeat(&mut || check.advance()).map_err(violated("I41", "crash of the primary"))?;
+    let mut check = etcd_membership::Check::new(seed);
+    repeat(&mut || check.advance()).map_err(violated("I28", "etcd membership"))?;
+    let mut check = etcd_maintenance::Check::new(seed);
+    repeat(&mut || check.advance()).map_err(violated("I29", "etcd maintenance"))?;
+    let mut check = rolling_restart::Check::new(seed);
+    repeat(&mut || check.advance()).map_err(violated("I30", "rolling restart"))?;
+    let mut check = logical_slots::Check::new(seed);
+    repeat(&mut || check.advance()).map_err(violated("I36", "logical slots"))?;
+    let mut check = pooler::Check::new(seed);
+    repeat(&mut || check.advance()).map_err(violated("I40", "pooler"))?;
+    let mut check = reclone_space::Check::new(seed);
+    repeat(&mut || check.advance()).map_err(violated("I32", "space for a clone"))
+}
+
+fn violated(id: &'static str, name: &'static str) -> impl Fn(String) -> Violation {
+    move |description| Violation { id, what: format!("{name}: {description}") }
 }

@@ -1,6 +1,7 @@
-//! Checks [`primacy_core::policy::routing`] with a proxy that follows the simulated cluster, after every step.
+//! Checks [`primacy_core::policy::routing`] with a proxy that follows the simulated cluster.
 //!
-//! Invariant I38: no session is routed to a deposed primary, and its sessions are cut once the proxy has seen a later epoch.
+//! Invariant I38: no session is routed to a deposed primary, and its sessions are cut once the proxy has seen a later epoch. A
+//! route never outlasts the time until which the primary's agent has admitted clients, even if no failover happens to follow.
 //!
 //! Invariant I39: sessions on the leader's server are never cut, and a primary whose agent the proxy reaches gets new sessions,
 //! with or without the store.
@@ -17,6 +18,7 @@ use crate::world::World;
 use crate::world::event::HostId;
 use crate::world::postgres::Process;
 use primacy_core::instance::Op;
+use primacy_core::pause::NEVER;
 use primacy_core::policy::routing::{FORGET_AFTER, Offer, ReadOnly, Router, Routes};
 use primacy_core::{Epoch, Revision, Span, Time};
 
@@ -29,6 +31,9 @@ const MARGIN: Span = Span::millis(20);
 /// How long connections may be held without a visible reason, in microseconds. Under the driver, a node knows that it is stopping
 /// its server before the world has received that operation.
 const HOLD_US: u64 = 100_000;
+
+/// The error of converting a time between two clocks, in microseconds.
+const ROUNDING_US: u64 = 3;
 
 #[derive(Clone, Debug)]
 pub(super) struct Check {
@@ -50,6 +55,12 @@ pub(super) struct Check {
     rolled_back: bool,
     /// The last true time at which a member held a lease that the store did not show, or no member was primary.
     ambiguous_at: u64,
+    /// For each host, the latest true time until which an answer that the proxy has received admits clients.
+    admitted_until: Vec<u64>,
+    /// The true time of the next change of the proxy or its network.
+    due: u64,
+    /// An empty buffer, reused to avoid allocations.
+    arrived: Vec<Message>,
     rng: Rng,
 }
 
@@ -67,16 +78,27 @@ impl Check {
             revision: Revision(0),
             rolled_back: false,
             ambiguous_at: 0,
+            admitted_until: Vec::new(),
+            due: 0,
+            arrived: Vec::new(),
             rng: Rng::new(seed.rotate_left(39)),
         }
     }
 
+    /// Whether the proxy must run at the true time `now` although no agent has changed.
+    pub(super) fn is_due(&self, now: u64) -> bool {
+        now >= self.due
+    }
+
     pub(super) fn advance(&mut self, world: &World) -> Result<(), Violation> {
         if world.hosts.iter().any(|host| host.clock.ppm.unsigned_abs() > RATE_PPM) {
+            self.due = u64::MAX;
             return Ok(());
         }
-        self.run_proxy(world);
         let violated = |id| move |description| Violation { id, what: format!("routing: {description}") };
+        if self.run_proxy(world) {
+            self.check_admitted(world).map_err(violated("I38"))?;
+        }
         let mut is_writable = false;
         for host in (0..).take(world.hosts.len()) {
             let Some(epoch) = writable_epoch(world, host) else { continue };
@@ -85,10 +107,17 @@ impl Check {
             self.check_served(world, host, epoch).map_err(violated("I39"))?;
         }
         self.held_since.take_if(|_| !is_writable);
+        let deadline = self.deadline.map_or(u64::MAX, |deadline| self.network.clock.when(deadline));
+        self.due = if self.held_since.is_some() {
+            0
+        } else {
+            self.network.due(world).min(deadline).min(self.life.1)
+        };
         Ok(())
     }
 
-    fn run_proxy(&mut self, world: &World) {
+    /// Returns whether the routes were computed again.
+    fn run_proxy(&mut self, world: &World) -> bool {
         let now = self.network.clock.at(world.now);
         if world.now >= self.life.1 {
             (self.router, self.seen, self.serving) = (Router::default(), Epoch(0), None);
@@ -100,24 +129,48 @@ impl Check {
         if self.rolled_back && !has_undisputed_primary(world) {
             self.ambiguous_at = world.now;
         }
-        let messages = self.network.advance(world);
-        for message in &messages {
+        self.admitted_until.resize(world.hosts.len(), 0);
+        self.network.advance(world, &mut self.arrived);
+        for message in &self.arrived {
             match message {
                 Message::Lease(record, asked) => {
                     self.seen = self.seen.max(record.epoch);
                     self.router.observe_lease(record, *asked, now);
                 }
                 Message::Answer(host, answer, asked) => {
-                    if let Offer::Leader { epoch, admits_until: Some(_), .. } = answer.offer {
+                    if let Offer::Leader { epoch, admits_until: Some(until), .. } = answer.offer {
+                        let (clock, known) = (
+                            world.hosts[usize::from(*host)].clock,
+                            &mut self.admitted_until[usize::from(*host)],
+                        );
+                        if until != NEVER {
+                            *known = clock.when(until).max(*known);
+                        }
                         self.seen = self.seen.max(epoch);
                     }
                     self.router.observe_answer(world.setup.name(*host), answer, *asked, now);
                 }
             }
         }
-        if !messages.is_empty() || self.deadline.is_some_and(|deadline| now >= deadline) {
+        let is_stale = !self.arrived.is_empty() || self.deadline.is_some_and(|deadline| now >= deadline);
+        self.arrived.clear();
+        if is_stale {
             (self.routes, self.deadline) =
                 (self.router.routes(ReadOnly::default(), now), self.router.deadline(now));
+        }
+        is_stale
+    }
+
+    /// Checks the end of the route to the primary. A route without an end belongs to maintenance mode, which I17 covers.
+    fn check_admitted(&self, world: &World) -> Result<(), String> {
+        let route = &self.routes.read_write;
+        let Some(name) = route.open.first().filter(|_| route.until != NEVER) else { return Ok(()) };
+        let admitted = world.setup.host(name).map_or(0, |host| self.admitted_until[usize::from(host)]);
+        match self.network.clock.when(route.until).saturating_sub(admitted) {
+            0..=ROUNDING_US => Ok(()),
+            excess => {
+                Err(format!("{name} gets sessions for {} longer than its agent has confirmed", Span(excess)))
+            }
         }
     }
 
@@ -130,7 +183,13 @@ impl Check {
         };
         for route in [&self.routes.read_write, &self.routes.read_only] {
             let is_open = route.open.contains(name) && now < route.until;
-            if is_open && !world.is_unknowingly_replaced(name, epoch) {
+            // A documented limit: an isolated proxy cannot learn that maintenance mode has ended.
+            let is_isolated =
+                self.seen <= epoch && world.now < self.network.agent_faulty_at(host) + TIMEOUT_US + DELAY_US;
+            if is_open
+                && !(route.until == NEVER && is_isolated)
+                && !world.is_unknowingly_replaced(name, epoch)
+            {
                 return Err(format!(
                     "{name} gets sessions in epoch {epoch}, but {} holds {}",
                     lease.holder, lease.epoch

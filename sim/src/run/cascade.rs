@@ -6,11 +6,11 @@ use primacy_core::Command;
 use std::sync::Arc;
 
 impl Run {
-    /// The same run, which has not started yet, with a cascade: for one seed in eight, unless a driver runs the nodes. The
+    /// The same run, which has not started yet, with a cascade: for one seed in eight, unless a driver runs the nodes or there are fewer than three. The
     /// tags form a cycle in a quarter of these runs, and a chain of all hosts in another quarter.
     pub(crate) fn with_cascade(&self, seed: u64) -> Option<Run> {
         let names = match seed % 32 {
-            _ if self.world.setup.outside => return None,
+            _ if self.world.setup.outside || self.hosts() < 3 => return None,
             5 => ["a", "b<c", "c<b"],
             13 | 21 => ["a", "b", "c<b"],
             29 => ["a<c", "b", "c<b"],

@@ -4,6 +4,8 @@
 //! A [`Run`] knows when its next step is due, and the caller decides what happens in between: [`finish`]
 //! skips ahead, while the madsim engine runs the agents' driver loops.
 
+mod bias;
+mod biased_fault;
 mod cascade;
 mod labels;
 mod outcome;
@@ -14,12 +16,15 @@ mod restores;
 mod setup;
 mod state;
 mod step;
+mod transitions;
 
 pub use labels::event_label;
 pub use outcome::{Counts, Outcome};
+#[cfg(madsim)]
 pub(crate) use phases::panic_message;
 pub use phases::{finish, run};
 pub use restores::{RESTORE_SEEDS, restore_seed};
+pub(crate) use setup::validate;
 pub use state::Run;
 
 deprecated_aliases!(run);

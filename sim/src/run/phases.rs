@@ -3,7 +3,7 @@
 use super::outcome::Outcome;
 use super::state::{Phase, Run};
 use crate::invariants::{Violation, progress, succession};
-use crate::plan::{HOSTS, Plan};
+use crate::plan::Plan;
 use crate::reconfiguration::{self, CONVERGENCE_US};
 use crate::recording::Recording;
 use crate::world::event::{Event, Fault, HostId};
@@ -181,7 +181,7 @@ impl Run {
         // Drop the store's backup, so that a pending restore does nothing.
         self.world.backup = None;
         let mut faults = vec![Fault::StoreUp, Fault::Resumed];
-        for host in (0..HOSTS).filter(|host| Some(*host) != down) {
+        for host in (0..self.hosts()).filter(|host| Some(*host) != down) {
             faults.extend([Fault::HostWakes(host), Fault::HostStarts(host)]);
             faults.extend([Fault::StorageGoesOn(host), Fault::PostgresGoesOn(host)]);
             faults.extend([Fault::ReplayResumed(host), Fault::WalFlows(host), Fault::StorageQuick(host)]);

@@ -2,7 +2,7 @@
 
 use super::state::Run;
 use crate::invariants::Violation;
-use crate::plan::{HOSTS, name};
+use crate::plan::name;
 use crate::reconfiguration::{LABEL, Reconfiguration, check_delivery};
 use crate::world::event::{HostId, Site};
 use primacy_core::{Config, Node, Time};
@@ -18,9 +18,10 @@ impl Run {
     /// Edits one configuration file if that is due before the next event, or lets one agent read its edited file. A frozen
     /// agent reads it when it resumes. Returns whether either happened.
     pub(super) fn apply_config_change(&mut self) -> bool {
+        let hosts = self.hosts();
         let Some(changes) = &mut self.reconfiguration else { return false };
         let can_read = |host: &usize| changes.unread[*host] && self.world.hosts[*host].listens();
-        if let Some(host) = (0..usize::from(HOSTS)).find(can_read) {
+        if let Some(host) = (0..usize::from(hosts)).find(can_read) {
             changes.unread[host] = false;
             self.deliver_config(host as HostId);
             return true;
@@ -30,7 +31,7 @@ impl Run {
             let machine = &self.world.hosts[usize::from(*host)];
             machine.listens() && machine.running().is_some_and(|node| node.options().retry_timeout != timeout)
         };
-        if let Some(host) = (0..HOSTS).find(lacks_timeout) {
+        if let Some(host) = (0..hosts).find(lacks_timeout) {
             self.apply_external(self.world.now, |world, output| {
                 world.set_retry_timeout(host, timeout, output)
             });

@@ -14,6 +14,7 @@ impl Run {
         self.step(&Event::Fault(Fault::HostDies(host)));
         self.world.record.forgetful |= loses_data;
         self.world.replace_data(host, data, saved);
+        self.is_steady = false;
         self.restores.iter_mut().for_each(|restores| restores.note_replaced(host));
         *self.counts.told.entry("data directory restored").or_default() += 1;
         self.add_trace_line(None, format_args!("  ! a backup replaces the data directory of {}", name(host)));

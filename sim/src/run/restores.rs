@@ -50,8 +50,9 @@ impl Restores {
     /// `None` for a run without restores. A rollback of the store loses the records by which a copy is recognized.
     pub(super) fn new(seed: u64, plan: &Plan) -> Option<Restores> {
         let rolls_back = |kind| matches!(kind, FaultKind::StoreWiped | FaultKind::StoreRestored);
-        let is_wanted =
-            RESTORE_SEEDS.contains(&seed) && !plan.troubles.iter().any(|fault| rolls_back(fault.what));
+        let is_wanted = RESTORE_SEEDS.contains(&seed)
+            && plan.knobs.hosts() == HOSTS
+            && !plan.troubles.iter().any(|fault| rolls_back(fault.what));
         is_wanted.then(|| Restores {
             rng: Rng::new(seed.rotate_left(24)),
             next_at: 0,

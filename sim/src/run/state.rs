@@ -1,17 +1,18 @@
 //! The state of a run, from its creation to its outcome.
 
+use super::bias::Bias;
 use super::outcome::{Counts, Outcome};
 use super::restores::Restores;
 use super::setup::setup;
+use super::transitions::TransitionCounts;
 use crate::archive::Archive;
 use crate::invariants::{Violation, failover_settings, needless_failover, progress};
-use crate::plan::{FaultKind, HOSTS, Plan, PlannedFault};
+use crate::plan::{FaultKind, HOSTS_MAX, Plan, PlannedFault};
 use crate::reconfiguration::Reconfiguration;
 use crate::recording::Recording;
 use crate::schedule::Schedule;
 use crate::world::event::{Event, Fault, HostId};
-use crate::world::{StepOutput, Transition, World};
-use ahash::AHashMap;
+use crate::world::{StepOutput, World};
 use primacy_core::{Config, Input};
 use std::sync::Arc;
 
@@ -52,9 +53,13 @@ pub struct Run {
     /// An empty output buffer, reused across steps to avoid allocations.
     pub(super) output: StepOutput,
     /// For each agent, the number of consecutive probes that the leader did not answer.
-    pub(super) unanswered_probes: [u8; HOSTS as usize],
-    /// Transition counts. A hash map is faster than the ordered map in `counts`, which is filled at the end.
-    pub(super) moves: AHashMap<Transition, u64>,
+    pub(super) unanswered_probes: [u8; HOSTS_MAX as usize],
+    /// These are added to `counts` at the end.
+    pub(super) moves: TransitionCounts,
+    /// Whether the last step that was checked in full left the world [steady](crate::invariants::steady).
+    pub(super) is_steady: bool,
+    /// The source of faults that follow rare events; `None` in a run that has only its plan's faults.
+    pub(super) bias: Option<Bias>,
 }
 
 /// The phases of a run, in order.
@@ -86,17 +91,18 @@ impl Run {
             // Give each host a different uptime, longer than any timeout of the protocol.
             machine.clock.offset = 3_600_000_000 + ppm * 50_000;
         }
+        let hosts = usize::from(plan.knobs.hosts());
         let mut run = Run {
             world,
-            schedule: Schedule::new(seed, plan.knobs.clone(), usize::from(HOSTS)),
+            schedule: Schedule::new(seed, plan.knobs.clone(), hosts),
             inputs: Vec::new(),
             film: None,
             configs: Vec::new(),
             reconfiguration: None,
             restores: Restores::new(seed, plan),
             plan: plan.clone(),
-            archive: Archive::new(seed, usize::from(HOSTS)),
-            retention: crate::retention::Retention::new(seed, usize::from(HOSTS)),
+            archive: Archive::new(seed, hosts),
+            retention: crate::retention::Retention::new(seed, hosts),
             policies: crate::policies::Policies::new(seed),
             counts: Counts::default(),
             violation: None,
@@ -109,15 +115,27 @@ impl Run {
             failover_history: needless_failover::History::default(),
             isolation: failover_settings::Isolation::default(),
             output: StepOutput::default(),
-            unanswered_probes: [0; HOSTS as usize],
-            moves: AHashMap::default(),
+            unanswered_probes: [0; HOSTS_MAX as usize],
+            moves: TransitionCounts::default(),
+            is_steady: false,
+            bias: None,
         };
         run.schedule_plan();
         run
     }
 
+    /// The number of members, which excludes a second site.
+    pub(crate) fn hosts(&self) -> HostId {
+        self.plan.knobs.hosts()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn steps(&self) -> u64 {
+        self.counts.steps
+    }
+
     fn schedule_plan(&mut self) {
-        for host in 0..HOSTS {
+        for host in 0..self.hosts() {
             let at = self.schedule.rng().between(0, 1_000_000);
             self.schedule.at(at, Event::Fault(Fault::AgentStarts(host)));
         }
@@ -129,10 +147,10 @@ impl Run {
 
     /// Schedules a fault and its repair. `start_us` must not be in the past; both times are in microseconds.
     pub fn schedule_fault(&mut self, start_us: u64, duration_us: u64, kind: FaultKind) {
-        for fault in kind.start_faults() {
+        for fault in kind.start_faults_among(self.hosts()) {
             self.schedule.at(start_us, Event::Fault(fault));
         }
-        for fault in kind.end_faults() {
+        for fault in kind.end_faults_among(self.hosts()) {
             self.schedule.at(start_us + duration_us, Event::Fault(fault));
         }
         if let Some((host, command)) = kind.command() {
@@ -144,8 +162,8 @@ impl Run {
 
     /// Schedules the first of each periodic event: PostgreSQL probes, peer requests and client commits.
     fn schedule_periodic(&mut self) {
-        for host in 0..HOSTS {
-            self.schedule.at(u64::from(host) * 300_000, Event::Look(host));
+        for host in 0..self.hosts() {
+            self.schedule.at(probe_offset(host), Event::Look(host));
             self.schedule.at(u64::from(host) * 70_000, Event::Contact(host, false));
         }
         self.schedule.at(0, Event::Commit(HostId::MAX));
@@ -177,7 +195,7 @@ impl Run {
                 *self.counts.roles.entry(node.role().label()).or_default() += 1;
             }
         }
-        self.counts.moves.extend(self.moves.drain());
+        self.moves.drain_into(&mut self.counts.moves);
         Outcome {
             counts: std::mem::take(&mut self.counts),
             violation: self.violation.take(),
@@ -187,6 +205,11 @@ impl Run {
             film: self.film.take(),
         }
     }
+}
+
+/// The time within each second at which an agent probes its PostgreSQL, in microseconds.
+pub(super) fn probe_offset(host: HostId) -> u64 {
+    u64::from(host) * 300_000 % 1_000_000
 }
 
 /// The number of acknowledged commits that are missing from the primary's data directory.

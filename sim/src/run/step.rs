@@ -1,9 +1,9 @@
 //! Applies one event to a run and checks the invariants afterwards.
 
 use super::labels::{event_code, event_label, reply_text};
-use super::state::Run;
-use crate::invariants::{Violation, failover_settings, first_violation, quiescence};
-use crate::plan::{HOSTS, REMOTE_SITE, name};
+use super::state::{Run, probe_offset};
+use crate::invariants::{Violation, failover_settings, first_violation, quiescence, steady};
+use crate::plan::name;
 use crate::recording;
 use crate::world::event::{Event, Fault, HostId, Site};
 use crate::world::{StepOutput, World};
@@ -25,7 +25,7 @@ impl Run {
             Event::Look(host) => {
                 // Only the periodic probe, once a second, schedules the next one. Probes triggered in between
                 // do not.
-                if at % 1_000_000 == u64::from(host) * 300_000 {
+                if at % 1_000_000 == probe_offset(host) {
                     self.schedule.at(at + 1_000_000, Event::Look(host));
                 }
                 let fails = self.schedule.fails();
@@ -58,29 +58,39 @@ impl Run {
         let gap = 1_000_000 / self.plan.knobs.commits_per_s.max(1);
         let at = self.world.now + gap;
         self.schedule.at(at, Event::Commit(HostId::MAX));
-        for host in 0..HOSTS {
+        for host in 0..self.hosts() {
             if self.world.hosts[usize::from(host)].postgres.can_acknowledge() {
                 self.step(&Event::Commit(host));
             }
         }
-        if self.world.is_remote(REMOTE_SITE) {
-            self.step(&Event::Commit(REMOTE_SITE));
+        if let Some(remote) = self.world.setup.remote_site() {
+            self.step(&Event::Commit(remote));
         }
     }
 
     /// Applies one event and processes its output.
     pub(super) fn step(&mut self, event: &Event) {
-        let mut output = std::mem::take(&mut self.output);
-        let happened = self.world.apply(event, &mut output);
-        if !happened {
-            output.clear();
-            self.output = output;
-            return;
+        let timeline = |world: &World, host: HostId| {
+            world.hosts[usize::from(host)].postgres.data.as_ref().and_then(|data| data.timeline().copied())
+        };
+        let extended = match *event {
+            Event::Commit(host) | Event::Replicate(host) if self.is_steady => {
+                Some((host, timeline(&self.world, host)))
+            }
+            _ => None,
+        };
+        if !self.world.apply(event, &mut self.output) {
+            return self.output.clear();
         }
         self.counts.steps += 1;
         self.counts.commits += u64::from(matches!(event, Event::Commit(_)));
         self.add_to_fingerprint(self.world.now);
         self.add_to_fingerprint(event_code(event));
+        if extended.is_some_and(|(host, before)| before == timeline(&self.world, host))
+            && !steady::is_flagged(&self.world)
+        {
+            return self.process_more_wal();
+        }
         if let Event::Fault(_)
         | Event::GuardFires(_)
         | Event::Operate(..)
@@ -90,49 +100,60 @@ impl Run {
         {
             self.add_trace_line(recording::marker_site(event), format_args!("  ! {event}"));
         }
-        self.process_output(output);
+        self.process_output();
     }
 
     /// Lets an externally driven agent change the world at time `now`, in microseconds.
     pub fn apply_external(&mut self, now: u64, action: impl FnOnce(&mut World, &mut StepOutput)) {
         self.world.now = self.world.now.max(now);
-        let mut output = std::mem::take(&mut self.output);
-        action(&mut self.world, &mut output);
+        action(&mut self.world, &mut self.output);
         self.counts.steps += 1;
         self.add_to_fingerprint(self.world.now);
-        self.process_output(output);
+        self.process_output();
+    }
+
+    /// Finishes a step that only added WAL in a [steady] state. No node has handled an input.
+    fn process_more_wal(&mut self) {
+        self.failover_history.record_health(&self.world);
+        if self.reconfiguration.is_some() {
+            self.check_isolation();
+        }
+        for event in self.output.possible.drain(..) {
+            self.schedule.draw(&self.world, event);
+        }
+        self.advance_observers(false);
     }
 
     /// Counts and traces a step's output, schedules the events it enabled, and checks the invariants.
-    fn process_output(&mut self, mut output: StepOutput) {
-        self.record_events(&output);
+    fn process_output(&mut self) {
+        if !(self.output.told.is_empty() && self.output.written.is_empty() && self.output.replies.is_empty())
+        {
+            let output = std::mem::take(&mut self.output);
+            self.record_events(&output);
+            self.check_handovers(&output);
+            self.add_biased_faults(&output);
+            self.output = output;
+        }
         self.failover_history.record_health(&self.world);
-        let mut claims = output
-            .told
-            .iter()
-            .filter_map(|(host, event)| failover_settings::check_handover(&self.world, *host, event));
-        if let Some(description) = claims.next().or_else(|| self.isolation.advance(&self.world)) {
-            self.record_violation(Violation { id: "I37", what: format!("failover settings: {description}") });
-        }
-        for step in &output.moves {
-            *self.moves.entry(*step).or_default() += 1;
-        }
+        self.check_isolation();
+        self.output.moves.iter().for_each(|transition| self.moves.add(*transition));
         if self.schedule.calm {
             // An agent whose shutdown finished after the fault phase has no planned start, so schedule one.
-            for host in &output.exits {
+            for host in &self.output.exits {
                 self.schedule.at(self.world.now + 100_000, Event::Fault(Fault::AgentStarts(*host)));
             }
         }
-        for event in output.possible.drain(..) {
+        for event in self.output.possible.drain(..) {
             self.schedule.draw(&self.world, event);
         }
-        self.inputs.append(&mut output.inputs);
-        output.clear();
-        self.output = output;
+        self.inputs.append(&mut self.output.inputs);
+        self.output.clear();
         let violation = first_violation(&self.world);
         if let Some(recording) = &mut self.film {
             recording.sample(&self.world, &self.schedule, violation.is_some());
         }
+        // A recording samples every step.
+        self.is_steady = self.film.is_none() && steady::is_steady(&self.world);
         if let Some(violation) = violation {
             self.record_violation(violation);
         }
@@ -141,14 +162,32 @@ impl Run {
             let result = changes.check_lease(&self.world);
             self.record_reconfiguration(result);
         }
-        if self.world.setup.remote_site().is_some() {
-            // The remaining checks assume that all WAL comes from this cluster.
-            return;
+        // The remaining checks assume that all WAL comes from this cluster.
+        if self.world.setup.remote_site().is_none() {
+            self.advance_observers(true);
         }
+    }
+
+    fn check_handovers(&mut self, output: &StepOutput) {
+        let check =
+            |(host, event): &(HostId, _)| failover_settings::check_handover(&self.world, *host, event);
+        if let Some(description) = output.told.iter().find_map(check) {
+            self.record_violation(Violation { id: "I37", what: format!("failover settings: {description}") });
+        }
+    }
+
+    fn check_isolation(&mut self) {
+        if let Some(description) = self.isolation.advance(&self.world) {
+            self.record_violation(Violation { id: "I37", what: format!("failover settings: {description}") });
+        }
+    }
+
+    /// Advances the checks that have a state of their own. `roles_may_differ` is false if the step only added WAL.
+    fn advance_observers(&mut self, roles_may_differ: bool) {
         if let Err(description) = self.retention.advance(&self.world) {
             self.record_violation(Violation { id: "I20", what: format!("retention: {description}") });
         }
-        if let Err(violation) = self.policies.advance(&self.world) {
+        if let Err(violation) = self.policies.advance(&self.world, roles_may_differ) {
             self.record_violation(violation);
         }
         if let Err(description) = self.archive.advance(&self.world) {
@@ -193,8 +232,8 @@ impl Run {
         if let Some(recording) = &mut self.film {
             recording.add_line(self.world.now, site, &line.to_string());
         }
-        let now = self.world.now as f64 / 1e6;
         if let Some(trace) = &mut self.trace {
+            let now = self.world.now as f64 / 1e6;
             writeln!(trace, "{now:10.6}s {line}").expect("writing to a string");
         }
     }

@@ -63,19 +63,40 @@ impl World {
             let members = before.members.union(&after.members).cloned().collect();
             self.acknowledge_by(
                 host,
-                &SyncStandbys { members, needed: before.needed.min(after.needed.max(1)) },
+                Some(&SyncStandbys { members, needed: before.needed.min(after.needed.max(1)) }),
             );
         }
     }
 
     /// Acknowledges to clients all commits that enough standbys have received.
     pub(crate) fn acknowledge(&mut self, host: HostId) {
-        let acks = self.hosts[usize::from(host)].postgres.acks.clone();
-        self.acknowledge_by(host, &acks);
+        self.acknowledge_by(host, None);
     }
 
-    fn acknowledge_by(&mut self, host: HostId, acks: &SyncStandbys) {
+    /// The position up to which enough of `acks` have received the WAL of `host`.
+    fn confirmed_end(&self, host: HostId, acks: &SyncStandbys) -> Lsn {
+        let flushed = || {
+            (0..)
+                .zip(&self.hosts)
+                .filter_map(|(other, machine)| Some((other, machine.postgres.data.as_ref()?.end)))
+        };
+        // One bit for each standby that counts.
+        let counted = flushed()
+            .filter(|(other, _)| {
+                self.streams(*other) == Some(host) && acks.members.contains(self.setup.name(*other))
+            })
+            .fold(0u128, |bits, (other, _)| bits | 1 << other);
+        let ends = || flushed().filter(|(other, _)| counted & 1 << other != 0).map(|(_, end)| end);
+        ends()
+            .filter(|end| ends().filter(|other| other >= end).count() >= acks.needed)
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// Acknowledges commits under `setting`, or else under the server's own.
+    fn acknowledge_by(&mut self, host: HostId, setting: Option<&SyncStandbys>) {
         let machine = &self.hosts[usize::from(host)];
+        let acks = setting.unwrap_or(&machine.postgres.acks);
         if !machine.awake() || !machine.postgres.can_acknowledge() || machine.postgres.hangs() {
             return;
         }
@@ -85,19 +106,7 @@ impl World {
             return;
         };
         let (key, start) = ((timeline.epoch, timeline.by), timeline.start);
-        let end = match acks.needed.checked_sub(1) {
-            None => data.end,
-            Some(last) => {
-                let streaming =
-                    (0..self.hosts.len() as HostId).filter(|other| self.streams(*other) == Some(host));
-                let counted = streaming.filter(|other| acks.members.contains(self.setup.name(*other)));
-                let data_dirs =
-                    counted.filter_map(|other| self.hosts[usize::from(other)].postgres.data.as_ref());
-                let mut durable: Vec<Lsn> = data_dirs.map(|data_dir| data_dir.end).collect();
-                durable.sort_unstable_by(|a, b| b.cmp(a));
-                durable.get(last).copied().unwrap_or_default()
-            }
-        };
+        let end = if acks.needed == 0 { data.end } else { self.confirmed_end(host, acks) };
         let raise = |known: &mut BTreeMap<_, Lsn>, end: Lsn| {
             if end > start {
                 let known = known.entry(key).or_default();

@@ -369,6 +369,12 @@ impl World {
         let short = before.is_some_and(|before| {
             let end = self.record.acknowledged.get(&(before.epoch, before.by)).copied();
             let held = data.as_ref().and_then(|data| data.reaches(before.epoch, before.by));
+            // A switchover cannot pass on commits that the previous primary's own storage has lost.
+            let own =
+                self.hosts.get(usize::from(before.by)).and_then(|machine| machine.postgres.data.as_ref());
+            let kept =
+                own.filter(|_| self.record.forgetful).and_then(|own| own.reaches(before.epoch, before.by));
+            let end = end.map(|end| end.min(kept.unwrap_or(end)));
             end.is_some_and(|end| held.is_none_or(|held| held < end))
         });
         if short {

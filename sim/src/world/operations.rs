@@ -431,7 +431,9 @@ impl World {
     pub(crate) fn instance(&self, host: HostId) -> Instance {
         let postgres = &self.hosts[usize::from(host)].postgres;
         let Some(data) = &postgres.data else { return Instance::Absent };
-        let observed = instance::Data { system: data.system, position: data.position(), forks: data.forks() };
+        let known = self.hosts[usize::from(host)].node().and_then(|node| node.instance().data());
+        let forks = data.forks_like(known.map(|known| &known.forks));
+        let observed = instance::Data { system: data.system, position: data.position(), forks };
         match postgres.process {
             Process::Down if data.damaged => Instance::Foreign(Foreign::Damaged),
             Process::Down => Instance::Stopped { data: observed, clean: data.clean, signal: data.signal },

@@ -81,7 +81,11 @@ impl World {
         let machine = &self.hosts[usize::from(host)];
         let Some(node) = machine.running() else { return false };
         let (asked, backlog) = (self.local(host), self.backlog(host));
-        let answers = node.peers_to_query(asked, backlog).into_iter().filter_map(|name| {
+        let peers = node.peers_to_query(asked, backlog);
+        if peers.is_empty() && !machine.postgres.hangs() {
+            return false;
+        }
+        let answers = peers.into_iter().filter_map(|name| {
             let peer = self.setup.host(&name)?;
             Some((name, self.live_standby(peer, host)?.candidacy(self.backlog(peer))?))
         });

@@ -141,13 +141,26 @@ impl Data {
 
     /// The switch point of each timeline, as the history file lists them.
     pub fn forks(&self) -> Arc<BTreeMap<Epoch, Position>> {
+        Arc::new(self.switch_points().collect())
+    }
+
+    /// Like [`Data::forks`], but shares `known` if that is equal.
+    pub(super) fn forks_like(
+        &self,
+        known: Option<&Arc<BTreeMap<Epoch, Position>>>,
+    ) -> Arc<BTreeMap<Epoch, Position>> {
+        let known =
+            known.filter(|known| known.iter().map(|(epoch, fork)| (*epoch, *fork)).eq(self.switch_points()));
+        known.map_or_else(|| self.forks(), Arc::clone)
+    }
+
+    fn switch_points(&self) -> impl Iterator<Item = (Epoch, Position)> {
         let mut before = Epoch(0);
-        let forks = self.timelines.iter().map(|timeline| {
+        self.timelines.iter().map(move |timeline| {
             let fork = Position { epoch: before, lsn: timeline.start };
             before = timeline.epoch;
             (timeline.epoch, fork)
-        });
-        Arc::new(forks.collect())
+        })
     }
 
     /// Whether PostgreSQL would let a standby with this data stream from `source`: the source's history must

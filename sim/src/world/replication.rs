@@ -72,17 +72,22 @@ impl World {
         else {
             return false;
         };
-        let theirs = self.hosts[usize::from(source)].postgres.data.clone();
-        let (Some(theirs), Some(own)) = (theirs, &mut self.host(host).postgres.data) else { return false };
+        let Ok([standby, upstream]) = self.hosts.get_disjoint_mut([host, source].map(usize::from)) else {
+            return false;
+        };
+        let (Some(own), Some(theirs)) = (&mut standby.postgres.data, &upstream.postgres.data) else {
+            return false;
+        };
         if own.end == theirs.end && own.timelines.len() == theirs.timelines.len() {
             return false;
         }
-        let joins = own.timelines.iter().all(|t| theirs.timelines.contains(t) || t.start >= own.end);
-        own.timelines = theirs.timelines;
-        own.end = theirs.end;
-        if !joins {
-            self.record.misjoined = Some(host);
+        if own.timelines != theirs.timelines {
+            if !own.timelines.iter().all(|t| theirs.timelines.contains(t) || t.start >= own.end) {
+                self.record.misjoined = Some(host);
+            }
+            own.timelines.clone_from(&theirs.timelines);
         }
+        own.end = theirs.end;
         self.acknowledge(source);
         self.enable_replication(host, output);
         true

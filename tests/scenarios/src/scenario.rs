@@ -96,7 +96,7 @@ pub fn read(file: &Path) -> Result<Scenario, String> {
 /// # Errors
 /// Names the line that could not be parsed, and the reason.
 pub fn parse(name: &str, text: &str) -> Result<Scenario, String> {
-    let (header, trace) = text.split_once(&format!("{TRACE_SEPARATOR}\n")).unwrap_or((text, ""));
+    let (header, trace) = split(text.trim_start_matches('\u{feff}'));
     let mut scenario = Scenario {
         name: name.into(),
         title: String::new(),
@@ -106,7 +106,7 @@ pub fn parse(name: &str, text: &str) -> Result<Scenario, String> {
         lasts_ms: 30_000,
         steps: Vec::new(),
         expects: Vec::new(),
-        told: trace.into(),
+        told: trace.replace("\r\n", "\n"),
     };
     for (number, line) in (1..).zip(header.lines()) {
         scenario.parse_line(line.trim()).map_err(|e| format!("line {number}: {e}"))?;
@@ -120,19 +120,30 @@ pub fn parse(name: &str, text: &str) -> Result<Scenario, String> {
     }
 }
 
+/// The text before the separator's line, and the text after it.
+fn split(text: &str) -> (&str, &str) {
+    let length =
+        text.split_inclusive('\n').take_while(|line| line.trim() != TRACE_SEPARATOR).map(str::len).sum();
+    let (header, rest) = text.split_at(length);
+    (header, rest.split_once('\n').map_or("", |(_, trace)| trace))
+}
+
 impl Scenario {
     /// Returns the text of a scenario file with its expected trace replaced.
     pub fn with_trace(text: &str, trace: &str) -> String {
-        let header = text.split_once(&format!("{TRACE_SEPARATOR}\n")).map_or(text, |(header, _)| header);
-        format!("{header}{TRACE_SEPARATOR}\n{trace}")
+        let (header, _) = split(text);
+        let line_end = if header.is_empty() || header.ends_with('\n') { "" } else { "\n" };
+        let rest = format!("{line_end}{TRACE_SEPARATOR}\n{trace}");
+        format!("{header}{}", if header.contains("\r\n") { rest.replace('\n', "\r\n") } else { rest })
     }
 
     fn parse_line(&mut self, line: &str) -> Result<(), String> {
-        let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
+        let (first, rest) =
+            line.split_once([' ', '\t']).map_or((line, ""), |(first, rest)| (first, rest.trim_start()));
         match first {
             "" => {}
             "#" if self.title.is_empty() => self.title = rest.into(),
-            "#" => {}
+            comment if comment.starts_with('#') => {}
             "ttl" => self.ttl_ms = millis(rest)?,
             "lasts" => self.lasts_ms = millis(rest)?,
             "synchronous" => {
@@ -147,6 +158,11 @@ impl Scenario {
             "without" if rest == "failsafe" => self.failsafe = false,
             "without" => return Err("expected \"without failsafe\"".into()),
             "expect" => self.expects.push(expect(rest)?),
+            word if word.starts_with(char::is_alphabetic) => {
+                return Err(format!(
+                    "unknown keyword {word:?}; begin the line with ttl, lasts, synchronous, without, expect or a time such as 8s"
+                ));
+            }
             at => self.steps.push(Step::new(millis(at)?, rest)?),
         }
         Ok(())
@@ -233,6 +249,14 @@ mod tests {
         assert_eq!(scenario.expects, [Expect::ReturnBy(RejoinMethod::Rewind), Expect::NoLoss]);
         assert_eq!(scenario.told, "  trace\n");
         assert!(Scenario::with_trace(TEXT, "new\n").ends_with("no loss\n----\nnew\n"));
+    }
+
+    #[test]
+    fn accepts_files_from_other_editors() {
+        let windows = format!("\u{feff}{}", TEXT.replace('\n', "\r\n"));
+        assert_eq!(parse("x", &windows), parse("x", TEXT));
+        assert!(Scenario::with_trace(&windows, "new\n").ends_with("no loss\r\n----\r\nnew\r\n"));
+        assert_eq!(Scenario::with_trace("lasts 9s", "new\n"), "lasts 9s\n----\nnew\n");
     }
 
     #[test]

@@ -50,6 +50,8 @@ struct Link {
 struct Request {
     asked: Time,
     arrives: u64,
+    /// The true time of its arrival, and afterwards that of the latest answer.
+    due: u64,
     /// The time of arrival on the member's clock, and the agent that has the request.
     received: Option<(Time, Incarnation)>,
 }
@@ -95,16 +97,33 @@ impl Network {
         self.store.as_ref().map_or(0, |link| link.faulty_at)
     }
 
-    /// Advances all requests to the world's time, and returns the messages that have arrived.
-    pub(super) fn advance(&mut self, world: &World) -> Vec<Message> {
-        self.agents.resize_with(world.hosts.len(), Link::default);
+    /// Advances all requests to the world's time, and adds the messages that have arrived to `arrived`.
+    pub(super) fn advance(&mut self, world: &World, arrived: &mut Vec<Message>) {
+        if self.agents.is_empty() {
+            self.agents.resize_with(world.hosts.len(), Link::default);
+        }
         if world.now >= self.next_fault {
             self.draw_faults(world.now);
         }
         self.follow_store(world);
         (0..).take(world.hosts.len()).for_each(|host| self.ask_agent(world, host));
-        let arrived = self.in_flight.extract_if(.., |(at, _)| *at <= world.now);
-        arrived.map(|(_, message)| message).collect()
+        if self.in_flight.iter().any(|(at, _)| *at <= world.now) {
+            arrived.extend(
+                self.in_flight.extract_if(.., |(at, _)| *at <= world.now).map(|(_, message)| message),
+            );
+        }
+    }
+
+    /// The next true time at which a message is sent or arrives unless the cluster changes.
+    pub(super) fn due(&self, world: &World) -> u64 {
+        let mut due = self.in_flight.iter().fold(self.next_fault, |due, (at, _)| due.min(*at));
+        let mut consider = |at: u64| due = if at > world.now { due.min(at) } else { due };
+        self.store.iter().for_each(|link| consider(link.next_request));
+        for link in &self.agents {
+            consider(link.next_request.max(world.now + 1));
+            link.request.iter().for_each(|request| consider(request.due));
+        }
+        due
     }
 
     fn draw_faults(&mut self, now: u64) {
@@ -123,7 +142,7 @@ impl Network {
 
     fn is_cut(&self, world: &World, site: Site) -> bool {
         let is_cut = |here| world.cuts.contains(&(here, site)) || world.cuts.contains(&(site, here));
-        self.beside.map(Site::Host).is_some_and(is_cut)
+        !world.cuts.is_empty() && self.beside.map(Site::Host).is_some_and(is_cut)
     }
 
     fn follow_store(&mut self, world: &World) {
@@ -156,13 +175,16 @@ impl Network {
         if now >= link.next_request {
             link.seen.take_if(|_| link.request.is_some());
             let arrives = now + quality.delay(&mut self.rng);
-            link.request = Some(Request { asked: self.clock.at(now), arrives, received: None });
+            link.request = Some(Request { asked: self.clock.at(now), arrives, due: arrives, received: None });
             link.next_request = now + TIMEOUT_US;
         }
         let Some(request) = link.request.as_mut().filter(|request| request.arrives <= now) else { return };
         let Some(node) = machine.running().filter(|_| quality != Quality::Down) else { return };
         let local = world.local(host);
-        let (received, agent) = *request.received.get_or_insert((local, machine.boot));
+        let (received, agent) = *request.received.get_or_insert_with(|| {
+            request.due = machine.clock.when(local + LONGEST_WAIT);
+            (local, machine.boot)
+        });
         let offer = node.offer(local);
         let is_due = link.seen != Some(offer.without_positions()) || local >= received + LONGEST_WAIT;
         if agent != machine.boot {
