@@ -30,6 +30,7 @@ jobs:
           sudo apt-get update
           sudo apt-get install -y --no-install-recommends ./target/packages/*.deb
           primacy --version
+          primacy-sim --version
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ matrix.runner }}

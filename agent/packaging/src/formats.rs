@@ -12,6 +12,8 @@ use crate::tools::{CARGO_DEB, CARGO_GENERATE_RPM, run};
 /// The tarball's files: the source in the staging directory, and the path below the installation prefix.
 const TARBALL: &[(&str, &str)] = &[
     ("primacy", "bin/primacy"),
+    ("primacy-sim", "bin/primacy-sim"),
+    ("primacy-model", "bin/primacy-model"),
     ("systemd", "lib/systemd/system"),
     ("monitoring/alerts.yml", "share/primacy/monitoring/alerts.yml"),
     ("monitoring/grafana-dashboard.json", "share/primacy/monitoring/grafana-dashboard.json"),

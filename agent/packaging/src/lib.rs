@@ -1,6 +1,6 @@
 //! Builds Primacy's `.deb`, `.rpm` and tarball.
 //!
-//! All three are made from one staging directory, which holds the stripped executable, the files that it generates
+//! All three are made from one staging directory, which holds the stripped executables, the files that the agent generates
 //! and a copy of this crate's data files. `metadata.toml` says where the `.deb` and the `.rpm` install them.
 
 mod formats;
@@ -24,6 +24,9 @@ pub struct Options {
     /// Packages this executable instead of building one with the `dist` profile.
     #[arg(long, value_name = "PATH")]
     pub binary: Option<PathBuf>,
+    /// Packages the primacy-sim and primacy-model in this directory instead of building them.
+    #[arg(long, value_name = "DIR")]
+    pub tools: Option<PathBuf>,
     /// The package revision: the N in 0.1.0-N.
     #[arg(long, value_name = "N", default_value = "1")]
     pub revision: NonZeroU32,
@@ -63,10 +66,11 @@ pub enum Format {
 /// Fails if the executable cannot be built or run, or if a packaging tool fails or cannot be installed.
 pub fn build(options: &Options) -> Result<Vec<PathBuf>> {
     let binary = options.binary.clone().map_or_else(tools::build_agent, Ok)?;
+    let simulators = options.tools.clone().map_or_else(tools::build_simulators, Ok)?;
     let output =
         std::path::absolute(options.output.clone().unwrap_or_else(|| tools::target().join("packages")))?;
     fs::create_dir_all(&output).with_context(|| format!("could not create {}", output.display()))?;
-    let stage = Stage::create(&binary, options)?;
+    let stage = Stage::create(&binary, &simulators, options)?;
     let publish = |format: &Format| {
         let built = match format {
             Format::Deb => formats::deb(&stage, options),

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::Options;
-use crate::tools::{repository, run, sources, target};
+use crate::tools::{SIMULATORS, repository, run, sources, target};
 
 /// A staging directory. Dropping it removes the directory.
 pub(crate) struct Stage {
@@ -19,7 +19,7 @@ pub(crate) struct Stage {
 }
 
 impl Stage {
-    pub(crate) fn create(binary: &Path, options: &Options) -> Result<Stage> {
+    pub(crate) fn create(binary: &Path, simulators: &Path, options: &Options) -> Result<Stage> {
         let binary = &std::path::absolute(binary)?;
         let version = run(Command::new(binary).arg("--version"))?;
         let version = version.trim().strip_prefix("primacy ").with_context(|| {
@@ -33,6 +33,12 @@ impl Stage {
         let documents = ["CHANGELOG.md", "LICENSE"].map(|name| repository().join(name));
         run(Command::new("cp").arg("-R").args(data).args(documents).arg(&stage.directory))?;
         run(stage.command("strip").args(["--remove-section=.comment", "-o", "primacy"]).arg(binary))?;
+        for name in SIMULATORS {
+            let program = std::path::absolute(simulators.join(name))?;
+            run(stage.command("strip").args(["--remove-section=.comment", "-o", name]).arg(program))?;
+        }
+        run(stage.command(stage.path("primacy-sim")).args(["driver", "--seed=0", "--seconds=10"]))
+            .context("the packages need a primacy-sim whose madsim engine works")?;
         let manifest = fs::read_to_string(sources().join("metadata.toml"))?;
         fs::write(stage.path("Cargo.toml"), manifest.replace("@VERSION@", version))?;
         run(stage.command(binary).args(["man", "man"]))?;

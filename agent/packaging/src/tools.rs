@@ -46,6 +46,22 @@ pub(crate) fn build_agent() -> Result<PathBuf> {
     Ok(target().join("dist/primacy"))
 }
 
+/// The simulator and the model checker.
+pub(crate) const SIMULATORS: [&str; 2] = ["primacy-sim", "primacy-model"];
+
+/// Builds the [`SIMULATORS`] for speed rather than size, and returns their directory.
+pub(crate) fn build_simulators() -> Result<PathBuf> {
+    let mut build = cargo();
+    build.args(["build", "--locked", "--profile=dist-tools", "--target-dir"]).arg(target());
+    build.args(SIMULATORS.map(|name| format!("--package={name}")));
+    // Flags in the environment replace those of .cargo/config.toml.
+    if let Ok(flags) = std::env::var("RUSTFLAGS") {
+        build.env("RUSTFLAGS", flags + " --cfg madsim");
+    }
+    run(build.current_dir(repository()).stderr(Stdio::inherit()))?;
+    Ok(target().join("dist-tools"))
+}
+
 fn cargo() -> Command {
     Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
 }

@@ -171,6 +171,10 @@ fn build_packages(agent: &Path, directory: &Path, all_formats: bool) -> Result<(
         let words = ["package-release", "--fast", "--revision", revision, "--format", formats];
         let mut options = primacy_packaging::Options::parse_from(words);
         (options.binary, options.output) = (Some(binary.to_owned()), Some(output));
+        options.tools = agent
+            .parent()
+            .filter(|built| built.join("primacy-model").exists() && built.join("primacy-sim").exists())
+            .map(Path::to_owned);
         primacy_packaging::build(&options)
     };
     let _ = fs::remove_dir_all(directory);
