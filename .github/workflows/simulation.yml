@@ -1,39 +1,39 @@
 # Runs the simulator and the model checker, which need only a Rust toolchain.
-# Each run uses new seeds. A failing seed is printed with the command that replays it.
+# Each commit gets new seeds, which four jobs share. A failing seed is printed with the command that replays it.
 name: Simulation and model checking
 on:
   push:
-  schedule:
-    - cron: "17 3 * * *"
   workflow_dispatch:
     inputs:
       seeds:
         description: Number of seeds to simulate
-        default: "5000"
+        default: "20000"
 
 jobs:
   simulation:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [1, 2, 3, 4]
+    env:
+      SHARD: ${{ matrix.shard }}/${{ strategy.job-total }}
+      SEEDS: ${{ inputs.seeds || 20000 }}
     steps:
       - uses: actions/checkout@v4
       - name: Simulate the core
-        run: |
-          from=$((GITHUB_RUN_NUMBER * 1000000))
-          cargo sim sweep --seeds $from..$((from + ${{ inputs.seeds || 2000 }})) --junit sweep.xml
+        run: cargo sim sweep --commit-seeds "$SEEDS" --shard "$SHARD" --out results --junit sweep.xml
       - name: Simulate the agent's event loop
         if: ${{ !cancelled() }}
-        run: |
-          from=$((GITHUB_RUN_NUMBER * 1000000))
-          cargo sim driver --seeds $from..$((from + 500)) --junit driver.xml
+        run: cargo sim driver --commit-seeds 2000 --shard "$SHARD" --out results --junit driver.xml
       - uses: actions/upload-artifact@v4
         if: ${{ !cancelled() }}
         with:
-          name: simulation
+          name: simulation-${{ matrix.shard }}
           path: |
             *.xml
-            sim/regressions/*
-            target/sim/*
+            results/
 
   model:
     runs-on: ubuntu-24.04

@@ -3,6 +3,7 @@
 //! The table of steps, which is the place to tune what runs by default, is in `steps.rs`.
 
 mod execute;
+mod installed;
 mod javascript;
 mod output;
 mod progress;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use super::{javascript, released, scripts};
+use super::{installed, javascript, released, scripts};
 use Lane::{Background, Foreground, Setup};
 use Mode::{Always, Full, Quick};
 
@@ -108,9 +108,12 @@ const STEPS: &[Step] = &[
     step("simulation",  Quick,  Background,  15, "@primacy-sim sweep --seeds 0..1000"),
     step("simulation",  Full,   Background,  60, "@primacy-sim sweep --seeds 0..5000"),
     step("driver",      Always, Background,  15, "@primacy-sim driver"),
+    step("new-seeds",   Quick,  Background,  15, "@primacy-sim sweep --commit-seeds 500"),
+    step("new-seeds",   Full,   Background,  60, "@primacy-sim sweep --commit-seeds 5000"),
     step("clippy",      Always, Background,  30, "cargo clippy --release --workspace --all-targets -- -D warnings"),
     step("docs",        Always, Background,  20, r#"cargo doc --release --workspace --no-deps --config build.rustdocflags=["-D","warnings"]"#),
     step("old-callers", Full,   Background,  20, "").action(Action::Prepare(released::check)).aliases(&["api"]),
+    step("installed",   Full,   Background,  30, "").action(Action::Prepare(installed::check)),
     step("exhaust",     Quick,  Background,  20, "@primacy-sim exhaust --every 15 switchover failover clean-stop"),
     step("exhaust",     Full,   Background,  30, "@primacy-sim exhaust switchover failover clean-stop"),
     step("exhaust-all", Full,   Background,  60, "@primacy-sim exhaust --every 7 --pairs 3000").aliases(&["exhaust"]),
