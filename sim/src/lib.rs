@@ -27,6 +27,7 @@ pub mod mistakes;
 pub mod picture;
 pub mod plan;
 mod policies;
+pub mod predict;
 mod reconfiguration;
 pub mod recording;
 pub mod regressions;

@@ -48,6 +48,7 @@ fn main() -> Result<()> {
             sweep::run(Engine::Driver.require()?, &selection, seconds * 1_000, junit.as_deref(), &output)
         }
         Command::Scenario { names, write } => scenario::command(&names, write),
+        Command::Predict(options) => std::process::exit(cli::predict::command(&options)),
         Command::Exhaust(options) => exhaust::command(&options),
         Command::States { write: false } => {
             print!("{}", states::document());

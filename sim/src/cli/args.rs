@@ -96,6 +96,8 @@ pub enum Command {
         #[arg(long)]
         write: bool,
     },
+    /// Predict the outage and data loss of each kind of fault in your own cluster, from its configuration files.
+    Predict(super::predict::Options),
     /// Run a scenario many times, injecting every kind of fault before every step.
     Exhaust(exhaust::Options),
     /// Print the role transitions that seeded runs perform.

@@ -2,6 +2,7 @@
 
 pub mod args;
 pub mod bench;
+pub mod predict;
 pub mod seeds;
 pub mod single;
 pub mod sweep;

@@ -1,5 +1,6 @@
 //! The settings of a topology file that depend on the hardware and the application.
 
+use crate::rng::Rng;
 use primacy_core::Span;
 use serde::Deserialize;
 
@@ -36,6 +37,11 @@ pub struct Interval {
 impl Interval {
     const fn millis(min: u64, max: u64) -> Interval {
         Interval { min: Span::millis(min), max: Span::millis(max) }
+    }
+
+    /// A random duration in microseconds.
+    pub(crate) fn draw(self, rng: &mut Rng) -> u64 {
+        rng.between(self.min.0, self.max.0)
     }
 }
 
@@ -99,9 +105,20 @@ impl Default for Durations {
             replication_lag: Interval::millis(1, 3),
             etcd_write: Interval::millis(2, 8),
             etcd_election_timeout: Interval::millis(1_000, 1_000),
-            agent_restart: Interval::millis(200, 400),
+            agent_restart: Interval::millis(1_000, 1_300),
             client_reconnect: Interval::millis(10, 60),
         }
+    }
+}
+
+impl Durations {
+    /// The sum of the longest durations of all steps that a failover can take.
+    pub(crate) fn longest_failover(&self) -> Span {
+        let old_primary =
+            [self.checkpoint, self.shutdown, self.agent_restart, self.crash_recovery, self.start];
+        let election = [self.etcd_election_timeout, self.etcd_election_timeout, self.stop_replication];
+        let new_primary = [self.promote, self.reload, self.start_replication, self.replication_lag];
+        Span(old_primary.iter().chain(&election).chain(&new_primary).map(|interval| interval.max.0).sum())
     }
 }
 

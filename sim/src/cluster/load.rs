@@ -170,8 +170,8 @@ fn primary(members: &[Member], given: Option<&str>, listed: &[&str]) -> Result<u
 
 fn check_synchronous(members: &[Member], primary: usize, notes: &mut Vec<String>) -> Result<()> {
     let config = &members[primary].config;
-    let standbys =
-        members.iter().filter(|member| member.config.me != config.me && member.config.sync_priority > 0);
+    let others = members.iter().map(|member| &member.config).filter(|other| other.me != config.me);
+    let standbys = others.filter(|other| other.priority > 0 && other.sync_priority > 0);
     let (needed, standbys) = (config.acks, standbys.count());
     if standbys < needed {
         let problem =

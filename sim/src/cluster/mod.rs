@@ -9,7 +9,7 @@ mod hardware;
 mod load;
 mod member;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod topology;
 
 pub use definition::{Cluster, EtcdMember, MEMBERS_MAX, Member, Witness};

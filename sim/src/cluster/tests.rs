@@ -7,7 +7,7 @@ const TWO_SITES: &str =
     "sites:\n  east: {members: [a.yml, b.yml], rtt: {west: 20ms}}\n  west: {members: [c.yml]}\n";
 
 /// Loads the files named in `arguments`. Besides `files`, there are the minimal members `a.yml` to `h.yml`.
-fn try_load(arguments: &[&str], files: &[(&str, &str)]) -> Result<Cluster, String> {
+pub(crate) fn try_load(arguments: &[&str], files: &[(&str, &str)]) -> Result<Cluster, String> {
     static COUNT: AtomicUsize = AtomicUsize::new(0);
     let name = format!("primacy-cluster-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
     let directory = std::env::temp_dir().join(name);
@@ -140,6 +140,11 @@ fn member_errors_name_the_file() {
         ),
         ("{name: b, primacy: {kill_budget: 4s}}", "b.yml: primacy.kill_budget", "raise"),
         ("{name: b, primacy: {witness: true}}", "b.yml: primacy.witness", "primacy.etcd.data_dir"),
+        (
+            "{name: b, tags: {nofailover: true}, bootstrap: {dcs: {synchronous_mode: on, synchronous_mode_strict: true}}}",
+            "bootstrap.dcs: synchronous_node_count is 1, but only 0",
+            "add a member",
+        ),
         ("sites: {}", "b.yml is a topology file", "alone"),
     ] {
         let error = try_load(&["a.yml", "b.yml"], &[("b.yml", text)]).unwrap_err();

@@ -1,6 +1,6 @@
 //! Draws a run as a self-contained HTML file.
 
-mod escape;
+pub(crate) mod escape;
 mod figure;
 
 use crate::engine::Engine;

@@ -7,6 +7,7 @@
 mod bias;
 mod biased_fault;
 mod cascade;
+mod external;
 mod labels;
 mod outcome;
 mod phases;

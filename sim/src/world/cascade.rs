@@ -16,7 +16,7 @@ impl Setup {
     /// The host that this host's `replicatefrom` tag names.
     pub fn replicates_from(&self, host: HostId) -> Option<HostId> {
         match self.name(host).as_str().as_bytes() {
-            [_, b'<', upstream] => Some(upstream - b'a'),
+            [.., b'<', upstream] => Some(upstream - b'a'),
             _ => None,
         }
     }

@@ -1,0 +1,25 @@
+//! Runs whose caller applies every event and chooses its time. The run only checks the invariants.
+
+use super::state::Run;
+use crate::plan::{Knobs, Plan};
+use crate::world::World;
+use crate::world::event::HostId;
+
+impl Run {
+    /// A run without a plan. The caller changes its world and then calls [`Run::apply_external`].
+    pub(crate) fn checking(world: World, seed: u64) -> Run {
+        let ttl_ms = world.setup.configs[0].ttl.0 / 1_000;
+        let knobs = Knobs { clock_ppm: vec![0; world.hosts.len()], ..Knobs::quiet(ttl_ms) };
+        Run::in_world(
+            world,
+            seed,
+            &Plan { knobs, troubles: Vec::new(), length_ms: 0, bereaved: false },
+            false,
+        )
+    }
+
+    /// Records, for invariant I18, whether this host has a successor now that its agent asks for one.
+    pub(crate) fn record_successor(&mut self, host: HostId) {
+        self.failover_history.record_successor(&self.world, host);
+    }
+}
