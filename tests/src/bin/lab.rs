@@ -95,6 +95,8 @@ enum LabCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Compares the outages that `primacy-sim predict` gives for the lab's cluster with measured ones.
+    Predict(faults::prediction::Arguments),
     /// Runs regression cases, each on a new cluster.
     Case {
         /// Names of cases or areas, `quick` or `all`. Without an argument, lists the cases.
@@ -199,6 +201,10 @@ fn run(arguments: Arguments, args: &[String]) -> Result<bool> {
         LabCommand::Case { names, logs } => {
             packages::check()?;
             Ok(print_totals(&cases::run(&cases::select(&names)?, &options, logs)))
+        }
+        LabCommand::Predict(arguments) => {
+            let lab = ready(&options)?;
+            faults::prediction::run(&lab, &arguments).inspect_err(|_| save_logs(&lab, "predict"))
         }
         LabCommand::Fence(arguments) => Ok(print_totals(&fence::run(&arguments, &options)?)),
         LabCommand::Watchdog => Ok(print_totals(&primacy_tests::watchdog::run()?)),

@@ -5,6 +5,7 @@ mod context;
 mod etcd;
 pub mod injector;
 pub mod kind;
+pub mod prediction;
 pub mod report;
 mod run;
 pub mod scenario;

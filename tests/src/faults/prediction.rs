@@ -1,0 +1,157 @@
+//! `cargo lab predict`: compares the outages that `primacy-sim predict` gives for the lab's own files with measured ones.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use primacy_sim::cluster::{self, Cluster};
+use primacy_sim::predict::{self, Fault};
+
+use super::context::FaultContext;
+use super::run::wait_healthy;
+use crate::analysis;
+use crate::client::{Clients, Writer};
+use crate::lab::Lab;
+use crate::network::{Action, Host, NODES, Peer, Rule};
+use crate::supervisor::protocol::Request;
+use crate::system::paths;
+use crate::system::processes::{Signal, Target};
+use crate::system::time::Timestamp;
+
+/// The faults that are compared. A host loss comes first, while early failover is still enabled.
+const FAULTS: [Fault; 5] = [
+    Fault::PrimaryHostLoss,
+    Fault::AgentFreeze,
+    Fault::PostgresFreeze,
+    Fault::PostmasterCrash,
+    Fault::Switchover,
+];
+
+/// The largest accepted error of a prediction, in percent of the measured median.
+const TOLERANCE_PERCENT: f64 = 25.0;
+
+const SIMULATED_RUNS: u64 = 200;
+
+/// The time for which the cluster must be healthy before a fault.
+const HEALTHY: Duration = Duration::from_secs(1);
+
+/// The options of `cargo lab predict`.
+#[derive(Args, Debug)]
+pub struct Arguments {
+    /// The round-trip time between the nodes in milliseconds, an even number. Clients have no delay.
+    #[arg(long, default_value_t = 0, value_name = "MILLISECONDS")]
+    rtt: u64,
+    /// The number of runs per fault.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    times: u32,
+}
+
+/// Prints the comparison, and returns whether every prediction is within the tolerance.
+pub fn run(lab: &Lab, arguments: &Arguments) -> Result<bool> {
+    ensure!(
+        arguments.rtt.is_multiple_of(2),
+        "--rtt: each direction is delayed by whole milliseconds; use an even number"
+    );
+    let cluster = describe(lab, arguments.rtt)?;
+    let predicted = predict::predict(&cluster, &FAULTS, SIMULATED_RUNS)?;
+    let measured = measure_all(lab, &cluster, arguments);
+    lab.set_rules(Vec::new())?;
+    println!("\n| Fault | Measured (min to max) | Predicted | Error |\n|---|--:|--:|--:|");
+    let mut passed = true;
+    for (effect, mut seconds) in predicted.iter().zip(measured?) {
+        seconds.sort_by(f64::total_cmp);
+        let (last, name) = (seconds.len() - 1, &effect.name);
+        let median = seconds[last / 2].midpoint(seconds[last.div_ceil(2)]);
+        let prediction = effect.outage.percentile(50).value.map_or(f64::INFINITY, |us| us as f64 / 1e6);
+        let error = (prediction / median - 1.0) * 100.0;
+        let (min, max) = (seconds[0], seconds[last]);
+        println!("| `{name}` | {median:.2} s ({min:.2} to {max:.2}) | {prediction:.2} s | {error:+.0} % |");
+        passed &= error.abs() <= TOLERANCE_PERCENT;
+    }
+    Ok(passed)
+}
+
+/// Reads the agents' own files, as a user would.
+fn describe(lab: &Lab, rtt: u64) -> Result<Cluster> {
+    let members = NODES.map(|host| format!("{host}/agent.yml")).join(", ");
+    let rtt = if rtt > 0 { format!(", rtt: {{lab: {rtt}ms}}") } else { String::new() };
+    let file = paths::lab_dir(&lab.name).join("topology.yml");
+    fs::write(&file, format!("sites:\n  lab: {{members: [{members}]{rtt}}}\n"))
+        .with_context(|| format!("write {}", file.display()))?;
+    cluster::load(&[file])
+}
+
+/// The outages of each fault in seconds.
+fn measure_all(lab: &Lab, cluster: &Cluster, arguments: &Arguments) -> Result<Vec<Vec<f64>>> {
+    let pairs = NODES.into_iter().flat_map(|from| NODES.map(|to| (Peer::Only(from), Peer::Only(to))));
+    let action = Action::Delay { millis: arguments.rtt / 2 };
+    let delays = pairs.map(|(from, to)| Rule { from, to, ports: Vec::new(), action });
+    let delays: Vec<_> = delays.filter(|_| arguments.rtt > 0).collect();
+    lab.set_rules(delays.clone())?;
+    let clients = Clients::start(lab)?;
+    let config = &cluster.members[cluster.primary].config;
+    // A new agent takes part in no early failover for `ttl`.
+    std::thread::sleep(Duration::from_micros((config.ttl - config.calm_after).0));
+    let mut outages = vec![Vec::new(); FAULTS.len()];
+    for round in 0..arguments.times {
+        for (fault, outages) in FAULTS.into_iter().zip(&mut outages) {
+            let awaits_early_failover = fault == Fault::PrimaryHostLoss && config.acks > 0;
+            let healthy =
+                if awaits_early_failover { Duration::from_micros(config.calm_after.0) } else { HEALTHY };
+            wait_healthy(&clients, Timestamp::now(), healthy)?;
+            // The rounds spread the fault evenly over the time between two heartbeats of the new leader.
+            std::thread::sleep(Duration::from_micros(config.beat_every.0) * round / arguments.times);
+            let mut ctx = FaultContext { lab, clients: &clients, events: Vec::new(), problems: Vec::new() };
+            let seconds = measure(&mut ctx, fault, &delays).with_context(|| fault.name(cluster))?;
+            println!("{:<20} {seconds:.3} s", fault.name(cluster));
+            outages.push(seconds);
+        }
+    }
+    wait_healthy(&clients, Timestamp::now(), HEALTHY)?;
+    Ok(outages)
+}
+
+/// Injects a fault, repairs it once writes have resumed, and returns the outage in seconds.
+fn measure(ctx: &mut FaultContext, fault: Fault, delays: &[Rule]) -> Result<f64> {
+    let (lab, primary) = (ctx.lab, ctx.primary()?);
+    if fault == Fault::PrimaryHostLoss {
+        ctx.place_etcd_leader(primary, false)?;
+    }
+    let start = Timestamp::now();
+    match fault {
+        Fault::PrimaryHostLoss => {
+            lab.set_rules([&Rule::isolate(primary), delays].concat())?;
+            lab.request(Request::Power(primary, false))?;
+        }
+        Fault::AgentFreeze => ctx.signal(primary, &[Target::Agent], Signal::Stop)?,
+        Fault::PostgresFreeze => ctx.signal(primary, &Target::POSTGRES, Signal::Stop)?,
+        Fault::PostmasterCrash => ctx.signal(primary, &[Target::Postmaster], Signal::Kill)?,
+        _ => ctx.switchover(primary, ctx.successor(primary)?)?,
+    }
+    wait_for_writes(ctx.clients, (fault != Fault::PostmasterCrash).then_some(primary))?;
+    let outage = ctx.clients.with_history(|history| analysis::outage(&history.acks, start, Timestamp::now()));
+    lab.set_rules(delays.to_vec())?;
+    lab.request(Request::Power(primary, true))?;
+    for target in Target::ALL {
+        // The only possible error is that the process does not exist.
+        let _ = lab.signal(primary, &[target], Signal::Continue);
+    }
+    ensure!(ctx.problems.is_empty(), "{}", ctx.problems.join("; "));
+    outage.longest.seconds().context("writes did not resume")
+}
+
+/// Waits until the client that follows the primary has a new acknowledgement, from another host than `replaced`.
+fn wait_for_writes(clients: &Clients, replaced: Option<Host>) -> Result<()> {
+    // Acknowledgements that were under way at the fault do not count.
+    let (since, end) = (Timestamp::now().plus(HEALTHY), Instant::now() + Duration::from_secs(120));
+    loop {
+        let last =
+            clients.with_history(|it| it.acks.iter().rfind(|ack| ack.writer == Writer::MultiHost).copied());
+        if last.is_some_and(|ack| ack.acked > since && Some(ack.host) != replaced) {
+            return Ok(());
+        }
+        ensure!(Instant::now() < end, "writes did not resume within 120 s");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
