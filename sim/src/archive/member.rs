@@ -1,6 +1,7 @@
 //! Archiving on one host: PostgreSQL's archiver, and the agent, which follows [`primacy_core::archive`].
 
 use super::repository::{File, Repository, SEGMENT, history_file};
+use crate::world::event::HostId;
 use crate::world::host::Host;
 use crate::world::postgres::{Data, Process};
 use primacy_core::archive::{History, Ledger, Segments, is_responsible, retain_from};
@@ -34,12 +35,16 @@ impl Member {
     }
 
     /// Records the segments that PostgreSQL has completed. A clone or rewind brings no older WAL.
-    pub fn observe(&mut self, host: &Host) {
+    pub fn observe(&mut self, id: HostId, host: &Host) {
         let Some(data) = &host.postgres.data else { return };
         let current = data.end.0 / SEGMENT;
-        if self.data_dir == host.saved.copy {
-            self.held.extend((self.current..current).filter_map(|segment| File::of(data, segment)));
-        }
+        let from = match data.timeline().filter(|timeline| timeline.by == id) {
+            _ if self.data_dir == host.saved.copy => self.current,
+            // The new data directory was promoted within the same round, and may have completed one segment since.
+            Some(own) => (own.start.0 / SEGMENT).max(current.saturating_sub(1)),
+            None => current,
+        };
+        self.held.extend((from..current).filter_map(|segment| File::of(data, segment)));
         (self.data_dir, self.current) = (host.saved.copy, current);
     }
 

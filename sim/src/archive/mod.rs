@@ -127,7 +127,7 @@ impl Archive {
 
     fn turn(&mut self, world: &World, id: HostId) -> bool {
         let (at, host) = (usize::from(id), &world.hosts[usize::from(id)]);
-        self.members[at].observe(host);
+        self.members[at].observe(id, host);
         let Some(node) = host.running() else { return false };
         let Some(history) = History::elected(node.view()) else { return false };
         let online = |id: HostId| {
