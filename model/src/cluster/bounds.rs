@@ -14,7 +14,7 @@ struct Rule {
     text: &'static str,
 }
 
-const RULES: [Rule; 7] = [
+const RULES: [Rule; 9] = [
     Rule {
         members: 1..=MEMBERS_MAX,
         restrict: restrict::no_repairs,
@@ -49,6 +49,16 @@ const RULES: [Rule; 7] = [
         members: 6..=MEMBERS_MAX,
         restrict: restrict::fixed_order,
         text: "simultaneous timers and etcd requests of different members are explored in one order only",
+    },
+    Rule {
+        members: 6..=MEMBERS_MAX,
+        restrict: restrict::replication_in_reverse_order,
+        text: "standbys receive the commit in the reverse order of their names",
+    },
+    Rule {
+        members: 6..=MEMBERS_MAX,
+        restrict: restrict::punctual_failsafe_requests,
+        text: "a running leader sends each failsafe request in the tick in which it is due",
     },
 ];
 

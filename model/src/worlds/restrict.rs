@@ -29,6 +29,13 @@ pub fn prompt_failsafe_requests(world: &World, events: &mut Vec<Event>) {
     }
 }
 
+/// Time does not pass while a failsafe request is due.
+pub fn punctual_failsafe_requests(world: &World, events: &mut Vec<Event>) {
+    if events.iter().any(|event| matches!(event, Event::Plead(_)) && has_effect(world, event)) {
+        events.retain(|event| !matches!(event, Event::Advance(_)));
+    }
+}
+
 /// No store request is delayed, unless the store or the sender has failed.
 pub fn no_stalls(_: &World, events: &mut Vec<Event>) {
     events.retain(|event| !matches!(event, Event::Stall(_)));
@@ -51,17 +58,24 @@ pub fn accurate_probes(world: &World, events: &mut Vec<Event>) {
     }
 }
 
-/// Timers that are due together fire in one order, and store requests that are sent together arrive in one order.
+/// Timers and timeouts that are due together fire in one order, and store requests that are sent together arrive in one order.
 pub fn fixed_order(world: &World, events: &mut Vec<Event>) {
     let is_prompt = |event: &Event| {
         world.flights.iter().any(|envelope| *event == Event::Deliver(envelope.id) && !envelope.stalled)
     };
-    let is_timer = |event: &Event| matches!(event, Event::Wake(_));
+    let is_timer = |event: &Event| matches!(event, Event::Wake(_) | Event::Expire(..));
     let request = events.iter().find(|event| is_prompt(event)).cloned();
     let timer = events.iter().find(|event| is_timer(event) && has_effect(world, event)).cloned();
     events.retain(|event| {
         !(is_prompt(event) || is_timer(event)) || request.iter().chain(&timer).any(|it| it == event)
     });
+}
+
+/// Standbys receive WAL in the reverse order of their names, so the one that would win a tie is the last to have a commit.
+pub fn replication_in_reverse_order(world: &World, events: &mut Vec<Event>) {
+    let is_replication = |event: &Event| matches!(event, Event::Replicate(_));
+    let last = events.iter().rfind(|event| is_replication(event) && has_effect(world, event)).cloned();
+    events.retain(|event| !is_replication(event) || Some(event) == last.as_ref());
 }
 
 /// The search ends when a new primary accepts writes.
