@@ -60,6 +60,13 @@ fn placement_of_etcd_decides_whether_a_site_can_take_over() {
 }
 
 #[test]
+fn narrowest_bounds_let_time_pass_while_an_isolated_primary_asks_for_grants() {
+    let members = "sites: {s: {members: [db1.yml, db2.yml, db3.yml, db4.yml, db5.yml, db6.yml]}}";
+    let cluster = cluster(&format!("{members}\ndcs: {{synchronous_mode: quorum}}"), &[]);
+    assert_eq!(failover_and_loss(&cluster, "primary-isolation"), (true, false));
+}
+
+#[test]
 fn partition_leaves_the_store_with_the_majority() {
     let faults =
         |etcd: &str, name| world(&cluster(&format!("{TWO_SITES}\netcd: [{etcd}]"), &[]), name).outage;

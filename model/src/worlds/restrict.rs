@@ -21,17 +21,17 @@ pub fn commits_before_failover(world: &World, events: &mut Vec<Event>) {
 
 /// Only the first leader sends failsafe requests, and only after a fault. They arrive at once if they can.
 pub fn prompt_failsafe_requests(world: &World, events: &mut Vec<Event>) {
-    let mut requests = world.flights.iter().filter(|envelope| matches!(envelope.cargo, Message::Plea { .. }));
-    if let Some(request) = requests.find(|request| events.contains(&Event::Deliver(request.id))) {
-        *events = vec![Event::Deliver(request.id)];
+    if let Some(arrival) = failsafe_arrival(world, events) {
+        *events = vec![arrival];
     } else if world.spent.troubles == 0 || world.epoch().0 > 1 {
         events.retain(|event| !matches!(event, Event::Plead(_)));
     }
 }
 
-/// Time does not pass while a failsafe request is due.
+/// Time does not pass while a failsafe request is due. Requests that would all be lost or refused stay due for good, so they do
+/// not count.
 pub fn punctual_failsafe_requests(world: &World, events: &mut Vec<Event>) {
-    if events.iter().any(|event| matches!(event, Event::Plead(_)) && has_effect(world, event)) {
+    if events.iter().any(|event| matches!(event, Event::Plead(_)) && has_lasting_effect(world, event)) {
         events.retain(|event| !matches!(event, Event::Advance(_)));
     }
 }
@@ -92,6 +92,22 @@ pub fn new_primary(world: &World) -> Option<HostId> {
             node.is_primary(world.local(*host)) && node.lease().is_some_and(|lease| lease.epoch.0 > 1)
         })
     })
+}
+
+/// Whether the world still differs after the event and the arrival of all failsafe requests that can arrive.
+fn has_lasting_effect(world: &World, event: &Event) -> bool {
+    let mut step = next(world, event, &[]);
+    while let Next::World(after, _) = &step {
+        let Some(arrival) = failsafe_arrival(after, &after.events()) else { return **after != *world };
+        step = next(after, &arrival, &[]);
+    }
+    matches!(step, Next::Assertion(_))
+}
+
+/// The first of these events that delivers a failsafe request.
+fn failsafe_arrival(world: &World, events: &[Event]) -> Option<Event> {
+    let requests = world.flights.iter().filter(|envelope| matches!(envelope.cargo, Message::Plea { .. }));
+    requests.map(|request| Event::Deliver(request.id)).find(|arrival| events.contains(arrival))
 }
 
 fn has_effect(world: &World, event: &Event) -> bool {
