@@ -101,7 +101,7 @@ impl Default for Durations {
             checkpoint: Interval::millis(20, 100),
             shutdown: Interval::millis(80, 200),
             start: Interval::millis(100, 300),
-            crash_recovery: Interval::millis(200, 400),
+            crash_recovery: Interval::millis(170, 270),
             replication_lag: Interval::millis(1, 3),
             etcd_write: Interval::millis(2, 8),
             etcd_election_timeout: Interval::millis(1_000, 1_000),
