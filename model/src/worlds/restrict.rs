@@ -1,0 +1,119 @@
+//! Restrictions that keep worlds of many hosts small enough to exhaust. Each removes some of the enabled events of a state,
+//! and must be named in the limits of a world that uses it.
+
+use crate::step::{Next, next};
+use primacy_sim::world::World;
+use primacy_sim::world::event::{Event, Fault, HostId};
+use primacy_sim::world::host::Message;
+
+/// No fault is repaired. The liveness check still repairs them in the states that it samples.
+pub fn no_repairs(_: &World, events: &mut Vec<Event>) {
+    use Fault::{AgentStarts, AgentThaws, Heal, HostStarts, StoreUp};
+    events.retain(|event| {
+        !matches!(event, Event::Fault(AgentStarts(_) | AgentThaws(_) | HostStarts(_) | Heal(..) | StoreUp))
+    });
+}
+
+/// Clients commit only in the first epoch.
+pub fn commits_before_failover(world: &World, events: &mut Vec<Event>) {
+    events.retain(|event| world.epoch().0 == 1 || !matches!(event, Event::Commit(_)));
+}
+
+/// Only the first leader sends failsafe requests, and only after a fault. They arrive at once if they can.
+pub fn prompt_failsafe_requests(world: &World, events: &mut Vec<Event>) {
+    if let Some(arrival) = failsafe_arrival(world, events) {
+        *events = vec![arrival];
+    } else if world.spent.troubles == 0 || world.epoch().0 > 1 {
+        events.retain(|event| !matches!(event, Event::Plead(_)));
+    }
+}
+
+/// Time does not pass while a failsafe request is due. Requests that would all be lost or refused stay due for good, so they do
+/// not count.
+pub fn punctual_failsafe_requests(world: &World, events: &mut Vec<Event>) {
+    if events.iter().any(|event| matches!(event, Event::Plead(_)) && has_lasting_effect(world, event)) {
+        events.retain(|event| !matches!(event, Event::Advance(_)));
+    }
+}
+
+/// No store request is delayed, unless the store or the sender has failed.
+pub fn no_stalls(_: &World, events: &mut Vec<Event>) {
+    events.retain(|event| !matches!(event, Event::Stall(_)));
+}
+
+/// A probe of the leader fails only after a fault, but then also if the leader is alive.
+pub fn probes_after_fault(world: &World, events: &mut Vec<Event>) {
+    events.retain(|event| world.spent.troubles > 0 || !matches!(event, Event::Contact(..)));
+}
+
+/// A probe of the leader fails only if the leader is unreachable, and then at once, for the standbys in the order of their names.
+pub fn accurate_probes(world: &World, events: &mut Vec<Event>) {
+    let fails = |event: &&Event| {
+        matches!(event, Event::Contact(host, _) if world.can_reach_leader(*host) == Some(false))
+            && has_effect(world, event)
+    };
+    match events.iter().find(fails) {
+        Some(probe) => *events = vec![probe.clone()],
+        None => events.retain(|event| !matches!(event, Event::Contact(..))),
+    }
+}
+
+/// Timers and timeouts that are due together fire in one order, and store requests that are sent together arrive in one order.
+pub fn fixed_order(world: &World, events: &mut Vec<Event>) {
+    let is_prompt = |event: &Event| {
+        world.flights.iter().any(|envelope| *event == Event::Deliver(envelope.id) && !envelope.stalled)
+    };
+    let is_timer = |event: &Event| matches!(event, Event::Wake(_) | Event::Expire(..));
+    let request = events.iter().find(|event| is_prompt(event)).cloned();
+    let timer = events.iter().find(|event| is_timer(event) && has_effect(world, event)).cloned();
+    events.retain(|event| {
+        !(is_prompt(event) || is_timer(event)) || request.iter().chain(&timer).any(|it| it == event)
+    });
+}
+
+/// Standbys receive WAL in the reverse order of their names, so the one that would win a tie is the last to have a commit.
+pub fn replication_in_reverse_order(world: &World, events: &mut Vec<Event>) {
+    let is_replication = |event: &Event| matches!(event, Event::Replicate(_));
+    let last = events.iter().rfind(|event| is_replication(event) && has_effect(world, event)).cloned();
+    events.retain(|event| !is_replication(event) || Some(event) == last.as_ref());
+}
+
+/// The search ends when a new primary accepts writes.
+pub fn until_new_primary(world: &World, events: &mut Vec<Event>) {
+    if new_primary(world).is_some() {
+        events.clear();
+    }
+}
+
+/// The host that reports itself as the primary of a later epoch than the first.
+pub fn new_primary(world: &World) -> Option<HostId> {
+    (0..world.hosts.len() as HostId).find(|host| {
+        world.hosts[usize::from(*host)].running().is_some_and(|node| {
+            node.is_primary(world.local(*host)) && node.lease().is_some_and(|lease| lease.epoch.0 > 1)
+        })
+    })
+}
+
+/// Whether the world still differs after the event and the arrival of all failsafe requests that can arrive.
+fn has_lasting_effect(world: &World, event: &Event) -> bool {
+    let mut step = next(world, event, &[]);
+    while let Next::World(after, _) = &step {
+        let Some(arrival) = failsafe_arrival(after, &after.events()) else { return **after != *world };
+        step = next(after, &arrival, &[]);
+    }
+    matches!(step, Next::Assertion(_))
+}
+
+/// The first of these events that delivers a failsafe request.
+fn failsafe_arrival(world: &World, events: &[Event]) -> Option<Event> {
+    let requests = world.flights.iter().filter(|envelope| matches!(envelope.cargo, Message::Plea { .. }));
+    requests.map(|request| Event::Deliver(request.id)).find(|arrival| events.contains(arrival))
+}
+
+fn has_effect(world: &World, event: &Event) -> bool {
+    match next(world, event, &[]) {
+        Next::World(after, _) => *after != *world,
+        Next::Nothing => false,
+        Next::Assertion(_) => true,
+    }
+}
