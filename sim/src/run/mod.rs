@@ -21,7 +21,6 @@ mod transitions;
 
 pub use labels::event_label;
 pub use outcome::{Counts, Outcome};
-#[cfg(madsim)]
 pub(crate) use phases::panic_message;
 pub use phases::{finish, run};
 pub use restores::{RESTORE_SEEDS, restore_seed};
