@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::lab::member_config;
+use crate::cases::harness::member_config;
 use crate::network::{Host, NODES};
 use crate::patroni::ctl::PYTHON;
 use crate::patroni::install::python_tools;

@@ -5,7 +5,6 @@ mod etcd_options;
 mod handle;
 pub mod journals;
 pub mod logs;
-pub mod member_config;
 pub mod program;
 pub mod shell;
 

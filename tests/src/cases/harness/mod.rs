@@ -1,6 +1,7 @@
 //! The interface that cases are written against.
 
 mod cluster;
+pub mod member_config;
 mod node;
 
 pub use self::cluster::Cluster;

@@ -9,12 +9,12 @@ use std::{fmt, fs};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
+use super::member_config;
 use crate::client::http::{self, Response};
 use crate::client::{REST_PORT, in_namespace};
 use crate::host::Service;
 use crate::lab::Lab;
 use crate::lab::logs::events;
-use crate::lab::member_config;
 use crate::lab::shell::{Output, Shell, wait_until};
 use crate::network::{CLIENT, Host};
 use crate::supervisor::protocol::{HostStatus, Request};
