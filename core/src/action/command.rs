@@ -12,7 +12,7 @@ use crate::protocol::input::Command;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::protocol::records::{Key, Record, Refusal, Switchover};
-use crate::query::{failsafe, lease, operator, rejoin};
+use crate::query::{failsafe, lease, operator, rejoin, standby_cluster};
 use crate::state::State;
 use crate::state::election::GivenGrant;
 use crate::state::requests::{AcceptedLoss, LeaderChange};
@@ -75,7 +75,9 @@ fn request_reclone(state: &mut State, out: &mut Output, accept_loss: bool) -> Re
         }
         Instance::Stopped { data, .. } | Instance::Standby { data, .. } => data.clone(),
     };
-    if rejoin::can_follow(state, &data) != Some(true) && !accept_loss {
+    let is_redundant = rejoin::can_follow(state, &data) == Some(true)
+        && !standby_cluster::may_have_unique_commits(state, &data);
+    if !is_redundant && !accept_loss {
         let published = Position { epoch, lsn: lease::published_wal_end(state) };
         return Reply::MayLose { ours: data.position, published };
     }

@@ -13,7 +13,10 @@ pub(crate) fn on_grant(state: &mut State, out: &mut Output, grant: FailsafeGrant
     // end earlier than this leader assumes.
     if state.lease.epoch() == Some(grant.epoch) && state.settings.had_current_ttl(grant.asked) {
         state.lease.add_grant(grant.member, grant.asked);
-        extend_lease(state, out);
+        // A grant that was requested before the last renewal is no sign that the store is unreachable now.
+        if Some(grant.asked) > lease::confirmed_at(state) {
+            extend_lease(state, out);
+        }
     }
 }
 

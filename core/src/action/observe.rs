@@ -29,7 +29,7 @@ fn apply(state: &mut State, now: Time, observation: Observation) {
     if observation.instance != Instance::Unknown {
         state.operations.note_state_known();
         if !observation.full {
-            state.health.note_disk_has_space();
+            state.health.reset_disk_full_backoff();
         }
     }
     if let Instance::Primary { followers, .. } = &observation.instance {

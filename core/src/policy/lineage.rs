@@ -134,6 +134,13 @@ pub fn rewind_distinguishes(view: &View, saved: &PersistentState) -> bool {
         .all(|(epoch, nonce)| view.epochs.get(epoch).is_some_and(|known| known.nonce == *nonce))
 }
 
+/// Whether a data directory has another timeline under the number of an elected one. The lineage does not show that if the
+/// timeline came from the upstream of a standby cluster while the store was unreachable.
+pub(crate) fn has_conflicting_timeline(view: &View, data: &Data) -> bool {
+    let elected = ancestry(view, view.epoch(), |epoch, _, fork| (epoch, fork)).unwrap_or_default();
+    elected.iter().any(|(epoch, fork)| data.forks.get(epoch).is_some_and(|own| own != fork))
+}
+
 /// The epochs to add to the lineage when PostgreSQL has moved to newer timelines on its own.
 ///
 /// A standby follows its upstream onto a new timeline without an operation, and may be elected before the

@@ -201,13 +201,17 @@ impl fmt::Display for Eligibility {
 impl fmt::Display for NeedsOperator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            NeedsOperator::StoreWentBack { seen, found } => {
+            NeedsOperator::StoreWentBack { seen, found } if seen > found => {
                 return write!(
                     f,
                     "etcd was wiped or restored from an old backup: its latest timeline is {found}, but timeline {seen} \
                      has existed; stop all agents, run `primacy rebuild-store` on the member with the most WAL, and \
                      start the agents"
                 );
+            }
+            NeedsOperator::StoreWentBack { .. } => {
+                "etcd was restored from an old backup: its records are older than those that this member has seen; stop all \
+                 agents, run `primacy rebuild-store` on the member with the most WAL, and start the agents"
             }
             NeedsOperator::OtherSystem { ours, clusters } => {
                 return write!(

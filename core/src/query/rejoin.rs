@@ -49,6 +49,7 @@ pub(crate) fn may_rewind(state: &State, data: &Data) -> bool {
         && !state.local.is_unrewindable()
         && finds_divergence
         && lineage::rewind_distinguishes(view, persistent)
+        && !lineage::has_conflicting_timeline(view, data)
 }
 
 /// Whether a requested re-clone may proceed. The same leader must still be alive, because a new one may have the missing WAL or

@@ -1,7 +1,7 @@
 //! Decisions in a [standby cluster](crate::policy::standby_cluster), and on the promotion and demotion of a whole cluster.
 
 use crate::policy::standby_cluster::{self, REMOTE};
-use crate::protocol::instance::Instance;
+use crate::protocol::instance::{Data, Instance};
 use crate::protocol::operation::Op;
 use crate::protocol::records::{Key, QuorumRecord, Record, Refusal};
 use crate::state::State;
@@ -67,6 +67,16 @@ pub(crate) fn is_sole_member(state: &State) -> bool {
     state.store.is_standby_cluster()
         && led
         && state.store.view().members.keys().all(|name| name == state.me())
+}
+
+/// Whether this member of a demoted cluster may have commits that the standby leader lacks: its WAL ends on a timeline of this
+/// cluster, and it has not been seen to follow that leader.
+pub(crate) fn may_have_unique_commits(state: &State, data: &Data) -> bool {
+    let record = state.store.view().epochs.get(&data.position.epoch);
+    let is_own = record.is_some_and(|record| !record.holder.as_str().is_empty());
+    let follows = matches!(state.instance(), Instance::Standby { streaming: true, .. })
+        || state.store.quorum().is_some_and(|quorum| quorum.lists(state.me(), state.local.data_dir()));
+    state.store.is_standby_cluster() && is_own && !follows
 }
 
 /// The quorum record with which this member adds itself to the electable ones, once it has caught up with the standby leader. The

@@ -67,7 +67,7 @@ impl PrimaryHealth {
         self.disk_full_backoff = Some(Backoff::after(previous, config.ttl.times(6), Span::MAX, now));
     }
 
-    pub fn note_disk_has_space(&mut self) {
+    pub fn reset_disk_full_backoff(&mut self) {
         self.disk_full_backoff = None;
     }
 

@@ -209,6 +209,8 @@ fn on_won(state: &mut State, out: &mut Output, claim: &Claim) -> Role {
     }
     action::lease::begin(state, out, claim);
     if claim.kind == ClaimKind::Resume {
+        // No switchover has taken place in this epoch, so one for a full disk need not wait.
+        state.health.reset_disk_full_backoff();
         out.emit(Event::Resumed { epoch: claim.epoch });
     } else {
         let fence_in = lease::kill_deadline(state).unwrap_or_default().since(out.now);

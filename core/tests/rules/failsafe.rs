@@ -101,6 +101,16 @@ fn empty_quorum_needs_no_grants() {
 }
 
 #[test]
+fn late_grant_does_not_start_failsafe_mode() {
+    let mut a = Host::primary_with(with_failsafe(config("a")));
+    a.write_watched([Record::Rule(quorum_record(2, "a", &[]))]);
+    let (asked, deadline) = (a.now - secs(7), a.lease_deadline());
+    a.now = a.now + ms(100);
+    deliver_grant(&mut a, "b", asked);
+    assert_eq!((a.lease_deadline(), a.node.is_in_failsafe()), (deadline, false));
+}
+
+#[test]
 fn grant_is_ignored_if_disabled_or_for_other_epoch() {
     let mut a = failsafe_leader(0);
     let before = a.lease_deadline();

@@ -92,6 +92,19 @@ fn reinit_with_unique_wal_requires_acceptance() {
 }
 
 #[test]
+fn unlisted_member_of_a_demoted_cluster_requires_acceptance() {
+    let reply = |listed: &[&str]| {
+        let mut store = store_led_by_a(3);
+        write(&mut store, [Record::Rule(quorum_record(0, "a", listed))]);
+        let mut b =
+            Host::started(config("b"), persistent_state("b", &[1, 2]), store, in_recovery(at(2, 300)));
+        request_reinit(&mut b, false)
+    };
+    assert_eq!(reply(&[]), Reply::MayLose { ours: at(2, 300), published: at(3, 300) });
+    assert_eq!(reply(&["b"]), Reply::Reinitializes);
+}
+
+#[test]
 fn reinit_requires_live_primary() {
     let mut b = following();
     b.advance(secs(5));

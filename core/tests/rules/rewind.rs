@@ -2,9 +2,10 @@
 
 use crate::host::*;
 use primacy_core::effect::Reply;
-use primacy_core::instance::{Failure, Instance, Op, PersistentState};
+use primacy_core::instance::{Data, Failure, Instance, Op, PersistentState};
 use primacy_core::store::{EpochRecord, Record, View};
 use primacy_core::{Command, Config, DataDirId, Epoch, Event, Input, Nonce, Position, RequestId};
+use std::sync::Arc;
 
 /// Member `b`, which followed epoch 1 up to `position`. `a` was elected for epoch 2 at 1/100.
 fn diverged_at(position: Position) -> Host {
@@ -87,6 +88,22 @@ fn ambiguous_timelines_are_recloned() {
     assert_eq!(op(&[(1, 10), (2, 0)], at(2, 150), store_led_by_a(3)), Op::SetAside, "manually promoted");
     assert_eq!(op(&[(1, 11)], at(1, 50), store_led_by_a(3)), Op::SetAside, "nothing in common");
     assert_eq!(op(&[(1, 10), (9, 90)], at(1, 150), store_led_by_a(3)), Op::SetAside, "an unknown epoch");
+}
+
+/// `pg_rewind` would see the same timeline on both servers, and change nothing.
+#[test]
+fn unlisted_timeline_with_the_leaders_number_is_recloned() {
+    let op = |timeline: u32| {
+        let forks = Arc::new([(Epoch(1), fork_of(1)), (Epoch(timeline), at(1, 120))].into());
+        let data = Data { position: at(timeline, 150), forks, ..data(at(1, 150)) };
+        let postgres = Instance::Stopped { data, clean: true, signal: true };
+        let mut store = store_led_by_a(3);
+        store.epochs.remove(&Epoch(2));
+        write(&mut store, [Record::Epoch(epoch_record(3, "a", Some(at(1, 100))))]);
+        Host::started(config("b"), persistent_state("b", &[1]), store, postgres).take_operation().operation.op
+    };
+    assert_eq!(op(3), Op::SetAside);
+    assert_eq!(op(2), Op::Rewind("a".into()));
 }
 
 #[test]
