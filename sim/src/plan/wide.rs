@@ -10,7 +10,7 @@ use std::ops::Range;
 /// The seeds whose clusters have 2 to 7 hosts.
 pub const WIDE_SEEDS: Range<u64> = 200_000_000_000..300_000_000_000;
 
-/// The seeds whose runs add faults right after rare events. Half of their clusters have three hosts.
+/// The seeds whose runs add faults right after rare events. Three in four of their clusters have three hosts.
 pub const BIASED_SEEDS: Range<u64> = 300_000_000_000..400_000_000_000;
 
 /// The seed with 2 to 7 hosts that a sweep runs after `seed`. One in eight has one.
@@ -28,7 +28,7 @@ pub(super) fn hosts(seed: u64) -> Option<HostId> {
     // Coprime to 32, so that every size gets each kind of cascade.
     let any_size = |number: u64| [2, 3, 4, 5, 6, HOSTS_MAX, 5][(number % 7) as usize];
     if BIASED_SEEDS.contains(&seed) {
-        Some(if seed.is_multiple_of(2) { 3 } else { any_size(seed / 2) })
+        Some(if seed % 4 == 1 { any_size(seed / 4) } else { 3 })
     } else {
         WIDE_SEEDS.contains(&seed).then(|| any_size(seed))
     }

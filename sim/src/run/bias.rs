@@ -16,18 +16,23 @@ use std::sync::{Arc, Mutex};
 /// The faults that a run has added. They are shared, because an engine consumes the run.
 pub(crate) type AddedFaults = Arc<Mutex<Vec<PlannedFault>>>;
 
-/// The faults that may follow an event.
-const KINDS: [fn(HostId) -> FaultKind; 18] = [
+/// The faults that may follow an event. Those that are listed twice are chosen more often.
+const KINDS: [fn(HostId) -> FaultKind; 25] = [
     FaultKind::AgentDies,
     FaultKind::AgentDiesAfterOrder,
+    FaultKind::AgentDiesRewinding,
     FaultKind::AgentFreezes,
     FaultKind::AgentFreezesAsking,
+    FaultKind::AgentStops,
     FaultKind::HostDies,
-    FaultKind::HostDiesForgetting,
+    FaultKind::HostSuspends,
+    FaultKind::HostCutOff,
     FaultKind::HostCutOff,
     FaultKind::StoreCutOff,
     FaultKind::PostgresDies,
     FaultKind::PostgresHangs,
+    FaultKind::PostgresRefuses,
+    FaultKind::WalStalls,
     FaultKind::WalStalls,
     FaultKind::WatchBreaks,
     FaultKind::OperatorImpatient,
@@ -36,13 +41,22 @@ const KINDS: [fn(HostId) -> FaultKind; 18] = [
     |host| FaultKind::Switchover(host, None),
     |host| FaultKind::Reinit(host, false),
     |_| FaultKind::StoreDown,
+    |_| FaultKind::WalRecycled,
+    FaultKind::StorageSlow,
 ];
+
+/// The most added faults that are pending or active at once. With more, the cluster only waits for their end.
+const CONCURRENT_MAX: usize = 3;
 
 #[derive(Clone)]
 pub(super) struct Bias {
     rng: Rng,
-    /// The chance, per thousand, of a fault after the first event of its kind. After the Nth it is an Nth of that.
+    /// The chance, per thousand, of a fault after the first event of its kind. After the Nth it is divided by the root of N.
     chance: u32,
+    /// The few kinds of fault that this run adds, so that the same ones meet many times.
+    kinds: Vec<fn(HostId) -> FaultKind>,
+    /// The end of each added fault that is not over yet, in milliseconds.
+    ends_ms: Vec<u64>,
     /// How often each role has emitted each kind of event.
     seen: BTreeMap<(&'static str, &'static str), u32>,
     pub(super) added: AddedFaults,
@@ -52,7 +66,14 @@ impl Bias {
     pub(super) fn new(seed: u64) -> Bias {
         let mut rng = Rng::new(seed.rotate_left(56));
         let chance = rng.between(200, 900) as u32;
-        Bias { rng, chance, seen: BTreeMap::new(), added: AddedFaults::default() }
+        let count = rng.between(2, 6);
+        let mut kinds: Vec<_> =
+            (0..count).map(|_| KINDS[rng.between(0, KINDS.len() as u64 - 1) as usize]).collect();
+        // Lost writes suspend the invariants on data loss for the rest of the run.
+        if rng.permille(50) {
+            kinds.push(FaultKind::HostDiesForgetting);
+        }
+        Bias { rng, chance, kinds, ends_ms: Vec::new(), seen: BTreeMap::new(), added: AddedFaults::default() }
     }
 
     /// Counts an event, and may return a fault for the host that has emitted it, for the leader, or for any host.
@@ -66,7 +87,9 @@ impl Bias {
         let role = world.hosts[usize::from(emitter)].node().map_or("", |node| node.role().label());
         let (seen, rng) = (self.seen.entry((role, event_label(event))).or_default(), &mut self.rng);
         *seen += 1;
-        if !rng.permille(self.chance / *seen) {
+        let now_ms = world.now / 1_000;
+        self.ends_ms.retain(|end| *end > now_ms);
+        if self.ends_ms.len() >= CONCURRENT_MAX || !rng.permille(self.chance / seen.isqrt()) {
             return None;
         }
         let host = match rng.between(0, 3) {
@@ -78,9 +101,10 @@ impl Bias {
             let limit = limits[rng.between(0, 2) as usize];
             rng.between(1, limit)
         };
-        let delay_ms = up_to([5, 200, 2_000]);
+        let delay_ms = up_to([5, 200, 2 * knobs.ttl_ms]);
         let for_ms = up_to([knobs.ttl_ms / 5, 2 * knobs.ttl_ms, 4 * knobs.ttl_ms]);
-        let what = KINDS[rng.between(0, KINDS.len() as u64 - 1) as usize](host);
-        Some(PlannedFault { at_ms: world.now / 1_000 + delay_ms, for_ms, what })
+        let what = self.kinds[rng.between(0, self.kinds.len() as u64 - 1) as usize](host);
+        self.ends_ms.push(now_ms + delay_ms + for_ms);
+        Some(PlannedFault { at_ms: now_ms + delay_ms, for_ms, what })
     }
 }
