@@ -99,6 +99,8 @@ fn measure_all(lab: &Lab, cluster: &Cluster, arguments: &Arguments) -> Result<Ve
             let awaits_early_failover = fault == Fault::PrimaryHostLoss && config.acks > 0;
             let healthy =
                 if awaits_early_failover { Duration::from_micros(config.calm_after.0) } else { HEALTHY };
+            wait_healthy(&clients, Timestamp::now(), Duration::ZERO)?;
+            fill_segment(&clients, (f64::from(round) + 0.5) / f64::from(arguments.times))?;
             wait_healthy(&clients, Timestamp::now(), healthy)?;
             // The rounds spread the fault evenly over the time between two heartbeats of the new leader.
             std::thread::sleep(Duration::from_micros(config.beat_every.0) * round / arguments.times);
@@ -110,6 +112,26 @@ fn measure_all(lab: &Lab, cluster: &Cluster, arguments: &Arguments) -> Result<Ve
     }
     wait_healthy(&clients, Timestamp::now(), HEALTHY)?;
     Ok(outages)
+}
+
+/// Writes WAL until this fraction of the current segment is full, and waits for the standbys. A new replication connection receives
+/// that part again. In production it has any size, but the lab's clients alone would write almost nothing.
+fn fill_segment(clients: &Clients, fraction: f64) -> Result<()> {
+    const SEGMENT: u32 = 16 << 20;
+    let primary = clients.nodes().primary().context("the cluster has no primary")?;
+    let target = (f64::from(SEGMENT) * fraction).round();
+    let missing = format!("({target} - (pg_current_wal_lsn() - '0/0') % {SEGMENT} + {SEGMENT}) % {SEGMENT}");
+    let padding = format!("SELECT pg_logical_emit_message(false, 'lab', repeat('x', ({missing})::int))");
+    let end = clients.query(primary, &padding)?.concat();
+    // Crash recovery must not replay the padding.
+    clients.query(primary, "CHECKPOINT")?;
+    let behind = format!("SELECT count(*) FROM pg_stat_replication WHERE flush_lsn < '{end}'");
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while clients.query(primary, &behind)?.concat() != "0" {
+        ensure!(Instant::now() < deadline, "the standbys did not catch up within 60 s");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    Ok(())
 }
 
 /// Injects a fault, repairs it once writes have resumed, and returns the outage in seconds.
