@@ -215,6 +215,11 @@ pub(crate) fn check_delivery(before: &Node, after: &Node, wanted: &Config, now: 
         Role::Standby => {
             matches!(control.instance(), Instance::Standby { streaming: true, .. })
                 && control.is_leader_current(now)
+                && control
+                    .view()
+                    .reign
+                    .as_ref()
+                    .is_some_and(|lease| lease.holder != *me && lease.released.is_none())
         }
         _ => false,
     };

@@ -98,6 +98,15 @@ mod tests {
     }
 
     #[test]
+    fn seeds_that_once_failed_pass() {
+        let lines = include_str!("../regressions/seeds.txt").lines().filter(|line| !line.starts_with('#'));
+        for line in lines {
+            let seed = line.split(' ').next().and_then(|seed| seed.parse().ok()).expect(line);
+            assert_eq!(Engine::World.run_seed(seed, 300_000, false).1.violation, None, "{line}");
+        }
+    }
+
+    #[test]
     fn every_saved_plan_is_embedded() {
         let plans =
             |list: Vec<(String, SavedPlan)>| list.into_iter().map(|(_, saved)| saved).collect::<Vec<_>>();

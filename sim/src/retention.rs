@@ -48,10 +48,13 @@ impl Retention {
     ///
     /// # Errors
     /// The invariant is violated.
+    #[inline]
     pub fn advance(&mut self, world: &World) -> Result<(), String> {
-        if world.now < self.next_round {
-            return Ok(());
-        }
+        if world.now < self.next_round { Ok(()) } else { self.run_due_round(world) }
+    }
+
+    #[inline(never)]
+    fn run_due_round(&mut self, world: &World) -> Result<(), String> {
         self.next_round = world.now + INTERVAL_US;
         for (at, host) in world.hosts.iter().enumerate() {
             let Some(data) = &host.postgres.data else { continue };

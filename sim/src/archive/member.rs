@@ -49,13 +49,20 @@ impl Member {
     }
 
     /// Updates the pending segments, and lets PostgreSQL recycle those that the agent does not retain.
-    pub fn retain(&mut self, history: &History, repository: &Repository) {
+    pub fn retain(&mut self, host: &Host, history: &History, repository: &Repository) {
         let mut pending = Segments::default();
         let ended = self.unarchived(history).filter(|file| file.timeline.epoch < history.timeline());
         ended.for_each(|file| pending.insert(file.segment..file.segment + 1));
         self.pending = pending;
         // Also retain segments of timelines that the agent's cached view of the store does not show yet.
-        let unknown = self.held.iter().find(|file| file.timeline.epoch > history.timeline()).copied();
+        // The retention slot also stays at the point where the data directory diverges, since a failover may still elect it.
+        let is_local = |file: &File| {
+            host.postgres.data.as_ref().is_some_and(|data| File::of(data, file.segment) == Some(*file))
+        };
+        let is_diverged = |file: &File| history.owner(file.segment, SEGMENT) != file.timeline.epoch;
+        let is_undecided =
+            |file: &&File| file.timeline.epoch > history.timeline() || is_diverged(file) && is_local(file);
+        let unknown = self.held.iter().find(is_undecided).copied();
         let oldest = self.unarchived(history).take(1).chain(unknown).map(|file| file.segment).min();
         let from = retain_from(oldest, self.current, FREE);
         while self.held.first().is_some_and(|file| file.segment < from) {

@@ -54,10 +54,13 @@ impl Archive {
     ///
     /// # Errors
     /// If a restore would now choose a timeline that misses archived commits.
+    #[inline]
     pub fn advance(&mut self, world: &World) -> Result<(), String> {
-        if world.now < self.next_round {
-            return Ok(());
-        }
+        if world.now < self.next_round { Ok(()) } else { self.run_due_round(world) }
+    }
+
+    #[inline(never)]
+    fn run_due_round(&mut self, world: &World) -> Result<(), String> {
         self.next_round = world.now + INTERVAL_US;
         if self.rng.permille(10) {
             self.fails_until = world.now + self.rng.between(1, 40) * INTERVAL_US;
@@ -95,9 +98,8 @@ impl Archive {
         if target != timeline || repository.history(target).unwrap_or_default() != history_file(data) {
             return Err(format!("history file {latest} does not lead to the primary's timeline {timeline}"));
         }
-        let informed = |node: &Node| {
-            node.view().rule.as_ref().is_some_and(|quorum_record| quorum_record.epoch == timeline)
-        };
+        let informed =
+            |node: &Node| History::elected(node.view()).is_some_and(|history| history.timeline() == timeline);
         let end = data.end.0 / SEGMENT;
         let missing =
             (0..end).filter_map(|segment| File::of(data, segment)).filter(|file| !repository.has(*file));
@@ -148,7 +150,7 @@ impl Archive {
             .collect();
         let member = &mut self.members[at];
         member.ledger = ledger;
-        member.retain(&history, &self.repository);
+        member.retain(host, &history, &self.repository);
         if world.now < self.fails_until || self.rng.permille(self.slowness) {
             return false;
         }

@@ -52,6 +52,8 @@ impl Isolation {
             // A standby leader accepts no writes.
             let node = node
                 .filter(|node| matches!(node.role(), Role::Primary(_)) && !is_standby_cluster(node.view()))?;
+            // A leader that no member can replace needs no grants, and loses no commits by staying primary.
+            node.view().rule.as_ref().filter(|it| it.quorum.seals_needed() <= it.quorum.members.len())?;
             let (config, timeout) = (node.config(), node.options().retry_timeout?);
             // A leader knows that the store is unreachable only once a heartbeat has timed out.
             let limit = timeout.times(2).max(config.beat_every + config.store_patience) + GRACE;

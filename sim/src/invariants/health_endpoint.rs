@@ -2,22 +2,21 @@
 //! never routes writes to a replaced leader.
 
 use crate::world::World;
+use crate::world::event::HostId;
 
 /// Reports a node that claims to be primary without holding the lease.
 pub fn check(world: &World) -> Option<String> {
-    let claims = (0u8..)
-        .zip(&world.hosts)
-        .filter(|(host, machine)| machine.running().is_some_and(|node| node.is_primary(world.local(*host))));
-    let lease = world.lease_record();
-    for (host, machine) in claims {
-        let me = world.setup.name(host);
-        let epoch = machine.node().and_then(|node| node.lease()).map(|lease| lease.epoch);
-        let lost = epoch.is_some_and(|epoch| world.is_unknowingly_replaced(me, epoch));
-        if !lost && !lease.is_some_and(|lease| lease.holder == *me && Some(lease.epoch) == epoch) {
-            return Some(format!("{me} reports itself as primary but does not hold the store's lease"));
-        }
-    }
-    None
+    (0..world.hosts.len() as HostId).find_map(|host| check_host(world, host))
+}
+
+pub(super) fn check_host(world: &World, host: HostId) -> Option<String> {
+    let (node, me) = (world.hosts[usize::from(host)].running()?, world.setup.name(host));
+    let is_backed = node.lease().is_some_and(|own| {
+        world.lease_record().is_some_and(|lease| lease.holder == *me && lease.epoch == own.epoch)
+            || world.is_unknowingly_replaced(me, own.epoch)
+    });
+    (!is_backed && node.is_primary(world.local(host)))
+        .then(|| format!("{me} reports itself as primary but does not hold the store's lease"))
 }
 
 #[cfg(test)]

@@ -2,9 +2,10 @@
 //! member can take over.
 
 use crate::world::World;
+use crate::world::event::HostId;
 use crate::world::postgres::Process;
 use primacy_core::instance::Op;
-use primacy_core::{Name, Role, Span};
+use primacy_core::{Event, Name, Role, Span};
 
 /// The allowance for a late timer and for an operation that the agent has to wait for.
 const GRACE: Span = Span::secs(3);
@@ -14,15 +15,41 @@ const MAX_PROBES: u8 = 10;
 
 /// Reports a leader that keeps the lease too long although its PostgreSQL hangs or its disk is full.
 pub fn check(world: &World) -> Option<String> {
-    hangs(world).or_else(|| {
-        let (host, _) = (0u8..).zip(&world.hosts).find(|(_, machine)| machine.postgres.clung > MAX_PROBES)?;
-        let me = world.setup.name(host);
-        Some(format!("{me} has a full disk and keeps the lease although another member could take over"))
-    })
+    hangs(world).or_else(|| check_full_disk(world))
+}
+
+pub(super) fn check_full_disk(world: &World) -> Option<String> {
+    let (host, _) = (0u8..).zip(&world.hosts).find(|(_, machine)| machine.postgres.clung > MAX_PROBES)?;
+    let me = world.setup.name(host);
+    Some(format!("{me} has a full disk and keeps the lease although another member could take over"))
+}
+
+/// The hosts that have attempted a switchover since their disks became full. If no standby took over, the next attempt backs off.
+#[derive(Clone, Default)]
+pub(crate) struct SwitchoverAttempts(Vec<HostId>);
+
+impl SwitchoverAttempts {
+    pub(crate) fn record(&mut self, host: HostId, event: &Event) {
+        match event {
+            Event::LacksRoom { .. } => self.0.push(host),
+            // The lease was never released.
+            Event::Resumed { .. } => self.0.retain(|other| *other != host),
+            _ => {}
+        }
+    }
+
+    /// Stops counting the probes of these hosts.
+    pub(crate) fn excuse(&mut self, world: &mut World) {
+        self.0.retain(|host| {
+            let postgres = &mut world.host(*host).postgres;
+            postgres.clung = 0;
+            postgres.full
+        });
+    }
 }
 
 fn hangs(world: &World) -> Option<String> {
-    world.hosts.iter().find_map(|machine| {
+    world.hosts.iter().filter(|machine| machine.postgres.hangs()).find_map(|machine| {
         // Exempt operations on slow storage and promotions with a replay backlog. The simulation lets them
         // run for a long time, during which the node cannot detect a hang. A real agent aborts both by
         // itself.
@@ -30,7 +57,7 @@ fn hangs(world: &World) -> Option<String> {
             operation.op == Op::Promote && machine.clock.at(world.now) < operation.until + GRACE
         });
         let late = machine.postgres.slow || promotes;
-        let hangs = machine.postgres.hangs() && machine.postgres.process != Process::Down && !late;
+        let hangs = machine.postgres.process != Process::Down && !late;
         // In maintenance mode, the operator is responsible.
         let node = machine.running().filter(|_| hangs && !machine.paused)?;
         let (lease, config) = (node.lease()?, node.config());

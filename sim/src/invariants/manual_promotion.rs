@@ -2,20 +2,23 @@
 //! and a cluster whose members all make one has no primary.
 
 use crate::world::World;
+use crate::world::event::HostId;
 use crate::world::postgres::Timeline;
 use primacy_core::event::NeedsOperator;
 
 /// Reports a node that mistakes a regular promotion for a manual one.
 pub fn check(world: &World) -> Option<String> {
-    let mistaken = (0u8..).zip(&world.hosts).find(|(_, machine)| {
-        let Some((node, data)) = machine.running().zip(machine.postgres.data.as_ref()) else { return false };
-        // The node may not have learned yet that its data directory was replaced.
-        let knows = machine.order.is_none() && node.persistent_state().copy == machine.saved.copy;
-        let reports = knows && node.needs_operator() == Some(NeedsOperator::PromotedByHand);
-        reports && !data.timelines.iter().any(Timeline::is_by_hand)
-    });
-    let (host, _) = mistaken.filter(|_| !world.record.forgetful)?;
-    Some(format!("{} reports a manual promotion that never happened", world.setup.name(host)))
+    (0..world.hosts.len() as HostId).find_map(|host| check_host(world, host))
+}
+
+pub(super) fn check_host(world: &World, host: HostId) -> Option<String> {
+    let machine = &world.hosts[usize::from(host)];
+    let (node, data) = machine.running().zip(machine.postgres.data.as_ref())?;
+    // The node may not have learned yet that its data directory was replaced.
+    let knows = machine.order.is_none() && node.persistent_state().copy == machine.saved.copy;
+    let reports = knows && node.needs_operator() == Some(NeedsOperator::PromotedByHand);
+    (reports && !data.timelines.iter().any(Timeline::is_by_hand) && !world.record.forgetful)
+        .then(|| format!("{} reports a manual promotion that never happened", world.setup.name(host)))
 }
 
 #[cfg(test)]

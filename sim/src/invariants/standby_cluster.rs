@@ -12,7 +12,15 @@ pub fn check(world: &World) -> Option<String> {
     let record = world.store.view.rule.as_ref().filter(|_| world.is_standby_cluster())?;
     (0u8..).zip(&world.hosts).find_map(|(host, machine)| {
         let me = world.setup.name(host);
-        if machine.awake() && machine.postgres.can_acknowledge() {
+        // The primary before the last one may not be fenced yet after an early failover. No standby acknowledges its commits.
+        let is_superseded = |epoch| {
+            world.is_replaced_early(me, epoch) && world.record.promotions.keys().any(|later| *later > epoch)
+        };
+        let timeline = machine.postgres.data.as_ref().and_then(|data| data.timeline());
+        if machine.awake()
+            && machine.postgres.can_acknowledge()
+            && !timeline.is_some_and(|it| is_superseded(it.epoch))
+        {
             return Some(format!("{me} is writable"));
         }
         let led = (&record.leader, record.leader_copy) == (me, machine.saved.copy);

@@ -2,22 +2,25 @@
 //! elected.
 
 use crate::world::World;
+use crate::world::event::HostId;
 use crate::world::host::SimGuard;
 use primacy_core::pause::{FOREVER, NEVER};
 
 /// Reports a primary without a kill deadline whose lease can expire.
 pub fn check(world: &World) -> Option<String> {
-    let lease = world.lease_record()?;
-    (0u8..).zip(&world.hosts).find_map(|(host, machine)| {
-        let me = world.setup.name(host);
-        let SimGuard::Armed { epoch, until: NEVER } = machine.guard else { return None };
-        let writes = machine.awake() && machine.postgres.can_acknowledge();
-        // After a store rollback, the leader cannot react until it hears from the store.
-        let excused = world.record.forgotten.is_some() || world.is_unknowingly_replaced(me, epoch);
-        let expires = lease.ttl != FOREVER || lease.epoch != epoch;
-        (writes && expires && !excused).then(|| {
-            format!("PostgreSQL on {me} has no kill deadline, but the lease of epoch {epoch} can expire")
-        })
+    (0..world.hosts.len() as HostId).find_map(|host| check_host(world, host))
+}
+
+pub(super) fn check_host(world: &World, host: HostId) -> Option<String> {
+    let machine = &world.hosts[usize::from(host)];
+    let SimGuard::Armed { epoch, until: NEVER } = machine.guard else { return None };
+    let (me, lease) = (world.setup.name(host), world.lease_record()?);
+    let writes = machine.awake() && machine.postgres.can_acknowledge();
+    // After a store rollback, the leader cannot react until it hears from the store.
+    let excused = world.record.forgotten.is_some() || world.is_unknowingly_replaced(me, epoch);
+    let expires = lease.ttl != FOREVER || lease.epoch != epoch;
+    (writes && expires && !excused).then(|| {
+        format!("PostgreSQL on {me} has no kill deadline, but the lease of epoch {epoch} can expire")
     })
 }
 

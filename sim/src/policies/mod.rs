@@ -53,8 +53,8 @@ impl Policies {
         }
     }
 
-    /// Checks routing, and runs a round of the other checks if one is due. `roles_may_differ` is false if the last step only
-    /// added WAL.
+    /// Checks routing, and runs a round of the other checks if one is due. `roles_may_differ` is false if the last step
+    /// changed no agent or server.
     #[inline]
     pub(crate) fn advance(&mut self, world: &World, roles_may_differ: bool) -> Result<(), Violation> {
         if roles_may_differ || self.routing.is_due(world.now) {

@@ -295,7 +295,13 @@ impl Check {
             self.pooler.series.1 = self.now;
             let works_from = self.agents.iter().map(|agent| agent.works_from).min().unwrap_or_default();
             let watched = self.now.since(since.max(works_from).max(self.epoch.1));
-            if watched > self.options.pause_timeout + REACTION {
+            // Another shutdown keeps the pause for its own drain, which has a limit of its own.
+            let has_drained =
+                matches!(self.phase, Phase::Stopping(_)) && self.now.since(self.phase_since) <= REACTION;
+            if watched > self.options.pause_timeout + REACTION
+                && self.phase != Phase::Draining
+                && !has_drained
+            {
                 return Err(format!(
                     "the pooler is still paused, although an agent has watched it for {watched}"
                 ));

@@ -19,7 +19,7 @@ use crate::world::event::HostId;
 use crate::world::postgres::Process;
 use primacy_core::instance::Op;
 use primacy_core::pause::NEVER;
-use primacy_core::policy::routing::{FORGET_AFTER, Offer, ReadOnly, Router, Routes};
+use primacy_core::policy::routing::{FORGET_AFTER, LONGEST_CONFIRMATION, Offer, ReadOnly, Router, Routes};
 use primacy_core::{Epoch, Revision, Span, Time};
 
 /// The largest error of a clock's rate that the router allows for, in parts per million.
@@ -55,6 +55,10 @@ pub(super) struct Check {
     rolled_back: bool,
     /// The last true time at which a member held a lease that the store did not show, or no member was primary.
     ambiguous_at: u64,
+    /// The last true time at which the proxy received a release of the current epoch.
+    released_at: u64,
+    /// The last true time at which the store's quorum record permitted no early failover.
+    asynchronous_at: u64,
     /// For each host, the latest true time until which an answer that the proxy has received admits clients.
     admitted_until: Vec<u64>,
     /// The true time of the next change of the proxy or its network.
@@ -78,6 +82,8 @@ impl Check {
             revision: Revision(0),
             rolled_back: false,
             ambiguous_at: 0,
+            released_at: 0,
+            asynchronous_at: 0,
             admitted_until: Vec::new(),
             due: 0,
             arrived: Vec::new(),
@@ -90,6 +96,7 @@ impl Check {
         now >= self.due
     }
 
+    #[inline(never)]
     pub(super) fn advance(&mut self, world: &World) -> Result<(), Violation> {
         if world.hosts.iter().any(|host| host.clock.ppm.unsigned_abs() > RATE_PPM) {
             self.due = u64::MAX;
@@ -129,12 +136,19 @@ impl Check {
         if self.rolled_back && !has_undisputed_primary(world) {
             self.ambiguous_at = world.now;
         }
+        if world.store.view.rule.as_ref().is_none_or(|record| record.quorum.acks == 0) {
+            self.asynchronous_at = world.now;
+        }
         self.admitted_until.resize(world.hosts.len(), 0);
         self.network.advance(world, &mut self.arrived);
         for message in &self.arrived {
             match message {
                 Message::Lease(record, asked) => {
                     self.seen = self.seen.max(record.epoch);
+                    if record.released.is_some() && world.store.view.epoch() == record.epoch {
+                        // The first leader may resume a lease that it has released, and the proxy may learn of the release later.
+                        (self.serving, self.released_at) = (None, world.now);
+                    }
                     self.router.observe_lease(record, *asked, now);
                 }
                 Message::Answer(host, answer, asked) => {
@@ -186,7 +200,11 @@ impl Check {
             // A documented limit: an isolated proxy cannot learn that maintenance mode has ended.
             let is_isolated =
                 self.seen <= epoch && world.now < self.network.agent_faulty_at(host) + TIMEOUT_US + DELAY_US;
+            // Another one: a confirmation from asynchronous mode can outlast an early failover.
+            let predates_mode = world.is_replaced_early(name, epoch)
+                && world.now < self.asynchronous_at + LONGEST_CONFIRMATION.0;
             if is_open
+                && !predates_mode
                 && !(route.until == NEVER && is_isolated)
                 && !world.is_unknowingly_replaced(name, epoch)
             {
@@ -218,12 +236,14 @@ impl Check {
         }
         let held_since = self.held_since.take().filter(|(held, _)| *held == epoch);
         if route.open.contains(name) {
-            self.serving = Some((host, epoch));
+            // A route from maintenance mode may be left from an earlier epoch of the same member.
+            self.serving = (self.routes.epoch == epoch).then_some((host, epoch));
             return Ok(());
         }
         let stops = machine.order.as_ref().is_some_and(|(_, it)| matches!(it.op, Op::Stop | Op::Kill));
         let is_primary = machine.running().is_some_and(|node| node.is_primary(world.local(host) + MARGIN));
-        let mut due = self.network.agent_faulty_at(host).max(self.life.0) + TIMEOUT_US + DELAY_US;
+        let mut due =
+            self.network.agent_faulty_at(host).max(self.life.0).max(self.released_at) + TIMEOUT_US + DELAY_US;
         if self.rolled_back && self.routes.epoch >= epoch {
             due = due.max(self.network.store_faulty_at()).max(self.ambiguous_at) + FORGET_AFTER.0 + REREAD_US;
         }
@@ -241,7 +261,11 @@ impl Check {
 fn has_undisputed_primary(world: &World) -> bool {
     let mut holders = (0..).zip(&world.hosts).filter_map(|(host, machine)| {
         let node = machine.running()?;
-        Some(node.lease()?.epoch == world.store.view.epoch() && node.is_primary(world.local(host)))
+        let lease = node.lease()?;
+        // A restored store may show maintenance mode differently from the leader.
+        let is_recorded = lease.epoch == world.store.view.epoch()
+            && (lease.authority == NEVER) == world.has_non_expiring_lease();
+        Some(is_recorded && node.is_primary(world.local(host)))
     });
     holders.next() == Some(true) && holders.next().is_none()
 }

@@ -235,9 +235,9 @@ impl Run {
         }
     }
 
-    /// Whether the cluster has a legitimate reason to stay without a primary. There are two: a manual
-    /// promotion left no primary to re-clone from, or storage lost writes so that every candidate lags by
-    /// more than the limit. Such runs are counted, so that a sweep notices if this excuse becomes common.
+    /// Whether the cluster has a legitimate reason to stay without a primary. There are three: a manual promotion left no primary to
+    /// re-clone from, storage lost writes so that every candidate lags by more than the limit, or an operator discarded the data of a
+    /// standby leader before another member was electable. Such runs are counted, so that a sweep notices if this becomes common.
     fn needs_operator(&mut self) -> bool {
         let why = |machine: &Host| machine.node().and_then(Node::needs_operator);
         let leads = |(host, machine): (HostId, &Host)| {
@@ -252,7 +252,8 @@ impl Run {
             || succession::is_deposed(&self.world) && succession::eligible_successor(&self.world).is_none();
         let short =
             self.world.record.forgetful && (self.world.hosts.iter().any(is_candidate) || no_candidate());
-        let flagged = (manual_promotion || short) && !(0..).zip(&self.world.hosts).any(leads);
+        let flagged = (manual_promotion || short || self.world.has_discarded_standby_leader())
+            && !(0..).zip(&self.world.hosts).any(leads);
         if flagged {
             *self.counts.roles.entry("(needs an operator)").or_default() += 1;
         }

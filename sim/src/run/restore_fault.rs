@@ -4,7 +4,7 @@ use super::restores::Replacement;
 use super::state::Run;
 use crate::invariants::Violation;
 use crate::plan::name;
-use crate::world::event::{Event, Fault};
+use crate::world::event::{Event, Fault, HostId};
 
 impl Run {
     /// Takes a backup or restores one, if that is due.
@@ -13,12 +13,24 @@ impl Run {
         let Some(Replacement { host, data, saved, loses_data }) = due else { return };
         self.step(&Event::Fault(Fault::HostDies(host)));
         self.world.record.forgetful |= loses_data;
+        self.excuse_reclones(host);
         self.world.replace_data(host, data, saved);
         self.is_steady = false;
         self.restores.iter_mut().for_each(|restores| restores.note_replaced(host));
         *self.counts.told.entry("data directory restored").or_default() += 1;
         self.add_trace_line(None, format_args!("  ! a backup replaces the data directory of {}", name(host)));
         self.step(&Event::Fault(Fault::HostStarts(host)));
+    }
+
+    /// A backup has not recycled any WAL. Standbys that lacked recycled WAL of `source` may still re-clone after it is replaced.
+    fn excuse_reclones(&mut self, source: HostId) {
+        let kept_from = self.world.host(source).postgres.data.as_ref().map(|data| data.kept_from);
+        for machine in &mut self.world.hosts {
+            let lacks_wal = machine.postgres.data.as_ref().is_some_and(|data| Some(data.end) < kept_from);
+            if lacks_wal && machine.order.is_some() {
+                machine.given_up = Some(machine.saved.copy);
+            }
+        }
     }
 
     pub(super) fn check_restores(&mut self) {

@@ -132,12 +132,14 @@ impl Restores {
             }
             // WAL from after the last activation proves that the copy has caught up, as for any other standby.
             let parents = machine.postgres.data.iter().flat_map(|data| &data.timelines);
-            let newest = parents.filter(|it| usize::from(it.by) != index).map(|it| it.epoch).max();
+            let is_promoted = machine.postgres.process == Process::Primary;
+            let newest =
+                parents.filter(|it| !is_promoted || usize::from(it.by) != index).map(|it| it.epoch).max();
             if quorum_record.quorum.members.get(name) == Some(&id)
                 || newest.unwrap_or(Epoch(0)) > quorum_record.epoch
             {
                 self.unlisted[index] = false;
-            } else if machine.postgres.process == Process::Primary {
+            } else if is_promoted {
                 self.unlisted[index] = false;
                 if !world.record.consented {
                     return Err(format!(

@@ -6,7 +6,7 @@ use super::restores::Restores;
 use super::setup::setup;
 use super::transitions::TransitionCounts;
 use crate::archive::Archive;
-use crate::invariants::{Violation, failover_settings, needless_failover, progress};
+use crate::invariants::{Violation, failover_settings, hung_primary, needless_failover, progress};
 use crate::plan::{FaultKind, HOSTS_MAX, Plan, PlannedFault};
 use crate::reconfiguration::Reconfiguration;
 use crate::recording::Recording;
@@ -50,6 +50,7 @@ pub struct Run {
     pub(super) quiet: bool,
     pub(super) failover_history: needless_failover::History,
     pub(super) isolation: failover_settings::Isolation,
+    pub(super) switchover_attempts: hung_primary::SwitchoverAttempts,
     /// An empty output buffer, reused across steps to avoid allocations.
     pub(super) output: StepOutput,
     /// For each agent, the number of consecutive probes that the leader did not answer.
@@ -114,6 +115,7 @@ impl Run {
             quiet: false,
             failover_history: needless_failover::History::default(),
             isolation: failover_settings::Isolation::default(),
+            switchover_attempts: hung_primary::SwitchoverAttempts::default(),
             output: StepOutput::default(),
             unanswered_probes: [0; HOSTS_MAX as usize],
             moves: TransitionCounts::default(),

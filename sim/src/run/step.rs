@@ -2,7 +2,8 @@
 
 use super::labels::{event_code, event_label, reply_text};
 use super::state::{Run, probe_offset};
-use crate::invariants::{Violation, failover_settings, first_violation, quiescence, steady};
+use crate::invariants::steady::{self, Scope};
+use crate::invariants::{Violation, failover_settings, first_violation, quiescence};
 use crate::plan::name;
 use crate::recording;
 use crate::world::event::{Event, Fault, HostId, Site};
@@ -70,15 +71,7 @@ impl Run {
 
     /// Applies one event and processes its output.
     pub(super) fn step(&mut self, event: &Event) {
-        let timeline = |world: &World, host: HostId| {
-            world.hosts[usize::from(host)].postgres.data.as_ref().and_then(|data| data.timeline().copied())
-        };
-        let extended = match *event {
-            Event::Commit(host) | Event::Replicate(host) if self.is_steady => {
-                Some((host, timeline(&self.world, host)))
-            }
-            _ => None,
-        };
+        let scope = if self.is_steady { Scope::of(&self.world, event) } else { Scope::World };
         if !self.world.apply(event, &mut self.output) {
             return self.output.clear();
         }
@@ -86,10 +79,9 @@ impl Run {
         self.counts.commits += u64::from(matches!(event, Event::Commit(_)));
         self.add_to_fingerprint(self.world.now);
         self.add_to_fingerprint(event_code(event));
-        if extended.is_some_and(|(host, before)| before == timeline(&self.world, host))
-            && !steady::is_flagged(&self.world)
-        {
-            return self.process_more_wal();
+        let scope = scope.confirm(&self.world, &self.output);
+        if let Scope::Wal(..) | Scope::Heartbeat = scope {
+            return self.process_without_input();
         }
         if let Event::Fault(_)
         | Event::GuardFires(_)
@@ -100,7 +92,7 @@ impl Run {
         {
             self.add_trace_line(recording::marker_site(event), format_args!("  ! {event}"));
         }
-        self.process_output();
+        self.process_output(scope);
     }
 
     /// Lets an externally driven agent change the world at time `now`, in microseconds.
@@ -109,15 +101,13 @@ impl Run {
         action(&mut self.world, &mut self.output);
         self.counts.steps += 1;
         self.add_to_fingerprint(self.world.now);
-        self.process_output();
+        self.process_output(Scope::World);
     }
 
-    /// Finishes a step that only added WAL in a [steady] state. No node has handled an input.
-    fn process_more_wal(&mut self) {
+    /// Finishes a step that only added WAL or a heartbeat in a [steady] state. No node has handled an input.
+    fn process_without_input(&mut self) {
         self.failover_history.record_health(&self.world);
-        if self.reconfiguration.is_some() {
-            self.check_isolation();
-        }
+        self.check_isolation();
         for event in self.output.possible.drain(..) {
             self.schedule.draw(&self.world, event);
         }
@@ -125,7 +115,7 @@ impl Run {
     }
 
     /// Counts and traces a step's output, schedules the events it enabled, and checks the invariants.
-    fn process_output(&mut self) {
+    fn process_output(&mut self, scope: Scope) {
         if !(self.output.told.is_empty() && self.output.written.is_empty() && self.output.replies.is_empty())
         {
             let output = std::mem::take(&mut self.output);
@@ -136,6 +126,7 @@ impl Run {
         }
         self.failover_history.record_health(&self.world);
         self.check_isolation();
+        self.switchover_attempts.excuse(&mut self.world);
         self.output.moves.iter().for_each(|transition| self.moves.add(*transition));
         if self.schedule.calm {
             // An agent whose shutdown finished after the fault phase has no planned start, so schedule one.
@@ -147,13 +138,18 @@ impl Run {
             self.schedule.draw(&self.world, event);
         }
         self.inputs.append(&mut self.output.inputs);
+        let roles_may_differ = scope == Scope::World || !self.output.moves.is_empty();
         self.output.clear();
-        let violation = first_violation(&self.world);
+        let violation = if let Scope::Agent(host, _) = scope {
+            steady::agent_violation(&self.world, host)
+        } else {
+            // A recording samples every step.
+            self.is_steady = self.film.is_none() && steady::is_steady(&self.world);
+            first_violation(&self.world)
+        };
         if let Some(recording) = &mut self.film {
             recording.sample(&self.world, &self.schedule, violation.is_some());
         }
-        // A recording samples every step.
-        self.is_steady = self.film.is_none() && steady::is_steady(&self.world);
         if let Some(violation) = violation {
             self.record_violation(violation);
         }
@@ -164,7 +160,7 @@ impl Run {
         }
         // The remaining checks assume that all WAL comes from this cluster.
         if self.world.setup.remote_site().is_none() {
-            self.advance_observers(true);
+            self.advance_observers(roles_may_differ);
         }
     }
 
@@ -176,13 +172,17 @@ impl Run {
         }
     }
 
+    /// Only the runs with configuration changes have a `retry_timeout`.
+    #[inline]
     fn check_isolation(&mut self) {
-        if let Some(description) = self.isolation.advance(&self.world) {
+        if self.reconfiguration.is_some()
+            && let Some(description) = self.isolation.advance(&self.world)
+        {
             self.record_violation(Violation { id: "I37", what: format!("failover settings: {description}") });
         }
     }
 
-    /// Advances the checks that have a state of their own. `roles_may_differ` is false if the step only added WAL.
+    /// Advances the checks that have a state of their own. `roles_may_differ` is false if no agent or server has changed.
     fn advance_observers(&mut self, roles_may_differ: bool) {
         if let Err(description) = self.retention.advance(&self.world) {
             self.record_violation(Violation { id: "I20", what: format!("retention: {description}") });
@@ -201,6 +201,7 @@ impl Run {
             let label = event_label(event);
             *self.counts.told.entry(label).or_default() += 1;
             self.add_to_fingerprint(u64::from(*host) + label.len() as u64 * 8);
+            self.switchover_attempts.record(*host, event);
             let probes_fail = self.plan.knobs.failing_permille > 0;
             if let Some(description) = self.failover_history.check(&self.world, *host, event, probes_fail) {
                 self.record_violation(Violation {

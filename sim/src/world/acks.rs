@@ -2,12 +2,14 @@
 
 use super::event::HostId;
 use super::ghost::DataViolation;
+use super::host::Host;
 use super::output::StepOutput;
 use super::postgres::Process;
 use super::state::World;
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{QuorumRecord, Record};
 use primacy_core::{Epoch, Lsn};
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
 impl World {
@@ -75,22 +77,16 @@ impl World {
 
     /// The position up to which enough of `acks` have received the WAL of `host`.
     fn confirmed_end(&self, host: HostId, acks: &SyncStandbys) -> Lsn {
-        let flushed = || {
-            (0..)
-                .zip(&self.hosts)
-                .filter_map(|(other, machine)| Some((other, machine.postgres.data.as_ref()?.end)))
+        let confirmed = |(other, machine): (HostId, &Host)| {
+            let follows =
+                matches!(machine.postgres.process, Process::Recovery(Some((from, _))) if from == host);
+            let counts =
+                follows && acks.members.contains(self.setup.name(other)) && self.can_stream(other, host);
+            Some(machine.postgres.data.as_ref().filter(|_| counts)?.end)
         };
-        // One bit for each standby that counts.
-        let counted = flushed()
-            .filter(|(other, _)| {
-                self.streams(*other) == Some(host) && acks.members.contains(self.setup.name(*other))
-            })
-            .fold(0u128, |bits, (other, _)| bits | 1 << other);
-        let ends = || flushed().filter(|(other, _)| counted & 1 << other != 0).map(|(_, end)| end);
-        ends()
-            .filter(|end| ends().filter(|other| other >= end).count() >= acks.needed)
-            .max()
-            .unwrap_or_default()
+        let ends: SmallVec<[Lsn; 8]> = (0..).zip(&self.hosts).filter_map(confirmed).collect();
+        let is_reached = |end: &&Lsn| ends.iter().filter(|other| other >= end).count() >= acks.needed;
+        ends.iter().filter(is_reached).max().copied().unwrap_or_default()
     }
 
     /// Acknowledges commits under `setting`, or else under the server's own.
@@ -129,7 +125,7 @@ impl World {
     /// Checks that a leader replaced before its lease expired acknowledges no commit that its successor
     /// lacks.
     fn audit_replaced_leader(&mut self, host: HostId, (epoch, by): (Epoch, HostId), end: Lsn) {
-        if self.record.outvoted != Some((host, epoch)) || self.record.loss_is_excused() {
+        if !self.record.is_outvoted(host, epoch) || self.record.loss_is_excused() {
             return;
         }
         let successor = self.store.view.reign.as_ref().and_then(|lease| self.setup.host(&lease.holder));

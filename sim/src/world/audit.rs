@@ -47,7 +47,9 @@ impl World {
             if needed > start && !elsewhere && !self.record.forgetful {
                 self.record.wrong = Some((host, DataViolation::Destroyed));
             }
-            let reported = operation.left.is_some_and(|left| left.lsn <= needed.max(start));
+            // A restored backup without the agent's state has no known divergence point, and is reported as a whole.
+            let is_anonymous = self.record.forgetful && machine.saved.lineage.is_empty();
+            let reported = is_anonymous || operation.left.is_some_and(|left| left.lsn <= needed.max(start));
             if held > needed.max(start) && !reported {
                 self.record.wrong = Some((host, DataViolation::Unreported));
             }
@@ -55,9 +57,15 @@ impl World {
         // In synchronous mode, a leader needs standbys with its WAL before it can be activated. A diverged
         // member may therefore rejoin it early: by quarantine and clone at once, or by rewind if no other
         // standby has attached. If the newest epoch has no timeline yet, the previous one counts.
-        let is_synchronous = self.setup.configs[usize::from(host)].acks > 0;
+        let leader = self.store.view.reign.as_ref().and_then(|lease| self.setup.host(&lease.holder));
+        let is_synchronous =
+            leader.into_iter().chain([host]).any(|member| self.setup.configs[usize::from(member)].acks > 0);
         let last = if is_synchronous && self.may_precede_activation(operation) {
-            self.newest_timeline()
+            // Another leader may have been elected while a rewind was running.
+            let is_target = |epoch: &Epoch| {
+                matches!(operation.op, Op::Rewind(_)) && lineage::path(self.history(), *epoch).is_some()
+            };
+            Some(operation.epoch).filter(is_target).or_else(|| self.newest_timeline())
         } else {
             None
         }
@@ -76,7 +84,9 @@ impl World {
         // In synchronous mode, a leader that is never activated may still send WAL. A standby that received
         // some and was then pointed at another leader does not know that timeline's origin.
         let followed = |at: &Timeline| machine.saved.lineage.iter().any(|(epoch, _)| *epoch == at.epoch);
-        let unknown = is_synchronous && !data.timelines.iter().all(followed);
+        // Nor does a clone of the other site know whether the first leader began with another clone of it.
+        let is_external = self.setup.remote_site().is_some() && machine.saved.lineage.is_empty();
+        let unknown = (is_synchronous || is_external) && !data.timelines.iter().all(followed);
         if data.end > Lsn(0) && !wanted && !unknown && follows && data.timelines.iter().all(elected) {
             self.record.wrong = Some((host, DataViolation::Needless));
         }
@@ -158,7 +168,12 @@ impl World {
         let view = self.history();
         let path = lineage::path(view, last).unwrap_or_default();
         let Some(at) = path.iter().position(|(step, _)| *step == epoch) else { return Lsn(0) };
-        if self.record.promotions.get(&epoch).is_none_or(|timeline| timeline.by != by) {
+        // The other site of a standby cluster may have reused the number of an abandoned timeline.
+        let start = view.epochs.get(&epoch).and_then(|record| record.fork).map(|fork| fork.lsn);
+        let is_reused =
+            |timeline: &Timeline| self.setup.remote_site().is_some() && Some(timeline.start) != start;
+        if self.record.promotions.get(&epoch).is_none_or(|timeline| timeline.by != by || is_reused(timeline))
+        {
             return Lsn(0);
         }
         let next = path.get(at + 1).and_then(|(next, _)| view.epochs.get(next)?.fork);
@@ -190,6 +205,11 @@ impl World {
                 self.audit_candidate(host, *epoch, *eligibility);
             }
             Event::HolderIsBack { .. } | Event::Lapsed { .. } => self.host(host).doubts = Epoch(0),
+            // A cascaded standby may get the WAL from another standby before it has stopped for the re-clone.
+            Event::Starved { .. } if self.setup.replicates_from(host).is_some() => {
+                let machine = self.host(host);
+                machine.given_up = Some(machine.saved.copy);
+            }
             Event::Reinitializes { .. } => self.audit_reinit(host),
             Event::HolderIsSilent { .. } => {
                 let known = self.hosts[usize::from(host)].node().map(|node| node.view().epoch());
@@ -300,7 +320,8 @@ impl World {
         let Some(data) = machine.postgres.data.as_ref().filter(|data| !data.torn && !machine.consents) else {
             return;
         };
-        let Some(last) = data.timeline() else { return };
+        // The other site of a standby cluster is responsible for the commits that it has acknowledged.
+        let Some(last) = data.timeline().filter(|last| !self.is_remote(last.by)) else { return };
         // The node cannot know of a manual promotion since its last probe.
         let seen = machine.node().and_then(|node| node.instance().data()).map(|data| data.position.epoch);
         if seen < Some(last.epoch) {
@@ -352,6 +373,11 @@ impl World {
             data_dirs.filter_map(|(_, machine)| machine.postgres.data.as_ref().filter(|data| !data.torn));
         // WAL written by successors that were never activated does not count as lag.
         let leader = self.setup.host(&quorum_record.leader);
+        // Nor does WAL that a member has received from the other site after the promotion of the cluster began.
+        let author = self.record.promotions.get(&quorum_record.epoch).map(|timeline| timeline.by);
+        if self.setup.remote_site().is_some() && !self.is_standby_cluster() && author != leader {
+            return false;
+        }
         let end =
             |data: &Data| leader.and_then(|by| data.reaches(quorum_record.epoch, by)).unwrap_or(data.end);
         let available = intact.map(|data| end(data).min(heartbeat.end)).max();

@@ -50,6 +50,12 @@ pub struct GhostState {
 }
 
 impl GhostState {
+    /// Whether an early failover has replaced this primary. One of an older epoch can still be running only if it was replaced in
+    /// the same way.
+    pub(crate) fn is_outvoted(&self, host: HostId, epoch: Epoch) -> bool {
+        self.outvoted.is_some_and(|(loser, lost)| (loser, lost) == (host, epoch) || epoch < lost)
+    }
+
     /// Whether synchronous commits may legitimately be lost: storage lost writes, the store was rolled back,
     /// or an operator accepted data loss.
     pub fn loss_is_excused(&self) -> bool {

@@ -40,15 +40,14 @@ impl World {
     /// Whether this leader was replaced before its lease expired and may be writable until its kill deadline.
     /// That is safe only in synchronous mode: its commits block, because the standbys have sealed their WAL.
     pub fn is_replaced_early(&self, me: &Name, epoch: Epoch) -> bool {
-        let Some((host, _)) = self.record.outvoted.filter(|(_, lost)| *lost == epoch) else { return false };
+        let host = self.record.outvoted.filter(|(_, lost)| epoch <= *lost).and_then(|_| self.setup.host(me));
+        let Some(host) = host.filter(|host| self.record.is_outvoted(*host, epoch)) else { return false };
         let machine = &self.hosts[usize::from(host)];
         let budget = self.setup.configs[usize::from(host)].stop_budget;
         let fenced =
             matches!(machine.guard, SimGuard::Armed { until, .. } if self.local(host) <= until + budget);
         // Sessions that outlive their guard exit by themselves.
-        self.setup.name(host) == me
-            && (fenced || machine.postgres.orphans)
-            && machine.postgres.acks.needed > 0
+        (fenced || machine.postgres.orphans) && machine.postgres.acks.needed > 0
     }
 
     /// Records a forced failover against a leader in failsafe mode. The operator asserted that the old leader

@@ -53,6 +53,17 @@ impl World {
         self.remote().map(|remote| remote.doubts).filter(|epoch| *epoch > Epoch(0))
     }
 
+    /// Whether an operator has requested a re-clone of the only data directory that could lead this standby cluster.
+    pub(crate) fn has_discarded_standby_leader(&self) -> bool {
+        let record = self.store.view.rule.as_ref().filter(|record| record.quorum.members.is_empty());
+        record.filter(|_| self.is_standby_cluster()).is_some_and(|record| {
+            let is_discarded = |host: &Host| {
+                host.given_up == Some(record.leader_copy) && host.saved.copy != record.leader_copy
+            };
+            self.hosts.iter().any(is_discarded)
+        })
+    }
+
     /// An operator adds or removes `standby_cluster`.
     pub(super) fn request_site_change(&mut self, remote: HostId) -> bool {
         let site = self.host(remote);

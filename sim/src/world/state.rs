@@ -126,11 +126,18 @@ impl World {
     }
 
     /// Whether a message can pass from one site to the other.
+    #[inline]
     pub fn passes(&self, from: Site, to: Site) -> bool {
         let awake = |site: Site| match site {
             Site::Host(host) => self.hosts[usize::from(host)].awake(),
             Site::Store => true,
         };
-        awake(from) && awake(to) && (self.cuts.is_empty() || !self.cuts.contains(&(from, to)))
+        awake(from) && awake(to) && (self.cuts.is_empty() || !self.is_cut(from, to))
+    }
+
+    /// Kept out of line, so that the common case without any cut link is inlined.
+    #[inline(never)]
+    fn is_cut(&self, from: Site, to: Site) -> bool {
+        self.cuts.contains(&(from, to))
     }
 }

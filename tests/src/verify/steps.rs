@@ -108,6 +108,7 @@ const STEPS: &[Step] = &[
     step("simulation",  Quick,  Background,  15, "@primacy-sim sweep --seeds 0..1000"),
     step("simulation",  Full,   Background,  60, "@primacy-sim sweep --seeds 0..5000"),
     step("driver",      Always, Background,  15, "@primacy-sim driver"),
+    step("new-seeds",   Quick,  Background,  15, "@primacy-sim sweep --commit-seeds 200"),
     step("new-seeds",   Full,   Background,  60, "@primacy-sim sweep --commit-seeds 5000"),
     step("clippy",      Always, Background,  30, "cargo clippy --release --workspace --all-targets -- -D warnings"),
     step("docs",        Always, Background,  20, r#"cargo doc --release --workspace --no-deps --config build.rustdocflags=["-D","warnings"]"#),
