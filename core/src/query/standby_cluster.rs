@@ -1,5 +1,6 @@
 //! Decisions in a [standby cluster](crate::policy::standby_cluster), and on the promotion and demotion of a whole cluster.
 
+use super::lease;
 use crate::policy::standby_cluster::{self, REMOTE};
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::operation::Op;
@@ -67,6 +68,15 @@ pub(crate) fn is_sole_member(state: &State) -> bool {
     state.store.is_standby_cluster()
         && led
         && state.store.view().members.keys().all(|name| name == state.me())
+}
+
+/// Whether this member has WAL of a timeline that the standby leader may never receive. A promotion of the cluster could reuse that
+/// number, and PostgreSQL would then stream on top of diverged WAL. The member therefore connects only once the leader has caught up.
+pub(crate) fn is_ahead_of_leader(state: &State) -> bool {
+    let is_ahead = |data: &Data| {
+        data.position.epoch > state.store.epoch() && data.position.lsn > lease::published_wal_end(state)
+    };
+    state.store.is_standby_cluster() && state.local.data().is_some_and(is_ahead)
 }
 
 /// Whether this member of a demoted cluster may have commits that the standby leader lacks: its WAL ends on a timeline of this

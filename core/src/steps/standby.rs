@@ -195,6 +195,12 @@ fn follow(state: &mut State, out: &mut Output, source: Option<&(Name, Epoch)>) {
         }
         return;
     }
+    if standby_cluster::is_ahead_of_leader(state) {
+        if source.is_some() || matches!(state.instance(), Instance::Standby { streaming: true, .. }) {
+            operation::start(state, out, Op::CloseSources);
+        }
+        return;
+    }
     // Publish the data directory first, so that the leader does not mistake a clone for its predecessor.
     if state.store.member(state.me()).is_none_or(|member| member.copy != data_dir) {
         return;

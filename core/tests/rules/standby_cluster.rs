@@ -1,9 +1,19 @@
 //! Standby clusters. The simulator and the model cover their elections, promotion and demotion.
 
 use crate::host::*;
-use primacy_core::instance::PersistentState;
-use primacy_core::store::View;
+use primacy_core::instance::{Op, PersistentState};
+use primacy_core::store::{Record, View};
 use primacy_core::{Epoch, Guard, Input, Options, Span, Time};
+
+#[test]
+fn member_on_a_later_timeline_follows_once_the_leader_has_its_wal() {
+    let mut store = store_led_by_a(2);
+    write(&mut store, [Record::Rule(quorum_record(0, "a", &[])), heartbeat(2, 200)]);
+    let mut b = Host::started(config("b"), persistent_state("b", &[1, 2]), store, in_recovery(at(3, 250)));
+    assert_eq!(b.op(), None);
+    b.write_watched([heartbeat(2, 250)]);
+    assert_eq!(b.op(), Some(&Op::Follow("a".into())));
+}
 
 #[test]
 fn standby_leader_ignores_a_guard_that_another_cluster_has_armed() {
