@@ -67,6 +67,7 @@ impl Check {
                 format!("--out: could not create {}; name a writable directory", out.display())
             })?;
         }
+        options.junit.as_deref().map(junit::prepare).transpose()?;
         // One thread gives the same violation in every run.
         let cores =
             if options.first { 1 } else { std::thread::available_parallelism().map_or(1, usize::from) };
@@ -120,7 +121,10 @@ impl Check {
             spec,
             threads,
             limits,
-            liveness_interval: liveness_interval(spec),
+            liveness_interval: liveness_interval(
+                spec,
+                if self.cluster.is_some() { 0 } else { spec.states() },
+            ),
         })
     }
 
@@ -196,9 +200,9 @@ fn rotated(worlds: Vec<&'static WorldSpec>, rotation: usize) -> Vec<&'static Wor
     ordered
 }
 
-/// The sampling interval of the liveness check, or `None` if the world has no such check.
-fn liveness_interval(spec: &WorldSpec) -> Option<u64> {
-    spec.checks_liveness.then_some(match spec.states() {
+/// The sampling interval of the liveness check, or `None` if the world has no such check. `states` is 0 if unknown.
+fn liveness_interval(spec: &WorldSpec, states: usize) -> Option<u64> {
+    spec.checks_liveness.then_some(match states {
         0 => LIVENESS_INTERVAL,
         1..=SMALL => 1,
         states => states as u64 / LIVENESS_SAMPLES,

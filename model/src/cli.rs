@@ -3,7 +3,7 @@
 use crate::checker::Checker;
 use crate::cluster::{self, Description};
 use crate::worlds::{WORLDS, WorldSpec};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use clap::{Args, Parser, Subcommand};
 use primacy_sim::bugs;
 use std::num::NonZeroU16;
@@ -106,6 +106,13 @@ impl Source {
         if self.cluster.is_empty() {
             return Ok(Worlds { all: WORLDS, cluster: None });
         }
+        let is_word = |path: &&PathBuf| !path.exists() && !path.to_string_lossy().contains(['.', '/']);
+        if let Some(word) = self.cluster[1..].iter().find(is_word) {
+            bail!(
+                "--cluster: there is no file {}; if it is a world, name it before --cluster",
+                word.display()
+            );
+        }
         let loaded = primacy_sim::cluster::load(&self.cluster)?;
         Ok(Worlds { all: cluster::worlds(&loaded).leak(), cluster: Some(Description::of(&loaded)) })
     }
@@ -120,7 +127,11 @@ impl Worlds {
         self.all.iter().find(|spec| spec.is_named(name)).with_context(|| {
             let known: Vec<_> = self.all.iter().map(|spec| spec.name).collect();
             let is_file = std::path::Path::new(name).is_file();
-            let hint = if is_file { "pass a cluster's files with --cluster, or " } else { "" };
+            let hint = match (is_file, &self.cluster) {
+                (true, _) => "pass a cluster's files with --cluster, or ",
+                (false, None) => "add --cluster for the worlds of your own cluster, or ",
+                (false, Some(_)) => "",
+            };
             format!("unknown world {name:?} on the command line; {hint}use one of: {}", known.join(", "))
         })
     }

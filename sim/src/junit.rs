@@ -16,6 +16,18 @@ pub struct Case {
     pub failure: Option<String>,
 }
 
+/// Creates the report's file and its directory, so that a mistake shows before a long run. An existing report is kept.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn prepare(path: &Path) -> Result<()> {
+    let created = path.parent().map_or(Ok(()), std::fs::create_dir_all);
+    let opened = created.and_then(|()| std::fs::File::options().append(true).create(true).open(path));
+    opened
+        .map(drop)
+        .with_context(|| format!("--junit: could not write {}; name a writable file", path.display()))
+}
+
 /// Writes the checks of a command to a file.
 ///
 /// # Errors
@@ -51,6 +63,16 @@ impl Case {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn prepares_a_missing_directory_and_refuses_an_impossible_one() {
+        let directory = std::env::temp_dir().join(format!("primacy-junit-{}", std::process::id()));
+        let path = directory.join("new/report.xml");
+        prepare(&path).unwrap();
+        write(&path, "sim sweep", &[]).unwrap();
+        assert!(prepare(&path.join("below-a-file.xml")).unwrap_err().to_string().starts_with("--junit"));
+        std::fs::remove_dir_all(&directory).unwrap();
+    }
 
     #[test]
     fn writes_failures_with_details() {

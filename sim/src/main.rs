@@ -21,7 +21,12 @@ const CHECKER: bugs::Checker = bugs::Checker {
 };
 
 fn main() -> Result<()> {
-    match Cli::parse().command {
+    let command = Cli::parse().command;
+    if let Err(error) = command.prepare_files() {
+        eprintln!("error: {error:#}");
+        std::process::exit(2);
+    }
+    match command {
         Command::Run { seed, trace, seconds, reconfigure: true, .. } => {
             single::run_with_config_changes(seed, trace, seconds * 1_000)
         }

@@ -67,7 +67,8 @@ impl Source {
                 Ok(name(ROLES.iter().take_while(|it| **it != role).count() as HostId).to_string())
             };
             let text = Step { what: step.fault(), ..step.clone() }.resolved(letter);
-            text.and_then(|text| text.parse::<FaultKind>())
+            // The message quotes the fault as it is written.
+            text.and_then(|text| text.parse::<FaultKind>().map_err(|e| e.replacen(&text, &step.what, 1)))
                 .map_err(|e| anyhow!("{place}: line {line}: {e}"))?;
         }
         run::validate(&plan_of(&scenario)).map_err(|e| anyhow!("{place}: {e}"))?;

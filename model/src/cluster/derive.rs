@@ -20,7 +20,7 @@ pub fn worlds(cluster: &Cluster) -> Vec<WorldSpec> {
         bounds: || with_outages(1),
         restrict,
         goals: &[OUTAGE],
-        queries: &[FAILOVER, LOSS],
+        queries: &[FAILOVER, LOSS, NO_COPY],
         ..DEFAULT
     };
     let mut worlds: Vec<WorldSpec> = Vec::new();
@@ -49,26 +49,26 @@ pub fn worlds(cluster: &Cluster) -> Vec<WorldSpec> {
     worlds
 }
 
-/// Each outage with the name of its world.
+/// Each outage with the name of its world. The names are those of the simulator's faults.
 fn outages(cluster: &Cluster) -> Vec<(String, Outage)> {
     let (primary, host) = (Part::host(cluster, cluster.primary), cluster.primary as HostId);
     let single = |fault, text: &str| Outage { faults: vec![fault], text: format!("{text} {}", name(host)) };
     let named = [
-        ("primary-loss", primary.loss()),
-        ("primary-isolation", primary.isolation()),
-        ("primary-agent-crash", single(Fault::AgentDies(host), "crash of the agent of")),
-        ("primary-agent-freeze", single(Fault::AgentFreezes(host), "freeze of the agent of")),
-        ("primary-postgres-crash", single(Fault::PostgresDies(host), "crash of PostgreSQL on")),
+        ("primary-host-loss", primary.loss()),
+        ("primary-partition", primary.isolation()),
+        ("agent-crash", single(Fault::AgentDies(host), "crash of the agent of")),
+        ("agent-freeze", single(Fault::AgentFreezes(host), "freeze of the agent of")),
+        ("postmaster-crash", single(Fault::PostgresDies(host), "crash of PostgreSQL on")),
         ("etcd-outage", Outage { faults: vec![Fault::StoreDown], text: "etcd loses its quorum".to_owned() }),
     ];
     let mut outages: Vec<_> = named.into_iter().map(|(name, outage)| (name.to_owned(), outage)).collect();
     for (at, standby) in cluster.members.iter().enumerate().filter(|(at, _)| *at != cluster.primary) {
-        outages.push((format!("standby-loss-{}", standby.name()), Part::host(cluster, at).loss()));
+        outages.push((format!("standby-host-loss:{}", standby.name()), Part::host(cluster, at).loss()));
     }
     for (at, site) in cluster.sites.iter().enumerate().filter(|_| cluster.sites.len() > 1) {
         let part = Part::site(cluster, at);
-        outages.push((format!("site-loss-{site}"), part.loss()));
-        outages.push((format!("site-isolation-{site}"), part.isolation()));
+        outages.push((format!("site-loss:{site}"), part.loss()));
+        outages.push((format!("site-partition:{site}"), part.isolation()));
     }
     outages
 }
@@ -95,5 +95,15 @@ const LOSS: Goal = Goal {
             .and_then(|host| step.after.hosts[usize::from(host)].postgres.data.as_ref());
         let mut acknowledged = step.after.record.acknowledged.iter();
         data.is_some_and(|data| acknowledged.any(|((epoch, by), end)| !data.holds(*epoch, *by, *end)))
+    },
+};
+
+const NO_COPY: Goal = Goal {
+    name: "an acknowledged commit is on no remaining host",
+    is_reached: |step| {
+        let remaining =
+            step.after.hosts.iter().filter(|host| host.up).filter_map(|host| host.postgres.data.as_ref());
+        let mut acknowledged = step.after.record.acknowledged.iter();
+        acknowledged.any(|((epoch, by), end)| !remaining.clone().any(|data| data.holds(*epoch, *by, *end)))
     },
 };

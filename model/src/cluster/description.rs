@@ -1,6 +1,7 @@
 //! States which settings of a cluster the worlds have, and the bounds that they share.
 
 use super::{bounds, settings};
+use crate::step::catch_panic;
 use primacy_core::{Config, Span};
 use primacy_sim::cluster::Cluster;
 use primacy_sim::world::event::name;
@@ -93,9 +94,31 @@ impl Description {
             times: times(real, &settings::configs(cluster)[cluster.primary]),
             bounds: bounds::describe(cluster.members.len()),
             not_modelled: &NOT_MODELLED,
-            notes: cluster.notes.iter().cloned().chain(liveness).collect(),
+            notes: cluster
+                .notes
+                .iter()
+                .cloned()
+                .chain(liveness)
+                .chain(first_sync_standbys(cluster))
+                .collect(),
         }
     }
+}
+
+/// Names the fixed synchronous standbys with which every world begins, if the primary has a choice.
+fn first_sync_standbys(cluster: &Cluster) -> Option<String> {
+    let config = &cluster.members[cluster.primary].config;
+    if !config.chosen || config.acks == 0 || config.acks + 1 >= cluster.members.len() {
+        return None;
+    }
+    let first = catch_panic(|| super::worlds(cluster)[0].initial_state()).ok()?;
+    let hosts =
+        first.hosts[cluster.primary].postgres.acks.members.iter().filter_map(|name| first.setup.host(name));
+    let names: Vec<_> = hosts.map(|host| cluster.members[usize::from(host)].name()).collect();
+    Some(format!(
+        "every world begins with the synchronous standby(s) {}; to check another choice, raise that member's sync_priority",
+        names.join(", ")
+    ))
 }
 
 fn times(real: &Config, model: &Config) -> Vec<Time> {

@@ -46,24 +46,45 @@ fn failover_and_loss(cluster: &Cluster, name: &str) -> (bool, bool) {
 #[test]
 fn replication_mode_and_tags_decide_the_answers() {
     let with = |dcs: &str, tags| cluster(&format!("{TWO_MEMBERS}\ndcs: {{{dcs}}}"), tags);
-    assert_eq!(failover_and_loss(&with("", &[]), "primary-loss"), (true, true));
+    assert_eq!(failover_and_loss(&with("", &[]), "primary-host-loss"), (true, true));
     assert_eq!(failover_and_loss(&with("maximum_lag_on_failover: 0", &[]), "switchover"), (true, false));
-    assert_eq!(failover_and_loss(&with("synchronous_mode: quorum", &[]), "primary-loss"), (true, false));
-    assert_eq!(failover_and_loss(&with("", &["", "nofailover: true"]), "primary-loss"), (false, false));
+    assert_eq!(failover_and_loss(&with("synchronous_mode: quorum", &[]), "primary-host-loss"), (true, false));
+    assert_eq!(failover_and_loss(&with("", &["", "nofailover: true"]), "primary-host-loss"), (false, false));
 }
 
 #[test]
 fn placement_of_etcd_decides_whether_a_site_can_take_over() {
     let with = |etcd: &str| cluster(&format!("{TWO_SITES}\netcd: [{etcd}]"), &[]);
-    assert!(failover_and_loss(&with("db1, db2, db3"), "primary-loss").0);
-    assert!(!failover_and_loss(&with("db1, east, db3"), "site-loss-east").0);
+    assert!(failover_and_loss(&with("db1, db2, db3"), "primary-host-loss").0);
+    assert!(!failover_and_loss(&with("db1, east, db3"), "site-loss:east").0);
+}
+
+#[test]
+fn loss_of_a_site_can_take_the_only_copies_of_a_commit() {
+    let is_lost = |members: &str| {
+        let topology = format!(
+            "sites: {{east: {{members: [{members}], rtt: {{west: 9ms}}}}, west: {{members: [db3.yml]}}}}"
+        );
+        let cluster = cluster(&format!("{topology}\netcd: [db1]\ndcs: {{synchronous_mode: quorum}}"), &[]);
+        let spec = world(&cluster, "site-loss:east");
+        let search = Search { spec, threads: 1, limits: Limits::default(), liveness_interval: None };
+        Checker::Stateright.explore(&search).reached[3].is_some()
+    };
+    assert_eq!((is_lost("db1.yml, db2.yml"), is_lost("db1.yml")), (true, false));
+}
+
+#[test]
+fn description_names_the_first_synchronous_standby() {
+    let topology = format!("{TWO_SITES}\netcd: [db1]\ndcs: {{synchronous_mode: on}}");
+    let text = Description::of(&cluster(&topology, &["", "", "sync_priority: 5"])).to_string();
+    assert!(text.contains("begins with the synchronous standby(s) db3;"), "{text}");
 }
 
 #[test]
 fn narrowest_bounds_let_time_pass_while_an_isolated_primary_asks_for_grants() {
     let members = "sites: {s: {members: [db1.yml, db2.yml, db3.yml, db4.yml, db5.yml, db6.yml]}}";
     let cluster = cluster(&format!("{members}\ndcs: {{synchronous_mode: quorum}}"), &[]);
-    assert_eq!(failover_and_loss(&cluster, "primary-isolation"), (true, false));
+    assert_eq!(failover_and_loss(&cluster, "primary-partition"), (true, false));
 }
 
 #[test]
@@ -73,9 +94,9 @@ fn partition_leaves_the_store_with_the_majority() {
     let cut_off = |faults: &[Fault]| -> Vec<u8> {
         (0..3).filter(|host| faults.contains(&Fault::Cut(Site::Host(*host), Site::Store))).collect()
     };
-    assert_eq!(cut_off(faults("db1, db2, db3", "primary-isolation")), [0]);
-    assert_eq!(cut_off(faults("db1, east, db3", "site-isolation-east")), [1, 2]);
-    let even = faults("east, west", "site-isolation-east");
+    assert_eq!(cut_off(faults("db1, db2, db3", "primary-partition")), [0]);
+    assert_eq!(cut_off(faults("db1, east, db3", "site-partition:east")), [1, 2]);
+    let even = faults("east, west", "site-partition:east");
     assert!(even.contains(&Fault::StoreDown) && even.contains(&Fault::Cut(Site::Host(2), Site::Host(0))));
 }
 

@@ -1,8 +1,9 @@
 //! The subcommands and their options.
 
 use super::seeds::Selection;
+use anyhow::{Context, Result};
 use clap::{ArgGroup, Parser, Subcommand};
-use primacy_sim::{bugs, exhaust, scenario};
+use primacy_sim::{bugs, exhaust, junit, scenario};
 use std::path::PathBuf;
 
 /// Run deterministic, seeded simulations of Primacy clusters.
@@ -126,6 +127,25 @@ pub enum Command {
         #[arg(long, default_value_t = 20)]
         seeds: u64,
     },
+}
+
+impl Command {
+    /// Creates the places for the results, so that a mistake shows before a long run.
+    pub fn prepare_files(&self) -> Result<()> {
+        let (output, report) = match self {
+            Command::Run { output, .. } => (output, None),
+            Command::Sweep { output, junit, .. } | Command::Driver { output, junit, .. } => {
+                (output, junit.as_deref())
+            }
+            _ => return Ok(()),
+        };
+        if let Some(out) = &output.out {
+            std::fs::create_dir_all(out).with_context(|| {
+                format!("--out: could not create {}; name a writable directory", out.display())
+            })?;
+        }
+        report.map_or(Ok(()), junit::prepare)
+    }
 }
 
 #[derive(clap::Args)]

@@ -23,6 +23,10 @@ pub fn load(paths: &[PathBuf]) -> Result<Cluster> {
         if document.get("sites").is_some() {
             let name = path.display().to_string();
             ensure!(paths.len() == 1, "{name} is a topology file; give it alone, and list the members in it");
+            ensure!(
+                !path.is_dir(),
+                "{name} is a directory with a topology file in it; give that file instead"
+            );
             let directory = path.parent().unwrap_or(Path::new(""));
             return Topology::parse(&text).and_then(|topology| build(topology, directory)).context(name);
         }
@@ -40,14 +44,17 @@ fn build(topology: Topology, directory: &Path) -> Result<Cluster> {
         databases.len()
     );
     let mut notes = Vec::new();
-    let dynamic = dynamic_configuration(&databases, &topology, &mut notes)?;
     let listed: Vec<&str> = databases.iter().map(|file| file.name.as_str()).collect();
+    let preferred = databases.iter().rev().max_by_key(|file| file.priority()).map(|file| file.name.as_str());
+    let first = topology.primary.as_deref().or(preferred).unwrap_or_default();
+    let dynamic = dynamic_configuration(&databases, first, &topology, &mut notes)?;
     databases.sort_by_key(|file| &file.name);
     let names: Vec<&str> = databases.iter().map(|file| file.name.as_str()).collect();
     let members = databases.iter().map(|file| file.member(&dynamic, &names, &mut notes));
     let members = members.collect::<Result<Vec<_>>>()?;
-    let primary = primary(&members, topology.primary.as_deref(), &listed)?;
-    check_synchronous(&members, primary, &mut notes)?;
+    let primary = primary(&members, first, &listed)?;
+    let is_changed = topology.dcs.keys().any(|key| key.starts_with("synchronous_"));
+    check_synchronous(&members, primary, if is_changed { "dcs" } else { "bootstrap.dcs" }, &mut notes)?;
     let sites: Vec<String> = topology.sites.keys().cloned().collect();
     let hosts = Hosts { files: &files, members: &names, sites: &sites };
     let etcd = hosts.place(topology.etcd.as_deref(), names[primary], &mut notes)?;
@@ -99,11 +106,18 @@ fn read_members(topology: &Topology, directory: &Path) -> Result<Vec<MemberFile>
 /// The settings that all members share: the first `bootstrap.dcs`, beginning with the primary's, changed by the key `dcs`.
 fn dynamic_configuration(
     files: &[&MemberFile],
+    primary: &str,
     topology: &Topology,
     notes: &mut Vec<String>,
 ) -> Result<Section> {
     let mut given: Vec<_> = files.iter().filter_map(|file| Some((file, file.dynamic()?))).collect();
-    given.sort_by_key(|(file, _)| Some(&file.name) != topology.primary.as_ref());
+    given.sort_by_key(|(file, _)| file.name != primary);
+    if given.is_empty() && topology.dcs.is_empty() {
+        notes.push(
+            "no file has bootstrap.dcs, so the default settings are used; set dcs in a topology file"
+                .to_owned(),
+        );
+    }
     let mut dynamic = Section::new();
     if let Some((first, section)) = given.first() {
         let origin = format!("{}: bootstrap.dcs", first.path.display());
@@ -148,17 +162,14 @@ fn check_dynamic(dynamic: &Section, origin: &str) -> Result<Vec<String>> {
     Ok(parsed.unknown.iter().filter(|key| key.is_mistake).map(|key| rename(&key.to_string())).collect())
 }
 
-/// The member that `given` names, or else the first listed member with the highest failover priority.
-fn primary(members: &[Member], given: Option<&str>, listed: &[&str]) -> Result<usize> {
-    let index = |name: &str| members.iter().position(|member| member.name() == name);
-    let best =
-        || listed.iter().rev().filter_map(|name| index(name)).max_by_key(|at| members[*at].config.priority);
-    let Some(primary) = given.map_or_else(best, index) else {
-        bail!(
-            "primary: {:?} is no member with a database; choose one of {}",
-            given.unwrap_or(""),
-            listed.join(", ")
-        );
+/// The position of the member `name`, which must be able to lead.
+fn primary(members: &[Member], name: &str, listed: &[&str]) -> Result<usize> {
+    ensure!(
+        members.iter().any(|member| member.config.priority > 0),
+        "no member can be promoted; remove nofailover or failover_priority: 0 from the tags of one"
+    );
+    let Some(primary) = members.iter().position(|member| member.name() == name) else {
+        bail!("primary: {name:?} is no member with a database; choose one of {}", listed.join(", "));
     };
     ensure!(
         members[primary].config.priority > 0,
@@ -168,7 +179,12 @@ fn primary(members: &[Member], given: Option<&str>, listed: &[&str]) -> Result<u
     Ok(primary)
 }
 
-fn check_synchronous(members: &[Member], primary: usize, notes: &mut Vec<String>) -> Result<()> {
+fn check_synchronous(
+    members: &[Member],
+    primary: usize,
+    origin: &str,
+    notes: &mut Vec<String>,
+) -> Result<()> {
     let config = &members[primary].config;
     let others = members.iter().map(|member| &member.config).filter(|other| other.me != config.me);
     let standbys = others.filter(|other| other.priority > 0 && other.sync_priority > 0);
@@ -178,7 +194,7 @@ fn check_synchronous(members: &[Member], primary: usize, notes: &mut Vec<String>
             format!("synchronous_node_count is {needed}, but only {standbys} standbys can be synchronous");
         ensure!(
             !config.strict,
-            "bootstrap.dcs: {problem}, so every commit would block; lower it, add a member or turn off \
+            "{origin}: {problem}, so every commit would block; lower it, add a member or turn off \
              synchronous_mode_strict"
         );
         notes.push(problem);

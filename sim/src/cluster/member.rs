@@ -55,6 +55,12 @@ impl MemberFile {
         self.parsed.file.primacy.etcd.is_some()
     }
 
+    /// The failover priority with which the member is simulated.
+    pub(super) fn priority(&self) -> u32 {
+        let config = core_config::config(&self.name, &self.parsed.file, &mut Errors::default());
+        if lagging_setting(&self.parsed.document).is_some() { 0 } else { config.priority }
+    }
+
     pub(super) fn scope(&self) -> Option<&str> {
         self.parsed.file.scope.as_deref()
     }

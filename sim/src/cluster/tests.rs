@@ -57,7 +57,21 @@ fn finds_etcd_on_the_members_hosts() {
     let cluster = try_load(&["b.yml", "a.yml"], &[("a.yml", &file("a")), ("b.yml", &file("b"))]).unwrap();
     assert_eq!(placement(&cluster), [(0, Some(1)), (0, None), (0, Some(0))]);
     assert_eq!(cluster.members[cluster.primary].name(), "b");
-    assert!(cluster.notes[0].starts_with("1 of 3 etcd members"), "{:?}", cluster.notes);
+    assert!(cluster.notes.iter().any(|note| note.starts_with("1 of 3 etcd members")), "{:?}", cluster.notes);
+}
+
+#[test]
+fn settings_come_from_the_primary() {
+    let files = [
+        ("a.yml", "{name: a, bootstrap: {dcs: {ttl: 10}}}"),
+        ("b.yml", "{name: b, bootstrap: {dcs: {ttl: 20}}, tags: {failover_priority: 2}}"),
+    ];
+    let cluster = try_load(&["a.yml", "b.yml"], &files).unwrap();
+    assert_eq!((cluster.primary, cluster.members[0].config.ttl), (1, Span::secs(20)));
+    let notes = try_load(&["a.yml"], &[]).unwrap().notes;
+    assert!(notes.iter().any(|note| note.starts_with("no file has bootstrap.dcs")), "{notes:?}");
+    let error = try_load(&["a.yml"], &[("a.yml", "{name: a, tags: {nofailover: true}}")]).unwrap_err();
+    assert!(error.starts_with("no member can be promoted"), "{error}");
 }
 
 #[test]
@@ -105,7 +119,7 @@ fn topology_errors_name_the_place_and_the_remedy() {
         ),
         (
             placed("dcs: {synchronous_mode: on, synchronous_node_count: 3, synchronous_mode_strict: true}"),
-            "bootstrap.dcs",
+            "dcs: synchronous_node_count",
             "lower it",
         ),
         (placed("durations: {promote: 3}"), "line 5", "unit"),

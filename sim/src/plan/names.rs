@@ -133,6 +133,11 @@ impl std::str::FromStr for FaultKind {
         let (known, current) = (all_faults(), primacy_scenarios::with_current_name(text));
         known.iter().copied().find(|kind| kind.to_string() == current).ok_or_else(|| {
             let labels: BTreeSet<_> = known.iter().map(|kind| kind.label()).collect();
+            let is_named = |label: &&&str| current.strip_prefix(**label).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '));
+            let named = labels.iter().filter(is_named).max_by_key(|label| label.len());
+            if let Some(example) = named.and_then(|label| known.iter().find(|kind| kind.label() == *label)) {
+                return format!("unknown fault {text:?}; write it like \"{example}\", where a host is a, b, c, primary, standby or other");
+            }
             let labels: Vec<_> = labels.into_iter().collect();
             format!("unknown fault {text:?}; use one of these, followed by its host (a, b, c, primary, standby or other): {}", labels.join(", "))
         })
@@ -150,6 +155,8 @@ mod tests {
         }
         let unknown = "host explodes a".parse::<FaultKind>().unwrap_err();
         assert!(unknown.contains("host dies"), "{unknown}");
+        let wrong_host = "host dies pg1".parse::<FaultKind>().unwrap_err();
+        assert!(wrong_host.contains("like \"host dies a\"") && !wrong_host.contains("agent"), "{wrong_host}");
     }
 
     #[test]

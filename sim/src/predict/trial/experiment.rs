@@ -103,6 +103,7 @@ impl Trial {
             trial.place_etcd_leader(kind);
             let start = trial.now();
             trial.trace = with_trace.then(|| (String::new(), start));
+            trial.trace_sync_standbys();
             let description = kind.description(&trial.cluster);
             trial.add_trace_line(format_args!("! {description}"));
             let removed = trial.inject(kind);
@@ -191,6 +192,7 @@ impl Trial {
 
     /// Records whether commits are acknowledged now.
     pub(super) fn observe_client(&mut self) {
+        self.trace_sync_standbys();
         let writer = self.all_hosts().find_map(|host| self.writer(host));
         let hosts = &self.run.world.hosts;
         let postgres = |host: HostId| &hosts[usize::from(host)].postgres;

@@ -9,7 +9,9 @@ use crate::rng::Rng;
 use crate::run::Run;
 use crate::world::enumerate::Bounds;
 use crate::world::event::{Event, Fault, HostId, name};
+use crate::world::postgres::Process;
 use crate::world::{Setup, StepOutput, World};
+use primacy_core::quorum::SyncStandbys;
 use primacy_core::{Config, Input, Lsn};
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -65,6 +67,8 @@ pub(super) struct HostState {
     pub lag: u64,
     /// The last time at which the host's WAL grew.
     pub wal_grew_at: u64,
+    /// The synchronous standbys that the trace has last shown for this host.
+    pub traced_standbys: SyncStandbys,
 }
 
 /// The core's settings in the world's units, and with its notation for `replicatefrom`.
@@ -195,6 +199,24 @@ impl Trial {
         }
         output.clear();
         self.output = output;
+    }
+
+    /// Adds each change of a primary's synchronous standbys to the trace. The nodes emit no event for it.
+    pub(super) fn trace_sync_standbys(&mut self) {
+        if self.trace.is_none() {
+            return;
+        }
+        for host in self.all_hosts() {
+            let postgres = &self.run.world.hosts[usize::from(host)].postgres;
+            let acks = postgres.acks.clone();
+            if postgres.process != Process::Primary || acks.blocks_commits() {
+                continue;
+            }
+            if std::mem::replace(&mut self.host(host).traced_standbys, acks.clone()) != acks {
+                let member = self.cluster.members[usize::from(host)].name().to_owned();
+                self.add_trace_line(format_args!("{member} synchronous standbys: {acks}"));
+            }
+        }
     }
 
     pub(super) fn add_trace_line(&mut self, line: std::fmt::Arguments<'_>) {
