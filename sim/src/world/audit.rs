@@ -49,7 +49,12 @@ impl World {
             }
             // A restored backup without the agent's state has no known divergence point, and is reported as a whole.
             let is_anonymous = self.record.forgetful && machine.saved.lineage.is_empty();
-            let reported = is_anonymous || operation.left.is_some_and(|left| left.lsn <= needed.max(start));
+            // A member that an operator re-clones cannot report a failover that it has not learned of.
+            let is_uninformed = machine.given_up == Some(machine.saved.copy)
+                && machine.node().is_some_and(|node| node.view().epoch() < self.store.view.epoch());
+            let reported = is_anonymous
+                || is_uninformed
+                || operation.left.is_some_and(|left| left.lsn <= needed.max(start));
             if held > needed.max(start) && !reported {
                 self.record.wrong = Some((host, DataViolation::Unreported));
             }

@@ -2,7 +2,7 @@
 
 use super::event::{Event, HostId, Site};
 use super::output::StepOutput;
-use super::postgres::Process;
+use super::postgres::{Process, Timeline};
 use super::state::World;
 use primacy_core::Lsn;
 
@@ -72,6 +72,7 @@ impl World {
         else {
             return false;
         };
+        let is_standby_cluster = self.is_standby_cluster();
         let Ok([standby, upstream]) = self.hosts.get_disjoint_mut([host, source].map(usize::from)) else {
             return false;
         };
@@ -82,7 +83,13 @@ impl World {
             return false;
         }
         if own.timelines != theirs.timelines {
-            if !own.timelines.iter().all(|t| theirs.timelines.contains(t) || t.start >= own.end) {
+            // A documented limit: a standby cluster cannot distinguish timelines with the same number and switch point.
+            let is_same = |ours: &Timeline, other: &Timeline| {
+                (ours.epoch, ours.start) == (other.epoch, other.start)
+                    && (ours.by == other.by || is_standby_cluster)
+            };
+            let is_shared = |ours: &Timeline| theirs.timelines.iter().any(|other| is_same(ours, other));
+            if !own.timelines.iter().all(|t| is_shared(t) || t.start >= own.end) {
                 self.record.misjoined = Some(host);
             }
             own.timelines.clone_from(&theirs.timelines);
