@@ -49,9 +49,10 @@ pub(crate) fn is_unidentified_copy(state: &State) -> bool {
 }
 
 /// When the bootstrap may be resumed: at once on the same machine, where a server left by the earlier agent would be visible, and
-/// otherwise after the lease has expired.
+/// otherwise after the lease has expired. It never may in a store that was restored to the time of the bootstrap.
 pub(crate) fn bootstrap_resume_time(state: &State) -> Option<Time> {
-    let record = state.store.lease_record().filter(|_| may_resume_bootstrap(state))?;
+    let is_allowed = may_resume_bootstrap(state) && state.store.reported_rollback().is_none();
+    let record = state.store.lease_record().filter(|_| is_allowed)?;
     Some(if record.machine == state.config().machine {
         Time(0)
     } else {

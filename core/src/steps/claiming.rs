@@ -109,11 +109,14 @@ fn send_claim(state: &mut State, out: &mut Output, claim: &Claim) {
         let system = state.local.data().map(|data| data.system);
         put.push(Record::Initialize(Initialize { system, ..Initialize::clone(bootstrap) }));
     }
+    // A member that reports a rollback rewrites the quorum record, or the bootstrap claim if there is none yet.
+    let resumes_bootstrap = claim.kind == ClaimKind::Resume && state.store.quorum_record().is_none();
     let also: Vec<_> = claim
         .electors
         .iter()
         .map(|(key, _)| key.clone())
         .chain((claim.lease == LeaseKind::Primary).then_some(Key::Rule))
+        .chain(resumes_bootstrap.then_some(Key::Initialize))
         .collect();
     store::write(state, out, &also, put);
 }

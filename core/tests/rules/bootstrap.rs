@@ -133,6 +133,24 @@ fn no_bootstrap_while_rollback_is_unconfirmed() {
     assert_eq!((a.role(), a.requests), ("vacant", vec![]), "a watch event has overtaken the read");
 }
 
+#[test]
+fn first_epoch_is_not_resumed_after_a_reported_rollback() {
+    let restarted = |lost_epoch: Option<Record>| {
+        let mut store = claimed_by("a", 1);
+        let first =
+            [Record::Reign(lease_record(1, "a")), Record::Epoch(epoch_record(1, "a", None)), heartbeat(1, 0)];
+        write(&mut store, first);
+        write(&mut store, lost_epoch);
+        Host::started(config("a"), persistent_state("a", &[1]), store, stopped(at(1, 50)))
+    };
+    let claim = restarted(None).take_claim();
+    assert!(
+        claim.txn().compare.iter().any(|(key, _)| *key == Key::Initialize),
+        "a report makes the claim fail"
+    );
+    assert_eq!(restarted(Some(Record::Epoch(epoch_record(2, "", None)))).role(), "standby");
+}
+
 /// A data directory that `initdb` created and no epoch has used.
 fn unused_data_dir() -> Instance {
     Instance::Stopped { data: data(at(1, 50)), clean: true, signal: false }

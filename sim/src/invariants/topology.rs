@@ -3,7 +3,7 @@
 
 use crate::world::World;
 use crate::world::event::HostId;
-use primacy_core::{Name, Node};
+use primacy_core::Name;
 
 /// Reports standbys that stream from each other.
 pub(super) fn check(world: &World) -> Option<String> {
@@ -33,13 +33,6 @@ pub(super) fn expected_sync_standbys(world: &World, primary: HostId, wanted: usi
         (0..world.hosts.len() as HostId).filter(|host| *host != primary && !world.is_remote(*host));
     let direct = standbys.filter(|host| expected_upstream(world, *host, primary) == primary).count();
     wanted.min(direct)
-}
-
-/// Whether strict mode overrides the tags, because too few standbys would otherwise stream from the primary.
-pub(super) fn is_overridden(world: &World, primary: HostId) -> bool {
-    let config = world.hosts[usize::from(primary)].node().map(Node::config);
-    world.setup.has_cascade()
-        && config.is_some_and(|it| it.strict && expected_sync_standbys(world, primary, it.acks) < it.acks)
 }
 
 /// Checks the role of a cascaded standby in an otherwise healthy cluster.
