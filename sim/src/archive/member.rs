@@ -44,7 +44,9 @@ impl Member {
             Some(own) => (own.start.0 / SEGMENT).max(current.saturating_sub(1)),
             None => current,
         };
-        self.held.extend((from..current).filter_map(|segment| File::of(data, segment)));
+        // The agent keeps no WAL of a manual promotion, whose timeline may have the number of an elected one.
+        let files = (from..current).filter_map(|segment| File::of(data, segment));
+        self.held.extend(files.filter(|file| !file.timeline.is_by_hand()));
         (self.data_dir, self.current) = (host.saved.copy, current);
     }
 

@@ -4,7 +4,6 @@ use crate::plan::HOSTS_MAX;
 use crate::world::World;
 use crate::world::event::HostId;
 use primacy_core::event::Eligibility;
-use primacy_core::policy::standby_cluster::is_standby_cluster;
 use primacy_core::{Event, Node, Role, Span, Time};
 
 /// The allowance for late timers and a slow clock.
@@ -49,9 +48,10 @@ impl Isolation {
             if std::mem::replace(deadline, current) != current {
                 *since = world.now;
             }
-            // A standby leader accepts no writes.
-            let node = node
-                .filter(|node| matches!(node.role(), Role::Primary(_)) && !is_standby_cluster(node.view()))?;
+            // A standby leader accepts no writes, nor does a server that an operator has stopped.
+            let node = node.filter(|node| {
+                matches!(node.role(), Role::Primary(_)) && machine.postgres.can_acknowledge()
+            })?;
             // A leader that no member can replace needs no grants, and loses no commits by staying primary.
             node.view().rule.as_ref().filter(|it| it.quorum.seals_needed() <= it.quorum.members.len())?;
             let (config, timeout) = (node.config(), node.options().retry_timeout?);

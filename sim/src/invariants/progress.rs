@@ -45,15 +45,11 @@ pub fn healthy(world: &World) -> Result<HostId, String> {
             return Err(format!("{me} has a stale data directory ID"));
         }
     }
-    let is_overridden = topology::is_overridden(world, primary);
     for (host, machine) in all().filter(|(host, _)| *host != primary) {
         let me = world.setup.name(host);
         if !machine.running().is_some_and(|node| matches!(node.role(), Role::Standby)) {
             let role = machine.node().map_or("no agent", |node| node.role().label());
             return Err(format!("{me} is {role}, not a standby"));
-        }
-        if is_overridden && world.streams(host) == Some(primary) {
-            continue;
         }
         let upstream = topology::expected_upstream(world, host, primary);
         if world.streams(host) != Some(upstream) {
@@ -72,7 +68,6 @@ pub fn healthy(world: &World) -> Result<HostId, String> {
     }
     let expected = |node: &Node| topology::expected_sync_standbys(world, primary, node.config().acks);
     if !world.is_standby_cluster()
-        && !is_overridden
         && machine.node().is_some_and(|node| machine.postgres.acks.needed != expected(node))
     {
         return Err(format!(

@@ -79,6 +79,8 @@ impl World {
         if let Some(records) = self.best_rebuilt() {
             self.store.write(&records);
             self.record.forgotten = None;
+            // The operator gives up the WAL that only hosts without power have.
+            self.record.consented |= self.hosts.iter().any(|machine| !machine.up);
         }
         for host in 0..self.hosts.len() as HostId {
             self.fault(Fault::AgentStarts(host), output);
