@@ -33,7 +33,8 @@ fn main() -> Result<()> {
         Command::Run { seed, trace, seconds, picture, output, reconfigure: false } => {
             single::run_seed(Engine::World, seed, trace, seconds * 1_000, picture.as_deref(), &output)
         }
-        Command::Replay { file: Some(file), picture } => single::replay_saved(&file, picture.as_deref()),
+        Command::Replay { file: Some(file), first: true, .. } => single::report_first(&file),
+        Command::Replay { file: Some(file), picture, .. } => single::replay_saved(&file, picture.as_deref()),
         Command::Replay { file: None, .. } => single::replay_embedded(),
         Command::Sweep { selection, seconds, first: true, unbiased, .. } => {
             sweep::find_first(selection.resolve("sweep"), seconds * 1_000, !unbiased)

@@ -10,6 +10,8 @@ fn member_on_a_later_timeline_follows_once_the_leader_has_its_wal() {
     let mut store = store_led_by_a(2);
     write(&mut store, [Record::Rule(quorum_record(0, "a", &[])), heartbeat(2, 200)]);
     let mut b = Host::started(config("b"), persistent_state("b", &[1, 2]), store, in_recovery(at(3, 250)));
+    let read = b.take_read();
+    b.respond(&read);
     assert_eq!(b.op(), None);
     b.write_watched([heartbeat(2, 250)]);
     assert_eq!(b.op(), Some(&Op::Follow("a".into())));

@@ -34,7 +34,7 @@ pub struct Catch {
 /// A catch and the case that reproduces it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Detection {
-    /// A seed, a model world or a test name, depending on the checker.
+    /// A seed, a saved plan, a model world or a test name, depending on the checker.
     pub case: String,
     pub catch: Catch,
 }
@@ -88,7 +88,7 @@ impl Runner {
     }
 
     fn run(&self, bug: &str, case: Option<&str>) -> Result<Vec<Output>> {
-        let arguments = self.checker.arguments_for(case)?;
+        let arguments = self.checker.arguments_for(case);
         let run = |program: &PathBuf| {
             let output = Command::new(program).args(&arguments).env(VARIABLE, bug).output();
             output.with_context(|| format!("could not run {}", program.display()))
@@ -99,18 +99,21 @@ impl Runner {
 
 impl Checker {
     /// The command line for one case, or for the whole search.
-    fn arguments_for(&self, case: Option<&str>) -> Result<Vec<String>> {
+    fn arguments_for(&self, case: Option<&str>) -> Vec<String> {
         let mut arguments: Vec<_> =
             self.arguments.unwrap_or_default().iter().map(|it| it.to_string()).collect();
-        let Some(case) = case else { return Ok(arguments) };
+        let Some(case) = case else { return arguments };
         if self.arguments.is_none() {
             arguments.extend(["--exact".into(), case.into()]);
         } else if let Some(seeds) = arguments.iter_mut().skip_while(|it| *it != "--seeds").nth(1) {
-            *seeds = format!("{case}..{}", case.parse::<u64>()? + 1);
+            match case.parse::<u64>() {
+                Ok(seed) => *seeds = format!("{seed}..{}", seed + 1),
+                Err(_) => arguments = ["replay", "--first", case].map(String::from).into(),
+            }
         } else {
             arguments.push(case.into());
         }
-        Ok(arguments)
+        arguments
     }
 }
 
@@ -122,7 +125,7 @@ fn parse_violation(stdout: &str, stderr: &str) -> Result<Option<Detection>> {
         Some(Catch { by: by.into(), after: after.into(), what: what.into() })
     };
     let Some(catch) = stdout.lines().find_map(parse) else { return Ok(None) };
-    let world = catch.after.split_once(" in world ").map(|(_, world)| world);
+    let world = [" in world ", " of plan "].iter().find_map(|marker| Some(catch.after.split_once(marker)?.1));
     let mut numbers =
         stderr.rsplit("seed ").filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next());
     let Some(case) = world.or_else(|| numbers.find(|digits| !digits.is_empty())) else {
@@ -176,9 +179,10 @@ mod tests {
 
     #[test]
     fn narrows_the_command_line_to_one_case() {
-        let line = |arguments, case| Checker { arguments, ..RULES }.arguments_for(case).unwrap().join(" ");
+        let line = |arguments, case| Checker { arguments, ..RULES }.arguments_for(case).join(" ");
         assert_eq!(line(Some(&["sweep", "--seeds", "0..9"]), None), "sweep --seeds 0..9");
         assert_eq!(line(Some(&["sweep", "--seeds", "0..9"]), Some("4")), "sweep --seeds 4..5");
+        assert_eq!(line(Some(&["sweep", "--seeds", "0..9"]), Some("seed-4")), "replay --first seed-4");
         assert_eq!(line(Some(&["check"]), Some("key")), "check key");
         assert_eq!(line(None, Some("a::b")), "--exact a::b");
     }

@@ -6,7 +6,7 @@
 //!
 //! A checker reports a violation with the line `caught by ID after COST: MESSAGE` on standard output. A checker that
 //! takes `--seeds` also names the failing seed as `seed N` on standard error; the model checker ends `COST` with
-//! `in world NAME`.
+//! `in world NAME`, and the replay of a saved plan with `of plan NAME`.
 
 mod checker;
 mod command;

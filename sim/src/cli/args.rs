@@ -45,6 +45,9 @@ pub enum Command {
         /// Draw the run into this HTML file.
         #[arg(long, value_name = "FILE", requires = "file")]
         picture: Option<PathBuf>,
+        /// Print only a one-line summary of a violation; used to check injected bugs.
+        #[arg(long, requires = "file", conflicts_with = "picture")]
+        first: bool,
     },
     /// Run many seeds. Fails on a violation, or if the runs cover too few events.
     #[command(group = ArgGroup::new("range").args(["seeds", "commit_seeds"]).required(true))]

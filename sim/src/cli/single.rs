@@ -41,12 +41,25 @@ pub fn run_with_config_changes(seed: u64, trace: bool, length_ms: u64) -> Result
     outcome.violation.map_or(Ok(()), |violation| bail!("seed {seed} fails: {violation}"))
 }
 
-/// `cargo sim replay`.
-pub fn replay_saved(file: &Path, picture: Option<&Path>) -> Result<()> {
+/// Reads a saved plan, or else finds the built-in one of that name.
+fn find_saved(file: &Path) -> Result<SavedPlan> {
     let embedded =
         regressions::embedded()?.into_iter().find(|(name, _)| Path::new(name) == file && !file.exists());
     let saved = embedded.map_or_else(|| SavedPlan::read(file), |(_, saved)| Ok(saved))?;
     saved.engine.require()?;
+    Ok(saved)
+}
+
+/// `cargo sim replay --first`: prints a violation in the format that `cargo sim bugs` reads.
+pub fn report_first(file: &Path) -> Result<()> {
+    let Some(violation) = find_saved(file)?.run() else { return Ok(()) };
+    println!("caught by {} after one run of plan {}: {}", violation.id, file.display(), violation.what);
+    bail!("the plan fails")
+}
+
+/// `cargo sim replay`.
+pub fn replay_saved(file: &Path, picture: Option<&Path>) -> Result<()> {
+    let saved = find_saved(file)?;
     println!("seed    {}\nplan    {}\nfailed  {}", saved.seed, saved.plan.knobs, saved.why);
     let outcome = saved.engine.run(saved.seed, &saved.plan, true);
     print!("{}", outcome.story);
