@@ -49,7 +49,12 @@ impl fmt::Display for Mismatch {
 pub fn lacks_identity(view: &View, me: &Name, saved: &PersistentState) -> bool {
     let has_it = |name: &Name| view.members.get(name).is_some_and(|member| member.copy == saved.copy);
     let leads = view.rule.as_ref().is_some_and(|it| it.leader == *me && it.leader_copy == saved.copy);
-    saved.copy == DataDirId(0) || (!has_it(me) && !leads && view.members.keys().any(has_it))
+    // The quorum record may still list an ID that its member has replaced.
+    let is_listed = view.rule.as_ref().is_some_and(|record| {
+        let mut listed = record.quorum.members.iter().chain([(&record.leader, &record.leader_copy)]);
+        listed.any(|(name, id)| name != me && *id == saved.copy)
+    });
+    saved.copy == DataDirId(0) || (!has_it(me) && !leads && (view.members.keys().any(has_it) || is_listed))
 }
 
 /// The persistent state with which a copy joins the cluster under the new ID `id`.

@@ -64,7 +64,8 @@ impl World {
         // standby has attached. If the newest epoch has no timeline yet, the previous one counts.
         let leader = self.store.view.reign.as_ref().and_then(|lease| self.setup.host(&lease.holder));
         let is_synchronous =
-            leader.into_iter().chain([host]).any(|member| self.setup.configs[usize::from(member)].acks > 0);
+            leader.into_iter().chain([host]).any(|member| self.setup.configs[usize::from(member)].acks > 0)
+                || self.history().rule.as_ref().is_some_and(|record| record.quorum.acks > 0);
         let last = if is_synchronous && self.may_precede_activation(operation) {
             // Another leader may have been elected while a rewind was running.
             let is_target = |epoch: &Epoch| {
