@@ -21,6 +21,7 @@ const CHECKER: bugs::Checker = bugs::Checker {
 };
 
 fn main() -> Result<()> {
+    exit_on_closed_stdout();
     let command = Cli::parse().command;
     if let Err(error) = command.prepare_files() {
         eprintln!("error: {error:#}");
@@ -71,4 +72,16 @@ fn main() -> Result<()> {
             Ok(())
         }
     }
+}
+
+/// `println!` panics once a reader such as `head` has closed the pipe. Exit like a process that SIGPIPE has ended instead.
+fn exit_on_closed_stdout() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let message = panic.payload().downcast_ref::<String>();
+        if message.is_some_and(|message| message.starts_with("failed printing to stdout: Broken pipe")) {
+            std::process::exit(141);
+        }
+        report(panic);
+    }));
 }

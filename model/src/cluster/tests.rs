@@ -61,16 +61,14 @@ fn placement_of_etcd_decides_whether_a_site_can_take_over() {
 
 #[test]
 fn loss_of_a_site_can_take_the_only_copies_of_a_commit() {
-    let is_lost = |members: &str| {
-        let topology = format!(
-            "sites: {{east: {{members: [{members}], rtt: {{west: 9ms}}}}, west: {{members: [db3.yml]}}}}"
-        );
-        let cluster = cluster(&format!("{topology}\netcd: [db1]\ndcs: {{synchronous_mode: quorum}}"), &[]);
-        let spec = world(&cluster, "site-loss:east");
+    let sites = "sites: {east: {members: [db1.yml, db2.yml], rtt: {west: 9ms}}, west: {members: [db3.yml]}}";
+    let cluster = cluster(&format!("{sites}\netcd: [db1]\ndcs: {{synchronous_mode: quorum}}"), &[]);
+    let is_lost = |name| {
+        let spec = world(&cluster, name);
         let search = Search { spec, threads: 1, limits: Limits::default(), liveness_interval: None };
         Checker::Stateright.explore(&search).reached[3].is_some()
     };
-    assert_eq!((is_lost("db1.yml, db2.yml"), is_lost("db1.yml")), (true, false));
+    assert_eq!((is_lost("site-loss:east"), is_lost("primary-host-loss")), (true, false));
 }
 
 #[test]
