@@ -14,7 +14,7 @@ pub(crate) fn on_grant(state: &mut State, out: &mut Output, grant: FailsafeGrant
     if state.lease.epoch() == Some(grant.epoch) && state.settings.had_current_ttl(grant.asked) {
         state.lease.add_grant(grant.member, grant.asked);
         // A grant that was requested before the last renewal is no sign that the store is unreachable now.
-        if Some(grant.asked) > lease::confirmed_at(state) {
+        if failsafe::is_active(state) || Some(grant.asked) > lease::confirmed_at(state) {
             extend_lease(state, out);
         }
     }

@@ -203,11 +203,8 @@ impl Check {
             // Another one: a confirmation from asynchronous mode can outlast an early failover.
             let predates_mode = world.is_replaced_early(name, epoch)
                 && world.now < self.asynchronous_at + LONGEST_CONFIRMATION.0;
-            if is_open
-                && !predates_mode
-                && !(route.until == NEVER && is_isolated)
-                && !world.is_unknowingly_replaced(name, epoch)
-            {
+            let is_limit = predates_mode || route.until == NEVER && is_isolated;
+            if is_open && !is_limit && !world.is_unknowingly_replaced(name, epoch) {
                 return Err(format!(
                     "{name} gets sessions in epoch {epoch}, but {} holds {}",
                     lease.holder, lease.epoch

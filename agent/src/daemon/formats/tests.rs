@@ -150,6 +150,14 @@ fn events_survive_unreadable_lines_which_are_reported() {
 }
 
 #[test]
+fn events_survive_an_input_that_fails_an_assertion() {
+    let journal = fixture("journal.jsonl");
+    let contradictory = journal.replace("\"until\":1690035064", "\"until\":9690035064");
+    assert_ne!(contradictory, journal);
+    assert_eq!(read_all(&contradictory).events, read_all(&journal).events);
+}
+
+#[test]
 fn no_state_is_shown_for_a_newer_or_irreproducible_journal() {
     let journal = fixture("journal-snapshot.jsonl");
     let t = json(journal.lines().last().expect("a line"))["t"].take();

@@ -8,6 +8,7 @@ use primacy_core::journal::{CORE_VERSION, ConfigChange, Header, Line, RecordedOp
 use primacy_core::{Config, Effect, Event, Node, Options, Span, Time};
 use primacy_postgres::format;
 use serde_json::Value;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Without the node's state, this many events from before the requested interval are shown in its place.
 const EARLIER_EVENTS: usize = 8;
@@ -163,11 +164,13 @@ impl Replay {
         {
             *self = Replay { node: Some(node), events: None };
         }
-        let effects = match (&mut self.node, line.input, config) {
+        let step = || match (&mut self.node, line.input, config) {
             (Some(node), Some(input), _) => Some(node.handle(line.t, input)),
             (Some(node), None, Some(config)) => Some(node.reconfigure_with(line.t, &config, options)),
             _ => None,
         };
+        // The inputs of another core version can contradict this core's decisions, and then fail its assertions.
+        let Ok(effects) = catch_unwind(AssertUnwindSafe(step)) else { return *self = Replay::default() };
         if let Some(effects) = effects {
             let events = effects.into_iter().filter_map(|effect| match effect {
                 Effect::Tell(event) => Some(event),
