@@ -121,7 +121,9 @@ impl World {
         let ttl = lease.map_or(effective, |lease| lease.ttl.max(effective)).0;
         // An agent that has just started or resumed waits a full TTL before it treats the lease as expired.
         let since = self.record.beaten.max(machine.postgres.hangs_since).max(machine.heard_of_lease);
-        if intact && !unused && !self.setup.instant && self.now > since + ttl * 6 / 5 + NOTICE_US {
+        // A standby leader clones the other site, also in failsafe mode.
+        let leads = machine.node().is_some_and(|node| node.is_standby_leader(self.local(host)));
+        if intact && !unused && !leads && !self.setup.instant && self.now > since + ttl * 6 / 5 + NOTICE_US {
             self.record.wrong = Some((host, DataViolation::Abandoned));
         }
     }
