@@ -1,11 +1,12 @@
 //! The lab: runs Primacy, etcd and PostgreSQL on simulated hosts, injects faults and checks the results. This crate
-//! implements `cargo lab`, `cargo demo` and `cargo verify`.
+//! implements `cargo lab` and `cargo demo`.
 //!
 //! Each module imports only modules from the rows below it.
 //!
 //! | Module | Purpose |
 //! |---|---|
 //! | [`bench`](mod@bench) | Benchmarks: failover against Patroni, overload, the proxy and etcd sizing |
+//! | [`demo`] | The bootstrap, failover and switchover that `cargo demo` shows |
 //! | [`deploy`] | Checks of the packages and the Ansible role on Debian hosts with real systemd |
 //! | [`tools`] | Checks with HAProxy, PgBouncer, keepalived, patronictl and other third-party tools |
 //! | [`watchdog`] | The watchdog against the kernel's `softdog` in a QEMU guest |
@@ -26,6 +27,7 @@ pub mod bench;
 pub mod cases;
 pub mod chaos;
 pub mod client;
+pub mod demo;
 pub mod deploy;
 pub mod faults;
 pub mod host;
@@ -33,8 +35,10 @@ pub mod lab;
 pub mod network;
 pub mod patroni;
 pub mod supervisor;
-pub mod system;
 pub mod tally;
 pub mod tools;
-pub mod verify;
 pub mod watchdog;
+
+#[doc(hidden)]
+pub use primacy_verify::runner as verify;
+pub use primacy_verify::system;

@@ -14,6 +14,7 @@ pub fn json(reports: &[Report], limits: Limits) -> Value {
         json!({
             "files": report.files,
             "runs": report.runs(),
+            "timing": timing(report),
             "notes": report.cluster.notes,
             "faults": report.effects.iter().map(|effect| fault(report, effect)).collect::<Value>(),
             "failures": failures.collect::<Value>(),
@@ -22,6 +23,18 @@ pub fn json(reports: &[Report], limits: Limits) -> Value {
     json!({
         "passed": reports.iter().all(|report| report.failures(limits).is_empty()),
         "configurations": reports.iter().map(configuration).collect::<Value>(),
+    })
+}
+
+/// The settings of the first primary on which the outages depend most.
+fn timing(report: &Report) -> Value {
+    let config = &report.cluster.members[report.cluster.primary].config;
+    let seconds = |span: primacy_core::Span| span.0 as f64 / 1e6;
+    json!({
+        "ttl_seconds": seconds(config.ttl),
+        "heartbeat_seconds": seconds(config.beat_every),
+        "early_failover_after_seconds": seconds(config.calm_after),
+        "synchronous": config.acks > 0,
     })
 }
 

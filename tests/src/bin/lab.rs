@@ -15,9 +15,9 @@ use primacy_tests::faults::{self, Fault, Outcome};
 use primacy_tests::lab::{EtcdOptions, Lab, Options, journals, rerun_as_root, run_internal_process};
 use primacy_tests::network::{self, Host};
 use primacy_tests::patroni;
-use primacy_tests::system::command::is_root;
+use primacy_tests::system::command::{cargo, is_root};
 use primacy_tests::system::time::Timestamp;
-use primacy_tests::system::{packages, paths, postgres};
+use primacy_tests::system::{build, packages, paths, postgres};
 use primacy_tests::tally::Tally;
 
 /// Runs etcd, Primacy and PostgreSQL on three simulated hosts, injects faults, and measures outage and data
@@ -37,7 +37,7 @@ struct Arguments {
     /// The PostgreSQL to run: a major version from 14 to 18, or its bin directory [env: PRIMACY_TEST_PG].
     #[arg(long, global = true, value_name = "MAJOR|BIN_DIR")]
     postgres: Option<postgres::Choice>,
-    /// The agent executable to test, instead of the release build [env: PRIMACY_LAB_AGENT].
+    /// The agent executable to test, instead of a build of the checkout [env: PRIMACY_LAB_AGENT].
     #[arg(long, global = true, value_name = "PATH")]
     agent: Option<PathBuf>,
     #[command(flatten)]
@@ -152,10 +152,31 @@ enum LabCommand {
         #[arg(trailing_var_arg = true, required = true)]
         command: Vec<String>,
     },
+    /// The cluster of `cargo demo`.
+    #[command(hide = true)]
+    Demo,
     /// Tests the lab's simulated network: partitions, delays, directions and ports.
     Check,
     /// Stops the lab and removes its files.
     Down,
+}
+
+impl LabCommand {
+    /// Whether the command reports figures that need an optimized agent and lab.
+    fn measures_speed(&self) -> bool {
+        matches!(self, LabCommand::Bench(_) | LabCommand::Benchmark | LabCommand::Predict(_))
+    }
+
+    /// The workspace's executables that the command runs.
+    fn executables(&self) -> Vec<&'static str> {
+        use LabCommand::*;
+        match self {
+            Case { names: list, .. } | Fault { ids: list, .. } if list.is_empty() => Vec::new(),
+            Status { .. } | Exec { .. } | Deploy(_) | Check | Down => Vec::new(),
+            Fault { .. } | Scenario { .. } | Chaos { .. } | Predict(_) => vec!["primacy", "primacy-sim"],
+            _ => vec!["primacy"],
+        }
+    }
 }
 
 fn main() -> ExitCode {
@@ -177,6 +198,17 @@ fn main() -> ExitCode {
 /// Runs the subcommand and returns whether all its checks passed.
 fn run(arguments: Arguments, args: &[String]) -> Result<bool> {
     let options = options(&arguments)?;
+    if build::is_run_by_cargo() {
+        if arguments.run.measures_speed() && !build::IS_RELEASE {
+            let release = cargo().args(["run", "--release", "--bin", "lab", "--"]).args(args).status();
+            return Ok(release.context("run cargo")?.success());
+        }
+        let mut executables = arguments.run.executables();
+        executables.retain(|name| *name != "primacy" || options.agent == paths::executable(name));
+        if !executables.is_empty() {
+            build::update(&executables)?;
+        }
+    }
     // SAFETY: no thread has been started yet.
     unsafe { postgres::select(arguments.postgres) }?;
     if let LabCommand::Case { names, .. } = &arguments.run {
@@ -221,6 +253,7 @@ fn run(arguments: Arguments, args: &[String]) -> Result<bool> {
         LabCommand::Benchmark => {
             patroni::measure(&bare(&options)?).inspect(|lines| print!("{lines}")).map(|_| true)
         }
+        LabCommand::Demo => primacy_tests::demo::run(&options),
         LabCommand::Check => network::check::run(),
         LabCommand::Down => down(&options.name),
     }
@@ -380,17 +413,11 @@ fn fault(options: &Options, faults: &[Fault], times: usize, json: bool) -> Resul
 
 /// Replays the agents' journals and returns whether the core reproduces every logged event.
 fn journals_agree(lab: &Lab) -> Result<bool> {
-    let replayed = journals::replay_lab(&lab.name)?;
-    let (agent_runs, inputs) = (replayed.lives, replayed.inputs);
-    if replayed.wrong.is_empty() {
-        eprintln!("journal replay: {inputs} inputs from {agent_runs} agent runs, no mismatch");
-        replayed.uncovered_transitions().iter().for_each(|transition| eprintln!("  {transition}"));
-        return Ok(true);
+    let agree = journals::agree(&lab.name)?;
+    if !agree {
+        save_logs(lab, "journals");
     }
-    eprintln!("journal replay: {} mismatches between the core and the agents", replayed.wrong.len());
-    replayed.wrong.iter().take(5).for_each(|label| eprintln!("  {label}"));
-    save_logs(lab, "journals");
-    Ok(false)
+    Ok(agree)
 }
 
 /// Runs a fault `times` times. Returns the outcomes and the number of runs that failed before producing one.

@@ -1,12 +1,13 @@
 //! `cargo lab predict`: compares the outages that `primacy-sim predict` gives for the lab's own files with measured ones.
 
 use std::fs;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use primacy_sim::cluster::{self, Cluster};
-use primacy_sim::predict::{self, Fault};
+use serde::Deserialize;
+use serde_json::Value;
 
 use super::context::FaultContext;
 use super::run::wait_healthy;
@@ -15,9 +16,41 @@ use crate::client::{Clients, Writer};
 use crate::lab::Lab;
 use crate::network::{Action, Host, NODES, Peer, Rule};
 use crate::supervisor::protocol::Request;
+use crate::system::command::capture;
 use crate::system::paths;
 use crate::system::processes::{Signal, Target};
 use crate::system::time::Timestamp;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    PrimaryHostLoss,
+    AgentFreeze,
+    PostgresFreeze,
+    PostmasterCrash,
+    Switchover,
+}
+
+impl Fault {
+    /// The name in `primacy-sim predict`.
+    fn name(self) -> &'static str {
+        match self {
+            Fault::PrimaryHostLoss => "primary-host-loss",
+            Fault::AgentFreeze => "agent-freeze",
+            Fault::PostgresFreeze => "postgres-freeze",
+            Fault::PostmasterCrash => "postmaster-crash",
+            Fault::Switchover => "switchover",
+        }
+    }
+}
+
+/// The `timing` object of a prediction.
+#[derive(Deserialize)]
+struct Timing {
+    ttl_seconds: f64,
+    heartbeat_seconds: f64,
+    early_failover_after_seconds: f64,
+    synchronous: bool,
+}
 
 /// The faults that are compared. A host loss comes first, while early failover is still enabled.
 const FAULTS: [Fault; 5] = [
@@ -53,17 +86,18 @@ pub fn run(lab: &Lab, arguments: &Arguments) -> Result<bool> {
         arguments.rtt.is_multiple_of(2),
         "--rtt: each direction is delayed by whole milliseconds; use an even number"
     );
-    let cluster = describe(lab, arguments.rtt)?;
-    let predicted = predict::predict(&cluster, &FAULTS, SIMULATED_RUNS)?;
-    let measured = measure_all(lab, &cluster, arguments);
+    let predicted = predict(lab, arguments.rtt)?;
+    let effects = predicted["faults"].as_array().context("the prediction has no faults")?;
+    let measured = measure_all(lab, &Timing::deserialize(&predicted["timing"])?, arguments);
     lab.set_rules(Vec::new())?;
     println!("\n| Fault | Measured (min to max) | Predicted | Error |\n|---|--:|--:|--:|");
     let mut passed = true;
-    for (effect, mut seconds) in predicted.iter().zip(measured?) {
+    for (fault, mut seconds) in FAULTS.iter().zip(measured?) {
         seconds.sort_by(f64::total_cmp);
-        let (last, name) = (seconds.len() - 1, &effect.name);
+        let (last, name) = (seconds.len() - 1, fault.name());
+        let effect = effects.iter().find(|effect| effect["name"] == name).context(name)?;
         let median = seconds[last / 2].midpoint(seconds[last.div_ceil(2)]);
-        let prediction = effect.outage.percentile(50).value.map_or(f64::INFINITY, |us| us as f64 / 1e6);
+        let prediction = effect["outage_seconds"]["p50"]["value"].as_f64().unwrap_or(f64::INFINITY);
         let error = (prediction / median - 1.0) * 100.0;
         let (min, max) = (seconds[0], seconds[last]);
         println!("| `{name}` | {median:.2} s ({min:.2} to {max:.2}) | {prediction:.2} s | {error:+.0} % |");
@@ -72,41 +106,43 @@ pub fn run(lab: &Lab, arguments: &Arguments) -> Result<bool> {
     Ok(passed)
 }
 
-/// Reads the agents' own files, as a user would.
-fn describe(lab: &Lab, rtt: u64) -> Result<Cluster> {
+/// Runs the simulator on the agents' own files, as a user would, and returns its report on that configuration.
+fn predict(lab: &Lab, rtt: u64) -> Result<Value> {
     let members = NODES.map(|host| format!("{host}/agent.yml")).join(", ");
     let rtt = if rtt > 0 { format!(", rtt: {{lab: {rtt}ms}}") } else { String::new() };
     let file = paths::lab_dir(&lab.name).join("topology.yml");
     fs::write(&file, format!("sites:\n  lab: {{members: [{members}]{rtt}}}\n"))
         .with_context(|| format!("write {}", file.display()))?;
-    cluster::load(&[file])
+    let mut simulator = Command::new(paths::executable("primacy-sim"));
+    simulator.arg("predict").arg(file).args(["--json", "--runs", &SIMULATED_RUNS.to_string()]);
+    simulator.args(["--fault", &FAULTS.map(Fault::name).join(",")]);
+    Ok(serde_json::from_str::<Value>(&capture(simulator)?)?["configurations"][0].take())
 }
 
 /// The outages of each fault in seconds.
-fn measure_all(lab: &Lab, cluster: &Cluster, arguments: &Arguments) -> Result<Vec<Vec<f64>>> {
+fn measure_all(lab: &Lab, timing: &Timing, arguments: &Arguments) -> Result<Vec<Vec<f64>>> {
     let pairs = NODES.into_iter().flat_map(|from| NODES.map(|to| (Peer::Only(from), Peer::Only(to))));
     let action = Action::Delay { millis: arguments.rtt / 2 };
     let delays = pairs.map(|(from, to)| Rule { from, to, ports: Vec::new(), action });
     let delays: Vec<_> = delays.filter(|_| arguments.rtt > 0).collect();
     lab.set_rules(delays.clone())?;
     let clients = Clients::start(lab)?;
-    let config = &cluster.members[cluster.primary].config;
+    let early_failover_after = Duration::from_secs_f64(timing.early_failover_after_seconds);
     // A new agent takes part in no early failover for `ttl`.
-    std::thread::sleep(Duration::from_micros((config.ttl - config.calm_after).0));
+    std::thread::sleep(Duration::from_secs_f64(timing.ttl_seconds).saturating_sub(early_failover_after));
     let mut outages = vec![Vec::new(); FAULTS.len()];
     for round in 0..arguments.times {
         for (fault, outages) in FAULTS.into_iter().zip(&mut outages) {
-            let awaits_early_failover = fault == Fault::PrimaryHostLoss && config.acks > 0;
-            let healthy =
-                if awaits_early_failover { Duration::from_micros(config.calm_after.0) } else { HEALTHY };
+            let awaits_early_failover = fault == Fault::PrimaryHostLoss && timing.synchronous;
+            let healthy = if awaits_early_failover { early_failover_after } else { HEALTHY };
             wait_healthy(&clients, Timestamp::now(), Duration::ZERO)?;
             fill_segment(&clients, (f64::from(round) + 0.5) / f64::from(arguments.times))?;
             wait_healthy(&clients, Timestamp::now(), healthy)?;
             // The rounds spread the fault evenly over the time between two heartbeats of the new leader.
-            std::thread::sleep(Duration::from_micros(config.beat_every.0) * round / arguments.times);
+            std::thread::sleep(Duration::from_secs_f64(timing.heartbeat_seconds) * round / arguments.times);
             let mut ctx = FaultContext { lab, clients: &clients, events: Vec::new(), problems: Vec::new() };
-            let seconds = measure(&mut ctx, fault, &delays).with_context(|| fault.name(cluster))?;
-            println!("{:<20} {seconds:.3} s", fault.name(cluster));
+            let seconds = measure(&mut ctx, fault, &delays).with_context(|| fault.name())?;
+            println!("{:<20} {seconds:.3} s", fault.name());
             outages.push(seconds);
         }
     }
@@ -149,7 +185,7 @@ fn measure(ctx: &mut FaultContext, fault: Fault, delays: &[Rule]) -> Result<f64>
         Fault::AgentFreeze => ctx.signal(primary, &[Target::Agent], Signal::Stop)?,
         Fault::PostgresFreeze => ctx.signal(primary, &Target::POSTGRES, Signal::Stop)?,
         Fault::PostmasterCrash => ctx.signal(primary, &[Target::Postmaster], Signal::Kill)?,
-        _ => ctx.switchover(primary, ctx.successor(primary)?)?,
+        Fault::Switchover => ctx.switchover(primary, ctx.successor(primary)?)?,
     }
     wait_for_writes(ctx.clients, (fault != Fault::PostmasterCrash).then_some(primary))?;
     let outage = ctx.clients.with_history(|history| analysis::outage(&history.acks, start, Timestamp::now()));

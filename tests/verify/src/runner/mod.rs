@@ -8,9 +8,10 @@ mod javascript;
 mod output;
 mod progress;
 mod released;
+mod results;
 mod schedule;
 mod scripts;
 mod steps;
 
-pub use schedule::run;
-pub use steps::{Step, select};
+pub use schedule::{resume, run};
+pub use steps::{Step, select, with_build};

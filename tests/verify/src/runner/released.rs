@@ -35,18 +35,12 @@ pub(super) fn check() -> Result<Command> {
             *path = repository.join(&*path).display().to_string();
         }
     }
-    manifest.remove("profile");
+    let current: Table = fs::read_to_string(repository.join("Cargo.toml"))?.parse()?;
+    manifest.insert("profile".into(), current["profile"].clone());
     fs::write(old.join("Cargo.toml"), manifest.to_string())?;
 
     let mut command = cargo();
-    command.args([
-        "check",
-        "--release",
-        "--workspace",
-        "--all-targets",
-        "--keep-going",
-        "--message-format=short",
-    ]);
+    command.args(["check", "--workspace", "--all-targets", "--keep-going", "--message-format=short"]);
     command.arg("--manifest-path").arg(old.join("Cargo.toml")).arg("--target-dir").arg(paths::target());
     Ok(command)
 }

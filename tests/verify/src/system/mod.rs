@@ -1,5 +1,6 @@
 //! Access to the real machine: clock, paths, processes, packages and PostgreSQL installations.
 
+pub mod build;
 pub mod command;
 pub mod packages;
 pub mod paths;

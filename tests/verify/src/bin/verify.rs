@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Parser;
-use primacy_tests::system::{packages, postgres};
-use primacy_tests::verify;
+use primacy_verify::runner;
+use primacy_verify::system::{packages, postgres};
 
 /// Runs the checks of this repository. Each step's output is in target/verify/STEP.log.
 #[derive(Parser)]
@@ -14,6 +14,10 @@ struct Arguments {
     /// Add the long checks and the other PostgreSQL versions. Takes hours. Implies --serial.
     #[arg(long)]
     full: bool,
+    /// Skip the steps that have passed on this commit with the same uncommitted changes, according to
+    /// target/verify/results.jsonl.
+    #[arg(long)]
+    resume: bool,
     /// Run one step at a time, instead of running the CPU-bound steps in the background at low priority.
     #[arg(long)]
     serial: bool,
@@ -37,13 +41,14 @@ fn main() -> ExitCode {
 }
 
 /// Returns whether all steps passed.
-fn run(Arguments { full, serial, postgres, names }: Arguments) -> Result<bool> {
-    let steps = verify::select(full, &names)?;
+fn run(Arguments { full, resume, serial, postgres, names }: Arguments) -> Result<bool> {
+    let steps = runner::with_build(runner::select(full, &names)?);
     // Install Debian's packages first, because they may provide the requested version.
     if postgres.is_some() {
         packages::install()?;
     }
     // SAFETY: no other thread has been started yet.
     unsafe { postgres::select(postgres) }?;
-    Ok(verify::run(&steps, !full && !serial))
+    let overlap = !full && !serial;
+    Ok(if resume { runner::resume(&steps, overlap) } else { runner::run(&steps, overlap) })
 }

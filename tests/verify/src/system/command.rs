@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A child process that is terminated when this value is dropped.
-pub(crate) struct ChildGuard(pub(crate) Child);
+pub struct ChildGuard(pub Child);
 
 impl Drop for ChildGuard {
     fn drop(&mut self) {
@@ -30,7 +30,7 @@ impl Drop for ChildGuard {
 }
 
 /// Runs a command and returns its stdout and stderr. If it fails, the error contains that output.
-pub(crate) fn capture(mut command: Command) -> Result<String> {
+pub fn capture(mut command: Command) -> Result<String> {
     let output = command.stdin(Stdio::null()).output();
     let output = output.with_context(|| format!("run {}", command.get_program().display()))?;
     let text =
@@ -50,7 +50,7 @@ pub fn can_sudo() -> bool {
 }
 
 /// Builds a command that runs as root, through sudo unless `root` says that this process already is root.
-pub(crate) fn as_root(root: bool, args: &[&str]) -> Command {
+pub fn as_root(root: bool, args: &[&str]) -> Command {
     let mut command = if root { Command::new("env") } else { Command::new("sudo") };
     if !root {
         command.args(["-n", "env"]);

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::execute::execute;
 use super::output::Counts;
 use super::progress::{Progress, clock};
+use super::results::Results;
 use super::steps::{Lane, Step, TARGET};
 
 /// The nice value of the background lane: the lowest priority.
@@ -22,8 +23,17 @@ struct Outcome {
 ///
 /// The last line printed is `N passed, M failed`.
 pub fn run(steps: &[Step], overlap: bool) -> bool {
+    run_and_summarize(steps, overlap, &Results::open(false))
+}
+
+/// Like [`run`], but skips the steps that have already passed on the same source.
+pub fn resume(steps: &[Step], overlap: bool) -> bool {
+    run_and_summarize(steps, overlap, &Results::open(true))
+}
+
+fn run_and_summarize(steps: &[Step], overlap: bool, results: &Results) -> bool {
     let progress = Progress::new(steps.len());
-    let outcomes = run_lanes(steps, overlap, &progress);
+    let outcomes = run_lanes(steps, overlap, results, &progress);
     println!();
     for Outcome { name, counts: Counts { passed, failed }, duration, .. } in &outcomes {
         let result = if *failed == 0 { "ok" } else { "FAILED" };
@@ -41,17 +51,18 @@ pub fn run(steps: &[Step], overlap: bool) -> bool {
     failed == 0
 }
 
-fn run_lanes(steps: &[Step], overlap: bool, progress: &Progress) -> Vec<Outcome> {
+fn run_lanes(steps: &[Step], overlap: bool, results: &Results, progress: &Progress) -> Vec<Outcome> {
     let in_lane = |lane| steps.iter().filter(move |step| step.lane == lane);
     let (mut outcomes, mut blocker) = (Vec::new(), None);
     for step in in_lane(Lane::Setup) {
-        let outcome = run_step(step, blocker, progress);
+        let outcome = run_step(step, blocker, results, progress);
         if step.required && outcome.counts.failed > 0 {
             blocker = blocker.or(Some(step.name));
         }
         outcomes.push(outcome);
     }
-    let run_lane = |lane| in_lane(lane).map(|step| run_step(step, blocker, progress)).collect::<Vec<_>>();
+    let run_lane =
+        |lane| in_lane(lane).map(|step| run_step(step, blocker, results, progress)).collect::<Vec<_>>();
     // Without foreground steps there is no reason to lower the priority.
     let (background, foreground) = if overlap && in_lane(Lane::Foreground).next().is_some() {
         std::thread::scope(|scope| {
@@ -70,10 +81,20 @@ fn run_lanes(steps: &[Step], overlap: bool, progress: &Progress) -> Vec<Outcome>
 }
 
 /// Runs a step, or counts it as failed if the required step `blocker` has failed.
-fn run_step(step: &Step, blocker: Option<&str>, progress: &Progress) -> Outcome {
+fn run_step(step: &Step, blocker: Option<&str>, results: &Results, progress: &Progress) -> Outcome {
     let (started, report) = (Instant::now(), progress.reporter(step.name));
+    if let Some((counts, duration)) = results.reusable(step) {
+        report(&format!("{} passed in an earlier run", counts.passed));
+        return Outcome { name: step.name, counts, duration, finished: progress.elapsed() };
+    }
     let counts = match blocker {
-        None => execute(step, &report),
+        None => {
+            let counts = execute(step, results.resume, &report);
+            if let Err(error) = results.record(step, counts, started.elapsed()) {
+                report(&format!("the result is not recorded: {error:#}"));
+            }
+            counts
+        }
         Some(blocker) => {
             report(&format!("FAILED: not run because step {blocker} failed"));
             Counts { passed: 0, failed: 1 }
@@ -87,13 +108,20 @@ mod tests {
     use super::super::execute::log_path;
     use super::*;
 
+    fn unrecorded() -> Results {
+        Results::at("/dev/null".into(), "/".into(), false)
+    }
+
     #[test]
     fn failed_required_step_fails_the_later_ones() {
         let failures = |required| {
             let first = Step::for_test("selftest-first", Lane::Setup, "false");
             let mut steps = [first, Step::for_test("selftest-later", Lane::Foreground, "true")];
             steps[0].required = required;
-            run_lanes(&steps, true, &Progress::new(2)).iter().map(|it| it.counts.failed).collect::<Vec<_>>()
+            run_lanes(&steps, true, &unrecorded(), &Progress::new(2))
+                .iter()
+                .map(|it| it.counts.failed)
+                .collect::<Vec<_>>()
         };
         assert_eq!([failures(false), failures(true)], [[1, 0], [1, 1]]);
     }
@@ -103,7 +131,7 @@ mod tests {
         let own = rustix::process::getpriority_process(None).unwrap();
         let steps = [("selftest-back", Lane::Background), ("selftest-fore", Lane::Foreground)];
         let steps = steps.map(|(name, lane)| Step::for_test(name, lane, "nice"));
-        run_lanes(&steps, true, &Progress::new(2));
+        run_lanes(&steps, true, &unrecorded(), &Progress::new(2));
         let nice = |step| std::fs::read_to_string(log_path(&step)).unwrap().trim().parse::<i32>().unwrap();
         assert_eq!(steps.map(nice), [(own + BACKGROUND_NICE).min(19), own]);
     }

@@ -100,7 +100,7 @@ pub fn install_tools() -> Result<Vec<&'static str>> {
 }
 
 /// Like [`install`], for any list of requirements.
-pub(crate) fn install_for(requirements: &[Requirement]) -> Result<Vec<&'static str>> {
+pub fn install_for(requirements: &[Requirement]) -> Result<Vec<&'static str>> {
     let missing = missing_here(requirements);
     if missing.is_empty() {
         return Ok(missing);

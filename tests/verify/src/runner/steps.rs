@@ -82,6 +82,10 @@ impl Step {
         Step { action, ..self }
     }
 
+    pub(super) fn is_full(&self) -> bool {
+        self.mode == Full
+    }
+
     fn is_named(&self, name: &str) -> bool {
         self.name == name || self.aliases.contains(&name)
     }
@@ -101,17 +105,17 @@ const STEPS: &[Step] = &[
     step("tsc",         Always, Setup,       10, "").action(Action::Prepare(javascript::tsc)).aliases(&["javascript"]),
     step("alerts",      Always, Setup,       10, "").action(Action::Prepare(scripts::promtool)),
     step("workflows",   Full,   Setup,       10, "").action(Action::Prepare(scripts::actionlint)),
-    step("build",       Always, Setup,       40, "cargo build --release --workspace --all-targets").required(),
-    step("tidy",        Always, Setup,        5, "cargo test --release --workspace --test tidy"),
-    step("api",         Always, Setup,        5, "cargo build --release --workspace --test released_api"),
+    step("build",       Always, Setup,       40, "cargo build --workspace --all-targets").required(),
+    step("tidy",        Always, Setup,        5, "cargo test --workspace --test tidy"),
+    step("api",         Always, Setup,        5, "cargo build --workspace --test released_api"),
 
     step("simulation",  Quick,  Background,  15, "@primacy-sim sweep --seeds 0..1000"),
     step("simulation",  Full,   Background,  60, "@primacy-sim sweep --seeds 0..5000"),
     step("driver",      Always, Background,  15, "@primacy-sim driver"),
     step("new-seeds",   Quick,  Background,  15, "@primacy-sim sweep --commit-seeds 200"),
     step("new-seeds",   Full,   Background,  60, "@primacy-sim sweep --commit-seeds 5000"),
-    step("clippy",      Always, Background,  30, "cargo clippy --release --workspace --all-targets -- -D warnings"),
-    step("docs",        Always, Background,  20, r#"cargo doc --release --workspace --no-deps --config build.rustdocflags=["-D","warnings"]"#),
+    step("clippy",      Always, Background,  30, "cargo clippy --workspace --all-targets -- -D warnings"),
+    step("docs",        Always, Background,  20, r#"cargo doc --workspace --no-deps --config build.rustdocflags=["-D","warnings"]"#),
     step("old-callers", Full,   Background,  20, "").action(Action::Prepare(released::check)).aliases(&["api"]),
     step("installed",   Full,   Background,  30, "").action(Action::Prepare(installed::check)),
     step("exhaust",     Quick,  Background,  20, "@primacy-sim exhaust --every 15 switchover failover clean-stop"),
@@ -122,11 +126,11 @@ const STEPS: &[Step] = &[
     step("model",       Full,   Background,  30, "@primacy-model check"),
     step("model-bugs",  Full,   Background,  60, "@primacy-model bugs").aliases(&["bugs", "mistakes"]),
 
-    step("tests",       Always, Foreground,  30, "cargo test --release --workspace --no-fail-fast --lib --bins --test rules --test etcd --test guard --test proxy_sockets"),
-    step("doc-tests",   Always, Foreground,  10, "cargo test --release --workspace --doc").aliases(&["tests"]),
-    step("server",      Quick,  Foreground,  30, "cargo test --release --workspace --test server -- lifecycle:: sync_mode:: rewind:: loss::").aliases(&["tests"]),
-    step("server",      Full,   Foreground,  30, "cargo test --release --workspace --test server").aliases(&["tests", "server-all"]),
-    step("slow-tests",  Full,   Foreground,   5, "cargo test --release --workspace -- --ignored").aliases(&["tests"]),
+    step("tests",       Always, Foreground,  30, "cargo test --workspace --no-fail-fast --lib --bins --test rules --test etcd --test guard --test proxy_sockets"),
+    step("doc-tests",   Always, Foreground,  10, "cargo test --workspace --doc").aliases(&["tests"]),
+    step("server",      Quick,  Foreground,  30, "cargo test --workspace --test server -- lifecycle:: sync_mode:: rewind:: loss::").aliases(&["tests"]),
+    step("server",      Full,   Foreground,  30, "cargo test --workspace --test server").aliases(&["tests", "server-all"]),
+    step("slow-tests",  Full,   Foreground,   5, "cargo test --workspace -- --ignored").aliases(&["tests"]),
     step("network",     Always, Foreground,   1, "@lab check"),
     step("clusters",    Quick,  Foreground,  10, "@lab --name verify fault quick"),
     step("clusters",    Full,   Foreground,  60, "@lab --name verify fault all --times 3"),
@@ -166,6 +170,15 @@ pub fn select(full: bool, names: &[String]) -> Result<Vec<Step>> {
     Ok(STEPS.iter().filter(selected).copied().collect())
 }
 
+/// Adds the `build` step if one of `steps` runs a built program, which would otherwise be out of date.
+pub fn with_build(mut steps: Vec<Step>) -> Vec<Step> {
+    let runs_built = |step: &Step| matches!(step.action, Action::Run(line) if line.starts_with('@'));
+    if steps.iter().any(runs_built) && !steps.iter().any(|step| step.name == "build") {
+        steps.extend(STEPS.iter().filter(|step| step.name == "build"));
+    }
+    steps
+}
+
 #[cfg(test)]
 impl Step {
     pub(super) fn for_test(name: &'static str, lane: Lane, command: &'static str) -> Step {
@@ -192,7 +205,8 @@ mod tests {
 
     #[test]
     fn every_integration_test_target_has_a_step() {
-        let crates = ["core", "sim", "model", "tests", "tests/scenarios", "agent"].map(String::from);
+        let crates =
+            ["core", "sim", "model", "tests", "tests/scenarios", "tests/verify", "agent"].map(String::from);
         let adapters = ["config", "driver", "etcd", "guard", "packaging", "postgres", "proxy", "tls"]
             .map(|name| format!("agent/{name}"));
         let directories = crates
@@ -212,6 +226,15 @@ mod tests {
             let runs = |step: &Step| matches!(step.action, Action::Run(command) if command.contains(&option));
             assert!(STEPS.iter().any(runs), "no step runs `cargo test {option}`");
         }
+    }
+
+    #[test]
+    fn built_programs_are_brought_up_to_date_once() {
+        let builds = |names: &[&str]| {
+            let names: Vec<_> = names.iter().map(|name| name.to_string()).collect();
+            with_build(select(false, &names).unwrap()).iter().filter(|step| step.name == "build").count()
+        };
+        assert_eq!([builds(&["format"]), builds(&["cases"]), builds(&[])], [0, 1, 1]);
     }
 
     #[test]

@@ -45,7 +45,8 @@ pub fn create_dirs(path: &Path) -> std::io::Result<()> {
 
 /// The repository this program was built from.
 pub fn repository() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this crate is inside the repository").to_path_buf()
+    let this_crate = Path::new(env!("CARGO_MANIFEST_DIR"));
+    this_crate.ancestors().nth(2).expect("this crate is inside the repository").to_path_buf()
 }
 
 /// The cargo target directory that contains this executable, or else the repository's `target`.
@@ -63,9 +64,14 @@ pub fn reports() -> PathBuf {
     target().join("lab")
 }
 
-/// The agent's executable: the one named by `PRIMACY_LAB_AGENT`, else the release build beside this program.
+/// The path of the workspace's executable `name`, such as `primacy-sim`, in the profile of this program.
+pub fn executable(name: &str) -> PathBuf {
+    target().join(if cfg!(debug_assertions) { "debug" } else { "release" }).join(name)
+}
+
+/// The agent's executable: the one named by `PRIMACY_LAB_AGENT`, else the one beside this program.
 pub fn agent() -> PathBuf {
-    std::env::var_os("PRIMACY_LAB_AGENT").map_or_else(|| target().join("release/primacy"), PathBuf::from)
+    std::env::var_os("PRIMACY_LAB_AGENT").map_or_else(|| executable("primacy"), PathBuf::from)
 }
 
 /// Finds a program in `PATH` or in the standard system directories, which `PATH` may omit.

@@ -133,7 +133,8 @@ pub fn bin_dir() -> Result<PathBuf> {
     }
 }
 
-pub(crate) fn packaged_bin_dir() -> Result<PathBuf> {
+/// The directory of the server programs of Debian's newest PostgreSQL.
+pub fn packaged_bin_dir() -> Result<PathBuf> {
     let versions = std::fs::read_dir("/usr/lib/postgresql").context("list /usr/lib/postgresql")?;
     let newest = versions
         .flatten()

@@ -1,15 +1,13 @@
 //! `cargo demo`: runs a real three-node cluster through a bootstrap, a failover and a switchover.
 
-use std::process::{ExitCode, Stdio};
 use std::time::Instant;
 
-use anyhow::{Context, Result, bail};
-use clap::Parser;
-use primacy_tests::faults::report::{self, StatusLine};
-use primacy_tests::faults::{self, Outcome};
-use primacy_tests::lab::{Lab, Options, rerun_as_root, run_internal_process};
-use primacy_tests::system::command::{cargo, is_root};
-use primacy_tests::system::{packages, paths, postgres};
+use anyhow::{Context, Result};
+
+use crate::faults::report::{self, StatusLine};
+use crate::faults::{self, Outcome};
+use crate::lab::{Lab, Options};
+use crate::system::{packages, paths, postgres};
 
 /// The faults that the demo runs, each with its introduction.
 const STEPS: [(&str, &str); 3] = [
@@ -18,46 +16,9 @@ const STEPS: [(&str, &str); 3] = [
     ("switchover", "A planned switchover to a named standby."),
 ];
 
-/// Runs a cluster of three real nodes through a bootstrap, a failover and a switchover. Installs the packages it needs.
-#[derive(Parser)]
-#[command(name = "cargo demo")]
-struct Arguments {
-    /// The PostgreSQL to run: a major version from 14 to 18, or its bin directory [env: PRIMACY_TEST_PG].
-    #[arg(long, value_name = "MAJOR|BIN_DIR")]
-    postgres: Option<postgres::Choice>,
-}
-
-fn main() -> ExitCode {
-    let all: Vec<String> = std::env::args().collect();
-    if let Some(inner) = run_internal_process(&all) {
-        return exit(inner.map(|()| true));
-    }
-    exit(demo(Arguments::parse()))
-}
-
-fn exit(result: Result<bool>) -> ExitCode {
-    match result {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("demo: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
 /// Runs the demo and returns whether all checks passed.
-fn demo(arguments: Arguments) -> Result<bool> {
-    let installed = packages::install()?;
-    if !installed.is_empty() {
-        println!("Packages installed; their system services are disabled.\n");
-    }
-    // SAFETY: no thread has been started yet.
-    unsafe { postgres::select(arguments.postgres) }?;
-    build()?;
-    if !is_root() {
-        return rerun_as_root(&[]);
-    }
+pub fn run(options: &Options) -> Result<bool> {
+    packages::check()?;
     let start = Instant::now();
     println!(
         "Three hosts on a private network, each with etcd, a Primacy agent and PostgreSQL {}.",
@@ -66,9 +27,7 @@ fn demo(arguments: Arguments) -> Result<bool> {
     println!(
         "A client writes 40 rows per second to the primary. A second client on each host\nwrites only to that host, to detect split brain.\n"
     );
-    let options =
-        Options { name: "demo".into(), agent: paths::agent(), dynamic: Vec::new(), etcd: Default::default() };
-    let lab = Lab::start(&options)?;
+    let lab = Lab::start(&Options { name: "demo".into(), ..options.clone() })?;
     let outcomes = run_steps(&lab).inspect_err(|_| save_logs(&lab))?;
     let passed = outcomes.iter().all(|outcome| outcome.problems.is_empty());
     if !passed {
@@ -128,22 +87,4 @@ fn save_logs(lab: &Lab) {
     if lab.save_logs(&directory).is_ok() {
         eprintln!("Logs saved to {}.", directory.display());
     }
-}
-
-/// Builds the agent with the profile and into the directory of this program.
-fn build() -> Result<()> {
-    if std::env::var_os("PRIMACY_LAB_AGENT").is_some() {
-        return Ok(());
-    }
-    println!("Building the agent if necessary.");
-    let status = cargo()
-        .args(["build", "--release", "--quiet", "--bin", "primacy"])
-        .current_dir(paths::repository())
-        .stdin(Stdio::null())
-        .status()
-        .context("run cargo")?;
-    if !status.success() {
-        bail!("the agent failed to build");
-    }
-    Ok(())
 }

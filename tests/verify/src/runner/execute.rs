@@ -19,11 +19,11 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// leave a small machine idle.
 const MIN_TEST_THREADS: usize = 4;
 
-/// Runs `step`, printing its progress and its result through `report`.
-pub(super) fn execute(step: &Step, report: &dyn Fn(&str)) -> Counts {
+/// Runs `step`, printing its progress and its result through `report`. `resume` is passed on to a nested run.
+pub(super) fn execute(step: &Step, resume: bool, report: &dyn Fn(&str)) -> Counts {
     let (started, log) = (Instant::now(), log_path(step));
     report("started");
-    let result = perform(step, &log, report);
+    let result = perform(step, resume, &log, report);
     let (text, seconds) = (read(&log), started.elapsed().as_secs_f64());
     let counts = output::count(result.is_ok(), &text);
     match result {
@@ -50,11 +50,12 @@ fn read(log: &Path) -> String {
     String::from_utf8_lossy(&fs::read(log).unwrap_or_default()).into_owned()
 }
 
-fn perform(step: &Step, log: &Path, report: &dyn Fn(&str)) -> Result<()> {
+fn perform(step: &Step, resume: bool, log: &Path, report: &dyn Fn(&str)) -> Result<()> {
     fs::create_dir_all(log.parent().context("the log path has no directory")?)?;
     let file = File::create(log).with_context(|| format!("could not create {}", log.display()))?;
     let mut command = match step.action {
         Action::InstallPackages => return packages::install().map(drop),
+        Action::Run(line) if resume && line.starts_with("@verify") => parse(&format!("{line} --resume")),
         Action::Run(line) => parse(line),
         Action::Prepare(prepare) => prepare()?,
     };
@@ -85,7 +86,7 @@ fn parse(line: &str) -> Command {
     let mut words = line.split(' ');
     let program = words.next().unwrap_or_default();
     let mut command = match program.strip_prefix('@') {
-        Some(built) => Command::new(paths::target().join("release").join(built)),
+        Some(built) => Command::new(paths::executable(built)),
         None if program == "cargo" => cargo(),
         None => Command::new(program),
     };
