@@ -102,7 +102,7 @@ impl Provisioned<'_> {
         format!(
             "To see the members, and to connect as the superuser:\n\n  {sudo}primacy list{option}\n  {psql}\n\n\
              Applications need a role with a password, a copy of {}, and all members in `host`:\n\n  \
-             host={host} port={port} target_session_attrs=read-write sslmode=verify-full sslrootcert={CA_CERTIFICATE}",
+             host={host} port={port} target_session_attrs=read-write connect_timeout=3 sslmode=verify-full sslrootcert={CA_CERTIFICATE}",
             ca.display()
         )
     }

@@ -12,6 +12,7 @@ use crate::server::process::restore_command::interruptible;
 use crate::settings::Upstream;
 use crate::util::files;
 use crate::util::quoting::conninfo;
+use rustix::process::Signal;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -138,6 +139,14 @@ impl Postgres {
             tracing::warn!(%error, "could not drop this standby's leftover replication slots; they still retain WAL");
         }
         Ok(())
+    }
+
+    /// Terminates a WAL receiver that has received nothing, so that the next one begins with the first host. A WAL receiver waits
+    /// indefinitely for a server that accepts its connection and does not answer.
+    pub fn retry_streaming(&self) {
+        if let Some(receiver) = self.wal_receiver().filter(|receiver| !has_received(receiver)) {
+            receiver.process.signal(Signal::TERM);
+        }
     }
 
     fn wal_receiver(&self) -> Option<Child> {

@@ -11,10 +11,10 @@ use crate::instance::context::Context;
 use crate::instance::convert::failure;
 use crate::instance::timing::probe_deadline;
 use primacy_core::instance::{Failure, Instance};
-use primacy_core::policy::standby_cluster::REMOTE;
+use primacy_core::policy::standby_cluster::{REMOTE, is_standby_cluster};
 use primacy_core::policy::supervision::{ReplayPause, ReplicationStall};
 use primacy_core::policy::topology::Upstream;
-use primacy_core::{Epoch, Name, Span, Time};
+use primacy_core::{Epoch, Name, Node, Span, Time};
 use primacy_postgres::{Instant, RestoreChoice, WalSources};
 use std::cell::{Cell, RefCell};
 
@@ -29,6 +29,8 @@ pub struct Follower {
     source: RefCell<Option<(Name, Epoch)>>,
     router: Router,
     remote: Remote,
+    /// `remote` supplies the WAL of a restored backup, although this member is not the standby leader.
+    completes_backup: Cell<bool>,
     delay: DelayWatch,
     /// The connection settings have changed since they were last written.
     outdated: Cell<bool>,
@@ -49,6 +51,7 @@ impl Follower {
             delay: DelayWatch::new(ctx.clone()),
             ctx,
             source: RefCell::default(),
+            completes_backup: Cell::new(false),
             outdated: Cell::new(false),
             sparse_until: Cell::new(None),
             stall: RefCell::default(),
@@ -65,6 +68,7 @@ impl Follower {
 
     /// Makes the standby receive the WAL of `leader`.
     pub async fn follow(&self, leader: &Name, epoch: Epoch, by: Instant) -> Result<(), Failure> {
+        self.completes_backup.set(false);
         if leader.as_str() == REMOTE {
             self.router.reset();
             self.wal_search.reset();
@@ -85,6 +89,7 @@ impl Follower {
     /// Stops maintaining the connection. Call this before any operation after which no WAL may be received.
     pub fn clear_source(&self) {
         self.source.take();
+        self.completes_backup.set(false);
         self.router.reset();
         self.remote.reset();
     }
@@ -131,6 +136,9 @@ impl Follower {
         if self.source().is_some_and(|(leader, _)| leader.as_str() == REMOTE) {
             return self.remote.maintain(instance).await;
         }
+        if self.complete_backup(instance).await {
+            return;
+        }
         self.watch_restore(instance).await;
         let Some((leader, epoch)) = self.source() else { return };
         if self.sparse_until.get().is_some_and(|until| now() >= until || !is_before(instance, epoch)) {
@@ -152,6 +160,33 @@ impl Follower {
             }
         }
         self.reconnect_if_stalled(&leader, epoch, instance).await;
+    }
+
+    /// Lets a restored backup in a standby cluster become consistent with the WAL of the cluster's upstream, while there is no standby
+    /// leader to follow. Only a consistent member can become that leader. Returns whether this is in progress.
+    async fn complete_backup(&self, instance: &Instance) -> bool {
+        let Instance::Standby { data, streaming, ready, .. } = instance else { return false };
+        let is_due =
+            |node: &Node| lacks_standby_leader(node) && (self.completes_backup.get() || !node.awaits_store());
+        if !ready && self.ctx.with_node(is_due) == Some(true) {
+            if !self.completes_backup.replace(true) {
+                tracing::info!(
+                    "PostgreSQL is not consistent yet; fetching WAL from the upstream of the standby cluster"
+                );
+            }
+            let (data, source) = (data.clone(), Some((REMOTE.into(), Epoch(0))));
+            let following =
+                Instance::Standby { data, source, streaming: *streaming, ready: false, starved: false };
+            self.remote.maintain(&following).await;
+            return true;
+        }
+        // The upstream's slot is for the standby leader.
+        if self.completes_backup.get() && self.ctx.postgres.stop_wal_sources(probe_deadline()).await.is_ok() {
+            self.completes_backup.set(false);
+            self.remote.reset();
+            self.settings_changed();
+        }
+        false
     }
 
     /// Changes the upstream, and forgets what was known about the previous connection.
@@ -293,6 +328,14 @@ impl Follower {
             "no WAL received from {member}; retrying the replication connection"
         );
     }
+}
+
+/// Whether the node belongs to a standby cluster that has no leader, or is about to create one.
+fn lacks_standby_leader(node: &Node) -> bool {
+    let is_new = node.view().highest_epoch().max(node.persistent_state().highest) == Epoch(0);
+    let has_leader =
+        node.view().reign.as_ref().is_some_and(|it| it.released.is_none() && now() < node.lease_expiry(it));
+    node.options().standby_cluster && (is_new || is_standby_cluster(node.view())) && !has_leader
 }
 
 /// Whether the WAL of `instance` ends on an earlier timeline than that of `epoch`.

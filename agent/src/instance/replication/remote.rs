@@ -22,6 +22,12 @@ use tokio::task::JoinHandle;
 /// The time limit for examining the upstream.
 const CHECK_TIMEOUT: Span = Span::secs(60);
 
+/// The time limit for one of several hosts, so that a host that hangs does not hide the others.
+const HOST_TIMEOUT: Span = Span::secs(10);
+
+/// How long an inconsistent backup may get no WAL from the archive before that is reported.
+const BACKUP_WAIT: Span = Span::secs(10);
+
 /// The pause between two attempts to verify the upstream.
 const CHECK_INTERVAL: Span = Span::secs(2);
 
@@ -38,9 +44,11 @@ pub(super) struct Remote {
     ctx: Context,
     /// The settings that PostgreSQL was last configured from.
     applied: RefCell<Option<Arc<Settings>>>,
-    /// Whether the servers of those settings have this cluster's history. PostgreSQL compares only timeline numbers, which two sites
-    /// can both have used, and would overwrite the local WAL with that of the other history.
-    verified: Cell<bool>,
+    /// The server of those settings that was found to have this cluster's history. PostgreSQL compares only timeline numbers, which
+    /// two sites can both have used, and would overwrite the local WAL with that of the other history.
+    verified: RefCell<Option<Upstream>>,
+    /// The end of the WAL of an inconsistent server, and since when it has been there.
+    inconsistent: Cell<Option<(Position, Time)>>,
     stall: RefCell<ReplicationStall>,
     /// Runs in the background, because an unreachable host must not delay probes.
     check: RefCell<Option<JoinHandle<Result<Verdict, String>>>>,
@@ -54,14 +62,15 @@ pub(super) struct Remote {
 
 /// How a standby leader can follow its upstream.
 enum Verdict {
-    Stream,
+    Stream(Upstream),
     Rewind,
 }
 
 impl Remote {
     pub fn new(ctx: Context) -> Remote {
         let (applied, verified, stall, check, next_check, rewindable, rewinds, errors) = Default::default();
-        Remote { ctx, applied, verified, stall, check, next_check, rewindable, rewinds, errors }
+        let inconsistent = Cell::default();
+        Remote { ctx, applied, verified, inconsistent, stall, check, next_check, rewindable, rewinds, errors }
     }
 
     /// Whether a rewind would let this member follow the upstream, and would discard no commit.
@@ -78,7 +87,7 @@ impl Remote {
             tracing::info!("the upstream of the standby cluster is {}", cluster.describe());
             self.reset();
         }
-        let sources = wal_sources(&cluster, &settings, self.verified.get());
+        let sources = wal_sources(&cluster, &settings, self.verified.borrow().clone());
         self.ctx.postgres.follow_sources(&sources, &Default::default(), by).await.map_err(failure)?;
         self.applied.replace(Some(settings));
         Ok(())
@@ -87,7 +96,8 @@ impl Remote {
     /// Records that PostgreSQL no longer replicates from the upstream.
     pub fn reset(&self) {
         self.applied.take();
-        self.verified.set(false);
+        self.verified.take();
+        self.inconsistent.take();
         self.rewindable.set(false);
         self.stall.take();
         self.next_check.take();
@@ -102,14 +112,19 @@ impl Remote {
 
     /// Whether the next probe may be able to start streaming.
     pub fn is_verifying(&self) -> bool {
-        !self.verified.get() && self.check.borrow().is_some()
+        !self.is_verified() && self.check.borrow().is_some()
+    }
+
+    fn is_verified(&self) -> bool {
+        self.verified.borrow().is_some()
     }
 
     /// Applies changed settings, verifies the upstream, and reports a stall. Without a `standby_cluster` section the sources stay as
     /// they are, so that the promotion can still fetch the last WAL.
     pub async fn maintain(&self, instance: &Instance) {
         let settings = self.ctx.settings();
-        let (Instance::Standby { data, .. }, Some(cluster)) = (instance, &settings.standby_cluster) else {
+        let (Instance::Standby { data, ready, .. }, Some(cluster)) = (instance, &settings.standby_cluster)
+        else {
             return;
         };
         let is_applied =
@@ -118,7 +133,10 @@ impl Remote {
             return self.reconnect().await;
         }
         self.stall.borrow_mut().observe(instance, now());
-        if cluster.hosts.is_empty() || (self.verified.get() && !self.stall.borrow().is_stalled()) {
+        if cluster.hosts.is_empty() && !ready {
+            return self.watch_backup(data.position);
+        }
+        if cluster.hosts.is_empty() || (self.is_verified() && !self.stall.borrow().is_stalled()) {
             return self.forget_problem();
         }
         let finished = self.check.borrow_mut().take_if(|check| check.is_finished());
@@ -129,8 +147,8 @@ impl Remote {
                 self.rewindable.set(true);
                 return;
             }
-            Some(Ok(Verdict::Stream)) => {
-                self.verified.set(true);
+            Some(Ok(Verdict::Stream(server))) => {
+                self.verified.replace(Some(server));
                 self.rewindable.set(false);
                 self.rewinds.take();
                 self.forget_problem();
@@ -140,9 +158,9 @@ impl Remote {
             Some(Err(problem)) => self.report(problem),
             None => {}
         }
-        let is_due = !self.verified.get() || self.stall.borrow_mut().take_retry(now()).is_some();
+        let is_due = !self.is_verified() || self.stall.borrow_mut().take_retry(now()).is_some();
         if is_due && self.check.borrow().is_none() && now() >= self.next_check.get() {
-            let may_rewind = settings.core.rewind && now() >= self.rewinds.get().1;
+            let may_rewind = settings.core.rewind && *ready && now() >= self.rewinds.get().1;
             if may_rewind {
                 self.rewinds.set((self.rewinds.get().0, now() + REWIND_INTERVAL));
             }
@@ -150,11 +168,27 @@ impl Remote {
                 self.ctx.postgres.clone(),
                 settings.clone(),
                 data.clone(),
-                self.verified.get(),
+                self.verified.borrow().clone(),
                 may_rewind,
             );
             self.check.replace(Some(tokio::spawn(check)));
             self.next_check.set(now() + CHECK_INTERVAL);
+        }
+    }
+
+    /// Reports a restored backup whose WAL has ended at `position` for a while, although the archive is its only source.
+    fn watch_backup(&self, position: Position) {
+        match self.inconsistent.get().filter(|(known, _)| *known == position) {
+            Some((_, since)) if now().since(since) >= BACKUP_WAIT => self.report(format!(
+                "the restored backup is not consistent yet, and standby_cluster.restore_command delivers no WAL after \
+                 {position}; check that command and its messages in {}",
+                self.ctx.postgres.log_path().display()
+            )),
+            Some(_) => {}
+            None => {
+                self.inconsistent.set(Some((position, now())));
+                self.forget_problem();
+            }
         }
     }
 
@@ -177,15 +211,19 @@ pub fn configured(settings: &Settings) -> Result<StandbyCluster, Failure> {
     settings.standby_cluster.clone().ok_or_else(|| Failure::Other(NOT_CONFIGURED.into()))
 }
 
-fn wal_sources(cluster: &StandbyCluster, settings: &Settings, streams: bool) -> WalSources {
+/// The archive, and streaming once a server has been `verified`. That server is tried first, because libpq may never get past a
+/// host that hangs.
+fn wal_sources(cluster: &StandbyCluster, settings: &Settings, verified: Option<Upstream>) -> WalSources {
     let mut sources = WalSources::default();
-    sources.upstream = servers(cluster).next().filter(|_| streams);
+    sources.upstream = verified;
     sources.slot = cluster.slot.clone().map_or(SlotChoice::None, SlotChoice::Named);
     let command = cluster.restore_command.as_ref().or(settings.postgres.restore_command.as_ref());
     sources.restore = RestoreChoice::Unfiltered(command.cloned().unwrap_or_default());
     if cluster.hosts.len() > 1 {
+        let mut servers: Vec<_> = servers(cluster).collect();
+        servers.sort_by_key(|server| Some(server) != sources.upstream.as_ref());
         let (hosts, ports): (Vec<_>, Vec<_>) =
-            servers(cluster).map(|it| (it.host, it.port.to_string())).unzip();
+            servers.into_iter().map(|it| (it.host, it.port.to_string())).unzip();
         let primary = ("target_session_attrs", "primary".to_owned());
         sources.connection = vec![("host", hosts.join(",")), ("port", ports.join(",")), primary];
     }
@@ -205,12 +243,14 @@ pub async fn find_server(
     cluster: &StandbyCluster,
     expected: Option<SystemId>,
 ) -> Result<(Upstream, SourceHistory), String> {
-    let (by, mut reasons) = (deadline(CHECK_TIMEOUT), Vec::new());
+    let mut reasons = Vec::new();
     for (server, address) in servers(cluster).zip(&cluster.hosts) {
-        let usable =
-            if cluster.hosts.len() > 1 { postgres.is_source_primary(&server, by).await } else { Ok(true) };
+        let usable = match cluster.hosts.len() {
+            1 => Ok(true),
+            _ => postgres.is_source_primary(&server, deadline(HOST_TIMEOUT)).await,
+        };
         let history = match usable {
-            Ok(true) => postgres.source_history(&server, by).await,
+            Ok(true) => postgres.source_history(&server, deadline(CHECK_TIMEOUT)).await,
             Ok(false) => Err(Error::Unfit("it is not a primary".to_owned())),
             Err(error) => Err(error),
         };
@@ -233,12 +273,13 @@ pub async fn find_server(
     ))
 }
 
-/// Checks that the upstream has the history of `own`. If streaming `is_stalled`, it always returns the best explanation.
+/// Checks that the upstream has the history of `own`. If streaming from the `stalled` server should work, it returns the best
+/// explanation.
 async fn examine(
     postgres: Postgres,
     settings: Arc<Settings>,
     own: Data,
-    is_stalled: bool,
+    stalled: Option<Upstream>,
     may_rewind: bool,
 ) -> Result<Verdict, String> {
     let cluster = settings.standby_cluster.as_ref().ok_or(NOT_CONFIGURED)?;
@@ -247,7 +288,8 @@ async fn examine(
         cluster.describe(),
         format!("to re-clone, run `primacy reinit --accept-loss` for {}", settings.name),
     );
-    if let Some(point) = divergence(&own, &data(history.system_id, history.end, &history.forks)) {
+    let theirs = data(history.system_id, history.end, &history.forks);
+    if let Some(point) = divergence(&with_ancestors(&own, &theirs), &theirs) {
         if may_rewind && is_lossless(&postgres, &own, point).await {
             return Ok(Verdict::Rewind);
         }
@@ -256,8 +298,8 @@ async fn examine(
              lacks; {remedy}"
         ));
     }
-    if !is_stalled {
-        return Ok(Verdict::Stream);
+    if stalled.as_ref() != Some(&server) {
+        return Ok(Verdict::Stream(server));
     }
     let lacks_wal = postgres.source_lacks_wal(&server, &history.forks, deadline(CHECK_TIMEOUT)).await;
     if cluster.restore_command.is_none() && lacks_wal.is_ok_and(|lacks| lacks) {
@@ -266,7 +308,18 @@ async fn examine(
         ));
     }
     let cause = postgres.last_failure().unwrap_or_else(|| format!("see {}", postgres.log_path().display()));
+    postgres.retry_streaming();
     Err(format!("not streaming from the upstream {upstream}: {cause}"))
+}
+
+/// `own`, with the earlier timelines of `source` if it has no history file. Backup tools leave that file out.
+fn with_ancestors(own: &Data, source: &Data) -> Data {
+    let Position { epoch, lsn } = own.position;
+    if own.forks.len() > 1 || source.forks.get(&epoch).is_none_or(|fork| fork.lsn > lsn) {
+        return own.clone();
+    }
+    let forks = source.forks.range(..=epoch).map(|(timeline, fork)| (*timeline, *fork));
+    Data { forks: Arc::new(forks.collect()), ..own.clone() }
 }
 
 /// Whether the WAL of `own` after `point` is known to hold no commit and no prepared transaction.
@@ -283,7 +336,7 @@ pub async fn is_lossless(postgres: &Postgres, own: &Data, point: Position) -> bo
 pub(super) async fn has_diverged(postgres: &Postgres, source: &Upstream, own: &Data, by: Instant) -> bool {
     let Ok(history) = postgres.source_history(source, by).await else { return false };
     let theirs = data(history.system_id, history.end, &history.forks);
-    let point = divergence(own, &theirs).filter(|_| own.system == theirs.system);
+    let point = divergence(&with_ancestors(own, &theirs), &theirs).filter(|_| own.system == theirs.system);
     point
         .inspect(|point| tracing::warn!("this member has diverged from the standby leader at {point}"))
         .is_some()

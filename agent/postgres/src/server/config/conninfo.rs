@@ -7,11 +7,15 @@ use crate::util::files;
 use crate::util::quoting::conninfo;
 use std::path::PathBuf;
 
+/// Limits a standby's wait for a host that drops packets. The WAL receiver and the slot synchronization worker ignore
+/// `connect_timeout`, and `wal_receiver_timeout` applies only once they stream.
+const DEAD_HOST: &str = "tcp_user_timeout=5000 keepalives_idle=5 keepalives_interval=1";
+
 impl Setup {
     /// A standby's connection string. Streaming ignores `dbname`; slot synchronization (PostgreSQL 17) requires it.
     pub(crate) fn conninfo(&self, source: &Upstream) -> String {
         let database = conninfo(&[("dbname", self.options.database.clone())]);
-        format!("{} {database}", self.conninfo_of(&self.replication, &self.name, source))
+        format!("{} {database} {DEAD_HOST}", self.conninfo_of(&self.replication, &self.name, source))
     }
 }
 
