@@ -7,11 +7,13 @@ use crate::datadir::timelines::history;
 use crate::error::Error;
 use crate::lsn::{Position, format_lsn};
 use crate::names::ARCHIVING_SUFFIX;
-use crate::util::dirs::sibling_name;
+use crate::util::dirs::{entry_names, sibling_name};
 use crate::util::files;
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 
 /// A private directory for one run of a command, below `DATA_DIR.archiving`. Tools that look for further `.ready`
@@ -22,9 +24,16 @@ pub(crate) struct Stage {
     pub relative: String,
 }
 
+/// The directories of the stages that exist.
+fn in_use() -> MutexGuard<'static, BTreeSet<PathBuf>> {
+    static IN_USE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+    IN_USE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 impl Drop for Stage {
     fn drop(&mut self) {
         let directory = std::mem::take(&mut self.directory);
+        in_use().remove(&directory);
         tokio::task::spawn_blocking(move || fs::remove_dir_all(directory));
     }
 }
@@ -106,12 +115,7 @@ impl Archive {
         line: &str,
         deadline: Instant,
     ) -> Result<Option<i32>, Error> {
-        let line = without_async_options(line);
-        let mut program = self.postgres.setup().command(what, &line).environment(&self.environment);
-        if !line.contains("--spool-path") {
-            // A second asynchronous pgBackRest would delete the status files that PostgreSQL's own command waits for.
-            program = program.env("PGBACKREST_ARCHIVE_ASYNC", "n");
-        }
+        let program = self.postgres.setup().single_file_command(what, line, Some(&self.environment));
         let log = (what == "archive_command").then(|| self.postgres.log_path());
         match blocking(move || Ok(log.and_then(|log| File::options().append(true).open(log).ok()))).await? {
             Some(log) => program.code_logged(log, deadline).await,
@@ -125,16 +129,21 @@ impl Archive {
         let path = format!("{name}/{}-{}", std::process::id(), STAGES.fetch_add(1, Ordering::Relaxed));
         let above = parent.strip_prefix(&self.postgres.setup().data_dir).unwrap_or(Path::new(".."));
         let stage = Stage { directory: parent.join(&path), relative: format!("{}/{path}", above.display()) };
+        in_use().insert(stage.directory.clone());
         let status = stage.directory.join("archive_status");
         blocking(move || create_directory(&status)).await?;
         Ok(stage)
     }
 
-    /// Removes the temporary files of an earlier agent. Call it before the first command.
+    /// Removes the temporary files of finished commands: those of an earlier agent, and those that a tool's daemon has written late.
     pub async fn remove_stages(&self) {
-        if let Ok((parent, name)) = self.stages() {
-            drop(blocking(move || Ok(fs::remove_dir_all(parent.join(name)))).await);
-        }
+        let Ok(stages) = self.stages().map(|(parent, name)| parent.join(name)) else { return };
+        let remove = move || {
+            let paths = entry_names(&stages)?.into_iter().map(|name| stages.join(name));
+            paths.filter(|path| !in_use().contains(path)).for_each(|path| drop(fs::remove_dir_all(path)));
+            Ok(())
+        };
+        drop(blocking(remove).await);
     }
 
     fn stages(&self) -> Result<(PathBuf, String), Error> {
@@ -144,31 +153,5 @@ impl Archive {
             false => format!("+{byte:02X}"),
         });
         Ok((parent, escaped.collect()))
-    }
-}
-
-/// Removes the options of pgBackRest's asynchronous mode, if that needs no parsing of shell syntax.
-fn without_async_options(line: &str) -> String {
-    let is_plain =
-        |path: &str| path.chars().all(|letter| letter.is_alphanumeric() || "/._-$".contains(letter));
-    let is_option = |word: &str| {
-        matches!(word, "--archive-async" | "--archive-async=y")
-            || word.strip_prefix("--spool-path=").is_some_and(is_plain)
-    };
-    let stripped = line.split(' ').filter(|word| !is_option(word)).collect::<Vec<_>>().join(" ");
-    if line.contains("pgbackrest") && !stripped.contains("--spool-path") { stripped } else { line.to_owned() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::without_async_options;
-
-    #[test]
-    fn only_plain_options_of_pgbackrest_are_removed() {
-        let line = "pgbackrest --archive-async --spool-path=/s archive-push 'a  b'";
-        assert_eq!(without_async_options(line), "pgbackrest archive-push 'a  b'");
-        for line in ["pgbackrest --archive-async --spool-path='/s t'", "other --spool-path=/s"] {
-            assert_eq!(without_async_options(line), line);
-        }
     }
 }

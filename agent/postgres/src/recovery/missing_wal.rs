@@ -8,7 +8,6 @@ use crate::handle::Postgres;
 use crate::lsn::{Position, segment_name, segment_start_lsn};
 use crate::names::{REQUESTED_WAL, RESTORED_WAL};
 use crate::settings::{Settings, Upstream};
-use crate::util::files;
 use std::fs;
 use tokio::time::Instant;
 
@@ -114,10 +113,12 @@ impl Settings {
         bytes: u64,
         deadline: Instant,
     ) -> Result<bool, Error> {
-        let path = self.run_dir.join(RESTORED_WAL);
-        files::remove(&path)?;
-        let restored = self.restore_segment(command, name, &path, bytes, deadline).await;
-        files::remove(&path)?;
+        // Some tools create further files beside the target.
+        let directory = self.run_dir.join(RESTORED_WAL);
+        drop(fs::remove_dir_all(&directory).or_else(|_| fs::remove_file(&directory)));
+        fs::create_dir(&directory).map_err(Error::io(format!("create {}", directory.display())))?;
+        let restored = self.restore_segment(command, name, &directory.join(name), bytes, deadline).await;
+        drop(fs::remove_dir_all(&directory));
         restored
     }
 }

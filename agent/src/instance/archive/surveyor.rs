@@ -86,9 +86,8 @@ impl Archiver {
             (Err(_), Some((archive, _))) => archive.clone(),
             (Err(error), None) => return Err(error.into()),
         };
-        if cached.replace((archive.clone(), Instant::now())).is_none() {
-            archive.remove_stages().await;
-        }
+        *cached = Some((archive.clone(), Instant::now()));
+        archive.remove_stages().await;
         self.state().without_command = !archive.is_enabled() || !archive.has_command();
         Ok(archive)
     }

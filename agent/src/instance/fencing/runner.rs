@@ -27,6 +27,9 @@ impl Runner for GuardRunner<'_> {
         let primary = primary.then_some(self.epoch.0);
         let mut env = environment();
         env.retain(|(name, _)| !(self.has_password && name == "PGPASSWORD"));
+        // `pg_ctl` sets this variable, and `archive_command` and WAL-G may rely on it.
+        let data_dir = argv.iter().skip_while(|argument| *argument != "-D").nth(1);
+        env.extend(data_dir.map(|path| ("PGDATA".to_owned(), path.clone())));
         let start = Start { argv, env, log, primary };
         self.guard.start(start, self.until).await.map_err(|error| error.to_string())
     }
@@ -46,6 +49,7 @@ impl Runner for GuardRunner<'_> {
 
 /// The environment for PostgreSQL: the agent's own, without the variables meant for the agent. With
 /// `NOTIFY_SOCKET`, for example, PostgreSQL would report its own shutdown to systemd as that of the service.
+/// Whoever starts a process with it adds `PGDATA`.
 pub fn environment() -> Vec<(String, String)> {
     utf8_only(std::env::vars_os()).filter(|(name, _)| is_for_postgres(name)).collect()
 }
@@ -59,8 +63,7 @@ fn utf8_only(
 
 fn is_for_postgres(name: &str) -> bool {
     const PREFIXES: [&str; 3] = ["PATRONI_", "PRIMACY_", "KUBERNETES_"];
-    const NAMES: [&str; 5] =
-        [primacy_guard::exec::STATE_VARIABLE, "NOTIFY_SOCKET", "PGDATA", "PGPORT", "PGHOST"];
+    const NAMES: [&str; 3] = [primacy_guard::exec::STATE_VARIABLE, "NOTIFY_SOCKET", "PGDATA"];
     !PREFIXES.iter().any(|prefix| name.starts_with(prefix)) && !NAMES.contains(&name)
 }
 
@@ -78,8 +81,8 @@ mod tests {
 
     #[test]
     fn hides_agent_variables_from_postgresql() {
-        let names = ["PATH", "LANG", "NOTIFY_SOCKET", "PATRONI_NAME", "PGDATA", "TZ"];
+        let names = ["PATH", "LANG", "NOTIFY_SOCKET", "PATRONI_NAME", "PGDATA", "PGHOST", "TZ"];
         let kept: Vec<_> = names.into_iter().filter(|name| is_for_postgres(name)).collect();
-        assert_eq!(kept, ["PATH", "LANG", "TZ"]);
+        assert_eq!(kept, ["PATH", "LANG", "PGHOST", "TZ"]);
     }
 }
