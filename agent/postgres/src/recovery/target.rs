@@ -39,7 +39,8 @@ const ISOLATION: [&str; 8] = [
 ];
 
 /// Parameters that name files of the server from which the backup was taken.
-const SOURCE_PATHS: [&str; 4] = ["data_directory", "hba_file", "ident_file", "external_pid_file"];
+const SOURCE_PATHS: [&str; 5] =
+    ["data_directory", "hba_file", "ident_file", "hosts_file", "external_pid_file"];
 
 fn is_recovery_parameter(name: &str) -> bool {
     name.starts_with("recovery_target") || ["restore_command", "recovery_end_command"].contains(&name)
@@ -145,6 +146,7 @@ impl Postgres {
         let argv: Vec<String> = self.argv().iter().map(|it| it.to_string_lossy().into_owned()).collect();
         let server = Program::hook("postgres", &argv)
             .environment(environment)
+            .env("PGDATA", &settings.data_dir.to_string_lossy())
             .env(RESTORE_VARIABLE, &settings.data_dir.to_string_lossy())
             .args(settings.raised_limits(&control.limits, deadline).await?)
             .args(options.iter().flat_map(|option| ["-c", option]));
@@ -156,6 +158,7 @@ impl Postgres {
             let mut is_stopping = false;
             while tracker.check().is_ok() {
                 self.watch_start(control, &mut tracker);
+                self.wake_summarizer();
                 if is_stopping {
                     self.record_activity(&mut tracker);
                 } else if self.is_ready() {

@@ -20,6 +20,9 @@ const PROMOTE_FILE: &str = "promote";
 /// query. Paused replay is not mistaken for that, because promotion ends a pause within a second.
 const BLOCKED: Duration = Duration::from_millis(1200);
 
+/// How often a promotion wakes the processes that it may be waiting for.
+const WAKE_INTERVAL: Duration = Duration::from_millis(20);
+
 /// The maximum number of timelines that a promotion may skip. Each one needs a file, and a corrupt record
 /// could ask for billions.
 const SKIPPED_MAX: u32 = 10_000;
@@ -84,6 +87,7 @@ impl Postgres {
                 reached = self.end_of_recovery(deadline) => reached,
                 stalled = self.stalled("replay what is left of the WAL") => Err(stalled),
                 never = self.end_conflicts(deadline) => match never {},
+                never = self.release_workers() => match never {},
             }
         };
         let (reached, terminated) = tokio::join!(promote, terminate);
@@ -115,6 +119,26 @@ impl Postgres {
             "PostgreSQL exited during promotion: {}",
             self.last_failure().unwrap_or_default()
         )))
+    }
+
+    /// Keeps the end of recovery from waiting for the WAL summarizer, or for a slot synchronization worker whose query the old
+    /// primary does not answer. PostgreSQL ends that worker at a promotion anyway.
+    async fn release_workers(&self) -> Infallible {
+        let began = Instant::now();
+        loop {
+            sleep(WAKE_INTERVAL).await;
+            self.wake_summarizer();
+            if began.elapsed() >= BLOCKED_AFTER {
+                self.children_of_kind(Kind::SlotSync).for_each(|worker| worker.process.signal(Signal::TERM));
+            }
+        }
+    }
+
+    /// Sets the latch of the WAL summarizer. With `summarize_wal` and `archive_mode`, the end of recovery waits for the last summary
+    /// of the old timeline, but does not wake the summarizer, which sleeps for up to 30 s on a quiet server.
+    pub(crate) fn wake_summarizer(&self) {
+        self.children_of_kind(Kind::WalSummarizer)
+            .for_each(|summarizer| summarizer.process.signal(Signal::USR1));
     }
 
     /// Repeatedly terminates the sessions that block replay. If SQL is unavailable, it terminates all client
@@ -152,8 +176,10 @@ impl Postgres {
     /// Whether replay is blocked by a conflicting query. With `max_standby_streaming_delay = -1` that can
     /// last forever.
     pub(crate) async fn has_recovery_conflict(&self, deadline: Instant) -> Result<bool, Error> {
+        // PostgreSQL 19 calls the wait for a buffer pin `BufferCleanup`.
         let query = "SELECT count(*) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup' \
-                        AND (wait_event LIKE 'RecoveryConflict%' OR wait_event_type IN ('Lock', 'BufferPin'))";
+                        AND (wait_event LIKE 'RecoveryConflict%' OR wait_event_type IN ('Lock', 'BufferPin') \
+                             OR wait_event = 'BufferCleanup')";
         let row = self.row("check for recovery conflicts", query, deadline).await?;
         Ok(row.first().and_then(Option::as_deref) == Some("1"))
     }

@@ -16,6 +16,8 @@ pub(crate) enum Kind {
     Checkpointer,
     WalReceiver,
     WalSender,
+    WalSummarizer,
+    SlotSync,
     Client,
     Other,
 }
@@ -117,6 +119,8 @@ fn classify(mut titled: Vec<(Process, String)>) -> Vec<Child> {
             (Some("startup"), false) => Kind::Startup,
             (Some("checkpointer"), false) => Kind::Checkpointer,
             (Some("walreceiver"), false) => Kind::WalReceiver,
+            (Some("walsummarizer"), false) => Kind::WalSummarizer,
+            (Some("slotsync"), false) => Kind::SlotSync,
             (_, false) => Kind::Other,
         };
         Child { process, kind, title }
