@@ -8,7 +8,7 @@ use std::{fmt, fs};
 use tokio::time::Instant;
 
 const OLDEST: u32 = 14;
-const NEWEST: u32 = 18;
+const NEWEST: u32 = 19;
 
 /// A behavior that only some supported versions have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +32,16 @@ pub enum Feature {
     FailoverSlots,
     /// libpq's option `sslnegotiation`.
     SslNegotiation,
+    /// The parameter `summarize_wal`.
+    WalSummarizer,
+    /// `wal_level = replica` allows logical slots, and `effective_wal_level` is `logical` while one exists.
+    LogicalOnDemand,
+    /// The parameter `wal_sender_shutdown_timeout`.
+    SenderShutdownTimeout,
+    /// History files and messages pad the second half of an LSN to eight digits.
+    PaddedLsns,
+    /// The reserved slot `pg_conflict_detection`.
+    ConflictSlot,
 }
 
 impl Feature {
@@ -44,8 +54,13 @@ impl Feature {
             Feature::TransactionTimeout
             | Feature::LoginTriggers
             | Feature::FailoverSlots
+            | Feature::WalSummarizer
             | Feature::SslNegotiation => 17..=NEWEST,
             Feature::ChecksumsByDefault => 18..=NEWEST,
+            Feature::LogicalOnDemand
+            | Feature::SenderShutdownTimeout
+            | Feature::PaddedLsns
+            | Feature::ConflictSlot => 19..=NEWEST,
         }
     }
 }
@@ -111,11 +126,11 @@ mod tests {
 
     #[test]
     fn releases_and_prereleases_of_supported_versions_are_parsed() {
-        for (text, major) in [("14\n", 14), ("15.18", 15), ("17rc1", 17), ("18beta1", 18), ("18devel", 18)] {
+        for (text, major) in [("14\n", 14), ("15.18", 15), ("17rc1", 17), ("18beta1", 18), ("19devel", 19)] {
             assert_eq!(Version::parse(text).unwrap(), Version(major));
         }
-        for text in ["", "9.6.24", "13.20", "19beta1", "150", "x"] {
-            assert!(Version::parse(text).unwrap_err().to_string().contains("from 14 to 18"), "{text}");
+        for text in ["", "9.6.24", "13.20", "20beta1", "150", "x"] {
+            assert!(Version::parse(text).unwrap_err().to_string().contains("from 14 to 19"), "{text}");
         }
     }
 }

@@ -27,8 +27,8 @@ SELECT json_build_object(
       SELECT name, setting AS value, 1 AS place FROM pg_file_settings WHERE applied
       UNION ALL SELECT name, current_setting(name), 2 FROM pg_settings WHERE source = 'command line') AS given
     WHERE name NOT LIKE 'recovery_target%' AND name NOT IN (
-      'data_directory', 'config_file', 'hba_file', 'ident_file', 'external_pid_file', 'cluster_name', 'listen_addresses',
-      'port', 'primary_conninfo', 'primary_slot_name', 'promote_trigger_file')),
+      'data_directory', 'config_file', 'hba_file', 'ident_file', 'hosts_file', 'external_pid_file', 'cluster_name',
+      'listen_addresses', 'port', 'primary_conninfo', 'primary_slot_name', 'promote_trigger_file')),
   'pg_hba', pg_read_file(current_setting('hba_file')), 'pg_ident', pg_read_file(current_setting('ident_file')))";
 
 const HEADER: &str = "\

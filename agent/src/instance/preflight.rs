@@ -101,7 +101,7 @@ mod tests {
              postgresql: {{listen: localhost, data_dir: {dir:?}, bin_dir: /usr/lib/postgresql/15/bin}}}}"
         );
         let settings = Settings::parse(&yaml).expect("valid");
-        for (version, message) in [("13", "from 14 to 18"), ("16", "programs of version 16")] {
+        for (version, message) in [("13", "from 14 to 19"), ("16", "programs of version 16")] {
             fs::write(dir.join("PG_VERSION"), version).expect("a file");
             let why = format!("{:#}", check_data_version(&settings).await.expect_err(version));
             assert!(why.contains(message), "{why}");

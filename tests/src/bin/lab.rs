@@ -34,7 +34,7 @@ struct Arguments {
     /// The replication mode; a shorthand for setting synchronous_mode.
     #[arg(long, global = true)]
     mode: Option<Mode>,
-    /// The PostgreSQL to run: a major version from 14 to 18, or its bin directory [env: PRIMACY_TEST_PG].
+    /// The PostgreSQL to run: a major version from 14 to 19, or its bin directory [env: PRIMACY_TEST_PG].
     #[arg(long, global = true, value_name = "MAJOR|BIN_DIR")]
     postgres: Option<postgres::Choice>,
     /// The agent executable to test, instead of a build of the checkout [env: PRIMACY_LAB_AGENT].

@@ -10,9 +10,11 @@ use crate::runner::Runner;
 use crate::server::process::children::state;
 use crate::server::process::log::CURRENT_LOGFILES;
 use crate::server::process::postmaster::wait;
+use crate::util::dirs::remove_all;
 use crate::util::files;
 use crate::util::progress::{ProgressTracker, process_counters};
 use crate::util::quoting::quoted;
+use crate::version::Feature;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -54,10 +56,23 @@ impl Postgres {
         self.write_config().await?;
         self.open_archive_for_backup(history, deadline).await?;
         self.setup().remove_placeholders()?;
+        self.remove_conflict_slot(deadline).await?;
         self.setup().remove_partial_segments(false, deadline).await?;
         files::write(self.setup().data_dir.join(STANDBY_SIGNAL), Vec::new()).await?;
         files::remove(&self.setup().data_dir.join(SUSPENDED_SIGNAL))?;
         self.start(runner, false, deadline).await
+    }
+
+    /// Removes the slot that PostgreSQL 19 keeps on a primary for subscriptions with `retain_dead_tuples`. On a standby nothing
+    /// advances it, SQL cannot drop it, and `hot_standby_feedback` would make it block `VACUUM` on the new primary.
+    async fn remove_conflict_slot(&self, deadline: Instant) -> Result<(), Error> {
+        let slot = self.setup().data_dir.join("pg_replslot/pg_conflict_detection");
+        if !self.setup().has(Feature::ConflictSlot) || !files::exists(&slot)? {
+            return Ok(());
+        }
+        // PostgreSQL deletes a directory with this extension at its start.
+        remove_all(slot.with_extension("tmp"), deadline).await?;
+        files::rename(slot.clone(), slot.with_extension("tmp")).await
     }
 
     /// Makes the next start of a standby read the archive, if it is a backup that cannot become consistent by itself.

@@ -13,7 +13,7 @@ use primacy_verify::system::{build, packages, paths, postgres};
 #[derive(Parser)]
 #[command(name = "cargo demo")]
 struct Arguments {
-    /// The PostgreSQL to run: a major version from 14 to 18, or its bin directory [env: PRIMACY_TEST_PG].
+    /// The PostgreSQL to run: a major version from 14 to 19, or its bin directory [env: PRIMACY_TEST_PG].
     #[arg(long, value_name = "MAJOR|BIN_DIR")]
     postgres: Option<postgres::Choice>,
 }

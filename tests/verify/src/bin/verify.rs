@@ -21,7 +21,7 @@ struct Arguments {
     /// Run one step at a time, instead of running the CPU-bound steps in the background at low priority.
     #[arg(long)]
     serial: bool,
-    /// The PostgreSQL to test with: a major version from 14 to 18, or its bin directory [env: PRIMACY_TEST_PG].
+    /// The PostgreSQL to test with: a major version from 14 to 19, or its bin directory [env: PRIMACY_TEST_PG].
     #[arg(long, value_name = "MAJOR|BIN_DIR")]
     postgres: Option<postgres::Choice>,
     /// The steps to run. Default: all.

@@ -147,6 +147,7 @@ const STEPS: &[Step] = &[
     step("postgres-16", Full,   Foreground,  60, "@verify --postgres 16 tests server-all clusters cases"),
     step("postgres-17", Full,   Foreground,  60, "@verify --postgres 17 tests server-all clusters cases"),
     step("postgres-18", Full,   Foreground,  60, "@verify --postgres 18 tests server-all clusters cases"),
+    step("postgres-19", Full,   Foreground,  60, "@verify --postgres 19 tests server-all clusters cases"),
 ];
 
 /// The steps of a default or full run, limited to `names` unless that is empty.

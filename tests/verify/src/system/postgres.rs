@@ -13,9 +13,12 @@ use super::paths;
 pub const VARIABLE: &str = "PRIMACY_TEST_PG";
 
 /// The major versions that can be chosen by number.
-pub const MAJORS: [u32; 5] = [14, 15, 16, 17, 18];
+pub const MAJORS: [u32; 6] = [14, 15, 16, 17, 18, 19];
 
-/// Versions from conda-forge are installed here, because the user postgres often cannot read a checkout.
+/// The newest major version that conda-forge has. Later ones come from Debian's development suites.
+const NEWEST_IN_CONDA: u32 = 18;
+
+/// Missing versions are installed here, because the user postgres often cannot read a checkout.
 const CACHE: &str = "/var/cache/primacy/postgresql";
 
 /// The value of `--postgres`.
@@ -97,32 +100,40 @@ fn has_server(directory: &Path) -> bool {
     ["postgres", "initdb"].iter().all(|program| directory.join(program).is_file())
 }
 
-/// Arguments: micromamba, the cache, the major version. A conda prefix cannot be renamed into place, so the file
-/// `complete` marks a finished installation.
+/// Arguments: the cache, the major version, the installer's program, and the installer's script. An installation cannot be renamed
+/// into place, so the file `complete` marks a finished one.
 const INSTALL: &str = r#"set -eu
 umask 022
-mkdir -p "$2"
-exec 9> "$2/lock"
+mkdir -p "$1"
+exec 9> "$1/lock"
 flock 9
-[ ! -e "$2/$3/complete" ] || exit 0
-rm -rf "$2/$3"
-"$1" create --yes --quiet --prefix "$2/$3" --override-channels --channel conda-forge "postgresql=$3"
-touch "$2/$3/complete"
+[ ! -e "$1/$2/complete" ] || exit 0
+rm -rf "$1/$2"
+sh -c "$4" install "$1/$2" "$2" "$3"
+touch "$1/$2/complete"
 "#;
 
+/// Arguments: the directory, the major version, micromamba.
+const FROM_CONDA: &str =
+    r#""$3" create --yes --quiet --prefix "$1" --override-channels --channel conda-forge "postgresql=$2""#;
+
 fn install(major: u32) -> Result<()> {
-    let micromamba = paths::program("micromamba").with_context(|| {
+    let (source, program, script) = match major {
+        ..=NEWEST_IN_CONDA => ("conda-forge", "micromamba", FROM_CONDA),
+        _ => ("Debian unstable and experimental", "apt-get", include_str!("postgres_debian.sh")),
+    };
+    let program = paths::program(program).with_context(|| {
         format!(
             "PostgreSQL {major} is not installed. Install the package postgresql-{major}, pass --postgres BIN_DIR, \
-             or put micromamba in PATH to have it installed from conda-forge"
+             or put {program} in PATH to have it installed from {source}"
         )
     })?;
     let root = is_root();
     ensure!(root || can_sudo(), "installing into {CACHE} needs root: run `sudo -v` first");
-    eprintln!("Installing PostgreSQL {major} from conda-forge into {CACHE}/{major}.");
+    eprintln!("Installing PostgreSQL {major} from {source} into {CACHE}/{major}.");
     let mut command = as_root(root, &["sh", "-c", INSTALL, "install"]);
-    command.arg(micromamba).arg(CACHE).arg(major.to_string());
-    capture(command).map(drop).with_context(|| format!("install PostgreSQL {major} with micromamba"))
+    command.arg(CACHE).arg(major.to_string()).arg(program).arg(script);
+    capture(command).map(drop).with_context(|| format!("install PostgreSQL {major} from {source}"))
 }
 
 /// The directory of PostgreSQL's server programs: the installation in [`VARIABLE`], or else Debian's newest.
@@ -158,8 +169,8 @@ mod tests {
         assert_eq!("18".parse(), Ok(Choice::Major(18)));
         let installed = bin_dir().expect("PostgreSQL");
         assert_eq!(installed.to_string_lossy().parse(), Ok(Choice::Directory(installed.clone())));
-        for wrong in ["13", "19", "15.4", "/etc", "latest"] {
-            assert!(wrong.parse::<Choice>().expect_err(wrong).contains("14, 15, 16, 17, 18"));
+        for wrong in ["13", "20", "15.4", "/etc", "latest"] {
+            assert!(wrong.parse::<Choice>().expect_err(wrong).contains("14, 15, 16, 17, 18, 19"));
         }
     }
 }

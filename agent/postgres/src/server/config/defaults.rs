@@ -7,6 +7,7 @@ use crate::names::BASE_CONF;
 use crate::server::config::parser::parameters_in;
 use crate::settings::{DesiredConfig, Settings};
 use crate::util::syncfs::syncfs_is_reliable;
+use crate::version::Feature;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
@@ -51,8 +52,8 @@ impl Settings {
         if base.get("wal_level").is_some_and(|level| level.eq_ignore_ascii_case("minimal")) {
             required.insert("wal_level", "replica".to_owned());
         }
-        // PostgreSQL refuses to start with a logical slot and a lower level.
-        if has_logical_slot(&self.data_dir) {
+        // Older versions refuse to start with a logical slot and a lower level.
+        if !self.has(Feature::LogicalOnDemand) && has_logical_slot(&self.data_dir) {
             required.insert("wal_level", "logical".to_owned());
         }
         // PostgreSQL refuses to start if more slots exist on disk than `max_replication_slots` allows.
@@ -74,11 +75,15 @@ impl Settings {
         let files =
             [self.base_conf(), self.data_dir.join("postgresql.auto.conf")].map(|path| parameters_in(&path));
         let on_primary = &desired.primary.as_deref().unwrap_or(desired).parameters;
-        let options: Vec<_> = WALSENDER_DEFAULTS
+        let mut options: Vec<_> = WALSENDER_DEFAULTS
             .iter()
             .filter(|(name, _)| !files.iter().chain([on_primary]).any(|set| set.contains_key(*name)))
             .map(|(name, value)| format!("-c {name}={value}"))
             .collect();
+        if self.has(Feature::SenderShutdownTimeout) {
+            // A switchover needs all WAL of the stopped primary, whatever limit the user has set for other consumers.
+            options.push("-c wal_sender_shutdown_timeout=-1".to_owned());
+        }
         format!(" options='{}'", options.join(" "))
     }
 }
