@@ -24,6 +24,7 @@ mod member_name;
 mod migrate;
 mod monitoring;
 mod pgbouncer;
+mod procedures;
 mod proxy;
 mod proxy_sessions;
 mod reconfigure;
@@ -46,7 +47,7 @@ use anyhow::{Result, anyhow, ensure};
 
 use self::harness::{Case, Cluster};
 use crate::lab::Options;
-use crate::system::paths;
+use crate::system::{paths, released};
 use crate::tally::Tally;
 
 /// All cases, by area.
@@ -67,6 +68,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("topology", topology::CASES),
     ("slots", slots::CASES),
     ("restore", restore::CASES),
+    ("procedures", procedures::CASES),
     ("standby-cluster", standby_cluster::CASES),
     ("storage", storage::CASES),
     ("setup", setup::CASES),
@@ -104,11 +106,12 @@ pub fn select(names: &[String]) -> Result<Vec<Case>> {
     Ok(selected)
 }
 
-/// Builds the released agent if one of the cases needs it. Call this before switching to root, whose `PATH`
+/// Builds the released agents that the cases need. Call this before switching to root, whose `PATH`
 /// may lack cargo.
 pub fn prepare(cases: &[Case]) -> Result<()> {
-    if cases.iter().any(|case| upgrade::CASES.iter().any(|upgrade| upgrade.name == case.name)) {
-        crate::system::released::agent()?;
+    for case in cases.iter().filter(|case| upgrade::CASES.iter().any(|upgrade| upgrade.name == case.name)) {
+        if case.name.ends_with(released::SECOND.commit) { released::SECOND } else { released::FIRST }
+            .agent()?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Cases that upgrade a running cluster from the [released](crate::system::released) agent, under writes.
+//! Cases that upgrade a running cluster from a [released](crate::system::released) agent, under writes.
 
 use std::time::Duration;
 
@@ -9,16 +9,22 @@ use super::harness::{Case, Cluster, Node, Signal, TIMEOUT, Target, wait_until};
 use crate::analysis;
 use crate::client::Clients;
 use crate::network::CLIENT;
+use crate::system::released::Release;
 use crate::system::time::Timestamp;
 use crate::system::{postgres, released};
 
-pub const CASES: &[Case] = &[Case::full("upgrade-rolling", rolling), Case::full("upgrade-paused", paused)];
+pub const CASES: &[Case] = &[
+    Case::full("upgrade-rolling", rolling),
+    Case::full("upgrade-paused", |cluster| paused(cluster, released::FIRST)),
+    Case::full("upgrade-paused-127d6a4e", |cluster| paused(cluster, released::SECOND)),
+    Case::full("upgrade-live-127d6a4e", super::procedures::upgrade::from_second_release),
+];
 
 /// The lease duration in seconds.
 const TTL: u64 = 10;
 
 fn rolling(cluster: &Cluster) -> Result<()> {
-    let [old, new, third] = start_released(cluster)?;
+    let [old, new, third] = start_released(cluster, released::FIRST)?;
     let clients = Clients::start(&cluster.lab())?;
     wait_for_writes(&clients, &old)?;
     restart_upgraded(cluster, &new)?;
@@ -57,8 +63,8 @@ fn rolling(cluster: &Cluster) -> Result<()> {
 }
 
 /// Upgrades and then downgrades all agents, without restarting PostgreSQL.
-fn paused(cluster: &Cluster) -> Result<()> {
-    let nodes = start_released(cluster)?;
+fn paused(cluster: &Cluster, release: Release) -> Result<()> {
+    let nodes = start_released(cluster, release)?;
     let clients = Clients::start(&cluster.lab())?;
     let postmasters =
         || nodes.iter().map(|node| Ok(node.processes()?.postmaster)).collect::<Result<Vec<_>>>();
@@ -68,7 +74,7 @@ fn paused(cluster: &Cluster) -> Result<()> {
         leader.cli(&["pause", "--wait"])?.checked()?;
         for node in &nodes {
             node.stop()?;
-            if upgrade { node.install_tested_agent() } else { node.install_agent(&released::agent()?) }?;
+            if upgrade { node.install_tested_agent() } else { node.install_agent(&release.agent()?) }?;
             node.start()?;
             node.wait_ok("/health")?;
         }
@@ -85,13 +91,13 @@ fn paused(cluster: &Cluster) -> Result<()> {
 
 /// Starts three nodes with the released agent. The third cannot be elected, so each failover has a known
 /// target.
-fn start_released(cluster: &Cluster) -> Result<[Node; 3]> {
-    if postgres::major()? > 15 {
+fn start_released(cluster: &Cluster, release: Release) -> Result<[Node; 3]> {
+    if postgres::major()? > release.newest_postgres {
         println!("  using PostgreSQL 15: the released agent does not run later versions");
         cluster.configure(json!({ "postgresql": { "bin_dir": postgres::Choice::Major(15).provide()? } }));
     }
     cluster.dcs(json!({ "synchronous_mode": "quorum", "failsafe_mode": true, "ttl": TTL }));
-    let (nodes, released) = (cluster.nodes::<3>(), released::agent()?);
+    let (nodes, released) = (cluster.nodes::<3>(), release.agent()?);
     nodes[2].configure(json!({ "tags": { "nofailover": true, "nosync": true } }));
     nodes.iter().try_for_each(|node| node.install_agent(&released))?;
     cluster.start()

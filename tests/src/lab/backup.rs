@@ -148,7 +148,7 @@ impl Archive {
         };
         self.client.spawn(&["sh", "-ec", &script])?.wait(TIMEOUT)?.checked().context("restore the backup")?;
         let options = "-k $PGHOST -c listen_addresses= -c archive_mode=off -c synchronous_standby_names= \
-                       -c fsync=off -c hba_file=$HOME/restore.hba";
+                       -c fsync=off -c ssl=off -c hba_file=$HOME/restore.hba";
         let start = format!(
             "echo 'local all all trust' > restore.hba\n\
              pg_ctl start -t {TIMEOUT} -l restore.log -o \"{options}\""

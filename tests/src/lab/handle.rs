@@ -46,12 +46,13 @@ pub struct Lab {
 }
 
 /// The log and configuration files of a host that [`Lab::save_logs`] copies.
-const SAVED_FILES: [&str; 9] = [
+const SAVED_FILES: [&str; 10] = [
     "postgres/pgbench.log",
     "postgres/restore.log",
     "agent.log",
     "etcd.log",
     "etcd/etcd.log",
+    "postgres/etcd/etcd.log",
     "agent.yml",
     "postgres/data.run/postgres.log",
     "postgres/data.run/guard.log",
@@ -303,7 +304,7 @@ pub fn rerun_as_root(arguments: &[String]) -> Result<bool> {
     let status = Command::new("sudo")
         .args(["-n", "env", &agent])
         .args(
-            [postgres::VARIABLE, released::VARIABLE]
+            [postgres::VARIABLE, released::FIRST.variable, released::SECOND.variable]
                 .iter()
                 .flat_map(|name| std::env::var(name).map(|value| format!("{name}={value}"))),
         )

@@ -78,8 +78,32 @@ impl Node {
     /// Merges `patch` into the configuration file; `null` removes a key. Does not reload a running agent.
     pub fn configure(&self, patch: Value) {
         let mut config = self.config.lock().expect("the configuration");
+        if self.has_generated_config() {
+            let text = fs::read_to_string(self.config_file()).expect("read the configuration file");
+            *config = serde_saphyr::from_str(&text).expect("parse the configuration file");
+        }
         merge(&mut config, patch);
         fs::write(self.config_file(), format!("{config:#}\n")).expect("write the configuration file");
+    }
+
+    /// Makes the node use the file that `primacy init` or `primacy join` has written to its home directory.
+    pub(crate) fn use_generated_config(&self) -> Result<()> {
+        fs::remove_file(self.config_file())?;
+        std::os::unix::fs::symlink(self.home().join("primacy.yml"), self.config_file())?;
+        // The hosts share the file system, and so the default socket directory.
+        let parameters =
+            json!({"unix_socket_directories": self.directory.join("run"), "shared_buffers": "32MB"});
+        let has_postgres = fs::read_to_string(self.config_file())?.contains("bin_dir");
+        self.configure(if has_postgres {
+            json!({"postgresql": {"parameters": parameters}})
+        } else {
+            json!({})
+        });
+        Ok(())
+    }
+
+    fn has_generated_config(&self) -> bool {
+        Path::new(&self.config_file()).is_symlink()
     }
 
     /// Replaces the agent executable, as a package upgrade does. Running processes keep the previous one.
@@ -158,6 +182,9 @@ impl Node {
         let (host, path) = (self.host, path.to_owned());
         let limit = Duration::from_secs(if method == "GET" { 5 } else { TIMEOUT });
         let login = self.config.lock().expect("the configuration")["restapi"]["authentication"].clone();
+        if self.has_generated_config() {
+            return self.rest_with_tls(method, &path, &body, &login, limit);
+        }
         let request = move || async move {
             let body = Some(&body).filter(|body| !body.is_null());
             let login = login["username"].as_str().zip(login["password"].as_str());
@@ -174,6 +201,32 @@ impl Node {
             .await?
         };
         in_namespace(self.namespace.clone(), request)?.join().ok().context("the lab has ended")?
+    }
+
+    fn rest_with_tls(
+        &self,
+        method: &str,
+        path: &str,
+        body: &Value,
+        login: &Value,
+        limit: Duration,
+    ) -> Result<Response> {
+        let [username, password] =
+            ["username", "password"].map(|key| login[key].as_str().unwrap_or_default());
+        let (login, limit) = (format!("{username}:{password}"), limit.as_secs().to_string());
+        let (url, data) = (format!("https://{}:{REST_PORT}{path}", self.host.address()), body.to_string());
+        let mut curl = vec!["curl", "-sS", "--cacert", "tls/ca.crt", "-w", "\n%{http_code}"];
+        curl.extend(["-m", &limit, "-u", &login, "-X", method, &url]);
+        if !body.is_null() {
+            curl.extend(["-H", "Content-Type: application/json", "--data-binary", &data]);
+        }
+        let output = self.try_run(&curl)?.checked()?;
+        let (text, code) = output.rsplit_once('\n').unwrap_or(("", &output));
+        Ok(Response {
+            code: code.parse()?,
+            body: serde_json::from_str(text).unwrap_or_default(),
+            text: text.into(),
+        })
     }
 
     /// Sends a GET request.

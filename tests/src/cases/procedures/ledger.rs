@@ -1,0 +1,77 @@
+//! A client that inserts rows, and records those that the server has acknowledged.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use anyhow::{Result, ensure};
+
+use crate::cases::harness::{Job, Node, Shell, TIMEOUT, wait_until};
+
+/// The IDs of rows. They are random, so that no two histories have the same row.
+pub type Rows = BTreeSet<String>;
+
+const INSERT: &str = "INSERT INTO ledger SELECT gen_random_uuid()";
+
+/// The client, which runs on the client host and connects with TLS and a password.
+pub struct Ledger {
+    client: Shell,
+}
+
+impl Ledger {
+    /// Creates the table `ledger` and the role `app` on `primary`.
+    pub fn create(client: Shell, primary: &Node) -> Result<Ledger> {
+        primary.sql(
+            "CREATE ROLE app LOGIN PASSWORD 'app'; CREATE TABLE ledger (id uuid PRIMARY KEY); GRANT ALL ON ledger TO app",
+        )?;
+        client.sh(": > acknowledged")?;
+        Ok(Ledger { client })
+    }
+
+    /// Commits 20 rows on `node`, and returns them. Fails if the commit is not acknowledged within 30 s.
+    pub fn write(&self, node: &Node) -> Result<Rows> {
+        let insert = format!("{INSERT} FROM generate_series(1, 20) RETURNING id");
+        let script = r#"rows=$(timeout 30 psql -XAtqw -d "$0" -c "$1"); echo "$rows" | tee -a acknowledged"#;
+        Ok(parse(&self.client.run(&["sh", "-ec", script, &connection(&[node]), &insert])?))
+    }
+
+    /// Commits ten rows per second on whichever of `nodes` is writable, until the job is dropped. Returns after the first.
+    pub fn keep_writing(&self, nodes: &[&Node]) -> Result<Job> {
+        let (insert, before) = (format!("{INSERT} RETURNING id \\watch 0.1"), self.acknowledged()?.len());
+        let script =
+            r#"while :; do printf '%s\n' "$1" | psql -XAtqw -d "$0" >> acknowledged; sleep 0.5; done"#;
+        let job = self.client.spawn(&["sh", "-c", script, &connection(nodes), &insert])?;
+        wait_until("the client commits", TIMEOUT, || Ok(self.acknowledged()?.len() > before))?;
+        Ok(job)
+    }
+
+    /// All rows that have been acknowledged.
+    pub fn acknowledged(&self) -> Result<Rows> {
+        Ok(parse(&fs::read_to_string(self.client.home().join("acknowledged"))?))
+    }
+
+    /// The acknowledged rows that a server lacks.
+    pub fn missing(&self, server: &Shell) -> Result<Rows> {
+        let acknowledged = self.acknowledged()?;
+        ensure!(!acknowledged.is_empty(), "no row has been acknowledged");
+        Ok(&acknowledged - &rows(server)?)
+    }
+}
+
+/// The rows that a server has.
+pub fn rows(server: &Shell) -> Result<Rows> {
+    Ok(parse(&server.sql("TABLE ledger")?))
+}
+
+fn parse(text: &str) -> Rows {
+    let is_id = |line: &&str| line.len() == 36 && line.chars().all(|c| c.is_ascii_hexdigit() || c == '-');
+    text.lines().filter(is_id).map(String::from).collect()
+}
+
+fn connection(nodes: &[&Node]) -> String {
+    let hosts: Vec<_> = nodes.iter().map(|node| node.host.address()).collect();
+    format!(
+        "host={} dbname=postgres user=app password=app target_session_attrs=read-write connect_timeout=5 \
+         keepalives_idle=2 keepalives_interval=1 tcp_user_timeout=5000",
+        hosts.join(",")
+    )
+}

@@ -1,0 +1,16 @@
+//! The manual's procedures that restore, replace or discard data, with the likely mistakes.
+//!
+//! Each case runs the manual's commands on a [`Deployment`](deployment::Deployment), and ends with its check that no
+//! acknowledged row is lost except those whose loss was reported.
+
+mod backups;
+mod deployment;
+mod ledger;
+pub(super) mod upgrade;
+
+use super::harness::Case;
+
+pub const CASES: &[Case] = &[
+    // restore.md and backups.md
+    Case::full("procedure-copy-standby", backups::copy_standby),
+];

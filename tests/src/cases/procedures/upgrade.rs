@@ -1,0 +1,76 @@
+//! Upgrades a cluster that the second released agent has created with `init`.
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::deployment::{self, Deployment};
+use super::ledger::Rows;
+use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_until};
+use crate::system::released;
+
+/// Managed etcd, the CA, a token, a logical slot, the archive and the journals stay in use through live upgrades, role
+/// changes in a mixed cluster, and a downgrade.
+pub fn from_second_release(cluster: &Cluster) -> Result<()> {
+    let old = released::SECOND.agent()?;
+    let [_, _, c] = cluster.nodes();
+    cluster.nodes::<2>().iter().try_for_each(|node| node.install_agent(&old))?;
+    let (site, [a, b]) = Deployment::start(cluster)?;
+    let slot = ["-s", "slots.cdc.database=postgres", "-s", "slots.cdc.plugin=test_decoding"];
+    a.cli(&[&["edit-config", "--force"], &slot[..]].concat())?.checked()?;
+    wait_until("wal_level is logical", TIMEOUT, || {
+        a.cli(&["restart", "--pending", "--force"])?;
+        Ok(a.sql("SHOW wal_level")? == "logical" && b.sql("SHOW wal_level")? == "logical")
+    })?;
+    wait_slot(&[&a, &b], "ready")?;
+    let token = deployment::token(&a)?;
+    let client = site.ledger.keep_writing(&[&a, &b, &c])?;
+
+    println!("  a new agent admits a host with the old token, and the mixed cluster changes its leader");
+    replace_agent(&b, None)?;
+    deployment::set_up(&c, &["join", &b.host.address(), "--token", &token])?.checked()?;
+    c.start()?;
+    deployment::wait_voters(&a, 3)?;
+    wait_slot(&[&a, &b, &c], "ready")?;
+    for (from, to) in [(&a, &b), (&b, &a)] {
+        cluster.wait_healthy()?;
+        cluster.switchover(from, to)?;
+    }
+    cluster.wait_healthy()?;
+    wait_slot(&[&a, &b, &c], "ready")?;
+    a.crash()?;
+    wait_until("a new agent takes over", TIMEOUT, || Ok(b.is_ok("/primary") || c.is_ok("/primary")))?;
+    a.install_tested_agent()?;
+    a.start()?;
+    let leader = cluster.wait_healthy()?;
+    wait_slot(&[&a, &b, &c], "ready")?;
+    let explained = a.cli(&["explain"])?.checked()?;
+    ensure!(!explained.contains("unreadable"), "{explained}");
+
+    println!("  the slot that the old agent recorded is not created again, and the leader is downgraded");
+    let query = "SELECT count(*) > 0 FROM pg_logical_slot_peek_changes('cdc', NULL, NULL)";
+    leader.wait_sql(query, "t")?;
+    leader.wait_sql("SELECT pg_drop_replication_slot('cdc')", "")?;
+    wait_slot(&[&leader], "lost")?;
+    replace_agent(&leader, Some(&old))?;
+    drop(client);
+    site.check(&[&a, &b, &c], &Rows::new())
+}
+
+/// A live upgrade to the tested agent, or a live downgrade to `executable`.
+fn replace_agent(node: &Node, executable: Option<&std::path::Path>) -> Result<()> {
+    let before = node.processes()?;
+    executable.map_or_else(|| node.install_tested_agent(), |it| node.install_agent(it))?;
+    let output = node.cli(&["upgrade"])?.checked()?;
+    let after = node.processes()?;
+    ensure!(!output.contains("nothing to upgrade"), "{output}");
+    ensure!((before.postmaster, before.etcd) == (after.postmaster, after.etcd), "a server was restarted");
+    Ok(())
+}
+
+fn wait_slot(nodes: &[&Node], condition: &str) -> Result<()> {
+    nodes.iter().try_for_each(|node| {
+        wait_until(&format!("the slot is {condition} on {node:?}"), TIMEOUT, || {
+            Ok(node.get("/patroni")?.body["logical_slots"] == json!({ "cdc": condition }))
+        })
+    })
+}
