@@ -29,7 +29,7 @@ const TARBALL: &[(&str, &str)] = &[
 pub(crate) fn deb(stage: &Stage, options: &Options) -> Result<PathBuf> {
     let mut command = CARGO_DEB.command()?;
     command.args(["--no-build", "--no-strip", "--maintainer", &options.maintainer]);
-    command.args(["--deb-revision", &options.revision.to_string()]);
+    command.args(["--deb-version", &format!("{}-{}", stage.package_version(), options.revision)]);
     if options.fast {
         command.args(["--fast", "--compress-type=gz", "--compress-system"]);
     }
@@ -40,6 +40,7 @@ pub(crate) fn rpm(stage: &Stage, options: &Options) -> Result<PathBuf> {
     let mut command = CARGO_GENERATE_RPM.command()?;
     // The default depends on whether the build machine has rpm installed.
     command.arg("--auto-req=builtin");
+    command.arg(format!("--set-metadata=version = \"{}\"", stage.package_version()));
     command.arg(format!("--set-metadata=release = \"{}\"", options.revision));
     if options.fast {
         command.arg("--payload-compress=none");

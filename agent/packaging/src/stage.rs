@@ -51,6 +51,11 @@ impl Stage {
         Ok(stage)
     }
 
+    /// The version for dpkg and rpm, which sort a pre-release before its release only if a tilde introduces it.
+    pub(crate) fn package_version(&self) -> String {
+        self.version.replace('-', "~")
+    }
+
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
@@ -64,7 +69,7 @@ impl Stage {
 
     fn write_debian_changelog(&self, options: &Options) -> Result<()> {
         let date = run(Command::new("date").args(["-uR", &format!("--date=@{}", self.timestamp)]))?;
-        let (version, Options { revision, maintainer, .. }) = (&self.version, options);
+        let (version, Options { revision, maintainer, .. }) = (self.package_version(), options);
         let text = format!(
             "primacy ({version}-{revision}) unstable; urgency=medium\n\n  \
              * Primacy {version}. See changelog.gz for the changes.\n\n -- {maintainer}  {date}"
