@@ -5,6 +5,8 @@ use super::failure::{Code, Failure};
 use super::terminal::notify;
 use crate::config::{Endpoint, Rest, Settings};
 use crate::http;
+use crate::peer::contact::Contacts;
+use crate::store::addresses::{self, Addresses};
 use crate::store::directory::Member;
 use crate::store::snapshot::Snapshot;
 use futures_util::future::join_all;
@@ -63,13 +65,28 @@ pub async fn read(settings: &Settings, given: &[Endpoint]) -> Result<Survey, Fai
     Ok(Survey { snapshot, from_agents: true })
 }
 
+/// Contacts the agent and PostgreSQL of every member that `snapshot` or this host knows, apart from `except`, and prints
+/// what each has answered. Without a store, pass an empty snapshot.
+pub async fn contact_members(settings: &Settings, snapshot: &Snapshot, except: Option<&str>) -> Contacts {
+    let mut members = addresses::known(settings, &snapshot.contents, &snapshot.view);
+    members.retain(|name, _| Some(name.as_str()) != except);
+    print_contacts(settings, members).await
+}
+
+/// Like [`contact_members`], for the given `members`.
+pub async fn print_contacts(settings: &Settings, members: Addresses) -> Contacts {
+    let contacts = Contacts::ask(settings, members).await;
+    notify(&contacts.to_string());
+    contacts
+}
+
 async fn ask_agents(settings: &Settings, seeds: BTreeSet<Endpoint>) -> Snapshot {
     let mut known = BTreeMap::new();
     let clusters = join_all(seeds.iter().map(|seed| get(&settings.rest, seed, "/cluster"))).await;
     for (_, cluster) in clusters.iter().flatten() {
         // An address may belong to another cluster by now.
         let members = cluster["members"].as_array().filter(|_| cluster["scope"] == *settings.scope);
-        known.extend(members.into_iter().flatten().filter_map(addresses));
+        known.extend(members.into_iter().flatten().filter_map(name_and_urls));
     }
     // An agent that has started during the outage knows no members, not even itself.
     if settings.own_endpoint().is_some() && !settings.witness {
@@ -88,7 +105,7 @@ async fn ask_agents(settings: &Settings, seeds: BTreeSet<Endpoint>) -> Snapshot 
 }
 
 /// Takes only the name and the addresses of a member in `GET /cluster`, because the rest is as old as the outage.
-fn addresses(member: &Value) -> Option<(String, Member)> {
+fn name_and_urls(member: &Value) -> Option<(String, Member)> {
     let (host, port) = (member["host"].as_str()?, member["port"].as_u64()?);
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     let (conn_url, api_url) = (format!("postgres://{host}:{port}/"), member["api_url"].as_str()?.to_owned());

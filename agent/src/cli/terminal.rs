@@ -77,12 +77,23 @@ pub fn confirmed(question: &str) -> bool {
     prompt(&format!("{question} [y/N]")).is_some_and(|answer| matches!(answer.as_str(), "y" | "Y" | "yes"))
 }
 
-/// Requires consent to the data loss that `warning` describes: `--accept-loss`, or a yes to `question`.
+/// Requires consent to the data loss that `warning` describes: `--accept-loss`, or a yes to `question`. The warning
+/// is printed in both cases.
 pub fn confirm_loss(accept_loss: bool, warning: &str, question: &str) -> Result<(), Failure> {
+    if accept_loss {
+        notify(&format!("{warning}."));
+    }
     if accept_loss || confirmed(&format!("{warning}.\n{question}")) {
         return Ok(());
     }
     Err(Failure::not_done(format!("{warning}. Pass --accept-loss to proceed; nothing was done")))
+}
+
+/// The description of a loss in an agent's response that asks for `"consent"`, without the instruction for REST clients and
+/// the list of members that follow it. `None` for any other response.
+pub fn described_loss(response: &str) -> Option<&str> {
+    let (before, _) = response.split_once("\"consent\"")?;
+    Some(before.rsplit_once(". ").map_or(response, |(loss, _)| loss))
 }
 
 /// Asks a question and reads one line. Returns `None` if stdin is not a terminal.

@@ -3,6 +3,7 @@
 //! Only [`etcd`] and [`managed`] know the store's protocol. The other modules are written against [`backend::Backend`], and the
 //! rest of the agent uses the store-neutral names exported here.
 
+pub mod addresses;
 pub mod adoption;
 pub mod backend;
 pub mod directory;

@@ -6,6 +6,7 @@
 use crate::host::clock::{duration, tick};
 use crate::instance::context::Context;
 use crate::status::SOURCE_ADDRESSES_FIELD;
+use crate::store::addresses::{self, Addresses};
 use crate::store::directory::Member;
 use futures_util::future::join_all;
 use primacy_postgres::{Instant, files, format};
@@ -17,16 +18,16 @@ use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-/// The file in the run directory that caches the addresses, for a start while etcd is unreachable.
-const CACHE: &str = "member-addresses.json";
-
 const REFRESH: Duration = Duration::from_secs(1);
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 const DNS_TTL: Duration = Duration::from_secs(5);
 
+/// The contents of [`addresses::FILE`], for a start or a command while etcd is unreachable.
 #[derive(Default, Deserialize, Serialize)]
 struct Cache<T> {
     members: T,
+    #[serde(default)]
+    urls: Addresses,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -69,15 +70,17 @@ struct Tracker {
     ctx: Context,
     cache: PathBuf,
     known: BTreeMap<String, Peer>,
+    /// All members, including those that have been absent for long.
+    urls: Addresses,
     routes: Routes,
 }
 
 /// Passes the cached addresses to the adapter, and starts a task that keeps them current.
 pub fn track(ctx: Context) {
-    let cache = ctx.run_dir.join(CACHE);
-    let Cache { members: known } =
+    let cache = ctx.run_dir.join(addresses::FILE);
+    let Cache { members: known, urls } =
         format::decode(&std::fs::read(&cache).unwrap_or_default()).unwrap_or_default();
-    let tracker = Tracker { ctx, cache, known, routes: Routes::default() };
+    let tracker = Tracker { ctx, cache, known, urls, routes: Routes::default() };
     tracker.ctx.postgres.set_member_addresses(tracker.addresses());
     tokio::spawn(tracker.run());
 }
@@ -97,6 +100,7 @@ impl Tracker {
                 // them.
                 continue;
             }
+            self.update_urls();
             self.update(members).await;
             let (addresses, sources) = (self.addresses(), self.own_sources());
             self.ctx.status.lock().source_addresses = sources;
@@ -110,11 +114,33 @@ impl Tracker {
                 }
                 applied = matches!(result, Ok(true)).then_some(addresses);
             }
-            let text = format::encode(&Cache { members: &self.known }).unwrap_or_default();
+            let text =
+                format::encode(&Cache { members: &self.known, urls: self.urls.clone() }).unwrap_or_default();
             if text != cached && files::write(self.cache.clone(), text.clone()).await.is_ok() {
                 cached = text;
             }
         }
+    }
+
+    /// Publishes this member's addresses once it has data, and records those of the others.
+    fn update_urls(&mut self) {
+        let settings = self.ctx.settings();
+        let (key, note) = addresses::note(&settings);
+        let mut status = self.ctx.status.lock();
+        let Some(node) = &status.node else { return };
+        let view = node.view().clone();
+        if node.instance().data().is_some() && view.members.contains_key(&settings.name) {
+            status.notes.insert(key, note);
+        }
+        drop(status);
+        let contents = self.ctx.directory.lock();
+        let stored = addresses::in_store(&contents, &view);
+        // A store without a leader may have been wiped, and then lacks members that still exist.
+        if contents.leader.is_some() && view.reign.is_some() {
+            self.urls.retain(|name, _| stored.contains_key(name));
+        }
+        self.urls = addresses::merge(stored, std::mem::take(&mut self.urls));
+        self.urls.remove(settings.name.as_str());
     }
 
     /// The host and the source addresses in each member key.
