@@ -153,6 +153,11 @@ impl Node {
         operator::needs_operator(&self.state)
     }
 
+    /// Whether [`view`](Self::view) may be outdated, because the store has not been read since an interruption.
+    pub fn is_store_stale(&self) -> bool {
+        self.state.store.is_stale()
+    }
+
     /// Whether a store request other than a heartbeat is in flight or needed.
     pub fn awaits_store(&self) -> bool {
         self.state.store.is_busy() || self.state.store.is_stale()

@@ -22,7 +22,7 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     let leader = args.leader.clone().or_else(|| contents.leader.as_ref().map(|(name, _)| name.clone()));
     let leader = leader.ok_or_else(|| {
         Failure::not_done(
-            "this cluster has no leader; wait for the automatic failover, or run `primacy failover`",
+            "this cluster has no leader; wait for the automatic failover, or run `primacy doctor` for the reason",
         )
     })?;
     let to = args.candidate.as_deref().unwrap_or("the best standby");

@@ -67,6 +67,7 @@ pub struct MemberStatus {
     pub server_version: Option<u32>,
     pub needs_operator: Option<String>,
     pub waits: Option<String>,
+    pub start_error: Option<String>,
     pub guard: Option<String>,
     pub watchdog_failed: bool,
     pub failsafe_mode_is_active: bool,

@@ -97,7 +97,8 @@ impl SuccessorFinder {
             tracing::warn!(
                 live_standbys,
                 "PostgreSQL is not responding, but no other member could be elected; keeping it running. \
-                 Start the missing standbys, or run `primacy failover --accept-loss`"
+                 Check its storage, or start the missing standbys. If neither helps, `primacy failover --accept-loss` \
+                 promotes a standby that may lack commits"
             );
         }
         None

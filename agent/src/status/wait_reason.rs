@@ -11,6 +11,10 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
              streaming",
             if node.is_primary(now) { "commits" } else { "clients" }
         ),
+        // The cached records are outdated, and no command can change them.
+        _ if node.is_store_stale() => "this member cannot read from etcd, and no leader can be elected without it. Start \
+             the etcd members that are down, or restore the connection; `primacy doctor` shows their state"
+            .to_owned(),
         Blocked::QuorumRecordMissing => format!(
             "needs an operator: there is no leader, and no election is possible because {prefix}primacy/rule is missing \
              from etcd. Stop all agents, run `primacy rebuild-store` on the member with the most WAL, and start them again"
@@ -24,8 +28,8 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
                 }
             };
             format!(
-                "there is no leader; waiting for the last leader {last_leader}{alternative}. `primacy failover` promotes \
-                 another member, after showing what may be lost"
+                "there is no leader; waiting for the last leader {last_leader}{alternative}. Starting them loses \
+                 nothing; if they are lost, `primacy failover` promotes another member, after showing what that loses"
             )
         }
         Blocked::NoCloneSource { electable, .. } if !electable.is_empty() => format!(
@@ -35,13 +39,15 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
         ),
         Blocked::NoCloneSource { with_data, .. } if !with_data.is_empty() => format!(
             "needs an operator: this member has no data directory, and no member with data ({}) can be elected \
-             automatically. Promote one of them with `primacy failover`",
+             automatically. Put this member's data directory back if it still exists; otherwise `primacy failover` \
+             promotes one of them, after showing what that loses",
             list(&with_data)
         ),
-        Blocked::NoCloneSource { .. } => format!(
-            "needs an operator: no member has a data directory of this cluster. Restore the data directory; or, to start \
-             with an empty cluster, stop all agents, run `etcdctl del --prefix {prefix}` and start them again"
-        ),
+        Blocked::NoCloneSource { .. } =>
+            "needs an operator: no member has a data directory of this cluster. Check that the volume is mounted, and put \
+             the data directory back or restore a backup. To start with an empty cluster instead, stop all agents, run \
+             `primacy remove` and start them again"
+            .to_owned(),
     })
 }
 
@@ -98,7 +104,21 @@ mod tests {
         let at = Time(1_000_000_000);
         drop(node.handle(at, Input::Instance(Observation { instance, ..Observation::NOTHING })));
         drop(node.handle(at, Input::News(event)));
+        let view = View { as_of: Revision(9), ..node.view().clone() };
+        for id in 1..9 {
+            drop(node.handle(at, Input::Answered(OpId(id), Response::Read(Some(view.clone())))));
+        }
         (node, at)
+    }
+
+    #[test]
+    fn recommends_no_failover_without_etcd() {
+        let data = Data { system: SystemId(1), position: Position::default(), forks: Arc::default() };
+        let standby = Instance::Standby { data, source: None, streaming: false, ready: true, starved: false };
+        let (mut node, at) = node(standby, "a", &["b"], 0, true);
+        drop(node.handle(at, Input::News(WatchEvent::Interrupted)));
+        let text = wait_reason(&node, at + TTL + ELECTION, "/service/x/").expect("no leader");
+        assert!(text.contains("cannot read from etcd") && !text.contains("primacy failover"), "{text}");
     }
 
     #[test]
@@ -125,7 +145,7 @@ mod tests {
         let text = reason(&["b", "c"], 1, &[("b", 5), ("c", 7)], late).expect("no leader");
         assert!(text.contains("or for c, which has the most"), "{text}");
         let text = reason(&[], 0, &[], late).expect("no leader");
-        assert!(text.contains("for the last leader a. `primacy failover`"), "{text}");
+        assert!(text.contains("for the last leader a. Starting them"), "{text}");
     }
 
     #[test]
@@ -158,7 +178,7 @@ mod tests {
     #[test]
     fn gives_a_remedy_when_the_only_data_directory_is_gone() {
         let text = without_data("b", &[], Span::ZERO, false).expect("no leader");
-        assert!(text.contains("etcdctl del --prefix /service/x/"), "{text}");
+        assert!(text.contains("`primacy remove`"), "{text}");
     }
 
     /// Without the keys, that member's data directory would belong to no cluster.
@@ -166,7 +186,7 @@ mod tests {
     fn never_advises_deleting_keys_while_another_member_has_data() {
         let text = without_data("b", &[], Span::ZERO, true).expect("no leader");
         assert!(
-            text.contains("(c)") && text.contains("primacy failover") && !text.contains("etcdctl"),
+            text.contains("(c)") && text.contains("primacy failover") && !text.contains("primacy remove"),
             "{text}"
         );
     }

@@ -51,7 +51,8 @@ fn election(event: &Event, f: &mut fmt::Formatter<'_>) -> Option<fmt::Result> {
         Event::TooFarBehind { behind, bound } => write!(
             f,
             "not promoting this node: it is {behind} bytes behind the old leader and maximum_lag_on_failover is \
-             {bound}; run `primacy failover` to accept the data loss"
+             {bound}; start the old leader, which loses nothing, or accept the data loss with \
+             `primacy failover`"
         ),
         Event::LacksPledges { have, needed } => write!(
             f,

@@ -36,8 +36,8 @@ impl fmt::Display for Obstacle {
                 "recovery has not reached a consistent state; retry when it has, or choose another candidate"
             }
             Obstacle::UnknownHistory => {
-                "etcd has no record of its timelines; choose another candidate, or stop all agents, run `primacy remove`, \
-                 delete primacy.json from its data directory and run `primacy adopt` there"
+                "etcd has no record of its timelines; choose another candidate or, as the last resort, see \
+                 \"Recreating the cluster from one member\" in the runbook"
             }
         })
     }

@@ -5,6 +5,9 @@ use crate::config::tags;
 use crate::doctor::facts::{Facts, Member, MemberStatus};
 use crate::doctor::outcome::Outcome;
 
+const START_REMEDY: &str =
+    "correct the cause, for a parameter with `primacy edit-config`; the agent retries by itself";
+
 fn is_primary(status: &MemberStatus) -> bool {
     ["primary", "standby_leader"].contains(&status.role.as_str())
 }
@@ -31,15 +34,46 @@ pub(super) fn leader(facts: &Facts) -> Vec<Outcome> {
             Outcome::unknown(format!("etcd names {name} as the leader, but its agent does not answer"))
         }
         ([], Err(_)) if !all_answer => Outcome::unknown("neither etcd nor a primary answered"),
-        ([], _) => Outcome::critical(
-            match answering(facts).find_map(|(_, status)| status.waits.as_ref()) {
-                Some(reason) => format!("no member is the primary: {reason}"),
-                None => "no member is the primary".to_owned(),
-            },
-            "start the members and etcd members that are down; if the last leader is lost, run `primacy failover` \
-             (docs/operations/runbook.md, \"No leader is elected\")",
-        ),
+        ([], _) => no_primary(facts),
     }]
+}
+
+/// The remedy is the least harmful one that fits the cause. A forced failover helps only if members are down.
+fn no_primary(facts: &Facts) -> Outcome {
+    let find = |field: fn(&MemberStatus) -> &Option<String>| {
+        answering(facts).find_map(|(name, status)| Some(format!("{name}: {}", field(status).as_ref()?)))
+    };
+    let down: Vec<_> = facts
+        .members
+        .iter()
+        .filter(|member| member.status.is_err())
+        .map(|member| member.name.as_str())
+        .collect();
+    let (reason, remedy) = if facts.leader.is_err() {
+        let remedy = "start the etcd members that are down; the cluster then elects a leader by itself";
+        (Some("etcd does not answer".to_owned()), remedy.to_owned())
+    } else if let Some(error) = find(|status| &status.start_error) {
+        (Some(format!("PostgreSQL does not start on {error}")), START_REMEDY.to_owned())
+    } else if !down.is_empty() {
+        let remedy = format!(
+            "start {}, which loses nothing; only if that is impossible, run `primacy failover` \
+             (docs/operations/runbook.md, \"No leader is elected\")",
+            down.join(", ")
+        );
+        (find(|status| &status.waits), remedy)
+    } else if facts.config.as_ref().is_ok_and(|config| config.maintenance.is_some()) {
+        let remedy = "run `primacy resume`, after which the agents start PostgreSQL";
+        (Some("maintenance mode is on".to_owned()), remedy.to_owned())
+    } else {
+        let reason = find(|status| &status.needs_operator).or_else(|| find(|status| &status.waits));
+        (
+            reason,
+            "run this command again after `ttl`; then see `primacy events` and docs/operations/runbook.md"
+                .into(),
+        )
+    };
+    let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+    Outcome::critical(format!("no member is the primary{reason}"), remedy)
 }
 
 pub(super) fn members(facts: &Facts) -> Vec<Outcome> {
@@ -71,6 +105,8 @@ fn member(member: &Member) -> Outcome {
     let events = format!("see `primacy events --member {name}`");
     if let Some(reason) = &status.needs_operator {
         Outcome::critical(format!("it needs an operator: {reason}"), "follow docs/operations/runbook.md")
+    } else if let Some(error) = &status.start_error {
+        Outcome::warning(format!("PostgreSQL does not start: {error}"), START_REMEDY)
     } else if let Some(reason) = &status.waits {
         Outcome::warning(reason, "provide what it waits for; see docs/operations/runbook.md")
             .critical_if(status.role != "replica")

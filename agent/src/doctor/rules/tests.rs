@@ -149,6 +149,23 @@ fn silent_leader_is_unknown_until_its_key_expires() {
 }
 
 #[test]
+fn a_failover_is_recommended_only_if_nothing_less_harmful_fits() {
+    let advice = |change: fn(&mut Facts)| {
+        let outcomes = after(|facts| {
+            (facts.leader, status(facts, 0).role) = (Ok(None), "replica".to_owned());
+            change(facts);
+        });
+        format!("{:?}", outcomes[0])
+    };
+    assert!(advice(|it| it.members[0].status = missing()).contains("primacy failover"));
+    let unstartable = advice(|it| status(it, 0).start_error = Some("FATAL:  no such file".to_owned()));
+    assert!(unstartable.contains("FATAL:  no such file"), "{unstartable}");
+    for text in [unstartable, advice(|it| it.leader = missing()), advice(|_| ())] {
+        assert!(text.contains("no member is the primary") && !text.contains("failover"), "{text}");
+    }
+}
+
+#[test]
 fn member_problems_are_found() {
     let text = || Some("x".to_owned());
     assert_eq!(findings(|it| status(it, 1).needs_operator = text()), "CRITICAL cluster.members");
