@@ -5,11 +5,15 @@ use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use super::switchover;
 use crate::control;
-use crate::store::directory::{Contents, Directory};
+use crate::control::preconditions::ForcedFailover;
+use crate::peer::contact::Contacts;
+use crate::store::addresses;
+use crate::store::directory::Directory;
 use axum::extract::State;
 use axum::http::StatusCode;
 use primacy_core::effect::Reply;
-use primacy_core::{Command, Lsn, Node, Position};
+use primacy_core::{Command, Node, Position};
+use serde::Deserialize as _;
 use serde_json::Value;
 
 /// The parsed request body.
@@ -18,12 +22,14 @@ pub(super) struct FailoverRequest {
     candidate: String,
     /// The operator accepts data loss.
     consent: bool,
+    /// The members whose additional WAL the operator gives up.
+    exclude: Vec<String>,
 }
 
 /// If there is a leader, this runs a switchover, which loses no data. Otherwise the request must go to the candidate's own
 /// agent, which knows the end of its WAL. The response then describes the possible loss, and `"consent": true` accepts it.
 pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBody) -> ApiResult {
-    let FailoverRequest { candidate, consent } = parse(&body)?;
+    let FailoverRequest { candidate, consent, exclude } = parse(&body)?;
     if !consent && names_leader(&body) {
         return switchover::run(&api, &body).await;
     }
@@ -39,16 +45,45 @@ pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
     if candidate != api.settings.get().name.as_str() {
         return Err(refer_to_candidate(&api.directory, &candidate));
     }
-    let reply = api.status.command(Command::Failover { consent }).await.ok_or_else(ApiResponse::exiting)?;
+    let command = async |consent| {
+        api.status.command(Command::Failover { consent }).await.ok_or_else(ApiResponse::exiting)
+    };
+    let mut reply = command(false).await?;
+    if let Reply::MayLose { ours, published } = reply {
+        let report = check_members(&api, &candidate, &exclude, ours).await?;
+        if !consent {
+            let text = format!("{}\n{report}", describe_loss(&candidate, ours, published));
+            return Err(ApiResponse::text(StatusCode::PRECONDITION_FAILED, text));
+        }
+        report.lines().for_each(|line| tracing::warn!("forced failover: {}", line.trim_start()));
+        reply = command(true).await?;
+    }
     let mut response = to_response(&reply, &candidate);
-    if matches!(reply, Reply::MayLose { .. }) {
-        response.body += &unreachable_members(&api.directory.lock());
-    } else if matches!(reply, Reply::Refused(_))
+    if matches!(reply, Reply::Refused(_))
         && let Some(obstacle) = api.status.lock().node.as_ref().and_then(Node::failover_obstacle)
     {
         response.body = format!("failover is not possible: {candidate} cannot be promoted: {obstacle}");
     }
     Ok(response)
+}
+
+/// Contacts all members. Returns their answers and the risks that remain, or the refusal.
+async fn check_members(
+    api: &Api,
+    candidate: &str,
+    excluded: &[String],
+    end: Position,
+) -> Result<String, ApiResponse> {
+    let settings = api.settings.get();
+    let view = api.status.lock().node.as_ref().map(|node| node.view().clone()).unwrap_or_default();
+    let known = addresses::in_store(&api.directory.lock(), &view);
+    let members = Contacts::ask(&settings, known).await;
+    let last_leader = view.reign.as_ref().map(|lease| lease.holder.as_str());
+    let failover = ForcedFailover { candidate, last_leader, excluded };
+    failover
+        .check(&members, Some(end))
+        .map_err(|why| ApiResponse::text(StatusCode::PRECONDITION_FAILED, why))?;
+    Ok([vec![members.to_string()], failover.risks(&members)].concat().join("\n"))
 }
 
 /// Turns the outcome of a switchover into that of a failover. Clients written for Patroni compare the refusal as a whole, so its
@@ -84,7 +119,9 @@ pub(super) fn parse(body: &[u8]) -> Result<FailoverRequest, ApiResponse> {
         Some(Value::Bool(consent)) => *consent,
         Some(_) => return Err(bad_request("consent: true or false")),
     };
-    Ok(FailoverRequest { candidate: candidate.to_owned(), consent })
+    let exclude = Option::deserialize(body.get("exclude").unwrap_or(&Value::Null));
+    let exclude = exclude.map_err(|_| bad_request("exclude: an array of member names"))?.unwrap_or_default();
+    Ok(FailoverRequest { candidate: candidate.to_owned(), consent, exclude })
 }
 
 fn refer_to_candidate(directory: &Directory, candidate: &str) -> ApiResponse {
@@ -138,23 +175,6 @@ fn to_response(reply: &Reply, candidate: &str) -> ApiResponse {
     ApiResponse::text(code, text)
 }
 
-/// Lists the members whose keys have expired, with their last known positions. They may have more WAL than
-/// the candidate.
-fn unreachable_members(contents: &Contents) -> String {
-    let missing = contents.last_seen.iter().filter(|(name, _)| !contents.members.contains_key(*name));
-    let missing =
-        missing.map(|(name, member)| match (member.number("timeline"), member.number("xlog_location")) {
-            (Some(timeline), Some(end)) => format!("{name}, last at {} on timeline {timeline}", Lsn(end)),
-            (_, _) => name.clone(),
-        });
-    let missing = missing.collect::<Vec<_>>().join("; ");
-    if missing.is_empty() {
-        missing
-    } else {
-        format!(". Unreachable members that may have more WAL: {missing}")
-    }
-}
-
 /// Describes the data that promoting `candidate` may lose. The command line recognizes this message by
 /// `"consent"`.
 fn describe_loss(candidate: &str, ours: Position, published: Position) -> String {
@@ -175,12 +195,15 @@ fn describe_loss(candidate: &str, ours: Position, published: Position) -> String
 #[cfg(test)]
 mod tests {
     use super::*;
-    use primacy_core::Epoch;
+    use primacy_core::{Epoch, Lsn};
 
     #[test]
     fn parses_candidate_and_explicit_consent() {
-        let request =
-            |candidate: &str, consent| Ok(FailoverRequest { candidate: candidate.to_owned(), consent });
+        let request = |candidate: &str, consent| {
+            Ok(FailoverRequest { candidate: candidate.to_owned(), consent, exclude: Vec::new() })
+        };
+        assert_eq!(parse(br#"{"candidate":"b","exclude":["c"]}"#).expect("a request").exclude, ["c"]);
+        assert!(parse(br#"{"candidate":"b","exclude":"c"}"#).is_err());
         assert_eq!(parse(b"{\"candidate\":\"b\"}"), request("b", false));
         assert_eq!(parse(b"{\"candidate\":\"b\",\"consent\":true}"), request("b", true));
         let bad_request = |body: &str| parse(body.as_bytes()).expect_err("a refusal").body;
@@ -203,19 +226,6 @@ mod tests {
         assert_eq!(reword(refusal, br#"{"candidate": "b"}"#), plain);
         assert_eq!(reword(refusal, br#"{"candidate": "b", "consent": false}"#), format!("{plain} (why)"));
         assert_eq!(reword("Successfully switched over to b", b"{}"), "Successfully failed over to b");
-    }
-
-    #[test]
-    fn lists_unreachable_members_with_positions() {
-        let mut contents = Contents::default();
-        contents.update_member("a", br#"{"timeline": 3, "xlog_location": 84281680}"#);
-        contents.update_member("b", b"{}");
-        assert_eq!(unreachable_members(&contents), "");
-        contents.members.clear();
-        assert_eq!(
-            unreachable_members(&contents),
-            ". Unreachable members that may have more WAL: a, last at 0/5060950 on timeline 3; b"
-        );
     }
 
     #[test]

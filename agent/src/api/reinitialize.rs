@@ -4,14 +4,22 @@
 use super::request::OptionalBody;
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
+use crate::control::preconditions::{CloneSource, clone_source};
+use crate::host::clock::now;
 use crate::instance::space;
+use crate::peer::contact::Contact;
+use crate::store::addresses;
 use axum::extract::State;
 use axum::http::StatusCode;
 use primacy_core::effect::Reply;
 use primacy_core::event::NeedsOperator;
 use primacy_core::policy::reclone_space::Consent;
-use primacy_core::{Command, Node};
+use primacy_core::{Command, Node, Position};
 use serde_json::Value;
+use std::time::{Duration, Instant};
+
+/// How long the position that a leader reports may lag behind the WAL that it has sent.
+const POSITION_DELAY: Duration = Duration::from_secs(4);
 
 /// The parsed request body.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -27,6 +35,7 @@ pub(super) struct ReinitializeRequest {
 /// loss, and `"consent": true` accepts it.
 pub(super) async fn post(State(api): State<Api>, OptionalBody(body): OptionalBody) -> ApiResult {
     let ReinitializeRequest { consent, from_leader, delete_old_data } = parse(&body)?;
+    check_leader(&api, consent).await?;
     let granted = match (delete_old_data, consent) {
         (false, _) => Consent::Never,
         (true, false) => Consent::Redundant,
@@ -59,6 +68,39 @@ pub(super) async fn post(State(api): State<Api>, OptionalBody(body): OptionalBod
     }
     let reply = reply.ok_or_else(ApiResponse::exiting)?;
     Ok(to_response(&reply, api.status.lock().node.as_ref().and_then(Node::needs_operator)))
+}
+
+/// Refuses unless the leader's PostgreSQL answers and, without `consent`, has all WAL of this member. A valid lease shows
+/// neither: it outlives a failed leader, in maintenance mode for good. The core answers all other cases.
+async fn check_leader(api: &Api, consent: bool) -> Result<(), ApiResponse> {
+    let (settings, node) = (api.settings.get(), api.status.lock().node.clone());
+    let Some(node) = node else { return Ok(()) };
+    let lease = node.view().reign.as_ref().filter(|lease| lease.holder != settings.name);
+    let lease = lease.filter(|lease| lease.released.is_none() && now() < node.lease_expiry(lease));
+    let (Some(lease), Some(data)) = (lease, node.instance().data()) else { return Ok(()) };
+    let (name, end, until) = (lease.holder.as_str(), data.position, Instant::now() + POSITION_DELAY);
+    loop {
+        let urls = addresses::in_store(&api.directory.lock(), node.view()).remove(name).flatten();
+        let leader = Contact::ask(&settings, name.to_owned(), urls).await;
+        let lsn = api.status.lock().node.as_ref().map(Node::published_wal_end).unwrap_or_default();
+        let theirs = match clone_source(&leader, Position { epoch: lease.epoch, lsn }, end) {
+            CloneSource::Unavailable => {
+                return Err(ApiResponse::unavailable(format!(
+                    "the leader's PostgreSQL does not answer ({leader}), so this member may have the last copy of some \
+                     commits, and there is nothing to clone. Start the leader, or wait for the failover"
+                )));
+            }
+            CloneSource::Behind(theirs) if !consent => theirs,
+            CloneSource::Behind(_) | CloneSource::Complete => return Ok(()),
+        };
+        if Instant::now() >= until {
+            return Err(ApiResponse::unavailable(format!(
+                "this member has WAL up to {end}, but the leader {name} has reported only {theirs}. Reinitializing moves \
+                 its data directory aside. To accept this, repeat the request with \"consent\": true"
+            )));
+        }
+        tokio::time::sleep(POSITION_DELAY / 20).await;
+    }
 }
 
 /// Parses the body. The field `force`, which Patroni's clients send, is ignored.
@@ -120,7 +162,7 @@ fn to_response(reply: &Reply, needs_operator: Option<NeedsOperator>) -> ApiRespo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use primacy_core::{Epoch, Lsn, Position};
+    use primacy_core::{Epoch, Lsn};
 
     #[test]
     fn parses_patroni_bodies_and_explicit_consent() {

@@ -2,6 +2,7 @@
 //! [`primacy_core::policy::adopt`].
 
 mod access;
+mod first;
 mod members;
 mod report;
 mod revert;
@@ -18,9 +19,7 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
         revert::run(cluster, args).await
     } else if args.running {
         running::run(cluster, args).await
-    } else if args.exclude.is_empty() {
-        stopped::run(cluster, args).await
     } else {
-        Err(Failure::not_done("--exclude needs --running or --revert"))
+        stopped::run(cluster, args).await
     }
 }

@@ -12,14 +12,14 @@ pub struct AdoptArgs {
     /// List all blockers, and the settings and pg_hba lines that would change; change nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Confirm that this member is off for good or will never be promoted, and proceed without it
+    /// Confirm that this member is off for good or will never be promoted, and proceed without it and its WAL
     #[arg(long, value_name = "NAME")]
     pub exclude: Vec<String>,
     /// Hand this member of a paused cluster back to Patroni, without stopping PostgreSQL
     #[arg(long, conflicts_with_all = ["running", "dry_run", "accept_loss"])]
     pub revert: bool,
     /// Confirm that all members are stopped, and that transactions the first adopted member lacks may be lost
-    #[arg(long, conflicts_with_all = ["running", "exclude"])]
+    #[arg(long, conflicts_with = "running")]
     pub accept_loss: bool,
 }
 

@@ -356,6 +356,9 @@ pub struct RemoveArgs {
     /// Confirm with the cluster's name instead of being asked for it
     #[arg(long, value_name = "SCOPE")]
     pub confirm: Option<String>,
+    /// Confirm that this member, which cannot be reached, is off and stays off
+    #[arg(long, value_name = "NAME")]
+    pub exclude: Vec<String>,
 }
 
 /// An output format.
@@ -442,6 +445,9 @@ pub struct FailoverArgs {
     /// be lost
     #[arg(long)]
     pub accept_loss: bool,
+    /// Give up the WAL that this running member has and the candidate lacks
+    #[arg(long, value_name = "NAME")]
+    pub exclude: Vec<String>,
     /// Accepted for patronictl compatibility; it does not imply --accept-loss
     #[arg(long)]
     pub force: bool,

@@ -3,47 +3,92 @@
 use super::args::FailoverArgs;
 use super::cluster::{endpoint, read_cluster, settings};
 use super::failure::{Code, Failure};
-use super::terminal::{confirm_loss, print_line};
-use crate::config::tags;
+use super::survey::contact_members;
+use super::terminal::{confirm_loss, described_loss, print_line};
+use crate::config::{Settings, tags};
+use crate::control::preconditions::ForcedFailover;
 use crate::http;
+use crate::peer::contact::{Contact, Contacts};
 use crate::store::directory::{Contents, Member};
+use crate::store::snapshot::Snapshot;
 use serde_json::json;
+use std::time::Duration;
+
+/// The candidate contacts the other members, and then waits at least 20 s for the outcome.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub async fn run(args: &FailoverArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
-    let contents = read_cluster(&settings).await?.contents;
-    let name = args.candidate.clone().or_else(|| best(&contents));
-    let name = name.ok_or_else(|| {
-        Failure::not_done("no standby is running; start the agent of the member to promote")
-    })?;
-    let address = endpoint(&contents, &name)?;
-    let request = async |consent: bool| {
-        let body = json!({"candidate": name, "consent": consent}).to_string();
-        let response = http::post(&settings.rest, &address, "/failover", &body).await;
-        response.map_err(|error| Failure::request_failed(&address, error))
-    };
-    if args.accept_loss && leader_is_unresponsive(&contents) {
-        let (code, text) = request(true).await?;
-        return outcome(code, text);
-    }
-    let (code, text) = request(false).await?;
-    // If the failover may lose data, the member's response contains `"consent"`, the request field that
-    // accepts the loss.
-    if !text.contains("\"consent\"") {
-        if code == 200 || !args.accept_loss {
+    let mut snapshot = read(&settings).await?;
+    let contents = &snapshot.contents;
+    if contents.leader.is_some() && !(args.accept_loss && leader_is_unresponsive(contents)) {
+        // With a leader, the candidate attempts a switchover.
+        let name = candidate(args, contents, &Contacts::default())?;
+        let (code, text) = request(&settings, args, contents, &name, false).await?;
+        let has_switched = described_loss(&text).is_none();
+        if has_switched && (code == 200 || !args.accept_loss) {
             return outcome(code, text);
         }
-        // The member attempted a switchover, because there was a leader. Read the store again: if that leader
-        // has failed since, the failover can be forced.
-        let contents = read_cluster(&settings).await?.contents;
-        if contents.leader.is_some() && !leader_is_unresponsive(&contents) {
+        // If that leader has failed since, the failover can be forced.
+        snapshot = read(&settings).await?;
+        if has_switched && snapshot.contents.leader.is_some() && !leader_is_unresponsive(&snapshot.contents) {
             let remedy = "To force a failover, stop the leader's agent and PostgreSQL, then retry";
             return outcome(code, if matches!(code, 412 | 503) { format!("{text}. {remedy}") } else { text });
         }
     }
-    confirm_loss(args.accept_loss, &text, &format!("Promote {name} anyway?"))?;
-    let (code, text) = request(true).await?;
+    force(args, &settings, &snapshot).await
+}
+
+/// Reports the members' answers and the possible loss, and promotes the candidate if the operator accepts it.
+async fn force(args: &FailoverArgs, settings: &Settings, snapshot: &Snapshot) -> Result<(), Failure> {
+    let (contents, members) = (&snapshot.contents, contact_members(settings, snapshot, None).await);
+    let name = candidate(args, contents, &members)?;
+    let loss = if contents.leader.is_some() {
+        format!("failover to {name} may lose the transactions that only the unresponsive leader has")
+    } else {
+        let (code, text) = request(settings, args, contents, &name, false).await?;
+        let Some(loss) = described_loss(&text) else { return outcome(code, text) };
+        loss.to_owned()
+    };
+    // The candidate checks this too, unless it is of an older release or reaches other members than this host.
+    let last_leader = snapshot.view.reign.as_ref().map(|lease| lease.holder.as_str());
+    let failover = ForcedFailover { candidate: &name, last_leader, excluded: &args.exclude };
+    failover.check(&members, None).map_err(Failure::not_done)?;
+    let warning = [vec![loss], failover.risks(&members)].concat().join(".\n");
+    confirm_loss(args.accept_loss, &warning, &format!("Promote {name} anyway?"))?;
+    let (code, text) = request(settings, args, contents, &name, true).await?;
     outcome(code, text)
+}
+
+async fn read(settings: &Settings) -> Result<Snapshot, Failure> {
+    read_cluster(settings).await.map_err(|Failure(code, why)| match code {
+        Code::Unreachable => Failure(
+            code,
+            format!(
+                "{why}. No member can be promoted without etcd. Start the etcd members that are down; the cluster then \
+                 elects a leader by itself. `primacy doctor` shows their state"
+            ),
+        ),
+        _ => Failure(code, why),
+    })
+}
+
+fn candidate(args: &FailoverArgs, contents: &Contents, members: &Contacts) -> Result<String, Failure> {
+    let name = args.candidate.clone().or_else(|| best(contents, members));
+    name.ok_or_else(|| Failure::not_done("no standby is running; start the agent of the member to promote"))
+}
+
+async fn request(
+    settings: &Settings,
+    args: &FailoverArgs,
+    contents: &Contents,
+    name: &str,
+    consent: bool,
+) -> Result<(u16, String), Failure> {
+    let address = endpoint(contents, name)?;
+    let body = json!({"candidate": name, "consent": consent, "exclude": args.exclude}).to_string();
+    let response = http::post_within(&settings.rest, &address, "/failover", &body, RESPONSE_TIMEOUT).await;
+    response.map_err(|error| Failure::request_failed(&address, error))
 }
 
 /// Whether the leader reports that its PostgreSQL is not running normally, so that it cannot perform a switchover.
@@ -60,14 +105,19 @@ fn outcome(code: u16, text: String) -> Result<(), Failure> {
     }
 }
 
-/// The standby with the most WAL according to its member key. Members excluded from failover are the last
-/// choice.
-fn best(contents: &Contents) -> Option<String> {
+/// The running standby with the most WAL according to its answer, or else to its member key. Members excluded from failover
+/// are the last choice.
+fn best(contents: &Contents, answers: &Contacts) -> Option<String> {
     let leader = contents.leader.as_ref().map(|(name, _)| name);
     let others = contents.members.iter().filter(|(name, _)| Some(*name) != leader);
-    let position = |member: &Member| (member.number("timeline"), member.number("xlog_location"));
-    let excluded = |member: &Member| member.more.get("tags").is_some_and(tags::forbids_failover);
-    others.max_by_key(|(_, member)| (!excluded(member), position(member))).map(|(name, _)| name.clone())
+    let rank = |(name, member): &(&String, &Member)| {
+        let published = member.number("timeline").zip(member.number("xlog_location"));
+        let answered =
+            answers.get(name).and_then(Contact::position).map(|end| (end.epoch.0.into(), end.lsn.0));
+        let excluded = member.more.get("tags").is_some_and(tags::forbids_failover);
+        (!excluded, published.is_some(), answered.or(published))
+    };
+    others.max_by_key(rank).map(|(name, _)| name.clone())
 }
 
 #[cfg(test)]
@@ -76,7 +126,7 @@ mod tests {
 
     #[test]
     fn best_candidate_has_most_wal() {
-        let mut contents = Contents::default();
+        let (mut contents, best) = (Contents::default(), |it: &Contents| best(it, &Contacts::default()));
         for (name, timeline, lsn) in [("a", 2, 900), ("b", 3, 100), ("c", 3, 200)] {
             let member = json!({"timeline": timeline, "xlog_location": lsn}).to_string();
             contents.update_member(name, member.as_bytes());

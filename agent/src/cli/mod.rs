@@ -15,6 +15,7 @@ mod explain;
 mod failover;
 mod failure;
 mod forget;
+mod former;
 mod generate;
 mod history;
 mod init;

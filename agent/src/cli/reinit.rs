@@ -4,7 +4,8 @@ use super::args::{ReinitArgs, Role};
 use super::cluster::{members, read_cluster, settings_and_names};
 use super::events;
 use super::failure::{Code, Failure};
-use super::terminal::{confirm_loss, confirmed, print_line};
+use super::survey::contact_members;
+use super::terminal::{confirm_loss, confirmed, described_loss, notify, print_line};
 use crate::config::{Endpoint, Rest};
 use crate::http;
 use serde_json::json;
@@ -17,20 +18,23 @@ pub async fn run(args: &ReinitArgs) -> Result<(), Failure> {
     } else if names.is_empty() {
         return Err(Failure::not_done("name the member to re-clone after the cluster's name"));
     }
-    for (name, address) in members(&read_cluster(&settings).await?.contents, &names, Role::Any)? {
+    let snapshot = read_cluster(&settings).await?;
+    let targets = members(&snapshot.contents, &names, Role::Any)?;
+    contact_members(&settings, &snapshot, None).await;
+    for (name, address) in targets {
         reinit(args, &settings.rest, &name, &address).await?;
     }
     Ok(())
 }
 
 async fn reinit(args: &ReinitArgs, rest: &Rest, name: &str, address: &Endpoint) -> Result<(), Failure> {
-    let question = match args.delete_old_data {
-        true => {
-            format!("Re-clone {name}, and delete its old data directories if the clone needs their space?")
-        }
-        false => format!("Re-clone {name} and quarantine its present data directory?"),
+    let fate = if args.delete_old_data {
+        "is deleted, with its older ones, if the clone needs their space"
+    } else {
+        "is kept in quarantine"
     };
-    if !args.force && !args.accept_loss && !confirmed(&question) {
+    notify(&format!("{name} stops serving clients until it is cloned. Its present data directory {fate}."));
+    if !args.force && !args.accept_loss && !confirmed(&format!("Re-clone {name}?")) {
         return Err(Failure::unconfirmed("--force"));
     }
     let request = async |consent: bool| {
@@ -40,8 +44,8 @@ async fn reinit(args: &ReinitArgs, rest: &Rest, name: &str, address: &Endpoint) 
     };
     let before = if args.wait { events::last_id(rest, address).await? } else { 0 };
     let (mut code, mut text) = request(false).await?;
-    if text.contains("\"consent\"") {
-        confirm_loss(args.accept_loss, &text, &format!("Re-clone {name} anyway?"))?;
+    if let Some(loss) = described_loss(&text) {
+        confirm_loss(args.accept_loss, &format!("{name}: {loss}"), &format!("Re-clone {name} anyway?"))?;
         (code, text) = request(true).await?;
     }
     if code != 200 {

@@ -3,19 +3,33 @@
 use super::args::RemoveArgs;
 use super::cluster::{read_cluster, settings, store_client};
 use super::failure::Failure;
-use super::offline::check_agent_stopped;
-use super::terminal::{print_line, prompt};
+use super::former::{self, LastLeader};
+use super::survey::print_contacts;
+use super::terminal::{notify, print_line, prompt};
+use crate::peer::contact::Contacts;
 
 pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let snapshot = read_cluster(&settings).await?;
-    for (name, member) in &snapshot.contents.members {
-        check_agent_stopped(name, member).await?;
+    let keys = former::read_keys(&settings, &snapshot).await?;
+    let members = former::members(&settings, &snapshot, &keys);
+    if members.is_empty() && args.exclude.is_empty() {
+        return Err(Failure::not_done(
+            "etcd names no member of this cluster, so it cannot be verified that they are stopped. Stop them, and confirm \
+             that with --exclude NAME for each; nothing was done",
+        ));
     }
-    let (scope, prefix) = (&settings.scope, &settings.prefix);
+    let require_stopped = |contacts: Contacts| {
+        contacts.require_stopped(&args.exclude).map_err(|why| Failure::not_done(why + "; nothing was done"))
+    };
+    require_stopped(print_contacts(&settings, members.clone()).await)?;
+    let (scope, prefix, last) = (&settings.scope, &settings.prefix, LastLeader::in_store(&snapshot, &keys));
+    if let Some(last) = &last {
+        notify(&format!("The most recent data is on {}, whose WAL has reached {}.", last.name, last.end));
+    }
     let warning = format!(
         "This deletes all keys below {prefix}: the history, dynamic configuration and election records of cluster {scope}. \
-         Data directories are kept; to start over, also delete DATA_DIR and DATA_DIR.run on each host"
+         Data directories are kept"
     );
     let answer =
         args.confirm.clone().or_else(|| prompt(&format!("{warning}.\nType the cluster's name to confirm:")));
@@ -23,6 +37,17 @@ pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
         return Err(Failure::not_done(format!(
             "{warning}. Pass --confirm {scope} to proceed; nothing was done"
         )));
+    }
+    if args.confirm.is_some() {
+        notify(&format!("{warning}."));
+    } else {
+        // The operator may have taken a long time to answer.
+        require_stopped(Contacts::ask(&settings, members).await)?;
+    }
+    if let Some(Err(error)) = last.map(|last| last.save(&settings)) {
+        notify(&format!(
+            "primacy: {error}; `primacy adopt` will not know which member has the most recent data"
+        ));
     }
     if !snapshot.delete_cluster(&store_client(&settings)?).await.map_err(Failure::write_failed)? {
         return Err(Failure::not_done(

@@ -1,5 +1,6 @@
 //! The store's part of an adoption: Patroni's keys in either keyspace, and the registrations of prepared standbys.
 
+use super::addresses::{self, Addresses};
 use super::backend::{Backend, StoreError, Write};
 use super::directory::Member;
 use super::etcd::read_v2_keys;
@@ -7,7 +8,8 @@ use super::records;
 use super::snapshot::Snapshot;
 use crate::config::{Section, Settings};
 use primacy_core::policy::adopt::{self, running};
-use primacy_core::store::{Key, Record};
+use primacy_core::store::{Key, LeaseRecord, Member as MemberRecord, Record};
+use primacy_core::{Epoch, Lsn, Position};
 use primacy_postgres::format;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -101,6 +103,17 @@ impl FormerKeys {
         self.json::<Vec<Value>>("history").iter().filter_map(|entry| entry[0].as_u64()).collect()
     }
 
+    /// The name of the last leader, if a key has it, and the last WAL position that it has published.
+    pub fn last_leader(&self) -> Option<(Option<String>, Position)> {
+        let (history, sync): (Vec<Value>, Value) = (self.json("history"), self.json("sync"));
+        let optime = self.json::<Value>("status")["optime"].as_u64();
+        let lsn = optime.or_else(|| self.text("optime/leader")?.parse().ok())?;
+        let last = history.last().cloned().unwrap_or_default();
+        let timeline = last[0].as_u64().map_or(Some(1), |ended| u32::try_from(ended).ok()?.checked_add(1))?;
+        let name = self.text("leader").or(sync["leader"].as_str()).or(last[4].as_str());
+        Some((name.map(str::to_owned), Position { epoch: Epoch(timeline), lsn: Lsn(lsn) }))
+    }
+
     /// The member keys, by name.
     pub fn members(&self) -> BTreeMap<String, Member> {
         let member = |(name, value): (&str, &String)| {
@@ -163,9 +176,9 @@ impl FormerKeys {
         write(store, snapshot, [store.paths().of(&Key::Reign)], self.imports(store, dynamic), None).await
     }
 
-    /// Takes over a running cluster in one transaction: writes `records`, imports the keys of a v2 cluster, and deletes
-    /// the registrations. Returns false, and writes nothing, if a key that the decision depends on has changed since
-    /// `snapshot`.
+    /// Takes over a running cluster in one transaction: writes `records` and the addresses of their `members`, imports the
+    /// keys of a v2 cluster, and deletes the registrations. Returns false, and writes nothing, if a key that the decision
+    /// depends on has changed since `snapshot`.
     ///
     /// # Errors
     /// If the store did not confirm the transaction.
@@ -175,11 +188,19 @@ impl FormerKeys {
         snapshot: &Snapshot,
         records: &[Record],
         dynamic: Option<&Section>,
+        members: &Addresses,
     ) -> Result<bool, StoreError> {
         let paths = store.paths();
         let mut puts = self.imports(store, dynamic);
         for record in records {
             puts.push((paths.of(&record.key()), records::encode(record)));
+            if let Record::Member(MemberRecord { name, .. }) | Record::Reign(LeaseRecord { holder: name, .. }) =
+                record
+                && let Some(Some(urls)) = members.get(name.as_str())
+            {
+                let (name, value) = addresses::note_of(name.as_str(), urls);
+                puts.push((paths.note(&name), value.to_string().into_bytes()));
+            }
             if let Record::Initialize(initialize) = record {
                 let system = initialize.system.map(|system| system.to_string()).unwrap_or_default();
                 puts.push((paths.patroni("initialize"), system.into_bytes()));
@@ -254,8 +275,8 @@ async fn write(
 mod tests {
     use super::*;
     use crate::store::testing::TestStore;
+    use primacy_core::Nonce;
     use primacy_core::store::Heartbeat;
-    use primacy_core::{Epoch, Lsn, Nonce};
 
     fn keys(values: &[(&str, &str)]) -> FormerKeys {
         let values = values.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
@@ -274,6 +295,15 @@ mod tests {
         assert_eq!((&known["b"], known["c"].as_deref()), (&None, Some("http://c:1/patroni")));
     }
 
+    #[test]
+    fn the_last_leader_is_known_after_its_keys_have_expired() {
+        let (status, history) = (("status", r#"{"optime":900}"#), ("history", r#"[[2,500,"","","b"]]"#));
+        let at = |epoch| Position { epoch: Epoch(epoch), lsn: Lsn(900) };
+        assert_eq!(keys(&[status, history]).last_leader(), Some((Some("b".to_owned()), at(3))));
+        assert_eq!(keys(&[status]).last_leader(), Some((None, at(1))));
+        assert_eq!(keys(&[history]).last_leader(), None);
+    }
+
     #[tokio::test]
     async fn takeover_fails_if_patroni_has_written_since_the_decision() {
         let store = TestStore::start().await;
@@ -283,7 +313,7 @@ mod tests {
             let snapshot = Snapshot::read(&client).await.expect("an answer");
             let put = vec![Write::Put(client.paths().patroni(name), "{}".into())];
             assert_eq!(client.compare_and_swap(Vec::new(), put, REQUEST_TIMEOUT).await, Ok(true));
-            let written = former.take_over(&client, &snapshot, &records, None).await;
+            let written = former.take_over(&client, &snapshot, &records, None, &Addresses::new()).await;
             assert_eq!(written, Ok(name == "status"), "{name}");
         }
     }

@@ -2,31 +2,26 @@
 
 use super::source::Source;
 use crate::config::{Address, Endpoint};
+use crate::peer::contact::Port;
 use futures_util::future::join_all;
 use primacy_core::Name;
 use primacy_core::policy::adopt::running::{Manager, Peer};
 use primacy_postgres::adoption::RunningServer;
 use primacy_postgres::slot_name;
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
-use std::time::Duration;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The state of the program that serves a member's REST port. No request is sent, so TLS or authentication settings
 /// cannot hide it.
 pub async fn manager_at(address: &Address) -> Manager {
-    match timeout(CONNECT_TIMEOUT, TcpStream::connect((address.host.as_str(), address.port))).await {
-        Ok(Ok(_)) => Manager::Running,
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Manager::Stopped,
-        Ok(Err(_)) | Err(_) => Manager::Unreachable,
+    match Port::probe(address).await {
+        Port::Open => Manager::Running,
+        Port::Closed => Manager::Stopped,
+        Port::Unknown(_) => Manager::Unreachable,
     }
 }
 
 /// Like [`manager_at`], for the URL in a key. Without a key no Patroni runs, because it would renew one.
-pub async fn manager(api_url: Option<&str>) -> Manager {
+async fn manager(api_url: Option<&str>) -> Manager {
     match api_url.map(Endpoint::from_url) {
         Some(Some(endpoint)) => manager_at(&endpoint.address).await,
         Some(None) => Manager::Unreachable,

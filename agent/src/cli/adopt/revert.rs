@@ -1,17 +1,18 @@
 //! `primacy adopt --revert`: hands a member back to Patroni, after a complete or an unfinished adoption.
 
-use super::members;
 use super::report::Report;
 use super::source::Source;
 use crate::cli::adopt_args::AdoptArgs;
 use crate::cli::args::Cluster;
 use crate::cli::cluster::store_client;
 use crate::cli::failure::Failure;
-use crate::cli::terminal::print;
+use crate::cli::survey::contact_members;
+use crate::cli::terminal::{notify, print};
 use crate::instance::adoption::{self, Candidate, step_deadline};
+use crate::peer::contact::{Contact, Port};
 use crate::store::adoption::delete_records;
 use anyhow::Context as _;
-use primacy_core::policy::adopt::{self, running::Manager};
+use primacy_core::policy::adopt;
 use primacy_guard::client::{Client, Location};
 use primacy_guard::server::Options;
 
@@ -33,6 +34,10 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
         check_agents_stopped(&source, &args.exclude, &mut report).await;
     }
     report.require_clear()?;
+    notify(&format!(
+        "This deletes the election records and loss reports below {}primacy/. No data directory loses a transaction.",
+        settings.prefix
+    ));
     // The records go first: once they are deleted, no agent can lead or follow in this cluster.
     if !delete_records(&store_client(settings)?, &source.snapshot).await.map_err(Failure::write_failed)? {
         return Err(Failure::not_done("the cluster's records changed meanwhile; stop all agents and retry"));
@@ -47,14 +52,15 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
     ))
 }
 
+/// PostgreSQL keeps running, so only the agents count.
 async fn check_agents_stopped(source: &Source, excluded: &[String], report: &mut Report) {
-    for (name, member) in source.keys.members() {
-        match members::manager(Some(&member.api_url)).await {
-            Manager::Running => report.steps.push(format!("an agent or Patroni is running on {name}; stop it")),
-            Manager::Unreachable if !excluded.contains(&name) => report.blockers.push(format!(
-                "{name} is unreachable and may still run its agent; if it is off for good, pass --exclude {name}"
+    for Contact { name, agent, .. } in contact_members(&source.settings, &source.snapshot, None).await.0 {
+        match agent {
+            Port::Open => report.steps.push(format!("an agent or Patroni is running on {name}; stop it")),
+            Port::Unknown(_) if !excluded.contains(&name) => report.blockers.push(format!(
+                "{name} is unreachable and may still run its agent; if that is off for good, pass --exclude {name}"
             )),
-            Manager::Unreachable | Manager::Stopped => {}
+            Port::Unknown(_) | Port::Closed => {}
         }
     }
 }

@@ -7,6 +7,8 @@ use crate::cli::adopt_args::AdoptArgs;
 use crate::cli::args::Cluster;
 use crate::cli::cluster::{settings, store_client};
 use crate::cli::failure::Failure;
+use crate::cli::former;
+use crate::cli::survey::print_contacts;
 use crate::cli::terminal::print;
 use crate::config::Settings;
 use crate::host::random;
@@ -49,6 +51,8 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
     let me = &settings.name;
     preflight::check_data_version(&settings).await?;
     let checked = plan(cluster, args, Checks::All).await?;
+    print_contacts(&settings, former::members(&settings, &checked.source.snapshot, &checked.source.keys))
+        .await;
     if args.dry_run {
         return checked.report.print(me);
     }
@@ -185,7 +189,8 @@ async fn write(plan: &Plan) -> Result<bool, Failure> {
         let api_url = format!("{scheme}://{}/patroni", settings.rest.connect);
         register(&client, snapshot, &Registration { standby, api_url }).await
     } else {
-        keys.take_over(&client, snapshot, &plan.records, dynamic.as_ref()).await
+        let members = former::members(settings, snapshot, keys);
+        keys.take_over(&client, snapshot, &plan.records, dynamic.as_ref(), &members).await
     };
     written.map_err(Failure::write_failed)
 }

@@ -3,8 +3,9 @@
 use super::access;
 use super::report::Report;
 use crate::cli::args::Cluster;
-use crate::cli::cluster::{read_store, settings, source, store_client};
-use crate::cli::failure::{Code, Failure};
+use crate::cli::cluster::{read_store, settings, source};
+use crate::cli::failure::Failure;
+use crate::cli::former;
 use crate::config::{Section, Settings, pause};
 use crate::daemon::checks;
 use crate::instance::adoption::{Candidate, step_deadline};
@@ -33,9 +34,7 @@ impl Source {
     pub async fn read(cluster: &Cluster, report: &mut Report) -> Result<Source, Failure> {
         let settings = settings(cluster)?;
         let snapshot = read_store(&settings).await?;
-        let keys = FormerKeys::read(&store_client(&settings)?, &settings, &snapshot).await;
-        let keys =
-            keys.map_err(|error| Failure(Code::Unreachable, format!("cannot read from the store: {error}")))?;
+        let keys = former::read_keys(&settings, &snapshot).await?;
         let invalid =
             |error| format!("the key {}config is invalid ({error}); correct or remove it", settings.prefix);
         let dynamic = report.check(keys.dynamic().map_err(invalid)).flatten();
@@ -123,7 +122,7 @@ impl Source {
 }
 
 /// The main configuration file of a stopped server.
-fn former_config(settings: &Settings) -> PathBuf {
+pub fn former_config(settings: &Settings) -> PathBuf {
     let outside = settings.postgres.former_conf.clone().filter(|path| path.exists());
     outside.unwrap_or_else(|| settings.postgres.data_dir.join("postgresql.conf"))
 }

@@ -1,19 +1,22 @@
 //! `primacy adopt` for a stopped server: its data directory starts a cluster, or joins the one in the store.
 
-use super::access;
 use super::report::Report;
 use super::source::Source;
+use super::{access, first};
 use crate::cli::adopt_args::AdoptArgs;
 use crate::cli::args::Cluster;
 use crate::cli::cluster::{settings, store_client};
 use crate::cli::failure::Failure;
-use crate::cli::offline::{is_listening, write_records};
+use crate::cli::former::LastLeader;
+use crate::cli::offline::write_records;
+use crate::cli::survey::contact_members;
 use crate::cli::terminal::{confirm_loss, notify, print};
-use crate::config::{Address, Settings, pause};
+use crate::config::{Settings, pause};
 use crate::host::random;
 use crate::instance::adoption::Candidate;
 use crate::instance::offline::{self, OfflineInstance};
 use crate::instance::{archive, preflight, state_file};
+use crate::peer::contact::Contacts;
 use crate::store::dynamic_config::{self, Change};
 use anyhow::Context as _;
 use primacy_core::instance::PersistentState;
@@ -29,8 +32,11 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
     let (me, view) = (&source.settings.name, &source.snapshot.view);
     let locked = if args.dry_run { None } else { Some(offline::inspect(source.settings.clone()).await?) };
     let local = Candidate::examine(&source.settings).await?;
-    check(&source, &local, locked.as_ref().map_or(&local.saved, |instance| &instance.saved), &mut report)
-        .await;
+    check(&source, &local, locked.as_ref().map_or(&local.saved, |instance| &instance.saved), &mut report);
+    let others = match adopt::cluster_exists(view) {
+        true => contact_members(&source.settings, &source.snapshot, Some(me.as_str())).await,
+        false => first::check(&source, &local, &args.exclude, &mut report).await,
+    };
     let hba = source.compare(&local, None, &mut report).await;
     describe_files(&local, &hba, &source.settings, &mut report);
     let Some(instance) = locked else { return report.print(me) };
@@ -44,7 +50,7 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
     if !joins {
         confirm_loss(
             args.accept_loss,
-            &warning(&source, &instance),
+            &warning(&source, &local, &others),
             "Start the cluster from this data directory?",
         )?;
     } else if let Some(start) = adopt::loss_start(view, &state, data) {
@@ -62,7 +68,7 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
     print(&format!("adopted the data directory of {me} into the cluster; start its agent"))
 }
 
-async fn check(source: &Source, local: &Candidate, saved: &PersistentState, report: &mut Report) {
+fn check(source: &Source, local: &Candidate, saved: &PersistentState, report: &mut Report) {
     let (view, postgres) = (&source.snapshot.view, &source.settings.postgres);
     let other_system =
         source.system().filter(|system| *system != local.data.system).map(Refusal::OtherSystem);
@@ -78,37 +84,6 @@ async fn check(source: &Source, local: &Candidate, saved: &PersistentState, repo
     }
     if local.server.is_some() {
         report.steps.push("PostgreSQL is running on this member; stop it".to_owned());
-    }
-    if !adopt::cluster_exists(view) {
-        check_members_stopped(source, report).await;
-    }
-}
-
-/// Looks for Patroni and PostgreSQL at each member's last known address. An unreachable member counts as stopped.
-async fn check_members_stopped(source: &Source, report: &mut Report) {
-    let (me, members) = (source.settings.name.as_str(), source.keys.members());
-    if source.keys.in_v2 && !members.is_empty() {
-        report.steps.push(
-            "members are still registered in etcd's v2 keyspace; stop Patroni on all nodes and wait for its ttl".to_owned(),
-        );
-    }
-    if members.keys().all(|name| name == me) {
-        // Patroni's member keys expire soon after it stops.
-        notify(
-            "primacy: etcd lists no other members, so it was not checked that their PostgreSQL is stopped",
-        );
-    }
-    for (name, member) in &members {
-        if let Some(endpoint) = member.api_endpoint()
-            && is_listening(&endpoint.address).await
-        {
-            report.steps.push(format!("Patroni or the agent of {name} is running at {endpoint}; stop it"));
-        }
-        let Some((host, port)) = member.address().filter(|_| name != me) else { continue };
-        let address = Address { host, port };
-        if is_listening(&address).await {
-            report.steps.push(format!("PostgreSQL on {name} is running at {address}; stop it"));
-        }
     }
 }
 
@@ -181,22 +156,34 @@ async fn start_cluster(
         end_pause(settings).await;
     }
     write_records(settings, snapshot, &records).await?;
+    LastLeader::forget(settings);
     print(&format!(
         "created the cluster from the data directory of {me}; start its agent, then adopt the other members"
     ))
 }
 
 /// The consequences and preconditions of starting the cluster from this data directory.
-fn warning(source: &Source, instance: &OfflineInstance) -> String {
-    let standby = if instance.standby { " It was a standby, so the last primary may have more." } else { "" };
+fn warning(source: &Source, local: &Candidate, others: &Contacts) -> String {
+    let newer = match first::last_leader(source, local) {
+        Some(last) if last.is_contained_in(&local.data) => String::new(),
+        Some(LastLeader { name, end, .. }) => {
+            format!(" {name} has reached {end}, and the transactions that are missing here will be lost.")
+        }
+        None if local.standby => " It was a standby, so the last primary may have more.".to_owned(),
+        None => String::new(),
+    };
+    let names = match others.without_position().join(", ") {
+        none if none.is_empty() => none,
+        names => format!(" ({names})"),
+    };
     let roles = match source.system() {
         Some(_) => "",
         None => ", and the roles in postgresql.authentication must exist with the configured passwords",
     };
     format!(
-        "The WAL of {} ends at {}.{standby} Transactions that only other members have will be lost, so adopt the last \
+        "The WAL of {} ends at {}.{newer} Transactions that only other members{names} have will be lost, so adopt the last \
          primary first. PostgreSQL and its previous manager must be stopped on all members{roles}",
-        source.settings.name, instance.data.position
+        source.settings.name, local.data.position
     )
 }
 

@@ -1,0 +1,102 @@
+//! The checks for the data directory that starts a cluster: no other member runs, and none is known to have newer data.
+
+use super::report::Report;
+use super::source::{Source, former_config};
+use crate::cli::former::{self, LastLeader};
+use crate::cli::survey::print_contacts;
+use crate::config::{Address, Endpoint};
+use crate::instance::adoption::Candidate;
+use crate::peer::contact::{Contacts, Port};
+
+/// Adds the obstacles to `report`, and returns the answers of the other members.
+pub async fn check(source: &Source, local: &Candidate, excluded: &[String], report: &mut Report) -> Contacts {
+    let Source { settings, snapshot, keys, .. } = source;
+    let me = settings.name.as_str();
+    if keys.in_v2 && !keys.members().is_empty() {
+        report.steps.push(
+            "members are still registered in etcd's v2 keyspace; stop Patroni on all nodes and wait for its ttl".to_owned(),
+        );
+    }
+    if keys.members().contains_key(me) && Port::probe(&settings.rest.connect).await == Port::Open {
+        report
+            .steps
+            .push(format!("Patroni or the agent of {me} is running at {}; stop it", settings.rest.connect));
+    }
+    let mut members = former::members(settings, snapshot, keys);
+    members.remove(me);
+    // Patroni keeps the addresses only while it runs. For such members, the confirmation of the loss says that they are stopped.
+    let nowhere =
+        members.iter().filter(|(_, urls)| urls.as_ref().is_none_or(|urls| urls.conn_url.is_empty()));
+    let confirmed: Vec<_> = nowhere.map(|(name, _)| name).chain(excluded).cloned().collect();
+    let others = print_contacts(settings, members).await;
+    report.steps.extend(others.require_stopped(&confirmed).err());
+    if local.server.is_none() {
+        report.blockers.extend(newer_copy(source, local, excluded).await);
+    }
+    others
+}
+
+/// The last leader, if the store or an earlier `primacy remove` has recorded one.
+pub fn last_leader(source: &Source, local: &Candidate) -> Option<LastLeader> {
+    let stored = LastLeader::in_store(&source.snapshot, &source.keys);
+    stored.or_else(|| LastLeader::saved(&source.settings)).filter(|last| last.system == local.data.system)
+}
+
+/// The objection to a data directory that lacks WAL of the last leader, or to a standby of which that is not known.
+async fn newer_copy(source: &Source, local: &Candidate, excluded: &[String]) -> Option<String> {
+    let (me, end) = (source.settings.name.as_str(), local.data.position);
+    let (holder, finding) = match last_leader(source, local) {
+        Some(last) if last.is_contained_in(&local.data) => return None,
+        // After a crash, the position that a leader has published can lie inside its last, incomplete record.
+        Some(last) if !local.standby && last.end.epoch == end.epoch && last.name == me => return None,
+        Some(LastLeader { name, end: theirs, .. }) => {
+            (name.clone(), format!("the WAL of {me} ends at {end}, but {name} has reached {theirs}"))
+        }
+        None if !local.standby => return None,
+        None => {
+            let parameters = local.postgres.former_parameters(&former_config(&source.settings));
+            let upstream = upstream(parameters.get("primary_conninfo")?)?;
+            let state = match Port::probe(&upstream).await {
+                Port::Open => "is still running",
+                Port::Closed | Port::Unknown(_) => "may have more WAL",
+            };
+            (upstream.host.clone(), format!("{me} was a standby of {upstream}, which {state}"))
+        }
+    };
+    // Patroni does not always record the leader's name.
+    let is_named = !holder.contains(' ');
+    let is_given_up = if is_named { excluded.contains(&holder) } else { !excluded.is_empty() };
+    (!is_given_up).then(|| {
+        format!(
+            "{finding}. Adopt the data there first, which loses nothing. To give it up instead, pass --exclude {}",
+            if is_named { &holder } else { "with its name" }
+        )
+    })
+}
+
+/// The first server in a connection string, if it is reached over TCP.
+fn upstream(conninfo: &str) -> Option<Address> {
+    if let Some(endpoint) = Endpoint::from_url(conninfo) {
+        return Some(endpoint.address);
+    }
+    let value = |keyword: &str| {
+        let found = conninfo.split_whitespace().rev().find_map(|pair| pair.strip_prefix(keyword))?;
+        found.trim_matches('\'').split(',').next()
+    };
+    let host = value("host=").or(value("hostaddr=")).filter(|host| !host.starts_with(['/', '@']))?;
+    Some(Address { host: host.to_owned(), port: value("port=").map_or(Ok(5432), str::parse).ok()? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_the_upstream_of_a_standby() {
+        let found = |conninfo| upstream(conninfo).map(|address| address.to_string());
+        assert_eq!(found("user=r passfile='/x' host='db1' port=5433").as_deref(), Some("db1:5433"));
+        assert_eq!(found("host=db1,db2").as_deref(), Some("db1:5432"));
+        assert_eq!(found("postgresql://r@db1:5433/postgres").as_deref(), Some("db1:5433"));
+        assert_eq!(found(""), None);
+    }
+}
