@@ -1,13 +1,16 @@
 //! Chooses between crash recovery and a failover after the primary's server has crashed.
 //!
 //! Recovery replays all WAL since the last checkpoint, which takes seconds to minutes on a busy server. A synchronous standby
-//! has already replayed it, and its promotion loses no acknowledged commit. The choice affects only the outage: the election
-//! decides as after any other release of the lease.
+//! has already replayed it. The failover is only an optimization, so it must be faster ([`Crash::prefers_failover`]) and must
+//! keep everything that recovery would keep ([`Inventory::loss`]). The election then decides as after any other release of
+//! the lease.
 
 use crate::protocol::peer::Candidacy;
 use crate::protocol::quorum::Quorum;
-use crate::types::Name;
-use alloc::collections::BTreeMap;
+use crate::types::{Lsn, Name};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
 
 /// A failover must save the replay of this much WAL. Less is replayed in about the time that an election takes, and the
 /// restart needs no rewind.
@@ -19,7 +22,7 @@ pub const SAVING_MIN: u64 = 16 << 20;
 pub struct Crash {
     /// The bytes from the redo point of the last checkpoint to the end of the WAL.
     pub replay_bytes: u64,
-    /// A role or database commits without waiting for standbys, so that only recovery would keep all of its commits.
+    /// Commits may be missing on the standbys. A caller that examines the WAL for an [`Inventory`] leaves this false.
     pub has_asynchronous_sessions: bool,
 }
 
@@ -49,10 +52,111 @@ impl Crash {
     }
 }
 
+/// What the primary and its standbys are known to have. `None` and a missing standby mean "unknown", never "nothing".
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Inventory {
+    /// The primary's WAL has no record after this position that commits a transaction, prepares one, or ends a prepared one.
+    pub commits_end: Option<Lsn>,
+    /// The primary's replication slots, except those of the members.
+    pub slots: Option<BTreeSet<String>>,
+    /// The end of the flushed WAL of each standby.
+    pub flushed: BTreeMap<Name, Lsn>,
+    /// The slots of which each standby has a copy that is ready for use.
+    pub copies: BTreeMap<Name, BTreeSet<String>>,
+}
+
+/// The reason why a failover may lose something that the primary has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Loss<'a> {
+    /// The primary's WAL or its slots could not be examined.
+    Unknown,
+    /// The winner may lack a commit. The WAL does not tell whether it was acknowledged, because any session can lower
+    /// `synchronous_commit`.
+    Commit,
+    /// An electable standby is not known to have a ready copy of a slot.
+    Slot {
+        /// The slot's name.
+        slot: &'a str,
+        /// The standby.
+        standby: &'a Name,
+    },
+}
+
+impl Inventory {
+    /// The position up to which every possible winner of an election has the WAL. The winner has the most WAL among the members
+    /// that take part, and those may be the ones with the least.
+    pub fn surviving_end(&self, quorum: &Quorum) -> Lsn {
+        let flushed = |name| self.flushed.get(name).copied().unwrap_or_default();
+        let mut ends: Vec<Lsn> = quorum.members.keys().map(flushed).collect();
+        ends.sort_unstable();
+        ends.get(quorum.seals_needed() - 1).copied().unwrap_or_default()
+    }
+
+    /// An electable standby that lacks a ready copy of `slot`. The election does not consider copies, so any of them may win.
+    pub fn standby_without<'a>(&self, slot: &str, quorum: &'a Quorum) -> Option<&'a Name> {
+        quorum.members.keys().find(|name| !self.copies.get(*name).is_some_and(|copies| copies.contains(slot)))
+    }
+
+    /// What a failover may lose; `None` only if it is known to lose nothing.
+    pub fn loss<'a>(&'a self, quorum: &'a Quorum) -> Option<Loss<'a>> {
+        let (Some(commits_end), Some(slots)) = (self.commits_end, &self.slots) else {
+            return Some(Loss::Unknown);
+        };
+        if commits_end > self.surviving_end(quorum) {
+            return Some(Loss::Commit);
+        }
+        slots.iter().find_map(|slot| Some(Loss::Slot { slot, standby: self.standby_without(slot, quorum)? }))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{DataDirId, Lsn};
+    use crate::types::DataDirId;
+
+    fn quorum(acks: usize) -> Quorum {
+        Quorum { members: ["b", "c", "d"].map(|name| (Name::from(name), DataDirId(1))).into(), acks }
+    }
+
+    fn inventory(commits_end: u64, flushed: &[(&str, u64)]) -> Inventory {
+        Inventory {
+            commits_end: Some(Lsn(commits_end)),
+            slots: Some(BTreeSet::new()),
+            flushed: flushed.iter().map(|(name, end)| (Name::from(*name), Lsn(*end))).collect(),
+            copies: BTreeMap::new(),
+        }
+    }
+
+    #[test]
+    fn every_possible_winner_must_have_the_last_commit() {
+        let loses = |end, acks, flushed| inventory(end, flushed).loss(&quorum(acks)) == Some(Loss::Commit);
+        let all = &[("b", 30), ("c", 20), ("d", 10), ("unlisted", 99)][..];
+        assert_eq!([loses(30, 1, all), loses(31, 1, all)], [false, true]);
+        assert_eq!([loses(20, 2, all), loses(21, 2, all)], [false, true], "c and d can elect c");
+        assert!(loses(21, 2, &all[..2]) && loses(1, 2, &all[..1]), "a silent standby may take part");
+    }
+
+    #[test]
+    fn every_electable_standby_must_have_each_slot() {
+        let (mut known, quorum) = (inventory(0, &[]), quorum(1));
+        let cdc = BTreeSet::from(["cdc".into()]);
+        known.slots = Some(cdc.clone());
+        known.copies = ["b", "d"].map(|name| (name.into(), cdc.clone())).into();
+        assert_eq!(known.loss(&quorum), Some(Loss::Slot { slot: "cdc", standby: &"c".into() }));
+        known.copies.insert("c".into(), cdc);
+        assert_eq!(known.loss(&quorum), None);
+    }
+
+    #[test]
+    fn unknown_is_not_nothing() {
+        let known = inventory(0, &[]);
+        for unknown in [Inventory { commits_end: None, ..known.clone() }, Inventory { slots: None, ..known }]
+        {
+            assert_eq!(unknown.loss(&quorum(1)), Some(Loss::Unknown));
+        }
+    }
 
     fn decide(crash: Crash, acks: usize, listed: &[&str], backlogs: &[(&str, u64)]) -> bool {
         let members = listed.iter().map(|name| (Name::from(*name), DataDirId(1))).collect();

@@ -2,6 +2,7 @@
 //! quarantine.
 
 use crate::datadir::control::ControlData;
+use crate::datadir::wal_end::record;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, lsn_as_text, parse_lsn};
@@ -131,6 +132,27 @@ impl Postgres {
         let relations = (bytes <= RELATIONS_WAL_MAX).then_some(relations);
         let prepared = u64::try_from(prepared.len()).unwrap_or(u64::MAX);
         Ok(Loss { fork, end, bytes, prepared, relations, ..loss })
+    }
+
+    /// The end of the last record between `from` and `end` that commits a transaction, prepares one or ends a prepared one;
+    /// `from` if there is none. `from` must be the end of a record on the timeline of `end`.
+    ///
+    /// # Errors
+    /// If any of that WAL cannot be read.
+    pub async fn commits_end(&self, from: u64, end: Position, deadline: Instant) -> Result<u64, Error> {
+        if from >= end.lsn {
+            return Ok(from);
+        }
+        let (segment, mut last) = (self.setup().control(deadline).await?.segment, from);
+        let dump =
+            self.setup().dump(Position { lsn: from, ..end }, end.lsn, segment).arg("--rmgr=Transaction");
+        let add = |line: &str| {
+            if Line::parse(line).is_some() {
+                last = record(line, segment).unwrap_or(end.lsn);
+            }
+        };
+        let printed = dump.stream_lines(deadline, add).await?;
+        if printed.succeeded { Ok(last) } else { Err(printed.into_error()) }
     }
 }
 

@@ -1,6 +1,10 @@
 //! The file `pg_replslot/NAME/state`, which is `ReplicationSlotOnDisk` in PostgreSQL's source. The fields read here have the
 //! same offsets in all supported versions.
 
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::util::dirs::entry_names;
+use crate::util::files;
 use std::fs;
 use std::path::Path;
 
@@ -11,6 +15,8 @@ const VERSION_AT: usize = 8;
 const DATABASE_AT: usize = 80;
 const PERSISTENCY_AT: usize = 84;
 const RESTART_LSN_AT: usize = 96;
+const TWO_PHASE_LSN_AT: usize = 120;
+const TWO_PHASE_AT: usize = 128;
 
 /// The version that PostgreSQL 17 and 18 write, and the offsets of the flags that they added.
 const FAILOVER_VERSION: u32 = 5;
@@ -25,12 +31,21 @@ impl SlotFile {
     /// Returns `None` for a damaged file, a physical slot, or a slot that is still being created.
     pub fn parse(bytes: Vec<u8>) -> Option<SlotFile> {
         let file = SlotFile(bytes);
-        let is_valid = file.0.len() >= RESTART_LSN_AT + 8
-            && file.word(0) == MAGIC
-            && file.word(CHECKSUM_AT) == crc32c(&file.0[VERSION_AT..])
-            && file.word(DATABASE_AT) != 0
-            && file.word(PERSISTENCY_AT) == 0;
-        is_valid.then_some(file)
+        (file.is_intact() && file.is_logical() && file.is_persistent()).then_some(file)
+    }
+
+    fn is_intact(&self) -> bool {
+        self.0.len() > TWO_PHASE_AT
+            && self.word(0) == MAGIC
+            && self.word(CHECKSUM_AT) == crc32c(&self.0[VERSION_AT..])
+    }
+
+    fn is_logical(&self) -> bool {
+        self.word(DATABASE_AT) != 0
+    }
+
+    fn is_persistent(&self) -> bool {
+        self.word(PERSISTENCY_AT) == 0
     }
 
     pub fn bytes(&self) -> &[u8] {
@@ -38,7 +53,12 @@ impl SlotFile {
     }
 
     pub fn restart_lsn(&self) -> u64 {
-        u64::from_ne_bytes(std::array::from_fn(|index| self.0[RESTART_LSN_AT + index]))
+        self.lsn(RESTART_LSN_AT)
+    }
+
+    /// With the `two_phase` option, the position from which transactions are decoded at their `PREPARE`.
+    pub fn two_phase_lsn(&self) -> Option<u64> {
+        (self.0[TWO_PHASE_AT] != 0).then(|| self.lsn(TWO_PHASE_LSN_AT))
     }
 
     /// Sets whether PostgreSQL's slot synchronization maintains a failover slot. It refuses to take over a slot without
@@ -51,8 +71,53 @@ impl SlotFile {
         }
     }
 
+    fn lsn(&self, at: usize) -> u64 {
+        u64::from_ne_bytes(std::array::from_fn(|index| self.0[at + index]))
+    }
+
     fn word(&self, at: usize) -> u32 {
         u32::from_ne_bytes(std::array::from_fn(|index| self.0[at + index]))
+    }
+}
+
+/// A persistent replication slot in the data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredSlot {
+    /// The slot's name.
+    pub name: String,
+    /// It is a logical slot.
+    pub is_logical: bool,
+    /// With the `two_phase` option, the position from which transactions are decoded at their `PREPARE`.
+    pub two_phase_lsn: Option<u64>,
+}
+
+impl Postgres {
+    /// The slots that would exist after a restart. The server need not be running.
+    ///
+    /// # Errors
+    /// If a slot's state file is unreadable or damaged.
+    pub fn stored_slots(&self) -> Result<Vec<StoredSlot>, Error> {
+        let (directory, mut slots) = (self.setup().data_dir.join("pg_replslot"), Vec::new());
+        for entry in entry_names(&directory)? {
+            let name = entry.to_string_lossy().into_owned();
+            // PostgreSQL ignores files here, and deletes the directories of incomplete slots.
+            if name.ends_with(".tmp") || !directory.join(&entry).is_dir() {
+                continue;
+            }
+            let file = SlotFile(files::read_bytes(&directory.join(&entry).join("state"))?);
+            if !file.is_intact() {
+                return Err(Error::Unfit(format!("the state file of slot {name} is missing or damaged")));
+            }
+            if file.is_persistent() {
+                slots.push(StoredSlot {
+                    name,
+                    is_logical: file.is_logical(),
+                    two_phase_lsn: file.two_phase_lsn(),
+                });
+            }
+        }
+        Ok(slots)
     }
 }
 

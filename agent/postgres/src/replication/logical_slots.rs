@@ -13,7 +13,8 @@ use tokio::time::{Instant, timeout_at};
 const APPLICATION: &str = "primacy logical slot";
 
 /// The role setting that lists the slots created so far, as `SCOPE/NAME,NAME`. Unlike a slot it is replicated, so a new primary
-/// can tell a lost slot from a new one. The scope keeps a cluster that was restored from a backup from inheriting the list.
+/// can tell a lost slot from a new one. The list counts whatever its scope, because a promoted standby cluster inherits the
+/// consumers of its upstream.
 const CREATED: &str = "primacy.logical_slots";
 
 impl Postgres {
@@ -84,15 +85,14 @@ impl Postgres {
         self.execute("drop a slot", &statement, deadline).await
     }
 
-    /// The names that [`Postgres::record_logical_slots`] has stored, on this primary or an earlier one.
+    /// The names that [`Postgres::record_logical_slots`] has stored, on this primary or an earlier one, also in another cluster.
     ///
     /// # Errors
     /// If the server does not answer by the deadline.
     pub async fn recorded_logical_slots(&self, deadline: Instant) -> Result<BTreeSet<String>, Error> {
-        let prefix = literal(&format!("{CREATED}={}/", self.setup().scope));
         let query = format!(
-            "SELECT string_agg(substr(setting, length({prefix}) + 1), ',') \
-               FROM pg_db_role_setting, unnest(setconfig) AS setting WHERE starts_with(setting, {prefix})"
+            "SELECT string_agg(split_part(setting, '/', -1), ',') \
+               FROM pg_db_role_setting, unnest(setconfig) AS setting WHERE starts_with(setting, '{CREATED}=')"
         );
         let names = self.value("read the list of logical slots", &query, deadline).await?;
         Ok(names.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect())
@@ -108,11 +108,28 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<(), Error> {
         let list = names.iter().map(String::as_str).collect::<Vec<_>>().join(",");
-        let change = match list.as_str() {
-            "" => format!("RESET {CREATED}"),
-            _ => format!("SET {CREATED} = {}", literal(&format!("{}/{list}", self.setup().scope))),
-        };
-        self.execute("record the logical slots", &format!("ALTER ROLE SESSION_USER {change}"), deadline).await
+        // Another cluster may have had another superuser.
+        let resets = format!(
+            "SELECT string_agg(format('ALTER ROLE %s RESET {CREATED};', setrole::regrole), '') \
+               FROM pg_db_role_setting, unnest(setconfig) AS setting \
+              WHERE setrole <> 0 AND starts_with(setting, '{CREATED}=')"
+        );
+        let mut script = self.value("read the list of logical slots", &resets, deadline).await?;
+        if !list.is_empty() {
+            let value = literal(&format!("{}/{list}", self.setup().scope));
+            script += &format!("ALTER ROLE SESSION_USER SET {CREATED} = {value}");
+        }
+        self.execute("record the logical slots", &script, deadline).await
+    }
+
+    /// Whether a primary that Primacy managed has written to this database, and so has recorded its permanent logical slots.
+    ///
+    /// # Errors
+    /// If the server does not answer by the deadline.
+    pub async fn has_epoch_marker(&self, deadline: Instant) -> Result<bool, Error> {
+        let query = "SELECT count(*) > 0 FROM pg_db_role_setting, unnest(setconfig) AS setting \
+                      WHERE starts_with(setting, 'primacy.epoch=')";
+        Ok(self.value("read the epoch marker", query, deadline).await? == "t")
     }
 
     /// Switches WAL segments on a primary until its position is beyond `lsn`.

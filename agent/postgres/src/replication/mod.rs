@@ -14,3 +14,4 @@ pub(crate) mod slot_xmin;
 pub(crate) mod slots;
 pub(crate) mod standby_cluster;
 pub(crate) mod sync_mode;
+pub(crate) mod unreplicated;

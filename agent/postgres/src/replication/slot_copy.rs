@@ -54,15 +54,8 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<SlotCopy, Error> {
         let settings = self.setup();
-        let state =
-            base64_of(&format!("pg_read_binary_file({})", literal(&format!("pg_replslot/{name}/state"))));
-        let parse = |text: &str| {
-            let unreadable =
-                || Error::Unfit(format!("the primary's slot {name} is not a complete logical slot"));
-            SlotFile::parse(decode(text)?).ok_or_else(unreadable)
-        };
-        let restart =
-            parse(&settings.query(primary, &format!("SELECT {state}"), deadline).await?)?.restart_lsn();
+        let (state, restart) =
+            (state_of(name), self.read_state(primary, name, deadline).await?.restart_lsn());
         let snapshot_name = format!("{}.snap", format_lsn(restart).replace('/', "-"));
         let snapshot = base64_of(&format!(
             "pg_read_binary_file('pg_logical/snapshots/{snapshot_name}', 0, 1 << 29, true)"
@@ -75,13 +68,34 @@ impl Postgres {
         let [snapshot, wal_files, state] = row.splitn(3, '|').collect::<Vec<_>>()[..] else {
             return Err(Error::Unfit(format!("unexpected reply to the query for slot {name}")));
         };
-        let (state, snapshot) = (parse(state)?, decode(snapshot)?);
+        let (state, snapshot) = (parse_state(name, state)?, decode(snapshot)?);
         if state.restart_lsn() != restart {
             return Box::pin(self.fetch_slot(primary, name, deadline)).await;
         }
         let segments = self.stage_wal(primary, restart, wal_files, deadline).await?;
         let snapshot = (!snapshot.is_empty()).then_some((snapshot_name, snapshot));
         Ok(SlotCopy { name: name.to_owned(), state, snapshot, segments })
+    }
+
+    /// The [`two_phase_lsn`](crate::StoredSlot::two_phase_lsn) of a logical slot on the primary. Before PostgreSQL 18, no view
+    /// shows it.
+    ///
+    /// # Errors
+    /// If the primary has no such slot or cannot be queried.
+    pub async fn two_phase_lsn_on(
+        &self,
+        primary: &Upstream,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<Option<u64>, Error> {
+        Ok(self.read_state(primary, name, deadline).await?.two_phase_lsn())
+    }
+
+    async fn read_state(&self, primary: &Upstream, name: &str, deadline: Instant) -> Result<SlotFile, Error> {
+        parse_state(
+            name,
+            &self.setup().query(primary, &format!("SELECT {}", state_of(name)), deadline).await?,
+        )
     }
 
     /// Fetches those of `wal_files` from `restart` on that this server no longer has or never had, and returns their names.
@@ -238,6 +252,16 @@ impl Postgres {
             None => Ok(()),
         }
     }
+}
+
+/// The SQL expression for a slot's state file.
+fn state_of(slot: &str) -> String {
+    base64_of(&format!("pg_read_binary_file({})", literal(&format!("pg_replslot/{slot}/state"))))
+}
+
+fn parse_state(slot: &str, text: &str) -> Result<SlotFile, Error> {
+    let unreadable = || Error::Unfit(format!("the primary's slot {slot} is not a complete logical slot"));
+    SlotFile::parse(decode(text)?).ok_or_else(unreadable)
 }
 
 /// The SQL expression for a `bytea` as one line of Base64.

@@ -11,10 +11,11 @@ const QUERY: &str = "\
 SELECT jsonb_build_object(
   'timeline', CASE WHEN NOT pg_is_in_recovery() THEN ('x' || left(pg_walfile_name(pg_current_wal_insert_lsn()), 8))::bit(32)::bigint END,
   'replayed', coalesce(pg_last_wal_replay_lsn() - '0/0', 0),
+  'received', coalesce(pg_last_wal_receive_lsn() - '0/0', 0),
   'wal_level', current_setting('wal_level'),
   'has_sync_worker', coalesce(current_setting('sync_replication_slots', true) = 'on', false),
   'slots', (SELECT coalesce(jsonb_agg(jsonb_build_object(
-                     'name', slot_name, 'database', database, 'plugin', plugin, 'active', active,
+                     'name', slot_name, 'database', database, 'plugin', plugin, 'active', active, 'two_phase', two_phase,
                      'restart_lsn', restart_lsn - '0/0', 'confirmed_lsn', confirmed_flush_lsn - '0/0',
                      'catalog_xmin', catalog_xmin::text::bigint,
                      'invalidated', coalesce(wal_status = 'lost' OR more ->> 'conflicting' = 'true', false)
@@ -30,6 +31,8 @@ pub struct SlotList {
     pub timeline: Option<u32>,
     /// The end of the replayed WAL. After a promotion, this is where the new timeline begins.
     pub replayed: u64,
+    /// The end of the WAL that a standby has received and flushed; 0 if it has not streamed since its start.
+    pub received: u64,
     /// The `wal_level` in effect.
     pub wal_level: String,
     /// `sync_replication_slots` is on.
@@ -58,6 +61,8 @@ pub struct ListedSlot {
     pub catalog_xmin: Option<u32>,
     /// PostgreSQL has invalidated it.
     pub invalidated: bool,
+    /// It decodes transactions at their `PREPARE`.
+    pub two_phase: bool,
     /// It is a failover slot.
     pub failover: bool,
     /// It was synchronized from a primary.

@@ -16,18 +16,6 @@ use tokio::time::Instant;
 /// The interval between checks that the required standbys are still connected.
 const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Lists the roles, databases and files that set `synchronous_commit` to a level that does not wait for a
-/// standby to flush.
-const ASYNC_COMMIT_OVERRIDES: &str = "\
-SELECT string_agg(place || ': ' || level, E'\\n' ORDER BY place) FROM (
-  SELECT 'server' AS place, setting AS level FROM pg_file_settings WHERE name = 'synchronous_commit' AND applied
-  UNION ALL
-  SELECT concat_ws(' in ', coalesce('role ' || rolname, 'all roles'), 'database ' || datname), split_part(said, '=', 2)
-    FROM pg_db_role_setting CROSS JOIN unnest(setconfig) AS said
-    LEFT JOIN pg_roles ON pg_roles.oid = setrole LEFT JOIN pg_database ON pg_database.oid = setdatabase
-   WHERE said LIKE 'synchronous_commit=%') AS places
- WHERE lower(level) NOT IN ('on', 'true', 'yes', '1', 'remote_apply')";
-
 /// The replay LSN of each streaming standby, if the configuration files make commits wait for replay. The agent's own
 /// session overrides `synchronous_commit`, so it cannot show the server's value.
 const REPLAY_POSITIONS: &str = "\
@@ -119,17 +107,6 @@ impl Postgres {
             self.setup().write_sync_conf(&SyncStandbys::block_all().text(Form::Shifted), "").await?;
         }
         self.reload()
-    }
-
-    /// The roles and databases whose default `synchronous_commit` does not wait for standbys, in the form
-    /// `role bob in database app: off`.
-    ///
-    /// # Errors
-    /// If the server does not answer by the deadline.
-    pub async fn async_commit_overrides(&self, deadline: Instant) -> Result<Vec<String>, Error> {
-        let row = self.row("read the synchronous_commit defaults", ASYNC_COMMIT_OVERRIDES, deadline).await?;
-        let locations = row.into_iter().next().flatten().unwrap_or_default();
-        Ok(locations.lines().map(str::to_owned).collect())
     }
 
     /// The end of the replayed WAL of each streaming standby, by `application_name`. Empty unless the server runs with

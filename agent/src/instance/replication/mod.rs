@@ -9,6 +9,7 @@ pub mod remote;
 mod replay_delay;
 mod restore_watch;
 mod slot_plan;
+pub mod slot_survival;
 mod slot_upkeep;
 mod slots;
 mod wal_search;

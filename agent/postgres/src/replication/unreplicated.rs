@@ -1,0 +1,109 @@
+//! Finds the settings and objects whose changes synchronous replication does not protect.
+
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::sql::session::{Libraries, Repeat, Session, session_config};
+use serde::Deserialize;
+use tokio::time::{Instant, timeout_at};
+use tokio_postgres::SimpleQueryMessage;
+
+/// The condition that `level` is a value of `synchronous_commit` that does not wait for a standby to flush.
+const IS_LOW: &str = "lower(level) NOT IN ('on', 'true', 'yes', '1', 'remote_apply')";
+
+/// The places that set `synchronous_commit`, as far as the shared catalogs show them. In the files the last entry counts. Its
+/// column `applied` is false also if another parameter has an error.
+const SHARED_LEVELS: &str = "\
+  (SELECT 'server' AS place, setting AS level FROM pg_file_settings
+    WHERE lower(name) = 'synchronous_commit' AND error IS NULL ORDER BY seqno DESC LIMIT 1)
+  UNION ALL
+  SELECT concat_ws(' in ', coalesce('role ' || rolname, 'all roles'), 'database ' || datname), split_part(said, '=', 2)
+    FROM pg_db_role_setting CROSS JOIN unnest(setconfig) AS said
+    LEFT JOIN pg_roles ON pg_roles.oid = setrole LEFT JOIN pg_database ON pg_database.oid = setdatabase
+   WHERE said LIKE 'synchronous_commit=%'
+  UNION ALL
+  SELECT 'subscription ' || subname || ' in database ' || datname, subsynccommit
+    FROM pg_subscription JOIN pg_database ON pg_database.oid = subdbid";
+
+/// The users' functions that set `synchronous_commit` in a `SET` clause, or to a constant in their source text.
+const FUNCTION_LEVELS: &str = r"
+  SELECT DISTINCT 'function ' || pg_proc.oid::regproc || ' in database ' || current_database() AS place, found[1] AS level
+    FROM pg_proc, regexp_matches(concat_ws(' ', array_to_string(proconfig, ' '), prosrc, pg_get_function_sqlbody(pg_proc.oid)),
+         '\msynchronous_commit\M[''\x22]*(?:::text)?\s*(?:=|,|to\M)\s*''*(off|local|remote_write|false|no|0)\M', 'gi') AS found
+   WHERE pg_proc.oid >= 16384";
+
+/// The findings in the catalogs of one database.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct UnreplicatedObjects {
+    /// The functions that lower `synchronous_commit`, in the form `function public.f in database app: off`.
+    pub functions: Vec<String>,
+    /// The number of unlogged tables, which are empty after a failover.
+    pub unlogged_tables: u64,
+}
+
+/// The SQL expression for the places among `levels` that lower `synchronous_commit`, as a JSON array.
+fn lowered(levels: &str) -> String {
+    format!(
+        "(SELECT coalesce(json_agg(place || ': ' || level ORDER BY place), '[]') FROM ({levels}) AS places WHERE {IS_LOW})"
+    )
+}
+
+fn parse<T: serde::de::DeserializeOwned>(what: &str, json: &str) -> Result<T, Error> {
+    serde_json::from_str(json).map_err(|why| Error::io(what)(why.into()))
+}
+
+impl Postgres {
+    /// The configuration files, roles, databases and subscriptions whose `synchronous_commit` does not wait for standbys, in the
+    /// form `role bob in database app: off`.
+    ///
+    /// # Errors
+    /// If the server does not answer by the deadline.
+    pub async fn async_commit_overrides(&self, deadline: Instant) -> Result<Vec<String>, Error> {
+        let what = "read the synchronous_commit defaults";
+        parse(what, &self.value(what, &format!("SELECT {}", lowered(SHARED_LEVELS)), deadline).await?)
+    }
+
+    /// The databases that accept connections, except templates.
+    ///
+    /// # Errors
+    /// If the server does not answer by the deadline.
+    pub async fn user_databases(&self, deadline: Instant) -> Result<Vec<String>, Error> {
+        // A connection limit of -2 marks a database whose removal was interrupted.
+        let query = "SELECT coalesce(json_agg(datname), '[]') FROM pg_database \
+                      WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2";
+        parse("list the databases", &self.value("list the databases", query, deadline).await?)
+    }
+
+    /// A value that changes whenever a transaction ends or the server restarts; `None` if the last probe could not tell.
+    pub fn transaction_state(&self) -> Option<String> {
+        self.state().probed_snapshot.clone()
+    }
+
+    /// Examines the catalogs of one database, in a session of its own.
+    ///
+    /// # Errors
+    /// If the database refuses the connection, or the deadline passes.
+    pub async fn unreplicated_objects(
+        &self,
+        database: &str,
+        deadline: Instant,
+    ) -> Result<UnreplicatedObjects, Error> {
+        let what = "list the functions and unlogged tables";
+        let query = format!(
+            "SELECT json_build_object('functions', {}, 'unlogged_tables', \
+                    (SELECT count(*) FROM pg_class WHERE relpersistence = 'u' AND relkind = 'r'))",
+            lowered(FUNCTION_LEVELS)
+        );
+        let config = session_config(&self.setup(), database, Libraries::Skip);
+        let run = async {
+            Session::connect(&config).await?.run(&query, Repeat::Harmless, deadline).await.transpose()
+        };
+        let messages = timeout_at(deadline, run).await.map_err(|_| Error::TimedOut(what))?;
+        let messages = messages.map_err(|error| error.during(what))?.unwrap_or_default();
+        let json = messages.iter().find_map(|message| match message {
+            SimpleQueryMessage::Row(row) => row.get(0),
+            _ => None,
+        });
+        parse(what, json.unwrap_or_default())
+    }
+}
