@@ -43,7 +43,7 @@ fn is_listed(node: &Node) -> bool {
 }
 
 /// Whether every commit waits for this member.
-fn is_needed(node: &Node) -> bool {
+pub(super) fn is_needed(node: &Node) -> bool {
     is_listed(node)
         && node.view().rule.as_ref().is_some_and(|record| record.quorum.members.len() <= record.quorum.acks)
 }

@@ -1,21 +1,25 @@
 //! Restarts a standby that must load the copy of a logical slot.
 
+use super::leave_sync::{LeavingSync, is_needed};
 use super::restart::execute;
 use crate::host::clock::{IDLE_TICK, now, tick};
 use crate::status::StatusHandle;
 use crate::store::directory::{Directory, Member};
 use primacy_core::instance::Instance;
 use primacy_core::policy::slots::logical::SlotHealth;
-use primacy_core::policy::slots::restart::{CopyRestarts, OtherStandby};
-use primacy_core::{Name, Node};
+use primacy_core::policy::slots::restart::{CopyRestarts, OtherStandby, is_indispensable};
+use primacy_core::{Name, Node, Span};
 use serde_json::{Value, json};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The interval between warnings about a postponed restart.
+const WARNING_INTERVAL: Span = Span::secs(600);
+
 /// Runs until the agent exits.
 pub async fn run(me: Name, status: StatusHandle, directory: Directory) {
-    let mut restarts = CopyRestarts::default();
+    let (mut restarts, mut postponed) = (CopyRestarts::default(), None);
     loop {
         let has_slots = !status.lock().logical_slots.is_empty();
         tick(if has_slots { POLL_INTERVAL } else { IDLE_TICK }).await;
@@ -29,12 +33,27 @@ pub async fn run(me: Name, status: StatusHandle, directory: Directory) {
                 && snapshot.node.as_ref().is_some_and(may_restart)
         };
         let others = if wanted { other_standbys(&me, &directory) } else { Vec::new() };
-        if restarts.is_due(now(), wanted, &me, &others) {
-            tracing::info!("restarting PostgreSQL to load the copies of logical slots");
-            if let Err(error) = execute(&status).await {
-                tracing::warn!(%error, "could not restart PostgreSQL to load the copies of logical slots; retrying");
+        let holds = |condition: &dyn Fn(&Node) -> bool| status.lock().node.as_ref().is_some_and(condition);
+        let mut must_wait =
+            wanted && holds(&|node| is_indispensable(&me, node.config().acks, node.view(), &others));
+        if restarts.is_due(now(), wanted && !must_wait, &me, &others) {
+            // The other standbys may stream without the leader counting on them.
+            let _leaving = LeavingSync::begin(&status).await;
+            must_wait = holds(&is_needed);
+            if !must_wait {
+                tracing::info!("restarting PostgreSQL to load the copies of logical slots");
+                if let Err(error) = execute(&status).await {
+                    tracing::warn!(%error, "could not restart PostgreSQL to load the copies of logical slots; retrying");
+                }
             }
             restarts.restarted(now());
+        }
+        if must_wait && postponed.is_none_or(|at| now().since(at) >= WARNING_INTERVAL) {
+            postponed = Some(now());
+            tracing::warn!(
+                "not restarting PostgreSQL to load the copy of a logical slot, because commits depend on this standby; a \
+                 failover would lose the slot. Start another standby, or run `primacy restart {me}` when commits may pause"
+            );
         }
     }
 }

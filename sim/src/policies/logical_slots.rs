@@ -1,15 +1,18 @@
 //! Invariant I36: a logical consumer skips no commit after a failover, and a copy that is reported as ready has all the
-//! catalog rows that the original has had.
+//! catalog rows that the original has had, and its options. No standby restarts for a copy while commits depend on it.
 //!
 //! Each round advances a model of a primary, two standbys and a consumer. The faults are slow replay, late and lost feedback,
-//! invalidated copies, failovers to a standby that is behind the consumer, and rewinds that remove the slot.
+//! invalidated copies, a consumer that changes `two_phase`, standbys that fail, failovers to a standby that is behind the consumer, and rewinds that remove the slot.
 
 use crate::rng::Rng;
 use primacy_core::Lsn;
 use primacy_core::policy::slots::logical::{
     CopyCheck, CopyStep, Decoding, LogicalSlot, Past, PrimaryStep, SlotHealth, first_commit_after,
-    on_primary, on_standby, survives_promotion,
+    on_primary, on_standby, survives_promotion, update_options,
 };
+use primacy_core::policy::slots::restart::{CopyRestarts, OtherStandby, is_indispensable};
+use primacy_core::store::{Member, Record, View};
+use primacy_core::{DataDirId, Name, Revision, Span, Time};
 
 const STEPS_PER_ROUND: usize = 12;
 
@@ -23,6 +26,7 @@ const LAG_MAX: u64 = 4 << 20;
 struct Standby {
     replayed: u64,
     copy: Option<LogicalSlot>,
+    two_phase: Option<Lsn>,
     check: CopyCheck,
     /// The position from which the primary keeps catalog rows for this standby.
     feedback: Option<u64>,
@@ -37,7 +41,10 @@ pub(super) struct Check {
     /// `VACUUM` has removed the catalog rows for the changes before this position.
     vacuumed: u64,
     slot: Option<LogicalSlot>,
+    /// The position from which the slot decodes prepared transactions.
+    two_phase: Option<Lsn>,
     standbys: [Standby; 2],
+    restarts: Restarts,
     /// The last commit that the consumer has received; `None` until it has used the slot.
     consumed: Option<u64>,
 }
@@ -52,6 +59,8 @@ impl Check {
             end: 0,
             vacuumed: 0,
             slot: None,
+            two_phase: None,
+            restarts: Restarts::new(seed),
             standbys: Default::default(),
             consumed: None,
         }
@@ -59,6 +68,7 @@ impl Check {
 
     pub(super) fn advance(&mut self) -> Result<(), String> {
         for _ in 0..STEPS_PER_ROUND {
+            self.restarts.advance()?;
             self.run_primary()?;
             for index in 0..self.standbys.len() {
                 self.run_standby(index)?;
@@ -94,6 +104,9 @@ impl Check {
             self.end += self.rng.between(0, 3) * COMMIT;
         }
         let Some(confirmed) = self.slot.as_ref().map(|slot| slot.confirmed.0) else { return Ok(()) };
+        if self.rng.permille(20) {
+            self.two_phase = self.two_phase.xor(Some(Lsn(confirmed)));
+        }
         let received = self.consumed.unwrap_or(confirmed);
         let received = if self.rng.permille(600) { received.max(self.end) } else { received };
         self.consumed = Some(received);
@@ -127,16 +140,32 @@ impl Check {
     /// One round of a standby's agent.
     fn maintain(&self, standby: &mut Standby) -> Result<(), String> {
         let (Some(original), replayed) = (&self.slot, Lsn(standby.replayed)) else { return Ok(()) };
-        if let Some(copy) = &standby.copy {
+        let update = standby
+            .copy
+            .as_ref()
+            .and_then(|copy| update_options((original, self.two_phase), (copy, standby.two_phase)));
+        if let Some(copy) = standby.copy.as_ref().filter(|_| update.is_none()) {
             let feedback = standby.feedback.map(|position| self.xid(position));
             let health = standby.check.observe(original, copy, feedback, replayed);
             if health == SlotHealth::Ready && copy.confirmed.0 < self.vacuumed {
                 return Err("a copy is reported as ready, but VACUUM has removed catalog rows that it needs"
                     .to_owned());
             }
+            // The copy may be asked for any transaction that was prepared from its restart position on.
+            let sends_prepare = |from: Option<Lsn>| from.is_some_and(|from| from <= copy.restart);
+            let differs = standby.two_phase.is_some() != self.two_phase.is_some()
+                || sends_prepare(standby.two_phase) != sends_prepare(self.two_phase);
+            if health == SlotHealth::Ready && differs {
+                return Err(
+                    "a copy is reported as ready, but decodes prepared transactions differently".to_owned()
+                );
+            }
         }
-        match on_standby(original, standby.copy.as_ref(), replayed, false) {
-            CopyStep::Copy => (standby.copy, standby.check) = (Some(original.clone()), CopyCheck::default()),
+        match update.unwrap_or_else(|| on_standby(original, standby.copy.as_ref(), replayed, false)) {
+            CopyStep::Copy => {
+                (standby.copy, standby.two_phase) = (Some(original.clone()), self.two_phase);
+                standby.check = CopyCheck::default();
+            }
             CopyStep::Advance(target) => standby.copy = Some(self.slot_at(target.0)),
             _ => return Ok(()),
         }
@@ -153,6 +182,7 @@ impl Check {
         let index = usize::from(self.standbys[1].replayed > self.standbys[0].replayed);
         let promoted = std::mem::take(&mut self.standbys[index]);
         let fork = Lsn(promoted.replayed);
+        self.two_phase = promoted.two_phase;
         self.slot = promoted.copy.filter(|copy| survives_promotion(copy, fork));
         // A copy that was promoted before it was ready may lack rows. The new copies are measured against it.
         self.vacuumed = self.vacuumed.min(self.slot.as_ref().map_or(fork, |slot| slot.confirmed).0);
@@ -166,6 +196,80 @@ impl Check {
         }
         for standby in &mut self.standbys {
             (standby.replayed, standby.feedback, standby.check) = (self.end, None, CopyCheck::default());
+        }
+        Ok(())
+    }
+}
+
+/// A standby in the model of the restarts that load copies.
+#[derive(Clone, Debug)]
+struct Restarting {
+    name: Name,
+    confirms_commits: bool,
+    needs_copy: bool,
+    down_until: Time,
+    restarts: CopyRestarts,
+}
+
+/// Three standbys in a synchronous mode, one of which may have the `nosync` tag. A step is one second.
+#[derive(Clone, Debug)]
+struct Restarts {
+    rng: Rng,
+    now: Time,
+    acks: usize,
+    view: View,
+    standbys: [Restarting; 3],
+}
+
+impl Restarts {
+    fn new(seed: u64) -> Restarts {
+        let (mut rng, mut view) = (Rng::new(seed.rotate_left(12)), View::default());
+        let standbys = ["b", "c", "d"].map(|name| {
+            let (name, confirms_commits) = (Name::from(name), name != "d" || rng.permille(500));
+            let member = Member {
+                name: name.clone(),
+                copy: DataDirId(1),
+                priority: 1,
+                sync_priority: confirms_commits.into(),
+            };
+            view.put(Record::Member(member), Revision(1));
+            Restarting {
+                name,
+                confirms_commits,
+                needs_copy: true,
+                down_until: Time(0),
+                restarts: CopyRestarts::default(),
+            }
+        });
+        Restarts { acks: rng.between(1, 2) as usize, rng, now: Time(0), view, standbys }
+    }
+
+    fn advance(&mut self) -> Result<(), String> {
+        self.now = self.now + Span::secs(1);
+        let now = self.now;
+        for index in 0..self.standbys.len() {
+            let others = || self.standbys.iter().filter(|other| other.name != self.standbys[index].name);
+            let confirming =
+                others().filter(|other| other.confirms_commits && other.down_until <= now).count();
+            let describe = |other: &Restarting| OtherStandby {
+                name: other.name.clone(),
+                streaming: other.down_until <= now,
+                wants_restart: other.needs_copy,
+            };
+            let (others, own) = (others().map(describe).collect::<Vec<_>>(), &mut self.standbys[index]);
+            own.needs_copy |= self.rng.permille(50);
+            if self.rng.permille(10) {
+                own.down_until = now + Span::secs(self.rng.between(1, 120));
+            }
+            let may_restart =
+                own.down_until <= now && !is_indispensable(&own.name, self.acks, &self.view, &others);
+            if own.restarts.is_due(now, own.needs_copy && may_restart, &own.name, &others) {
+                if own.confirms_commits && confirming < self.acks {
+                    return Err(format!("{} restarts to load a copy while commits depend on it", own.name));
+                }
+                (own.needs_copy, own.down_until) = (false, now + Span::secs(2));
+                own.restarts = CopyRestarts::default();
+            }
         }
         Ok(())
     }

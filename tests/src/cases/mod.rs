@@ -9,6 +9,7 @@ mod dashboard;
 mod doctor;
 mod election;
 mod etcd;
+mod failover_losses;
 mod failover_settings;
 pub mod fence;
 mod formats;
@@ -32,6 +33,7 @@ mod rejoin;
 mod restore;
 mod rolling_restart;
 mod setup;
+mod slot_copies;
 mod slots;
 mod sql;
 mod standby_cluster;
@@ -59,6 +61,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("dashboard", dashboard::CASES),
     ("doctor", doctor::CASES),
     ("election", election::CASES),
+    ("failover-losses", failover_losses::CASES),
     ("failover-settings", failover_settings::CASES),
     ("etcd", etcd::CASES),
     ("managed-etcd", managed_etcd::CASES),
@@ -67,6 +70,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("rejoin", rejoin::CASES),
     ("topology", topology::CASES),
     ("slots", slots::CASES),
+    ("slot-copies", slot_copies::CASES),
     ("restore", restore::CASES),
     ("procedures", procedures::CASES),
     ("standby-cluster", standby_cluster::CASES),

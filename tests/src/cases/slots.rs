@@ -17,9 +17,10 @@ pub const CASES: &[Case] = &[
 ];
 
 const NAMES: &str = "SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots";
-const LOGICAL_COUNT: &str = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical'";
+pub(super) const LOGICAL_COUNT: &str =
+    "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical'";
 
-fn logical(plugin: &str) -> Value {
+pub(super) fn logical(plugin: &str) -> Value {
     json!({ "type": "logical", "database": "postgres", "plugin": plugin })
 }
 
@@ -35,7 +36,7 @@ fn patch(node: &Node, change: Value) -> Result<()> {
     Ok(())
 }
 
-fn wait_health(node: &Node, slot: &str, expected: &str) -> Result<()> {
+pub(super) fn wait_health(node: &Node, slot: &str, expected: &str) -> Result<()> {
     wait_until(&format!("slot {slot} is {expected} on {node:?}"), TIMEOUT, || {
         let slots = node.get("/patroni")?.body["logical_slots"].take();
         ensure!(slots[slot] == expected, "logical_slots is {slots}");
@@ -43,7 +44,7 @@ fn wait_health(node: &Node, slot: &str, expected: &str) -> Result<()> {
     })
 }
 
-fn has_failover_slots(node: &Node) -> Result<bool> {
+pub(super) fn has_failover_slots(node: &Node) -> Result<bool> {
     Ok(node.sql("SELECT current_setting('server_version_num')::int >= 170000")? == "t")
 }
 

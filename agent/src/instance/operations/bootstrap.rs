@@ -10,10 +10,12 @@ use crate::instance::preflight;
 use primacy_core::instance::{Failure, Operation};
 use primacy_postgres::names::{POST_BOOTSTRAP_PENDING, POST_BOOTSTRAP_RUNNING};
 use primacy_postgres::{Instant, files};
+use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
 const HOOK: &str = "post_bootstrap";
+const RESTORED: &str = "primacy.restored";
 
 /// The script's timeout. It is long because the script may restore a dump.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
@@ -30,6 +32,9 @@ pub async fn create_cluster(
     state_file::end_rewind(&ctx.data_dir).map_err(state_failure)?;
     if ctx.settings().methods.bootstrap.is_some() {
         restore::bootstrap(ctx, failures, operation).await?;
+        if let Err(error) = files::replace(&ctx.data_dir.join(RESTORED), b"") {
+            tracing::error!(%error, "could not mark the cluster as restored; its logical slots will be reported as lost");
+        }
     } else {
         restore::check_not_restoring(ctx)?;
         let identity = state_file::identity(&operation.saved).map_err(state_failure)?;
@@ -41,6 +46,24 @@ pub async fn create_cluster(
         tracing::error!(%error, "could not schedule the {HOOK} script; run it manually");
     }
     Ok(())
+}
+
+/// In a cluster that a bootstrap method has restored, clears the record of the logical slots, so that they are created again.
+pub async fn forget_logical_slots(ctx: &Context, by: Instant) -> Result<(), Failure> {
+    let marker = ctx.data_dir.join(RESTORED);
+    if !marker.exists() {
+        return Ok(());
+    }
+    let recorded = ctx.postgres.recorded_logical_slots(by).await.map_err(failure)?;
+    for slot in recorded.iter().filter(|name| ctx.settings().slots.logical.contains_key(*name)) {
+        tracing::warn!(
+            slot,
+            "a backup contains no logical slot, so it is created again at the current position; resynchronize its \
+             consumer before it connects, or it skips changes"
+        );
+    }
+    ctx.postgres.record_logical_slots(&BTreeSet::new(), by).await.map_err(failure)?;
+    fs::remove_file(&marker).map_err(state_failure)
 }
 
 /// Starts the script in the background if it is pending. No operation waits for it.

@@ -36,7 +36,7 @@ impl PrimarySetup {
     }
 
     /// Writes the epoch marker on a server that has become writable and, in a new cluster, creates the roles.
-    /// Only a failure to create the roles fails the operation, because standbys cannot connect without them.
+    /// Only a failure in a new cluster fails the operation, because standbys cannot connect without the roles.
     pub async fn initialize(&self, operation: &Operation) -> Result<(), Failure> {
         let (postgres, by) = (&self.ctx.postgres, instant(operation.until.min(now() + STEP_TIMEOUT)));
         let nonce = operation.saved.lineage.last().map_or(Nonce(0), |(_, nonce)| *nonce);
@@ -54,6 +54,7 @@ impl PrimarySetup {
                 tracing::warn!(%error, "could not create the roles; retrying");
                 sleep(RETRY_INTERVAL).await;
             }
+            bootstrap::forget_logical_slots(&self.ctx, by).await?;
         }
         match postgres.write_epoch_marker(operation.epoch.0, nonce.0, postgres.brief_deadline(by)).await {
             Ok(()) => self.initialized.set(epoch),

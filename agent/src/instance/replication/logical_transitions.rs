@@ -99,12 +99,37 @@ async fn fetch<'a>(
     Ok(copies)
 }
 
+/// After the promotion of a standby cluster, accounts for the slots that consumers may have used on its upstream. Only Primacy
+/// records its slots in the database, so behind any other upstream every configured slot counts as lost.
+pub(super) async fn after_cluster_promotion(ctx: &Context) -> Result<(), Error> {
+    let (postgres, by) = (&ctx.postgres, deadline(TIMEOUT));
+    let configured: BTreeSet<String> = ctx.settings().slots.logical.keys().cloned().collect();
+    if configured.is_empty() {
+        return Ok(());
+    }
+    let mut lost = configured.clone();
+    if postgres.has_epoch_marker(by).await? {
+        lost = &lost & &postgres.recorded_logical_slots(by).await?;
+    }
+    for slot in configured.difference(&lost) {
+        tracing::warn!(
+            slot,
+            "the upstream had no permanent logical slot of this name, so it is created at the current position; if a \
+             consumer has used such a slot there, resynchronize it"
+        );
+    }
+    postgres.record_logical_slots(&lost, by).await
+}
+
 /// Makes the copies safe for their consumers, after the promotion and before the first commit.
 pub(super) async fn after_promotion(ctx: &Context) -> Result<(), Error> {
     let (postgres, settings, by) = (&ctx.postgres, ctx.settings(), deadline(TIMEOUT));
     let health = std::mem::take(&mut ctx.status.lock().logical_slots);
     let local = postgres.list_slots(probe_deadline()).await?;
-    let (fork, mut confirmed) = (Lsn(local.replayed), None);
+    let fork = Lsn(local.replayed);
+    // PostgreSQL synchronizes the users' failover slots, but does nothing for a consumer that is ahead of the copy.
+    let synced = local.slots.iter().filter(|slot| slot.synced && !slot.invalidated);
+    let mut confirmed = synced.filter_map(|slot| slot.confirmed_lsn.map(Lsn)).max();
     for name in settings.slots.logical.keys() {
         let Some(copy) = logical(&local, name).filter(|copy| !copy.invalidated) else { continue };
         if !survives_promotion(&copy, fork) {
@@ -120,7 +145,7 @@ pub(super) async fn after_promotion(ctx: &Context) -> Result<(), Error> {
             tracing::warn!(
                 slot = name,
                 "promoted before the copy of a logical slot was verified; if VACUUM has removed catalog rows that it \
-                 needs, its consumer must be resynchronized"
+                 needs, or if it lacks the two_phase option, its consumer may have to be resynchronized"
             );
         }
     }

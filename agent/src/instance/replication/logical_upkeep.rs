@@ -8,6 +8,7 @@ use crate::instance::timing::{STEP_TIMEOUT, probe_deadline};
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::policy::slots::logical::{
     CopyCheck, CopyStep, Decoding, LogicalSlot, Past, PrimaryStep, SlotHealth, on_primary, on_standby,
+    update_options,
 };
 use primacy_core::{Lsn, Span, Time};
 use primacy_postgres::{Error, ListedSlot, SlotList, Upstream};
@@ -91,8 +92,8 @@ impl LogicalUpkeep {
             return Ok(());
         }
         let before = ctx.postgres.recorded_logical_slots(probe_deadline()).await?;
-        let mut recorded: BTreeSet<_> =
-            before.iter().filter(|name| plan.logical.contains_key(*name)).cloned().collect();
+        let mut recorded = before.clone();
+        recorded.retain(|name| ctx.settings().slots.logical.contains_key(name));
         let mut stored = before;
         for (name, wanted) in &plan.logical {
             let memory = self.slots.entry(name.clone()).or_default();
@@ -152,30 +153,36 @@ impl LogicalUpkeep {
             let (memory, copy) = (self.slots.entry(name.clone()).or_default(), logical(&found.local, name));
             let Some(original) = original(ctx, on_leader, name, wanted) else {
                 memory.check = CopyCheck::default();
-                publish(ctx, name, without_original(ctx, name, copy.as_ref(), found).await?);
-                must_synchronize |=
-                    copy.is_some_and(|copy| copy.synced && found.wal.must_release(copy.restart));
+                // The copy is kept, because it may be the last one.
+                publish(ctx, name, if copy.is_some() { SlotHealth::Unverified } else { SlotHealth::Missing });
+                if let Some(copy) = &copy {
+                    must_synchronize |= release_if_needed(ctx, name, copy, found).await?;
+                }
                 continue;
             };
             let mut step = on_standby(&original, copy.as_ref(), replayed, plan.cascaded);
-            if let (CopyStep::Advance(target), Some(copy)) = (step, &copy) {
-                let target = target.0.min(copy.confirmed.0 + STEP_BYTES);
-                let by = deadline(STEP_TIMEOUT);
-                if let Err(error) =
-                    ctx.postgres.advance_logical_slot(name, &wanted.database, target, by).await
+            let mut update = None;
+            if let Some(copy) = copy.as_ref().filter(|_| step != CopyStep::Copy) {
+                let (theirs, own) = two_phase_lsns(ctx, name, (leader, on_leader)).await?;
+                update = update_options((&original, theirs), (copy, own));
+                // An outdated copy still advances, because its replacement may have to wait.
+                if let CopyStep::Advance(target) = step
+                    && !memory.advance(ctx, name, copy, target).await
                 {
-                    memory.warn(name, &format!("could not {error}"));
-                    if matches!(&error, Error::Sql { state: Some(state), .. } if BROKEN.contains(&state.as_str()))
-                    {
-                        step = CopyStep::Copy;
-                    }
+                    step = CopyStep::Copy;
                 }
             }
-            must_synchronize |= step == CopyStep::Synchronize;
-            let health = match (step, &copy) {
-                (CopyStep::Copy, _) => memory.prepare_copy(ctx, name, leader).await,
-                (_, Some(copy)) => memory.check.observe(&original, copy, feedback, replayed),
-                (_, None) => SlotHealth::Missing,
+            if let Some(copy) = copy.as_ref().filter(|copy| step == CopyStep::Copy && !copy.invalidated) {
+                must_synchronize |= release_if_needed(ctx, name, copy, found).await? && !plan.cascaded;
+            }
+            must_synchronize |= [Some(step), update].contains(&Some(CopyStep::Synchronize));
+            let health = match (step, update, &copy) {
+                (CopyStep::Copy, ..) | (_, Some(CopyStep::Copy), _) => {
+                    memory.prepare_copy(ctx, name, leader).await
+                }
+                (_, Some(_), _) => SlotHealth::Unverified,
+                (_, None, Some(copy)) => memory.check.observe(&original, copy, feedback, replayed),
+                (_, None, None) => SlotHealth::Missing,
             };
             publish(ctx, name, health);
         }
@@ -301,6 +308,17 @@ impl Memory {
         health
     }
 
+    /// Advances a copy towards `target`. Returns false if it can never be advanced.
+    async fn advance(&mut self, ctx: &Context, name: &str, copy: &LogicalSlot, target: Lsn) -> bool {
+        let (target, by) = (target.0.min(copy.confirmed.0 + STEP_BYTES), deadline(STEP_TIMEOUT));
+        let Err(error) = ctx.postgres.advance_logical_slot(name, &copy.decoding.database, target, by).await
+        else {
+            return true;
+        };
+        self.warn(name, &format!("could not {error}"));
+        !matches!(&error, Error::Sql { state: Some(state), .. } if BROKEN.contains(&state.as_str()))
+    }
+
     /// Makes sure that the next start can install a copy, which then has little left to fetch.
     async fn prepare_copy(&mut self, ctx: &Context, name: &str, leader: &Upstream) -> SlotHealth {
         self.check = CopyCheck::default();
@@ -343,23 +361,36 @@ impl Memory {
     }
 }
 
-/// Keeps a copy whose original is missing, because it may be the last one. Nothing advances it, so it is dropped before it
-/// fills the volume.
-async fn without_original(
+/// Drops a copy that nothing advances before it fills the volume. Returns whether PostgreSQL's synchronization must do that.
+async fn release_if_needed(
     ctx: &Context,
     name: &str,
-    copy: Option<&LogicalSlot>,
+    copy: &LogicalSlot,
     found: &Findings,
-) -> Result<SlotHealth, Error> {
-    let Some(copy) = copy else { return Ok(SlotHealth::Missing) };
-    if !copy.synced && found.wal.must_release(copy.restart) {
+) -> Result<bool, Error> {
+    let must_release = found.wal.must_release(copy.restart);
+    if must_release && !copy.synced {
         tracing::warn!(
             slot = name,
-            "dropping the copy of a logical slot that the leader lacks, for lack of disk space"
+            "dropping the copy of a logical slot that cannot advance, for lack of disk space"
         );
         ctx.postgres.drop_idle_slot(name, probe_deadline()).await?;
     }
-    Ok(SlotHealth::Unverified)
+    Ok(must_release && copy.synced)
+}
+
+/// The positions from which the leader's slot and the copy decode prepared transactions.
+async fn two_phase_lsns(
+    ctx: &Context,
+    name: &str,
+    (leader, on_leader): (&Upstream, &SlotList),
+) -> Result<(Option<Lsn>, Option<Lsn>), Error> {
+    let own = ctx.postgres.stored_slots()?.into_iter().find(|slot| slot.name == name);
+    let theirs = match on_leader.get(name).is_some_and(|slot| slot.two_phase) {
+        true => ctx.postgres.two_phase_lsn_on(leader, name, probe_deadline()).await?,
+        false => None,
+    };
+    Ok((theirs.map(Lsn), own.and_then(|slot| slot.two_phase_lsn).map(Lsn)))
 }
 
 /// The configured slots that exist here with the configured database and plugin. No other slot of that name is ever dropped.

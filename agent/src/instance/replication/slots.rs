@@ -1,5 +1,4 @@
-//! Schedules the upkeep of replication slots. On a synchronous primary, the same task checks for roles and databases
-//! whose commits do not wait for standbys.
+//! Schedules the upkeep of replication slots.
 
 use super::logical_transitions;
 use super::logical_upkeep::LogicalUpkeep;
@@ -13,7 +12,7 @@ use primacy_core::policy::slots::SlotRetention;
 use primacy_core::policy::slots::logical::consumers_wait_for;
 use primacy_core::{Span, Time};
 use primacy_postgres::{Feature, slot_name};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -34,6 +33,8 @@ pub struct SlotManager {
     ctx: Context,
     retention: RefCell<SlotRetention>,
     rounds: RefCell<Rounds>,
+    /// The last primary whose WAL this server has replayed belongs to the upstream of a standby cluster.
+    has_upstream: Cell<bool>,
 }
 
 /// The rounds of upkeep since the server last started or changed its role.
@@ -98,7 +99,12 @@ impl Worker {
 impl SlotManager {
     /// Creates a manager that has not seen any member yet.
     pub fn new(ctx: Context) -> SlotManager {
-        SlotManager { ctx, retention: RefCell::default(), rounds: RefCell::default() }
+        SlotManager {
+            ctx,
+            retention: RefCell::default(),
+            rounds: RefCell::default(),
+            has_upstream: Cell::new(false),
+        }
     }
 
     /// Starts a round of upkeep if one is due. `is_primary` may be newer than the last probe, which found `instance`.
@@ -111,6 +117,11 @@ impl SlotManager {
         }
         if !is_primary {
             self.ctx.status.lock().opted_out.clear();
+        }
+        if self.ctx.settings().options().standby_cluster {
+            self.has_upstream.set(true);
+        } else if is_primary || inputs.1 && !self.ctx.is_standby_cluster() {
+            self.has_upstream.set(false);
         }
         // No member is known until the store has been read.
         if inputs.0.members.is_empty() || !rounds.is_due(&inputs) {
@@ -178,7 +189,14 @@ impl SlotManager {
 
     /// Prepares the slots of a server that has just been promoted. `instance` is the result of the last probe.
     pub async fn after_promotion(&self, instance: &Instance) {
-        if !self.ctx.settings().slots.logical.is_empty()
+        if self.has_upstream.take()
+            && let Err(error) = logical_transitions::after_cluster_promotion(&self.ctx).await
+        {
+            tracing::error!(%error, "could not record the upstream's logical slots; resynchronize their consumers");
+        }
+        let has_copies =
+            self.ctx.postgres.stored_slots().is_ok_and(|slots| slots.iter().any(|slot| slot.is_logical));
+        if (has_copies || !self.ctx.settings().slots.logical.is_empty())
             && let Err(error) = logical_transitions::after_promotion(&self.ctx).await
         {
             tracing::error!(%error, "could not prepare the logical slots; a consumer that was ahead of this member may skip changes");

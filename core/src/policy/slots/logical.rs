@@ -141,6 +141,28 @@ pub fn on_standby(
     }
 }
 
+/// The step that gives a usable copy the options of its original, which a consumer can change at any time; `None` if it has them.
+/// Advancing changes only positions. With each slot comes the position from which it decodes transactions at their `PREPARE`,
+/// if it has the `two_phase` option.
+///
+/// A copy with another such position would send a prepared transaction twice, or only its `COMMIT PREPARED`.
+pub fn update_options(
+    (original, original_two_phase): (&LogicalSlot, Option<Lsn>),
+    (copy, copy_two_phase): (&LogicalSlot, Option<Lsn>),
+) -> Option<CopyStep> {
+    let step = match (original_two_phase, copy_two_phase) {
+        _ if copy.failover != original.failover => CopyStep::Copy,
+        (None, None) => return None,
+        // A transaction that is still prepared holds back the restart position.
+        (Some(theirs), Some(own)) if theirs == own || copy.restart > theirs.max(own) => return None,
+        // PostgreSQL 17 synchronizes the option without the position.
+        (Some(_), Some(_)) => CopyStep::Copy,
+        _ if copy.synced => CopyStep::Synchronize,
+        _ => CopyStep::Copy,
+    };
+    Some(step)
+}
+
 /// Determines whether the catalog rows that a copy needs still exist.
 ///
 /// The primary keeps those rows only while it has the standby's feedback. Before that, it kept them only for the changes
@@ -237,6 +259,22 @@ mod tests {
         };
         assert_eq!(step(true, false), CopyStep::Synchronize);
         assert_eq!([step(true, true), step(false, false)], [CopyStep::Copy; 2]);
+    }
+
+    #[test]
+    fn copy_must_have_the_options_of_the_original() {
+        let (plain, failover) = (slot(10, 20, 5), LogicalSlot { failover: true, ..slot(10, 20, 5) });
+        let synced = LogicalSlot { synced: true, ..failover.clone() };
+        let step = |original, from: Option<u64>, copy, own: Option<u64>| {
+            update_options((original, from.map(Lsn)), (copy, own.map(Lsn)))
+        };
+        assert_eq!([step(&plain, None, &plain, None), step(&plain, Some(15), &plain, Some(15))], [None; 2]);
+        assert_eq!(step(&plain, Some(15), &plain, None), Some(CopyStep::Copy));
+        assert_eq!(step(&plain, None, &plain, Some(15)), Some(CopyStep::Copy));
+        assert_eq!(step(&failover, None, &plain, None), Some(CopyStep::Copy));
+        assert_eq!(step(&failover, Some(15), &synced, None), Some(CopyStep::Synchronize));
+        assert_eq!(step(&failover, Some(15), &synced, Some(0)), Some(CopyStep::Copy));
+        assert_eq!(step(&failover, Some(9), &synced, Some(0)), None, "no older transaction is prepared");
     }
 
     #[test]

@@ -1,7 +1,9 @@
 //! When a standby restarts to load the copy of a logical slot. PostgreSQL reads slots from disk only at its start.
 //!
 //! The standbys take turns in the order of their names, so that commits and an election need to do without one at most.
+//! A standby on which commits depend does not restart at all.
 
+use crate::protocol::view::View;
 use crate::types::{Name, Span, Time};
 
 /// A standby announces its restart for this long, so that it learns of the others that decided at the same time.
@@ -25,6 +27,12 @@ pub struct OtherStandby {
     pub wants_restart: bool,
 }
 
+/// Whether commits would wait for the restart of `me`, or would be acknowledged with fewer than the configured `acks`.
+pub fn is_indispensable(me: &Name, acks: usize, view: &View, others: &[OtherStandby]) -> bool {
+    let confirms = |name: &Name| view.members.get(name).is_some_and(|member| member.may_acknowledge());
+    confirms(me) && others.iter().filter(|other| other.streaming && confirms(&other.name)).count() < acks
+}
+
 /// The restarts of one standby.
 #[derive(Clone, Debug, Default)]
 pub struct CopyRestarts {
@@ -34,7 +42,8 @@ pub struct CopyRestarts {
 }
 
 impl CopyRestarts {
-    /// Whether to restart now. `wanted` says that a copy waits for it, and that this standby streams from a live leader.
+    /// Whether to restart now. `wanted` says that a copy waits for it, and that this standby streams from a live leader and is
+    /// not [indispensable](is_indispensable).
     pub fn is_due(&mut self, now: Time, wanted: bool, me: &Name, others: &[OtherStandby]) -> bool {
         let pause = |count: u32| Span(FIRST_PAUSE.0 << (count - 1).min(PAUSE_DOUBLINGS));
         if !wanted || self.done.is_some_and(|(count, at)| now.since(at) < pause(count)) {

@@ -1,0 +1,172 @@
+//! Cases for what escapes synchronous replication: it is reported, and no optional failover loses it.
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+
+use super::harness::{Case, Cluster, Node, Signal, TIMEOUT, Target, wait_until};
+
+pub const CASES: &[Case] = &[
+    Case::full("crash-keeps-local-commits", crash_keeps_local_commits),
+    Case::full("crash-keeps-slots", crash_keeps_slots),
+    Case::full("unreplicated-is-reported", unreplicated_is_reported),
+];
+
+const RECOVERS: &str = "starting crash recovery instead of a failover, because";
+
+/// Writes so much WAL since the last checkpoint that a failover would be faster than crash recovery.
+fn prepare_crash(cluster: &Cluster, [primary, b, c]: &[Node; 3]) -> Result<()> {
+    ensure!(cluster.wait_healthy()? == *primary, "the cluster has failed over");
+    cluster.wait_electable(&[b, c])?;
+    let fill = "CREATE TABLE filler AS SELECT repeat('x', 1000) FROM generate_series(1, 25000)";
+    primary.sql_in("postgres", &["DROP TABLE IF EXISTS filler", "CHECKPOINT", fill])?;
+    let replayed =
+        format!("SELECT pg_last_wal_replay_lsn() >= '{}'", primary.sql("SELECT pg_current_wal_flush_lsn()")?);
+    for standby in [b, c] {
+        standby.wait_sql(&replayed, "t")?;
+        wait_until("the standby's agent has seen the replay", TIMEOUT, || {
+            Ok(standby.get("/patroni")?.body["primacy"]["candidacy"]["backlog"] == 0)
+        })?;
+    }
+    Ok(())
+}
+
+/// Crashes the server after running `statements`, whose WAL reaches no standby.
+fn crash_after_unsent(primary: &Node, statements: &[&str]) -> Result<()> {
+    let senders = primary.sql("SELECT string_agg(pid::text, ' ') FROM pg_stat_replication")?;
+    primary.sh(&format!("kill -STOP {senders}"))?;
+    primary.sql_in("postgres", statements)?;
+    primary.sh(&format!("kill -KILL {senders}")).map(drop)
+}
+
+/// Waits until the primary has recovered in place for the `count`th time with this reason.
+fn wait_recovered(cluster: &Cluster, primary: &Node, reason: &str, count: usize) -> Result<()> {
+    wait_until(&format!("the primary recovers because {reason}"), TIMEOUT, || {
+        let log = primary.log();
+        Ok(log.matches(&format!("{RECOVERS} {reason}")).count() == count || log.contains("failing over to"))
+    })?;
+    ensure!(!primary.log().contains("failing over to"), "the crash has caused a failover");
+    primary.wait_sql("SELECT pg_is_in_recovery()", "f")?;
+    ensure!(cluster.wait_healthy()? == *primary, "another member leads");
+    Ok(())
+}
+
+/// A session lowers `synchronous_commit`, which no catalog shows. Other WAL that the standbys lack is no reason to recover.
+fn crash_keeps_local_commits(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    cluster.parameters(json!({ "max_prepared_transactions": 2 }));
+    let nodes = cluster.start()?;
+    let (primary, local) = (&nodes[0], "SET synchronous_commit = local");
+    primary.sql("CREATE TABLE t (n int)")?;
+    let steps = ["INSERT INTO t VALUES (1)", "BEGIN; INSERT INTO t VALUES (2); PREPARE TRANSACTION 'x'"];
+    for (index, step) in steps.into_iter().enumerate() {
+        prepare_crash(cluster, &nodes)?;
+        crash_after_unsent(primary, &[local, step])?;
+        wait_recovered(cluster, primary, "the standbys may lack a commit", index + 1)?;
+    }
+    primary.sql("COMMIT PREPARED 'x'")?;
+    prepare_crash(cluster, &nodes)?;
+    crash_after_unsent(primary, &["BEGIN; INSERT INTO t VALUES (4); ROLLBACK", "SELECT pg_switch_wal()"])?;
+    primary.wait_log("failing over to a synchronous standby")?;
+    wait_until("a standby is promoted", TIMEOUT, || Ok(cluster.wait_primary()? != *primary))?;
+    cluster.wait_primary()?.wait_sql("SELECT sum(n) FROM t", "3")
+}
+
+/// A slot of either type that only the primary has prevents the failover. A permanent one with ready copies does not.
+fn crash_keeps_slots(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    cluster.dcs(json!({ "slots": { "cdc": { "database": "postgres", "plugin": "pgoutput" } } }));
+    let nodes = cluster.start()?;
+    let primary = &nodes[0];
+    let wait_copies = || {
+        wait_until("the member keys report ready copies", TIMEOUT, || {
+            let keys = cluster.etcdctl(&["get", "--prefix", "/service/lab/members/"])?;
+            Ok(keys.matches(r#""cdc":"ready""#).count() == 3)
+        })
+    };
+    let creations = ["logical_replication_slot('own', 'pgoutput')", "physical_replication_slot('own', true)"];
+    for (index, creation) in creations.into_iter().enumerate() {
+        wait_copies()?;
+        prepare_crash(cluster, &nodes)?;
+        primary.sql(&format!("SELECT pg_create_{creation}"))?;
+        primary.signal(&[Target::Postmaster], Signal::Kill)?;
+        wait_recovered(cluster, primary, "h2 has no ready copy of slot own", index + 1)?;
+        primary.sql("SELECT pg_drop_replication_slot('own')")?;
+    }
+    prepare_crash(cluster, &nodes)?;
+    wait_copies()?;
+    primary.signal(&[Target::Postmaster], Signal::Kill)?;
+    primary.wait_log("failing over to a synchronous standby")?;
+    wait_until("a standby is promoted", TIMEOUT, || Ok(cluster.wait_primary()? != *primary))?;
+    cluster.wait_primary()?.wait_sql("SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'", "1")
+}
+
+fn wait_early_failover(cluster: &Cluster, enabled: bool) -> Result<()> {
+    wait_until(&format!("early failover is enabled: {enabled}"), TIMEOUT, || {
+        let lease = cluster.etcdctl(&["get", "--print-value-only", "/service/lab/primacy/reign"])?;
+        let lease: Value = serde_json::from_str(&lease)?;
+        ensure!(
+            lease["suspect_after"].as_u64().is_some_and(|after| after > 0) == enabled,
+            "the lease is {lease}"
+        );
+        Ok(true)
+    })
+}
+
+fn wait_status(node: &Node, expected: Value) -> Result<()> {
+    wait_until("the status lists what a failover would lose", TIMEOUT, || {
+        let status = node.get("/patroni")?.body;
+        let found =
+            json!([status["synchronous_commit"], status["unreplicated_slots"], status["unlogged_tables"]]);
+        ensure!(found == expected, "it has {found}");
+        Ok(true)
+    })
+}
+
+/// The log, the status and `doctor` name each exception with its remedy, and early failover is suspended meanwhile.
+fn unreplicated_is_reported(cluster: &Cluster) -> Result<()> {
+    cluster.mode("on");
+    cluster.parameters(json!({ "wal_level": "logical" }));
+    let [primary, standby] = cluster.start()?;
+    cluster.wait_electable(&[&standby])?;
+    wait_early_failover(cluster, true)?;
+    primary.sql_in(
+        "postgres",
+        &["CREATE DATABASE app", "SELECT pg_create_logical_replication_slot('own', 'pgoutput')"],
+    )?;
+    wait_status(&primary, json!([null, ["own"], null]))?;
+    wait_early_failover(cluster, false)?;
+    let changes = [
+        "CREATE UNLOGGED TABLE cache ()",
+        "CREATE SUBSCRIPTION s CONNECTION '' PUBLICATION p WITH (connect = false, slot_name = NONE)",
+        "CREATE FUNCTION clause() RETURNS int LANGUAGE sql SET synchronous_commit = off AS 'SELECT 1'",
+        "CREATE FUNCTION body() RETURNS void LANGUAGE plpgsql AS $$BEGIN SET LOCAL Synchronous_Commit TO 'local'; END$$",
+        "CREATE FUNCTION atomic() RETURNS text RETURN set_config('synchronous_commit', 'off', true)",
+        "CREATE FUNCTION safe() RETURNS int LANGUAGE sql SET synchronous_commit = on AS 'SELECT 1'",
+    ];
+    primary.sql_in("dbname=app", &changes)?;
+    primary.sh("echo 'Synchronous_Commit = remote_write' >> data/postgresql.auto.conf")?;
+    let overrides = [
+        "server: remote_write",
+        "subscription s in database app: off",
+        "function public.atomic in database app: off",
+        "function public.body in database app: local",
+        "function public.clause in database app: off",
+    ];
+    wait_status(&primary, json!([overrides, ["own"], { "app": 1 }]))?;
+    let (doctor, log) = (primary.cli(&["doctor"])?.text, primary.log());
+    for remedy in
+        ["ALTER SUBSCRIPTION", "ALTER SYSTEM", "from the function", "SET LOGGED", "add them to slots"]
+    {
+        ensure!(doctor.contains(remedy) && log.contains(remedy), "the remedy {remedy} is missing:\n{doctor}");
+    }
+    let repairs = [
+        "ALTER TABLE cache SET LOGGED",
+        "ALTER SUBSCRIPTION s SET (synchronous_commit = on)",
+        "DROP FUNCTION clause, body, atomic",
+        "ALTER SYSTEM RESET synchronous_commit",
+    ];
+    primary.sql_in("dbname=app", &repairs)?;
+    primary.sql("SELECT pg_drop_replication_slot('own')")?;
+    wait_status(&primary, json!([null, null, null]))?;
+    wait_early_failover(cluster, true)
+}
