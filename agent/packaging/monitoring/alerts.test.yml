@@ -268,8 +268,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: primacy, instance: "db1:8008", scope: main, name: db1, severity: warning}
             exp_annotations:
-              summary: "Roles or databases on main/db1 bypass synchronous replication"
-              description: "Reset their synchronous_commit."
+              summary: "Sessions or subscriptions on main/db1 bypass synchronous replication"
+              description: "Run primacy doctor for the remedy."
               manual: docs/concepts/replication-modes.md#limits
   - input_series:
       - series: 'primacy_checksum_failures_total{job="primacy",instance="db1:8008",scope="main",name="db1"}'

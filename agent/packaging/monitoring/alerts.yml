@@ -150,8 +150,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Roles or databases on {{ $labels.scope }}/{{ $labels.name }} bypass synchronous replication"
-          description: "Reset their synchronous_commit."
+          summary: "Sessions or subscriptions on {{ $labels.scope }}/{{ $labels.name }} bypass synchronous replication"
+          description: "Run primacy doctor for the remedy."
           manual: docs/concepts/replication-modes.md#limits
       - alert: PrimacyChecksumFailure
         expr: primacy_checksum_failures_total > 0
