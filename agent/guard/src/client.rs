@@ -61,6 +61,9 @@ pub enum Event {
 /// A guard that is blocked, rather than waiting for the CPU, counts as hung when a request is unanswered for this long.
 const BLOCKED_MAX: Duration = Duration::from_secs(2);
 
+/// A new guard empties a log with more bytes than this.
+const LOG_BYTES_MAX: u64 = 1 << 20;
+
 /// State shared between the client and the task that reads from the guard.
 #[derive(Debug, Default)]
 struct Shared {
@@ -298,11 +301,14 @@ pub fn launch(options: &Options) -> std::io::Result<()> {
     guard.spawn().map(drop)
 }
 
-/// Truncates and opens the guard's log file. If that fails, the guard runs without a log.
+/// Opens the guard's log file, and empties it if it is large. If that fails, the guard runs without a log.
 fn log(run_dir: &Path) -> Stdio {
-    let path = run_dir.join(LOG);
-    let emptied = std::fs::write(&path, "");
-    let opened = emptied.and_then(|()| std::fs::OpenOptions::new().append(true).open(&path));
+    let opened = std::fs::OpenOptions::new().create(true).append(true).open(run_dir.join(LOG));
+    if let Some(file) =
+        opened.as_ref().ok().filter(|file| file.metadata().is_ok_and(|it| it.len() > LOG_BYTES_MAX))
+    {
+        drop(file.set_len(0));
+    }
     opened.map_or_else(|_| Stdio::null(), Stdio::from)
 }
 

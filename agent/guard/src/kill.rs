@@ -53,6 +53,11 @@ impl Scan {
         self.error.is_none()
     }
 
+    /// The number of processes that were found.
+    pub(crate) fn count(&self) -> usize {
+        self.left.len()
+    }
+
     fn record<T>(&mut self, outcome: io::Result<T>) -> Option<T> {
         outcome.map_err(|error| self.error = Some(error)).ok()
     }

@@ -12,9 +12,10 @@ use std::io::{self, Write};
 use std::mem;
 use std::os::fd::{AsRawFd, RawFd};
 use std::panic;
+use std::path::PathBuf;
 use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The maximum number of queued lines.
 const LINES_MAX: usize = 64;
@@ -31,14 +32,43 @@ pub(crate) fn emit(message: &str) {
     LOG.push(format!("guard: {message}\n"));
 }
 
-/// Starts the writer thread. After this, logging never blocks on the file.
-pub(crate) fn start() {
+/// The current time in UTC, in the format of the agent's log.
+pub(crate) fn timestamp() -> String {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let (mut days, seconds) = (now.as_secs() / 86_400, now.as_secs() % 86_400);
+    // The C library would read the time zone file, and storage may hang.
+    let (mut year, mut month) = (1970, 1);
+    loop {
+        let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+        let length = [31, 28 + u64::from(is_leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31][month - 1];
+        if days < length {
+            break;
+        }
+        (days, year, month) = (days - length, year + month / 12, month % 12 + 1);
+    }
+    let (day, hour, minute, second) = (days + 1, seconds / 3_600, seconds / 60 % 60, seconds % 60);
+    format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z", now.subsec_millis())
+}
+
+/// Starts the writer thread. After this, logging never blocks on the file. Lines about kills are also appended to
+/// `server_log`, because a killed server cannot log why it ended.
+pub(crate) fn start(server_log: PathBuf) {
     // The guard's memory is locked, so the thread's stack is kept small.
     let thread = thread::Builder::new().name("log".to_owned()).stack_size(64 << 10);
     let file = own_stderr().map(|file| FILE.get_or_init(|| file));
-    let write = move |line: &str| match file {
-        Ok(mut file) => drop(file.write_all(line.as_bytes())),
-        Err(_) => write(line),
+    let write = move |line: &str| {
+        match file {
+            Ok(mut file) => drop(file.write_all(line.as_bytes())),
+            Err(_) => write(line),
+        }
+        if ["guard: fencing:", "guard: killed"].iter().any(|start| line.starts_with(start)) {
+            drop(
+                OpenOptions::new()
+                    .append(true)
+                    .open(&server_log)
+                    .and_then(|mut log| log.write_all(line.as_bytes())),
+            );
+        }
     };
     if let Err(reason) = thread.spawn(|| LOG.run(write)) {
         emit(&format!("could not start the log thread; no further messages will be logged: {reason}"));

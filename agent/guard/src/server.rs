@@ -44,7 +44,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-pub use options::{LOCK, LOG, Options, SOCKET};
+pub use options::{LOCK, LOG, Options, SOCKET, WITHOUT_AGENT};
 
 /// A kill deadline that never expires. In maintenance mode it lets PostgreSQL outlive its agent.
 pub const NEVER: u64 = 1 << 62;
@@ -92,7 +92,7 @@ pub fn run(options: &Options) -> io::Result<()> {
         Some(handover) => Guard::resume(options, handover)?,
         None => Guard::new(options, lock(&options.run_dir)?)?,
     };
-    log::start();
+    log::start(options.run_dir.join(options::SERVER_LOG));
     handover::set_alarm(0);
     let mut unused_since = now_us();
     while now_us() < unused_since + IDLE_EXIT_US && !guard.released {
@@ -456,7 +456,7 @@ impl Guard {
         // itself or is a postmaster that an operator has just started.
         let own = self.instance.without_directory_match();
         let all = std::mem::replace(&mut self.instance, own);
-        let killed = self.kill(RETRY_DELAY * 4);
+        let killed = self.kill(RETRY_DELAY * 4, "the postmaster has exited; killed its remaining processes");
         self.instance = all;
         if killed == Ok(true) {
             self.watchdog.close();
@@ -707,7 +707,7 @@ impl Guard {
             Err(e) => {
                 // Kill any process that the failed start created. Survivors block the next start, and the
                 // agent is notified when they have exited.
-                if self.kill(RETRY_DELAY * 4) == Ok(true) {
+                if self.kill(RETRY_DELAY * 4, "the start has failed; killed its processes") == Ok(true) {
                     self.forget_postmaster();
                 } else {
                     self.pending_notification = Some(Notification::Exited);

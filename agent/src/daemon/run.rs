@@ -147,6 +147,7 @@ async fn run_member(
         never = Upgrader::new(held, &settings, gate.clone(), Some(member)).run() => match never {},
     };
     // In maintenance mode the agent exits and leaves PostgreSQL running.
+    instance.guard_client().dismiss().await;
     io.close(!exit.node.may_detach()).await;
     // If etcd does not take the last update in time, the member key expires instead.
     let _ = tokio::join!(timeout(FLUSH_TIMEOUT, publisher), gate.close());

@@ -9,7 +9,30 @@ pub const CASES: &[Case] = &[
     Case::full("guard-overload", overload),
     Case::full("guard-stopped", stopped),
     Case::full("guard-logs-fencing", logs_fencing),
+    Case::full("guard-after-agent-exit", after_agent_exit),
 ];
+
+/// A server that an operator starts survives a clean stop of the agent. After a crash of the agent it is killed, and all three
+/// logs say so.
+fn after_agent_exit(cluster: &Cluster) -> Result<()> {
+    let [node] = cluster.start()?;
+    node.stop()?;
+    ensure!(node.processes()?.guard.is_none(), "the guard has outlived its agent");
+    node.sh("pg_ctl -w -l manual.log start; sleep 6; pg_ctl -w stop")?;
+
+    node.start()?;
+    node.wait_ok("/primary")?;
+    node.supervise(false)?;
+    node.signal(&[Target::Agent], Signal::Kill)?;
+    // The kill may come before the start has finished.
+    node.sh("pg_ctl -w -m immediate stop; pg_ctl -w -l manual.log start || :")?;
+    let text = "guard: fencing: the leader lease was not renewed in time";
+    wait_until(text, TIMEOUT, || Ok(node.postgres_log().contains(text)))?;
+    ensure!(!node.try_run(&["pg_isready", "--timeout=1"])?.success, "PostgreSQL still answers");
+    node.sh(&format!("grep \"{text}.* at $(date -u +%Y-%m-)\" data.run/guard.log"))?;
+    node.start()?;
+    node.wait_log(text)
+}
 
 /// The guard records that it fenced a primary whose agent had frozen.
 fn logs_fencing(cluster: &Cluster) -> Result<()> {

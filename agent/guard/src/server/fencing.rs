@@ -1,6 +1,6 @@
 //! The steps of fencing an instance: stop every process, kill them all, and wait until they have exited.
 
-use super::{Guard, RETRY_DELAY, Stage, State, reap};
+use super::{Guard, RETRY_DELAY, Stage, State, WITHOUT_AGENT, reap};
 use crate::clock::now_us;
 use crate::log;
 use crate::protocol::GuardMessage;
@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 /// How long a request waits for killed processes to exit before it is answered.
 const EXIT_WAIT: Duration = Duration::from_millis(200);
+
+const REQUESTED: &str = "killed PostgreSQL at the request of the agent, whose log has the reason";
 
 impl Guard {
     /// Updates the set of processes that the kernel kills if the guard dies.
@@ -54,8 +56,8 @@ impl Guard {
         }
     }
 
-    /// Sends SIGKILL to every process. Fails if some may have been missed.
-    fn signal_all(&mut self) -> Result<(), String> {
+    /// Sends SIGKILL to every process, and logs `why` if there was one. Fails if some may have been missed.
+    fn signal_all(&mut self, why: &str) -> Result<(), String> {
         self.signal_postmaster(Signal::STOP);
         self.broadcast.iter().for_each(|broadcast| broadcast.stop());
         let suspended = self.instance.suspend();
@@ -66,7 +68,13 @@ impl Guard {
         }
         self.broadcast.iter().for_each(|broadcast| broadcast.kill());
         self.signal_postmaster(Signal::KILL);
-        self.instance.kill_suspended(suspended)?;
+        let count = suspended.count();
+        let killed = self.instance.kill_suspended(suspended);
+        if count > 0 && self.stage != Stage::Signalled && self.last_kill_error.is_none() {
+            let alone = if self.agent.is_none() { format!("; {WITHOUT_AGENT}") } else { String::new() };
+            log::emit(&format!("{why} ({count} processes, at {}{alone})", log::timestamp()));
+        }
+        killed?;
         self.stage = Stage::Signalled;
         Ok(())
     }
@@ -79,11 +87,11 @@ impl Guard {
     }
 
     /// Kills the instance and waits up to `wait` for its processes to exit. Returns whether they have.
-    pub(super) fn kill(&mut self, wait: Duration) -> Result<bool, String> {
+    pub(super) fn kill(&mut self, wait: Duration, why: &str) -> Result<bool, String> {
         let end = Instant::now() + wait;
         // While children are exiting there is no need to scan all processes again.
         let exiting = self.stage == Stage::Signalled && reap();
-        let outcome = if exiting { Ok(()) } else { self.signal_all() };
+        let outcome = if exiting { Ok(()) } else { self.signal_all(why) };
         let reason = outcome.as_ref().err();
         if let Some(reason) = reason.filter(|reason| self.last_kill_error.as_ref() != Some(reason)) {
             log::emit(&format!("fencing is incomplete and will be retried: {reason}"));
@@ -106,25 +114,24 @@ impl Guard {
     /// Starts a kill that the agent has not requested.
     pub(super) fn kill_unrequested(&mut self, reason: KillReason) {
         if self.pending_notification.is_none() {
-            let running = self.postmaster.is_some();
             self.pending_notification = Some(Notification::Killed(reason));
             self.continue_kill();
-            if running {
-                log::emit(match reason {
-                    KillReason::Fence => {
-                        "fencing: the leader lease was not renewed in time; killed PostgreSQL"
-                    }
-                    KillReason::Promotion => {
-                        "fencing: PostgreSQL was promoted without the leader lease; killed it"
-                    }
-                });
-            }
         }
     }
 
     /// Continues an unfinished kill, briefly enough for requests to be answered. The guard stays armed until it is finished.
     pub(super) fn continue_kill(&mut self) {
-        if self.pending_notification.is_some() && self.kill(RETRY_DELAY * 4) == Ok(true) {
+        let why = match self.pending_notification {
+            None => return,
+            Some(Notification::Killed(KillReason::Fence)) => {
+                "fencing: the leader lease was not renewed in time; killed PostgreSQL"
+            }
+            Some(Notification::Killed(KillReason::Promotion)) => {
+                "fencing: PostgreSQL was promoted without the leader lease; killed it"
+            }
+            Some(Notification::Exited) => REQUESTED,
+        };
+        if self.kill(RETRY_DELAY * 4, why) == Ok(true) {
             self.finish_kill();
         }
     }
@@ -132,7 +139,7 @@ impl Guard {
     /// Kills the instance at the agent's request. Returns whether all processes have exited; if not, the
     /// agent is notified when they have.
     pub(super) fn kill_on_demand(&mut self) -> Result<bool, String> {
-        let gone = self.kill(if self.stage == Stage::Signalled { RETRY_DELAY } else { EXIT_WAIT });
+        let gone = self.kill(if self.stage == Stage::Signalled { RETRY_DELAY } else { EXIT_WAIT }, REQUESTED);
         if gone == Ok(true) {
             self.finish_kill();
         } else {

@@ -11,8 +11,12 @@ use std::sync::Arc;
 
 /// The name of the guard's socket in the run directory.
 pub const SOCKET: &str = "guard.sock";
-/// The name of the guard's log file in the run directory. Each new guard truncates it.
+/// The name of the guard's log file in the run directory. A new guard appends to it, unless it has become large.
 pub const LOG: &str = "guard.log";
+/// Marks a line of the log about a kill of which no agent was notified.
+pub const WITHOUT_AGENT: &str = "no agent was running";
+/// The name of PostgreSQL's log in the run directory, which also gets the lines about fencing.
+pub(super) const SERVER_LOG: &str = "postgres.log";
 /// The name of the lock file in the run directory.
 pub const LOCK: &str = "guard.lock";
 

@@ -65,7 +65,11 @@ impl Postgres {
                 }
             }
         });
-        if !matches!(ended.await, Ok(true)) {
+        let ended = ended.await;
+        if ended.is_err() {
+            tracing::warn!("PostgreSQL has not shut down in time; killing it");
+        }
+        if !matches!(ended, Ok(true)) {
             runner.kill_all().await.map_err(Error::runner("kill PostgreSQL"))?;
         }
         Ok(())

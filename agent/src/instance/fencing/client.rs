@@ -7,6 +7,7 @@ use primacy_core::{Config, Epoch, Guard, Time};
 use primacy_guard::client::{Client, Error, Event, Location};
 use primacy_guard::kill::Instance as Processes;
 use primacy_guard::proc::Proc;
+use primacy_guard::server::NEVER;
 use primacy_guard::watchdog::{AGENT_INTERVAL, Margin};
 use primacy_guard::wire::{KillReason, Notification, Request, Start, Status};
 use primacy_guard::{cgroup, protocol, watchdog};
@@ -27,6 +28,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(450);
 
 /// How long a new agent waits for a busy guard, and for killed processes to exit.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long an exiting agent waits for its guard to disarm, and then to exit.
+const DISMISS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The interval between checks whether killed processes have exited.
 const EXIT_POLL: Duration = Duration::from_millis(20);
@@ -192,12 +196,25 @@ impl GuardClient {
         tracing::info!("replacing the guard of an older version while PostgreSQL is stopped");
         // Its socket and its lock are free once it has exited, which makes the pidfd readable.
         let Some(process) = self.kill_guard() else { return };
-        let end = Instant::now() + BUSY_TIMEOUT;
-        let exited =
-            || poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&Timespec::default())) == Ok(1);
-        while !exited() && Instant::now() < end {
-            tokio::time::sleep(EXIT_POLL).await;
+        await_exit(&process, BUSY_TIMEOUT).await;
+    }
+
+    /// Ends the guard when the agent exits and no PostgreSQL process is left. It would otherwise keep its kill deadline, and kill
+    /// a server that an operator starts. In maintenance mode the leader's guard stays, because it has no deadline and lets the
+    /// next agent take such a server over.
+    pub async fn dismiss(&self) {
+        let Some(client) = self.connected() else { return };
+        if client.armed().is_some_and(|(_, until)| until == NEVER) || self.has_processes().await {
+            return;
         }
+        // Guards of every version disarm after a kill, and exit on SIGTERM once they are idle and have no agent.
+        if let Err(error) = client.fence(Instant::now() + DISMISS_TIMEOUT).await {
+            return tracing::warn!(%error, "could not disarm the guard; do not start PostgreSQL manually until the guard has exited");
+        }
+        let Some(process) = self.connection.take().and_then(|connection| connection.process) else { return };
+        let _ = pidfd_send_signal(&process, Signal::TERM);
+        drop(client);
+        await_exit(&process, DISMISS_TIMEOUT).await;
     }
 
     /// Handles a refused request. If a required watchdog is missing, the agent shuts down, which releases the
@@ -479,6 +496,14 @@ impl GuardClient {
         // This fails only if the guard has already exited.
         let _ = pidfd_send_signal(&process, Signal::KILL);
         Some(process)
+    }
+}
+
+async fn await_exit(process: &OwnedFd, timeout: Duration) {
+    let end = Instant::now() + timeout;
+    let exited = || poll(&mut [PollFd::new(process, PollFlags::IN)], Some(&Timespec::default())) == Ok(1);
+    while !exited() && Instant::now() < end {
+        tokio::time::sleep(EXIT_POLL).await;
     }
 }
 

@@ -4,10 +4,32 @@ use super::client::GuardClient;
 use crate::instance::context::Context;
 use crate::instance::timing::probe_deadline;
 use primacy_core::policy::supervision::{Unguarded, handle_unguarded};
+use primacy_guard::server::{LOG, WITHOUT_AGENT};
+use std::io::Write as _;
+use std::path::Path;
+
+/// In the guard's log: follows the kills that an agent has reported.
+const REPORTED: &str = "agent: copied the kills above to the agent's log\n";
+
+/// Repeats the kills from the guard's log that no agent has been told of.
+fn report_kills(log: &Path) {
+    let text = std::fs::read_to_string(log).unwrap_or_default();
+    let unreported = text.rsplit(REPORTED).next().unwrap_or_default();
+    let kills: Vec<_> = unreported.lines().filter(|line| line.contains(WITHOUT_AGENT)).collect();
+    kills.iter().for_each(|line| tracing::warn!("{line}"));
+    if !kills.is_empty() {
+        // After a failure they are reported once more.
+        let _ = std::fs::File::options()
+            .append(true)
+            .open(log)
+            .and_then(|mut file| file.write_all(REPORTED.as_bytes()));
+    }
+}
 
 /// Reattaches to the previous agent's guard, or handles a server that runs without one. Returns whether a server that
 /// Primacy does not manage is running on the data directory.
 pub async fn take_over(ctx: &Context, guard: &GuardClient) -> bool {
+    report_kills(&ctx.run_dir.join(LOG));
     if let Some(status) = guard.reattach().await {
         let running = guard.has_processes().await;
         let armed_epoch = status.armed.map(|(epoch, _)| epoch);
@@ -17,10 +39,7 @@ pub async fn take_over(ctx: &Context, guard: &GuardClient) -> bool {
                 tracing::warn!(%error, "could not apply the synchronous mode to the running PostgreSQL");
             }
         } else {
-            tracing::info!(
-                armed_epoch,
-                "reattached to the guard; PostgreSQL is not running (guard.log shows whether it was fenced)"
-            );
+            tracing::info!(armed_epoch, "reattached to the guard; PostgreSQL is not running");
         }
         return false;
     }
