@@ -6,6 +6,7 @@ mod cluster_mode;
 pub mod formats;
 mod io;
 mod reload;
+mod rename;
 mod run;
 mod signals;
 mod startup;

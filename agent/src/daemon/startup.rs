@@ -1,7 +1,7 @@
 //! Checks and decisions that precede the event loop: host resources, the watchdog and the initial configuration.
 
 use super::upgrade::Held;
-use super::{checks, unique_name};
+use super::{checks, rename, unique_name};
 use crate::config::{Section, Settings, Source};
 use crate::host::directories;
 use crate::instance::{self, preflight};
@@ -105,7 +105,8 @@ pub(super) fn log_config_warnings(settings: &Settings) {
 }
 
 /// Returns the candidates for the dynamic configuration, unless another agent runs under this member's name. Both
-/// requests run at once, so that an unreachable store delays the start by only one timeout.
+/// requests run at once, so that an unreachable store delays the start by only one timeout. A renamed member is
+/// renamed in the store.
 pub(super) async fn consult_store(
     client: &StoreClient,
     settings: &Settings,
@@ -115,7 +116,9 @@ pub(super) async fn consult_store(
         dynamic_config::at_start(client, &held.run_dir, preflight::has_data(settings)),
         unique_name::check(client, settings, held)
     );
-    unique.map(|()| candidates)
+    unique?;
+    rename::apply(client, settings, held).await?;
+    Ok(candidates)
 }
 
 /// Combines the file with the first of `candidates` that is valid and with which PostgreSQL would start. If PostgreSQL

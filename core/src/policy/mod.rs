@@ -12,6 +12,7 @@ pub mod quorum;
 pub mod rebuild;
 pub mod reclone_space;
 pub mod rejoin;
+pub mod rename;
 pub mod retry;
 pub mod rolling_restart;
 pub mod routing;

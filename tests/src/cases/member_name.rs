@@ -1,11 +1,74 @@
-//! Cases for two agents with one member name.
+//! Cases for two agents with one member name, and for renamed members.
 
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::harness::{Case, Cluster};
+use super::harness::{Case, Cluster, Node};
 
-pub const CASES: &[Case] = &[Case::full("duplicate-member-name", duplicate_member_name)];
+pub const CASES: &[Case] = &[
+    Case::full("duplicate-member-name", duplicate_member_name),
+    Case::full("rename-in-maintenance-mode", rename_in_maintenance_mode),
+    Case::full("rename-stopped-members", rename_stopped_members),
+    Case::full("rename-cloned-machine", rename_cloned_machine),
+];
+
+fn restart_as(node: &Node, name: &str) -> Result<()> {
+    node.configure(json!({"name": name}));
+    node.start()
+}
+
+/// A primary and its synchronous standby are renamed while PostgreSQL keeps running, and can switch over afterwards.
+fn rename_in_maintenance_mode(cluster: &Cluster) -> Result<()> {
+    cluster.mode("on");
+    let [a, b] = cluster.start()?;
+    let started = || [&a, &b].map(|node| node.sql("SELECT pg_postmaster_start_time()").ok());
+    let before = started();
+    a.cli(&["pause", "--wait"])?.checked()?;
+    for (node, name, path) in [(&a, "first", "/primary"), (&b, "second", "/replica")] {
+        node.stop()?;
+        restart_as(node, name)?;
+        node.wait_ok(path)?;
+    }
+    a.cli(&["resume", "--wait"])?.checked()?;
+    a.wait_sql("SELECT application_name, sync_state FROM pg_stat_replication", "second|sync")?;
+    a.sql("CREATE TABLE t AS SELECT 42")?;
+    assert_eq!(started(), before);
+    cluster.switchover(&a, &b)?;
+    ensure!(cluster.wait_healthy()? == b);
+    b.wait_sql("TABLE t", "42")
+}
+
+/// A standby that is renamed while the primary is down takes over. The last leader leads again after its own renaming.
+fn rename_stopped_members(cluster: &Cluster) -> Result<()> {
+    cluster.mode("on");
+    let [a, b] = cluster.start()?;
+    a.sql("CREATE TABLE t AS SELECT 42")?;
+    a.crash()?;
+    b.crash()?;
+    restart_as(&b, "second")?;
+    b.wait_ok("/primary")?;
+    b.stop()?;
+    restart_as(&b, "third")?;
+    b.wait_ok("/primary")?;
+    restart_as(&a, "first")?;
+    ensure!(cluster.wait_healthy()? == b);
+    a.wait_sql("TABLE t", "42")
+}
+
+/// A copy of a member's whole disk that is started under another name joins as a new member.
+fn rename_cloned_machine(cluster: &Cluster) -> Result<()> {
+    let [a, b] = cluster.start()?;
+    let [_, _, copy] = cluster.nodes();
+    cluster.wait_electable(&[&b])?;
+    b.stop()?;
+    copy.sh(&format!("cp -a {0}/data {0}/data.run .", b.home().display()))?;
+    b.start()?;
+    copy.start()?;
+    ensure!(cluster.wait_healthy()? == a);
+    cluster.wait_electable(&[&b, &copy])?;
+    ensure!(!copy.log().contains("renaming it"), "the copy has taken the records of its original");
+    Ok(())
+}
 
 /// A second agent with a running member's name exits without touching anything, and replaces that member once it is gone.
 fn duplicate_member_name(cluster: &Cluster) -> Result<()> {

@@ -149,3 +149,36 @@ pub fn replace_ca(cluster: &Cluster) -> Result<()> {
     first.wait_voters(1)?;
     first.sql("CREATE TABLE t ()").map(drop)
 }
+
+/// The members of a cluster with managed etcd are renamed as the manual describes, first the only one.
+pub fn rename(cluster: &Cluster) -> Result<()> {
+    let [mut first, mut second, mut third] = members(cluster);
+    let token = first.init(&["--name", "old1"])?;
+    first.start("/primary")?;
+    first.sql("CREATE TABLE t AS SELECT 42")?;
+    let rename = |member: &mut Member, number: u8, path: &str| {
+        member.stop()?;
+        member.edit(&format!("\nname: \"old{number}\""), &format!("\nname: new{number}"))?;
+        member.start(path)
+    };
+    rename(&mut first, 1, "/primary")?;
+    for (member, name) in [(&mut second, "old2"), (&mut third, "old3")] {
+        member.join(&first, &token, &["--name", name])?.checked()?;
+        member.start("/replica")?;
+    }
+    first.wait_voters(3)?;
+    rename(&mut second, 2, "/replica")?;
+    first.wait_voters(3)?;
+    first.wait_sql(QUORUM_WITH_TLS, "2")?;
+    first.cli(&["switchover", "--candidate", "old3", "--force"])?.checked()?;
+    rename(&mut third, 3, "/replica")?;
+    first.wait_sql(QUORUM_WITH_TLS, "2")?;
+    for command in [&["list"][..], &["etcd", "status"], &["doctor"]] {
+        wait_until("no former name is shown", TIMEOUT, || {
+            let text = first.cli(command)?.text;
+            anyhow::ensure!(!["old1", "old2", "old3"].iter().any(|name| text.contains(name)), "{text}");
+            Ok(true)
+        })?;
+    }
+    first.wait_sql("TABLE t", "42")
+}

@@ -11,6 +11,7 @@ pub const CASES: &[Case] = &[
     Case::full("init-join-replace", lifecycle::init_join_replace),
     Case::quick("init-external-etcd", lifecycle::external_etcd),
     Case::full("certificate-renewal", lifecycle::renewal),
+    Case::full("init-rename", lifecycle::rename),
     Case::full("replace-ca", lifecycle::replace_ca),
     Case::full("init-refusals", bad_input::init_refusals),
     Case::full("join-refusals", bad_input::join_refusals),

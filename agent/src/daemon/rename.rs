@@ -1,0 +1,106 @@
+//! Notices at startup that this member's `name` has changed, and updates the store. See [`primacy_core::policy::rename`].
+//!
+//! A clone of the whole machine also has the run directory, and may be started under a new name beside its original or
+//! with older data. It differs in its address and its boot, so one of these must be unchanged. Any other member joins as a copy.
+
+use super::upgrade::Held;
+use crate::config::Settings;
+use crate::host::machine;
+use crate::instance::state_file;
+use crate::store::backend::Backend as _;
+use crate::store::snapshot::Snapshot;
+use crate::store::{StoreClient, hosts};
+use anyhow::{Context, bail};
+use primacy_core::policy::rename;
+use primacy_core::{DataDirId, MachineId, Name};
+use primacy_postgres::{files, format};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The file in the run directory with the [`LastStart`].
+const FILE_NAME: &str = "member.json";
+
+/// How long a renamed member waits for the store.
+const RENAME_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// An unreachable etcd must not delay the start of a member that is not known to be renamed.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// How the agent last started on this run directory.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct LastStart {
+    name: Name,
+    /// The address of the REST API.
+    address: String,
+    machine: MachineId,
+}
+
+/// Gives the records of this member's former name, if it has one, to the present name. Call it before the node starts.
+///
+/// # Errors
+/// If the member was renamed, and the store is unreachable or has another member of that name.
+pub(super) async fn apply(client: &StoreClient, settings: &Settings, held: &Held) -> anyhow::Result<()> {
+    let (path, machine) = (held.run_dir.join(FILE_NAME), machine::id(&held.run_dir)?);
+    let this = LastStart { name: settings.name.clone(), address: settings.rest.connect.to_string(), machine };
+    let last: Option<LastStart> = std::fs::read(&path).ok().and_then(|text| format::decode(&text).ok());
+    let id = state_file::load(&held.data_dir, &held.run_dir)?.copy;
+    let former = match &last {
+        _ if id == DataDirId(0) => None,
+        Some(last) => (last.machine == machine || last.address == this.address).then(|| last.name.clone()),
+        None if held.predecessor.is_none() => leader_on(client, machine).await,
+        None => None,
+    };
+    if let Some(former) = former.filter(|former| *former != this.name) {
+        transfer(client, &former, &this.name, id).await.with_context(|| {
+            format!(
+                "could not rename member {former} to {}; to start as before, set name to {former}",
+                this.name
+            )
+        })?;
+    }
+    if last.as_ref() != Some(&this)
+        && let Err(error) = files::replace(&path, &format::encode(&this)?)
+    {
+        tracing::warn!(%error, "could not record this member's name");
+    }
+    Ok(())
+}
+
+/// The name in a lease that was taken on this machine, by a release that wrote no [`LastStart`].
+async fn leader_on(client: &StoreClient, machine: MachineId) -> Option<Name> {
+    let snapshot = timeout(LOOKUP_TIMEOUT, Snapshot::read(&client.strict())).await.ok()?.ok()?;
+    snapshot.view.reign.filter(|lease| lease.machine == machine).map(|lease| lease.holder.clone())
+}
+
+async fn transfer(client: &StoreClient, old: &Name, new: &Name, id: DataDirId) -> anyhow::Result<()> {
+    let (store, deadline) = (client.strict(), Instant::now() + RENAME_TIMEOUT);
+    tracing::info!("this member was named {old}; renaming it to {new} in etcd");
+    loop {
+        let error = match Snapshot::read(&store).await {
+            Ok(snapshot) => {
+                let Ok(records) = rename::records(&snapshot.view, old, new, id) else {
+                    bail!("another member named {new} is the leader or can be elected; choose another name");
+                };
+                match snapshot.write_records(&store, &records).await {
+                    Ok(true) if snapshot.view.members.get(old).is_none_or(|member| member.copy != id) => {
+                        return Ok(());
+                    }
+                    // Without this mark, `doctor` would report the old name as a member that is down.
+                    Ok(true) => match hosts::mark_removed(&store, old.as_str()).await {
+                        Ok(()) => return Ok(()),
+                        Err(error) => error.to_string(),
+                    },
+                    Ok(false) => "its records keep changing".to_owned(),
+                    Err(error) => error.to_string(),
+                }
+            }
+            Err(error) => error.to_string(),
+        };
+        if Instant::now() >= deadline {
+            bail!("etcd is needed for that: {error}");
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
