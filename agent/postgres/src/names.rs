@@ -37,6 +37,10 @@ pub const POST_BOOTSTRAP_RUNNING: &str = "primacy.filling";
 pub const STORAGE_PROBES: [&str; 2] = ["pg_wal/primacy.alive", "primacy.alive"];
 /// A quarantine manifest inside the data directory. It is never written, but a rewind removes one that it has copied.
 pub const INNER_MANIFEST: &str = "primacy-aside.json";
+/// Marks a data directory whose database has moved out, and whose other entries are the host's.
+pub const KEPT: &str = "primacy.kept";
+/// A copy of the dynamic configuration, for Patroni.
+pub const PATRONI_DYNAMIC: &str = "patroni.dynamic.json";
 /// In `pg_wal`: the directory that WAL is fetched into during a rewind.
 pub const FETCHED_WAL: &str = "primacy-fetched";
 /// In a quarantined data directory: its WAL, while that is being moved out of a separate WAL directory.
@@ -83,6 +87,8 @@ pub const STAGING_MARKER: &str = "primacy-making";
 pub const QUARANTINE_SUFFIX: &str = ".aside-";
 /// Data that belongs into the data directory, while it is being moved or rewound.
 pub const TRANSIT_SUFFIX: &str = ".transit";
+/// The host's files from the data directory, while a restore command runs.
+pub const HOST_SUFFIX: &str = ".host";
 /// After the name of a quarantined tablespace or of a copy on another volume: it is not complete yet.
 pub const PARTIAL_SUFFIX: &str = ".partial";
 /// A quarantined data directory that is being deleted. A number follows.
@@ -121,6 +127,12 @@ pub const ACCEPTED_HBA_STANDBY: &str = "pg_hba.standby";
 pub const KNOWN_DATABASES: &str = "databases.json";
 /// The target of `pg_wal` in the quarantined data directory, until that directory has been replaced.
 pub const PREVIOUS_WAL_DIR: &str = "waldir";
+/// The data directory, WAL directory and tablespaces that are this member's.
+pub const INVENTORY: &str = "directories.json";
+/// A copy of the certificates, keys and keytabs in the data directory.
+pub const CREDENTIALS: &str = "credentials.json";
+/// The port number in the name of the socket through which `pg_rewind` reads a source.
+pub const REWIND_SOCKET_PORT: u16 = 1;
 /// A temporary directory for a segment that is requested from another member to see whether it exists.
 pub const REQUESTED_WAL: &str = "requested.wal";
 /// A temporary file for a segment that is restored from the archive to see whether it exists.

@@ -24,7 +24,7 @@ const COPY_FILE: &str = "dynamic.json";
 const SCOPE_FILE: &str = "dynamic-scope";
 
 /// Patroni's copy, in the data directory.
-const PATRONI_COPY_FILE: &str = "patroni.dynamic.json";
+const PATRONI_COPY_FILE: &str = primacy_postgres::names::PATRONI_DYNAMIC;
 
 /// The dynamic configuration as read from the store.
 #[derive(Clone, Debug, PartialEq)]

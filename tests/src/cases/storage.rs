@@ -1,5 +1,6 @@
 //! Cases for storage layouts, full volumes and `primacy validate`.
 
+mod host_files;
 mod layouts;
 pub(super) mod mounts;
 mod space;
@@ -14,6 +15,8 @@ pub const CASES: &[Case] = &[
     Case::full("long_and_odd_paths", layouts::long_and_odd_paths),
     Case::full("debian_configuration", layouts::debian_configuration),
     Case::full("debian_adoption", layouts::debian_adoption),
+    Case::full("host-files-survive", host_files::survive),
+    Case::full("emptied-data-directory", host_files::emptied),
     Case::full("reinit_half_full", space::reinit_half_full),
     Case::full("reclone_waits_for_space", space::reclone_waits_for_space),
     Case::full("validate_like_the_agent", validate::validate_like_the_agent),

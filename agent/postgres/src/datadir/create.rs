@@ -4,13 +4,15 @@
 
 use crate::datadir::backup::mark_identified;
 use crate::datadir::external::clear_external;
+use crate::datadir::host_files::CONFIGURATION;
 use crate::datadir::orphans::kill_creators;
 use crate::datadir::retention::PruneReport;
-use crate::datadir::transit::{finish_move, is_vacant, move_in};
+use crate::datadir::transit::{finish_move, is_vacant, move_in, return_host_files};
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::names::{IDENTITY, INITDB_PASSWORD, STAGING_MARKER, STAGING_SUFFIX};
-use crate::util::dirs::sibling_name;
+use crate::names::{IDENTITY, INITDB_PASSWORD, QUARANTINE_SUFFIX, STAGING_MARKER, STAGING_SUFFIX};
+use crate::util::dirs::{entry_names, sibling_name};
+use crate::util::files::is_temporary;
 use crate::util::{files, layout};
 use serde_json::Value;
 use std::fs::{self, DirBuilder};
@@ -43,6 +45,8 @@ impl Postgres {
         files::remove(&password)?;
         result?;
         self.write_bootstrap_hba(&new)?;
+        // A new cluster starts with its own configuration. That of an earlier one was quarantined with it.
+        CONFIGURATION.iter().try_for_each(|name| files::remove(&self.setup().data_dir.join(name)))?;
         self.install_data_dir(&new, identity)
     }
 
@@ -66,6 +70,7 @@ impl Postgres {
                 dir.display()
             )));
         }
+        return_host_files(dir)?;
         layout::prepare(dir)?;
         let (parent, prefix) = sibling_name(dir, STAGING_SUFFIX)?;
         fs::create_dir_all(&parent).map_err(Error::io(format!("create {}", parent.display())))?;
@@ -98,6 +103,13 @@ impl Postgres {
             return Ok(());
         }
         remove_staging_dirs(&parent, &prefix, deadline).await?;
+        let (_, aside) = sibling_name(&self.setup().data_dir, QUARANTINE_SUFFIX)?;
+        for name in entry_names(&parent)?.iter().filter(|name| name.to_string_lossy().starts_with(&aside)) {
+            // The manifest of a quarantine that failed.
+            if is_temporary(name) {
+                files::remove(&parent.join(name))?;
+            }
+        }
         self.finish_removals(&mut PruneReport::default(), deadline).await
     }
 
@@ -124,7 +136,12 @@ async fn remove_staging_dirs(parent: &Path, prefix: &str, deadline: Instant) -> 
         let (name, directory) = (entry.file_name(), entry.path());
         let Some(number) = name.to_str().and_then(|name| name.strip_prefix(prefix)) else { continue };
         let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
-        if !is_directory || number.parse::<u32>().is_err() || !directory.join(STAGING_MARKER).is_file() {
+        // A crash or a full disk can come before the marker is complete.
+        let is_unmarked = || entry_names(&directory).is_ok_and(|names| names.iter().all(is_temporary));
+        if !is_directory
+            || number.parse::<u32>().is_err()
+            || !(directory.join(STAGING_MARKER).is_file() || is_unmarked())
+        {
             tracing::warn!(path = %directory.display(), "not removing a staging directory that the agent did not create");
             continue;
         }

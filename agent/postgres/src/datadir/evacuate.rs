@@ -6,12 +6,9 @@ use crate::error::Error;
 use crate::format;
 use crate::handle::Postgres;
 use crate::names::{MOVING_WAL, PARTIAL_SUFFIX, QUARANTINE_SUFFIX};
-use crate::util::dirs::{CancelOnDrop, remove_all, rename_durably};
+use crate::util::dirs::{CancelOnDrop, copy_entry, remove_all, rename_durably};
 use crate::util::files;
-use crate::util::layout::{is_reserved, with_suffix};
-use std::fs::{self, DirBuilder, File};
-use std::io;
-use std::os::unix::fs::{DirBuilderExt, symlink};
+use crate::util::layout::with_suffix;
 use std::path::{Path, PathBuf};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -73,7 +70,7 @@ impl Postgres {
 fn copy_data_dir(from: &Path, to: &Path, is_cancelled: &impl Fn() -> bool) -> Result<(), Error> {
     let copy = |from: &Path, to: &Path| {
         let what = format!("copy {} to {}", from.display(), to.display());
-        copy_tree(from, to, is_cancelled).map_err(Error::io(what))
+        copy_entry(from, to, is_cancelled).map_err(Error::io(what))
     };
     copy(from, to)?;
     for (link, location) in links(from)? {
@@ -89,25 +86,4 @@ fn copy_data_dir(from: &Path, to: &Path, is_cancelled: &impl Fn() -> bool) -> Re
         }
     }
     files::sync_parent(&to.join("PG_VERSION"))
-}
-
-/// Copies and syncs a directory tree, without following symbolic links.
-fn copy_tree(from: &Path, to: &Path, is_cancelled: &impl Fn() -> bool) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let (kind, from, to) = (entry.file_type()?, entry.path(), to.join(entry.file_name()));
-        if is_cancelled() {
-            return Err(io::ErrorKind::Interrupted.into());
-        }
-        if kind.is_dir() && !is_reserved(&entry.file_name()) {
-            copy_tree(&from, &to, is_cancelled)?;
-        } else if kind.is_symlink() {
-            symlink(fs::read_link(&from)?, &to)?;
-        } else if kind.is_file() {
-            fs::copy(&from, &to)?;
-            File::open(&to)?.sync_all()?;
-        }
-    }
-    File::open(to)?.sync_all()
 }

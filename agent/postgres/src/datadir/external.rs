@@ -106,7 +106,7 @@ pub(crate) fn movable_dirs(dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, Error>
     Ok(parts)
 }
 
-fn is_version_dir(name: &OsString) -> bool {
+pub(crate) fn is_version_dir(name: &OsString) -> bool {
     name.to_string_lossy().starts_with(VERSION_DIR_PREFIX)
 }
 

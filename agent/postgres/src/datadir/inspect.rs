@@ -20,11 +20,11 @@ use tokio::time::Instant;
 /// The state of the path of the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataDirState {
-    /// The path does not exist, or is a directory without any file of PostgreSQL's or the user's.
+    /// The path does not exist, or is a directory that is empty except for the files kept from a replaced data directory.
     Absent,
     /// Files that the agent must not touch.
     Foreign(ForeignData),
-    /// A data directory whose `pg_control` is missing or damaged, with a description of the problem.
+    /// A data directory whose `PG_VERSION` or `pg_control` is missing or damaged, with a description of the problem.
     Incomplete(String),
     /// A complete data directory.
     Present(DataDirInfo),
@@ -86,7 +86,10 @@ impl Postgres {
             return Ok(DataDirState::Absent);
         }
         let Some(version) = version_of(dir)? else {
-            return Ok(DataDirState::Foreign(ForeignData::NotPostgres));
+            return Ok(match self.setup().has_own_remains() {
+                true => DataDirState::Incomplete("PG_VERSION is missing".to_owned()),
+                false => DataDirState::Foreign(ForeignData::NotPostgres),
+            });
         };
         if !files::exists(&self.setup().control_path())? {
             return Ok(DataDirState::Incomplete("global/pg_control is missing".to_owned()));

@@ -3,9 +3,13 @@
 pub(crate) mod backup;
 pub(crate) mod control;
 pub(crate) mod create;
+pub(crate) mod credentials;
 pub(crate) mod evacuate;
 pub(crate) mod external;
+pub(crate) mod host_files;
 pub(crate) mod inspect;
+pub(crate) mod inventory;
+pub(crate) mod kept;
 pub(crate) mod loss;
 pub(crate) mod lost_found;
 pub(crate) mod manifest;

@@ -2,7 +2,7 @@
 //!
 //! | name | content |
 //! |---|---|
-//! | `DATA_DIR.aside-N` | the unchanged directory; N is the Unix time, or the highest existing number plus 1 |
+//! | `DATA_DIR.aside-N` | the database, with a copy of its configuration; N is the Unix time, or the highest existing number plus 1 |
 //! | `DATA_DIR.aside-N.json` | its manifest, made durable before the directory is renamed |
 //! | `TABLESPACE.aside-N` | one of its tablespaces, beside the original location |
 //!
@@ -125,7 +125,7 @@ impl Postgres {
             let name = name.to_str()?;
             let number = name.strip_prefix(&prefix).or_else(|| name.strip_prefix(&removing))?;
             let number: u64 = number.trim_end_matches(".json").parse().ok()?;
-            (number < NUMBER_MAX).then_some(number + 1)
+            (number < NUMBER_MAX).then(|| number + 1)
         });
         let highest = highest.max().unwrap_or(0);
         for number in unix_seconds().max(highest).. {
@@ -157,6 +157,7 @@ impl Postgres {
         let (parent, prefix) = sibling_name(&self.setup().data_dir, QUARANTINE_SUFFIX)?;
         let mut found = QuarantineScan::default();
         let mut names = entry_names(&parent)?;
+        names.retain(|name| !files::is_temporary(name));
         names.sort();
         for name in names.iter().filter_map(|name| name.to_str()?.strip_prefix(&prefix)) {
             let path = parent.join(format!("{prefix}{name}"));

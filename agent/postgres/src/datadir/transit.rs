@@ -1,21 +1,24 @@
-//! Moves data into and out of a data directory that cannot be renamed, one entry at a time.
+//! Moves the database into and out of a data directory that cannot be renamed or [keeps the host's files](super::kept), one
+//! entry at a time.
 //!
 //! Every move passes through `DATA_DIR.transit`, and there is one rule for recovery: the contents of that directory
 //! belong into the data directory. A quarantine therefore takes effect when the transit directory is renamed to its
 //! quarantine name, and a clone when it is renamed to the transit directory. `PG_VERSION` leaves first and arrives last,
 //! so no server starts on a part of the data.
 //!
-//! `pg_rewind` deletes all files that the source lacks, so it runs on the transit directory, without the work directory.
+//! `pg_rewind` deletes all files that the source lacks, so it runs on the transit directory, which has only the database.
 //! For the same reason, and because `pg_basebackup` needs an empty location, a tablespace can be *staged* in its own work
 //! directory. Its symbolic link points there until its contents have moved up again.
 
-use crate::datadir::external::{links, move_tablespace, relink, tablespace_links};
+use crate::datadir::external::{is_version_dir, links, move_tablespace, relink, tablespace_links};
+use crate::datadir::host_files::{CONFIGURATION, HostFiles};
+use crate::datadir::kept;
 use crate::error::Error;
-use crate::names::{LOST_AND_FOUND, STAGED_SUFFIX, TRANSIT_SUFFIX, WORK_PARENT};
-use crate::util::dirs::{entry_names, is_empty, rename_durably, rename_no_replace};
+use crate::names::{HOST_SUFFIX, KEPT, LOST_AND_FOUND, STAGED_SUFFIX, TRANSIT_SUFFIX, WORK_PARENT};
+use crate::util::dirs::{entry_names, is_empty, remove_entry, rename_durably, rename_no_replace};
 use crate::util::files;
 use crate::util::layout::{create_work_dir, inner_path, is_mount_point, is_reserved, side_path};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
@@ -41,18 +44,71 @@ pub(crate) fn is_vacant(dir: &Path) -> Result<bool, Error> {
     if !dir.is_dir() {
         return is_empty(dir);
     }
-    Ok(entry_names(dir)?
-        .iter()
-        .all(|name| is_reserved(name) || name == WAL && is_mount_point(&dir.join(WAL))))
+    let mut names = entry_names(dir)?;
+    names.retain(|name| !(is_reserved(name) || name == WAL && is_mount_point(&dir.join(WAL))));
+    Ok(names.is_empty() || kept::has_only_host_files(dir, &names))
 }
 
-/// Moves the data to `to`, which must not exist.
+/// Moves the database to `to`, which must not exist. The host's files stay.
 pub(crate) fn move_out(data_dir: &Path, to: &Path) -> Result<(), Error> {
-    if !is_fixed(data_dir) {
+    let (host, mut staying) = (HostFiles::of(data_dir), entry_names(data_dir)?);
+    // The configuration in a directory that was emptied is only what the agent has written since.
+    let is_configured = data_dir.join(VERSION).exists() || data_dir.join(KEPT).exists();
+    // While the host's files are set apart, everything in the data directory comes from a restore command.
+    let is_restored = side_path(data_dir, HOST_SUFFIX).exists();
+    staying.retain(|name| {
+        let is_stale = !is_configured && CONFIGURATION.iter().any(|it| name == it);
+        !is_restored && !is_stale && host.has(name)
+    });
+    if staying.is_empty() && !is_fixed(data_dir) {
         return rename_durably(data_dir, to);
     }
-    let transit = Transit::enter(data_dir)?;
-    rename_durably(&transit.path, to)
+    let transit = Transit::enter(data_dir, &host, &staying)?;
+    rename_durably(&transit.path, to)?;
+    kept::copy_settings(data_dir, to);
+    Ok(())
+}
+
+/// Moves the host's files out of the vacant data directory, because a restore command needs an empty one.
+pub(crate) fn set_host_files_apart(data_dir: &Path) -> Result<(), Error> {
+    let apart = side_path(data_dir, HOST_SUFFIX);
+    let has_files = data_dir.join(KEPT).exists();
+    if has_files && !is_fixed(data_dir) {
+        // This also moves directories of other users, and mount points.
+        return rename_durably(data_dir, &apart);
+    }
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(&apart);
+    created.map_err(Error::io(format!("create {}", apart.display())))?;
+    if has_files {
+        move_entries(data_dir, &apart, |name| name != WAL)?;
+        rename_durably(&data_dir.join(KEPT), &apart.join(KEPT))?;
+    }
+    files::sync_parent(&apart)
+}
+
+/// Undoes [`set_host_files_apart`]. The host's files replace those of a backup that was restored meanwhile.
+pub(crate) fn return_host_files(data_dir: &Path) -> Result<(), Error> {
+    let apart = side_path(data_dir, HOST_SUFFIX);
+    if !files::exists(&apart)? {
+        return Ok(());
+    }
+    if !is_empty(&apart)? {
+        let restored =
+            (!is_vacant(data_dir)?).then(|| Transit::enter(data_dir, &HostFiles::of(data_dir), &[]));
+        let _restored = restored.transpose()?;
+        if !is_fixed(data_dir) && is_empty(data_dir)? {
+            let what = format!("rename {} to {}", apart.display(), data_dir.display());
+            fs::rename(&apart, data_dir).map_err(Error::io(what))?;
+        } else {
+            if !data_dir.join(KEPT).exists() {
+                rename_durably(&apart.join(KEPT), &data_dir.join(KEPT))?;
+            }
+            move_entries(&apart, data_dir, |_| true)?;
+        }
+        finish_move(data_dir)?;
+    }
+    remove_entry(&apart)?;
+    files::sync_parent(&apart)
 }
 
 /// Makes the complete data directory `from` the contents of `data_dir`, which must be vacant.
@@ -79,6 +135,7 @@ pub fn finish_move(data_dir: &Path) -> Result<(), Error> {
         )));
     }
     unstage_tablespaces(&transit)?;
+    kept::unmark(data_dir, &transit)?;
     remove_copied_work_dirs(&transit)?;
     if !is_fixed(data_dir) && is_empty(data_dir)? {
         let what = format!("rename {} to {}", transit.display(), data_dir.display());
@@ -103,36 +160,38 @@ pub(crate) struct Transit<'a> {
 }
 
 impl<'a> Transit<'a> {
-    /// Moves the data out of reach of `pg_rewind`'s deletions; `None` if there is nothing to protect from them.
-    pub(crate) fn for_rewind(data_dir: &'a Path) -> Result<Option<Transit<'a>>, Error> {
-        let mut shared = Vec::new();
-        for (link, location) in tablespace_links(data_dir)? {
-            if has_reserved(&location) {
-                shared.push((link, location));
-            }
-        }
-        if shared.is_empty() && !has_reserved(data_dir) {
-            return Ok(None);
-        }
-        let transit = Transit::enter(data_dir)?;
-        for (link, location) in shared {
+    /// Moves the database away from everything that `pg_rewind` must not delete or overwrite.
+    pub(crate) fn for_rewind(data_dir: &'a Path) -> Result<Transit<'a>, Error> {
+        let mut shared = tablespace_links(data_dir)?;
+        shared.retain(|(_, location)| entry_names(location).is_ok_and(|all| !all.iter().all(is_version_dir)));
+        let (host, mut staying) = (HostFiles::of(data_dir), entry_names(data_dir)?);
+        // A tablespace inside the data directory is rewound through its link.
+        staying.retain(|name| host.has(name) || host.is_storage(name));
+        let transit = Transit::enter(data_dir, &host, &staying)?;
+        for (link, _) in shared {
+            let path = transit.path.join(&link);
+            let location = fs::read_link(&path).map_err(Error::io(format!("read {}", path.display())))?;
+            let location = path.with_file_name("").join(location);
             let staged = create_staged_dir(&location)?;
             relink(&transit.path, &link, &staged)?;
             move_tablespace(&location, &staged)?;
         }
-        Ok(Some(transit))
+        Ok(transit)
     }
 
-    fn enter(data_dir: &'a Path) -> Result<Transit<'a>, Error> {
+    /// Moves all entries except `staying` to the transit directory.
+    fn enter(data_dir: &'a Path, host: &HostFiles, staying: &[OsString]) -> Result<Transit<'a>, Error> {
         let path = transit_dir(data_dir);
-        if !is_fixed(data_dir) {
+        if !is_fixed(data_dir) && staying.is_empty() {
             rename_durably(data_dir, &path)?;
             return Ok(Transit { data_dir, path });
         }
-        // A relative link would point elsewhere from a deeper directory.
+        // A relative link would point elsewhere from another directory.
         for (link, location) in links(data_dir)? {
             let is_relative = fs::read_link(data_dir.join(&link)).is_ok_and(|target| target.is_relative());
-            if is_relative && !location.starts_with(data_dir) {
+            let stays = staying.iter().any(|name| location.starts_with(data_dir.join(name)));
+            let is_outside = !location.starts_with(data_dir) && path.parent() != data_dir.parent();
+            if is_relative && (stays || is_outside) {
                 relink(data_dir, &link, &location)?;
             }
         }
@@ -143,8 +202,11 @@ impl<'a> Transit<'a> {
         let transit = Transit { data_dir, path: path.clone() };
         copy_mode(data_dir, &path)?;
         files::sync_parent(&path)?;
+        if !staying.is_empty() {
+            kept::mark(data_dir, host)?;
+        }
         move_entries(data_dir, &path, |name| name == VERSION)?;
-        move_entries(data_dir, &path, |name| name != VERSION)?;
+        move_entries(data_dir, &path, |name| !staying.iter().any(|it| it == name))?;
         Ok(transit)
     }
 }
@@ -177,8 +239,7 @@ fn unstage_tablespaces(dir: &Path) -> Result<(), Error> {
         move_tablespace(&staged, location)?;
         // Anything else was copied from the source's tablespace location.
         for path in entry_names(&staged)?.iter().map(|name| staged.join(name)) {
-            let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-            removed.map_err(Error::io(format!("remove {}", path.display())))?;
+            remove_entry(&path)?;
         }
         relink(dir, &link, location)?;
         drop(fs::remove_dir(&staged));
@@ -196,7 +257,9 @@ pub(crate) fn remove_copied_work_dirs(dir: &Path) -> Result<(), Error> {
 
 /// Durably moves the entries that `is_wanted` selects, except for the reserved ones.
 fn move_entries(from: &Path, to: &Path, is_wanted: impl Fn(&OsStr) -> bool) -> Result<(), Error> {
-    for name in entry_names(from)?.iter().filter(|name| !is_reserved(name) && is_wanted(name)) {
+    for name in
+        entry_names(from)?.iter().filter(|name| !is_reserved(name) && *name != KEPT && is_wanted(name))
+    {
         let (from, to) = (from.join(name), to.join(name));
         let failed = Error::io(format!("move {} to {}", from.display(), to.display()));
         let is_mounted = name == WAL && is_mount_point(&from);

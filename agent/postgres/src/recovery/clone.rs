@@ -109,6 +109,7 @@ impl Postgres {
         remove_inherited(&new)?;
         files::replace(&new.join(STANDBY_SIGNAL), b"")?;
         write_ancestors(&new.join("pg_wal"))?;
+        settings.restore_credentials(&new, &settings.data_dir)?;
         self.install_data_dir(&new, identity)
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod clone;
 pub(crate) mod crash_recovery;
 pub(crate) mod missing_wal;
+mod relay;
 pub(crate) mod rewind;
 mod rewind_options;
 pub(crate) mod rewind_wal;

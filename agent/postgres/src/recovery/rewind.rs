@@ -7,8 +7,8 @@
 //! had followed. It is skipped if a standby's own shutdown has already recorded all of this, as on a former
 //! primary that has recovered in standby mode.
 //!
-//! `pg_rewind` also copies the source's configuration files and identity file. These are restored or removed
-//! afterwards.
+//! `pg_rewind` sees neither the [host's files](crate::datadir::kept) on this side, nor [those of the source](super::relay).
+//! It copies the source's identity file and markers, which are removed afterwards.
 
 use crate::datadir::control::ControlData;
 use crate::datadir::external::storage_dirs;
@@ -17,23 +17,16 @@ use crate::datadir::transit::{Transit, finish_move, remove_copied_work_dirs, tra
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, parse_lsn};
-use crate::names::{
-    BASE_CONF, BASE_IDENT, FETCHED_WAL, IDENTITY, INNER_MANIFEST, RECOVERED, SPOOL_PENDING, STANDBY_SIGNAL,
-};
+use crate::names::{FETCHED_WAL, IDENTITY, INNER_MANIFEST, RECOVERED, SPOOL_PENDING, STANDBY_SIGNAL};
+use crate::recovery::relay::Relay;
 use crate::replication::remote::SOURCE_STATE;
 use crate::settings::{Setup, Upstream};
 use crate::util::dirs::remove_all;
 use crate::util::files;
 use crate::util::progress::{divergence_lsn, track_copy_progress};
 use crate::util::syncfs::{FileSystems, syncfs_is_reliable};
-use std::collections::BTreeMap;
-use std::fs;
-use std::io::ErrorKind;
+use std::convert::Infallible;
 use tokio::time::Instant;
-
-/// The user's configuration files, which `pg_rewind` would overwrite with those of the source.
-const USER_CONFIG_FILES: [&str; 5] =
-    [BASE_CONF, "pg_hba.conf", "postgresql.auto.conf", "pg_ident.conf", BASE_IDENT];
 
 /// Files that `pg_rewind` copies from the source and that describe only the source.
 const SOURCE_ONLY_FILES: [&str; 7] = [
@@ -138,17 +131,17 @@ impl Postgres {
         let login = settings.rewind_login(source, deadline).await?;
         let options = self.usable_rewind_options(deadline).await?;
         self.warn_of_user_slots();
-        let own = settings.own_files()?;
+        let relay = settings.relay(source, &login, deadline).await?;
         let locations = || storage_dirs(&settings.data_dir);
         let file_systems =
             if syncfs_is_reliable() { Some(FileSystems::open(locations()?).await?) } else { None };
         begin().map_err(Error::io("record the start of the rewind"))?;
-        if self.run_pg_rewind(source, &login, &options, &control, deadline).await? {
+        if self.run_pg_rewind(source, (&login, relay), &options, &control, deadline).await? {
             self.unstash_wal(control.segment).await.map_err(interrupted)?;
             self.fetch_wal(source, before, deadline).await.map_err(interrupted)?;
         }
         remove_all(settings.wal_stash().map_err(interrupted)?, deadline).await.map_err(interrupted)?;
-        self.restore_own_files(&own).await.map_err(interrupted)?;
+        self.remove_source_files().await.map_err(interrupted)?;
         match file_systems {
             Some(systems) => systems.sync(locations().map_err(interrupted)?).await.map_err(interrupted),
             None => Ok(()),
@@ -159,21 +152,20 @@ impl Postgres {
     async fn run_pg_rewind(
         &self,
         source: &Upstream,
-        login: &str,
+        (login, mut relay): (&str, Option<Relay>),
         options: &[String],
         control: &ControlData,
         deadline: Instant,
     ) -> Result<bool, Error> {
         let data_dir = &self.setup().data_dir;
         let transit = Transit::for_rewind(data_dir)?;
-        let target = transit.as_ref().map_or(data_dir, |transit| &transit.path);
-        let rewind = self.setup().program("pg_rewind").arg("-D").arg(target);
+        let rewind = self.setup().program("pg_rewind").arg("-D").arg(&transit.path);
         // `pg_rewind` syncs file by file, which is slower than the `syncfs` that follows.
         let rewind = rewind.args(syncfs_is_reliable().then_some("--no-sync"));
         let rewind = rewind.args(["--progress", "--no-ensure-shutdown", "--source-server"]);
-        let rewind = rewind.arg(login).args(options);
+        let rewind = rewind.arg(relay.as_ref().map_or_else(|| login.to_owned(), Relay::login)).args(options);
         let mut tracker = self.track("rewind");
-        let (mut reads, mut changes) = (false, false);
+        let (mut reads, mut changes, mut failure) = (false, false, None);
         let ended = rewind.watch(&mut tracker, deadline, |line, tracker| {
             reads |= line.contains("reading WAL in target");
             changes |= line.contains("need to copy");
@@ -187,7 +179,20 @@ impl Postgres {
             }
             copied
         });
-        let ended = ended.await;
+        let relayed = async {
+            if let Some(relay) = &mut relay
+                && let Err(error) = relay.serve().await
+            {
+                failure = Some(error);
+            }
+            std::future::pending::<Infallible>().await
+        };
+        let ended = tokio::select! {
+            biased;
+            never = relayed => match never {},
+            ended = ended => ended,
+        };
+        let ended = ended.map(|ended| ended.with_cause(failure));
         drop(transit);
         if let Err(why) = finish_move(data_dir).and_then(|()| remove_copied_work_dirs(data_dir)) {
             return Err(if reads || changes { interrupted(why) } else { why });
@@ -211,18 +216,11 @@ impl Postgres {
         }
     }
 
-    /// Removes the files that describe the source, and restores this member's configuration. `backup_label`
-    /// stays: recovery needs it.
-    async fn restore_own_files(&self, own: &BTreeMap<&str, Vec<u8>>) -> Result<(), Error> {
+    /// Removes the files that describe the source, and rewrites the generated ones. `backup_label` stays: recovery needs it.
+    async fn remove_source_files(&self) -> Result<(), Error> {
         let dir = &self.setup().data_dir;
         for inherited in SOURCE_ONLY_FILES {
             files::remove(&dir.join(inherited))?;
-        }
-        for name in USER_CONFIG_FILES {
-            match own.get(name) {
-                Some(content) => files::replace(&dir.join(name), content)?,
-                None => files::remove(&dir.join(name))?,
-            }
         }
         self.write_config().await?;
         files::replace(&dir.join(STANDBY_SIGNAL), b"")
@@ -244,19 +242,6 @@ impl Setup {
             return not("it is a base backup that was never started");
         }
         Ok(())
-    }
-
-    /// The contents of those [`USER_CONFIG_FILES`] files that exist.
-    fn own_files(&self) -> Result<BTreeMap<&'static str, Vec<u8>>, Error> {
-        let mut own = BTreeMap::new();
-        for name in USER_CONFIG_FILES {
-            match fs::read(self.data_dir.join(name)) {
-                Ok(content) => drop(own.insert(name, content)),
-                Err(why) if why.kind() == ErrorKind::NotFound => {}
-                Err(why) => return Err(Error::Io { what: format!("read {name}"), why }),
-            }
-        }
-        Ok(own)
     }
 
     /// Returns the end of the source's WAL. Fails unless the source is currently usable for a rewind of this

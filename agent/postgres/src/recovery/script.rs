@@ -5,10 +5,10 @@
 
 use crate::datadir::external::{links, remove_entries};
 use crate::datadir::orphans::{RESTORE_VARIABLE, kill_restore_programs, restore_programs};
-use crate::datadir::transit::{finish_move, is_vacant};
+use crate::datadir::transit::{finish_move, is_vacant, return_host_files, set_host_files_apart};
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::names::SPOOL_SUFFIX;
+use crate::names::{HOST_SUFFIX, SPOOL_SUFFIX};
 use crate::server::process::children::{field, state};
 use crate::settings::Upstream;
 use crate::util::child_process::Program;
@@ -117,7 +117,8 @@ impl Postgres {
         self.edit_settings(|settings| settings.custom_conf = path);
     }
 
-    /// Checks that the data directory is vacant, and frees the locations that a restore will write to.
+    /// Checks that the data directory is vacant, frees the locations that a restore will write to, and sets the host's
+    /// files apart until [`Postgres::finish_restore`].
     ///
     /// # Errors
     /// If it is not vacant, or holds files of the agent that a backup tool would delete.
@@ -141,7 +142,22 @@ impl Postgres {
                 layout::work_dir(dir).display()
             )));
         }
-        Ok(())
+        return_host_files(dir)?;
+        set_host_files_apart(dir)
+    }
+
+    /// Returns the host's files that [`Postgres::prepare_restore`] has set apart to the data directory, in place of those in
+    /// the backup. The directory must be complete or vacant.
+    ///
+    /// # Errors
+    /// If a file cannot be moved. The call can be repeated.
+    pub fn finish_restore(&self) -> Result<(), Error> {
+        let (settings, dir) = (self.setup(), &self.setup().data_dir);
+        let apart = layout::side_path(dir, HOST_SUFFIX);
+        if files::exists(&apart)? && !is_vacant(dir)? {
+            settings.restore_credentials(dir, &apart)?;
+        }
+        return_host_files(dir)
     }
 
     /// Runs a restore command for as long as it makes progress, and logs its output.
@@ -234,6 +250,7 @@ impl Postgres {
         if !dir.is_dir() {
             return Ok(());
         }
+        self.setup().record_restored_parts()?;
         for (_, location) in links(dir)?.iter().filter(|(_, location)| !location.starts_with(dir)) {
             tracing::warn!(path = %location.display(), "not emptying this tablespace or WAL directory of a failed restore");
         }

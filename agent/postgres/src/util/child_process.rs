@@ -10,8 +10,8 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::process::{Child, Command};
+use tokio::io::{AsyncRead, AsyncReadExt, BufReader};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// How many characters from the end of a failed program's standard error go into the error message.
@@ -154,6 +154,14 @@ impl Program {
         ended.map_err(Error::io(format!("wait for {}", self.name)))
     }
 
+    /// Starts the program as a [`Coprocess`].
+    pub fn coprocess(mut self) -> Result<Coprocess, Error> {
+        let child = self.command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut running = Running(child.map_err(Error::io(format!("run {}", self.name)))?);
+        let (input, output) = running.0.stdin.take().zip(running.0.stdout.take()).expect("both are pipes");
+        Ok(Coprocess { input, output: BufReader::new(output), running })
+    }
+
     /// Runs the program and captures its output. A non-zero exit status is not an error.
     pub async fn finish(mut self, deadline: Instant) -> Result<ProgramOutput, Error> {
         let child = self.command.spawn().map_err(Error::io(format!("run {}", self.name)))?;
@@ -196,6 +204,21 @@ impl Program {
     }
 }
 
+/// A running program with pipes to its standard input and output. Dropping it kills the program.
+pub(crate) struct Coprocess {
+    pub input: ChildStdin,
+    pub output: BufReader<ChildStdout>,
+    running: Running,
+}
+
+impl Coprocess {
+    /// Kills the program, and returns the end of its standard error.
+    pub async fn errors(&mut self) -> String {
+        drop(self.running.0.start_kill());
+        tail(&String::from_utf8_lossy(&read_tail(self.running.0.stderr.take()).await.unwrap_or_default()))
+    }
+}
+
 /// The result of a program that has exited.
 pub(crate) struct ProgramOutput {
     name: &'static str,
@@ -208,6 +231,12 @@ impl ProgramOutput {
     /// Fails if the program failed.
     pub fn success(self) -> Result<(), Error> {
         if self.succeeded { Ok(()) } else { Err(self.into_error()) }
+    }
+
+    /// Adds the cause of a failure that the program itself could not know.
+    pub fn with_cause(mut self, cause: Option<Error>) -> ProgramOutput {
+        self.err.extend(cause.map(|cause| cause.to_string()));
+        self
     }
 
     /// An error that quotes the end of the program's standard error.

@@ -6,9 +6,9 @@ use crate::util::layout::{is_reserved, side_path};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use std::ffi::{OsStr, OsString};
-use std::fs;
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -70,7 +70,12 @@ pub(crate) fn usage_in(
     is_cancelled: &impl Fn() -> bool,
 ) -> Option<Usage> {
     let mut usage = Usage::default();
-    for entry in fs::read_dir(directory).ok()? {
+    let entries = match fs::read_dir(directory) {
+        // PostgreSQL cannot have any data there.
+        Err(why) if why.kind() == ErrorKind::PermissionDenied => return Some(usage),
+        entries => entries.ok()?,
+    };
+    for entry in entries {
         let entry = entry.ok()?;
         if is_cancelled() {
             return None;
@@ -111,6 +116,39 @@ pub(crate) fn is_empty(dir: &Path) -> Result<bool, Error> {
         // A regular file occupies the path.
         Err(e) if e.kind() == ErrorKind::NotADirectory => Ok(false),
         Err(e) => Err(Error::Io { what: format!("read {}", dir.display()), why: e }),
+    }
+}
+
+/// Copies and syncs a file, a symbolic link or a directory tree. Special files and reserved directories are left out.
+pub(crate) fn copy_entry(from: &Path, to: &Path, is_cancelled: &impl Fn() -> bool) -> io::Result<()> {
+    let kind = from.symlink_metadata()?.file_type();
+    if kind.is_symlink() {
+        return symlink(fs::read_link(from)?, to);
+    } else if kind.is_file() {
+        fs::copy(from, to)?;
+    } else if kind.is_dir() {
+        DirBuilder::new().recursive(true).mode(0o700).create(to)?;
+        for entry in fs::read_dir(from)? {
+            let name = entry?.file_name();
+            if is_cancelled() {
+                return Err(ErrorKind::Interrupted.into());
+            }
+            if !is_reserved(&name) {
+                copy_entry(&from.join(&name), &to.join(&name), is_cancelled)?;
+            }
+        }
+    } else {
+        return Ok(());
+    }
+    File::open(to)?.sync_all()
+}
+
+/// Removes a file, a link or a small directory tree, if it exists.
+pub(crate) fn remove_entry(path: &Path) -> Result<(), Error> {
+    if path.is_dir() && !path.is_symlink() {
+        fs::remove_dir_all(path).map_err(Error::io(format!("remove {}", path.display())))
+    } else {
+        files::remove(path)
     }
 }
 

@@ -25,12 +25,20 @@ pub fn replace(path: &Path, content: &[u8]) -> Result<(), Error> {
 fn replace_unsynced(path: &Path, content: &[u8]) -> Result<(), Error> {
     let what = || Error::io(format!("write {}", path.display()));
     let temporary = path.with_extension(TEMP_EXTENSION);
-    let mut options = File::options();
-    options.create(true).truncate(true).write(true).mode(0o600);
-    let mut file = options.open(&temporary).map_err(what())?;
-    file.set_permissions(fs::Permissions::from_mode(permissions::for_file(path))).map_err(what())?;
-    file.write_all(content).and_then(|()| file.sync_all()).map_err(what())?;
-    fs::rename(&temporary, path).map_err(what())
+    let open = || File::options().create(true).truncate(true).write(true).mode(0o600).open(&temporary);
+    // An interrupted command may have left the temporary file with another owner.
+    let mut file = open()
+        .or_else(|why| fs::remove_file(&temporary).map_err(|_| why).and_then(|()| open()))
+        .map_err(what())?;
+    let written = file.set_permissions(fs::Permissions::from_mode(permissions::for_file(path)));
+    let written = written.and_then(|()| file.write_all(content)).and_then(|()| file.sync_all());
+    let replaced = written.and_then(|()| fs::rename(&temporary, path));
+    replaced.inspect_err(|_| drop(fs::remove_file(&temporary))).map_err(what())
+}
+
+/// Whether this is the name of a file that an interrupted [`replace`] has left.
+pub(crate) fn is_temporary(name: impl AsRef<Path>) -> bool {
+    name.as_ref().extension().is_some_and(|extension| extension == TEMP_EXTENSION)
 }
 
 /// Serializes the writes that run on blocking threads, so that the last one started wins. It also guards the

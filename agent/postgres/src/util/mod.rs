@@ -5,6 +5,7 @@ pub(crate) mod child_process;
 pub(crate) mod dirs;
 pub(crate) mod files;
 pub mod layout;
+pub(crate) mod parser;
 pub(crate) mod password;
 pub mod permissions;
 pub mod programs;

@@ -1,5 +1,7 @@
 //! Rewinding diverged members.
 
+mod host_files;
+
 use crate::common::{
     BIN, Node, as_postgres, primary, process, runtime, soon, stalling_proxy, standby, start_new_primary,
 };
@@ -253,7 +255,8 @@ fn processes_on(node: &Node) -> Vec<String> {
     let data = node.root.join("data").to_string_lossy().into_owned();
     let processes = fs::read_dir("/proc").unwrap().flatten();
     let lines = processes.filter_map(|process| fs::read_to_string(process.path().join("cmdline")).ok());
-    lines.filter(|line| line.split('\0').any(|word| word == data)).collect()
+    let transit = format!("{data}.transit");
+    lines.filter(|line| line.split('\0').any(|word| word == data || word == transit)).collect()
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Deletes set-aside data directories when their retention has expired, and warns while they take too much
-//! space.
+//! space. Also keeps the inventory by which the remains of a deleted data directory are recognized.
 
+use crate::host::clock::tick;
 use crate::instance::context::Context;
 use primacy_postgres::{Instant, Postgres};
 use std::collections::BTreeSet;
@@ -11,11 +12,15 @@ use tokio::task::spawn_blocking;
 /// The interval between two checks of the set-aside directories.
 const INTERVAL: Duration = Duration::from_secs(600);
 
+/// The interval between two checks for a new tablespace or credential.
+const INVENTORY_INTERVAL: Duration = Duration::from_secs(3);
+
 /// The interval at which the error about low disk space is repeated.
 const LOW_SPACE_REPEAT: Duration = Duration::from_secs(6 * 3_600);
 
 /// Applies the retention settings periodically, for as long as the runtime runs.
 pub async fn run(ctx: Context) {
+    tokio::spawn(update_inventory(ctx.clone()));
     let (mut reported, mut next_error) = (BTreeSet::new(), Instant::now());
     loop {
         let until = Instant::now() + INTERVAL;
@@ -56,6 +61,30 @@ pub async fn run(ctx: Context) {
             }
         }
         tokio::time::sleep_until(until).await;
+    }
+}
+
+/// Takes the inventory whenever an entry of the data directory or a tablespace has come or gone, and at times in any case,
+/// because a certificate can be renewed in place.
+async fn update_inventory(ctx: Context) {
+    let (mut known, mut due) = (None, Instant::now());
+    loop {
+        tick(INVENTORY_INTERVAL).await;
+        let dirs = [ctx.data_dir.clone(), ctx.data_dir.join("pg_tblspc")];
+        let changed = move || dirs.map(|dir| dir.metadata().and_then(|found| found.modified()).ok());
+        let changed = spawn_blocking(changed).await.ok();
+        if changed != known || Instant::now() >= due {
+            (known, due) = (changed, Instant::now() + INTERVAL);
+            take_inventory(&ctx.postgres, false).await;
+        }
+    }
+}
+
+/// Records what the clone after a deletion of the data directory needs to know. See [`Postgres::take_inventory`].
+pub async fn take_inventory(postgres: &Postgres, is_intact: bool) {
+    let postgres = postgres.clone();
+    if let Ok(Err(error)) = spawn_blocking(move || postgres.take_inventory(is_intact)).await {
+        tracing::warn!(%error, "could not record this member's directories and credentials");
     }
 }
 

@@ -227,8 +227,9 @@ impl Monitor {
             self.report_exit();
             let found = postgres.inspect(by).await?;
             let is_new = self.last.borrow().data().is_some() || *self.last.borrow() == Instance::Unknown;
-            let instance =
-                observation::stopped(found, &self.ctx.data_dir, postgres.identity().is_some(), is_new);
+            // Without `base`, the directory was emptied, and the state file only escaped that.
+            let is_managed = postgres.identity().is_some() && self.ctx.data_dir.join("base").exists();
+            let instance = observation::stopped(found, &self.ctx.data_dir, is_managed, is_new);
             return Ok((instance, Details::default()));
         }
         if answered || postgres.postmaster_pid().is_some() {

@@ -5,7 +5,7 @@ use super::primary::PrimarySetup;
 use super::report::OperationReporter;
 use super::rewind::{self, Rewinder};
 use super::script::Failures;
-use super::set_aside::set_aside;
+use super::set_aside::{set_aside, set_aside_leftovers};
 use super::{bootstrap, crash, hooks, standby_cluster};
 use crate::host::clock::{instant, now, sleep};
 use crate::instance::archive::Archiver;
@@ -111,6 +111,7 @@ impl Executor {
         // A new primary is the source of rewinds once it has settled, and may have gained a tablespace since its start.
         if matches!(operation.op, Op::StartStandby | Op::StartInPlace | Op::Settle | Op::Rewind(_)) {
             retention::remove_lost_and_found(&self.ctx.postgres).await;
+            retention::take_inventory(&self.ctx.postgres, true).await;
         }
         if now() >= operation.start_by {
             return Err(Failure::TooLate);
@@ -128,7 +129,10 @@ impl Executor {
             GuardRunner { guard: &self.guard, epoch: operation.epoch, until: operation.until, has_password };
         match &operation.op {
             Op::Look => Ok(()),
-            Op::Initdb => bootstrap::create_cluster(ctx, &self.bootstrap_failures, operation).await,
+            Op::Initdb => {
+                set_aside_leftovers(ctx, operation).await?;
+                bootstrap::create_cluster(ctx, &self.bootstrap_failures, operation).await
+            }
             Op::Clone(source) if source.as_str() == REMOTE => {
                 standby_cluster::clone(ctx, &self.replicas, operation).await
             }

@@ -2,6 +2,7 @@
 
 use super::clone;
 use super::script::{self, Failures, MethodError};
+use super::set_aside::set_aside_leftovers;
 use crate::config::Method;
 use crate::host::clock::instant;
 use crate::instance::context::Context;
@@ -77,6 +78,7 @@ impl ReplicaCreator {
         self.unproven.take();
         let mut errors = Vec::new();
         for method in methods.iter().filter(|method| source.is_some() || method.needs_no_leader()) {
+            set_aside_leftovers(ctx, operation).await?;
             let result = match source.filter(|_| method.is_basebackup()) {
                 Some(source) if methods.len() == 1 => {
                     return clone::basebackup(ctx, source, operation, origin == Origin::Cluster).await;

@@ -115,6 +115,7 @@ pub async fn restore(
             Err(MethodError::transient(error))
         }
     };
+    postgres.finish_restore().map_err(MethodError::transient)?;
     state_file::end_rewind(&ctx.data_dir).map_err(MethodError::transient)?;
     result
 }
@@ -142,6 +143,7 @@ async fn complete(
     postgres.set_custom_conf(ctx.settings().postgres.own_conf());
     postgres.sync_restored(by).await.map_err(text)?;
     let state = finish(convert::data(found.system_id, found.position, &found.forks)).await?;
+    postgres.finish_restore().map_err(text)?;
     let identity = state_file::identity(&state).map_err(|error| error.to_string())?;
     postgres.set_identity(&identity).await.map(|()| true).map_err(text)
 }

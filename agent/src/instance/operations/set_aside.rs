@@ -1,14 +1,29 @@
 //! Moves the data directory aside before a re-clone. No data is deleted.
 
 use super::rewind::report_deadline;
-use crate::host::clock::{instant, now};
+use crate::host::clock::{calendar_now, instant, now};
 use crate::instance::context::Context;
 use crate::instance::convert::{failure, state_failure};
 use crate::instance::datadir::{losses, space, state_file};
 use primacy_core::instance::{Failure, Instance, Operation};
 use primacy_core::policy::reclone_space::Consent;
+use primacy_postgres::QuarantineInfo;
 
-/// Renames the data directory, with a manifest that says why and what it contains.
+const EMPTIED: &str = "these files were left when the data directory was deleted";
+
+/// Moves the WAL and the tablespaces of a deleted data directory aside, so that a new one can use their locations.
+pub async fn set_aside_leftovers(ctx: &Context, operation: &Operation) -> Result<(), Failure> {
+    let (why, at, member) = (EMPTIED.to_owned(), calendar_now(), ctx.settings().name.to_string());
+    let aside = QuarantineInfo { why, at, member, ..QuarantineInfo::default() };
+    if let Some(path) =
+        ctx.postgres.quarantine_leftovers(&aside, instant(operation.until)).await.map_err(failure)?
+    {
+        tracing::warn!(path = %path.display(), "moved the WAL and the tablespaces of a deleted data directory aside");
+    }
+    Ok(())
+}
+
+/// Quarantines the database, with a manifest that says why and what it contains.
 pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance) -> Result<(), Failure> {
     let (postgres, by) = (&ctx.postgres, instant(operation.until));
     postgres.kill_orphans(by).await.map_err(failure)?;
@@ -35,18 +50,24 @@ pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance
     let abandoned_rewind = matches!(instance, Instance::Stopped { signal: false, .. })
         && matches!(postgres.end_before_recovery(), Ok(Some(_)));
     let diverged_at = operation.left.filter(|_| !abandoned_rewind);
+    let was_emptied = *instance == Instance::Incomplete
+        && !ctx.data_dir.join("PG_VERSION").exists()
+        && !state_file::rewind_marker(&ctx.data_dir).exists();
     let reason = match (instance, diverged_at) {
+        _ if was_emptied => EMPTIED.to_owned(),
         _ if abandoned_rewind => "recovery for an abandoned rewind wrote local WAL".to_owned(),
         (Instance::Incomplete, _) => "incomplete: a clone, a restore or a rewind was interrupted".to_owned(),
         (_, Some(position)) => format!("it diverged from the leader's history at {position}"),
         (_, None) => "a re-clone was requested, or WAL that it needs is no longer available".to_owned(),
     };
-    let aside = losses::describe(ctx, instance, &reason, diverged_at, report_deadline(operation)).await;
+    let mut aside = losses::describe(ctx, instance, &reason, diverged_at, report_deadline(operation)).await;
     if !aside.partial
         && let Err(error) = postgres.spool_before_removal(aside.left_at).await
     {
         tracing::warn!(%error, "unarchived WAL remains only in the data directory that is moved aside");
     }
+    // The WAL among the remains may be the only copy of some commits.
+    aside.partial &= !was_emptied;
     let path = postgres.quarantine(&aside, still_wanted, by).await.map_err(failure)?;
     tracing::warn!(path = %path.display(), reason, "moved the data directory aside");
     state_file::end_rewind(&ctx.data_dir).map_err(state_failure)

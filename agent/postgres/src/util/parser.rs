@@ -10,12 +10,33 @@ const DEPTH_MAX: usize = 10;
 /// The last value of each parameter in a file and its includes, by lowercase name. Files that cannot be read and syntax
 /// errors are left for PostgreSQL to report.
 pub fn parameters_in(path: &Path) -> BTreeMap<String, String> {
-    let mut found = BTreeMap::new();
-    read(path, &mut Vec::new(), &mut found);
-    found
+    let mut found = Configuration::default();
+    found.read(path);
+    found.assignments.into_iter().collect()
 }
 
-fn read(path: &Path, parents: &mut Vec<PathBuf>, found: &mut BTreeMap<String, String>) {
+/// The contents of configuration files and their includes.
+#[derive(Default)]
+pub(crate) struct Configuration {
+    /// The lowercase name and the value of each assignment, in order.
+    pub assignments: Vec<(String, String)>,
+    /// The included files and directories, whether or not they exist.
+    pub includes: Vec<PathBuf>,
+}
+
+impl Configuration {
+    /// Adds a file and its includes.
+    pub(crate) fn read(&mut self, path: &Path) {
+        read(path, &mut Vec::new(), self);
+    }
+
+    /// The value of a parameter that is in effect.
+    pub(crate) fn last(&self, name: &str) -> Option<&str> {
+        self.assignments.iter().rfind(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+}
+
+fn read(path: &Path, parents: &mut Vec<PathBuf>, found: &mut Configuration) {
     let Ok(real) = path.canonicalize() else { return };
     if parents.len() > DEPTH_MAX || parents.contains(&real) {
         return;
@@ -34,8 +55,12 @@ fn read(path: &Path, parents: &mut Vec<PathBuf>, found: &mut BTreeMap<String, St
                 names.sort();
                 names.iter().for_each(|name| read(&target.join(name), parents, found));
             }
-            _ => drop(found.insert(name, value)),
+            _ => {
+                found.assignments.push((name, value));
+                continue;
+            }
         }
+        found.includes.push(target);
     }
     parents.pop();
 }
