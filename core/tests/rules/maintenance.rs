@@ -5,6 +5,7 @@ use primacy_core::effect::Reply;
 use primacy_core::event::{Eligibility, NeedsOperator};
 use primacy_core::instance::{Instance, Op};
 use primacy_core::pause::{FOREVER, NEVER};
+use primacy_core::policy::rename;
 use primacy_core::store::{LeaseRecord, Record, Released, View};
 use primacy_core::{Command, Effect, Epoch, Event, Guard, Input, Span, Time, Timer};
 
@@ -151,6 +152,22 @@ fn restarted_agent_stays_unfenced() {
     a.command(Command::Pause(false));
     a.settle();
     assert_eq!(a.store.reign.as_ref().unwrap().ttl, secs(5));
+}
+
+#[test]
+fn renamed_agent_resumes_only_the_lease_of_its_own_data_directory() {
+    for (owner, resumes) in [("a", true), ("d", false)] {
+        let mut store = store_led_by_a(2);
+        write(&mut store, [Record::Reign(infinite_lease())]);
+        let renamed = rename::records(&store, &"a".into(), &"x".into(), data_dir_id(owner)).unwrap();
+        write(&mut store, renamed);
+        assert_eq!(store.reign.as_ref().unwrap().holder.as_str(), if resumes { "x" } else { "a" });
+        let config = primacy_core::Config { me: "x".into(), paused: true, ..config("a") };
+        let mut x = Host::new(config, persistent_state(owner, &[1, 2]), store, writable(at(2, 234), &[]));
+        x.input(Input::Guard(Guard::Armed { epoch: Epoch(2), until: NEVER }));
+        x.settle();
+        assert_eq!(x.role() == "primary", resumes);
+    }
 }
 
 #[test]
