@@ -158,7 +158,7 @@ pub fn rename(cluster: &Cluster) -> Result<()> {
     first.sql("CREATE TABLE t AS SELECT 42")?;
     let rename = |member: &mut Member, number: u8, path: &str| {
         member.stop()?;
-        member.edit(&format!("\nname: \"old{number}\""), &format!("\nname: new{number}"))?;
+        member.edit(&format!("\nname: old{number}"), &format!("\nname: new{number}"))?;
         member.start(path)
     };
     rename(&mut first, 1, "/primary")?;
