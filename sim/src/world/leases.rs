@@ -30,11 +30,27 @@ impl World {
     }
 
     /// Whether this leader's lease was reassigned by a store rollback or a forced failover, and the leader
-    /// cannot know yet. It finds out when it next hears from the store or when its lease expires. No protocol
-    /// can close this window, so the invariants exempt it.
+    /// cannot know yet. It finds out when it next hears from the store or when its lease expires. In failsafe
+    /// mode that lease need not expire, so the window lasts as long as the leader is cut off from the store. No
+    /// protocol can close it, so the invariants exempt it.
     pub fn is_unknowingly_replaced(&self, me: &Name, epoch: Epoch) -> bool {
         let overruled = self.record.overruled.as_ref();
         overruled.is_some_and(|(leader, lost, until)| leader == me && *lost == epoch && self.now < *until)
+    }
+
+    /// Extends that window while the replaced leader is in failsafe mode and has not heard of the change.
+    pub(crate) fn extend_unknowing_leadership(&mut self) {
+        let Some((name, epoch, until)) = &self.record.overruled else { return };
+        let leader = self.setup.host(name).and_then(|host| self.hosts[usize::from(host)].node());
+        let Some(node) = leader.filter(|node| node.is_in_failsafe() && self.now < *until) else { return };
+        let cached = node.view().reign.as_ref().filter(|cached| cached.holder == *name);
+        if node
+            .lease()
+            .is_some_and(|own| own.epoch == *epoch && cached.is_some_and(|it| it.nonce == own.nonce))
+        {
+            let extended = (*until).max(self.now + node.config().ttl.0 * 6 / 5);
+            self.record.overruled = Some((name.clone(), *epoch, extended));
+        }
     }
 
     /// Whether this leader was replaced before its lease expired and may be writable until its kill deadline.
