@@ -47,8 +47,8 @@ pub fn members(settings: &Settings, snapshot: &Snapshot, keys: &FormerKeys) -> A
 /// The member that has led a cluster last.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastLeader {
-    /// Its name.
-    pub name: String,
+    /// Its name, which Patroni does not always record.
+    pub name: Option<String>,
     /// The cluster's system identifier.
     pub system: SystemId,
     /// The last WAL position that it has published.
@@ -62,11 +62,7 @@ impl LastLeader {
         let system = SystemId(keys.text("initialize")?.parse().ok()?);
         if !adopt::cluster_exists(view) {
             let (name, end) = keys.last_leader()?;
-            return Some(LastLeader {
-                name: name.unwrap_or_else(|| "the last primary".to_owned()),
-                system,
-                end,
-            });
+            return Some(LastLeader { name, system, end });
         }
         // The lease of a later epoch may never have been activated, and a standby cluster has no epoch of its own.
         let active = view.rule.as_ref().filter(|record| record.epoch.0 > 0)?;
@@ -74,10 +70,15 @@ impl LastLeader {
         let released = lease.and_then(|lease| lease.released.as_ref()?.end);
         let lsn = released.or(view.beat.as_ref().map(|heartbeat| heartbeat.end))?;
         Some(LastLeader {
-            name: active.leader.to_string(),
+            name: Some(active.leader.to_string()),
             system,
             end: Position { epoch: active.epoch, lsn },
         })
+    }
+
+    /// Its name for a message.
+    pub fn holder(&self) -> &str {
+        self.name.as_deref().unwrap_or("the last primary")
     }
 
     /// The one that `primacy remove` has saved on this host.
@@ -116,7 +117,7 @@ mod tests {
     #[test]
     fn a_copy_is_complete_only_if_its_history_has_the_leaders_end() {
         let at = |epoch, lsn| Position { epoch: Epoch(epoch), lsn: Lsn(lsn) };
-        let last = LastLeader { name: "a".to_owned(), system: SystemId(1), end: at(2, 500) };
+        let last = LastLeader { name: None, system: SystemId(1), end: at(2, 500) };
         let contains = |position, third_began| {
             let forks = [(Epoch(2), at(1, 100)), (Epoch(3), at(2, third_began))].into();
             last.is_contained_in(&Data { system: SystemId(1), position, forks: Arc::new(forks) })

@@ -25,7 +25,7 @@ pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
     require_stopped(print_contacts(&settings, members.clone()).await)?;
     let (scope, prefix, last) = (&settings.scope, &settings.prefix, LastLeader::in_store(&snapshot, &keys));
     if let Some(last) = &last {
-        notify(&format!("The most recent data is on {}, whose WAL has reached {}.", last.name, last.end));
+        notify(&format!("The most recent data is on {}, whose WAL has reached {}.", last.holder(), last.end));
     }
     let warning = format!(
         "This deletes all keys below {prefix}: the history, dynamic configuration and election records of cluster {scope}. \

@@ -31,7 +31,7 @@ pub async fn check(source: &Source, local: &Candidate, excluded: &[String], repo
     let others = print_contacts(settings, members).await;
     report.steps.extend(others.require_stopped(&confirmed).err());
     if local.server.is_none() {
-        report.blockers.extend(newer_copy(source, local, excluded).await);
+        report.blockers.extend(newer_copy(source, local, &others, excluded).await);
     }
     others
 }
@@ -43,35 +43,51 @@ pub fn last_leader(source: &Source, local: &Candidate) -> Option<LastLeader> {
 }
 
 /// The objection to a data directory that lacks WAL of the last leader, or to a standby of which that is not known.
-async fn newer_copy(source: &Source, local: &Candidate, excluded: &[String]) -> Option<String> {
+async fn newer_copy(
+    source: &Source,
+    local: &Candidate,
+    others: &Contacts,
+    excluded: &[String],
+) -> Option<String> {
     let (me, end) = (source.settings.name.as_str(), local.data.position);
-    let (holder, finding) = match last_leader(source, local) {
+    let (holders, finding) = match last_leader(source, local) {
         Some(last) if last.is_contained_in(&local.data) => return None,
         // After a crash, the position that a leader has published can lie inside its last, incomplete record.
-        Some(last) if !local.standby && last.end.epoch == end.epoch && last.name == me => return None,
-        Some(LastLeader { name, end: theirs, .. }) => {
-            (name.clone(), format!("the WAL of {me} ends at {end}, but {name} has reached {theirs}"))
+        Some(last)
+            if !local.standby
+                && last.end.epoch == end.epoch
+                && last.name.as_deref().is_none_or(|it| it == me) =>
+        {
+            return None;
+        }
+        Some(last) => {
+            let finding =
+                format!("the WAL of {me} ends at {end}, but {} has reached {}", last.holder(), last.end);
+            (Vec::from_iter(last.name), finding)
         }
         None if !local.standby => return None,
-        None => {
+        None if others.0.is_empty() => {
             let parameters = local.postgres.former_parameters(&former_config(&source.settings));
             let upstream = upstream(parameters.get("primary_conninfo")?)?;
             let state = match Port::probe(&upstream).await {
                 Port::Open => "is still running",
                 Port::Closed | Port::Unknown(_) => "may have more WAL",
             };
-            (upstream.host.clone(), format!("{me} was a standby of {upstream}, which {state}"))
+            (vec![upstream.host.clone()], format!("{me} was a standby of {upstream}, which {state}"))
+        }
+        None => {
+            let names: Vec<_> = others.0.iter().map(|member| member.name.clone()).collect();
+            let finding = format!("{me} was a standby, so one of {} may have more WAL", names.join(", "));
+            (names, finding)
         }
     };
-    // Patroni does not always record the leader's name.
-    let is_named = !holder.contains(' ');
-    let is_given_up = if is_named { excluded.contains(&holder) } else { !excluded.is_empty() };
-    (!is_given_up).then(|| {
-        format!(
-            "{finding}. Adopt the data there first, which loses nothing. To give it up instead, pass --exclude {}",
-            if is_named { &holder } else { "with its name" }
-        )
-    })
+    if !excluded.is_empty() && holders.iter().all(|name| excluded.contains(name)) {
+        return None;
+    }
+    let names = if holders.is_empty() { "with its name".to_owned() } else { holders.join(" --exclude ") };
+    Some(format!(
+        "{finding}. Adopt the last primary first, which loses nothing. To give up its WAL instead, pass --exclude {names}"
+    ))
 }
 
 /// The first server in a connection string, if it is reached over TCP.

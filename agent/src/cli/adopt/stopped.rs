@@ -166,9 +166,11 @@ async fn start_cluster(
 fn warning(source: &Source, local: &Candidate, others: &Contacts) -> String {
     let newer = match first::last_leader(source, local) {
         Some(last) if last.is_contained_in(&local.data) => String::new(),
-        Some(LastLeader { name, end, .. }) => {
-            format!(" {name} has reached {end}, and the transactions that are missing here will be lost.")
-        }
+        Some(last) => format!(
+            " The WAL of {} has reached {}, and the transactions that are missing here will be lost.",
+            last.holder(),
+            last.end
+        ),
         None if local.standby => " It was a standby, so the last primary may have more.".to_owned(),
         None => String::new(),
     };
