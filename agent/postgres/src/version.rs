@@ -42,6 +42,8 @@ pub enum Feature {
     PaddedLsns,
     /// The reserved slot `pg_conflict_detection`.
     ConflictSlot,
+    /// The parameter `hosts_file`, which names `pg_hosts.conf`.
+    HostsFile,
 }
 
 impl Feature {
@@ -60,7 +62,8 @@ impl Feature {
             Feature::LogicalOnDemand
             | Feature::SenderShutdownTimeout
             | Feature::PaddedLsns
-            | Feature::ConflictSlot => 19..=NEWEST,
+            | Feature::ConflictSlot
+            | Feature::HostsFile => 19..=NEWEST,
         }
     }
 }

@@ -3,13 +3,14 @@
 use crate::datadir::timelines::{TimelineHistory, write_ancestors};
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::lsn::format_lsn;
+use crate::lsn::Position;
 use crate::names::{
     BACKUP_LABEL, IDENTIFIED_BACKUP, POST_BOOTSTRAP_PENDING, POST_BOOTSTRAP_RUNNING, SPOOL_PENDING,
     STANDBY_SIGNAL,
 };
 use crate::settings::Settings;
 use crate::util::files;
+use crate::version::Feature;
 use std::fs;
 use std::path::Path;
 use tokio::time::Instant;
@@ -53,6 +54,13 @@ pub(crate) fn remove_inherited(dir: &Path) -> Result<(), Error> {
 }
 
 impl Settings {
+    /// The line of a history file for a switch point, exactly as a promotion writes it. Archives compare files byte by byte.
+    pub(crate) fn history_line(&self, fork: Position) -> String {
+        let (high, low) = (fork.lsn >> 32, fork.lsn & 0xffff_ffff);
+        let digits = if self.has(Feature::PaddedLsns) { 8 } else { 1 };
+        format!("{}\t{high:X}/{low:0digits$X}\tno recovery target specified\n", fork.timeline)
+    }
+
     /// Whether the data directory is a base backup that lacks the WAL at which its recovery begins.
     pub(crate) fn lacks_backup_wal(&self) -> bool {
         let label = String::from_utf8_lossy(&label(&self.data_dir).unwrap_or_default()).into_owned();
@@ -73,11 +81,7 @@ impl Postgres {
         files::write(settings.data_dir.join(STANDBY_SIGNAL), Vec::new()).await?;
         remove_inherited(&settings.data_dir)?;
         let forks = elected.range(..=timeline).skip(1).map(|(_, fork)| fork);
-        let lines: Vec<_> = forks
-            .map(|fork| {
-                format!("{}\t{}\tno recovery target specified\n", fork.timeline, format_lsn(fork.lsn))
-            })
-            .collect();
+        let lines: Vec<_> = forks.map(|fork| settings.history_line(*fork)).collect();
         let path = settings.wal_dir().join(format!("{timeline:08X}.history"));
         if elected.contains_key(&timeline) && !lines.is_empty() && !files::exists(&path)? {
             files::write(path, lines.join("\n").into_bytes()).await?;

@@ -6,6 +6,7 @@ use crate::datadir::volume::is_mount_point;
 use crate::names::BASE_CONF;
 use crate::server::config::parser::parameters_in;
 use crate::settings::{DesiredConfig, Settings};
+use crate::util::quoting::quoted;
 use crate::util::syncfs::syncfs_is_reliable;
 use crate::version::Feature;
 use std::collections::BTreeMap;
@@ -41,6 +42,12 @@ impl Settings {
         let mounted = !wal.is_symlink() && is_mount_point(&wal).unwrap_or(false);
         if !mounted && syncfs_is_reliable() {
             text += "recovery_init_sync_method = 'syncfs'\n";
+        }
+        // A server that was started with a configuration directory, as on Debian, has read this file from there.
+        let external = self.custom_conf.as_ref().filter(|path| path.ends_with("postgresql.conf"));
+        let hosts = external.map(|path| path.with_file_name("pg_hosts.conf"));
+        if let Some(hosts) = hosts.filter(|path| self.has(Feature::HostsFile) && path.exists()) {
+            text += &format!("hosts_file = {}\n", quoted(&hosts.to_string_lossy()));
         }
         if primary { text } else { text + STANDBY_DEFAULTS }
     }
