@@ -301,7 +301,7 @@ fn new_timeline_is_archived_only_after_archiving_is_enabled() {
             b.postgres.promote(2, soon()).await.unwrap();
             let waits = |count: usize| {
                 let log = fs::read_to_string(b.root.join("run/postgres.log")).unwrap();
-                log.matches("archive_mode enabled, yet").count() >= count
+                log.matches(" enabled, yet").count() >= count
             };
             until("the archiver has run", || waits(1)).await;
             b.run_sql("SELECT pg_switch_wal()").await;

@@ -25,3 +25,4 @@ mod sync_mode;
 mod tablespaces;
 mod tls;
 mod update;
+mod user_settings;

@@ -165,9 +165,10 @@ fn rewind_refuses_an_unusable_source() {
             let refused = unfit(a.postgres.rewind(&b.upstream(), 2, never, soon()).await);
             assert!(refused.ends_with("it is in recovery"), "{refused}");
 
+            // PostgreSQL 19 needs its checkpointer for the promotion. The checkpoint that follows is spread over many seconds.
             let checkpointer = process(&b, "checkpointer");
-            kill_process(checkpointer, Signal::STOP).unwrap();
             b.postgres.promote(2, soon()).await.unwrap();
+            kill_process(checkpointer, Signal::STOP).unwrap();
             let refused = unfit(a.postgres.rewind(&b.upstream(), 2, never, soon()).await);
             assert!(refused.ends_with("it has no checkpoint on timeline 2 yet"), "{refused}");
             kill_process(checkpointer, Signal::CONT).unwrap();
