@@ -191,6 +191,13 @@ impl AgentIo {
         })
     }
 
+    /// The options that `node` should have now.
+    fn options(&self, node: Option<&Node>) -> Options {
+        let mut options = cluster_mode::options(&self.settings.get(), &self.directory, node);
+        options.commit_free_wal = self.status.lock().commit_free_wal;
+        options
+    }
+
     /// Publishes the node's new state to REST, the event feed, callbacks and the member key.
     fn publish(&self, now: Time, node: &Node) {
         let previous = self.store_node(now, node);
@@ -205,7 +212,7 @@ impl AgentIo {
         drop(snapshot);
         self.status.node_changed.send_replace(());
 
-        if cluster_mode::options(&self.settings.get(), &self.directory, Some(node)) != *node.options() {
+        if self.options(Some(node)) != *node.options() {
             self.options_outdated.notify_one();
         }
         let status = node.status(now);
@@ -415,7 +422,7 @@ impl ExternalIo for AgentIo {
 
     fn changed_options(&self) -> Option<Options> {
         let node = self.status.lock().node.clone();
-        Some(cluster_mode::options(&self.settings.get(), &self.directory, node.as_ref()))
+        Some(self.options(node.as_ref()))
     }
 
     fn reconfigured(&self, now: Time, node: &Node) {

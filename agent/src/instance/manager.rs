@@ -1,7 +1,7 @@
 //! Connects the components of the instance layer to the driver.
 
 use super::context::Context;
-use super::datadir::{losses, retention, state_file, volume};
+use super::datadir::{kept_wal, losses, retention, state_file, volume};
 use super::fencing::{self, GuardClient};
 use super::monitor::Monitor;
 use super::operations::Executor;
@@ -61,6 +61,7 @@ impl InstanceManager {
 
         let archiver = archive::start(&ctx);
         losses::publish_existing(&ctx);
+        tokio::spawn(kept_wal::run(ctx.clone()));
         tokio::spawn(retention::run(ctx.clone()));
         tokio::spawn(crate::telemetry::log_rotation::run(ctx.postgres.log_path()));
         let unmanaged = fencing::take_over(&ctx, &guard).await;

@@ -174,7 +174,7 @@ fn primacy_metrics(page: &mut Page, snapshot: &StatusSnapshot, node: Option<&Sta
             lag,
         );
     }
-    let needs_operator = node.is_some_and(|node| node.needs_operator.is_some());
+    let needs_operator = snapshot.needs_operator().is_some();
     page.flag(
         "primacy_needs_operator",
         "1 if this member needs manual intervention; see its log",

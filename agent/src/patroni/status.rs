@@ -72,8 +72,8 @@ pub fn member(snapshot: &StatusSnapshot, settings: &Settings, now: Time) -> Memb
     if node.as_ref().is_some_and(|node| node.is_paused) {
         more.insert("pause".to_owned(), json!(true));
     }
-    if let Some(reason) = node.as_ref().and_then(|node| node.needs_operator) {
-        more.insert("needs_operator".to_owned(), json!(reason.to_string()));
+    if let Some(reason) = snapshot.needs_operator() {
+        more.insert("needs_operator".to_owned(), json!(reason));
     }
     if snapshot.details.guard_weak.is_some() {
         more.insert("guard".to_owned(), json!("weak"));
@@ -170,8 +170,8 @@ pub fn status(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64,
     {
         put("waits", json!(why));
     }
-    if let Some(reason) = node.as_ref().and_then(|node| node.needs_operator) {
-        put("needs_operator", json!(reason.to_string()));
+    if let Some(reason) = snapshot.needs_operator() {
+        put("needs_operator", json!(reason));
     }
     if !snapshot.opted_out.is_empty() {
         put("synchronous_commit", json!(snapshot.opted_out));

@@ -19,7 +19,7 @@ use crate::status::restart::ScheduledRestart;
 use primacy_core::effect::Reply;
 use primacy_core::policy::reclone_space::Consent;
 use primacy_core::policy::slots::logical::SlotHealth;
-use primacy_core::{Command, Lsn, Node, Status, Time};
+use primacy_core::{Command, Lsn, Node, Position, Status, Time};
 use primacy_postgres::{ChecksumStatus, Timestamp};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,6 +95,10 @@ pub struct StatusSnapshot {
     pub delete_for_space: Consent,
     /// Set while a clone waits for disk space: the shortage and the operator's choices.
     pub space_wait: Option<String>,
+    /// Set while the node keeps WAL that may contain commits: its contents and the operator's choices.
+    pub kept_commits: Option<String>,
+    /// The last range of kept WAL that was found to contain no commit.
+    pub commit_free_wal: Option<(Position, Position)>,
     /// Why this member gets no data from the upstream of its standby cluster.
     pub remote_problem: Option<String>,
     /// `watchdog.mode` is `required`, but the device cannot be used.
@@ -112,6 +116,12 @@ impl StatusSnapshot {
     /// The node's status at `now`; `None` before its first input.
     pub fn status(&self, now: Time) -> Option<Status> {
         self.node.as_ref().map(|node| node.status(now))
+    }
+
+    /// The reason why this member needs an operator, with the remedy.
+    pub fn needs_operator(&self) -> Option<String> {
+        let reason = self.node.as_ref().and_then(Node::needs_operator);
+        reason.map(|reason| reason.to_string()).or_else(|| self.kept_commits.clone())
     }
 
     /// Whether the cluster is in maintenance mode.

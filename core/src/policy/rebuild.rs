@@ -2,20 +2,28 @@
 //! an old backup.
 //!
 //! The operator stops all agents and chooses the member, because no node can know which data directory is the
-//! most recent.
+//! most recent. The choice can be wrong, so the other members do not discard WAL that the chosen one lacked.
 
+use super::lineage;
 use crate::protocol::instance::{Data, PersistentState};
 use crate::protocol::quorum::Quorum;
 use crate::protocol::records::{
-    EpochRecord, Heartbeat, Initialize, LeaseRecord, QuorumRecord, Record, Released,
+    EpochRecord, Heartbeat, Initialize, LeaseRecord, QuorumRecord, Record, Released, WalSeal,
 };
 use crate::protocol::view::View;
-use crate::types::{Epoch, Incarnation, MachineId, Name, Nonce, Span};
+use crate::types::{DataDirId, Epoch, Incarnation, MachineId, Name, Nonce, Span};
 use alloc::vec;
 use alloc::vec::Vec;
 
+pub use crate::protocol::status::KeptWal;
+
 /// The number of epochs to skip, so that epochs which this member never saw are not reused.
 pub const MARGIN: u32 = 100;
+
+/// The member name under which the store records the last rebuild. The record has the form of a withdrawn WAL seal, which
+/// agents of every version can read and no election counts. Its epoch is above all epochs from before the rebuild, and its
+/// position is that of the chosen data directory.
+const MARK: &str = "@rebuild";
 
 /// The records to write: the history of the data directory's timeline, a released lease with an epoch above
 /// any that can have existed, and a quorum record that lets only this member lead next. `None` if the lineage
@@ -29,7 +37,41 @@ pub fn records(
     nonce: Nonce,
 ) -> Option<Vec<Record>> {
     let highest = saved.highest.max(data.position.epoch).max(view.highest_epoch());
-    released_at(Epoch(highest.0.checked_add(MARGIN)?), me, saved, data, ttl, nonce)
+    let epoch = Epoch(highest.0.checked_add(MARGIN)?);
+    let mut records = released_at(epoch, me, saved, data, ttl, nonce)?;
+    let (member, position) = (MARK.into(), data.position);
+    records.push(Record::Pledge(WalSeal { member, epoch, held: false, position, copy: DataDirId(0) }));
+    Some(records)
+}
+
+fn last_rebuild(view: &View) -> Option<&WalSeal> {
+    view.pledges.values().map(|seal| &*seal.value).find(|seal| seal.member.as_str() == MARK)
+}
+
+/// The WAL of a data directory that the current leader lacks, if some of it was written before the last rebuild or by the leader of
+/// another rebuild. `None` also if the leader's history is not known yet.
+pub(crate) fn left_out(view: &View, saved: &PersistentState, data: &Data) -> Option<KeptWal> {
+    let (rebuilt, end) = (last_rebuild(view)?.epoch, data.position);
+    if lineage::contains(view, view.epoch(), saved, data)? {
+        return None;
+    }
+    let Some(from) = lineage::divergence_point(view, view.epoch(), saved, data) else {
+        return (end.epoch <= rebuilt).then_some(KeptWal { from: None, end });
+    };
+    let was_elected = |epoch: &Epoch| {
+        *epoch > rebuilt
+            && view.epochs.get(epoch).is_some_and(|it| saved.lineage.contains(&(*epoch, it.nonce)))
+    };
+    let first_elected = data.forks.range(..=end.epoch).find(|(epoch, _)| was_elected(epoch));
+    let older_end = first_elected.map_or(end.lsn, |(_, fork)| fork.lsn);
+    (from.epoch <= rebuilt && from.lsn < older_end).then_some(KeptWal { from: Some(from), end })
+}
+
+/// Whether this data directory has WAL that the last rebuild has left out, so that another rebuild from it can correct the
+/// operator's choice.
+pub fn corrects_last(view: &View, saved: &PersistentState, data: &Data) -> bool {
+    let is_unused = |mark: &WalSeal| view.epoch() == mark.epoch && data.position > mark.position;
+    last_rebuild(view).is_some_and(is_unused) || left_out(view, saved, data).is_some()
 }
 
 /// The same records for a data directory that begins a cluster. No epoch can have been forgotten, so the first leader

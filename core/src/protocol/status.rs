@@ -58,6 +58,18 @@ pub struct Status {
     pub needs_operator: Option<NeedsOperator>,
     /// A wait for other members that may never end. `None` if `needs_operator` is set.
     pub blocked: Option<Blocked>,
+    /// WAL that keeps this member from rejoining until an operator accepts its loss.
+    pub kept_wal: Option<KeptWal>,
+}
+
+/// WAL that the leader lacks because the store was [rebuilt](crate::rebuild) from another member's data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeptWal {
+    /// The last position that the leader also has; `None` if it is unknown.
+    pub from: Option<Position>,
+    /// The end of the local WAL.
+    pub end: Position,
 }
 
 /// A member's role in the terms of Patroni's REST API.

@@ -1,9 +1,10 @@
 //! Decides whether a standby can follow the leader as it is, or needs a rewind or a re-clone.
 
 use super::{lease, startup};
-use crate::policy::lineage;
-use crate::protocol::instance::Data;
+use crate::policy::{lineage, rebuild};
+use crate::protocol::instance::{Data, Instance};
 use crate::protocol::operation::Operation;
+use crate::protocol::status::KeptWal;
 use crate::state::State;
 use crate::types::{DataDirId, Epoch, Name, Position, Time};
 
@@ -40,6 +41,15 @@ pub(crate) fn can_follow(state: &State, data: &Data) -> Option<bool> {
 pub(crate) fn needs_repair(state: &State, now: Time, data: &Data) -> bool {
     let follows = can_follow(state, data).filter(|_| live_upstream(state, now).is_some());
     follows.is_some_and(|follows| !follows || state.local.is_manually_promoted())
+}
+
+/// The WAL for which a stopped data directory is not repaired: a rebuild of the store has left it out, and it may contain
+/// commits. Only an operator's re-clone discards it.
+pub(crate) fn kept_wal(state: &State, now: Time) -> Option<KeptWal> {
+    let Instance::Stopped { data, .. } = state.instance() else { return None };
+    let wal = rebuild::left_out(state.store.view(), state.local.persistent(), data)?;
+    let has_no_commit = wal.from.is_some_and(|from| state.options().commit_free_wal == Some((from, wal.end)));
+    (!has_no_commit && needs_repair(state, now, data) && !is_reclone_due(state, now)).then_some(wal)
 }
 
 pub(crate) fn may_rewind(state: &State, data: &Data) -> bool {

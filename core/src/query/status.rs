@@ -1,6 +1,6 @@
 //! Computes a member's [`Status`].
 
-use super::{early_failover, failsafe, lease, maintenance, operator};
+use super::{early_failover, failsafe, lease, maintenance, operator, rejoin};
 use crate::protocol::instance::Instance;
 use crate::protocol::records::{LeaseRecord, QuorumRecord};
 use crate::protocol::status::{Blocked, MemberRole, PostgresState, ServiceRole, Status};
@@ -42,6 +42,7 @@ pub(crate) fn status(state: &State, now: Time) -> Status {
         failsafe_grantors: failsafe::grantors(state, now).cloned().collect(),
         needs_operator,
         blocked: if needs_operator.is_none() { blocked(state, now) } else { None },
+        kept_wal: rejoin::kept_wal(state, now),
     }
 }
 

@@ -91,7 +91,7 @@ fn stopped(state: &mut State, out: &mut Output, data: &Data) {
     if state.store.is_stale() && data.position.epoch > state.store.epoch() {
         return;
     }
-    if action::copied::assign_id(state, out) {
+    if action::copied::assign_id(state, out) || rejoin::kept_wal(state, out.now).is_some() {
         return;
     }
     if rejoin::is_reclone_due(state, out.now) {

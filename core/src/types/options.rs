@@ -1,6 +1,6 @@
 //! The settings of a node that are not part of [`Config`](super::Config).
 
-use super::ids::Revision;
+use super::ids::{Position, Revision};
 use super::time::Span;
 
 /// Further settings of one node. Unlike [`Config`](super::Config), this type can gain fields without breaking its users: start from
@@ -26,6 +26,11 @@ pub struct Options {
     /// In failsafe mode, how long the renewal of a needed grant may fail before the leader demotes itself. Without this limit the
     /// leader keeps trying until its lease ends.
     pub retry_timeout: Option<Span>,
+
+    /// A range of [kept WAL](crate::rebuild::KeptWal) that the caller has read completely without finding a committed or prepared
+    /// transaction. The node discards it without an operator's consent.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub commit_free_wal: Option<(Position, Position)>,
 }
 
 impl Options {

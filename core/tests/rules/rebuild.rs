@@ -1,14 +1,15 @@
 //! Rebuilding the store's records from one member's data directory.
 
 use crate::host::*;
+use primacy_core::effect::Reply;
 use primacy_core::event::{Eligibility, NeedsOperator};
 use primacy_core::instance::{Op, PersistentState};
-use primacy_core::rebuild::{MARGIN, adopted, records};
+use primacy_core::rebuild::{MARGIN, adopted, corrects_last, records};
 use primacy_core::store::{Record, View};
-use primacy_core::{Epoch, Event, Nonce};
+use primacy_core::{Command, Epoch, Event, Nonce, Options, Position};
 
 /// An empty store after a rebuild from the data directory of `a` at this position.
-fn rebuilt(saved: &PersistentState, position: primacy_core::Position) -> Option<View> {
+fn rebuilt(saved: &PersistentState, position: Position) -> Option<View> {
     let mut view = View::default();
     let records = records(&view, &"a".into(), saved, &data(position), secs(5), Nonce(9_999))?;
     write(&mut view, records);
@@ -51,6 +52,78 @@ fn other_members_wait_for_rebuild_source() {
     );
     empty.settle();
     assert_eq!(empty.op(), None, "no second cluster is bootstrapped");
+}
+
+/// The first epoch after a rebuild from epoch 2.
+const REBUILT: u32 = 2 + MARGIN + 1;
+
+/// The store once `a`, whose WAL ended at byte 250 of timeline 2, leads after a rebuild.
+fn led_after_rebuild() -> View {
+    let mut store = rebuilt(&persistent_state("a", &[1, 2]), at(2, 250)).unwrap();
+    let epoch = epoch_record(REBUILT, "a", Some(at(2, 250)));
+    write(&mut store, [Record::Reign(lease_record(REBUILT, "a")), Record::Epoch(epoch)]);
+    store
+}
+
+fn returns_after_rebuild(lineage: &[u32], end: Position) -> Host {
+    let mut b = Host::started(config("b"), persistent_state("b", lineage), led_after_rebuild(), stopped(end));
+    b.settle();
+    b
+}
+
+#[test]
+fn wal_that_a_rebuild_left_out_is_discarded_only_with_consent() {
+    for (lineage, end, from) in [(&[1, 2][..], at(2, 251), at(2, 250)), (&[1, 2, 3], at(3, 210), at(2, 200))]
+    {
+        let mut b = returns_after_rebuild(lineage, end);
+        assert_eq!((&b.postgres, b.op()), (&stopped(end), None));
+        assert_eq!(b.node.status(b.now).kept_wal.map(|wal| (wal.from, wal.end)), Some((Some(from), end)));
+        b.command(Command::Reinit { consent: false });
+        assert!(matches!(b.take_replies()[..], [(_, Reply::MayLose { .. })]) && b.op().is_none());
+        b.command(Command::Reinit { consent: true });
+        assert_eq!((b.op(), b.node.status(b.now).kept_wal), (Some(&Op::SetAside), None));
+    }
+}
+
+#[test]
+fn left_out_wal_without_commits_needs_no_consent() {
+    let is_kept = |commit_free| {
+        let mut b = returns_after_rebuild(&[1, 2], at(2, 260));
+        let mut options = Options::default();
+        options.commit_free_wal = Some(commit_free);
+        let effects = b.node.reconfigure_with(b.now, &config("b"), options);
+        assert_eq!(b.node.status(b.now).kept_wal.is_some(), effects.is_empty(), "{effects:?}");
+        effects.is_empty()
+    };
+    assert!(!is_kept((at(2, 250), at(2, 260))));
+    assert!(is_kept((at(2, 250), at(2, 255))) && is_kept((at(2, 255), at(2, 260))), "not all of it was read");
+}
+
+#[test]
+fn only_left_out_wal_justifies_another_rebuild() {
+    let corrects = |store: &View, end| corrects_last(store, &persistent_state("b", &[1, 2]), &data(end));
+    for store in [rebuilt(&persistent_state("a", &[1, 2]), at(2, 250)).unwrap(), led_after_rebuild()] {
+        assert!(corrects(&store, at(2, 251)) && !corrects(&store, at(2, 250)));
+    }
+    assert!(!corrects(&store_led_by_a(3), at(2, 251)), "an ordinary failover");
+}
+
+#[test]
+fn failover_after_a_rebuild_needs_no_consent() {
+    let mut store = led_after_rebuild();
+    let next = epoch_record(REBUILT + 1, "c", Some(at(2, 250)));
+    write(&mut store, [Record::Reign(lease_record(REBUILT + 1, "c")), Record::Epoch(next)]);
+    let mut own = data(at(2, 250));
+    std::sync::Arc::make_mut(&mut own.forks).insert(Epoch(REBUILT), at(2, 250));
+    own.position = at(REBUILT, 300);
+    let elected = persistent_state("a", &[1, 2, REBUILT]);
+    assert!(!corrects_last(&store, &elected, &own));
+    let mut was_ahead = own.clone();
+    std::sync::Arc::make_mut(&mut was_ahead.forks).insert(Epoch(REBUILT), at(2, 260));
+    assert!(corrects_last(&store, &elected, &was_ahead), "it also has WAL from before the rebuild");
+    let mut other_recovery = elected;
+    other_recovery.lineage[2].1 = Nonce(1);
+    assert!(corrects_last(&store, &other_recovery, &own), "a second recovery has used the same number");
 }
 
 #[test]

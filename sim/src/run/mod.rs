@@ -9,6 +9,7 @@ mod biased_fault;
 mod cascade;
 mod external;
 mod labels;
+mod left_out;
 mod outcome;
 mod phases;
 mod reconfigure;

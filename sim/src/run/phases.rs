@@ -103,6 +103,7 @@ impl Run {
             if self.world.store_rollback_detected() {
                 self.step(&Event::Fault(Fault::StoreRebuilt));
             }
+            self.accept_loss_of_kept_wal();
             // Watch events sent before the repair may still be in flight.
             let arrived = self.schedule.last_watch_delivery() <= self.world.now;
             if arrived && progress::healthy(&self.world).is_ok() {

@@ -33,6 +33,8 @@ pub struct Run {
     pub(super) reconfiguration: Option<Reconfiguration>,
     /// The backups; `None` in a run that restores none.
     pub(super) restores: Option<Restores>,
+    /// The commits that the last rebuild of the store has left out, while their hosts have them.
+    pub(super) left_out: Vec<super::left_out::Commit>,
     pub(super) plan: Plan,
     pub(super) archive: Archive,
     pub(super) retention: crate::retention::Retention,
@@ -101,6 +103,7 @@ impl Run {
             configs: Vec::new(),
             reconfiguration: None,
             restores: Restores::new(seed, plan),
+            left_out: Vec::new(),
             plan: plan.clone(),
             archive: Archive::new(seed, hosts),
             retention: crate::retention::Retention::new(seed, hosts),

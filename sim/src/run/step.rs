@@ -83,6 +83,9 @@ impl Run {
         if let Scope::Wal(..) | Scope::Heartbeat = scope {
             return self.process_without_input();
         }
+        if *event == Event::Fault(Fault::StoreRebuilt) {
+            self.note_rebuild();
+        }
         if let Event::Fault(_)
         | Event::GuardFires(_)
         | Event::Operate(..)
@@ -154,6 +157,7 @@ impl Run {
             self.record_violation(violation);
         }
         self.check_restores();
+        self.check_left_out();
         if let Some(changes) = &mut self.reconfiguration {
             let result = changes.check_lease(&self.world);
             self.record_reconfiguration(result);

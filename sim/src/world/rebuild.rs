@@ -7,7 +7,7 @@ use super::postgres::Timeline;
 use super::state::World;
 use primacy_core::event::NeedsOperator;
 use primacy_core::store::{Record, View};
-use primacy_core::{Epoch, Node, Nonce, Revision, instance, rebuild};
+use primacy_core::{Epoch, Node, Nonce, Position, Revision, instance, rebuild};
 use std::sync::Arc;
 
 impl World {
@@ -57,7 +57,7 @@ impl World {
     }
 
     /// Performs the operator's recovery procedure: stop all agents, rebuild the store from the most advanced
-    /// data directory, and start the agents again.
+    /// data directory, and start the agents again. One time in four, the operator chooses the least advanced one.
     pub(crate) fn store_rebuilt(&mut self, output: &mut StepOutput) -> bool {
         if !self.store_rollback_detected() || !self.store.up {
             return false;
@@ -76,11 +76,13 @@ impl World {
             machine.postgres.orphans = false;
         }
         // Choose again: stopping an agent during a rewind has corrupted that data directory.
-        if let Some(records) = self.best_rebuilt() {
-            self.store.write(&records);
+        if let Some((most, best)) = self.best_rebuilt() {
+            let worst = self.rebuild_choices().min_by_key(|(position, _)| *position);
+            let mistake = worst.filter(|(position, _)| *position < most && self.now % 4 == 0);
+            // The next leader may lack WAL that only the other hosts have.
+            self.record.consented |= mistake.is_some() || self.hosts.iter().any(|machine| !machine.up);
+            self.store.write(&mistake.map_or(best, |(_, records)| records));
             self.record.forgotten = None;
-            // The operator gives up the WAL that only hosts without power have.
-            self.record.consented |= self.hosts.iter().any(|machine| !machine.up);
         }
         for host in 0..self.hosts.len() as HostId {
             self.fault(Fault::AgentStarts(host), output);
@@ -88,9 +90,12 @@ impl World {
         true
     }
 
-    fn best_rebuilt(&self) -> Option<Vec<Record>> {
-        let candidates = (0..self.hosts.len() as HostId).filter_map(|host| self.rebuilt_from(host));
-        candidates.max_by_key(|(position, _)| *position).map(|(_, records)| records)
+    fn best_rebuilt(&self) -> Option<(Position, Vec<Record>)> {
+        self.rebuild_choices().max_by_key(|(position, _)| *position)
+    }
+
+    fn rebuild_choices(&self) -> impl Iterator<Item = (Position, Vec<Record>)> {
+        (0..self.hosts.len() as HostId).filter_map(|host| self.rebuilt_from(host))
     }
 
     /// Whether the store was rolled back and manual promotions have left no data directory with a known
@@ -107,7 +112,7 @@ impl World {
     }
 
     /// The end of WAL of this host's data directory, and the records that a rebuild from it would write.
-    fn rebuilt_from(&self, host: HostId) -> Option<(primacy_core::Position, Vec<Record>)> {
+    fn rebuilt_from(&self, host: HostId) -> Option<(Position, Vec<Record>)> {
         let machine = &self.hosts[usize::from(host)];
         let data = machine.postgres.data.as_ref().filter(|data| machine.up && !data.torn)?;
         let observed = instance::Data { system: data.system, position: data.position(), forks: data.forks() };
