@@ -18,7 +18,7 @@ pub enum EtcdCommand {
     Leave {
         #[command(flatten)]
         config: Config,
-        /// Do not ask for confirmation
+        /// Do not ask for confirmation; the checks still apply
         #[arg(long)]
         force: bool,
     },
@@ -28,7 +28,7 @@ pub enum EtcdCommand {
         config: Config,
         /// The member's name, ID or peer URL
         member: String,
-        /// Do not ask for confirmation
+        /// Do not ask for confirmation; the checks still apply
         #[arg(long)]
         force: bool,
     },
@@ -54,6 +54,9 @@ pub enum EtcdCommand {
         /// Take the keys from this snapshot [default: this host's etcd data, else its newest snapshot]
         #[arg(long, value_name = "FILE")]
         snapshot: Option<PathBuf>,
+        /// Check these hosts too, at this member's ports; needed if this host has no record of the members
+        #[arg(long, value_name = "HOST,...", value_delimiter = ',', value_parser = host)]
+        hosts: Vec<String>,
         /// Confirm that unreachable hosts stay stopped, and that transactions this member lacks may be lost
         #[arg(long)]
         accept_loss: bool,
@@ -63,6 +66,14 @@ pub enum EtcdCommand {
         #[command(flatten)]
         config: Config,
     },
+}
+
+/// Parses a host name or an IP address.
+pub fn host(text: &str) -> Result<String, &'static str> {
+    let host = text.trim().trim_matches(['[', ']']);
+    let is_name = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+    let is_valid = is_name || host.parse::<std::net::IpAddr>().is_ok();
+    is_valid.then(|| host.to_owned()).ok_or("expected a host name or an IP address, without a port")
 }
 
 /// The option that selects the configuration.

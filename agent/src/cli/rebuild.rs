@@ -3,11 +3,17 @@
 use super::args::RebuildArgs;
 use super::cluster::{read_store, settings};
 use super::failure::Failure;
-use super::offline::{check_agent_stopped, write_records};
+use super::offline::write_records;
+use super::survey::print_contacts;
 use super::terminal::{confirm_loss, print};
+use crate::config::Settings;
 use crate::host::random;
-use crate::instance::offline;
-use primacy_core::{Nonce, rebuild};
+use crate::instance::offline::{self, OfflineInstance};
+use crate::peer::contact::Contacts;
+use crate::store::addresses::{self, Addresses};
+use crate::store::snapshot::Snapshot;
+use primacy_core::store::{Record, View};
+use primacy_core::{Nonce, Position, rebuild};
 
 pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
@@ -16,27 +22,105 @@ pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
     let (view, me, saved, data) = (&snapshot.view, &settings.name, &instance.saved, &instance.data);
     let stored = view.highest_epoch();
     let has_current_lease = view.reign.as_ref().is_some_and(|lease| lease.epoch >= stored);
-    if stored >= saved.highest && has_current_lease && view.rule.is_some() {
+    let is_complete = stored >= saved.highest && has_current_lease && view.rule.is_some();
+    if is_complete && !rebuild::corrects_last(view, saved, data) {
         return Err(Failure::not_done(format!(
             "nothing to rebuild: etcd has the records of epoch {stored}, and {me} has seen no later epoch"
         )));
     }
-    for (name, member) in &snapshot.contents.members {
-        check_agent_stopped(name, member).await?;
+    let plan = Plan::new(&settings, &instance, &snapshot, &[]).await?;
+    // The agent writes this file also if it has no other member.
+    if plan.others.is_empty() && !addresses::has_file(&settings) {
+        return Err(unknown_members());
     }
     let warning = format!(
-        "The WAL of {me} ends at {}. It has seen epoch {}, and the highest epoch in etcd is {stored}. Transactions that \
-         only other members have will be lost, so compare their positions first. The agents of all members must be stopped",
-        data.position, saved.highest
+        "{}. It has seen epoch {}, and the highest epoch in etcd is {stored}",
+        plan.warning, saved.highest
     );
     confirm_loss(args.accept_loss, &warning, "Rebuild the cluster's keys from this data directory?")?;
-    let records = rebuild::records(view, me, saved, data, settings.core.ttl, Nonce(random::nonzero_u64()?)).ok_or_else(|| {
-        Failure::not_done(
-            "this data directory was promoted manually or never belonged to a cluster, so its timelines cannot be \
-             verified; run rebuild-store on another member",
-        )
-    })?;
+    plan.check_again(&settings, args.accept_loss).await?;
     instance.keep_identity().await?;
-    write_records(&settings, &snapshot, &records).await?;
+    write_records(&settings, &snapshot, &plan.records).await?;
     print(&format!("rebuilt the cluster's keys in etcd; start the agent of {me} first, then the others"))
+}
+
+/// A rebuild from the local data directory, for which no other member was found running.
+pub(super) struct Plan {
+    pub records: Vec<Record>,
+    /// The other members with a database.
+    pub others: Addresses,
+    /// What the operator has to confirm, without a final period.
+    pub warning: String,
+}
+
+impl Plan {
+    /// Contacts the members that `snapshot` or this host knows, and those on `hosts`, and prints their answers.
+    pub async fn new(
+        settings: &Settings,
+        instance: &OfflineInstance,
+        snapshot: &Snapshot,
+        hosts: &[String],
+    ) -> Result<Plan, Failure> {
+        let (view, me, data) = (&snapshot.view, &settings.name, &instance.data);
+        let nonce = Nonce(random::nonzero_u64()?);
+        let records = rebuild::records(view, me, &instance.saved, data, settings.core.ttl, nonce).ok_or_else(|| {
+            Failure::not_done(
+                "this data directory was promoted manually or never belonged to a cluster, so its timelines cannot be \
+                 verified; run the command on another member",
+            )
+        })?;
+        let mut others = addresses::known(settings, &snapshot.contents, view);
+        others.remove(me.as_str());
+        let hosts = hosts.iter().filter(|host| **host != settings.postgres.connect.host);
+        others.extend(hosts.map(|host| (host.clone(), Some(addresses::urls_at(settings, Some(host))))));
+        let contacts = print_contacts(settings, others.clone()).await;
+        require_none_running(&contacts)?;
+        let unreached: Vec<_> =
+            contacts.0.iter().filter(|it| !it.is_stopped()).map(|it| it.name.as_str()).collect();
+        let unverified = match unreached.is_empty() {
+            true => String::new(),
+            false => format!(
+                ". It could not be verified that the agent and PostgreSQL are stopped on {}; if they run, there can be a \
+                 second primary",
+                unreached.join(", ")
+            ),
+        };
+        let warning = format!(
+            "The WAL of {me} ends at {}{}. The new primary will lack the transactions that only other members have, so \
+             compare their positions first; such a member keeps its data until you accept the loss there{unverified}",
+            data.position,
+            known_loss(view, data.position)
+        );
+        Ok(Plan { records, others, warning })
+    }
+
+    /// Repeats the check after a question, which the operator may have taken a long time to answer.
+    pub async fn check_again(&self, settings: &Settings, accept_loss: bool) -> Result<(), Failure> {
+        if accept_loss {
+            Ok(())
+        } else {
+            require_none_running(&Contacts::ask(settings, self.others.clone()).await)
+        }
+    }
+}
+
+fn require_none_running(contacts: &Contacts) -> Result<(), Failure> {
+    contacts.require_none_running().map_err(|why| Failure::not_done(why + "; nothing was done"))
+}
+
+/// The refusal on a host that has no record of the other members.
+pub(super) fn unknown_members() -> Failure {
+    Failure::not_done(
+        "this host has no record of the cluster's members, so it cannot verify that they are stopped. Name all hosts \
+         of the cluster, including this one, with --hosts; nothing was done",
+    )
+}
+
+/// Compares `end` with the last heartbeat, which may itself be outdated.
+fn known_loss(view: &View, end: Position) -> String {
+    let last = view.beat.as_ref().zip(view.rule.as_ref());
+    let Some((beat, active)) = last.filter(|(beat, _)| beat.epoch >= end.epoch && beat.end > end.lsn) else {
+        return String::new();
+    };
+    format!(", at least {} bytes before that of the last primary, {}", beat.end.0 - end.lsn.0, active.leader)
 }

@@ -4,10 +4,11 @@ use super::document;
 use super::protocol::{Hello, Offer, Ports, Request};
 use crate::config::{Settings, Source, is_member_name};
 use crate::instance::preflight;
+use crate::peer::contact::Contacts;
 use crate::pki::{Authority, Token};
 use crate::store::hosts::{self, Claim};
 use crate::store::snapshot::Snapshot;
-use crate::store::{EtcdMember, StoreClient, etcd_health, managed};
+use crate::store::{EtcdMember, StoreClient, addresses, etcd_health, managed};
 use jiff::Timestamp;
 use std::fmt::Display;
 use tokio::task::spawn_blocking;
@@ -93,6 +94,11 @@ pub async fn admit(
     let (claim, revision) = hosts::claim_to(store, &request.name).await.map_err(store_failed)?;
     let snapshot = Snapshot::read(store).await.map_err(store_failed)?;
     check_name(request, &names(settings, &snapshot, &etcd), claim.as_ref()).map_err(Denial::Conflict)?;
+    let notes = if request.replace {
+        check_replacement(settings, &snapshot, &request.name).await?
+    } else {
+        Vec::new()
+    };
 
     let source = source.clone();
     let file = spawn_blocking(move || source.read(None)).await.map_err(unavailable)?;
@@ -115,7 +121,42 @@ pub async fn admit(
         ports,
         postgres_version: version.to_string(),
         managed_etcd: managed.map(|_| started.map(|member| member.endpoint.clone()).collect()),
+        notes,
     })
+}
+
+/// Checks that member `name` is down and that the cluster continues without it. Returns the findings for the operator.
+async fn check_replacement(
+    settings: &Settings,
+    snapshot: &Snapshot,
+    name: &str,
+) -> Result<Vec<String>, Denial> {
+    let mut notes = Vec::new();
+    let known = addresses::known(settings, &snapshot.contents, &snapshot.view);
+    if known.contains_key(name) {
+        let contacts = Contacts::ask(settings, known).await;
+        // An agent that is cut off from etcd has no member key, and in maintenance mode PostgreSQL outlives its agent.
+        if let Some(old) = contacts.get(name).filter(|old| old.is_running()) {
+            return Err(Denial::Conflict(format!(
+                "a member named {name} is running ({old}); it can be replaced only after its agent and PostgreSQL have stopped"
+            )));
+        }
+        if snapshot.view.rule.as_ref().is_some_and(|active| active.leader.as_str() == name) {
+            return Err(Denial::Conflict(format!(
+                "{name} is the last leader, and no other member has taken over, so it may have the only copy of some \
+                 commits. Start it, or wait for the failover; see \"No leader is elected\" in docs/operations/runbook.md"
+            )));
+        }
+        notes.push(contacts.to_string());
+        notes.push(format!(
+            "this host gets the leader's data. Commits that only the old {name} has are not recovered, and its agent \
+             must never be started again"
+        ));
+    }
+    if settings.store.managed.is_some() {
+        notes.extend(managed::preview_removal(settings, Some(name)).await.map_err(store_failed)?);
+    }
+    Ok(notes)
 }
 
 /// Writes the claim, whose key had `revision`, and removes the etcd member of a replaced host.

@@ -41,6 +41,9 @@ pub async fn prepare(
     let scope =
         offer.shared.get("scope").and_then(|scope| scope.as_str()).context("the offer names no cluster")?;
     note!("joining cluster {scope} through {} as {} at {address}", session.endpoint.address, request.name);
+    for text in &offer.notes {
+        note!("{text}");
+    }
     let version = Some(Version::parse(&offer.postgres_version)?);
     let cluster = Cluster { scope, ports: offer.ports, version, managed_etcd: offer.managed_etcd.clone() };
     let member = options.resolve(account, address, cluster, application.witness)?;

@@ -50,6 +50,9 @@ pub struct Offer {
     pub postgres_version: String,
     /// The client endpoints of managed etcd; `None` if etcd is external.
     pub managed_etcd: Option<Vec<String>>,
+    /// For a replacement: the members that were reached, and what is lost.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// The TCP ports of a member.

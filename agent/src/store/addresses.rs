@@ -43,7 +43,7 @@ pub fn note_of(name: &str, urls: &MemberUrls) -> (String, Value) {
 }
 
 /// This member's addresses, or the same ports on another `host`.
-fn urls_at(settings: &Settings, host: Option<&str>) -> MemberUrls {
+pub fn urls_at(settings: &Settings, host: Option<&str>) -> MemberUrls {
     let at = |own: &Address| Address { host: host.unwrap_or(&own.host).to_owned(), port: own.port };
     let scheme = if settings.rest.tls.is_some() { "https" } else { "http" };
     MemberUrls {
@@ -94,6 +94,12 @@ pub fn known(settings: &Settings, contents: &Contents, view: &View) -> Addresses
     let mut saved = decode(settings, &std::fs::read(run_dir.join(FILE)).unwrap_or_default());
     saved.retain(|name, _| !is_removed(contents, name));
     merge(all, saved)
+}
+
+/// Whether this host has a readable [`FILE`], which shows that it knows the members even if it names none.
+pub fn has_file(settings: &Settings) -> bool {
+    let file = std::fs::read(settings.postgres.run_dir().join(FILE));
+    file.is_ok_and(|file| format::decode::<Saved>(&file).is_ok())
 }
 
 /// Reads the contents of [`FILE`]. A member of which only the host is known is expected at this member's ports.

@@ -4,5 +4,6 @@
 
 pub mod maintenance;
 pub mod membership;
+pub mod recovery;
 pub mod timing;
 pub mod view;

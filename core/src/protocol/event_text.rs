@@ -206,8 +206,8 @@ impl fmt::Display for NeedsOperator {
                 return write!(
                     f,
                     "etcd was wiped or restored from an old backup: its latest timeline is {found}, but timeline {seen} \
-                     has existed; stop all agents, run `primacy rebuild-store` on the member with the most WAL, and \
-                     start the agents"
+                     has existed; if scope, namespace and etcd3 are correct, stop all agents, run `primacy \
+                     rebuild-store` on the member with the most WAL, and start the agents"
                 );
             }
             NeedsOperator::StoreWentBack { .. } => {

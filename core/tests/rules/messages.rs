@@ -104,8 +104,8 @@ fn needs_operator_messages_give_cause_and_remedy() {
         lines(reasons),
         [
             "etcd was wiped or restored from an old backup: its latest timeline is 1, but timeline 3 has \
-             existed; stop all agents, run `primacy rebuild-store` on the member with the most WAL, and \
-             start the agents",
+             existed; if scope, namespace and etcd3 are correct, stop all agents, run `primacy \
+             rebuild-store` on the member with the most WAL, and start the agents",
             "the data directory has system identifier 1, but the cluster has 2; correct scope or \
              postgresql.data_dir, or move the directory away to re-clone; then restart the agent",
             "the data directory is not empty and is not a PostgreSQL data directory; move its contents \

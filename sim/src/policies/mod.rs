@@ -8,6 +8,7 @@ mod clone_source;
 mod crash;
 mod etcd_maintenance;
 mod etcd_membership;
+mod etcd_recovery;
 mod logical_slots;
 mod pooler;
 mod reclone_space;
@@ -88,6 +89,8 @@ pub(crate) fn check_models(seed: u64, length_us: u64) -> Result<(), Violation> {
     repeat(&mut || check.advance()).map_err(violated("I41", "crash of the primary"))?;
     let mut check = etcd_membership::Check::new(seed);
     repeat(&mut || check.advance()).map_err(violated("I28", "etcd membership"))?;
+    let mut recoveries = Rng::new(seed.rotate_left(35));
+    repeat(&mut || etcd_recovery::check(&mut recoveries)).map_err(violated("I28", "etcd recovery"))?;
     let mut check = etcd_maintenance::Check::new(seed);
     repeat(&mut || check.advance()).map_err(violated("I29", "etcd maintenance"))?;
     let mut check = rolling_restart::Check::new(seed);

@@ -172,7 +172,7 @@ pub enum Fault {
     StoreBackedUp,
     /// The store is restored from its last backup.
     StoreRestored,
-    /// If a node reports a store rollback, an operator rebuilds the store from the most advanced data
+    /// If a node reports a store rollback, an operator rebuilds the store from one data
     /// directory.
     StoreRebuilt,
     /// Every primary recycles the WAL that it does not need itself.
@@ -320,9 +320,7 @@ impl fmt::Display for Fault {
             Fault::StoreWiped => "all keys of the store are deleted".to_owned(),
             Fault::StoreBackedUp => "an operator backs up the store".to_owned(),
             Fault::StoreRestored => "the store is restored from its last backup".to_owned(),
-            Fault::StoreRebuilt => {
-                "an operator rebuilds the store from the most advanced data directory".to_owned()
-            }
+            Fault::StoreRebuilt => "an operator rebuilds the store from one data directory".to_owned(),
             Fault::WalRecycled => "every primary recycles old WAL".to_owned(),
             Fault::PromotedByHand(host) => on(host, "an operator promotes HOST manually"),
             Fault::Paused => "an operator turns maintenance mode on".to_owned(),

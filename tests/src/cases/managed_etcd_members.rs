@@ -1,4 +1,4 @@
-//! Cases in which a member of a managed etcd cannot join, is down, or returns after a recovery.
+//! Cases in which a member of a managed etcd cannot join or is down.
 
 use std::net::TcpListener;
 
@@ -13,7 +13,6 @@ pub const CASES: &[Case] = &[
     Case::full("managed-etcd-join-conflicts", join_conflicts),
     Case::full("managed-etcd-join-interrupted", join_interrupted),
     Case::full("managed-etcd-local-member-down", local_member_down),
-    Case::full("managed-etcd-old-majority", old_majority),
 ];
 
 /// With no etcd member to spare, a busy machine could otherwise let the lease expire.
@@ -96,38 +95,4 @@ fn local_member_down(cluster: &Cluster) -> Result<()> {
     cluster.switchover(&second, &first)?;
     ensure!(first.processes()?.etcd.is_none());
     Ok(())
-}
-
-/// The operator starts the lost hosts too early. Their cluster must give way as soon as they see the recovered one.
-fn old_majority(cluster: &Cluster) -> Result<()> {
-    let etcd = manage(cluster, json!({}))?;
-    let [first, second, third] = cluster.start()?;
-    etcd.wait_until_complete()?;
-    first.sql("CREATE TABLE t AS SELECT 'before' AS era")?;
-    third.wait_sql("SELECT era FROM t", "before")?;
-    third.stop()?;
-    third.cli(&["etcd", "stop"])?.checked()?;
-    let refused = third.cli(&["etcd", "recover", "--accept-loss"])?;
-    ensure!(!refused.success && refused.text.contains("is running"), "{}", refused.text);
-
-    first.crash()?;
-    second.crash()?;
-    let unconfirmed = third.cli(&["etcd", "recover"])?;
-    ensure!(!unconfirmed.success && unconfirmed.text.contains("second primary"), "{}", unconfirmed.text);
-    third.cli(&["etcd", "recover", "--accept-loss"])?.checked()?;
-    first.start()?;
-    second.start()?;
-    cluster.wait_primary()?.sql("INSERT INTO t VALUES ('old cluster')")?;
-
-    third.start()?;
-    for node in [&first, &second] {
-        node.wait_log("the etcd cluster has been replaced")?;
-    }
-    third.wait_ok("/primary")?;
-    assert_eq!(cluster.wait_healthy()?, third);
-    etcd.wait_until_complete()?;
-    third.sql("INSERT INTO t VALUES ('recovered')")?;
-    [first, second].iter().try_for_each(|node| {
-        node.wait_sql("SELECT string_agg(era, ',' ORDER BY era) FROM t", "before,recovered")
-    })
 }

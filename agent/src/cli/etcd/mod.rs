@@ -4,10 +4,11 @@ mod recover;
 mod status;
 
 use super::args::Cluster;
-use super::cluster::{check_member, settings};
+use super::cluster::{check_member, read_store, settings};
 use super::etcd_args::{Config, EtcdCommand};
 use super::failure::{Code, Failure};
-use super::terminal::{confirmed, print_line};
+use super::terminal::{confirmed, notify, print_line};
+use crate::config::Settings;
 use crate::host::service_user;
 use crate::store::managed;
 
@@ -24,21 +25,8 @@ pub async fn run(command: &EtcdCommand) -> Result<(), Failure> {
     };
     match command {
         EtcdCommand::Status { config, format } => status::run(&settings(&cluster(config))?, *format).await,
-        EtcdCommand::Leave { config, force } => {
-            let settings = read_as_owner(config)?;
-            confirm(*force, &format!("Take {} out of the etcd cluster and stop its etcd?", settings.name))?;
-            report_removal(settings.name.as_str(), managed::leave(&settings).await?)
-        }
-        EtcdCommand::Remove { config, member, force } => {
-            let settings = read(config)?;
-            confirm(*force, &format!("Remove {member} from the etcd cluster?"))?;
-            let voters = managed::remove(&settings, member).await?.ok_or_else(|| {
-                Failure::not_done(format!(
-                    "etcd has no member {member:?}; `primacy etcd status` lists the members"
-                ))
-            })?;
-            report_removal(member, voters)
-        }
+        EtcdCommand::Leave { config, force } => leave(&read_as_owner(config)?, *force).await,
+        EtcdCommand::Remove { config, member, force } => remove(&read(config)?, member, *force).await,
         EtcdCommand::Snapshot { config, file } => {
             let bytes = managed::save_snapshot(&read(config)?, file).await?;
             print_line(&format!("saved {} ({})", file.display(), status::size(bytes)))
@@ -50,14 +38,39 @@ pub async fn run(command: &EtcdCommand) -> Result<(), Failure> {
             };
             Ok(managed::defragment(&read(config)?, report).await?)
         }
-        EtcdCommand::Recover { config, snapshot, accept_loss } => {
-            recover::run(&read_as_owner(config)?, snapshot.as_deref(), *accept_loss).await
+        EtcdCommand::Recover { config, snapshot, hosts, accept_loss } => {
+            recover::run(&read_as_owner(config)?, snapshot.as_deref(), hosts, *accept_loss).await
         }
         EtcdCommand::Stop { config } => match read_as_owner(config)?.store.managed {
             Some(etcd) if managed::stop(&etcd).await? => print_line("stopped etcd"),
             Some(_) | None => Ok(()),
         },
     }
+}
+
+async fn leave(settings: &Settings, force: bool) -> Result<(), Failure> {
+    let me = &settings.name;
+    if let Some(effect) = managed::preview_removal(settings, None).await? {
+        notify(&format!("{effect}."));
+    }
+    // In the removal of a member, the next step deletes its data directory.
+    if read_store(settings).await?.view.rule.is_some_and(|active| active.leader == *me) {
+        notify(&format!(
+            "warning: {me} is the last leader, so its data directory may hold the only copy of some commits; keep it until \
+             another member is the primary"
+        ));
+    }
+    confirm(force, &format!("Take {me} out of the etcd cluster and stop its etcd?"))?;
+    report_removal(me.as_str(), managed::leave(settings).await?)
+}
+
+async fn remove(settings: &Settings, member: &str, force: bool) -> Result<(), Failure> {
+    let unknown = || {
+        Failure::not_done(format!("etcd has no member {member:?}; `primacy etcd status` lists the members"))
+    };
+    notify(&format!("{}.", managed::preview_removal(settings, Some(member)).await?.ok_or_else(unknown)?));
+    confirm(force, &format!("Remove {member} from the etcd cluster?"))?;
+    report_removal(member, managed::remove(settings, member).await?.ok_or_else(unknown)?)
 }
 
 fn confirm(force: bool, question: &str) -> Result<(), Failure> {

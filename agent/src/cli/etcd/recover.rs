@@ -4,19 +4,20 @@
 //! conditions.
 
 use crate::cli::failure::Failure;
-use crate::cli::offline::{check_agent_stopped, is_listening};
-use crate::cli::terminal::{confirm_loss, print};
-use crate::config::Settings;
-use crate::host::random;
+use crate::cli::rebuild::{Plan, unknown_members};
+use crate::cli::terminal::{confirm_loss, notify, print};
+use crate::config::{Address, Settings};
 use crate::instance::offline;
+use crate::peer::contact::Port;
 use crate::store::managed::Recovery;
 use futures_util::future::join_all;
-use primacy_core::{Nonce, rebuild};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 pub(super) async fn run(
     settings: &Settings,
     snapshot: Option<&Path>,
+    hosts: &[String],
     accept_loss: bool,
 ) -> Result<(), Failure> {
     if settings.witness {
@@ -26,26 +27,13 @@ pub(super) async fn run(
     }
     let instance = offline::inspect(settings.clone()).await?;
     let recovery = Recovery::begin(settings)?;
-    let absent = check_others_stopped(&recovery).await?;
+    let others = recovery.other_members(hosts);
+    check_etcd_stopped(&others).await?;
     let old = recovery.read(snapshot).await?;
-    let agents = old.cluster.contents.members.iter().map(|(name, member)| check_agent_stopped(name, member));
-    join_all(agents).await.into_iter().collect::<Result<(), _>>()?;
-
-    let (me, saved, data) = (&settings.name, &instance.saved, &instance.data);
-    let records = rebuild::records(
-        &old.cluster.view,
-        me,
-        saved,
-        data,
-        settings.core.ttl,
-        Nonce(random::nonzero_u64()?),
-    );
-    let records = records.ok_or_else(|| {
-        Failure::not_done(
-            "this data directory was promoted manually or never belonged to a cluster, so its timelines cannot be \
-             verified; run recover on another member",
-        )
-    })?;
+    let plan = Plan::new(settings, &instance, &old.cluster, hosts).await?;
+    if hosts.is_empty() && plan.others.is_empty() && !recovery.knows_members() {
+        return Err(unknown_members());
+    }
     let keys = match &old.source {
         Some(source) => format!("The keys are taken from {}", source.display()),
         None => {
@@ -53,35 +41,45 @@ pub(super) async fn run(
                 .to_owned()
         }
     };
+    let me = &settings.name;
     let warning = format!(
-        "The WAL of {me} ends at {}. Transactions that only other members have will be lost, so compare their positions \
-         first. {keys}. The other hosts{absent} must stay stopped until the agent of {me} is running and they can reach it: \
-         a majority of the old etcd members could elect a second primary",
-        data.position
+        "{}. {keys}. If a majority of the etcd members still have their data, start their agents instead, which loses \
+         nothing. Otherwise the other hosts must stay stopped until the agent of {me} is running and they can reach it, or \
+         they could elect a second primary",
+        plan.warning
     );
     confirm_loss(
         accept_loss,
         &warning,
         &format!("Create a new etcd cluster, with {me} as the next primary?"),
     )?;
-    // The operator may have taken a long time to answer.
-    check_others_stopped(&recovery).await?;
-    recovery.create(&old, &records).await?;
+    if !accept_loss {
+        check_etcd_stopped(&others).await?;
+    }
+    plan.check_again(settings, accept_loss).await?;
+    instance.keep_identity().await?;
+    recovery.create(&old, &plan.records, others).await?;
     print(&format!(
         "created a new etcd cluster; start the agent of {me} first, then the others, which join by themselves"
     ))
 }
 
-/// Returns the names of the other members in parentheses. A member without a quorum may not answer requests, but its
-/// port is open.
-async fn check_others_stopped(recovery: &Recovery) -> Result<String, Failure> {
-    let others = recovery.other_members();
-    let listening = join_all(others.iter().map(|(_, address)| is_listening(address))).await;
-    if let Some(((name, _), _)) = others.iter().zip(listening).find(|(_, is_listening)| *is_listening) {
-        return Err(Failure::not_done(format!(
-            "etcd member {name} is running; stop the agent and run `primacy etcd stop` on every host first"
-        )));
+/// Prints the state of the other etcd members. One without a quorum may not answer requests, but its port is open.
+async fn check_etcd_stopped(others: &BTreeMap<Address, String>) -> Result<(), Failure> {
+    let ports = join_all(others.keys().map(Port::probe)).await;
+    for (name, port) in others.values().zip(&ports) {
+        notify(&match port {
+            Port::Open => format!("etcd on {name}: running"),
+            Port::Closed => format!("etcd on {name}: stopped"),
+            Port::Unknown(why) => format!("etcd on {name}: not reached ({why}); it may be running"),
+        });
     }
-    let names: Vec<_> = others.into_iter().map(|(name, _)| name).collect();
-    Ok(if names.is_empty() { String::new() } else { format!(" ({})", names.join(", ")) })
+    match others.values().zip(&ports).find(|(_, port)| **port == Port::Open) {
+        None => Ok(()),
+        Some((name, _)) => Err(Failure::not_done(format!(
+            "etcd member {name} is running; nothing was done. If `primacy etcd status` there shows a quorum, start the \
+             agent on this host, which rejoins by itself. Otherwise stop the agent and run `primacy etcd stop` on every \
+             host first"
+        ))),
+    }
 }

@@ -66,7 +66,10 @@ pub(super) fn redundancy(facts: &Facts) -> Vec<Outcome> {
         let (total, working) = (voters.clone().count(), voters.filter(|it| is_working(it)).count());
         let counted = format!("{working} of {total} voting members are working");
         let (add, recover) = if facts.etcd.is_managed {
-            ("add hosts or a witness (`primacy token` prints the command)", "run `primacy etcd recover`")
+            (
+                "add hosts or a witness (`primacy token` prints the command)",
+                "see docs/operations/runbook.md, \"etcd has no quorum\"",
+            )
         } else {
             ("add etcd members", "see docs/operations/runbook.md, \"etcd lost its data\"")
         };
@@ -77,7 +80,7 @@ pub(super) fn redundancy(facts: &Facts) -> Vec<Outcome> {
             }
             None => Outcome::critical(
                 format!("etcd has no quorum, so no failover is possible: {counted}"),
-                format!("start the etcd members that are down; if they are lost, {recover}"),
+                format!("start the etcd members that are down; if they are lost for good, {recover}"),
             ),
             Some(0) => Outcome::warning(
                 format!("etcd tolerates no further failure: {counted}"),

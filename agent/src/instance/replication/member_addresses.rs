@@ -114,6 +114,10 @@ impl Tracker {
                 }
                 applied = matches!(result, Ok(true)).then_some(addresses);
             }
+            // An empty file says that there is no other member, which a store that has lost its keys cannot show.
+            if self.urls.is_empty() && self.ctx.with_node(|node| node.view().reign.is_some()) != Some(true) {
+                continue;
+            }
             let text =
                 format::encode(&Cache { members: &self.known, urls: self.urls.clone() }).unwrap_or_default();
             if text != cached && files::write(self.cache.clone(), text.clone()).await.is_ok() {

@@ -1,6 +1,6 @@
 //! The connection to etcd, and the [`Backend`] operations on it.
 
-use super::roster::Roster;
+use super::roster::{Roster, remembered_endpoints};
 use super::{maintenance, srv};
 use crate::config::{Address, Settings, StoreSettings};
 use crate::host::clock::duration;
@@ -36,7 +36,7 @@ impl EtcdClient {
     /// # Errors
     /// If a configured endpoint is invalid, or DNS is the only source of endpoints and has none.
     pub fn for_agent(settings: &Settings, run_dir: &Path) -> anyhow::Result<EtcdClient> {
-        let mut config = config(&srv::resolve(&settings.store, run_dir)?, run_dir);
+        let mut config = config(&srv::resolve(&settings.store, run_dir)?, settings, run_dir);
         let has_local_member =
             settings.store.managed.is_some() || machine::sort_local_first(&mut config.endpoints);
         let client = EtcdClient::new(config, &settings.prefix).context("etcd3.hosts")?;
@@ -68,7 +68,7 @@ impl EtcdClient {
         let run_dir = settings.postgres.run_dir();
         let store = srv::resolve(&settings.store, &run_dir);
         let store = store.map_err(|error| StoreError::new(format!("{error:#}"), false))?;
-        EtcdClient::new(config(&store, &run_dir), &settings.prefix)
+        EtcdClient::new(config(&store, settings, &run_dir), &settings.prefix)
     }
 
     /// Creates a client for the one member at `address`, whichever cluster it belongs to.
@@ -100,7 +100,7 @@ pub(in crate::store) fn last_used_cluster_id(settings: &Settings) -> Option<u64>
     maintenance::saved_cluster_id(&settings.postgres.run_dir())
 }
 
-fn config(settings: &StoreSettings, run_dir: &Path) -> Config {
+fn config(settings: &StoreSettings, member: &Settings, run_dir: &Path) -> Config {
     let user = settings.user.clone().map(|user| User { name: user.name, password: user.password.0 });
     let mut config = Config {
         others: (settings.discover_members || settings.srv.is_some()).then(Vec::new),
@@ -119,6 +119,11 @@ fn config(settings: &StoreSettings, run_dir: &Path) -> Config {
                 roster.voter_endpoints().into_iter().filter(|endpoint| endpoint.to_string() != local);
             (config.endpoints, config.others, config.cluster) =
                 (Vec::new(), Some(others.collect()), Some(roster.cluster_id));
+        } else {
+            let is_new = |text: &String| *text != local && !config.endpoints.contains(text);
+            let others =
+                remembered_endpoints(member).into_iter().filter(|endpoint| is_new(&endpoint.to_string()));
+            config.others = Some(others.collect());
         }
         config.endpoints.insert(0, local);
     }

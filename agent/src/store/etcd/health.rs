@@ -103,7 +103,7 @@ pub async fn etcd_health(settings: &Settings) -> Result<EtcdHealth, StoreError> 
 }
 
 fn last_known_members(settings: &Settings) -> Vec<Member> {
-    let roster = settings.store.managed.as_ref().and_then(|managed| Roster::load(&managed.data_dir));
+    let roster = Roster::last_known(settings);
     let member = |RosterEntry { id, name, peer_url, endpoint, is_learner }| Member {
         id,
         name,

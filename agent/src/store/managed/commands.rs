@@ -83,8 +83,7 @@ pub async fn leave(settings: &Settings) -> Result<usize, Error> {
     let local = session.local.clone();
     local.check_dir()?;
     let seen = session.with_quorum().await?;
-    let listed = seen.view.members.iter().find(|member| member.peer_url == local.peer_url());
-    let me = seen.local_id.or(listed.map(|member| member.id)).or(local.roster().and_then(|it| it.member_id));
+    let me = own_id(&local, &seen);
     let had_left = local.has_marker(LEFT);
     let next = |view: &View| me.map_or(Ok(None), |me| membership::leave(view, me));
     // The marker comes first, because the agent of a removed learner would join again at once.
@@ -107,12 +106,48 @@ pub async fn leave(settings: &Settings) -> Result<usize, Error> {
 pub async fn remove(settings: &Settings, member: &str) -> Result<Option<usize>, Error> {
     let mut session = Session::open(settings)?;
     let seen = session.with_quorum().await?;
-    let mut members = seen.view.members.iter();
-    let found = members.find(|it| {
-        !member.is_empty() && [&it.name, &it.peer_url, &format!("{:x}", it.id)].contains(&&member.to_owned())
-    });
-    let Some(id) = found.map(|member| member.id) else { return Ok(None) };
+    let Some(id) = find(&seen.view, member) else { return Ok(None) };
     session.depart(|view| membership::remove(view, id), || Ok(())).await.map(Some)
+}
+
+/// Checks whether `member`, or else the local member, could be removed now. Describes the members that answer and the effect of the
+/// removal; `None` if there is no such member.
+///
+/// # Errors
+/// As for [`remove`] and [`leave`].
+pub async fn preview_removal(settings: &Settings, member: Option<&str>) -> Result<Option<String>, Error> {
+    let mut session = Session::open(settings)?;
+    let seen = session.with_quorum().await?;
+    let view = &seen.view;
+    let Some(id) = member.map_or_else(|| own_id(&session.local, &seen), |name| find(view, name)) else {
+        return Ok(None);
+    };
+    let names = |answers: bool| {
+        let members = view.members.iter().filter(|member| member.status.is_some() == answers);
+        let mut names: Vec<_> = members.map(|member| member.label()).collect();
+        names.sort_unstable();
+        if names.is_empty() { "none".to_owned() } else { names.join(", ") }
+    };
+    let reached = format!("etcd members reached: {}; not reached: {}", names(true), names(false));
+    let decide = if member.is_some() { membership::remove } else { membership::leave };
+    decide(view, id).map_err(|obstacle| anyhow!("{obstacle} ({reached})"))?;
+    let voters = view.voters().filter(|voter| voter.id != id).count().max(1);
+    Ok(Some(format!(
+        "{reached}. No key and no PostgreSQL data is lost. Voting members afterwards: {voters}, of which {} may fail",
+        (voters - 1) / 2
+    )))
+}
+
+fn own_id(local: &LocalEtcd, seen: &Observation) -> Option<MemberId> {
+    let listed = seen.view.members.iter().find(|member| member.peer_url == local.peer_url());
+    seen.local_id.or(listed.map(|member| member.id)).or(local.roster().and_then(|it| it.member_id))
+}
+
+/// The member with this name, peer URL or hexadecimal ID.
+fn find(view: &View, member: &str) -> Option<MemberId> {
+    let found =
+        view.members.iter().find(|it| [&*it.name, &it.peer_url, &format!("{:x}", it.id)].contains(&member));
+    found.filter(|_| !member.is_empty()).map(|member| member.id)
 }
 
 /// Defragments the voters one at a time, the leader last, and calls `report` with each one's name and its size before

@@ -117,6 +117,15 @@ impl Supervision {
     /// # Errors
     /// If the cluster was replaced, so that the service manager starts the agent again.
     pub async fn finish(self) -> anyhow::Result<()> {
+        if self
+            .roster
+            .borrow()
+            .as_ref()
+            .is_some_and(|it| it.recovered.as_ref().is_some_and(|it| it.rival.is_some()))
+            && *self.is_replaced.borrow()
+        {
+            bail!("the recovered etcd cluster was stopped, so this member cannot be the primary");
+        }
         if *self.is_replaced.borrow() {
             bail!("the etcd cluster has been replaced; start the agent again to use the new one");
         }
@@ -137,7 +146,7 @@ async fn supervise(local: &LocalEtcd, mut outputs: Outputs) {
         Err(error) => return drop(outputs.ready.take().map(|ready| ready.send(Err(error)))),
     };
     tokio::spawn(log_rotation::run(local.path(LOG_FILE)));
-    outputs.roster.send_replace(local.roster());
+    outputs.roster.send_replace(local.roster().inspect(|roster| roster.save_copy(&local.settings)));
     let timeouts =
         Options::load(&local.config.data_dir).map_or(Timeouts::DEFAULT, |options| options.timeouts());
     let tuner = RefCell::new(Tuner::new(timeouts));
@@ -149,6 +158,7 @@ async fn supervise(local: &LocalEtcd, mut outputs: Outputs) {
         tuner: &tuner,
         outputs,
         running: None,
+        quorum_seen_at: None,
         is_roster_unsaved: false,
         change_failures: LogRateLimiter::default(),
         problems: LogRateLimiter::default(),

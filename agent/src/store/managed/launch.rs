@@ -1,16 +1,18 @@
 //! Starts etcd: on its data, as a new cluster, or as a new member of an existing cluster.
 
 use super::command_line::{Options, Origin};
-use super::local::{BOOTSTRAP, LEFT, remove_tree};
-use super::observer::{Observation, TIMEOUT};
+use super::local::{BOOTSTRAP, LEFT, create_dir, remove_tree};
+use super::observer::{Answer, Observation, TIMEOUT};
 use super::process::{Lifetime, Process};
 use super::program::find_program;
-use super::supervisor::{INTERVAL, SHORT_INTERVAL, Supervisor};
+use super::rivals;
+use super::supervisor::{INTERVAL, SHORT_INTERVAL, Supervisor, TWO_CLUSTERS_HINT};
 use crate::host::clock::{duration, now};
 use crate::host::random;
-use crate::store::etcd::roster;
+use crate::store::etcd::{last_used_cluster_id, roster};
 use anyhow::bail;
 use primacy_core::policy::etcd::membership::{Identity, Local, Obstacle, Start};
+use primacy_core::policy::etcd::recovery::{Relation, Verdict};
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -33,6 +35,7 @@ impl Supervisor<'_> {
         }
         tracing::info!(pid = process.pid.as_raw_nonzero(), "etcd is already running");
         self.running = Some(running.timeouts());
+        self.quorum_seen_at = Some(now());
         Ok(Some(process))
     }
 
@@ -65,6 +68,8 @@ impl Supervisor<'_> {
         if *self.outputs.is_replaced.borrow() {
             return Ok(Continue(INTERVAL));
         }
+        // The directory may have been deleted while the agent was running.
+        create_dir(&self.local.config.data_dir)?;
         if let Some(process) = self.attach()? {
             return Ok(Break(process));
         }
@@ -74,13 +79,14 @@ impl Supervisor<'_> {
         }
         // The others may be waiting for this member's vote. An election timeout is at least ten round trips.
         let brief = duration(self.tuner.borrow_mut().decide(now()).election).min(TIMEOUT);
-        let seen = self.observe(if has_data && is_hurried { brief } else { TIMEOUT }).await;
+        // A host that returns must not miss a recovery that has happened meanwhile.
+        let brief = if self.outputs.ready.is_some() { brief.max(TIMEOUT / 2) } else { brief };
+        let timeout = if has_data && is_hurried { brief } else { TIMEOUT };
+        let rival = rivals::find(self.local, self.roster(), timeout);
+        let (seen, rival) = tokio::join!(self.observe(timeout), rival);
         if self.roster().is_some() {
-            if let Some(replacement) = seen.replacement().await {
-                self.switch_cluster(replacement).inspect_err(|_| {
-                    self.outputs.is_replaced.send_replace(true);
-                })?;
-                return Ok(Continue(Duration::ZERO));
+            if let Some(pause) = self.give_way(&seen, rival).await? {
+                return Ok(Continue(pause));
             }
             self.remember(&seen, None);
         }
@@ -107,13 +113,47 @@ impl Supervisor<'_> {
         self.execute(&seen, decision).await
     }
 
+    /// Applies the verdict on another cluster that a recovery has created or was meant to replace. Returns a pause unless the local
+    /// etcd may start.
+    async fn give_way(
+        &mut self,
+        seen: &Observation,
+        found: Option<(Relation, Answer)>,
+    ) -> anyhow::Result<Option<Duration>> {
+        let successor = seen.replacement().await.map(|answer| (Relation::Successor, answer.clone()));
+        let rival = self.recovered().and_then(|recovered| recovered.rival);
+        if let Some((relation, other)) = successor.or(found) {
+            match self.meet(relation, &other) {
+                Verdict::Join => {
+                    self.switch_cluster(&other).inspect_err(|_| {
+                        self.outputs.is_replaced.send_replace(true);
+                    })?;
+                    return Ok(Some(Duration::ZERO));
+                }
+                Verdict::Suspend if rival.is_none() => return self.suspend(&other).map(|()| Some(INTERVAL)),
+                _ => {}
+            }
+        }
+        let Some(rival) = rival else { return Ok(None) };
+        self.report_problem(&format!(
+            "needs an operator: the etcd cluster that was recovered on this host stays stopped, because cluster {rival:x} \
+             was running beside it. PostgreSQL's data is kept; {TWO_CLUSTERS_HINT}"
+        ));
+        Ok(Some(INTERVAL))
+    }
+
     async fn execute(
         &mut self,
         seen: &Observation,
         decision: Start,
     ) -> anyhow::Result<ControlFlow<Process, Duration>> {
         match decision {
-            Start::Existing => return self.spawn(Origin::Existing).map(Break),
+            Start::Existing => {
+                if self.recovered().is_some_and(|recovered| !recovered.has_started) {
+                    self.update_recovered(|recovered| recovered.has_started = true)?;
+                }
+                return self.spawn(Origin::Existing).map(Break);
+            }
             Start::Bootstrap => {
                 tracing::info!("creating a new etcd cluster");
                 self.local.set_data_aside()?;
@@ -166,9 +206,14 @@ impl Supervisor<'_> {
         }
         match (obstacle, &seen.error) {
             (Obstacle::Unreachable, Some(error)) => format!("{obstacle} ({error})"),
+            (Obstacle::Unreachable, None) if last_used_cluster_id(&self.local.settings).is_some() => {
+                "this host has lost its etcd data and knows no other member; list the other hosts in etcd3.hosts and \
+                 restart the agent. If there are none, see \"etcd has no quorum\" in docs/operations/runbook.md"
+                    .to_owned()
+            }
             (Obstacle::Unreachable, None) => format!(
-                "this host has no etcd data and knows no other member; list the others in etcd3.hosts, run `primacy etcd \
-                 recover` if the data was lost, or create the file {} to begin a new cluster",
+                "this host has no etcd data and knows no other member; list the other hosts in etcd3.hosts and restart the \
+                 agent. Only on the first host of a new cluster, create the file {} instead",
                 self.local.path(BOOTSTRAP).display()
             ),
             _ => obstacle.to_string(),

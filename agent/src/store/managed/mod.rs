@@ -8,7 +8,7 @@
 //! | `launch`, `upkeep` | the supervisor while etcd is stopped, and while it runs |
 //! | `supervisor`, `sampler` | the state that those two share; latency measurements |
 //! | `commands`, `recovery` | the operations behind `primacy etcd` |
-//! | `observer`, `lock`, `snapshots` | requests to the cluster |
+//! | `observer`, `rivals`, `lock`, `snapshots` | requests to the cluster |
 //! | `process`, `command_line`, `program`, `local` | the etcd process and its files |
 
 mod command_line;
@@ -21,13 +21,15 @@ mod observer;
 mod process;
 mod program;
 mod recovery;
+mod rivals;
 mod sampler;
 mod snapshots;
 mod supervisor;
 mod upkeep;
 
 pub use commands::{
-    Error, check_host, check_ports, defragment, leave, remove, running_timing, save_snapshot, stop,
+    Error, check_host, check_ports, defragment, leave, preview_removal, remove, running_timing,
+    save_snapshot, stop,
 };
 pub use handle::Supervision;
 pub use recovery::Recovery;

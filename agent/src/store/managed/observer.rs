@@ -3,7 +3,7 @@
 use super::local::LocalEtcd;
 use crate::store::etcd::EtcdClient;
 use crate::store::etcd::health::{alarms, client_endpoint};
-use crate::store::etcd::roster::{Roster, RosterEntry};
+use crate::store::etcd::roster::{Roster, RosterEntry, remembered_endpoints};
 use anyhow::Context;
 use futures_util::future::join_all;
 use primacy_core::policy::etcd::membership::Change;
@@ -39,6 +39,14 @@ pub(super) struct Answer {
     pub status: Status,
 }
 
+impl Answer {
+    /// Whether this member's cluster was recovered from the cluster `id`; `None` unless it has a quorum.
+    pub async fn replaces(&self, id: u64, timeout: Duration) -> Option<bool> {
+        let read = self.admin.range(Keys::one(replacement_key(id)), Instant::now() + timeout).await;
+        Some(!read.ok()?.entries.is_empty())
+    }
+}
+
 /// The cluster at one time.
 #[derive(Default)]
 pub(super) struct Observation {
@@ -61,11 +69,15 @@ pub(super) struct Observation {
 impl Observer {
     pub fn new(local: &LocalEtcd) -> anyhow::Result<Observer> {
         let configured = local.settings.store.endpoints.iter().map(|text| text.parse());
+        let mut configured = configured.collect::<Result<Vec<Endpoint>, _>>()?;
+        if local.roster().is_none() {
+            configured.extend(remembered_endpoints(&local.settings));
+        }
         Ok(Observer {
             client: EtcdClient::for_command(&local.settings)?.etcd,
             local: local.endpoint()?,
             peer_url: local.peer_url(),
-            configured: configured.collect::<Result<_, _>>()?,
+            configured,
             leader_key: format!("{}leader", local.settings.prefix),
             connections: Vec::new(),
             is_lost: false,
@@ -198,10 +210,8 @@ impl Observation {
 
     /// The member of another cluster that `primacy etcd recover` has created in place of the observed one.
     pub async fn replacement(&self) -> Option<&Answer> {
-        let key = Keys::one(replacement_key(self.view.cluster_id));
         for answer in &self.foreign {
-            let read = answer.admin.range(key.clone(), Instant::now() + TIMEOUT).await;
-            if read.is_ok_and(|read| !read.entries.is_empty()) {
+            if answer.replaces(self.view.cluster_id, TIMEOUT).await == Some(true) {
                 return Some(answer);
             }
         }

@@ -14,7 +14,7 @@ use super::program::find_program;
 use super::snapshots;
 use crate::config::{Address, Settings};
 use crate::host::random;
-use crate::store::etcd::roster::{Roster, RosterEntry};
+use crate::store::etcd::roster::{Recovered, Roster, RosterEntry, remembered_hosts};
 use crate::store::etcd::{EtcdClient, last_used_cluster_id};
 use crate::store::paths::Paths;
 use crate::store::snapshot::Snapshot;
@@ -23,6 +23,7 @@ use primacy_core::policy::etcd::timing::Timeouts;
 use primacy_core::store::{Key, Record};
 use primacy_etcd::{Instant, KeyValue, Keys};
 use primacy_postgres::files;
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -61,19 +62,22 @@ impl Recovery {
         Ok(Recovery { local, _claim })
     }
 
-    /// The name, if known, and the client address of each other member of the old cluster.
-    pub fn other_members(&self) -> Vec<(String, Address)> {
-        let known = self.local.roster().unwrap_or_default().members;
-        let known = known.into_iter().filter_map(|member| Some((member.name, member.endpoint?)));
-        let configured = self.local.settings.store.endpoints.iter().map(|text| (text.clone(), text.clone()));
-        let mut others: Vec<(String, Address)> = Vec::new();
-        for (name, endpoint) in known.chain(configured) {
-            let Ok(crate::config::Endpoint { address, .. }) = endpoint.parse() else { continue };
-            if address != self.local.config.client && others.iter().all(|(_, other)| *other != address) {
-                others.push((name, address));
-            }
-        }
-        others
+    /// Whether this host has a record of the old cluster's members.
+    pub fn knows_members(&self) -> bool {
+        Roster::last_known(&self.local.settings).is_some()
+    }
+
+    /// The other members of the old cluster, and those on `hosts`, by client address. Each has its name or else that address.
+    pub fn other_members(&self, hosts: &[String]) -> BTreeMap<Address, String> {
+        let (settings, port) = (&self.local.settings, self.local.config.client.port);
+        let given = hosts.iter().map(|host| Address { host: host.clone(), port }.to_string());
+        let unnamed = given.chain(settings.store.endpoints.clone()).map(|text| (text, String::new()));
+        let parse = |(endpoint, name): (String, String)| {
+            let crate::config::Endpoint { address, .. } = endpoint.parse().ok()?;
+            let name = if name.is_empty() { address.to_string() } else { name };
+            (address != self.local.config.client).then_some((address, name))
+        };
+        unnamed.chain(remembered_hosts(settings)).filter_map(parse).collect()
     }
 
     /// Reads the old keys from `snapshot`, else from the local database, else from the newest automatic snapshot.
@@ -111,11 +115,16 @@ impl Recovery {
     }
 
     /// Creates the new cluster with this host as its only member, and leaves it stopped. The old data is set
-    /// aside only once the new data is complete.
+    /// aside only once the new data is complete. The agent watches `others`, in case their cluster is not lost after all.
     ///
     /// # Errors
     /// If etcd or the disk fails. The recovery can then be repeated.
-    pub async fn create(self, old: &OldKeys, records: &[Record]) -> anyhow::Result<()> {
+    pub async fn create(
+        self,
+        old: &OldKeys,
+        records: &[Record],
+        others: BTreeMap<Address, String>,
+    ) -> anyhow::Result<()> {
         let (local, scratch) = (&self.local, self.scratch()?);
         let relative = Paths { prefix: "/".to_owned() };
         let omitted = [Key::Reign, Key::Rule, Key::Switchover].map(|key| relative.of(&key));
@@ -123,12 +132,8 @@ impl Recovery {
             entry.lease.is_none() && !omitted.iter().any(|end| entry.key.ends_with(end.as_bytes()))
         };
         let kept = old.all.iter().filter(is_kept).map(|entry| (entry.key.clone(), entry.value.clone()));
-        let replaced = local
-            .roster()
-            .map(|roster| roster.cluster_id)
-            .into_iter()
-            .chain(last_used_cluster_id(&local.settings));
-        let replaced = replaced.map(|id| (replacement_key(id).into_bytes(), local.name().into()));
+        let replaces = self.replaced_clusters();
+        let replaced = replaces.iter().map(|id| (replacement_key(*id).into_bytes(), local.name().into()));
         let keys: Vec<(Vec<u8>, Vec<u8>)> = kept.chain(replaced).collect();
         let header = self.with_etcd(&scratch, async |client| {
             for (key, value) in keys {
@@ -157,11 +162,29 @@ impl Recovery {
             member_id: Some(me.id),
             was_voter: true,
             members: vec![me],
+            recovered: Some(Recovered {
+                replaces,
+                former: others.into_iter().map(|(address, name)| (address.to_string(), name)).collect(),
+                ..Recovered::default()
+            }),
         };
         roster.save(&local.config.data_dir)?;
+        roster.save_copy(&local.settings);
         fs::rename(&scratch, local.data())
             .with_context(|| format!("could not rename {}", scratch.display()))?;
         Ok(files::sync_parent(&scratch)?)
+    }
+
+    /// The IDs of this host's cluster, of those that it had replaced, and of one that it has given way to.
+    fn replaced_clusters(&self) -> Vec<u64> {
+        let mut ids = Vec::from_iter(last_used_cluster_id(&self.local.settings));
+        if let Some(Roster { cluster_id, recovered, .. }) = Roster::last_known(&self.local.settings) {
+            let Recovered { replaces, rival, .. } = recovered.unwrap_or_default();
+            ids.extend(replaces.into_iter().chain(rival).chain([cluster_id]));
+        }
+        ids.sort_unstable();
+        ids.dedup();
+        ids
     }
 
     fn scratch(&self) -> anyhow::Result<PathBuf> {

@@ -5,9 +5,12 @@ use super::observer::{Answer, Observation, Observer};
 use super::snapshots;
 use crate::host::clock::{duration, now};
 use crate::status::etcd::EtcdReport;
-use crate::store::etcd::roster::{Roster, RosterEntry};
+use crate::store::etcd::last_used_cluster_id;
+use crate::store::etcd::roster::{Recovered, Roster, RosterEntry};
 use crate::telemetry::rate_limit::LogRateLimiter;
+use primacy_core::Time;
 use primacy_core::policy::etcd::membership::{Change, Membership};
+use primacy_core::policy::etcd::recovery::{self, Relation, Verdict};
 use primacy_core::policy::etcd::timing::{Timeouts, Tuner};
 use std::cell::RefCell;
 use std::time::Duration;
@@ -18,6 +21,10 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(2);
 
 /// The time between two observations while a member is joining or starting.
 pub(super) const SHORT_INTERVAL: Duration = Duration::from_millis(300);
+
+/// The end of a message about two clusters that have met.
+pub(super) const TWO_CLUSTERS_HINT: &str =
+    "see \"Two clusters after a recovery\" in docs/operations/managed-etcd.md";
 
 /// The channels from the supervisor to the agent.
 pub(super) struct Outputs {
@@ -39,6 +46,8 @@ pub(super) struct Supervisor<'a> {
     pub outputs: Outputs,
     /// The timeouts of the running etcd; `None` while it is stopped.
     pub running: Option<Timeouts>,
+    /// When the cluster was last seen, or assumed, to have a quorum.
+    pub quorum_seen_at: Option<Time>,
     /// Whether the roster differs from its file, because a write has failed.
     pub is_roster_unsaved: bool,
     pub change_failures: LogRateLimiter,
@@ -67,6 +76,7 @@ impl Supervisor<'_> {
     /// Observes the cluster, and publishes the result.
     pub async fn observe(&mut self, timeout: Duration) -> Observation {
         let seen = self.observer.observe(self.roster().as_ref(), timeout).await;
+        self.quorum_seen_at = seen.view.leader.map(|_| now()).or(self.quorum_seen_at);
         let me = self.outputs.roster.borrow().as_ref().and_then(|roster| roster.member_id);
         let (view, tuner) = (&seen.view, self.tuner.borrow());
         let member = seen.local_id.or(me).and_then(|id| view.member(id));
@@ -101,6 +111,13 @@ impl Supervisor<'_> {
         if seen.view.leader.is_none() {
             return;
         }
+        // An agent that has started without a roster accepts only the cluster that it used last.
+        if self.roster().is_none()
+            && self.outputs.ready.is_none()
+            && last_used_cluster_id(&self.local.settings).is_some_and(|id| id != seen.view.cluster_id)
+        {
+            self.outputs.is_replaced.send_replace(true);
+        }
         let before = self.roster().unwrap_or_default();
         let member_id = member_id.or(before.member_id);
         let is_voter = member_id.and_then(|id| seen.view.member(id)).is_some_and(|member| !member.is_learner);
@@ -110,13 +127,60 @@ impl Supervisor<'_> {
             member_id,
             was_voter,
             members: seen.members.clone(),
+            // A larger cluster would not stop with this member.
+            recovered: before.recovered.filter(|_| seen.view.voters().count() < 3),
         });
+    }
+
+    /// The origin of the cluster, if this host has recovered it.
+    pub fn recovered(&self) -> Option<Recovered> {
+        self.roster()?.recovered
+    }
+
+    /// Changes the record of the recovery, and fails unless the change is saved.
+    pub fn update_recovered(&mut self, change: impl FnOnce(&mut Recovered)) -> anyhow::Result<()> {
+        let mut roster = self.roster().unwrap_or_default();
+        let Some(recovered) = &mut roster.recovered else { return Ok(()) };
+        change(recovered);
+        self.set_roster(roster);
+        anyhow::ensure!(!self.is_roster_unsaved, "could not save the state of the recovered etcd cluster");
+        Ok(())
+    }
+
+    /// Decides what to do about the cluster of `other`, and reports a refusal.
+    pub fn meet(&self, relation: Relation, other: &Answer) -> Verdict {
+        let is_unused = self.recovered().is_some_and(|recovered| !recovered.has_started);
+        let verdict = recovery::meet(relation, self.quorum_seen_at.map(|at| now().since(at)), is_unused);
+        if verdict == Verdict::Refuse {
+            self.report_problem(&format!(
+                "refusing to join the etcd cluster that `primacy etcd recover` has created at {}, because this cluster \
+                 has a quorum; {TWO_CLUSTERS_HINT}",
+                other.admin.endpoint()
+            ));
+        }
+        verdict
+    }
+
+    /// Keeps the local etcd stopped from now on, and restarts the agent, which stops PostgreSQL. etcd must be stopped.
+    pub fn suspend(&mut self, rival: &Answer) -> anyhow::Result<()> {
+        tracing::error!(
+            endpoint = %rival.admin.endpoint(),
+            "another etcd cluster of these hosts has a quorum, so the one that was recovered on this host stops; \
+             {TWO_CLUSTERS_HINT}"
+        );
+        let saved = self.update_recovered(|recovered| recovered.rival = Some(rival.status.header.cluster_id));
+        self.outputs.is_replaced.send_replace(self.outputs.ready.is_none());
+        saved
     }
 
     /// Abandons the local data for the cluster of `replacement`. etcd must be stopped.
     pub fn switch_cluster(&mut self, replacement: &Answer) -> anyhow::Result<()> {
         let (header, endpoint) = (replacement.status.header, replacement.admin.endpoint().to_string());
-        tracing::warn!(%endpoint, "primacy etcd recover has replaced this member's etcd cluster; joining the new one");
+        if self.recovered().is_some_and(|recovered| !recovered.has_started) {
+            tracing::warn!(%endpoint, "another etcd cluster of these hosts has a quorum; joining it instead of starting the recovered one");
+        } else {
+            tracing::warn!(%endpoint, "primacy etcd recover has replaced this member's etcd cluster; joining the new one");
+        }
         let (name, peer_url) = (String::new(), String::new());
         let first =
             RosterEntry { id: header.member_id, name, peer_url, endpoint: Some(endpoint), is_learner: false };
@@ -153,6 +217,9 @@ impl Supervisor<'_> {
             self.is_roster_unsaved = saved.is_err();
             if let Err(error) = saved {
                 self.report_problem(&format!("could not save the list of etcd members: {error:#}"));
+            }
+            if self.roster().as_ref() != Some(&roster) {
+                roster.save_copy(&self.local.settings);
             }
             self.outputs.roster.send_replace(Some(roster));
         }

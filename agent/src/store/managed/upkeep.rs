@@ -3,13 +3,14 @@
 use super::local::BOOTSTRAP;
 use super::lock::{Lock, TASK_TIMEOUT};
 use super::observer::{Answer, Observation, TIMEOUT};
-use super::snapshots;
 use super::supervisor::{INTERVAL, SHORT_INTERVAL, Supervisor};
+use super::{rivals, snapshots};
 use crate::host::clock::{now, sleep, span};
 use anyhow::bail;
 use primacy_core::Span;
 use primacy_core::policy::etcd::maintenance::{self, Maintenance, Task};
 use primacy_core::policy::etcd::membership::Change;
+use primacy_core::policy::etcd::recovery::{Relation, Verdict};
 use primacy_core::policy::etcd::view::MemberId;
 use primacy_etcd::{AlarmKind, Code, Error, Instant};
 use std::convert::Infallible;
@@ -36,6 +37,8 @@ enum Stop {
     Restart,
     /// Its cluster has been replaced by that of this member.
     Replaced(Box<Answer>),
+    /// Its cluster was recovered, and must give way to that of this member.
+    Suspended(Box<Answer>),
 }
 
 /// The supervisor, with the state that outlasts a restart of etcd.
@@ -64,8 +67,10 @@ impl<'a> Upkeep<'a> {
         loop {
             let process = self.supervisor.launch(delay > RESTART_DELAY.0).await?;
             let started = Instant::now();
+            let rival = rivals::watch(self.supervisor.local, self.supervisor.outputs.roster.subscribe());
             let ended = tokio::select! {
                 exit = process.exited() => Err(exit),
+                rival = rival => Ok(Stop::Suspended(Box::new(rival))),
                 stop = self.tend() => Ok(stop),
             };
             self.supervisor.running = None;
@@ -77,6 +82,7 @@ impl<'a> Upkeep<'a> {
                         Stop::Replaced(other) => {
                             process.kill().await.and_then(|()| self.supervisor.switch_cluster(&other))
                         }
+                        Stop::Suspended(rival) => process.kill().await.and(self.supervisor.suspend(&rival)),
                     };
                     delay = stopped.map_or_else(|error| self.pause_after(&error), |()| Duration::ZERO);
                 }
@@ -116,7 +122,9 @@ impl<'a> Upkeep<'a> {
                 self.supervisor.release_agent();
             }
             let seen = self.supervisor.observe(TIMEOUT).await;
-            if let Some(replacement) = seen.replacement().await {
+            if let Some(replacement) = seen.replacement().await
+                && self.supervisor.meet(Relation::Successor, replacement) == Verdict::Join
+            {
                 return Stop::Replaced(Box::new(replacement.clone()));
             }
             self.supervisor.remember(&seen, seen.local_id);
@@ -136,6 +144,14 @@ impl<'a> Upkeep<'a> {
                         silent_s = last_answer.elapsed().as_secs(),
                         "etcd does not answer; restarting it"
                     );
+                    return Stop::Restart;
+                }
+                let is_replaceable = is_expendable || member.is_some_and(|it| it.is_learner);
+                if is_replaceable
+                    && seen.local_id.is_some()
+                    && matches!(self.supervisor.local.has_data(), Ok(false))
+                {
+                    tracing::warn!("the files of the local etcd were deleted; joining the cluster again");
                     return Stop::Restart;
                 }
                 if seen.view.leader.is_some() && member.is_none() {

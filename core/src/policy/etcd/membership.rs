@@ -73,7 +73,7 @@ pub enum Start {
     Join(MemberId),
     /// Change the membership first.
     Change(Change),
-    /// Set the data aside and decide again: it belongs to a learner that was removed.
+    /// Set the data aside and decide again: it belongs to a removed learner, or to a member that this node has replaced.
     DiscardData,
     /// The operator has removed this member. It stays out until the operator sets its data aside.
     Removed,
@@ -103,6 +103,8 @@ pub enum Obstacle {
     LastVoter,
     /// This learner is running, so its agent would add it again.
     RunningLearner(String),
+    /// This voter is running, so its host is not lost.
+    Running(String),
 }
 
 impl fmt::Display for Obstacle {
@@ -111,11 +113,13 @@ impl fmt::Display for Obstacle {
             Self::Unreachable => write!(f, "no etcd member answers; check etcd3.hosts and the firewall"),
             Self::NoQuorum => write!(
                 f,
-                "etcd has no quorum; start its other members, or run `primacy etcd recover` if they are lost"
+                "etcd has no quorum; start the agents on the other hosts, which loses nothing. If those hosts are lost for \
+                 good, see \"etcd has no quorum\" in docs/operations/runbook.md"
             ),
             Self::Unhealthy(name) => write!(
                 f,
-                "etcd member {name} is unhealthy; start it, or run `primacy etcd remove {name}` if it is lost"
+                "etcd member {name} is unhealthy; start the agent on its host. Only if that host is lost for good, run \
+                 `primacy etcd remove {name}`"
             ),
             Self::OtherLearner(name) => write!(f, "{name} is joining etcd, which admits one node at a time"),
             Self::DuplicateName(url) => write!(
@@ -135,6 +139,11 @@ impl fmt::Display for Obstacle {
                     "etcd member {name} is running and would join again; run `primacy etcd leave` on it"
                 )
             }
+            Self::Running(name) => write!(
+                f,
+                "etcd member {name} is running, so its host is not lost; check the name, or run `primacy etcd leave` on \
+                 that host"
+            ),
         }
     }
 }
@@ -243,6 +252,9 @@ pub fn remove(view: &View, id: MemberId) -> Result<Option<Change>, Obstacle> {
         Some(member) if member.is_learner && member.status.is_some() => {
             Err(Obstacle::RunningLearner(member.label().into()))
         }
+        Some(member) if member.status.is_some() => {
+            leave(view, id).and(Err(Obstacle::Running(member.label().into())))
+        }
         _ => leave(view, id),
     }
 }
@@ -251,8 +263,10 @@ pub fn remove(view: &View, id: MemberId) -> Result<Option<Change>, Obstacle> {
 fn restart(local: &Local<'_>, view: Option<&View>) -> Start {
     let (Some(identity), Some(view)) = (local.identity, view) else { return Start::Existing };
     let is_authoritative = view.leader.is_some() && view.cluster_id == identity.cluster_id;
+    // The agent itself replaces the member if it starts while the volume with this data is not mounted.
+    let is_replaced = view.members.iter().any(|it| it.name == local.name && it.peer_url == local.peer_url);
     match view.member(identity.member_id) {
-        None if is_authoritative && identity.was_voter => Start::Removed,
+        None if is_authoritative && identity.was_voter && !is_replaced => Start::Removed,
         None if is_authoritative => Start::DiscardData,
         _ => Start::Existing,
     }

@@ -90,6 +90,17 @@ fn leader_hands_over_before_it_leaves() {
     assert_eq!(leave(&sketch("VV"), 3), Ok(None));
     assert_eq!(remove(&sketch("VVv"), 3), Ok(Some(Change::Remove(3))));
     assert_eq!(remove(&sketch("VL"), 2), Err(Obstacle::RunningLearner("db2".into())));
+    assert_eq!(remove(&sketch("VVV"), 3), Err(Obstacle::Running("db3".into())));
+}
+
+#[test]
+fn member_that_its_own_agent_has_replaced_joins_again() {
+    let identity = Some(Identity { cluster_id: 7, member_id: 99, was_voter: true });
+    let start = |name, url| {
+        let local = Local { has_data: true, identity, ..node(name, url) };
+        Membership::default().start(Time(0), &local, Some(&sketch("VVv")))
+    };
+    assert_eq!((start("db3", "url3"), start("db3", "elsewhere")), (Start::DiscardData, Start::Removed));
 }
 
 fn has_quorum(view: &View) -> bool {
