@@ -24,8 +24,15 @@ const FILES: &str = "PG_VERSION backup_label backup_label.old backup_manifest cu
     tablespace_map tablespace_map.old";
 
 /// The configuration files at their default places.
-pub(crate) const CONFIGURATION: [&str; 6] =
-    ["postgresql.conf", BASE_CONF, "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf", BASE_IDENT];
+pub(crate) const CONFIGURATION: [&str; 7] = [
+    "postgresql.conf",
+    BASE_CONF,
+    "postgresql.auto.conf",
+    "pg_hba.conf",
+    "pg_ident.conf",
+    BASE_IDENT,
+    "pg_hosts.conf",
+];
 
 /// The parameters that name a credential, with their defaults. The private key comes first.
 const CREDENTIALS: [(&str, &str); 6] = [

@@ -111,7 +111,7 @@ fn an_interrupted_rewind_and_the_clone_after_it_keep_the_hosts_files() {
             let old = quarantine(&a).await;
             assert_eq!(sh(&old, "cat server.key own-a.conf", ""), "a\ncluster_name = 'a'\n");
             assert!(old.join("pg_xact").exists() && !old.join("log").exists());
-            let left = sh(&a.root.join("data"), "ls -d pg_* | xargs", "");
+            let left = sh(&a.root.join("data"), "ls -d pg_* | grep -vx pg_hosts.conf | xargs", "");
             assert_eq!(
                 left, "pg_archive pg_certs pg_hba.conf pg_ident.conf\n",
                 "all of PostgreSQL's entries are known"
