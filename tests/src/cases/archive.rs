@@ -1,5 +1,7 @@
 //! Cases for WAL archiving and restores.
 
+mod environment;
+
 use std::fs;
 
 use anyhow::Result;
@@ -19,6 +21,7 @@ pub const CASES: &[Case] = &[
     Case::full("archive-restore-drill", restore_drill),
     Case::full("archive-upgrade", upgrade),
     Case::full("restore-on-new-host", new_host),
+    Case::full("archive-environment", environment::commands_can_use_pgdata),
 ];
 
 /// Seconds allowed for the archive to catch up.

@@ -1,5 +1,7 @@
 //! Cascading replication, standbys that only restore from the archive, and delayed standbys.
 
+mod standby_sources;
+
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
@@ -13,6 +15,9 @@ pub const CASES: &[Case] = &[
     Case::full("cascade-bad-tags", bad_tags_mean_the_leader),
     Case::full("nostream", nostream_restores_from_the_archive),
     Case::full("delayed-standby", delay_survives_restart_and_divergence),
+    Case::full("standby-backup-archive", standby_sources::backup_becomes_consistent_through_the_archive),
+    Case::full("standby-backup-streaming", standby_sources::backup_becomes_consistent_by_streaming),
+    Case::full("standby-silent-host", standby_sources::silent_upstream_host_is_skipped),
 ];
 
 fn retag(node: &Node, tags: &Value) -> Result<()> {
