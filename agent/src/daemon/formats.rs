@@ -1,6 +1,8 @@
 //! Refuses state that a newer release has written, before anything can overwrite it.
 
 #[cfg(test)]
+mod init_tests;
+#[cfg(test)]
 pub mod tests;
 
 use crate::control::restart;

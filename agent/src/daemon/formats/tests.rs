@@ -24,6 +24,16 @@ fn fixture(name: &str) -> String {
     fs::read_to_string(path(name)).expect(name)
 }
 
+/// The path of a fixture that commit `127d6a4e` wrote.
+pub fn init_path(name: &str) -> PathBuf {
+    path("../v1-init").join(name)
+}
+
+/// The text of the fixture at [`init_path`].
+pub fn init_fixture(name: &str) -> String {
+    fs::read_to_string(init_path(name)).expect(name)
+}
+
 fn json(text: &str) -> Value {
     serde_json::from_str(text).expect(text)
 }
@@ -119,7 +129,7 @@ fn messages_between_agents_are_unchanged() {
 }
 
 /// Reads the whole journal: its final state and all its events.
-fn read_all(journal: &str) -> Moment {
+pub(super) fn read_all(journal: &str) -> Moment {
     let first: Timestamp =
         json(journal.lines().next().expect("a line"))["at"].as_str().expect("at").parse().expect("a time");
     moment(&[("j", journal)], first + SignedDuration::from_hours(1), SignedDuration::from_hours(2))

@@ -110,3 +110,14 @@ impl Options {
         arguments
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::formats::tests::{init_fixture, round_trip};
+
+    #[test]
+    fn reads_the_released_file() {
+        round_trip::<Options>(&init_fixture(&format!("etcd/{FILE}")));
+    }
+}

@@ -1,0 +1,61 @@
+//! Reads the fixtures in `agent/fixtures/v1-init`, which commit `127d6a4e` wrote for a cluster made by `init`.
+
+use super::tests::{init_fixture, init_path, read_all, round_trip};
+use crate::config::Settings;
+use crate::pki::{Authority, Certificate, MEMBER_CERTIFICATE, Token};
+use crate::status::elections::Election;
+use crate::store::hosts::Claim;
+use crate::store::paths::{Meaning, Paths};
+use crate::store::records::{decode, encode};
+use jiff::SignedDuration;
+use serde_json::{Value, json};
+
+#[test]
+fn the_generated_configuration_is_read_without_warnings() {
+    let settings = Settings::parse(&init_fixture("primacy.yml")).expect("the configuration");
+    assert_eq!(settings.reject_warnings(|_| false), Ok(()));
+    assert_eq!(settings.store.managed.expect("managed etcd").data_dir.to_str(), Some("/srv/db2/etcd"));
+    assert_eq!(settings.pki.expect("the cluster CA").dir.to_str(), Some("/srv/db2/tls"));
+}
+
+#[test]
+fn the_ca_accepts_its_token() {
+    let authority = Authority::load(&init_path("tls")).expect("the CA");
+    Certificate::parse(&init_fixture(&format!("tls/{MEMBER_CERTIFICATE}")))
+        .expect("the member's certificate");
+    let token = Token::parse(&init_fixture("token")).expect("the token");
+    assert_eq!(token.expires().to_string(), "2026-12-27T19:04:46Z");
+    token.verify(&authority, token.expires() - SignedDuration::from_secs(1)).expect("a valid token");
+    assert!(token.pin == authority.pin());
+    assert_eq!([1, 2].map(|revocations| token.is_revoked(revocations)), [false, true]);
+}
+
+#[test]
+fn records_and_notes_are_read_whole() {
+    let (paths, keys) = (Paths { prefix: "/service/main/".into() }, init_fixture("etcd.tsv"));
+    let mut read = 0;
+    for (path, value) in keys.lines().filter_map(|line| line.split_once('\t')) {
+        match paths.meaning(path.as_bytes()) {
+            Meaning::Record(key) => {
+                let written = encode(&decode(&key, path.as_bytes(), value.as_bytes()).expect(path));
+                assert_eq!(String::from_utf8_lossy(&written), value);
+            }
+            Meaning::Note(name) if name == "elections/2" || name == "elections/3" => {
+                let election: Election = serde_json::from_str(value).expect(path);
+                assert_eq!(json!(election), serde_json::from_str::<Value>(value).expect(path));
+            }
+            _ if path.contains("/primacy/hosts/") => drop(round_trip::<Claim>(value)),
+            _ => continue,
+        }
+        read += 1;
+    }
+    assert_eq!(read, 19);
+}
+
+#[test]
+fn the_journal_is_read_whole() {
+    let journal = init_fixture("data.run/journal.jsonl");
+    let moment = read_all(&journal);
+    assert_eq!(moment.events.len(), journal.matches(",\"event\":").count());
+    assert!(!moment.notes.iter().any(|note| note.contains("unreadable")), "{:?}", moment.notes);
+}
