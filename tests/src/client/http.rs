@@ -9,7 +9,9 @@ use hyper::Request;
 use hyper::body::Bytes;
 use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST};
 use hyper_util::rt::TokioIo;
+use primacy_tls::ServerVerification;
 use serde_json::Value;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use crate::network::Host;
@@ -50,6 +52,30 @@ pub(crate) async fn send(
     login: Option<(&str, &str)>,
     body: Option<String>,
 ) -> Result<Response> {
+    exchange(TcpStream::connect(address).await?, address, method, path, login, body).await
+}
+
+/// Like [`send`], with TLS. The server's certificate is not verified.
+pub(crate) async fn send_with_tls(
+    address: &str,
+    method: &str,
+    path: &str,
+    login: Option<(&str, &str)>,
+    body: Option<String>,
+) -> Result<Response> {
+    let tls = primacy_tls::Client::new(Default::default(), ServerVerification::Nothing, "http/1.1")?;
+    let stream = tls.connect("localhost", TcpStream::connect(address).await?).await?;
+    exchange(stream, address, method, path, login, body).await
+}
+
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    address: &str,
+    method: &str,
+    path: &str,
+    login: Option<(&str, &str)>,
+    body: Option<String>,
+) -> Result<Response> {
     let mut request =
         Request::builder().method(method).uri(path).header(HOST, address).header(CONNECTION, "close");
     if let Some((user, password)) = login {
@@ -60,7 +86,6 @@ pub(crate) async fn send(
         request = request.header(CONTENT_TYPE, "application/json");
     }
     let request = request.body(Full::new(Bytes::from(body.unwrap_or_default())))?;
-    let stream = TcpStream::connect(address).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let exchange = async move {
         let (head, body) = sender.send_request(request).await?.into_parts();

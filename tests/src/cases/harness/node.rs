@@ -8,6 +8,7 @@ use std::{fmt, fs};
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use super::member_config;
 use crate::client::http::{self, Response};
@@ -182,51 +183,18 @@ impl Node {
         let (host, path) = (self.host, path.to_owned());
         let limit = Duration::from_secs(if method == "GET" { 5 } else { TIMEOUT });
         let login = self.config.lock().expect("the configuration")["restapi"]["authentication"].clone();
-        if self.has_generated_config() {
-            return self.rest_with_tls(method, &path, &body, &login, limit);
-        }
+        let has_tls = self.has_generated_config();
         let request = move || async move {
-            let body = Some(&body).filter(|body| !body.is_null());
+            let body = Some(&body).filter(|body| !body.is_null()).map(Value::to_string);
             let login = login["username"].as_str().zip(login["password"].as_str());
-            tokio::time::timeout(
-                limit,
-                http::send(
-                    &format!("{}:{REST_PORT}", host.address()),
-                    method,
-                    &path,
-                    login,
-                    body.map(Value::to_string),
-                ),
-            )
-            .await?
+            let address = format!("{}:{REST_PORT}", host.address());
+            if has_tls {
+                timeout(limit, http::send_with_tls(&address, method, &path, login, body)).await?
+            } else {
+                timeout(limit, http::send(&address, method, &path, login, body)).await?
+            }
         };
         in_namespace(self.namespace.clone(), request)?.join().ok().context("the lab has ended")?
-    }
-
-    fn rest_with_tls(
-        &self,
-        method: &str,
-        path: &str,
-        body: &Value,
-        login: &Value,
-        limit: Duration,
-    ) -> Result<Response> {
-        let [username, password] =
-            ["username", "password"].map(|key| login[key].as_str().unwrap_or_default());
-        let (login, limit) = (format!("{username}:{password}"), limit.as_secs().to_string());
-        let (url, data) = (format!("https://{}:{REST_PORT}{path}", self.host.address()), body.to_string());
-        let mut curl = vec!["curl", "-sS", "--cacert", "tls/ca.crt", "-w", "\n%{http_code}"];
-        curl.extend(["-m", &limit, "-u", &login, "-X", method, &url]);
-        if !body.is_null() {
-            curl.extend(["-H", "Content-Type: application/json", "--data-binary", &data]);
-        }
-        let output = self.try_run(&curl)?.checked()?;
-        let (text, code) = output.rsplit_once('\n').unwrap_or(("", &output));
-        Ok(Response {
-            code: code.parse()?,
-            body: serde_json::from_str(text).unwrap_or_default(),
-            text: text.into(),
-        })
     }
 
     /// Sends a GET request.
