@@ -356,6 +356,9 @@ pub struct RemoveArgs {
     /// Confirm with the cluster's name instead of being asked for it
     #[arg(long, value_name = "SCOPE")]
     pub confirm: Option<String>,
+    /// A backup will be restored next; until then, no member creates an empty cluster
+    #[arg(long)]
+    pub for_restore: bool,
     /// Confirm that this member, which cannot be reached, is off and stays off
     #[arg(long, value_name = "NAME")]
     pub exclude: Vec<String>,

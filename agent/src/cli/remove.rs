@@ -7,6 +7,7 @@ use super::former::{self, LastLeader};
 use super::survey::print_contacts;
 use super::terminal::{notify, print_line, prompt};
 use crate::peer::contact::Contacts;
+use crate::store::restore_intent::Intent;
 
 pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
@@ -49,9 +50,18 @@ pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
             "primacy: {error}; `primacy adopt` will not know which member has the most recent data"
         ));
     }
-    if !snapshot.delete_cluster(&store_client(&settings)?).await.map_err(Failure::write_failed)? {
+    let client = store_client(&settings)?;
+    if !snapshot.delete_cluster(&client).await.map_err(Failure::write_failed)? {
         return Err(Failure::not_done(
             "a leader has written a heartbeat meanwhile; stop all agents; nothing was done",
+        ));
+    }
+    // etcd rejects a transaction that deletes and writes the same key.
+    if args.for_restore
+        && let Err(error) = Intent::announce(&client).await
+    {
+        notify(&format!(
+            "primacy: {error}; start the restoring member first, or another one creates an empty cluster"
         ));
     }
     print_line(&format!("removed cluster {scope} from etcd"))

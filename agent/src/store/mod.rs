@@ -14,6 +14,7 @@ pub mod managed;
 pub mod paths;
 pub mod patroni_keys;
 pub mod records;
+pub mod restore_intent;
 pub mod slot_status;
 pub mod snapshot;
 pub mod switchover;

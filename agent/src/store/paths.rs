@@ -77,7 +77,10 @@ impl Paths {
             Some(("epochs", epoch)) => epoch.parse().ok().map(|epoch| Key::Epoch(Epoch(epoch))),
             Some(("pledge", name)) => Some(Key::Pledge(Name::from(name))),
             Some(("members", name)) => Some(Key::Member(Name::from(name))),
-            Some(("addresses" | "bootstrap" | "elections" | "losses" | "removed" | "volumes", _)) => {
+            Some((
+                "addresses" | "bootstrap" | "elections" | "generations" | "losses" | "removed" | "volumes",
+                _,
+            )) => {
                 return Meaning::Note(relative.to_owned());
             }
             Some(_) => None,

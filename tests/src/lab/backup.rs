@@ -128,8 +128,12 @@ impl Archive {
         Ok(segment)
     }
 
-    /// The pgBackRest command, without shell variables, that restores a backup into the data directory of `host`.
+    /// The command, without shell variables, that restores a backup into the data directory of `host`. `options` are
+    /// pgBackRest's.
     pub fn restore_backup_command(&self, host: &Shell, label: &str, options: &str) -> String {
+        if self.tool == Tool::Cp {
+            return format!("cp -aT {label} {}/data", host.home().display());
+        }
         let program = pgbackrest(&self.root).replace("$HOME", &host.home().display().to_string());
         format!("{program} --set={label} {options} restore")
     }
@@ -137,6 +141,11 @@ impl Archive {
     /// Restores a backup with the default recovery target, replacing any earlier restore. Returns a shell for the
     /// restored server once recovery has ended.
     pub fn restore(&self, label: &str) -> Result<Shell> {
+        self.restore_with(label, "")
+    }
+
+    /// Like [`Archive::restore`], with further options for `postgres`.
+    pub fn restore_with(&self, label: &str, more: &str) -> Result<Shell> {
         self.client.sh("pg_ctl stop -m immediate || :; rm -rf data restore.log")?;
         let script = match self.tool {
             Tool::PgBackRest => format!("{} --set={label} restore", pgbackrest(&self.root)),
@@ -151,7 +160,7 @@ impl Archive {
                        -c fsync=off -c ssl=off -c hba_file=$HOME/restore.hba";
         let start = format!(
             "echo 'local all all trust' > restore.hba\n\
-             pg_ctl start -t {TIMEOUT} -l restore.log -o \"{options}\""
+             pg_ctl start -t {TIMEOUT} -l restore.log -o \"{options} {more}\""
         );
         let started = self.client.spawn(&["sh", "-ec", &start])?.wait(TIMEOUT)?.success;
         let recovered = started

@@ -1,6 +1,7 @@
 //! The agent's own records about the data directory, and about directories that were set aside (which the PostgreSQL
 //! adapter calls quarantined).
 
+pub mod generation;
 pub mod kept_wal;
 pub mod losses;
 pub mod offline;

@@ -11,6 +11,7 @@ use crate::host::clock::{instant, now, sleep};
 use crate::instance::archive::Archiver;
 use crate::instance::context::Context;
 use crate::instance::convert::{failure, state_failure};
+use crate::instance::datadir::generation::{self, Generations};
 use crate::instance::datadir::{retention, state_file};
 use crate::instance::fencing::{GuardClient, GuardRunner};
 use crate::instance::monitor::Monitor;
@@ -43,6 +44,7 @@ pub struct Executor {
     reporter: OperationReporter,
     /// The ID that the data directory last had on disk. It is never given to a copy that has replaced that directory.
     last_id: Cell<DataDirId>,
+    generations: Generations,
 }
 
 impl Executor {
@@ -65,6 +67,7 @@ impl Executor {
             bootstrap_failures: Failures::default(),
             reporter: OperationReporter::new(ctx.clone()),
             last_id: Cell::default(),
+            generations: Generations::default(),
             ctx,
             guard,
             monitor,
@@ -82,6 +85,7 @@ impl Executor {
             && !self.lacks_identity(&found)
         {
             self.last_id.set(found.copy);
+            self.generations.observe(&self.ctx, found.copy, instance);
         }
     }
 
@@ -112,6 +116,9 @@ impl Executor {
         if matches!(operation.op, Op::StartStandby | Op::StartInPlace | Op::Settle | Op::Rewind(_)) {
             retention::remove_lost_and_found(&self.ctx.postgres).await;
             retention::take_inventory(&self.ctx.postgres, true).await;
+        }
+        if matches!(operation.op, Op::StartStandby | Op::StartInPlace) {
+            generation::check(&self.ctx, operation.saved.copy)?;
         }
         if now() >= operation.start_by {
             return Err(Failure::TooLate);

@@ -7,41 +7,34 @@ use crate::instance::archive;
 use crate::instance::context::Context;
 use crate::instance::convert;
 use crate::instance::fencing::environment;
+use crate::store::restore_intent::Intent;
 use primacy_core::instance::{Data, Failure, Operation};
 use primacy_core::{Epoch, Role, Span};
 use primacy_postgres::{DataDirState, Error, Instant, format};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 type Parameters = BTreeMap<String, String>;
 
-/// The key below `primacy/` of the [`Intent`].
-const INTENT_KEY: &str = "bootstrap/method";
-
 /// The interval between checks whether a failed method may run again.
 const RETRY_POLL: Span = Span::millis(250);
 
-/// Tells the other members that the cluster is to be restored, so that none of them runs `initdb` if this one fails.
-#[derive(Serialize, Deserialize)]
-struct Intent {
-    member: String,
-    method: String,
-}
-
-/// Fails if another member has begun to restore this cluster from a backup.
+/// Fails if the cluster is to be restored from a backup.
 pub fn check_not_restoring(ctx: &Context) -> Result<(), Failure> {
-    let (settings, stored) = (ctx.settings(), ctx.directory.lock().notes.get(INTENT_KEY).cloned());
-    match stored.and_then(|value| serde_json::from_value::<Intent>(value).ok()) {
-        Some(Intent { member, method }) if member != settings.name.as_str() => Err(Failure::Other(
-            format!(
-                "{member} has begun to restore this cluster with the method {method}, so this member does not create an \
-                 empty one. Set the same bootstrap.method here, or run `etcdctl del {}primacy/{INTENT_KEY}`",
-                settings.prefix
-            )
-            .into(),
-        )),
-        Some(_) | None => Ok(()),
-    }
+    let (settings, stored) = (ctx.settings(), ctx.directory.lock().notes.get(Intent::KEY).cloned());
+    let finding = match stored.and_then(|value| serde_json::from_value::<Intent>(value).ok()) {
+        Some(intent) if intent == Intent::announced() => {
+            "this cluster was removed with --for-restore".to_owned()
+        }
+        Some(Intent { member, method }) if member != settings.name.as_str() => {
+            format!("{member} has begun to restore this cluster with the method {method}")
+        }
+        Some(_) | None => return Ok(()),
+    };
+    let message = format!(
+        "{finding}, so this member does not create an empty one. Start the member that has bootstrap.method, or set it here. \
+         For an empty cluster, stop all agents and run `primacy remove`"
+    );
+    Err(Failure::Other(message.into()))
 }
 
 /// Runs the configured method and recovers its backup. After a failure, it first waits until the method may run again; the
@@ -63,7 +56,7 @@ pub async fn bootstrap(ctx: &Context, failures: &Failures, operation: &Operation
     let name = &method.0.name;
     let intent = Intent { member: ctx.settings().name.to_string(), method: name.clone() };
     let intent = serde_json::to_value(format::versioned(&intent)).unwrap_or_default();
-    ctx.status.lock().notes.insert(INTENT_KEY.to_owned(), intent);
+    ctx.status.lock().notes.insert(Intent::KEY.to_owned(), intent);
     ctx.status.lock().activity = Some("running custom bootstrap script");
     let result = run(ctx, &method, operation).await;
     failures.record(ctx, name, result.as_ref().err());

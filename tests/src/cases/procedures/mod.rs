@@ -12,5 +12,10 @@ use super::harness::Case;
 
 pub const CASES: &[Case] = &[
     // restore.md and backups.md
+    Case::full("procedure-point-in-time", backups::point_in_time),
+    Case::full("procedure-point-in-time-skipped", backups::point_in_time_skipped),
+    Case::full("procedure-bootstrap-backup", backups::bootstrap_beside_old_cluster),
+    Case::full("procedure-restore-drill", backups::drill),
+    Case::full("procedure-replica-method", backups::replica_method),
     Case::full("procedure-copy-standby", backups::copy_standby),
 ];
