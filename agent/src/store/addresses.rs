@@ -135,6 +135,12 @@ mod tests {
     }
 
     #[test]
+    fn reads_the_released_file() {
+        let file = crate::daemon::formats::tests::init_fixture(&format!("data.run/{FILE}"));
+        assert_eq!(decode(&settings(), file.as_bytes()).keys().collect::<Vec<_>>(), ["db1", "db3"]);
+    }
+
+    #[test]
     fn the_file_of_an_older_agent_names_its_members() {
         let file = br#"{"members": {"b": {"host": "127.0.0.2"}, "c": {"host": "127.0.0.1"}}}"#;
         let found = decode(&settings(), file);

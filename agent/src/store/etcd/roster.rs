@@ -144,3 +144,15 @@ pub fn remembered_hosts(settings: &Settings) -> BTreeMap<String, String> {
 pub fn remembered_endpoints(settings: &Settings) -> Vec<Endpoint> {
     remembered_hosts(settings).keys().filter_map(|endpoint| endpoint.parse().ok()).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::formats::tests::{init_fixture, round_trip};
+
+    #[test]
+    fn reads_the_released_file() {
+        let roster: Roster = round_trip(&init_fixture(&format!("etcd/{FILE}")));
+        assert_eq!(roster.voter_endpoints().len(), 3);
+    }
+}

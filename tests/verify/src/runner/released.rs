@@ -1,4 +1,4 @@
-//! Type-checks the released commit's own programs and tests against the current library crates.
+//! Type-checks a released commit's own programs and tests against the current library crates.
 //!
 //! The commit is exported below `target`. Its library crates are emptied and made to depend on the current ones, so its
 //! agent, model checker, simulator, lab and integration tests become ordinary outside callers.
@@ -10,25 +10,31 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use toml::{Table, Value};
 
-use crate::system::command::{capture, cargo};
+use crate::system::command::cargo;
 use crate::system::paths;
+use crate::system::released::{FIRST, Release, SECOND};
 
-const COMMIT: &str = "0fccca2";
+pub(super) fn check_first() -> Result<Command> {
+    check(FIRST)
+}
+
+pub(super) fn check_second() -> Result<Command> {
+    check(SECOND)
+}
 
 /// Prepares the exported workspace and returns the `cargo check` command for it.
-pub(super) fn check() -> Result<Command> {
-    let (repository, old) = (paths::repository(), paths::target().join(format!("callers-{COMMIT}")));
-    fs::create_dir_all(&old)?;
-    let mut export = Command::new("sh");
-    export.args(["-c", "git archive \"$0\" | tar -x -C \"$1\"", COMMIT]).arg(&old).current_dir(&repository);
-    capture(export).with_context(|| format!("could not export commit {COMMIT}; fetch the full history"))?;
+fn check(release: Release) -> Result<Command> {
+    let (repository, old) =
+        (paths::repository(), paths::target().join(format!("callers-{}", release.commit)));
+    release.export(&old)?;
     // The current lock file selects the dependency versions that are already compiled.
     fs::copy(repository.join("Cargo.lock"), old.join("Cargo.lock"))?;
 
     let mut manifest: Table = fs::read_to_string(old.join("Cargo.toml"))?.parse()?;
     let workspace = table(&mut manifest, "workspace")?;
     // A distinct version keeps the old crates' artifacts apart from the current ones in the shared target directory.
-    table(workspace, "package")?.insert("version".into(), "0.0.0-released".into());
+    table(workspace, "package")?
+        .insert("version".into(), format!("0.0.0-released-{}", release.commit).into());
     for (name, dependency) in table(workspace, "dependencies")?.iter_mut() {
         if let Some(Value::String(path)) = dependency.get_mut("path") {
             replace_library(&old.join(&*path), name)?;
