@@ -62,10 +62,10 @@ impl SlotFile {
     }
 
     /// Sets whether PostgreSQL's slot synchronization maintains a failover slot. It refuses to take over a slot without
-    /// this flag, and nothing else can advance a slot that has it. Other slots are not changed.
+    /// this flag, and nothing else can advance a slot that has it. Any other slot loses the flag, which a promoted server keeps.
     pub fn set_synced(&mut self, synced: bool) {
-        if self.word(VERSION_AT) == FAILOVER_VERSION && self.0.get(FAILOVER_AT) == Some(&1) {
-            self.0[SYNCED_AT] = synced.into();
+        if self.word(VERSION_AT) == FAILOVER_VERSION && self.0.len() > FAILOVER_AT {
+            self.0[SYNCED_AT] = (synced && self.0[FAILOVER_AT] == 1).into();
             let checksum = crc32c(&self.0[VERSION_AT..]);
             self.0[CHECKSUM_AT..VERSION_AT].copy_from_slice(&checksum.to_ne_bytes());
         }
