@@ -33,6 +33,8 @@ pub const MANAGED_SLOTS: &str = "primacy.slots.json";
 pub const POST_BOOTSTRAP_PENDING: &str = "primacy.unfilled";
 /// Marks a cluster whose `post_bootstrap` script was started and has not finished.
 pub const POST_BOOTSTRAP_RUNNING: &str = "primacy.filling";
+/// Marks a cluster that a bootstrap method has restored, until its record of the logical slots has been cleared.
+pub const RESTORED: &str = "primacy.restored";
 /// The files that the agent writes periodically to check that storage responds.
 pub const STORAGE_PROBES: [&str; 2] = ["pg_wal/primacy.alive", "primacy.alive"];
 /// A quarantine manifest inside the data directory. It is never written, but a rewind removes one that it has copied.

@@ -90,7 +90,9 @@ pub(super) struct AgentIo {
     postmaster: RefCell<Option<Timestamp>>,
     /// The value of [`StatusHandle::leaving_sync`] that was last passed to the node.
     is_leaving_sync: Cell<bool>,
-    /// The configuration that was last passed to the node.
+    /// The value of [`StatusHandle::suspends_early_failover`] that was last passed to the node.
+    suspends_early_failover: Cell<bool>,
+    /// The configuration that was last passed to the node, without that suspension.
     last_config: RefCell<Arc<Config>>,
     /// Notified when the node's options no longer match the store.
     options_outdated: Notify,
@@ -142,6 +144,7 @@ impl AgentIo {
             resuming: Cell::new(resumed.is_some()),
             postmaster: RefCell::default(),
             is_leaving_sync: Cell::new(false),
+            suspends_early_failover: Cell::new(false),
         }
     }
 
@@ -399,7 +402,8 @@ impl ExternalIo for AgentIo {
 
     async fn next_config(&self) -> Arc<Config> {
         let mut leaving_sync = self.status.leaving_sync.subscribe();
-        let change = tokio::select! {
+        let mut suspension = self.status.suspends_early_failover.subscribe();
+        let mut change = tokio::select! {
             biased;
             change = receive(&self.config_changes) => change,
             true = async { leaving_sync.wait_for(|leaving| *leaving != self.is_leaving_sync.get()).await.is_ok() } => {
@@ -410,12 +414,19 @@ impl ExternalIo for AgentIo {
                 }
                 ConfigChange { config: Arc::new(config), applied: oneshot::channel().0 }
             }
+            true = async { suspension.wait_for(|wanted| *wanted != self.suspends_early_failover.get()).await.is_ok() } => {
+                self.suspends_early_failover.set(!self.suspends_early_failover.get());
+                ConfigChange { config: self.last_config.borrow().clone(), applied: oneshot::channel().0 }
+            }
             () = self.options_outdated.notified() => {
                 ConfigChange { config: self.last_config.borrow().clone(), applied: oneshot::channel().0 }
             }
         };
+        self.last_config.replace(Arc::clone(&change.config));
+        if self.suspends_early_failover.get() {
+            Arc::make_mut(&mut change.config).suspect_after = Span::ZERO;
+        }
         let config = Arc::clone(&change.config);
-        self.last_config.replace(Arc::clone(&config));
         self.current_change.set(Some(change));
         config
     }

@@ -72,8 +72,11 @@ pub struct MemberStatus {
     pub watchdog_failed: bool,
     pub failsafe_mode_is_active: bool,
     pub pending_restart_reason: BTreeMap<String, serde_json::Value>,
-    /// The roles and databases that bypass synchronous replication.
+    /// The places where `synchronous_commit` bypasses synchronous replication.
     pub synchronous_commit: Vec<String>,
+    pub unreplicated_slots: Vec<String>,
+    pub unlogged_tables: BTreeMap<String, u64>,
+    pub logical_slots: BTreeMap<String, String>,
     pub archive: Option<Archive>,
     pub checksums: Option<Checksums>,
     pub tags: serde_json::Value,

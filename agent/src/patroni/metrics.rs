@@ -184,7 +184,7 @@ fn primacy_metrics(page: &mut Page, snapshot: &StatusSnapshot, node: Option<&Sta
     page.flag("primacy_waits", help, !document["waits"].is_null());
     let help = "1 if fencing is degraded; see guard in GET /patroni";
     page.flag("primacy_guard_weak", help, snapshot.details.guard_weak.is_some());
-    let help = "Roles and databases whose synchronous_commit setting bypasses synchronous replication";
+    let help = "Places where a synchronous_commit setting bypasses synchronous replication";
     page.put("primacy_opted_out", "gauge", help, snapshot.opted_out.len());
     if let Some(checksums) = snapshot.checksums.as_ref().filter(|checksums| checksums.enabled) {
         let help = "Data pages that failed their checksum since PostgreSQL's statistics were reset";

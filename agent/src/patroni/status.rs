@@ -173,9 +173,7 @@ pub fn status(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64,
     if let Some(reason) = snapshot.needs_operator() {
         put("needs_operator", json!(reason));
     }
-    if !snapshot.opted_out.is_empty() {
-        put("synchronous_commit", json!(snapshot.opted_out));
-    }
+    unreplicated(snapshot).for_each(|(field, value)| put(field, value));
     if node.as_ref().is_some_and(|node| node.is_paused) {
         put("pause", json!(true));
     }
@@ -222,6 +220,16 @@ fn background_work(snapshot: &StatusSnapshot) -> impl Iterator<Item = (&'static 
         ("checksums", snapshot.checksums.as_ref().map(checksum_summary)),
     ];
     fields.into_iter().filter_map(|(field, value)| Some((field, value?)))
+}
+
+/// The fields about what a failover would lose.
+fn unreplicated(snapshot: &StatusSnapshot) -> impl Iterator<Item = (&'static str, Value)> {
+    let fields = [
+        ("synchronous_commit", json!(snapshot.opted_out)),
+        ("unreplicated_slots", json!(snapshot.unreplicated_slots)),
+        ("unlogged_tables", json!(snapshot.unlogged_tables)),
+    ];
+    fields.into_iter().filter(|(_, value)| *value != json!([]) && *value != json!({}))
 }
 
 /// The fields that other agents read. `is_idle` says that no restart is in progress.

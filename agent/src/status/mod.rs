@@ -43,6 +43,8 @@ pub struct StatusHandle {
     pub config_revision: watch::Sender<i64>,
     /// This standby is about to restart, and asks the leader to choose another synchronous standby.
     pub leaving_sync: watch::Sender<bool>,
+    /// This leader has something that a failover would lose, so its lease must not allow an early failover.
+    pub suspends_early_failover: watch::Sender<bool>,
     /// Notified when the snapshot has a new state of the node.
     pub node_changed: watch::Sender<()>,
     /// The state of each PgBouncer, and the requests to pause them.
@@ -70,8 +72,12 @@ pub struct StatusSnapshot {
     pub details: Details,
     /// Where this standby gets its WAL.
     pub upstream: upstream::UpstreamStatus,
-    /// Roles and databases whose `synchronous_commit` setting bypasses synchronous replication.
+    /// The places where a `synchronous_commit` setting bypasses synchronous replication.
     pub opted_out: Vec<String>,
+    /// The slots that only this primary has, except permanent logical ones.
+    pub unreplicated_slots: Vec<String>,
+    /// The number of unlogged tables in each database that has any.
+    pub unlogged_tables: BTreeMap<String, u64>,
     /// PostgreSQL parameters that need a restart, with their old and new values. JSON null if there are none; `None` until
     /// PostgreSQL has been queried.
     pub pending_restart: Option<Value>,
@@ -174,6 +180,7 @@ impl StatusHandle {
             reloads_completed: watch::Sender::default(),
             config_revision: watch::Sender::default(),
             leaving_sync: watch::Sender::default(),
+            suspends_early_failover: watch::Sender::default(),
             node_changed: watch::Sender::default(),
             pgbouncer: pgbouncer::PgBouncers::default(),
             snapshot: Arc::default(),

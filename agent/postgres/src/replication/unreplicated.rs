@@ -41,6 +41,18 @@ pub struct UnreplicatedObjects {
     pub unlogged_tables: u64,
 }
 
+/// The first word of an entry, and how to undo such a setting.
+const REMEDIES: [(&str, &str); 5] = [
+    (
+        "server",
+        "remove synchronous_commit from postgresql.parameters and the configuration files, or use ALTER SYSTEM RESET",
+    ),
+    ("role", "use ALTER ROLE ... RESET synchronous_commit"),
+    ("all", "use ALTER DATABASE ... or ALTER ROLE ALL RESET synchronous_commit"),
+    ("subscription", "use ALTER SUBSCRIPTION ... SET (synchronous_commit = on), because its default is off"),
+    ("function", "remove the setting from the function"),
+];
+
 /// The SQL expression for the places among `levels` that lower `synchronous_commit`, as a JSON array.
 fn lowered(levels: &str) -> String {
     format!(
@@ -61,6 +73,13 @@ impl Postgres {
     pub async fn async_commit_overrides(&self, deadline: Instant) -> Result<Vec<String>, Error> {
         let what = "read the synchronous_commit defaults";
         parse(what, &self.value(what, &format!("SELECT {}", lowered(SHARED_LEVELS)), deadline).await?)
+    }
+
+    /// The remedies for entries of [`Postgres::async_commit_overrides`] and [`UnreplicatedObjects::functions`].
+    pub fn async_commit_remedies(entries: &[String]) -> String {
+        let applicable =
+            REMEDIES.iter().filter(|(kind, _)| entries.iter().any(|entry| entry.starts_with(kind)));
+        applicable.map(|(_, remedy)| *remedy).collect::<Vec<_>>().join("; ")
     }
 
     /// The databases that accept connections, except templates.

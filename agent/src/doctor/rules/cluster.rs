@@ -4,6 +4,7 @@ use super::subjects::{NO_MEMBER, answering, same_version};
 use crate::config::tags;
 use crate::doctor::facts::{Facts, Member, MemberStatus};
 use crate::doctor::outcome::Outcome;
+use primacy_postgres::Postgres;
 
 const START_REMEDY: &str =
     "correct the cause, for a parameter with `primacy edit-config`; the agent retries by itself";
@@ -176,7 +177,10 @@ pub(super) fn replication(facts: &Facts) -> Vec<Outcome> {
         ),
         Ok(_) if !bypassing.is_empty() => Outcome::warning(
             format!("synchronous_commit bypasses synchronous replication for {}", bypassing.join("; ")),
-            "use ALTER ROLE or ALTER DATABASE ... RESET synchronous_commit, unless a failover may lose those commits",
+            format!(
+                "unless a failover may lose those commits, {}",
+                Postgres::async_commit_remedies(&bypassing)
+            ),
         ),
         Ok(_) => Outcome::ok("replication is synchronous"),
     }]

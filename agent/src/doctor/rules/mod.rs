@@ -5,6 +5,7 @@ mod etcd;
 mod etcd_storage;
 mod host;
 mod postgres;
+mod slots;
 mod subjects;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,8 @@ const CHECKS: &[(&str, Rule)] = &[
     ("cluster.members", cluster::members),
     ("cluster.redundancy", cluster::redundancy),
     ("cluster.replication", cluster::replication),
+    ("cluster.slots", slots::slots),
+    ("cluster.unlogged", slots::unlogged),
     ("cluster.maintenance", cluster::maintenance),
     ("cluster.versions", cluster::versions),
     ("postgres.fencing", postgres::fencing),

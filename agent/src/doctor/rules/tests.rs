@@ -122,6 +122,21 @@ fn healthy_cluster_has_no_finding() {
 }
 
 #[test]
+fn what_a_failover_would_lose_is_a_finding() {
+    let slot = |index, health: &str| {
+        findings(|facts| drop(status(facts, index).logical_slots.insert("cdc".to_owned(), health.to_owned())))
+    };
+    assert_eq!([slot(0, "ready"), slot(0, "lost")], ["", "CRITICAL cluster.slots"]);
+    assert_eq!([slot(1, "awaits_restart"), slot(1, "unverified")], ["WARNING cluster.slots"; 2]);
+    assert_eq!(
+        findings(|facts| status(facts, 0).unreplicated_slots.push("own".to_owned())),
+        "WARNING cluster.slots"
+    );
+    let unlogged = |facts: &mut Facts| status(facts, 0).unlogged_tables = [("app".to_owned(), 1)].into();
+    assert_eq!(findings(unlogged), "WARNING cluster.unlogged");
+}
+
+#[test]
 fn nothing_passes_without_facts() {
     let mut facts = healthy();
     (facts.leader, facts.config) = (missing(), missing());

@@ -8,14 +8,13 @@ use crate::instance::convert::{failure, state_failure};
 use crate::instance::datadir::{state_file, volume};
 use crate::instance::preflight;
 use primacy_core::instance::{Failure, Operation};
-use primacy_postgres::names::{POST_BOOTSTRAP_PENDING, POST_BOOTSTRAP_RUNNING};
+use primacy_postgres::names::{POST_BOOTSTRAP_PENDING, POST_BOOTSTRAP_RUNNING, RESTORED};
 use primacy_postgres::{Instant, files};
 use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
 const HOOK: &str = "post_bootstrap";
-const RESTORED: &str = "primacy.restored";
 
 /// The script's timeout. It is long because the script may restore a dump.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);

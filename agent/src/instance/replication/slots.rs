@@ -1,12 +1,13 @@
 //! Schedules the upkeep of replication slots.
 
+mod unreplicated;
+
 use super::logical_transitions;
 use super::logical_upkeep::LogicalUpkeep;
 use super::slot_plan::Plan;
 use super::slot_upkeep::{Server, Upkeep};
 use crate::host::clock::{deadline, now};
 use crate::instance::context::Context;
-use crate::instance::timing::probe_deadline;
 use primacy_core::instance::Instance;
 use primacy_core::policy::slots::SlotRetention;
 use primacy_core::policy::slots::logical::consumers_wait_for;
@@ -97,8 +98,9 @@ impl Worker {
 }
 
 impl SlotManager {
-    /// Creates a manager that has not seen any member yet.
+    /// Creates a manager that has not seen any member yet, and starts the check for what a failover would lose.
     pub fn new(ctx: Context) -> SlotManager {
+        tokio::spawn(unreplicated::run(ctx.clone()));
         SlotManager {
             ctx,
             retention: RefCell::default(),
@@ -115,9 +117,6 @@ impl SlotManager {
             *rounds = Rounds::default();
             rounds.is_primary = is_primary;
         }
-        if !is_primary {
-            self.ctx.status.lock().opted_out.clear();
-        }
         if self.ctx.settings().options().standby_cluster {
             self.has_upstream.set(true);
         } else if is_primary || inputs.1 && !self.ctx.is_standby_cluster() {
@@ -129,12 +128,7 @@ impl SlotManager {
         }
         let Some(server) = self.server(instance, is_primary) else { return };
         let (ctx, worker, plan) = (self.ctx.clone(), Arc::clone(&rounds.worker), inputs.0.clone());
-        let task = tokio::spawn(async move {
-            worker.lock().await.run(ctx.clone(), server, plan).await;
-            if is_primary && ctx.settings().core.acks > 0 {
-                check_synchronous_commit(&ctx).await;
-            }
-        });
+        let task = tokio::spawn(async move { worker.lock().await.run(ctx, server, plan).await });
         (rounds.inputs, rounds.began, rounds.task) = (inputs, Some(now()), Some(task));
     }
 
@@ -225,22 +219,5 @@ impl SlotManager {
             }
             _ => None,
         }
-    }
-}
-
-/// Publishes the roles and databases with a lower `synchronous_commit`, and warns when that list changes. A failover can
-/// lose their acknowledged commits, and nothing else would show that.
-async fn check_synchronous_commit(ctx: &Context) {
-    match ctx.postgres.async_commit_overrides(probe_deadline()).await {
-        Ok(overrides) => {
-            if !overrides.is_empty() && ctx.status.lock().opted_out != overrides {
-                tracing::warn!(
-                    overrides = overrides.join("; "),
-                    "synchronous_commit is below on for some sessions; a failover can lose their acknowledged commits"
-                );
-            }
-            ctx.status.lock().opted_out = overrides;
-        }
-        Err(error) => tracing::debug!(%error, "could not check the synchronous_commit settings"),
     }
 }
