@@ -1,21 +1,12 @@
 //! I8 after a rebuild of the store: an acknowledged commit that the chosen data directory lacks is discarded only after an
 //! operator's consent for the member that has it.
 
-use super::state::Run;
+use super::state::{Commit, Run};
 use crate::invariants::Violation;
 use crate::world::World;
 use crate::world::event::{Event, HostId};
 use primacy_core::instance::Op;
-use primacy_core::{Command, Epoch, Lsn};
-
-/// The last acknowledged commit that a host has of one timeline.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Commit {
-    host: HostId,
-    epoch: Epoch,
-    by: HostId,
-    lsn: Lsn,
-}
+use primacy_core::{Command, Lsn};
 
 impl Commit {
     fn is_on(&self, world: &World, host: HostId) -> bool {

@@ -13,7 +13,7 @@ use crate::recording::Recording;
 use crate::schedule::Schedule;
 use crate::world::event::{Event, Fault, HostId};
 use crate::world::{StepOutput, World};
-use primacy_core::{Config, Input};
+use primacy_core::{Config, Epoch, Input, Lsn};
 use std::sync::Arc;
 
 /// A run in progress. A clone continues exactly like the original.
@@ -34,7 +34,7 @@ pub struct Run {
     /// The backups; `None` in a run that restores none.
     pub(super) restores: Option<Restores>,
     /// The commits that the last rebuild of the store has left out, while their hosts have them.
-    pub(super) left_out: Vec<super::left_out::Commit>,
+    pub(super) left_out: Vec<Commit>,
     pub(super) plan: Plan,
     pub(super) archive: Archive,
     pub(super) retention: crate::retention::Retention,
@@ -63,6 +63,15 @@ pub struct Run {
     pub(super) is_steady: bool,
     /// The source of faults that follow rare events; `None` in a run that has only its plan's faults.
     pub(super) bias: Option<Bias>,
+}
+
+/// The last acknowledged commit that `host` has of one timeline.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Commit {
+    pub host: HostId,
+    pub epoch: Epoch,
+    pub by: HostId,
+    pub lsn: Lsn,
 }
 
 /// The phases of a run, in order.

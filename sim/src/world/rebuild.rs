@@ -78,7 +78,7 @@ impl World {
         // Choose again: stopping an agent during a rewind has corrupted that data directory.
         if let Some((most, best)) = self.best_rebuilt() {
             let worst = self.rebuild_choices().min_by_key(|(position, _)| *position);
-            let mistake = worst.filter(|(position, _)| *position < most && self.now % 4 == 0);
+            let mistake = worst.filter(|(position, _)| *position < most && self.now.is_multiple_of(4));
             // The next leader may lack WAL that only the other hosts have.
             self.record.consented |= mistake.is_some() || self.hosts.iter().any(|machine| !machine.up);
             self.store.write(&mistake.map_or(best, |(_, records)| records));
