@@ -81,7 +81,7 @@ pub fn member(snapshot: &StatusSnapshot, settings: &Settings, now: Time) -> Memb
     if let Some(progress) = &snapshot.progress {
         more.insert("progress".to_owned(), json!(progress));
     }
-    if let Some(why) = snapshot.space_wait.as_ref().or(snapshot.remote_problem.as_ref()) {
+    if let Some(why) = snapshot.local_wait() {
         more.insert("waits".to_owned(), json!(why));
     }
     if !snapshot.logical_slots.is_empty() {
@@ -165,9 +165,7 @@ pub fn status(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64,
         put(sync_role::shown(role, sync_role::is_quorum_mode(&settings.core)).as_str(), json!(true));
     }
     let blocked = snapshot.node.as_ref().and_then(|node| wait_reason(node, now, &settings.prefix));
-    if let Some(why) =
-        blocked.or_else(|| snapshot.space_wait.clone()).or_else(|| snapshot.remote_problem.clone())
-    {
+    if let Some(why) = blocked.or_else(|| snapshot.local_wait()) {
         put("waits", json!(why));
     }
     if let Some(reason) = snapshot.needs_operator() {
@@ -212,11 +210,12 @@ pub fn status(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64,
     Value::Object(status)
 }
 
-/// The fields about running operations, archiving and checksum failures.
+/// The fields about running operations, a failed start, archiving and checksum failures.
 fn background_work(snapshot: &StatusSnapshot) -> impl Iterator<Item = (&'static str, Value)> {
     let fields = [
         ("progress", snapshot.progress.as_ref().map(|progress| json!(progress))),
         ("archive", snapshot.archive.as_ref().map(|archive| archive.summary())),
+        ("start_error", snapshot.failed_start().map(|error| json!(error))),
         ("checksums", snapshot.checksums.as_ref().map(checksum_summary)),
     ];
     fields.into_iter().filter_map(|(field, value)| Some((field, value?)))

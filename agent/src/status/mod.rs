@@ -105,6 +105,8 @@ pub struct StatusSnapshot {
     pub kept_commits: Option<String>,
     /// The last range of kept WAL that was found to contain no commit.
     pub commit_free_wal: Option<(Position, Position)>,
+    /// The error of the last start of PostgreSQL, if that has failed.
+    pub start_error: Option<String>,
     /// Why this member gets no data from the upstream of its standby cluster.
     pub remote_problem: Option<String>,
     /// `watchdog.mode` is `required`, but the device cannot be used.
@@ -128,6 +130,19 @@ impl StatusSnapshot {
     pub fn needs_operator(&self) -> Option<String> {
         let reason = self.node.as_ref().and_then(Node::needs_operator);
         reason.map(|reason| reason.to_string()).or_else(|| self.kept_commits.clone())
+    }
+
+    /// Why PostgreSQL does not start; `None` while it runs, also if an operator has started it.
+    pub fn failed_start(&self) -> Option<&String> {
+        self.start_error
+            .as_ref()
+            .filter(|_| !self.node.as_ref().is_some_and(|node| node.instance().is_running()))
+    }
+
+    /// The local reason for which this member cannot proceed, if there is one.
+    pub fn local_wait(&self) -> Option<String> {
+        let start = || Some(format!("PostgreSQL does not start: {}", self.failed_start()?));
+        self.space_wait.clone().or_else(|| self.remote_problem.clone()).or_else(start)
     }
 
     /// Whether the cluster is in maintenance mode.

@@ -25,7 +25,7 @@ impl OperationReporter {
         Activity(self.ctx.status.clone())
     }
 
-    /// Runs `work`, and logs when `operation` begins and when it succeeds.
+    /// Runs `work`, and logs when `operation` begins and when it succeeds. The error of a start is published.
     pub async fn log(
         &self,
         operation: &Operation,
@@ -39,7 +39,14 @@ impl OperationReporter {
         if self.retries.is_due(began, &begins).is_some() {
             tracing::info!("{begins}");
         }
-        work.await?;
+        let result = work.await;
+        if matches!(operation.op, Op::StartStandby | Op::StartInPlace) {
+            self.ctx.status.lock().start_error = match &result {
+                Err(Failure::Other(error)) => Some(error.to_string()),
+                Ok(()) | Err(_) => None,
+            };
+        }
+        result?;
         self.retries.reset();
         tracing::info!(duration_ms = now().since(began).0 / 1_000, "{succeeded}");
         Ok(())
