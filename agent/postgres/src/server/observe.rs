@@ -47,8 +47,10 @@ impl Postgres {
     pub async fn observe(&self, deadline: Instant) -> Result<Observation, Error> {
         let children = self.children()?;
         let child = |kind| children.iter().find(|child| child.kind == kind);
+        // A base backup has the state of its source until recovery begins, and may become a ready standby during the scan.
+        let was_ready = self.is_ready();
         let (control, position) = self.live_wal_end(deadline).await?;
-        let in_recovery = !(control.state == State::Production && self.is_ready());
+        let in_recovery = !(control.state == State::Production && was_ready && self.is_ready());
         if in_recovery && !files::exists(&self.setup().data_dir.join(STANDBY_SIGNAL))? {
             return Err(Error::Unfit("PostgreSQL is starting up or shutting down".to_owned()));
         }
