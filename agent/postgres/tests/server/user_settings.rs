@@ -183,3 +183,36 @@ fn former_primary_does_not_keep_the_conflict_detection_slot() {
         });
     }
 }
+
+#[test]
+fn generated_history_file_equals_that_of_postgresql() {
+    if as_postgres("user_settings::generated_history_file_equals_that_of_postgresql") {
+        runtime().block_on(async {
+            let a = primary("a").await;
+            let b = join_as_standby(Node::new("b"), &a, &TimelineHistory::new()).await;
+            b.postgres.promote(2, soon()).await.unwrap();
+            let forks = b.postgres.probe(soon()).await.unwrap().forks;
+            b.postgres.stop(&b.runner, soon()).await.unwrap();
+            let path = b.root.join("data/pg_wal/00000002.history");
+            let original = fs::read_to_string(&path).unwrap();
+            fs::remove_file(&path).unwrap();
+            b.postgres.prepare_copy(&forks, soon()).await.unwrap();
+            assert_eq!(fs::read_to_string(&path).unwrap(), original);
+        });
+    }
+}
+
+#[test]
+fn hosts_file_beside_an_external_configuration_stays_in_use() {
+    if as_postgres("user_settings::hosts_file_beside_an_external_configuration_stays_in_use") {
+        runtime().block_on(async {
+            let node = Node::new("a");
+            let [main, hosts] = ["postgresql.conf", "pg_hosts.conf"].map(|name| node.root.join(name));
+            [&main, &hosts].iter().for_each(|path| fs::write(path, "").unwrap());
+            let a = start_new_primary(node.reconfigured(|settings| settings.custom_conf = Some(main))).await;
+            if supports(&a, Feature::HostsFile) {
+                assert_eq!(Path::new(&a.query("SHOW hosts_file")), hosts);
+            }
+        });
+    }
+}
