@@ -101,6 +101,8 @@ pub fn point_in_time_skipped(cluster: &Cluster) -> Result<()> {
     wait_until("it needs an operator", TIMEOUT, || Ok(!a.get("/patroni")?.body["needs_operator"].is_null()))?;
     ensure!(!a.is_ok("/primary"), "the removed cluster runs again");
     a.stop()?;
+    // Its report of the missing records keeps the others from creating a cluster.
+    b.cli(&REMOVE)?.checked()?;
     b.start()?;
     b.wait_ok("/primary")?;
     site.take_backup(&b)?;
