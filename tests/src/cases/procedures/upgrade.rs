@@ -8,6 +8,9 @@ use super::ledger::Rows;
 use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_until};
 use crate::system::released;
 
+const SLOT_RECORD: &str =
+    "SELECT setting FROM pg_db_role_setting, unnest(setconfig) setting WHERE setting LIKE 'primacy.logical_slots=%'";
+
 /// Managed etcd, the CA, a token, a logical slot, the archive and the journals stay in use through live upgrades, role
 /// changes in a mixed cluster, and a downgrade.
 pub fn from_second_release(cluster: &Cluster) -> Result<()> {
@@ -22,6 +25,7 @@ pub fn from_second_release(cluster: &Cluster) -> Result<()> {
         Ok(a.sql("SHOW wal_level")? == "logical" && b.sql("SHOW wal_level")? == "logical")
     })?;
     wait_slot(&[&a, &b], "ready")?;
+    ensure!(a.sql(SLOT_RECORD)? == "primacy.logical_slots=main/cdc");
     let token = deployment::token(&a)?;
     let client = site.ledger.keep_writing(&[&a, &b, &c])?;
 
@@ -49,8 +53,8 @@ pub fn from_second_release(cluster: &Cluster) -> Result<()> {
     println!("  the slot that the old agent recorded is not created again, and the leader is downgraded");
     let query = "SELECT count(*) > 0 FROM pg_logical_slot_peek_changes('cdc', NULL, NULL)";
     leader.wait_sql(query, "t")?;
-    leader.wait_sql("SELECT pg_drop_replication_slot('cdc')", "")?;
-    wait_slot(&[&leader], "lost")?;
+    ensure!(leader.sql(SLOT_RECORD)? == "primacy.logical_slots=main/cdc");
+    ensure!(!leader.log().contains("created a permanent logical slot"), "the slot is a new one");
     replace_agent(&leader, Some(&old))?;
     drop(client);
     site.check(&[&a, &b, &c], &Rows::new())
