@@ -115,8 +115,9 @@ impl Setup {
 }
 
 /// Wraps a `restore_command` so that it fetches only files of these timelines: all files of the newest, and
-/// of each older one the segments before the one in which the next timeline begins. Later segments contain
-/// diverged WAL, which PostgreSQL would replay if the archive lacked the right file.
+/// of each older one the segments before the first one in which a later timeline begins. Later segments contain
+/// diverged WAL, which PostgreSQL would replay if the archive lacked the right file. After a point-in-time
+/// recovery, the lowest switch point need not be that of the next timeline.
 fn with_history_filter(command: &str, history: &TimelineHistory, segment: u64) -> String {
     let mut cases = String::new();
     let mut next: Option<u64> = None;
@@ -129,7 +130,7 @@ fn with_history_filter(command: &str, history: &TimelineHistory, segment: u64) -
             }
         };
         cases.push_str(&case);
-        next = Some(fork.lsn);
+        next = Some(next.map_or(fork.lsn, |later| later.min(fork.lsn)));
     }
     format!("case %f in {cases}*) exit 1 ;; esac; {command}")
 }
@@ -195,6 +196,16 @@ mod tests {
             }
         }
         assert_eq!(exit_code("true", &TimelineHistory::new(), "00000001.history"), Some(1));
+    }
+
+    #[test]
+    fn refuses_wal_that_a_point_in_time_recovery_has_abandoned() {
+        let at = |timeline, lsn| Position { timeline, lsn };
+        let history = TimelineHistory::from([(1, at(0, 0)), (2, at(1, 0x700_00a0)), (3, at(2, 0x500_2138))]);
+        for (timeline, segment, code) in [(1, 4, 0), (1, 5, 1), (1, 6, 1), (2, 7, 1), (3, 5, 0)] {
+            let file = format!("{timeline:08X}{segment:016X}");
+            assert_eq!(exit_code("true", &history, &file), Some(code), "{file}");
+        }
     }
 
     #[test]
