@@ -467,6 +467,9 @@ pub struct PromoteArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub force: bool,
+    /// Proceed although the other site is in the wrong state or cannot be checked
+    #[arg(long)]
+    pub accept_loss: bool,
 }
 
 /// The arguments of `demote-cluster`.

@@ -8,6 +8,7 @@ pub mod restart;
 pub mod rolling;
 mod schedule;
 pub mod slot_restart;
+pub mod stopped_demotion;
 pub mod switchover;
 mod validate;
 

@@ -23,5 +23,10 @@ pub(super) fn options(settings: &Settings, directory: &Directory, node: Option<&
     options.standby_cluster = stored.unwrap_or(options.standby_cluster);
     let revision = node.filter(|_| stored.is_some()).map(|node| node.view().revision(&Key::Initialize));
     options.standby_cluster_as_of = revision.unwrap_or(Revision(0));
+    // The directory has the configuration once the node has a lease record.
+    let contents = directory.lock();
+    options.awaits_configuration =
+        contents.demotion_pending || node.is_none_or(|node| node.view().reign.is_none());
+    options.archived_timeline = contents.archived_timeline;
     options
 }

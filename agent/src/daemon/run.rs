@@ -11,6 +11,7 @@ use crate::config::{Settings, Source};
 use crate::control::pause::PauseWatcher;
 use crate::control::restart::RestartScheduler;
 use crate::control::rolling::AutomaticRestart;
+use crate::control::stopped_demotion;
 use crate::control::switchover::SwitchoverScheduler;
 use crate::host::clock::{BootClock, now};
 use crate::host::{machine, random, systemd};
@@ -103,6 +104,7 @@ async fn run_member(
 
     etcd.connect(&client, &status);
     spawn_schedulers(&client, &live, &status, &directory);
+    stopped_demotion::start(&client, &status, &directory, &run_dir, dynamic.as_ref())?;
     let resumed = before.as_ref().map(|before| before.role());
     let member =
         before.map_or_else(|| patroni::member(&status.lock(), &settings, now()), |before| before.key);

@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `manager` | [`InstanceManager`], the driver's entry point; owns the components |
 //! | `operations`, `reconfigure` | perform one operation; apply changed settings between operations |
+//! | [`other_site`] | the servers of another site, for the promotion and demotion of a cluster |
 //! | `monitor` | probes, hang detection, storage checks, progress |
 //! | `replication`, [`archive`] | the upstream connection, slots, member addresses; the WAL archive |
 //! | [`preflight`], [`adoption`], `parameters` | checks before anything is changed; an instance that is being adopted |
@@ -29,6 +30,7 @@ mod fencing;
 mod manager;
 mod monitor;
 mod operations;
+pub mod other_site;
 mod parameters;
 #[cfg(test)]
 mod parity;

@@ -51,6 +51,10 @@ pub struct Contents {
     pub notes: Notes,
     /// On the leader, the slots for Patroni's `status` key. They are not read from the store.
     pub slots: watch::Sender<SlotStatus>,
+    /// The highest timeline that this member has found in the archive. It is not read from the store.
+    pub archived_timeline: primacy_core::Epoch,
+    /// `demote-cluster` was run while this member was stopped, and `dynamic` does not show that yet.
+    pub demotion_pending: bool,
     /// When the store last answered, in seconds since the Unix epoch.
     pub last_contact: u64,
 }

@@ -9,7 +9,7 @@ mod tests;
 
 pub use segments::Segments;
 
-use super::lineage;
+use super::{lineage, standby_cluster};
 use crate::protocol::records::WalSeal;
 use crate::protocol::view::View;
 use crate::types::{DataDirId, Epoch, Lsn, Name, Nonce, Position};
@@ -84,6 +84,19 @@ impl History {
         let real = History::of(view, number);
         let forks = real.as_ref().unwrap_or(self).steps.iter().map(|(_, fork)| *fork);
         forks.filter(|fork| Epoch(0) < fork.epoch && fork.epoch < number).collect()
+    }
+
+    /// The timeline of this history whose promotion of a standby cluster has left `number` to the other site, if any.
+    pub fn promotion_above(&self, number: Epoch) -> Option<Epoch> {
+        let (timeline, fork) = self.steps.iter().find(|(epoch, _)| *epoch >= number)?;
+        (*timeline > number && standby_cluster::is_promotion(fork.epoch, *timeline)).then_some(*timeline)
+    }
+
+    /// Whether `timeline` is part of this history, and no promotion of a standby cluster has followed it.
+    pub fn has_since_promotion(&self, timeline: Epoch) -> bool {
+        let mut later = self.steps.iter().filter(|(epoch, _)| *epoch > timeline);
+        self.begin(timeline).is_some()
+            && !later.any(|(epoch, fork)| standby_cluster::is_promotion(fork.epoch, *epoch))
     }
 
     /// The history files to archive next, in any order. All must be archived before the following batch begins.

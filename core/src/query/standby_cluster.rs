@@ -27,7 +27,7 @@ pub(crate) fn wants_demotion(state: &State) -> bool {
 
 /// Whether this member must stay out of elections, because it cannot tell yet whether the winner may be promoted.
 pub(crate) fn awaits_confirmation(state: &State) -> bool {
-    is_configured_only(state) && !is_confirmed(state)
+    state.options().awaits_configuration || is_configured_only(state) && !is_confirmed(state)
 }
 
 fn is_configured_only(state: &State) -> bool {
@@ -82,8 +82,7 @@ pub(crate) fn is_ahead_of_leader(state: &State) -> bool {
 /// Whether this member of a demoted cluster may have commits that the standby leader lacks: its WAL ends on a timeline of this
 /// cluster, and it has not been seen to follow that leader.
 pub(crate) fn may_have_unique_commits(state: &State, data: &Data) -> bool {
-    let record = state.store.view().epochs.get(&data.position.epoch);
-    let is_own = record.is_some_and(|record| !record.holder.as_str().is_empty());
+    let is_own = standby_cluster::has_written(state.store.view(), data);
     let follows = matches!(state.instance(), Instance::Standby { streaming: true, .. })
         || state.store.quorum().is_some_and(|quorum| quorum.lists(state.me(), state.local.data_dir()));
     state.store.is_standby_cluster() && is_own && !follows

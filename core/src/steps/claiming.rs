@@ -57,11 +57,7 @@ fn begin_for(state: &mut State, out: &mut Output, kind: ClaimKind, lease: LeaseK
         (_, _) if lease == LeaseKind::Standby => {
             (highest_used_epoch(state, Epoch(0)).next().max(position.epoch), Nonce(state.ids.random()))
         }
-        (_, _) => {
-            // The first epoch is the timeline that `initdb` or the recovery of a backup has begun.
-            let written = Epoch(position.epoch.0.saturating_sub(u32::from(kind == ClaimKind::First)));
-            (highest_used_epoch(state, written).next(), Nonce(state.ids.random()))
-        }
+        (_, _) => (new_timeline(state, kind, lease, position.epoch), Nonce(state.ids.random())),
     };
     if let ClaimKind::Takeover(grounds) = kind {
         out.emit(Event::Stands { epoch, right: grounds, position });
@@ -70,6 +66,17 @@ fn begin_for(state: &mut State, out: &mut Output, kind: ClaimKind, lease: LeaseK
         Claim { kind, epoch, nonce, sent: out.now, base: state.store.lease_version(), electors, lease };
     send_claim(state, out, &claim);
     Some(Role::Claiming(claim))
+}
+
+/// The timeline that a claim begins, if this member's WAL ends on the timeline `own`.
+fn new_timeline(state: &State, kind: ClaimKind, lease: LeaseKind, own: Epoch) -> Epoch {
+    if kind == ClaimKind::First {
+        // The first epoch is the timeline that `initdb` or the recovery of a backup has begun.
+        return highest_used_epoch(state, Epoch(own.0.saturating_sub(1))).next();
+    }
+    let used = highest_used_epoch(state, own).max(state.options().archived_timeline);
+    let skipped = if lease == LeaseKind::Primary { 0 } else { state.options().timelines_to_skip };
+    Epoch(used.0.saturating_add(skipped)).next()
 }
 
 /// The highest timeline number that the store, this member or the archive has used.

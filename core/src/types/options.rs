@@ -1,6 +1,6 @@
 //! The settings of a node that are not part of [`Config`](super::Config).
 
-use super::ids::{Position, Revision};
+use super::ids::{Epoch, Position, Revision};
 use super::time::Span;
 
 /// Further settings of one node. Unlike [`Config`](super::Config), this type can gain fields without breaking its users: start from
@@ -16,6 +16,17 @@ pub struct Options {
     /// was last known to match the configuration in the store; 0 if it comes from elsewhere. Every promotion and demotion of the
     /// cluster rewrites that record, and the node starts the next one only if this is its current revision.
     pub standby_cluster_as_of: Revision,
+
+    /// The stored configuration, or a request that is still to be stored, may ask for a standby cluster. The node stays out of
+    /// elections until it knows.
+    pub awaits_configuration: bool,
+
+    /// The number of timelines that the promotion of a standby cluster leaves to the other site; see
+    /// [`timelines_to_skip`](crate::policy::standby_cluster::timelines_to_skip).
+    pub timelines_to_skip: u32,
+
+    /// The highest timeline that this member has found in the archive. An election that it wins begins a higher one.
+    pub archived_timeline: Epoch,
 
     /// The member can create its data directory from a backup while the cluster has no running leader.
     pub clone_without_leader: bool,

@@ -30,3 +30,28 @@ fn standby_leader_ignores_a_guard_that_another_cluster_has_armed() {
     assert!(host.node.is_standby_leader(host.now));
     assert_eq!(host.node.lease().map(|lease| lease.epoch), Some(Epoch(1)));
 }
+
+/// Member `a` after a stop of its whole cluster, in which it led epoch 1.
+fn returning_leader(options: Options) -> Host {
+    let mut host = Host::last_leader(config("a"));
+    host.node = host.node.clone().with_options(options);
+    host
+}
+
+#[test]
+fn no_election_before_the_configuration_is_known() {
+    let mut options = Options::default();
+    options.awaits_configuration = true;
+    let mut host = returning_leader(options);
+    host.settle();
+    assert_eq!(host.role(), "standby");
+}
+
+#[test]
+fn election_skips_a_timeline_that_the_member_has_found_in_the_archive() {
+    let mut options = Options::default();
+    (options.archived_timeline, options.timelines_to_skip) = (Epoch(3), 128);
+    let mut host = returning_leader(options);
+    host.settle_until("claiming");
+    assert_eq!(host.take_claim().lease_record().epoch, Epoch(4));
+}

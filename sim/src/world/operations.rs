@@ -193,6 +193,9 @@ impl World {
         if !down || !self.is_rewind_source(host, from, operation.epoch) {
             return Err(Failure::TimedOut);
         }
+        if self.is_unrewindable(host, from) {
+            return Err(Failure::Hopeless);
+        }
         self.audit_discard(host, operation);
         self.audit_data_dir_id(host, operation);
         let machine = self.host(host);

@@ -14,9 +14,12 @@ use super::host::{Agent, Host};
 use super::output::StepOutput;
 use super::postgres::{Data, Process, Timeline};
 use super::state::{Setup, World};
-use primacy_core::policy::standby_cluster::{REMOTE, divergence, is_standby_cluster};
+use primacy_core::policy::standby_cluster::{self, Contents, REMOTE, Verdict, is_standby_cluster};
 use primacy_core::store::Key;
 use primacy_core::{Epoch, Lsn, Node, Options, instance};
+
+/// The promotion of the cluster must leave at least this many timeline numbers to the failovers of the other site.
+const REMOTE_FAILOVERS: u32 = 20;
 
 impl Setup {
     /// The host that stands for the other site, if this world has one.
@@ -86,6 +89,13 @@ impl World {
         if !std::mem::replace(&mut site.consents, is_pending) {
             site.doubts = epoch;
         }
+        let theirs =
+            site.postgres.data.as_ref().and_then(Data::timeline).filter(|it| it.by == remote).copied();
+        let is_reachable =
+            |theirs: Timeline| (theirs.epoch.0..=theirs.epoch.0 + REMOTE_FAILOVERS).contains(&epoch.0);
+        if was_standby && !self.setup.instant && theirs.is_some_and(is_reachable) {
+            self.record.reused = Some(epoch);
+        }
         let Some(data) = self.hosts[usize::from(leader)].postgres.data.clone().filter(|_| !was_standby)
         else {
             return;
@@ -105,17 +115,11 @@ impl World {
         self.remote_fails_over(remote);
     }
 
-    /// The other site begins a timeline. Its number may be one that this cluster uses too, though not at the same position, where
-    /// the two could not be told apart.
+    /// The other site begins the next timeline, as PostgreSQL would. This cluster may have used that number too, even at the same
+    /// position.
     pub(super) fn remote_fails_over(&mut self, remote: HostId) -> bool {
         let Some(mut data) = self.host(remote).postgres.data.clone() else { return false };
-        let all = self
-            .hosts
-            .iter()
-            .filter_map(|machine| machine.postgres.data.as_ref())
-            .flat_map(|data| &data.timelines);
-        let twins = all.chain(self.record.promotions.values()).filter(|timeline| timeline.start == data.end);
-        let last = twins.chain(data.timeline()).map(|timeline| timeline.epoch).max().unwrap_or_default();
+        let last = data.timeline().map(|timeline| timeline.epoch).unwrap_or_default();
         if data.end > Lsn(0) {
             data.timelines.push(Timeline { epoch: last.next(), by: remote, start: data.end });
         }
@@ -134,18 +138,39 @@ impl World {
         true
     }
 
-    /// Whether the agent finds that `host` cannot follow `source`. Only in a standby cluster does it compare their histories.
-    pub(super) fn has_diverged(&self, host: HostId, source: HostId) -> bool {
-        let observed = |host: HostId| {
-            let data = self.hosts[usize::from(host)].postgres.data.as_ref()?;
-            Some(instance::Data { system: data.system, position: data.position(), forks: data.forks() })
+    /// What the agent of `host` finds when it compares its WAL with that of `source`; `None` if it relies on nonces instead.
+    pub(super) fn verdict(&self, host: HostId, source: HostId) -> Option<Verdict> {
+        self.setup.remote_site()?;
+        let [machine, upstream] = [host, source].map(|host| &self.hosts[usize::from(host)]);
+        let (ours, theirs) = machine.postgres.data.as_ref().zip(upstream.postgres.data.as_ref())?;
+        let [own, other] = [ours, theirs].map(|it| instance::Data {
+            system: it.system,
+            position: it.position(),
+            forks: it.forks(),
+        });
+        let (view, me) = (&self.store.view, self.setup.name(host));
+        if !self.is_remote(source) && !standby_cluster::must_verify(view, me, machine.saved.copy, &own) {
+            return None;
+        }
+        let end = standby_cluster::common_end(&own, &other).lsn;
+        let writer = |data: &Data| data.timelines.iter().rfind(|timeline| timeline.start < end).copied();
+        let contents = match (end < theirs.kept_from, writer(ours) == writer(theirs)) {
+            (true, _) => Contents::Unknown,
+            (false, true) => Contents::Same,
+            (false, false) => Contents::Different,
         };
-        let is_compared =
-            self.setup.remote_site().is_some() && (self.is_standby_cluster() || self.is_remote(source));
-        is_compared
-            && observed(host)
-                .zip(observed(source))
-                .is_some_and(|(own, theirs)| divergence(&own, &theirs).is_some())
+        Some(standby_cluster::verdict(&own, &other, standby_cluster::has_written(view, &own), contents))
+    }
+
+    /// Whether the agent finds that `host` cannot follow `source`.
+    pub(super) fn has_diverged(&self, host: HostId, source: HostId) -> bool {
+        self.verdict(host, source).is_some_and(Verdict::needs_repair)
+    }
+
+    /// Whether the agent finds that `pg_rewind` could take another timeline of `source` for one of `host`.
+    pub(super) fn is_unrewindable(&self, host: HostId, source: HostId) -> bool {
+        self.verdict(host, source)
+            .is_some_and(|it| it.needs_repair() && !matches!(it, Verdict::Rewindable(_)))
     }
 
     /// Completes the options of a starting agent with the worst case: settings from before the last change.
@@ -153,6 +178,11 @@ impl World {
         let mut options = node.options().clone();
         let is_outdated = self.setup.remote_site().is_some() && self.store.view.reign.is_some();
         options.standby_cluster = self.wants_standby_cluster() != is_outdated;
+        // A model has too few epochs to skip any.
+        if self.setup.remote_site().is_some() && !self.setup.instant {
+            options.timelines_to_skip = standby_cluster::timelines_to_skip("", &node.config().me);
+            options.awaits_configuration = self.wants_standby_cluster() && !self.is_standby_cluster();
+        }
         node.with_options(options)
     }
 
@@ -162,6 +192,7 @@ impl World {
         let Some(node) = self.hosts[usize::from(host)].running() else { return false };
         let mut options: Options = node.options().clone();
         options.standby_cluster = self.wants_standby_cluster();
+        options.awaits_configuration = false;
         options.standby_cluster_as_of = node.view().revision(&Key::Initialize);
         let is_withheld = self.cuts.contains(&(Site::Store, Site::Host(remote)));
         if options == *node.options()

@@ -5,6 +5,7 @@ use super::output::StepOutput;
 use super::postgres::{Process, Timeline};
 use super::state::World;
 use primacy_core::Lsn;
+use primacy_core::policy::standby_cluster::Verdict;
 
 impl World {
     /// A client's commit appends one WAL record.
@@ -64,7 +65,7 @@ impl World {
         linked
             && sends
             && data.is_some_and(|(own, theirs)| own.can_stream_from(theirs))
-            && !self.has_diverged(host, source)
+            && self.verdict(host, source).is_none_or(|verdict| verdict == Verdict::Continues)
     }
 
     pub(super) fn replicate(&mut self, host: HostId, output: &mut StepOutput) -> bool {
@@ -72,7 +73,6 @@ impl World {
         else {
             return false;
         };
-        let is_standby_cluster = self.is_standby_cluster();
         let Ok([standby, upstream]) = self.hosts.get_disjoint_mut([host, source].map(usize::from)) else {
             return false;
         };
@@ -83,12 +83,7 @@ impl World {
             return false;
         }
         if own.timelines != theirs.timelines {
-            // A documented limit: a standby cluster cannot distinguish timelines with the same number and switch point.
-            let is_same = |ours: &Timeline, other: &Timeline| {
-                (ours.epoch, ours.start) == (other.epoch, other.start)
-                    && (ours.by == other.by || is_standby_cluster)
-            };
-            let is_shared = |ours: &Timeline| theirs.timelines.iter().any(|other| is_same(ours, other));
+            let is_shared = |ours: &Timeline| theirs.timelines.contains(ours);
             if !own.timelines.iter().all(|t| is_shared(t) || t.start >= own.end) {
                 self.record.misjoined = Some(host);
             }

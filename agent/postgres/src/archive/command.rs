@@ -82,7 +82,7 @@ impl Archive {
         self.push_from(&stage, &stage.relative, &name, deadline).await
     }
 
-    async fn push_from(
+    pub(super) async fn push_from(
         &self,
         stage: &Stage,
         directory: &str,

@@ -20,6 +20,8 @@ pub struct Archive {
     pub(super) postgres: Postgres,
     mode: String,
     pub(super) command: String,
+    /// Replaces the member's `restore_command`.
+    pub(super) restore_command: Option<String>,
     pub(super) library: bool,
     pub(super) segment: u64,
     pub(super) system_id: u64,
@@ -62,7 +64,18 @@ impl Postgres {
             self.setup().has(Feature::ArchiveLibrary) && !show("archive_library").await?.trim().is_empty();
         let control = self.setup().control(deadline).await?;
         let (postgres, segment, system_id) = (self.clone(), control.segment, control.system_id);
-        Ok(Archive { postgres, mode, command, library, segment, system_id, environment, origin })
+        let restore_command = None;
+        Ok(Archive {
+            postgres,
+            mode,
+            command,
+            restore_command,
+            library,
+            segment,
+            system_id,
+            environment,
+            origin,
+        })
     }
 
     /// The spool directory.
@@ -95,6 +108,12 @@ impl Archive {
         self.blocking(|archive| Ok(archive.postgres.archive_origin() == archive.origin))
             .await
             .unwrap_or(false)
+    }
+
+    /// This archive, read with `command` instead of the member's `restore_command`.
+    #[must_use]
+    pub fn read_with(self, command: &str) -> Archive {
+        Archive { restore_command: Some(command.to_owned()), ..self }
     }
 
     /// Whether `archive_mode` is `on` or `always`.

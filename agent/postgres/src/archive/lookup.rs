@@ -82,12 +82,41 @@ impl Archive {
         drop(tokio::time::timeout_at(deadline, rename).await);
     }
 
+    /// The contents of an archived file; `None` if the archive has no such file.
+    ///
+    /// # Errors
+    /// If the archive cannot be read, as for [`Lookup::Unknown`].
+    pub async fn read(&self, name: &str, deadline: Instant) -> Result<Option<Vec<u8>>, Error> {
+        let read = |path: &Path| std::fs::read(path).map_err(Error::io(format!("read {}", path.display())));
+        self.with_file(name, read, deadline).await
+    }
+
     fn reader(&self) -> Option<Reader> {
-        self.postgres.setup().restore_command.clone().map(Reader::Command).or_else(|| derived(&self.command))
+        let command = self.restore_command.clone().or_else(|| self.postgres.setup().restore_command.clone());
+        command.map(Reader::Command).or_else(|| derived(&self.command))
     }
 
     async fn fetch(&self, name: &str, deadline: Instant) -> Result<Lookup, Error> {
-        let Some(reader) = self.reader() else { return Ok(Lookup::Unknown) };
+        let local =
+            [self.postgres.unarchived_dir()?, self.postgres.setup().wal_dir()].map(|dir| dir.join(name));
+        let compare =
+            move |fetched: &Path| Ok(local.iter().any(|local| equal(local, fetched).unwrap_or(false)));
+        Ok(match self.with_file(name, compare, deadline).await? {
+            Some(true) => Lookup::Identical,
+            Some(false) => Lookup::Different,
+            None => Lookup::Absent,
+        })
+    }
+
+    /// Fetches a file and passes its path to `examine`; `None` if the archive has no such file.
+    async fn with_file<T: Send + 'static>(
+        &self,
+        name: &str,
+        examine: impl FnOnce(&Path) -> Result<T, Error> + Send + 'static,
+        deadline: Instant,
+    ) -> Result<Option<T>, Error> {
+        let reader = self.reader().ok_or_else(|| Error::Unfit("restore_command is not set".to_owned()))?;
+        let failed = |words: String| Error::Program { program: "restore_command", words };
         let stage = self.stage().await?;
         let directory = match &reader {
             Reader::Directory(directory) => directory.clone(),
@@ -95,27 +124,23 @@ impl Archive {
                 let line = expand_placeholders(command, name, &format!("{}/{name}", stage.relative));
                 match self.run("restore_command", &line, deadline).await? {
                     Some(0) => stage.directory.clone(),
-                    Some(code) if NOT_FOUND.contains(&code) => return Ok(Lookup::Absent),
-                    Some(_) | None => return Ok(Lookup::Unknown),
+                    Some(code) if NOT_FOUND.contains(&code) => return Ok(None),
+                    Some(code) => return Err(failed(format!("exit code {code}"))),
+                    None => return Err(failed("terminated by a signal".to_owned())),
                 }
             }
         };
         let fetched = directory.join(name);
-        let local =
-            [self.postgres.unarchived_dir()?, self.postgres.setup().wal_dir()].map(|dir| dir.join(name));
-        let compared = blocking(move || {
-            Ok(match fetched.metadata() {
-                Err(why) if why.kind() == io::ErrorKind::NotFound && directory.is_dir() => Lookup::Absent,
-                Err(_) => Lookup::Unknown,
-                Ok(_) if local.iter().any(|local| equal(local, &fetched).unwrap_or(false)) => {
-                    Lookup::Identical
-                }
-                // A pipeline may succeed with empty output for a missing file.
-                Ok(file) if file.len() == 0 && matches!(reader, Reader::Command(_)) => Lookup::Unknown,
-                Ok(_) => Lookup::Different,
-            })
+        let examined = blocking(move || match fetched.metadata() {
+            Err(why) if why.kind() == io::ErrorKind::NotFound && directory.is_dir() => Ok(None),
+            Err(why) => Err(Error::Io { what: format!("access {}", fetched.display()), why }),
+            // A pipeline may succeed with empty output for a missing file.
+            Ok(file) if file.len() == 0 && matches!(reader, Reader::Command(_)) => {
+                Err(failed("it fetched an empty file".to_owned()))
+            }
+            Ok(_) => examine(&fetched).map(Some),
         });
-        tokio::time::timeout_at(deadline, compared)
+        tokio::time::timeout_at(deadline, examined)
             .await
             .map_err(|_| Error::TimedOut("read from the archive"))?
     }

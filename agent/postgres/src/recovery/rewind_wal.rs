@@ -227,7 +227,7 @@ impl Setup {
         seeded.map_err(Error::io(format!("create {}", seed.display())))?;
         let receive = self.program("pg_receivewal").arg("-D").arg(directory);
         let receive = receive.args(["--no-loop", "--no-password", "--endpos", &format_lsn(end)]);
-        Ok((receive.arg("-d").arg(self.transfer_conninfo("is rewound", source)), seed))
+        Ok((receive.arg("-d").arg(self.transfer_conninfo("reads WAL", source)), seed))
     }
 
     /// The redo point of the last checkpoint record in a range, and whether the whole range could be read.

@@ -15,3 +15,4 @@ pub(crate) mod slots;
 pub(crate) mod standby_cluster;
 pub(crate) mod sync_mode;
 pub(crate) mod unreplicated;
+pub(crate) mod wal_contents;

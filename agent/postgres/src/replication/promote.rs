@@ -25,7 +25,7 @@ const WAKE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The maximum number of timelines that a promotion may skip. Each one needs a file, and a corrupt record
 /// could ask for billions.
-const SKIPPED_MAX: u32 = 10_000;
+pub(crate) const SKIPPED_MAX: u32 = 10_000;
 
 impl Postgres {
     /// Promotes the standby to exactly this timeline. Archiving stays suspended until

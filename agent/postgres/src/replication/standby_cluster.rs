@@ -3,7 +3,8 @@
 use crate::datadir::timelines::{TimelineHistory, history};
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::lsn::Position;
+use crate::lsn::{Position, format_lsn};
+use crate::replication::promote::SKIPPED_MAX;
 use crate::server::process::postmaster::wait;
 use crate::settings::Upstream;
 use crate::util::files;
@@ -109,6 +110,33 @@ impl Postgres {
             sleep(POLL_INTERVAL).await;
         }
         Ok(false)
+    }
+
+    /// Lets a standby that reads only the archive find the newest timeline of `elected` beyond skipped numbers, whose files its
+    /// `restore_command` refuses.
+    ///
+    /// # Errors
+    /// If a file cannot be written.
+    pub async fn bridge_skipped_timelines(&self, elected: &TimelineHistory) -> Result<(), Error> {
+        let (dir, Some((&newest, _))) = (self.setup().wal_dir(), elected.last_key_value()) else {
+            return Ok(());
+        };
+        let known = self.setup().histories()?;
+        let lowest = newest.saturating_sub(SKIPPED_MAX).max(2);
+        let missing: Vec<_> = (lowest..newest).rev().filter(|timeline| !known.contains(timeline)).collect();
+        if missing.iter().all(|timeline| elected.contains_key(timeline)) {
+            return Ok(());
+        }
+        // Recovery counts upwards, so it must reach no placeholder before the files above it exist.
+        let line = |at: &Position| {
+            format!("{}\t{}\tno recovery target specified\n", at.timeline, format_lsn(at.lsn))
+        };
+        for timeline in elected.keys().skip(1).rev().filter(|timeline| !known.contains(timeline)) {
+            let lines: Vec<_> = elected.range(..=timeline).skip(1).map(|(_, fork)| line(fork)).collect();
+            files::write(dir.join(format!("{timeline:08X}.history")), lines.join("\n").into_bytes()).await?;
+        }
+        files::create_empty(dir, missing.iter().map(|timeline| format!("{timeline:08X}.history")).collect())
+            .await
     }
 
     /// Removes the history files of timelines that this standby has not reached. If there were any, it shuts the server down and

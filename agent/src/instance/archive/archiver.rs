@@ -55,9 +55,8 @@ impl Archiver {
         }
     }
 
-    /// Enables PostgreSQL's archiver on a new leader. If `recovery_target_timeline = latest` would not yet
-    /// find this timeline in the archive, the archiver is held back until the missing history files are
-    /// uploaded.
+    /// Enables PostgreSQL's archiver on a new leader. It is held back until the timeline's number is known to
+    /// be unused in the archive, and `recovery_target_timeline = latest` finds the timeline there.
     pub async fn open(&self, by: Instant) -> Result<(), Error> {
         let timeline = self.status.lock().node.as_ref().map(|node| node.view().epoch()).unwrap_or_default();
         let may_open = self.state().may_open(timeline);

@@ -4,6 +4,8 @@
 //! that site were promoted at an earlier position, this cluster could not follow it.
 
 use super::archiver::{Archiver, TICK, query_deadline};
+use super::foreign::newest;
+use super::foreign_use::Foreign;
 use crate::host::clock::{IDLE_TICK, now, tick};
 use crate::instance::fencing::environment;
 use crate::telemetry::rate_limit::LogRateLimiter;
@@ -20,7 +22,7 @@ const START_DELAY_MAX: Duration = Duration::from_secs(30);
 
 impl Archiver {
     /// Archives the end of the WAL if this member was the primary of a cluster that has just been demoted.
-    pub async fn finish_timeline(&self) {
+    pub(super) async fn finish_timeline(&self) {
         if let Some((history, end)) = self.unfinished_timeline() {
             let finished = timeout(START_DELAY_MAX, self.upload_final_wal(&history, end)).await;
             if !matches!(finished, Ok(Ok(true))) {
@@ -97,7 +99,21 @@ impl Archiver {
                 "archive_library cannot archive the last WAL segment; the other site must stream the WAL up to {end}"
             );
         } else if archive.is_enabled() && archive.has_command() {
-            let names = final_files(&archive, history, end).await?;
+            let mut files = final_files(&archive, history, end).await?;
+            let is_queued = files.iter().any(|file| file.kind == Kind::History);
+            let conflict = self.find_conflict(&archive, history, is_queued).await;
+            let foreign = conflict.or(newest(&archive, end.epoch).await.1);
+            // The other site's history owns the WAL from its switch point on.
+            let precedes = |file: &WalFile| match (foreign, file.kind) {
+                (Some(Foreign::Site(_, fork)), Kind::Segment(number)) => {
+                    file.timeline == fork.timeline && number < fork.lsn / archive.segment_size()
+                }
+                (foreign, _) => foreign.is_none(),
+            };
+            for file in files.extract_if(.., |file| !precedes(file)).collect::<Vec<_>>() {
+                archive.dequeue(&file.name).await?;
+            }
+            let names: Vec<_> = files.into_iter().map(|file| file.name).collect();
             // A standby recycles WAL that is not archived.
             for name in &names {
                 archive.spool(name).await?;
@@ -110,14 +126,22 @@ impl Archiver {
                 archive.dequeue(name).await?;
                 archive.unspool(name).await?;
             }
-            tracing::info!("archived all WAL of the demoted cluster, up to {end}");
+            if foreign.is_none() && !self.complete_histories(&archive, history).await {
+                return Ok(false);
+            }
+            match foreign {
+                None => tracing::info!("archived all WAL of the demoted cluster, up to {end}"),
+                Some(_) => tracing::info!(
+                    "another site has taken over the archive; not archiving the WAL up to {end}"
+                ),
+            }
         }
         self.state().persistent.finished = Some(end);
         Ok(true)
     }
 }
 
-async fn final_files(archive: &Archive, history: &History, end: Position) -> Result<Vec<String>, Error> {
+async fn final_files(archive: &Archive, history: &History, end: Position) -> Result<Vec<WalFile>, Error> {
     let size = archive.segment_size();
     let last = end.lsn.0.saturating_sub(1) / size;
     let is_due = |file: &WalFile| {
@@ -130,5 +154,5 @@ async fn final_files(archive: &Archive, history: &History, end: Position) -> Res
             Kind::Auxiliary => false,
         }
     };
-    Ok(archive.inventory(|_| false).await?.files.into_iter().filter(is_due).map(|file| file.name).collect())
+    Ok(archive.inventory(|_| false).await?.files.into_iter().filter(is_due).collect())
 }

@@ -3,12 +3,13 @@
 
 use super::archiver::{Archiver, TICK, lookup_deadline, query_deadline};
 use super::survey::{Survey, is_done};
-use crate::instance::fencing::environment;
+use crate::instance::convert::wal_position;
 use futures_util::future::join_all;
 use primacy_core::Epoch;
-use primacy_core::archive::{BATCH_MAX, RESERVATION, RESERVED_MAX, reservation, reserved};
+use primacy_core::archive::{BATCH_MAX, History};
+use primacy_core::store::View;
+use primacy_postgres::Instant;
 use primacy_postgres::archive::{Archive, Lookup, history_name};
-use primacy_postgres::{Instant, Position, Postgres};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -19,8 +20,8 @@ const HOLD: Duration = Duration::from_secs(600);
 /// Replaces [`HOLD`] if the failing file may be a duplicate, whose upload would never succeed.
 const HOLD_FOR_DUPLICATE: Duration = Duration::from_secs(30);
 
-/// The interval at which the archive is searched for the next timeline number.
-const SEARCH: Duration = Duration::from_secs(10);
+/// The pause before the archive is checked again for another server's file of this timeline.
+const CONFLICT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The history files of one timeline that are not archived yet.
 #[derive(Default)]
@@ -45,6 +46,13 @@ impl Archiver {
                 || ledger.histories >= timeline
                 || !self.state().can_upload(&survey)
             {
+                continue;
+            }
+            if !self.state().is_due(&history_name(timeline.0)) && backlog.missing.contains(&timeline) {
+                continue;
+            }
+            if !self.check_own_timeline(&survey).await {
+                sleep(CONFLICT_INTERVAL).await;
                 continue;
             }
             if backlog.timeline != timeline {
@@ -73,7 +81,9 @@ impl Archiver {
         let own = survey.file(&history_name(timeline.0));
         if own.is_some_and(is_done) {
             backlog.missing.remove(&timeline);
-        } else if own.is_some_and(|own| survey.is_queued(own)) && self.state().hold.is_none() {
+        } else if own.is_some_and(|own| survey.is_queued(own))
+            && (self.state().hold.is_none() || survey.archive.uses_library())
+        {
             return;
         }
         let mut searched = false;
@@ -133,16 +143,59 @@ impl Archiver {
     }
 
     async fn upload_history(&self, survey: &Survey, number: Epoch) -> bool {
-        let (archive, name, by) = (&survey.archive, history_name(number.0), self.state().push_deadline());
-        let switches = survey.history.file(&survey.view, number);
-        let switches: Vec<_> =
-            switches.iter().map(|at| Position { timeline: at.epoch.0, lsn: at.lsn.0 }).collect();
-        let archived =
-            self.confirm(archive, &name, archive.push_history(number.0, &switches, by).await).await;
-        if archived {
+        let (archive, name) = (&survey.archive, history_name(number.0));
+        let archived = self.push_history(archive, &survey.history, &survey.view, number).await;
+        if archived && survey.history.begin(number).is_some() {
             tracing::info!(name, "archived a timeline history file");
         }
+        if number == survey.history.timeline() {
+            let state = &mut *self.state();
+            state.cleared = state.cleared.max(archived.then_some(number));
+            if state.failures.get(&name).is_some_and(|failure| failure.lookup == Lookup::Absent) {
+                // This attempt has left no file, so one that appears later is another server's.
+                state.persistent.uploading = None;
+            }
+        }
         archived && self.leads(survey.history.timeline()) && archive.dequeue(&name).await.is_ok()
+    }
+
+    /// Archives the history file or the placeholder for `number`, and returns whether the archive has it now.
+    async fn push_history(&self, archive: &Archive, history: &History, view: &View, number: Epoch) -> bool {
+        let by = self.state().push_deadline();
+        let switches: Vec<_> = history.file(view, number).into_iter().map(wal_position).collect();
+        let pushed = match history.promotion_above(number) {
+            Some(promoted) if History::of(view, number).is_none() => {
+                archive.push_skipped(number.0, &switches, promoted.0, by).await
+            }
+            _ => archive.push_history(number.0, &switches, by).await,
+        };
+        self.confirm(archive, &history_name(number.0), pushed).await
+    }
+
+    /// Archives the history files below the newest timeline that its leader had not archived when its cluster was demoted. Returns
+    /// whether the archive has them all.
+    pub(super) async fn complete_histories(&self, archive: &Archive, history: &History) -> bool {
+        let Some(view) = self.status.lock().node.as_ref().map(|node| node.view().clone()) else {
+            return false;
+        };
+        let archived = self.state().persistent.ledger.histories.0.max(1);
+        let mut missing: BTreeSet<_> = (archived + 1..history.timeline().0).map(Epoch).collect();
+        let view = &view;
+        let complete = |number: Epoch| async move {
+            let lookup = archive.look_up(&history_name(number.0), lookup_deadline()).await;
+            // An archive that cannot be read may refuse a file that it has.
+            lookup.exists()
+                || self.push_history(archive, history, view, number).await
+                || lookup == Lookup::Unknown
+        };
+        while !missing.is_empty() {
+            let batch = history.next_files(view, &missing);
+            if join_all(batch.iter().copied().map(complete)).await.contains(&false) {
+                return false;
+            }
+            missing.retain(|number| !batch.contains(number));
+        }
+        true
     }
 
     fn record_progress(&self) {
@@ -162,6 +215,9 @@ impl Archiver {
             };
             let unverified = self.state().failures.values().any(|failure| failure.lookup != Lookup::Absent);
             let expired = since.elapsed() >= if unverified { HOLD_FOR_DUPLICATE } else { HOLD };
+            let own = self.state().failures.get(&history_name(timeline.0)).map(|failure| failure.lookup);
+            let is_unused = self.state().is_cleared(timeline) || own == Some(Lookup::Absent);
+            let expired = expired && is_unused && self.state().conflict_of(timeline).is_none();
             if !self.leads(timeline) {
                 self.state().hold = None;
             } else if self.state().may_open(timeline) {
@@ -185,45 +241,5 @@ impl Archiver {
             self.state().hold.take_if(|(held, _)| *held == timeline);
         }
         opened
-    }
-
-    /// Reserves the next timeline numbers if another server, such as a restored backup, has archived them.
-    pub(super) async fn watch_timelines(self) {
-        loop {
-            let survey = self.next_survey().await;
-            let timeline = survey.history.timeline();
-            if !survey.leads {
-                continue;
-            }
-            let used = newest(&survey.archive, timeline).await;
-            let foreign = Some(used).filter(|used| *used > timeline && self.leads(timeline));
-            self.state().foreign = foreign;
-            if foreign > Some(reserved(&survey.view)) {
-                self.status
-                    .lock()
-                    .notes
-                    .insert(format!("pledge/{RESERVATION}"), serde_json::json!(reservation(used)));
-            }
-            sleep(SEARCH).await;
-        }
-    }
-}
-
-/// The timeline to which `latest` resolves from `timeline`, as far as the archive can be read.
-async fn newest(archive: &Archive, timeline: Epoch) -> Epoch {
-    let mut newest = timeline;
-    while newest.0 < timeline.0.saturating_add(RESERVED_MAX)
-        && archive.look_up(&history_name(newest.0 + 1), lookup_deadline()).await.exists()
-    {
-        newest = newest.next();
-    }
-    newest
-}
-
-/// The highest timeline number that is in use in the archive of a stopped instance, counting up from `timeline`.
-pub async fn highest_used(postgres: &Postgres, timeline: Epoch) -> Epoch {
-    match postgres.archive(environment(), query_deadline()).await {
-        Ok(archive) if archive.is_enabled() => newest(&archive, timeline).await,
-        Ok(_) | Err(_) => timeline,
     }
 }

@@ -5,6 +5,8 @@
 
 mod archiver;
 mod demotion;
+mod foreign;
+mod foreign_use;
 mod histories;
 mod retention;
 mod state;
@@ -15,7 +17,7 @@ mod unblock;
 mod upload;
 
 pub(super) use archiver::Archiver;
-pub use histories::highest_used;
+pub use foreign::{highest_used, latest_history, shared_timelines};
 pub use state::record_adoption;
 
 use super::context::Context;

@@ -1,5 +1,6 @@
 //! The state that the archive tasks share, and the part of it that survives a restart.
 
+use super::foreign_use::Foreign;
 use super::survey::{Survey, is_done, number};
 use primacy_core::archive::Ledger;
 use primacy_core::instance::{Data, PersistentState};
@@ -30,6 +31,9 @@ pub(super) struct Persistent {
     /// The end of the WAL at the cluster's last demotion, once this member has archived all of it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub finished: Option<Position>,
+    /// The last timeline whose history file this member has found missing in the archive, and so may have uploaded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uploading: Option<Epoch>,
 }
 
 impl Persistent {
@@ -75,8 +79,16 @@ pub(super) struct State {
     pub failure_count: u64,
     /// When PostgreSQL or the agent last archived a file.
     pub succeeded_at: Option<Instant>,
-    /// The highest timeline that another server has archived above the current one.
-    pub foreign: Option<Epoch>,
+    /// What another server has archived above this leader's timeline, with that timeline.
+    pub foreign: Option<(Epoch, Foreign)>,
+    /// Why nothing of this leader's timeline may be archived, with that timeline.
+    pub conflict: Option<(Epoch, Foreign)>,
+    /// The leader's timeline, once no other server is known to have archived its number.
+    pub cleared: Option<Epoch>,
+    /// The configuration was read, and either archives nothing or gives no way to read the archive.
+    pub without_lookups: bool,
+    /// This agent has started a standby before.
+    pub has_started: bool,
     timeouts: u32,
 }
 
@@ -87,7 +99,18 @@ impl State {
     }
 
     pub fn may_open(&self, timeline: Epoch) -> bool {
-        self.without_command || self.persistent.ledger.may_open(timeline)
+        self.is_cleared(timeline) && (self.without_command || self.persistent.ledger.may_open(timeline))
+    }
+
+    /// Whether the leader of `timeline` need not check any more that its number is unused in the archive.
+    pub fn is_cleared(&self, timeline: Epoch) -> bool {
+        let ledger = &self.persistent.ledger;
+        let is_archived = timeline == Epoch(1) || (ledger.timeline, ledger.histories) == (timeline, timeline);
+        self.without_lookups || self.cleared == Some(timeline) || is_archived
+    }
+
+    pub fn conflict_of(&self, timeline: Epoch) -> Option<Foreign> {
+        self.conflict.filter(|(own, _)| *own == timeline).map(|(_, conflict)| conflict)
     }
 
     /// Whether this member has a working way to archive files.

@@ -52,12 +52,9 @@ fn status(survey: &Survey, state: &mut State, current: bool) -> ArchiveStatus {
     };
     status.uploads = current && status.error.is_none() && state.can_upload(survey);
     if survey.leads {
-        let foreign = state.foreign.filter(|used| *used > survey.history.timeline()).map(|used| {
-            format!(
-                "another server has archived timeline {used}, which a default restore would follow; disable archiving on \
-                 that server, then switch over to move this cluster to a higher timeline"
-            )
-        });
+        let timeline = survey.history.timeline();
+        let above = state.foreign.filter(|(own, _)| *own == timeline).map(|(_, foreign)| foreign);
+        let foreign = state.conflict_of(timeline).or(above).map(|foreign| foreign.to_string());
         let stalled = (status.lag_seconds() >= STALLED)
             .then(|| format!("WAL has been pending for over {STALLED} s; check whether archive_command hangs or is too slow"));
         status.error = foreign.or(status.error).or(gap(survey, state, &status.held)).or(stalled);

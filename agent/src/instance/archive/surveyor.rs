@@ -88,7 +88,9 @@ impl Archiver {
         };
         *cached = Some((archive.clone(), Instant::now()));
         archive.remove_stages().await;
-        self.state().without_command = !archive.is_enabled() || !archive.has_command();
+        let (mut state, archives) = (self.state(), archive.has_command() || archive.uses_library());
+        state.without_command = !archive.is_enabled() || !archive.has_command();
+        state.without_lookups = !archive.is_enabled() || !archives || !archive.is_readable();
         Ok(archive)
     }
 

@@ -1,6 +1,7 @@
 //! Archives the pending files that PostgreSQL's archiver does not handle.
 
 use super::archiver::{Archiver, lookup_deadline};
+use super::foreign::shared_timelines;
 use super::survey::{Survey, number};
 use primacy_core::archive::is_responsible;
 use primacy_postgres::archive::{Archive, Lookup, Marker, WalFile};
@@ -35,9 +36,11 @@ impl Archiver {
 
     /// The oldest file that is due. Files that have failed go last, so that they block no others.
     fn next_file<'a>(&self, survey: &'a Survey, except: Option<&str>) -> Option<&'a WalFile> {
+        let is_shared = !shared_timelines(&self.directory, || Some(survey.history.clone())).is_empty();
         let (state, leader) = (self.state(), &survey.view.rule.as_ref()?.leader);
         let early = survey.since.elapsed() < EXCHANGE && !(survey.leads && survey.archive.is_readable());
-        if early || !state.can_upload(survey) {
+        let is_unchecked = survey.leads && !state.is_cleared(survey.history.timeline());
+        if early || is_shared || is_unchecked || !state.can_upload(survey) {
             return None;
         }
         let others = survey.others.iter().filter(|(_, status)| status.uploads);

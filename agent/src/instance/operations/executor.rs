@@ -147,7 +147,10 @@ impl Executor {
             Op::Rewind(source) if source.as_str() == REMOTE => {
                 standby_cluster::rewind(ctx, operation, &self.monitor.last()).await
             }
-            Op::Rewind(leader) => self.rewinder.rewind(leader, operation, &self.monitor.last()).await,
+            Op::Rewind(leader) => {
+                standby_cluster::check_rewind(ctx, leader, &self.monitor.last()).await?;
+                self.rewinder.rewind(leader, operation, &self.monitor.last()).await
+            }
             Op::SetAside => {
                 standby_cluster::check_reclone(ctx).await?;
                 set_aside(ctx, operation, &self.monitor.last()).await
@@ -155,7 +158,7 @@ impl Executor {
             Op::StartStandby => {
                 rewind::accept_own_recovery(ctx, &self.monitor.last())?;
                 self.follower.clear_source();
-                self.archiver.finish_timeline().await;
+                self.archiver.before_standby_start().await;
                 self.delay_restart().await;
                 self.slots.before_standby_start().await;
                 postgres
@@ -174,8 +177,8 @@ impl Executor {
             }
             Op::Follow(member) => self.follower.follow(member, operation.saved.highest, by).await,
             Op::CloseSources => {
-                self.follower.clear_source();
-                standby_cluster::close_sources(ctx, by).await
+                standby_cluster::close_sources(ctx, &self.follower, &self.archiver, &self.monitor.last(), by)
+                    .await
             }
             Op::Promote => {
                 hooks::pre_promote(ctx, &self.guard, operation).await?;
@@ -193,7 +196,7 @@ impl Executor {
                     .await
                     .map_err(failure)
             }
-            Op::Checkpoint => self.prepare_stop(by).await,
+            Op::Checkpoint => tokio::join!(self.prepare_stop(by), self.archiver.before_handover()).0,
             Op::Stop => {
                 hooks::before_stop(ctx, &self.guard, operation).await;
                 postgres.stop(&runner, instant(operation.until - KILL_RESERVE)).await.map_err(failure)

@@ -3,6 +3,7 @@
 use super::script::{self, Failures, MethodError};
 use crate::config::{BootstrapMethod, RECOVERY_TARGETS};
 use crate::host::clock::{instant, sleep};
+use crate::host::random;
 use crate::instance::archive;
 use crate::instance::context::Context;
 use crate::instance::convert;
@@ -12,11 +13,16 @@ use primacy_core::instance::{Data, Failure, Operation};
 use primacy_core::{Epoch, Role, Span};
 use primacy_postgres::{DataDirState, Error, Instant, format};
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 type Parameters = BTreeMap<String, String>;
 
 /// The interval between checks whether a failed method may run again.
 const RETRY_POLL: Span = Span::millis(250);
+
+/// A restored cluster skips at least this many timeline numbers, and fewer than twice as many. The backup's source, or another
+/// restore, may use the next ones without archiving them here.
+const SKIPPED: u32 = 32;
 
 /// Fails if the cluster is to be restored from a backup.
 pub fn check_not_restoring(ctx: &Context) -> Result<(), Failure> {
@@ -85,14 +91,29 @@ async fn run(ctx: &Context, method: &BootstrapMethod, operation: &Operation) -> 
     script::restore(ctx, &method.0, &argv, operation, finish).await
 }
 
-/// Recovers the backup onto a timeline whose number is not in use in the cluster's archive.
-async fn recover(ctx: &Context, parameters: Parameters, backup: &Data, by: Instant) -> Result<(), Error> {
+/// Makes `restore_command` create empty history files for `timelines`, so that PostgreSQL begins the timeline after them. It does so
+/// at the first request for a segment, because `recovery_target_timeline = latest` must have been resolved without them.
+fn skipping(command: &str, timelines: RangeInclusive<u32>) -> String {
+    let (first, last) = timelines.into_inner();
+    format!(
+        "case %f in *.history) ;; *) n={first}; until [ -e pg_wal/{last:08X}.history ] || [ $n -gt {last} ]; \
+         do true >>pg_wal/$(printf %%08X $n).history; n=$((n+1)); done ;; esac; {command}"
+    )
+}
+
+/// Recovers the backup onto a timeline well above those in the cluster's archive.
+async fn recover(ctx: &Context, mut parameters: Parameters, backup: &Data, by: Instant) -> Result<(), Error> {
     let (postgres, stall) = (&ctx.postgres, ctx.settings().methods.stall_timeout);
     let target = parameters.iter().find(|(name, _)| RECOVERY_TARGETS.contains(&name.as_str()));
     let target = target.map_or("the end of the WAL".to_owned(), |(name, value)| format!("{name} = {value}"));
     tracing::info!(postgres_log = %postgres.log_path().display(), "recovering the backup to {target}");
     let used = archive::highest_used(postgres, backup.position.epoch).await;
-    postgres.recover_to_target(parameters, used.0, &environment(), stall, by).await?;
+    let random = random::nonzero_u64().unwrap_or_default() % u64::from(SKIPPED);
+    let used = used.0 + SKIPPED + u32::try_from(random).unwrap_or_default();
+    if let Some(command) = parameters.get_mut("restore_command") {
+        *command = skipping(command, backup.position.epoch.0 + 1..=used);
+    }
+    postgres.recover_to_target(parameters, used, &environment(), stall, by).await?;
     let DataDirState::Present(found) = postgres.inspect(by).await? else {
         return Err(Error::Unfit("the data directory was damaged during its recovery".to_owned()));
     };

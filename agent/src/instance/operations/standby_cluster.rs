@@ -4,13 +4,20 @@ use super::methods::{Origin, ReplicaCreator};
 use super::rewind::kill_leftover_programs;
 use crate::config::Method;
 use crate::host::clock::instant;
+use crate::instance::archive::Archiver;
 use crate::instance::context::Context;
 use crate::instance::convert::{data, failure, state_failure};
 use crate::instance::datadir::state_file;
-use crate::instance::replication::remote;
+use crate::instance::replication::history_check::{LocalHistory, difference, must_verify};
+use crate::instance::replication::{Follower, remote};
+use primacy_core::Name;
 use primacy_core::instance::{Failure, Instance, Operation, PersistentState};
-use primacy_core::policy::standby_cluster::divergence;
+use primacy_core::policy::standby_cluster::Verdict;
 use primacy_postgres::{Instant, Upstream};
+use std::time::Duration;
+
+/// How long the promotion of a cluster waits for the search of its archives.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates the data directory from the upstream, with `standby_cluster.create_replica_methods`.
 pub async fn clone(ctx: &Context, creator: &ReplicaCreator, operation: &Operation) -> Result<(), Failure> {
@@ -30,8 +37,9 @@ pub async fn rewind(ctx: &Context, operation: &Operation, instance: &Instance) -
     let cluster = remote::configured(&ctx.settings())?;
     let found = remote::find_server(postgres, &cluster, Some(own.system)).await;
     let (server, history) = found.map_err(|problem| Failure::Other(problem.into()))?;
-    let point =
-        divergence(own, &data(history.system_id, history.end, &history.forks)).ok_or(Failure::TooLate)?;
+    let theirs = data(history.system_id, history.end, &history.forks);
+    let verdict = LocalHistory::new(ctx, own).check_server(&server, &theirs).await.map_err(failure)?;
+    let Verdict::Rewindable(point) = verdict else { return Err(Failure::TooLate) };
     if !remote::is_lossless(postgres, own, point).await {
         return Err(Failure::Hopeless);
     }
@@ -55,6 +63,19 @@ pub async fn rewind(ctx: &Context, operation: &Operation, instance: &Instance) -
             Err(Failure::Other(error.to_string().into()))
         }
     }
+}
+
+/// Refuses the rewind of a member that has missed the promotion of its cluster, unless it has the leader's WAL up to the divergence.
+pub async fn check_rewind(ctx: &Context, leader: &Name, instance: &Instance) -> Result<(), Failure> {
+    let Some(own) = instance.data().filter(|own| must_verify(ctx, own)) else { return Ok(()) };
+    let verdict = LocalHistory::new(ctx, own).check_member(&ctx.upstream(leader)?).await.map_err(failure)?;
+    let Some(how) = difference(verdict).filter(|_| !matches!(verdict, Verdict::Rewindable(_))) else {
+        return Ok(());
+    };
+    tracing::warn!(
+        "this member has diverged from {leader} {how}, and pg_rewind could miss a difference; re-cloning instead"
+    );
+    Err(Failure::Hopeless)
 }
 
 /// Fails if a standby leader's data directory could not be replaced, so that it stays in place.
@@ -98,12 +119,22 @@ fn is_promoting_cluster(ctx: &Context) -> bool {
 }
 
 /// Stops streaming and archive restore. Before the promotion of a standby cluster, first fetches the upstream's remaining WAL.
-pub async fn close_sources(ctx: &Context, by: Instant) -> Result<(), Failure> {
+pub async fn close_sources(
+    ctx: &Context,
+    follower: &Follower,
+    archiver: &Archiver,
+    instance: &Instance,
+    by: Instant,
+) -> Result<(), Failure> {
     if !is_promoting_cluster(ctx) {
+        follower.clear_source();
         return ctx.postgres.stop_wal_sources(by).await.map_err(failure);
     }
     tracing::info!("promoting the standby cluster; fetching the remaining WAL from its upstream");
-    match ctx.postgres.drain_wal_sources(by).await {
+    let restore_command = follower.open_remote_archive(instance).await;
+    follower.clear_source();
+    let search = archiver.reserve_for_promotion(restore_command, SEARCH_TIMEOUT);
+    match tokio::join!(ctx.postgres.drain_wal_sources(by), search).0 {
         Ok(true) => {}
         Ok(false) => tracing::warn!("the upstream sends no more WAL; promoting with the WAL received so far"),
         Err(error) => {

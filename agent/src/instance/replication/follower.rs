@@ -1,7 +1,9 @@
 //! Keeps a standby receiving the WAL of the leader that the core has told it to follow: from that leader, from another
 //! standby or from the archive.
 
+use super::archive_trust::ArchiveTrust;
 use super::cascade::Router;
+use super::leader_check::LeaderCheck;
 use super::remote::{self, Remote};
 use super::replay_delay::DelayWatch;
 use super::restore_watch::RestoreWatch;
@@ -29,8 +31,10 @@ pub struct Follower {
     source: RefCell<Option<(Name, Epoch)>>,
     router: Router,
     remote: Remote,
+    leader_check: LeaderCheck,
     /// `remote` supplies the WAL of a restored backup, although this member is not the standby leader.
     completes_backup: Cell<bool>,
+    archive_trust: ArchiveTrust,
     delay: DelayWatch,
     /// The connection settings have changed since they were last written.
     outdated: Cell<bool>,
@@ -48,9 +52,11 @@ impl Follower {
         Follower {
             router: Router::new(ctx.clone()),
             remote: Remote::new(ctx.clone()),
+            leader_check: LeaderCheck::new(ctx.clone()),
             delay: DelayWatch::new(ctx.clone()),
             ctx,
             source: RefCell::default(),
+            archive_trust: ArchiveTrust::default(),
             completes_backup: Cell::new(false),
             outdated: Cell::new(false),
             sparse_until: Cell::new(None),
@@ -69,6 +75,7 @@ impl Follower {
     /// Makes the standby receive the WAL of `leader`.
     pub async fn follow(&self, leader: &Name, epoch: Epoch, by: Instant) -> Result<(), Failure> {
         self.completes_backup.set(false);
+        self.leader_check.reset();
         if leader.as_str() == REMOTE {
             self.router.reset();
             self.wal_search.reset();
@@ -76,6 +83,9 @@ impl Follower {
         } else {
             self.remote.reset();
             let switches = self.ctx.with_node(|node| is_before(node.instance(), epoch)).unwrap_or(false);
+            if switches {
+                self.archive_trust.enter(epoch);
+            }
             let is_awaited = switches && self.ctx.settings().core.acks > 0;
             self.sparse_until.set(is_awaited.then(|| now() + SPARSE_PERIOD));
             self.connect(leader, self.router.choose(leader, epoch, None), by).await?;
@@ -92,6 +102,13 @@ impl Follower {
         self.completes_backup.set(false);
         self.router.reset();
         self.remote.reset();
+        self.leader_check.reset();
+    }
+
+    /// Before the promotion of a standby cluster: enables the upstream's archive if it continues the local WAL, and returns the command
+    /// that reads it.
+    pub async fn open_remote_archive(&self, instance: &Instance) -> Option<String> {
+        self.remote.open_archive(instance.data()?).await
     }
 
     /// Makes the next [`maintain`](Self::maintain) rewrite the connection settings, if there is a source.
@@ -103,14 +120,16 @@ impl Follower {
     /// replay is paused: no WAL arrives then anyway, and a re-clone could destroy rows that an operator is rescuing.
     pub fn is_wal_missing(&self, streaming: bool, replay_paused: bool) -> bool {
         self.source.borrow().is_some()
-            && (self.wal_search.is_wal_missing() || self.remote.is_rewindable())
+            && (self.wal_search.is_wal_missing()
+                || self.remote.is_rewindable()
+                || self.leader_check.has_failed())
             && !streaming
             && !replay_paused
     }
 
     /// Whether `restore_command` is running and may have to be suspended soon.
     pub fn needs_fast_probes(&self) -> bool {
-        self.restore.borrow().is_urgent() || self.remote.is_verifying()
+        self.restore.borrow().is_urgent() || self.remote.is_verifying() || self.leader_check.is_running()
     }
 
     /// Records the result of a probe.
@@ -143,6 +162,11 @@ impl Follower {
         let Some((leader, epoch)) = self.source() else { return };
         if self.sparse_until.get().is_some_and(|until| now() >= until || !is_before(instance, epoch)) {
             self.sparse_until.set(None);
+            self.settings_changed();
+        }
+        if self.leader_check.poll(&leader, instance, self.router.upstream() != Upstream::Archive).await
+            || self.archive_trust.has_changed(&self.ctx)
+        {
             self.settings_changed();
         }
         if matches!(instance, Instance::Standby { .. }) {
@@ -202,35 +226,24 @@ impl Follower {
     }
 
     async fn configure(&self, leader: &Name, upstream: &Upstream, by: Instant) -> Result<(), Failure> {
-        if self.has_diverged(leader, by).await {
-            // The stall that follows leads to a re-clone.
-            return self.ctx.postgres.stop_wal_sources(by).await.map_err(failure);
-        }
         let mut sources = match upstream {
             Upstream::Archive => WalSources::default(),
             Upstream::Member(name) => WalSources::streaming(self.ctx.upstream(name)?),
             _ => WalSources::streaming(self.ctx.upstream(leader)?),
         };
         sources.sparse_segments = self.sparse_until.get().is_some();
+        let history = self.archive_trust.history(&self.ctx);
         if self.ctx.is_standby_cluster() {
             // The store has no record of the upstream's timelines.
             let command = self.ctx.settings().postgres.restore_command.clone();
             sources.restore = RestoreChoice::Unfiltered(command.unwrap_or_default());
+        } else if *upstream == Upstream::Archive {
+            self.ctx.postgres.bridge_skipped_timelines(&self.ctx.elected_history()).await.map_err(failure)?;
         }
-        self.ctx.postgres.follow_sources(&sources, &self.ctx.elected_history(), by).await.map_err(failure)?;
+        self.leader_check.restrict(&mut sources);
+        self.ctx.postgres.follow_sources(&sources, &history, by).await.map_err(failure)?;
         self.outdated.set(false);
         Ok(())
-    }
-
-    /// Whether this member of a standby cluster has another history than `leader`, possibly under the same timeline number.
-    async fn has_diverged(&self, leader: &Name, by: Instant) -> bool {
-        let own = self.ctx.with_node(|node| node.instance().data().cloned()).flatten();
-        match (own.filter(|_| self.ctx.is_standby_cluster()), self.ctx.upstream(leader)) {
-            (Some(own), Ok(source)) => {
-                remote::has_diverged(&self.ctx.postgres, &source, &own, by.min(probe_deadline())).await
-            }
-            (_, _) => false,
-        }
     }
 
     /// Stops a standby whose limits are lower than the primary's. The core starts it again, with the primary's values.
@@ -298,11 +311,10 @@ impl Follower {
             }
         } else if let Ok(source) = self.ctx.upstream(leader) {
             let postgres = self.ctx.postgres.clone();
-            match instance.data().filter(|_| self.ctx.is_standby_cluster()) {
-                Some(data) => {
-                    self.wal_search.poll_with(remote::cannot_follow(postgres, source, data.clone())).await
-                }
-                None => self.wal_search.poll(postgres, source, self.ctx.elected_history()).await,
+            if self.ctx.is_standby_cluster() {
+                self.wal_search.poll_with(remote::lacks_wal(postgres, source)).await;
+            } else {
+                self.wal_search.poll(postgres, source, self.ctx.elected_history()).await;
             }
         }
         let result = self.configure(leader, &upstream, by).await;

@@ -1,7 +1,10 @@
 //! Streaming replication: a standby's connection to its upstream, replication slots, and the members' addresses.
 
+mod archive_trust;
 pub mod cascade;
 mod follower;
+pub mod history_check;
+mod leader_check;
 mod logical_transitions;
 mod logical_upkeep;
 pub mod member_addresses;

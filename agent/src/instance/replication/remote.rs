@@ -2,6 +2,9 @@
 //!
 //! The upstream is outside the cluster's control and may be the wrong one, so no committed transaction is discarded for its sake.
 
+use super::history_check::{
+    CHECK_INTERVAL, CHECK_TIMEOUT, DIVERGED_INTERVAL, LocalHistory, SourceCheck, difference,
+};
 use crate::config::{Settings, StandbyCluster};
 use crate::host::clock::{deadline, now};
 use crate::instance::context::Context;
@@ -9,7 +12,7 @@ use crate::instance::convert::{data, failure, wal_position};
 use crate::instance::timing::probe_deadline;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::instance::{Data, Failure, Instance};
-use primacy_core::policy::standby_cluster::divergence;
+use primacy_core::policy::standby_cluster::Verdict;
 use primacy_core::policy::supervision::ReplicationStall;
 use primacy_core::{Position, Span, SystemId, Time};
 use primacy_postgres::{
@@ -19,17 +22,11 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 
-/// The time limit for examining the upstream.
-const CHECK_TIMEOUT: Span = Span::secs(60);
-
 /// The time limit for one of several hosts, so that a host that hangs does not hide the others.
 const HOST_TIMEOUT: Span = Span::secs(10);
 
 /// How long an inconsistent backup may get no WAL from the archive before that is reported.
 const BACKUP_WAIT: Span = Span::secs(10);
-
-/// The pause between two attempts to verify the upstream.
-const CHECK_INTERVAL: Span = Span::secs(2);
 
 /// The pause after the first failed rewind. It doubles, because each attempt restarts PostgreSQL.
 const REWIND_INTERVAL: Span = Span::secs(15);
@@ -49,9 +46,12 @@ pub(super) struct Remote {
     verified: RefCell<Option<Upstream>>,
     /// The end of the WAL of an inconsistent server, and since when it has been there.
     inconsistent: Cell<Option<(Position, Time)>>,
+    /// The last check of a server has found another history.
+    diverged: Cell<bool>,
+    archive: SourceCheck,
     stall: RefCell<ReplicationStall>,
     /// Runs in the background, because an unreachable host must not delay probes.
-    check: RefCell<Option<JoinHandle<Result<Verdict, String>>>>,
+    check: RefCell<Option<JoinHandle<Result<Finding, String>>>>,
     next_check: Cell<Time>,
     /// The history differs from the upstream's only by WAL without a commit.
     rewindable: Cell<bool>,
@@ -61,16 +61,33 @@ pub(super) struct Remote {
 }
 
 /// How a standby leader can follow its upstream.
-enum Verdict {
+enum Finding {
     Stream(Upstream),
     Rewind,
+    /// Not yet, because the upstream has no further WAL.
+    Wait,
+    /// Not at all, for this reason.
+    Diverged(String),
 }
 
 impl Remote {
     pub fn new(ctx: Context) -> Remote {
         let (applied, verified, stall, check, next_check, rewindable, rewinds, errors) = Default::default();
-        let inconsistent = Cell::default();
-        Remote { ctx, applied, verified, inconsistent, stall, check, next_check, rewindable, rewinds, errors }
+        let (inconsistent, diverged, archive) = Default::default();
+        Remote {
+            ctx,
+            applied,
+            verified,
+            inconsistent,
+            diverged,
+            archive,
+            stall,
+            check,
+            next_check,
+            rewindable,
+            rewinds,
+            errors,
+        }
     }
 
     /// Whether a rewind would let this member follow the upstream, and would discard no commit.
@@ -78,16 +95,26 @@ impl Remote {
         self.rewindable.get()
     }
 
-    /// Makes PostgreSQL replicate from the configured upstream. Streaming begins once that has been verified.
+    /// Makes PostgreSQL replicate from the configured upstream. It reads a server or the archive only once that has been verified.
     pub async fn connect(&self, by: Instant) -> Result<(), Failure> {
         let settings = self.ctx.settings();
         let cluster = configured(&settings)?;
-        let previous = self.applied.take().and_then(|previous| previous.standby_cluster.clone());
-        if previous.is_none_or(|previous| previous.hosts != cluster.hosts) {
-            tracing::info!("the upstream of the standby cluster is {}", cluster.describe());
-            self.reset();
+        let previous = self.applied.take();
+        if previous.as_deref().and_then(restore_command) != restore_command(&settings) {
+            self.archive.reset();
         }
-        let sources = wal_sources(&cluster, &settings, self.verified.borrow().clone());
+        if previous.and_then(|it| it.standby_cluster.clone()).is_none_or(|it| it.hosts != cluster.hosts) {
+            tracing::info!("the upstream of the standby cluster is {}", cluster.describe());
+            self.reset_server();
+        }
+        self.apply(settings, by).await
+    }
+
+    async fn apply(&self, settings: Arc<Settings>, by: Instant) -> Result<(), Failure> {
+        let mut sources = wal_sources(&configured(&settings)?, self.verified.borrow().clone());
+        let is_admitted = self.archive.admits_archive(self.is_verified()) && !self.diverged.get();
+        sources.restore =
+            RestoreChoice::Unfiltered(restore_command(&settings).filter(|_| is_admitted).unwrap_or_default());
         self.ctx.postgres.follow_sources(&sources, &Default::default(), by).await.map_err(failure)?;
         self.applied.replace(Some(settings));
         Ok(())
@@ -96,7 +123,26 @@ impl Remote {
     /// Records that PostgreSQL no longer replicates from the upstream.
     pub fn reset(&self) {
         self.applied.take();
+        self.archive.reset();
+        self.reset_server();
+    }
+
+    /// Completes the check of the archive, so that a promotion fetches the last WAL from it. Returns the command that reads it.
+    pub async fn open_archive(&self, own: &Data) -> Option<String> {
+        let settings = self.applied.borrow().clone()?;
+        let command = restore_command(&settings)?;
+        if !self.archive.has_passed() {
+            self.archive.run(LocalHistory::new(&self.ctx, own).check_archive(&command)).await;
+            if let Err(error) = self.apply(settings, probe_deadline()).await {
+                tracing::warn!(%error, "could not enable restore_command");
+            }
+        }
+        Some(command)
+    }
+
+    fn reset_server(&self) {
         self.verified.take();
+        self.diverged.take();
         self.inconsistent.take();
         self.rewindable.set(false);
         self.stall.take();
@@ -112,7 +158,7 @@ impl Remote {
 
     /// Whether the next probe may be able to start streaming.
     pub fn is_verifying(&self) -> bool {
-        !self.is_verified() && self.check.borrow().is_some()
+        !self.is_verified() && self.check.borrow().is_some() || self.archive.is_running()
     }
 
     fn is_verified(&self) -> bool {
@@ -129,8 +175,15 @@ impl Remote {
         };
         let is_applied =
             self.applied.borrow().as_ref().is_some_and(|applied| Arc::ptr_eq(applied, &settings));
+        let local = LocalHistory::new(&self.ctx, data);
         if !is_applied {
             return self.reconnect().await;
+        }
+        if self.archive.poll_archive(local.clone(), restore_command(&settings)).await {
+            self.reconnect().await;
+        }
+        if let Some(how) = self.archive.verdict().and_then(difference).filter(|_| cluster.hosts.is_empty()) {
+            return self.report(diverged(&settings, "archive", &how));
         }
         self.stall.borrow_mut().observe(instance, now());
         if cluster.hosts.is_empty() && !ready {
@@ -141,14 +194,24 @@ impl Remote {
         }
         let finished = self.check.borrow_mut().take_if(|check| check.is_finished());
         match if let Some(check) = finished { check.await.ok() } else { None } {
-            Some(Ok(Verdict::Rewind)) => {
+            Some(Ok(Finding::Rewind)) => {
                 let attempts = self.rewinds.get().0;
                 self.rewinds.set((attempts + 1, now() + Span(REWIND_INTERVAL.0 << attempts.min(12))));
                 self.rewindable.set(true);
                 return;
             }
-            Some(Ok(Verdict::Stream(server))) => {
+            Some(Ok(Finding::Wait)) => self.forget_problem(),
+            Some(Ok(Finding::Diverged(problem))) => {
+                self.next_check.set(now() + DIVERGED_INTERVAL);
+                self.verified.take();
+                if !self.diverged.replace(true) {
+                    self.reconnect().await;
+                }
+                self.report(problem);
+            }
+            Some(Ok(Finding::Stream(server))) => {
                 self.verified.replace(Some(server));
+                self.diverged.set(false);
                 self.rewindable.set(false);
                 self.rewinds.take();
                 self.forget_problem();
@@ -164,13 +227,7 @@ impl Remote {
             if may_rewind {
                 self.rewinds.set((self.rewinds.get().0, now() + REWIND_INTERVAL));
             }
-            let check = examine(
-                self.ctx.postgres.clone(),
-                settings.clone(),
-                data.clone(),
-                self.verified.borrow().clone(),
-                may_rewind,
-            );
+            let check = examine(local, settings.clone(), self.verified.borrow().clone(), may_rewind);
             self.check.replace(Some(tokio::spawn(check)));
             self.next_check.set(now() + CHECK_INTERVAL);
         }
@@ -211,14 +268,12 @@ pub fn configured(settings: &Settings) -> Result<StandbyCluster, Failure> {
     settings.standby_cluster.clone().ok_or_else(|| Failure::Other(NOT_CONFIGURED.into()))
 }
 
-/// The archive, and streaming once a server has been `verified`. That server is tried first, because libpq may never get past a
+/// Streaming once a server has been `verified`. That server is tried first, because libpq may never get past a
 /// host that hangs.
-fn wal_sources(cluster: &StandbyCluster, settings: &Settings, verified: Option<Upstream>) -> WalSources {
+fn wal_sources(cluster: &StandbyCluster, verified: Option<Upstream>) -> WalSources {
     let mut sources = WalSources::default();
     sources.upstream = verified;
     sources.slot = cluster.slot.clone().map_or(SlotChoice::None, SlotChoice::Named);
-    let command = cluster.restore_command.as_ref().or(settings.postgres.restore_command.as_ref());
-    sources.restore = RestoreChoice::Unfiltered(command.cloned().unwrap_or_default());
     if cluster.hosts.len() > 1 {
         let mut servers: Vec<_> = servers(cluster).collect();
         servers.sort_by_key(|server| Some(server) != sources.upstream.as_ref());
@@ -228,6 +283,23 @@ fn wal_sources(cluster: &StandbyCluster, settings: &Settings, verified: Option<U
         sources.connection = vec![("host", hosts.join(",")), ("port", ports.join(",")), primary];
     }
     sources
+}
+
+fn restore_command(settings: &Settings) -> Option<String> {
+    let cluster = settings.standby_cluster.as_ref()?;
+    cluster.restore_command.clone().or_else(|| settings.postgres.restore_command.clone())
+}
+
+/// Reports that this cluster differs from `upstream` as `how` says.
+fn diverged(settings: &Settings, upstream: &str, how: &str) -> String {
+    format!(
+        "this cluster has diverged from the upstream {upstream} {how}, and may have transactions that the upstream lacks; {}",
+        remedy(settings)
+    )
+}
+
+fn remedy(settings: &Settings) -> String {
+    format!("to re-clone, run `primacy reinit --accept-loss` for {}", settings.name)
 }
 
 fn servers(cluster: &StandbyCluster) -> impl Iterator<Item = Upstream> {
@@ -273,33 +345,35 @@ pub async fn find_server(
     ))
 }
 
-/// Checks that the upstream has the history of `own`. If streaming from the `stalled` server should work, it returns the best
+/// Checks that the upstream continues the `local` WAL. If streaming from the `stalled` server should work, it returns the best
 /// explanation.
 async fn examine(
-    postgres: Postgres,
+    local: LocalHistory,
     settings: Arc<Settings>,
-    own: Data,
     stalled: Option<Upstream>,
     may_rewind: bool,
-) -> Result<Verdict, String> {
-    let cluster = settings.standby_cluster.as_ref().ok_or(NOT_CONFIGURED)?;
-    let (server, history) = find_server(&postgres, cluster, Some(own.system)).await?;
-    let (upstream, remedy) = (
-        cluster.describe(),
-        format!("to re-clone, run `primacy reinit --accept-loss` for {}", settings.name),
-    );
-    let theirs = data(history.system_id, history.end, &history.forks);
-    if let Some(point) = divergence(&with_ancestors(&own, &theirs), &theirs) {
-        if may_rewind && is_lossless(&postgres, &own, point).await {
-            return Ok(Verdict::Rewind);
-        }
-        return Err(format!(
-            "this cluster has diverged from the upstream {upstream} at {point}, and may have transactions that the upstream \
-             lacks; {remedy}"
-        ));
+) -> Result<Finding, String> {
+    let (postgres, cluster) = (&local.postgres, settings.standby_cluster.as_ref().ok_or(NOT_CONFIGURED)?);
+    let (server, history) = find_server(postgres, cluster, Some(local.data.system)).await?;
+    let (upstream, remedy) = (cluster.describe(), remedy(&settings));
+    let verdict = local.check_server(&server, &data(history.system_id, history.end, &history.forks)).await;
+    let verdict = verdict.map_err(|error| {
+        format!("could not compare this cluster's WAL with that of the upstream {upstream}: {error}")
+    })?;
+    if let Verdict::Rewindable(point) = verdict
+        && may_rewind
+        && is_lossless(postgres, &local.data, point).await
+    {
+        return Ok(Finding::Rewind);
+    }
+    if let Some(how) = difference(verdict) {
+        return Ok(Finding::Diverged(diverged(&settings, &upstream, &how)));
+    }
+    if verdict == Verdict::Behind && stalled.is_none() {
+        return Ok(Finding::Wait);
     }
     if stalled.as_ref() != Some(&server) {
-        return Ok(Verdict::Stream(server));
+        return Ok(Finding::Stream(server));
     }
     let lacks_wal = postgres.source_lacks_wal(&server, &history.forks, deadline(CHECK_TIMEOUT)).await;
     if cluster.restore_command.is_none() && lacks_wal.is_ok_and(|lacks| lacks) {
@@ -312,16 +386,6 @@ async fn examine(
     Err(format!("not streaming from the upstream {upstream}: {cause}"))
 }
 
-/// `own`, with the earlier timelines of `source` if it has no history file. Backup tools leave that file out.
-fn with_ancestors(own: &Data, source: &Data) -> Data {
-    let Position { epoch, lsn } = own.position;
-    if own.forks.len() > 1 || source.forks.get(&epoch).is_none_or(|fork| fork.lsn > lsn) {
-        return own.clone();
-    }
-    let forks = source.forks.range(..=epoch).map(|(timeline, fork)| (*timeline, *fork));
-    Data { forks: Arc::new(forks.collect()), ..own.clone() }
-}
-
 /// Whether the WAL of `own` after `point` is known to hold no commit and no prepared transaction.
 pub async fn is_lossless(postgres: &Postgres, own: &Data, point: Position) -> bool {
     if own.position.lsn.0.saturating_sub(point.lsn.0) > EXAMINED_BYTES_MAX {
@@ -332,24 +396,11 @@ pub async fn is_lossless(postgres: &Postgres, own: &Data, point: Position) -> bo
     loss.is_ok_and(|loss| loss.transactions + loss.prepared == 0 && loss.missing.is_empty())
 }
 
-/// Whether a member with the data `own` has diverged from its standby leader `source`; false if that is unknown.
-pub(super) async fn has_diverged(postgres: &Postgres, source: &Upstream, own: &Data, by: Instant) -> bool {
-    let Ok(history) = postgres.source_history(source, by).await else { return false };
-    let theirs = data(history.system_id, history.end, &history.forks);
-    let point = divergence(&with_ancestors(own, &theirs), &theirs).filter(|_| own.system == theirs.system);
-    point
-        .inspect(|point| tracing::warn!("this member has diverged from the standby leader at {point}"))
-        .is_some()
-}
-
-/// Whether a member with the data `own` can never catch up with its standby leader `source`.
+/// Whether the standby leader `source` has removed the WAL that this member needs next.
 ///
 /// # Errors
 /// If the leader cannot be queried.
-pub(super) async fn cannot_follow(postgres: Postgres, source: Upstream, own: Data) -> Result<bool, Error> {
+pub(super) async fn lacks_wal(postgres: Postgres, source: Upstream) -> Result<bool, Error> {
     let by = deadline(CHECK_TIMEOUT);
-    if has_diverged(&postgres, &source, &own, by).await {
-        return Ok(true);
-    }
     postgres.source_lacks_wal(&source, &postgres.source_history(&source, by).await?.forks, by).await
 }

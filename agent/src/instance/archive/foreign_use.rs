@@ -1,0 +1,47 @@
+//! What the archive shows of another server's timelines.
+
+use primacy_core::Epoch;
+use primacy_postgres::Position;
+use primacy_postgres::archive::ArchivedHistory;
+use std::fmt;
+
+/// Another server's use of a timeline number in the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Foreign {
+    /// The highest timeline, which is above this cluster's.
+    Above(Epoch),
+    /// A timeline of this cluster.
+    Same(Epoch),
+    /// A standby cluster was promoted to this timeline at this switch point, and has taken over the archive.
+    Site(Epoch, Position),
+}
+
+impl Foreign {
+    /// The promotion that `file` is a placeholder for, if any.
+    pub fn site(file: &ArchivedHistory) -> Option<Foreign> {
+        Some(Foreign::Site(Epoch(file.promoted?), *file.forks.values().next_back()?))
+    }
+}
+
+impl fmt::Display for Foreign {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Foreign::Above(used) => write!(
+                f,
+                "another server has archived timeline {used}, which a default restore would follow; disable archiving on that \
+                 server, then switch over to move this cluster to a higher timeline"
+            ),
+            Foreign::Same(timeline) => write!(
+                f,
+                "nothing is archived, because another server has archived its own timeline {timeline}; if that is the other \
+                 site, run `primacy demote-cluster` here; otherwise disable archiving there, and move its files of that \
+                 timeline out of the archive"
+            ),
+            Foreign::Site(timeline, fork) => write!(
+                f,
+                "another site was promoted to timeline {timeline} at {fork}, and a default restore follows that site; run \
+                 `primacy demote-cluster` here or, to keep both sites writable, archive to a new location"
+            ),
+        }
+    }
+}
