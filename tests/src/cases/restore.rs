@@ -100,7 +100,8 @@ fn point_in_time(c: &Cluster) -> Result<()> {
         &[],
     );
     c.start::<2>()?;
-    ensure!(timeline(&a)? == 4, "timeline 3 is in the archive, but the cluster is on {}", timeline(&a)?);
+    let begun = timeline(&a)?;
+    ensure!(begun.as_u64() > Some(3 + 32), "the old cluster was on timeline 3, and could reach {begun}");
     a.sql("INSERT INTO t VALUES (3)")?;
     b.wait_sql(ROWS, "1,2,3")?;
     ensure!(asides(&b)? == 0, "the standby was restored twice");

@@ -11,6 +11,9 @@ pub const CASES: &[Case] = &[
     Case::full("standby-leader-failover", standby_leader_is_replaced),
     Case::full("standby-bad-upstream", bad_upstream_destroys_nothing),
     Case::full("standby-diverged", diverged_site_rejoins),
+    Case::full("standby-same-timeline-host", |cluster| same_timeline_is_divergence(cluster, true, false)),
+    Case::full("standby-same-timeline-archive", |cluster| same_timeline_is_divergence(cluster, false, true)),
+    Case::full("standby-same-timeline-both", |cluster| same_timeline_is_divergence(cluster, true, true)),
     Case::full("standby-existing-data", starts_on_a_backup_and_follows_a_failover),
 ];
 
@@ -78,12 +81,10 @@ fn set_upstream(node: &Node, host: &str) -> Result<()> {
     cli(node, &["edit-config", "--force", "--set", &format!("standby_cluster.host={host}")]).map(drop)
 }
 
-/// Demotes the cluster of `from`, and promotes that of `to` when it has all WAL.
+/// Demotes the cluster of `from`, and promotes that of `to`.
 fn switch_sites(from: &Node, to: &Node, upstream: &[&str]) -> Result<()> {
     cli(from, &[&["demote-cluster", "--force"], upstream].concat())?;
     assert_read_only(from)?;
-    let end = from.sql("SELECT pg_last_wal_replay_lsn()")?;
-    to.wait_sql(&format!("SELECT pg_last_wal_replay_lsn() >= '{end}'"), "t")?;
     cli(to, &["promote-cluster", "--force"])?;
     to.wait_ok("/primary")
 }
@@ -188,6 +189,8 @@ fn bad_upstream_destroys_nothing(cluster: &Cluster) -> Result<()> {
     other.configure(json!({"scope": "other"}));
     other.start()?;
     other.wait_ok("/primary")?;
+    let demotion = a.cli(&["demote-cluster", "--accept-loss", "--host", &address(&other)])?;
+    ensure!(!demotion.success && demotion.text.contains("another database system"), "{}", demotion.text);
     set_upstream(&b, &address(&other))?;
     b.wait_log("belongs to another database system")?;
     // Not even an operator's consent replaces the data with that of another system.
@@ -207,14 +210,14 @@ fn diverged_site_rejoins(cluster: &Cluster) -> Result<()> {
     insert(&a)?;
     wait_rows(&[&b], 10)?;
     // In the wrong order, the first site writes WAL that the second lacks, though no commit.
-    cli(&b, &["promote-cluster", "--force"])?;
+    cli(&b, &["promote-cluster", "--accept-loss"])?;
     insert(&b)?;
     cli(&a, &["demote-cluster", "--force", "--host", &address(&b)])?;
     wait_rows(&[&a], 20)?;
     ensure!(a.log().contains("pg_rewind finished"), "the first site was not rewound");
     assert_eq!(b.sql("SELECT slot_name FROM pg_replication_slots")?, c.name());
 
-    cli(&a, &["promote-cluster", "--force"])?;
+    cli(&a, &["promote-cluster", "--accept-loss"])?;
     b.sql("CREATE TABLE kept ()")?;
     insert(&a)?;
     cli(&b, &["demote-cluster", "--force", "--host", &address(&a)])?;
@@ -224,6 +227,65 @@ fn diverged_site_rejoins(cluster: &Cluster) -> Result<()> {
     cli(&b, &["reinit", "--force", "--accept-loss", &b.name()])?;
     wait_rows(&[&b, &c], 30)?;
     c.wait_sql("SELECT to_regclass('kept')", "")
+}
+
+/// A server without Primacy and the returning cluster are promoted to timeline 2 at the same position, and share an archive. The
+/// cluster is then demoted to follow that server's `host`, its `archive`, or both.
+fn same_timeline_is_divergence(cluster: &Cluster, by_host: bool, by_archive: bool) -> Result<()> {
+    let archive = cluster.archive(Tool::Cp)?;
+    cluster.parameters(json!({"restore_command": archive.restore_command()}));
+    let ([a, b], [.., other]) = (cluster.start()?, cluster.nodes::<3>());
+    a.sql("CREATE TABLE t (id serial)")?;
+    let copy = format!(
+        "PGPASSWORD=lab-replication pg_basebackup -c fast -R -h {} -U replicator -D data",
+        address(&a)
+    );
+    other.sh(&format!(
+        "{copy} && echo 'host all,replication all all md5' >> data/pg_hba.conf && : > data/primacy.source.conf && \
+         pg_ctl start -D data -l server.log -o \"-h '*' -k $PGHOST -c hba_file=$HOME/data/pg_hba.conf -c ident_file=$HOME/data/pg_ident.conf\""
+    ))?;
+    insert(&a)?;
+    [&b, &a].into_iter().try_for_each(Node::stop)?;
+    other.sql("SELECT pg_promote()")?;
+    insert(&other)?;
+    archive.flush(&other, TIMEOUT)?;
+
+    // The cluster cannot see the archive during its election.
+    let hidden = archive.directory().with_extension("hidden");
+    std::fs::rename(archive.directory(), &hidden)?;
+    a.start()?;
+    a.wait_ok("/primary")?;
+    std::fs::rename(&hidden, archive.directory())?;
+    let history = "cut -f1,2 data/pg_wal/00000002.history";
+    assert_eq!(a.sh(history)?, other.sh(history)?);
+    b.start()?;
+    a.sql("CREATE TABLE kept ()")?;
+    b.wait_sql("SELECT to_regclass('kept')", "kept")?;
+    a.wait_log("another server has archived its own timeline 2")?;
+    if !by_archive {
+        cli(&a, &["edit-config", "--force", "-p", "restore_command="])?;
+    }
+    let (host, restore, archived) = (address(&other), archive.restore_command(), archive.files());
+    let mut demote = vec!["demote-cluster", "--force"];
+    demote.extend(by_host.then_some(["--host", &host]).into_iter().flatten());
+    demote.extend(by_archive.then_some(["--restore-command", &restore]).into_iter().flatten());
+    cli(&a, &demote)?;
+    assert_eq!(archive.files(), archived, "the demotion has archived WAL");
+
+    for _ in 0..3 {
+        insert(&other)?;
+        archive.flush(&other, TIMEOUT)?;
+    }
+    a.wait_log("on timeline 2, whose number both have used")?;
+    cli(&a, &["restart", "--force", &a.name()])?;
+    a.wait_sql("SELECT to_regclass('kept')::text || count(*) FROM t", "kept10")?;
+    set_upstream(&a, &host)?;
+    a.wait_log(&format!("has diverged from the upstream {host}"))?;
+    cli(&a, &["reinit", "--accept-loss", &a.name()])?;
+    for node in [&a, &b] {
+        node.wait_sql("SELECT concat(to_regclass('kept'), count(*)) FROM t", "50")?;
+    }
+    Ok(())
 }
 
 fn starts_on_a_backup_and_follows_a_failover(cluster: &Cluster) -> Result<()> {

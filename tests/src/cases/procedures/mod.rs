@@ -6,6 +6,7 @@
 mod backups;
 mod deployment;
 mod ledger;
+mod sites;
 pub(super) mod upgrade;
 
 use super::harness::Case;
@@ -18,4 +19,11 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-restore-drill", backups::drill),
     Case::full("procedure-replica-method", backups::replica_method),
     Case::full("procedure-copy-standby", backups::copy_standby),
+    // standby-cluster.md
+    Case::full("procedure-switch-sites", |cluster| sites::switch(cluster, true)),
+    Case::full("procedure-switch-sites-no-archive", |cluster| sites::switch(cluster, false)),
+    Case::full("procedure-site-loss", |cluster| sites::loss(cluster, true)),
+    Case::full("procedure-site-loss-no-archive", |cluster| sites::loss(cluster, false)),
+    Case::full("procedure-site-returns-as-primary", |cluster| sites::late_demotion(cluster, false)),
+    Case::full("procedure-site-keeps-running", |cluster| sites::late_demotion(cluster, true)),
 ];

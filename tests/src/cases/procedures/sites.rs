@@ -1,0 +1,215 @@
+//! The procedures of standby-cluster.md. East has two members, and west is its standby cluster.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+
+use super::deployment::{self, Deployment, refused};
+use super::ledger::{self, Rows};
+use crate::cases::harness::{Cluster, Node, Output, TIMEOUT, wait_for, wait_until};
+
+/// Two sites that `primacy init` has created.
+struct Sites {
+    deployment: Deployment,
+    east: [Node; 2],
+    west: Node,
+    /// Both sites archive to one repository. Otherwise neither has an archive.
+    archives: bool,
+}
+
+fn cli(node: &Node, words: &[&str]) -> Result<String> {
+    node.cli(words)?.checked()
+}
+
+impl Sites {
+    fn start(cluster: &Cluster, archives: bool) -> Result<Sites> {
+        let (deployment, east) = Deployment::start::<2>(cluster)?;
+        let [.., west] = cluster.nodes::<3>();
+        let hba = json!([
+            "local all all peer",
+            "hostssl all all all scram-sha-256",
+            "hostssl replication replicator all scram-sha-256"
+        ]);
+        cli(&east[0], &["edit-config", "--force", "-s", &format!("postgresql.pg_hba={hba}")])?;
+        if !archives {
+            cli(
+                &east[0],
+                &[
+                    "edit-config",
+                    "--force",
+                    "-s",
+                    "postgresql.recovery_conf=",
+                    "-p",
+                    "archive_command=exit 0",
+                ],
+            )?;
+        }
+        deployment::init(&west, &["--scope", "west"])?.checked()?;
+        let mut postgresql = if archives { deployment::archiving(&deployment.archive) } else { json!({}) };
+        postgresql["pg_hba"] = hba;
+        let upstream = json!({"host": east.each_ref().map(|node| node.host.address())});
+        west.configure(
+            json!({"bootstrap": {"dcs": {"postgresql": postgresql, "standby_cluster": upstream}}}),
+        );
+        share_credentials(&east, &west)?;
+        west.start()?;
+        west.wait_ok("/standby-leader")?;
+        let sites = Sites { deployment, east, west, archives };
+        sites.wait_replicated()?;
+        Ok(sites)
+    }
+
+    /// Commits rows at east, and waits until west has them.
+    fn wait_replicated(&self) -> Result<()> {
+        self.deployment.ledger.write(&self.east[0])?;
+        wait_until("west has all rows", TIMEOUT, || {
+            Ok(self.deployment.ledger.missing(&self.west)?.is_empty())
+        })
+    }
+
+    fn demote(from: &Node, to: &[&Node]) -> Result<Output> {
+        let hosts: Vec<_> = to.iter().map(|node| node.host.address()).collect();
+        from.cli(&["demote-cluster", "--force", "--host", &hosts.join(",")])
+    }
+
+    fn east_with(&self, path: &str) -> Result<Node> {
+        wait_for(&format!("{path} at east"), TIMEOUT, || {
+            Ok(self.east.iter().find(|node| node.is_ok(path)).cloned())
+        })
+    }
+
+    /// Waits until east reports that it has diverged, and re-clones it. It must have kept the rows `lost` until then.
+    fn discard_east(&self, lost: &Rows) -> Result<()> {
+        let leader = self.east_with("/standby-leader")?;
+        leader.wait_log("has diverged from the upstream")?;
+        wait_until("the lost rows are readable", TIMEOUT, || Ok(ledger::rows(&leader)?.is_superset(lost)))?;
+        refused(leader.cli(&["reinit", "--force", &leader.name()])?, "--accept-loss")?;
+        cli(&leader, &["reinit", "--accept-loss", &leader.name()]).map(drop)
+    }
+
+    fn check(&self, lost: &Rows) -> Result<()> {
+        let members = [&self.east[0], &self.east[1], &self.west];
+        if self.archives {
+            self.deployment.check(&members, lost)
+        } else {
+            self.deployment.check_members(&members, lost).map(drop)
+        }
+    }
+}
+
+/// Gives west the passwords of east, and lets each site trust the other's CA.
+fn share_credentials(east: &[Node; 2], west: &Node) -> Result<()> {
+    let authority = |node: &Node| fs::read_to_string(node.home().join("tls/ca.crt"));
+    let authorities = authority(&east[0])? + &authority(west)?;
+    let file: Value = serde_saphyr::from_str(&fs::read_to_string(east[0].config_file())?)?;
+    for node in east.iter().chain([west]) {
+        let path = node.home().join("sites.crt");
+        fs::write(&path, &authorities)?;
+        for role in ["superuser", "replication", "rewind"] {
+            let password = &file["postgresql"]["authentication"][role]["password"];
+            node.configure(json!({"postgresql": {"authentication": {role: {"password": password, "sslrootcert": path}}}}));
+        }
+    }
+    cli(&east[0], &["reload", "--force"]).map(drop)
+}
+
+/// "Switching sites", there and back, with steps out of order, repeated, and on the wrong site.
+pub fn switch(cluster: &Cluster, archives: bool) -> Result<()> {
+    let sites = Sites::start(cluster, archives)?;
+    let ([a, b], west) = (&sites.east, &sites.west);
+    let client = sites.deployment.ledger.keep_writing(&[a, b, west])?;
+    refused(west.cli(&["promote-cluster", "--force"])?, "is still a writable primary")?;
+    refused(a.cli(&["promote-cluster", "--force"])?, "not a standby cluster")?;
+    refused(Sites::demote(west, &[a])?, "a standby cluster already")?;
+    refused(Sites::demote(a, &[b])?, "a member of this cluster")?;
+    refused(
+        a.cli(&["demote-cluster", "--force", "--host", &west.host.address(), "--port", "1"])?,
+        "was not reached",
+    )?;
+
+    Sites::demote(b, &[west])?.checked()?;
+    refused(Sites::demote(b, &[west])?, "a standby cluster already")?;
+    cli(west, &["promote-cluster", "--force"])?;
+    refused(west.cli(&["promote-cluster", "--force"])?, "not a standby cluster")?;
+    drop(client);
+    sites.check(&Rows::new())?;
+
+    Sites::demote(west, &[a, b])?.checked()?;
+    cli(a, &["promote-cluster", "--force"])?;
+    sites.check(&Rows::new())?;
+    for node in [a, b, west] {
+        ensure!(!node.sh("ls")?.contains("data.aside-"), "{node:?} was re-cloned");
+    }
+    Ok(())
+}
+
+/// "After the loss of a site", when west lacks the last commits. East is demoted while it is stopped, together with its etcd.
+pub fn loss(cluster: &Cluster, archives: bool) -> Result<()> {
+    let sites = Sites::start(cluster, archives)?;
+    let ([a, b], west) = (&sites.east, &sites.west);
+    west.stop()?;
+    let lost = sites.deployment.ledger.write(a)?;
+    [b, a].into_iter().try_for_each(Node::crash)?;
+    west.start()?;
+    west.wait_ok("/standby-leader")?;
+    refused(Sites::demote(a, &[west])?, "is not promoted")?;
+    cli(west, &["promote-cluster", "--accept-loss"])?;
+    sites.deployment.ledger.write(west)?;
+
+    for node in [a, a, b] {
+        Sites::demote(node, &[west])?.checked()?;
+    }
+    [a, b].into_iter().try_for_each(Node::start)?;
+    sites.discard_east(&lost)?;
+    sites.check(&lost)?;
+    for node in [a, b] {
+        ensure!(
+            !node.postgres_log().contains("selected new timeline"),
+            "{node:?} was writable after its return"
+        );
+        ensure!(
+            !node.home().join("data.run/demotion.json").exists(),
+            "{node:?} would demote the cluster again"
+        );
+    }
+    Ok(())
+}
+
+/// East is not demoted in time: it `keeps_running`, or returns as a primary. It then changes its primary twice and accepts commits.
+pub fn late_demotion(cluster: &Cluster, keeps_running: bool) -> Result<()> {
+    let sites = Sites::start(cluster, true)?;
+    let ([a, b], west) = (&sites.east, &sites.west);
+    if !keeps_running {
+        [b, a].into_iter().try_for_each(Node::crash)?;
+    }
+    let said = cli(west, &["promote-cluster", "--accept-loss"])?;
+    ensure!(said.contains("is still a writable primary") == keeps_running, "{said}");
+    sites.deployment.ledger.write(west)?;
+    sites.deployment.archive.flush(west, TIMEOUT)?;
+    let archived = sites.deployment.archive.files();
+
+    [a, b].into_iter().try_for_each(Node::start)?;
+    for _ in 0..2 {
+        let primary = sites.east_with("/primary")?;
+        let standby = if primary == *a { b } else { a };
+        wait_until("a switchover at east", TIMEOUT, || {
+            Ok(standby.is_ok("/primary") || primary.cli(&["switchover", "--force"])?.success)
+        })?;
+        standby.wait_ok("/primary")?;
+    }
+    let primary = sites.east_with("/primary")?;
+    let lost = sites.deployment.ledger.write(&primary)?;
+    primary.sql("SELECT pg_switch_wal()")?;
+    primary.wait_log("another site was promoted")?;
+    refused(Sites::demote(west, &[a, b])?, "run the command at that site")?;
+
+    Sites::demote(&primary, &[west])?.checked()?;
+    sites.discard_east(&lost)?;
+    sites.check(&lost)?;
+    let own = west.sql("SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)")?;
+    let is_foreign = |name: &&String| !name.starts_with(&own) && !name.starts_with("00000001");
+    let files = &sites.deployment.archive.files() - &archived;
+    ensure!(files.iter().find(is_foreign).is_none(), "east has archived its own timelines: {files:?}");
+    Ok(())
+}
