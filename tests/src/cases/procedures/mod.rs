@@ -4,8 +4,11 @@
 //! acknowledged row is lost except those whose loss was reported.
 
 mod backups;
+mod data_directory;
 mod deployment;
 mod ledger;
+mod no_leader;
+mod recreate;
 mod sites;
 pub(super) mod upgrade;
 
@@ -26,4 +29,14 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-site-loss-no-archive", |cluster| sites::loss(cluster, false)),
     Case::full("procedure-site-returns-as-primary", |cluster| sites::late_demotion(cluster, false)),
     Case::full("procedure-site-keeps-running", |cluster| sites::late_demotion(cluster, true)),
+    // runbook.md and maintenance.md
+    Case::full("procedure-forced-failover", no_leader::forced_failover),
+    Case::full("procedure-harmless-remedies", no_leader::harmless_remedies),
+    Case::full("procedure-replace-data", data_directory::replacing),
+    Case::full("procedure-unusable-data", data_directory::unusable),
+    Case::full("procedure-reclone", data_directory::recloning),
+    Case::full("procedure-recreate", recreate::from_stale_member),
+    Case::full("procedure-keep-promoted", recreate::from_promoted_standby),
+    Case::full("procedure-existing-data", recreate::from_existing_data),
+    Case::full("procedure-remove", recreate::removing),
 ];

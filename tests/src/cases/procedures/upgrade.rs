@@ -8,8 +8,7 @@ use super::ledger::Rows;
 use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_until};
 use crate::system::released;
 
-const SLOT_RECORD: &str =
-    "SELECT setting FROM pg_db_role_setting, unnest(setconfig) setting WHERE setting LIKE 'primacy.logical_slots=%'";
+const SLOT_RECORD: &str = "SELECT setting FROM pg_db_role_setting, unnest(setconfig) setting WHERE setting LIKE 'primacy.logical_slots=%'";
 
 /// Managed etcd, the CA, a token, a logical slot, the archive and the journals stay in use through live upgrades, role
 /// changes in a mixed cluster, and a downgrade.

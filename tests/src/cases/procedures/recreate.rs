@@ -1,0 +1,166 @@
+//! The procedures that remove a cluster, or create one from existing data.
+
+use anyhow::{Result, ensure};
+
+use super::data_directory::{quarantined, wait_status};
+use super::deployment::{self, Deployment, refused};
+use super::ledger::{self, Rows};
+use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_for, wait_until};
+use crate::network::Rule;
+
+const REMOVE: [&str; 3] = ["remove", "--confirm", "main"];
+const ADOPT: [&str; 2] = ["adopt", "--accept-loss"];
+const FORGET_IDENTITY: &str = "rm -f data/primacy.json data/primacy-recovered.json data.run/primacy.json";
+
+fn save_config(node: &Node) -> Result<()> {
+    node.sh(&format!("{} show-config -c primacy.yml > dynamic.yml", node.program())).map(drop)
+}
+
+/// The end of step 2 of "Recreating the cluster from one member".
+fn start_first(node: &Node) -> Result<()> {
+    node.start()?;
+    node.wait_ok("/primary")?;
+    node.cli(&["edit-config", "--replace", "dynamic.yml", "--force"])?.checked().map(drop)
+}
+
+/// Step 3 of that procedure.
+fn start_other(node: &Node) -> Result<()> {
+    node.sh("mv -T data data.old && mv -T data.run data.run.old")?;
+    node.start()
+}
+
+/// The chosen member lacks commits, and steps are skipped and repeated.
+pub fn from_stale_member(cluster: &Cluster) -> Result<()> {
+    let (site, [a, b, c]) = Deployment::start(cluster)?;
+    wait_until("the standby has all rows", TIMEOUT, || Ok(site.ledger.missing(&c)?.is_empty()))?;
+    c.stop()?;
+    let at_risk = site.ledger.write(&a)?;
+    save_config(&c)?;
+    refused(c.cli(&REMOVE)?, "the agent of h1 is running")?;
+    b.stop()?;
+    a.stop()?;
+    let output = c.cli(&REMOVE)?.checked()?;
+    ensure!(output.contains("h2: agent stopped") && output.contains("most recent data is on h1"), "{output}");
+    refused(c.cli(&REMOVE)?, "no cluster")?;
+    refused(c.cli(&ADOPT)?, "already belongs to a Primacy cluster")?;
+    c.sh(FORGET_IDENTITY)?;
+    refused(c.cli(&ADOPT)?, "but h1 has reached")?;
+
+    println!("  a host cannot be reached");
+    cluster.lab().set_rules(Rule::isolate(b.host))?;
+    wait_until("h2 must be excluded", TIMEOUT, || {
+        refused(c.cli(&["adopt", "--exclude", "h1"])?, "--exclude h2").map(|()| true)
+    })?;
+    cluster.lab().set_rules(Vec::new())?;
+    let adopt = || c.cli(&["adopt", "--accept-loss", "--exclude", "h1"])?.checked();
+    let output = wait_for("the adoption", TIMEOUT, || adopt().map(Some))?;
+    ensure!(output.contains("missing here will be lost"), "{output}");
+    start_first(&c)?;
+    let lost = site.ledger.missing(&c)?;
+    ensure!(lost.is_subset(&at_risk), "rows are lost that the chosen member had");
+    start_other(&b)?;
+
+    println!("  step 3 is skipped on the last primary");
+    a.start()?;
+    a.wait_ok("/replica")?;
+    ensure!(quarantined(&a)? == 1, "the rows that were given up are not kept in quarantine");
+    site.check(&[&a, &b, &c], &lost)
+}
+
+/// "Standby was promoted manually", when its data must be kept.
+pub fn from_promoted_standby(cluster: &Cluster) -> Result<()> {
+    let (site, [a, b, c]) = Deployment::start(cluster)?;
+    wait_until("the standby has all rows", TIMEOUT, || Ok(site.ledger.missing(&c)?.is_empty()))?;
+    [&c, &b, &a].iter().try_for_each(|node| node.stop())?;
+    c.crash()?;
+    c.sh("pg_ctl start -l manual.log -o '-c synchronous_standby_names=' && pg_ctl promote")?;
+    c.sql("INSERT INTO ledger SELECT gen_random_uuid()")?;
+    let kept = ledger::rows(&c)?;
+    refused(a.cli(&REMOVE)?, "PostgreSQL on h3 is running")?;
+    c.sh("pg_ctl stop")?;
+    c.start()?;
+    wait_status(&c, "needs_operator", "promoted outside Primacy")?;
+    wait_until("the failover is refused", TIMEOUT, || {
+        refused(c.cli(&["failover", "--accept-loss"])?, "promoted outside Primacy").map(|()| true)
+    })?;
+
+    c.stop()?;
+    save_config(&c)?;
+    c.cli(&REMOVE)?.checked()?;
+    c.sh(FORGET_IDENTITY)?;
+    c.cli(&["adopt", "--accept-loss", "--exclude", "h1"])?.checked()?;
+    start_first(&c)?;
+    [&a, &b].into_iter().try_for_each(start_other)?;
+    ensure!(kept.is_subset(&ledger::rows(&c)?), "a row of the promoted standby is lost");
+    site.check(&[&a, &b, &c], &Rows::new())
+}
+
+/// "Existing data but no cluster in etcd", first tried on a standby's data.
+pub fn from_existing_data(cluster: &Cluster) -> Result<()> {
+    let (site, [a, b, c]) = Deployment::start(cluster)?;
+    c.stop()?;
+    site.ledger.write(&a)?;
+    b.stop()?;
+    a.stop()?;
+    b.cli(&REMOVE)?.checked()?;
+    for node in [&a, &c] {
+        node.sh(FORGET_IDENTITY)?;
+    }
+    refused(c.cli(&ADOPT)?, "h3 was a standby")?;
+    for node in [&a, &c] {
+        node.start()?;
+        wait_status(node, "needs_operator", "etcd has no cluster in this scope")?;
+    }
+    ensure!(!a.cli(&ADOPT)?.success, "the data was adopted while its agent ran");
+    a.stop()?;
+    refused(a.cli(&ADOPT)?, "the agent of h3 is running")?;
+    c.stop()?;
+    for _ in 0..2 {
+        a.cli(&ADOPT)?.checked()?;
+    }
+    a.start()?;
+    a.wait_ok("/primary")?;
+    c.cli(&ADOPT)?.checked()?;
+    c.start()?;
+    start_other(&b)?;
+    site.check(&[&a, &b, &c], &Rows::new())
+}
+
+/// "Removing a cluster": `remove` refuses until every server is stopped, and a host that is skipped keeps its data.
+pub fn removing(cluster: &Cluster) -> Result<()> {
+    let (site, [a, b, c]) = Deployment::start(cluster)?;
+    a.cli(&["pause", "--wait"])?.checked()?;
+    [&c, &b, &a].iter().try_for_each(|node| node.stop())?;
+    wait_until("the member keys expire", TIMEOUT, || {
+        Ok(deployment::etcdctl(&a, &["get", "--prefix", "/service/main/members/"])?.checked()?.is_empty())
+    })?;
+    refused(b.cli(&["remove", "--confirm", "main", "--exclude", "h1"])?, "PostgreSQL on h1 is running")?;
+    [&a, &b].iter().try_for_each(|node| node.sh("pg_ctl stop").map(drop))?;
+    cluster.lab().set_rules(Rule::isolate(c.host))?;
+    wait_until("h3 must be excluded", TIMEOUT, || {
+        refused(a.cli(&["remove"])?, "--exclude h3").map(|()| true)
+    })?;
+    refused(a.cli(&REMOVE)?, "--exclude h3")?;
+    refused(a.cli(&["remove", "--exclude", "h3"])?, "Pass --confirm main")?;
+    cluster.lab().set_rules(Vec::new())?;
+    [&a, &b, &c].iter().try_for_each(|node| node.start())?;
+    wait_until("maintenance mode ends", TIMEOUT, || a.cli(&["resume"])?.checked().map(|_| true))?;
+    let primary = site.check_members(&[&a, &b, &c], &Rows::new())?;
+    ensure!(primary != c, "the case needs h3 as a standby");
+
+    println!("  the procedure skips a host, and a new cluster is created");
+    for node in [&b, &a] {
+        node.stop()?;
+        for _ in 0..2 {
+            node.cli(&["etcd", "stop"])?.checked()?;
+        }
+        node.sh("rm -r primacy.yml data data.* etcd tls")?;
+        let left = node.processes()?;
+        ensure!(left.postmaster.is_none() && left.etcd.is_none(), "a server is left on {node:?}");
+    }
+    deployment::init(&a, &[])?.checked()?;
+    a.start()?;
+    a.wait_ok("/primary")?;
+    ensure!(ledger::rows(&a).is_err(), "the new cluster has the old data");
+    wait_until("the skipped host keeps its rows", TIMEOUT, || Ok(site.ledger.missing(&c)?.is_empty()))
+}
