@@ -5,7 +5,7 @@ use crate::archive::restore::expand_placeholders;
 use crate::archive::spool::create_directory;
 use crate::datadir::timelines::history;
 use crate::error::Error;
-use crate::lsn::{Position, format_lsn};
+use crate::lsn::Position;
 use crate::names::ARCHIVING_SUFFIX;
 use crate::util::dirs::{entry_names, sibling_name};
 use crate::util::files;
@@ -69,13 +69,11 @@ impl Archive {
     ) -> Result<(), Error> {
         let (stage, name, switches) = (self.stage().await?, history_name(timeline), switches.to_vec());
         let (local, staged) = (self.postgres.setup().wal_dir().join(&name), stage.directory.join(&name));
+        let settings = self.postgres.setup();
+        let generated = switches.iter().map(|at| settings.history_line(*at)).collect::<Vec<_>>().join("\n");
         blocking(move || {
             let agrees = |text: &String| history(timeline, text).values().skip(1).eq(&switches);
-            let line = |at: &Position| {
-                format!("{}\t{}\tno recovery target specified\n", at.timeline, format_lsn(at.lsn))
-            };
-            let generated = || switches.iter().map(line).collect::<Vec<_>>().join("\n");
-            let text = files::read(&local)?.filter(agrees).unwrap_or_else(generated);
+            let text = files::read(&local)?.filter(agrees).unwrap_or(generated);
             fs::write(&staged, text).map_err(Error::io(format!("write {}", staged.display())))
         })
         .await?;

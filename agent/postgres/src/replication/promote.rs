@@ -20,6 +20,14 @@ const PROMOTE_FILE: &str = "promote";
 /// query. Paused replay is not mistaken for that, because promotion ends a pause within a second.
 const BLOCKED: Duration = Duration::from_millis(1200);
 
+/// Terminates the sessions that cannot confirm a signal for which the startup process waits, because their clients have stopped in
+/// the middle of a transfer. PostgreSQL 19 needs that confirmation at every promotion, and older versions to replay `DROP DATABASE`.
+const END_STUCK_SESSIONS: &str = "\
+WITH process AS (SELECT * FROM pg_stat_get_activity(NULL))
+SELECT pg_terminate_backend(pid) FROM process
+ WHERE (wait_event = 'ClientWrite' OR wait_event = 'ClientRead' AND state NOT LIKE 'idle%') AND pid <> pg_backend_pid()
+   AND EXISTS (SELECT FROM process WHERE backend_type = 'startup' AND wait_event = 'ProcSignalBarrier')";
+
 /// How often a promotion wakes the processes that it may be waiting for.
 const WAKE_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -153,6 +161,9 @@ impl Postgres {
             if bytes.is_none() || bytes != read.0 {
                 read = (bytes, Instant::now());
             }
+            let unblock =
+                self.execute("terminate stuck sessions", END_STUCK_SESSIONS, self.brief_deadline(deadline));
+            unblock.await.unwrap_or_default();
             match self.has_recovery_conflict(self.brief_deadline(deadline)).await {
                 Ok(true) if waited => {
                     self.terminate_readers(self.brief_deadline(deadline)).await.unwrap_or_default()

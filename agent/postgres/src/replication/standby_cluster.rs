@@ -3,7 +3,7 @@
 use crate::datadir::timelines::{TimelineHistory, history};
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::lsn::{Position, format_lsn};
+use crate::lsn::Position;
 use crate::replication::promote::SKIPPED_MAX;
 use crate::server::process::postmaster::wait;
 use crate::settings::Upstream;
@@ -128,11 +128,8 @@ impl Postgres {
             return Ok(());
         }
         // Recovery counts upwards, so it must reach no placeholder before the files above it exist.
-        let line = |at: &Position| {
-            format!("{}\t{}\tno recovery target specified\n", at.timeline, format_lsn(at.lsn))
-        };
         for timeline in elected.keys().skip(1).rev().filter(|timeline| !known.contains(timeline)) {
-            let lines: Vec<_> = elected.range(..=timeline).skip(1).map(|(_, fork)| line(fork)).collect();
+            let lines: Vec<_> = elected.range(..=timeline).skip(1).map(|(_, fork)| self.setup().history_line(*fork)).collect();
             files::write(dir.join(format!("{timeline:08X}.history")), lines.join("\n").into_bytes()).await?;
         }
         files::create_empty(dir, missing.iter().map(|timeline| format!("{timeline:08X}.history")).collect())

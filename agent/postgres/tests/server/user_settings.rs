@@ -7,6 +7,7 @@ use rustix::process::{Signal, kill_process};
 use std::fs;
 use std::net::TcpListener;
 use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 
 async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
@@ -97,6 +98,24 @@ fn promotion_ends_a_cursor_that_pins_a_buffer() {
             b.postgres.promote(2, soon()).await.unwrap();
             assert_eq!(b.query("SELECT sum(n) FROM t"), "7");
             assert!(!reader.wait().unwrap().success());
+        });
+    }
+}
+
+#[test]
+fn promotion_does_not_wait_for_a_client_that_has_stopped_reading() {
+    if as_postgres("user_settings::promotion_does_not_wait_for_a_client_that_has_stopped_reading") {
+        runtime().block_on(async {
+            let a = primary("a").await;
+            let b = join_as_standby(Node::new("b"), &a, &TimelineHistory::new()).await;
+            let mut export =
+                b.psql("COPY (SELECT repeat('x', 1000000) FROM generate_series(1, 100)) TO STDOUT");
+            let mut client = export.stdout(Stdio::piped()).spawn().unwrap();
+            wait_for_activity(&b, "wait_event = 'ClientWrite'").await;
+            let promoted = b.postgres.promote(2, soon()).await;
+            client.kill().unwrap();
+            client.wait().unwrap();
+            promoted.unwrap();
         });
     }
 }
