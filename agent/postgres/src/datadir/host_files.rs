@@ -8,7 +8,7 @@
 
 use crate::datadir::external::links;
 use crate::names::{BASE_CONF, BASE_IDENT, PATRONI_DYNAMIC, TEMP_EXTENSION};
-use crate::util::layout::is_reserved;
+use crate::util::layout::{is_mount_point, is_reserved};
 use crate::util::parser::Configuration;
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -44,7 +44,7 @@ const CREDENTIALS: [(&str, &str); 6] = [
     ("krb_server_keyfile", ""),
 ];
 
-/// Directories of temporary files, which administrators replace with links to other storage.
+/// Directories of temporary files, which administrators replace with links to other storage, or mount that on.
 const SCRATCH: [&str; 2] = ["pg_stat_tmp", "base/pgsql_tmp"];
 
 /// What the configuration in a data directory says about its entries. All paths are relative to that directory.
@@ -78,7 +78,8 @@ impl HostFiles {
         let defaults = CONFIGURATION.into_iter().chain(CREDENTIALS.map(|(_, default)| default));
         let settings = values(is_setting).chain(defaults).map(Path::new);
         let settings = settings.chain(found.includes.iter().map(PathBuf::as_path));
-        let scratch = SCRATCH.into_iter().filter(|name| dir.join(name).is_symlink());
+        let scratch =
+            SCRATCH.into_iter().filter(|name| dir.join(name).is_symlink() || is_mount_point(&dir.join(name)));
         let outputs = values(|name| name.ends_with("log_directory")).chain(["log"]).map(Path::new);
         let is_own = |path: &PathBuf| !is_standard(path.as_os_str());
         let credentials = CREDENTIALS.map(|(name, default)| {

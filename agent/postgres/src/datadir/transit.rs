@@ -35,6 +35,12 @@ pub(crate) fn is_fixed(data_dir: &Path) -> bool {
     has_reserved(data_dir) || is_mount_point(&data_dir.join(WAL))
 }
 
+/// Whether the directory can be renamed, but its entries cannot be moved beside it, as with a btrfs subvolume.
+pub(crate) fn is_indivisible(data_dir: &Path) -> bool {
+    let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
+    !is_fixed(data_dir) && device(data_dir) != data_dir.parent().and_then(device)
+}
+
 fn has_reserved(dir: &Path) -> bool {
     [WORK_PARENT, LOST_AND_FOUND].iter().any(|name| dir.join(name).exists())
 }
@@ -60,7 +66,7 @@ pub(crate) fn move_out(data_dir: &Path, to: &Path) -> Result<(), Error> {
         let is_stale = !is_configured && CONFIGURATION.iter().any(|it| name == it);
         !is_restored && !is_stale && host.has(name)
     });
-    if staying.is_empty() && !is_fixed(data_dir) {
+    if staying.is_empty() && !is_fixed(data_dir) || is_indivisible(data_dir) {
         return rename_durably(data_dir, to);
     }
     let transit = Transit::enter(data_dir, &host, &staying)?;
@@ -101,6 +107,8 @@ pub(crate) fn return_host_files(data_dir: &Path) -> Result<(), Error> {
             fs::rename(&apart, data_dir).map_err(Error::io(what))?;
         } else {
             if !data_dir.join(KEPT).exists() {
+                // An interrupted call may have moved the mark, which the next start has then removed.
+                fs::create_dir_all(apart.join(KEPT)).map_err(Error::io("mark the host's files"))?;
                 rename_durably(&apart.join(KEPT), &data_dir.join(KEPT))?;
             }
             move_entries(&apart, data_dir, |_| true)?;

@@ -13,7 +13,7 @@
 use crate::datadir::control::ControlData;
 use crate::datadir::external::storage_dirs;
 use crate::datadir::orphans::{kill_restore_programs, kill_rewind_tools};
-use crate::datadir::transit::{Transit, finish_move, remove_copied_work_dirs, transit_dir};
+use crate::datadir::transit::{Transit, finish_move, is_indivisible, remove_copied_work_dirs, transit_dir};
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, parse_lsn};
@@ -236,6 +236,9 @@ impl Setup {
         }
         if !control.full_pages {
             return not("the server ran without full_page_writes");
+        }
+        if is_indivisible(&self.data_dir) {
+            return not("it is a subvolume, so the database cannot be moved away from the host's files");
         }
         // Recovery would start at the position in `backup_label`, which can be arbitrarily old.
         if files::exists(&self.data_dir.join("backup_label"))? {

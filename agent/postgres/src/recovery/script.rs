@@ -8,7 +8,7 @@ use crate::datadir::orphans::{RESTORE_VARIABLE, kill_restore_programs, restore_p
 use crate::datadir::transit::{finish_move, is_vacant, return_host_files, set_host_files_apart};
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::names::{HOST_SUFFIX, SPOOL_SUFFIX};
+use crate::names::{HOST_SUFFIX, KEPT, SPOOL_SUFFIX};
 use crate::server::process::children::{field, state};
 use crate::settings::Upstream;
 use crate::util::child_process::Program;
@@ -132,17 +132,18 @@ impl Postgres {
         self.finish_quarantine_moves()?;
         self.vacate_wal_dir().await?;
         self.remove_unfinished(deadline).await?;
+        return_host_files(dir)?;
         let is_in_use = settings.run_dir.starts_with(dir)
+            || dir.join(KEPT).exists()
             || !self.quarantined_dirs()?.is_empty()
             || !is_empty(&layout::side_path(dir, SPOOL_SUFFIX))?;
         if layout::has_work_dir(dir) && is_in_use {
             return Err(Error::Unfit(format!(
-                "cannot restore a backup: {} holds old data or the run directory, which a backup tool may delete; move \
-                 the old data away, or set postgresql.data_dir to a subdirectory of the volume",
-                layout::work_dir(dir).display()
+                "cannot restore a backup: {} holds old data, files of this host or the run directory, which a backup tool may \
+                 delete; move them away, or set postgresql.data_dir to a subdirectory of the volume",
+                dir.display()
             )));
         }
-        return_host_files(dir)?;
         set_host_files_apart(dir)
     }
 
@@ -154,7 +155,8 @@ impl Postgres {
     pub fn finish_restore(&self) -> Result<(), Error> {
         let (settings, dir) = (self.setup(), &self.setup().data_dir);
         let apart = layout::side_path(dir, HOST_SUFFIX);
-        if files::exists(&apart)? && !is_vacant(dir)? {
+        // A work directory is inside the data directory, where the command may have deleted it.
+        if (files::exists(&apart)? || layout::is_mount_point(dir)) && !is_vacant(dir)? {
             settings.restore_credentials(dir, &apart)?;
         }
         return_host_files(dir)
