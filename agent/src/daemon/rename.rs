@@ -3,6 +3,7 @@
 //! A clone of the whole machine also has the run directory, and may be started under a new name beside its original or
 //! with older data. It differs in its address and its boot, so one of these must be unchanged. Any other member joins as a copy.
 
+use super::unique_name;
 use super::upgrade::Held;
 use crate::config::Settings;
 use crate::host::machine;
@@ -53,6 +54,8 @@ pub(super) async fn apply(client: &StoreClient, settings: &Settings, held: &Held
         None => None,
     };
     if let Some(former) = former.filter(|former| *former != this.name) {
+        // A clone whose `connect_address` was not changed has the address of its original.
+        unique_name::check(client, settings, held, &former).await?;
         transfer(client, &former, &this.name, id).await.with_context(|| {
             format!(
                 "could not rename member {former} to {}; to start as before, set name to {former}",

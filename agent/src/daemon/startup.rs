@@ -114,7 +114,7 @@ pub(super) async fn consult_store(
 ) -> anyhow::Result<Vec<Section>> {
     let (candidates, unique) = tokio::join!(
         dynamic_config::at_start(client, &held.run_dir, preflight::has_data(settings)),
-        unique_name::check(client, settings, held)
+        unique_name::check(client, settings, held, &settings.name)
     );
     unique?;
     rename::apply(client, settings, held).await?;

@@ -11,6 +11,7 @@ use crate::store::StoreClient;
 use crate::store::backend::Backend as _;
 use crate::store::snapshot::Snapshot;
 use anyhow::bail;
+use primacy_core::Name;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 use tokio::net::lookup_host;
@@ -22,37 +23,47 @@ const STORE_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long the agent that the member key names may take to answer.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Fails if the address in this member's key answers as this member of this cluster. Call it before the key is written
-/// and before the REST API is served.
-pub(super) async fn check(client: &StoreClient, settings: &Settings, held: &Held) -> anyhow::Result<()> {
-    let Some(endpoint) = published_endpoint(client, settings, held).await else { return Ok(()) };
+/// Fails if the address in the key of member `name`, which is this member's present or former name, answers as that member of this
+/// cluster. Call it before the key is written and before the REST API is served.
+pub(super) async fn check(
+    client: &StoreClient,
+    settings: &Settings,
+    held: &Held,
+    name: &Name,
+) -> anyhow::Result<()> {
+    let Some(endpoint) = published_endpoint(client, name, held).await else { return Ok(()) };
     let listening = held.rest.local_addr()?;
-    if timeout(AGENT_TIMEOUT, answers_as_member(&endpoint, settings, listening)).await == Ok(true) {
+    if timeout(AGENT_TIMEOUT, answers_as_member(&endpoint, settings, name, listening)).await == Ok(true) {
         bail!(
-            "another agent, at {endpoint}, already runs as member {} of cluster {}; give this member its own name and an \
+            "another agent, at {endpoint}, already runs as member {name} of cluster {}; give this member its own name and an \
              empty data directory, or stop the other agent first",
-            settings.name,
             settings.scope
         );
     }
     Ok(())
 }
 
-/// The REST endpoint in this member's key. `None` after a live upgrade and on the leader's machine, where an exit would
+/// The REST endpoint in the key of member `name`. `None` after a live upgrade and on the leader's machine, where an exit would
 /// leave a running primary to be fenced.
-async fn published_endpoint(client: &StoreClient, settings: &Settings, held: &Held) -> Option<Endpoint> {
+async fn published_endpoint(client: &StoreClient, name: &Name, held: &Held) -> Option<Endpoint> {
     if held.predecessor.is_some() {
         return None;
     }
     let snapshot = timeout(STORE_TIMEOUT, Snapshot::read(&client.strict())).await.ok()?.ok()?;
     let machine = machine::id(&held.run_dir).ok()?;
-    let leads = snapshot.view.reign.as_ref().is_some_and(|lease| {
-        lease.holder == settings.name && lease.machine == machine && lease.released.is_none()
-    });
-    snapshot.contents.members.get(settings.name.as_str()).filter(|_| !leads)?.api_endpoint()
+    let leads =
+        snapshot.view.reign.as_ref().is_some_and(|lease| {
+            lease.holder == *name && lease.machine == machine && lease.released.is_none()
+        });
+    snapshot.contents.members.get(name.as_str()).filter(|_| !leads)?.api_endpoint()
 }
 
-async fn answers_as_member(endpoint: &Endpoint, settings: &Settings, listening: SocketAddr) -> bool {
+async fn answers_as_member(
+    endpoint: &Endpoint,
+    settings: &Settings,
+    name: &Name,
+    listening: SocketAddr,
+) -> bool {
     let address = (endpoint.address.host.as_str(), endpoint.address.port);
     let Ok(mut addresses) = lookup_host(address).await else { return false };
     // After a restart the key names this agent's own socket, which would not answer until the timeout.
@@ -61,7 +72,7 @@ async fn answers_as_member(endpoint: &Endpoint, settings: &Settings, listening: 
     }
     // The address may have been reassigned to another member or cluster.
     http::status(&settings.rest, endpoint).await.is_some_and(|status| {
-        status["patroni"]["name"] == settings.name.as_str() && status["patroni"]["scope"] == settings.scope
+        status["patroni"]["name"] == name.as_str() && status["patroni"]["scope"] == settings.scope
     })
 }
 

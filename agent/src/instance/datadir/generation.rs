@@ -51,7 +51,7 @@ impl Generations {
         self.last.set(Some((now(), data.position)));
         let (ctx, path) = (ctx.clone(), ctx.data_dir.join(FILE));
         let inside = std::fs::read(&path).ok().and_then(|content| format::decode(&content).ok());
-        let known = [inside, recorded(&ctx)].into_iter().flatten().filter(|it| it.data_dir == id);
+        let known = [inside, recorded(&ctx, id)].into_iter().flatten().filter(|it| it.data_dir == id);
         let number = known.map(|it| it.number).max().unwrap_or(0).saturating_add(1);
         let value = serde_json::json!(format::versioned(&Generation { data_dir: id, number }));
         tokio::spawn(async move {
@@ -67,7 +67,7 @@ impl Generations {
 
 /// Fails if the stopped data directory, which has the ID `id`, is an older copy of itself.
 pub fn check(ctx: &Context, id: DataDirId) -> Result<(), Failure> {
-    if !is_outdated(id, std::fs::read(ctx.data_dir.join(FILE)).ok().as_deref(), recorded(ctx)) {
+    if !is_outdated(id, std::fs::read(ctx.data_dir.join(FILE)).ok().as_deref(), recorded(ctx, id)) {
         return Ok(());
     }
     let dir = ctx.data_dir.display();
@@ -79,8 +79,12 @@ pub fn check(ctx: &Context, id: DataDirId) -> Result<(), Failure> {
     Err(Failure::Other(message.into()))
 }
 
-fn recorded(ctx: &Context) -> Option<Generation> {
-    serde_json::from_value(ctx.directory.lock().notes.get(&key(ctx))?.clone()).ok()
+/// The newest generation of the directory `id` in etcd, under any name that its member has had.
+fn recorded(ctx: &Context, id: DataDirId) -> Option<Generation> {
+    let contents = ctx.directory.lock();
+    let notes = contents.notes.iter().filter(|(key, _)| key.starts_with("generations/"));
+    let generations = notes.filter_map(|(_, value)| Generation::deserialize(value).ok());
+    generations.filter(|it| it.data_dir == id).max_by_key(|it| it.number)
 }
 
 fn key(ctx: &Context) -> String {
