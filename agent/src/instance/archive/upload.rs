@@ -17,17 +17,19 @@ const HISTORIES: Duration = Duration::from_secs(30);
 
 impl Archiver {
     pub(super) async fn upload_files(self) {
-        let mut auxiliary = None;
+        let mut auxiliary: Option<(String, Instant)> = None;
         loop {
             self.next_survey().await;
+            // A file that is still pending by now was not marked as archived, because the member's role has changed.
+            auxiliary.take_if(|(_, uploaded)| uploaded.elapsed() >= EXCHANGE);
             while let Some(survey) = self.current()
-                && let Some(file) = self.next_file(&survey, auxiliary.as_deref())
+                && let Some(file) = self.next_file(&survey, auxiliary.as_ref().map(|(name, _)| name.as_str()))
                 && self.upload(&survey, file).await
             {
                 if number(file).is_none() {
                     // The ledger records only segments and history files, so this file still looks pending
                     // until the next survey. Remember it, so that it is not uploaded twice.
-                    auxiliary = Some(file.name.clone());
+                    auxiliary = Some((file.name.clone(), Instant::now()));
                     break;
                 }
             }
