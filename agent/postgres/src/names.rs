@@ -131,6 +131,8 @@ pub const KNOWN_DATABASES: &str = "databases.json";
 pub const PREVIOUS_WAL_DIR: &str = "waldir";
 /// The data directory, WAL directory and tablespaces that are this member's.
 pub const INVENTORY: &str = "directories.json";
+/// The last leader of a cluster that `primacy remove` has deleted, for `primacy adopt`.
+pub const LAST_LEADER: &str = "last-leader.json";
 /// A copy of the certificates, keys and keytabs in the data directory.
 pub const CREDENTIALS: &str = "credentials.json";
 /// The port number in the name of the socket through which `pg_rewind` reads a source.

@@ -11,12 +11,10 @@ use crate::store::snapshot::Snapshot;
 use primacy_core::instance::Data;
 use primacy_core::policy::adopt;
 use primacy_core::{Position, SystemId};
+use primacy_postgres::names::LAST_LEADER;
 use primacy_postgres::{files, format};
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt as _;
-
-/// The file in the run directory in which `primacy remove` keeps the [`LastLeader`] for `primacy adopt`.
-const LAST_LEADER: &str = "last-leader.json";
 
 /// Reads Patroni's keys.
 pub async fn read_keys(settings: &Settings, snapshot: &Snapshot) -> Result<FormerKeys, Failure> {

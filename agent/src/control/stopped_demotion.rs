@@ -9,8 +9,8 @@ use crate::store::StoreClient;
 use crate::store::directory::Directory;
 use crate::store::dynamic_config::{Change, change};
 use anyhow::Context;
-use primacy_core::Epoch;
 use primacy_core::policy::standby_cluster::is_promotion;
+use primacy_core::{Epoch, Node, rebuild};
 use primacy_postgres::{files, format};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -105,14 +105,15 @@ impl Demoter {
 
     /// Whether the directory shows the demotion, or the request is outdated. Otherwise it tries to store the demotion.
     async fn is_settled(&self, request: &Request) -> bool {
-        let epoch = self.status.lock().node.as_ref().and_then(|node| Some(node.view().reign.as_ref()?.epoch));
-        let Some(epoch) = epoch else { return false };
+        let epochs =
+            |node: &Node| Some((rebuild::last_epoch(node.view()), node.view().reign.as_ref()?.epoch));
+        let Some((rebuilt, epoch)) = self.status.lock().node.as_ref().and_then(epochs) else { return false };
         let stored = self.directory.lock().dynamic.borrow().clone();
         let section = stored.as_ref().and_then(|stored| stored.section.get(KEY)).unwrap_or(&Value::Null);
         if !matches!(crate::config::StandbyCluster::parse(section), Ok(None)) {
             return true;
         }
-        if is_promotion(request.epoch, epoch) {
+        if is_promotion(request.epoch.max(rebuilt), epoch) {
             tracing::warn!(
                 "ignoring the request for a demotion, because the cluster has been promoted since"
             );

@@ -107,6 +107,8 @@ pub struct StatusSnapshot {
     pub commit_free_wal: Option<(Position, Position)>,
     /// The error of the last start of PostgreSQL, if that has failed.
     pub start_error: Option<String>,
+    /// A replica method has restored the data directory, and the standby has not streamed yet.
+    pub is_fresh_backup: bool,
     /// Why this member gets no data from the upstream of its standby cluster.
     pub remote_problem: Option<String>,
     /// `watchdog.mode` is `required`, but the device cannot be used.

@@ -99,6 +99,14 @@ impl History {
             && !later.any(|(epoch, fork)| standby_cluster::is_promotion(fork.epoch, *epoch))
     }
 
+    /// The timeline that this history leaves, and the one that it begins, with the first election after the rebuild to the epoch
+    /// `rebuilt`. Another site may have used a number between them. `None` if this cluster has been promoted since.
+    pub fn step_over(&self, rebuilt: Epoch) -> Option<(Epoch, Epoch)> {
+        let (child, fork) = self.steps.iter().find(|(epoch, _)| *epoch > rebuilt)?;
+        let is_elected = rebuilt > Epoch(0) && !standby_cluster::is_promotion(rebuilt, *child);
+        (is_elected && self.has_since_promotion(*child)).then_some((fork.epoch, *child))
+    }
+
     /// The history files to archive next, in any order. All must be archived before the following batch begins.
     ///
     /// PostgreSQL resolves `latest` by counting up to the first missing file. Files are therefore archived from the

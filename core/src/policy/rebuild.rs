@@ -48,6 +48,12 @@ fn last_rebuild(view: &View) -> Option<&WalSeal> {
     view.pledges.values().map(|seal| &*seal.value).find(|seal| seal.member.as_str() == MARK)
 }
 
+/// The epoch that the last rebuild has skipped to; 0 if there was none. Repeated rebuilds skip as many numbers as the promotion of a
+/// standby cluster does.
+pub fn last_epoch(view: &View) -> Epoch {
+    last_rebuild(view).map_or(Epoch(0), |mark| mark.epoch)
+}
+
 /// The WAL of a data directory that the current leader lacks, if some of it was written before the last rebuild or by the leader of
 /// another rebuild. `None` also if the leader's history is not known yet.
 pub(crate) fn left_out(view: &View, saved: &PersistentState, data: &Data) -> Option<KeptWal> {

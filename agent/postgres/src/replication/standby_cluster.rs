@@ -129,7 +129,11 @@ impl Postgres {
         }
         // Recovery counts upwards, so it must reach no placeholder before the files above it exist.
         for timeline in elected.keys().skip(1).rev().filter(|timeline| !known.contains(timeline)) {
-            let lines: Vec<_> = elected.range(..=timeline).skip(1).map(|(_, fork)| self.setup().history_line(*fork)).collect();
+            let lines: Vec<_> = elected
+                .range(..=timeline)
+                .skip(1)
+                .map(|(_, fork)| self.setup().history_line(*fork))
+                .collect();
             files::write(dir.join(format!("{timeline:08X}.history")), lines.join("\n").into_bytes()).await?;
         }
         files::create_empty(dir, missing.iter().map(|timeline| format!("{timeline:08X}.history")).collect())

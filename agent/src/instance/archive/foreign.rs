@@ -9,7 +9,7 @@ use crate::instance::fencing::environment;
 use crate::store::directory::Directory;
 use primacy_core::archive::{History, RESERVATION, RESERVED_MAX, reservation, reserved};
 use primacy_core::policy::standby_cluster::is_standby_cluster;
-use primacy_core::{Epoch, Node};
+use primacy_core::{Epoch, Node, rebuild};
 use primacy_postgres::archive::{Archive, ArchivedHistory, Marker, history_name};
 use primacy_postgres::{Instant, Postgres};
 use serde_json::json;
@@ -85,6 +85,15 @@ impl Archiver {
             self.status.lock().notes.insert(note_key(timeline), json!({ "foreign": false }));
         }
         let timeline = Some(history.timeline()).filter(|_| is_queued)?;
+        let rebuilt = self.status.lock().node.as_ref().map(|node| rebuild::last_epoch(node.view()));
+        let archived = self.state().persistent.ledger.histories;
+        if let Some((parent, _)) =
+            history.step_over(rebuilt.unwrap_or_default()).filter(|(_, it)| archived < *it)
+            && let (_, Some(site @ Foreign::Site(promoted, _))) = newest(archive, parent).await
+            && history.begin(promoted).is_none()
+        {
+            return Some(site);
+        }
         match archive.history(timeline.0, lookup_deadline()).await {
             // Two promotions at the same position write the same text, so only this cluster's own upload explains an equal file.
             Ok(Some(file)) => {
@@ -94,6 +103,11 @@ impl Archiver {
             }
             Ok(None) => {
                 self.state().persistent.uploading = Some(timeline);
+                // After a restart, the agent would otherwise take its own upload for another server's.
+                let persistent = self.state().persistent.clone();
+                if let Err(error) = persistent.store(&self.postgres).await {
+                    tracing::warn!(%error, "could not save the state of the archive");
+                }
                 None
             }
             Err(_) => self.state().conflict_of(timeline),

@@ -38,6 +38,9 @@ pub(super) struct Persistent {
 
 impl Persistent {
     pub async fn store(&self, postgres: &Postgres) -> anyhow::Result<()> {
+        // The lock is fair, so the newest state is written last.
+        static WRITING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let _writing = WRITING.lock().await;
         let (path, text) = (postgres.current_settings().run_dir.join(FILE), format::encode(self)?);
         Ok(tokio::task::spawn_blocking(move || files::replace(&path, &text)).await??)
     }
@@ -164,4 +167,15 @@ pub async fn record_adoption(
     (ledger.timeline, ledger.nonce, ledger.histories) =
         (timeline, nonce, consecutive.last().unwrap_or_default());
     Persistent { ledger, led: Some((timeline, saved.copy)), ..Persistent::default() }.store(postgres).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::formats::tests::{init_fixture, round_trip};
+
+    #[test]
+    fn reads_the_released_file() {
+        round_trip::<Persistent>(&init_fixture(&format!("data.run/{FILE}")));
+    }
 }

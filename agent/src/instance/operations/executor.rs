@@ -22,7 +22,7 @@ use primacy_core::policy::copied;
 use primacy_core::policy::reclone_space::Consent;
 use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::{DataDirId, Node, Span};
-use primacy_postgres::{Instant, SyncStandbys, files};
+use primacy_postgres::{Instant, SyncStandbys, files, names};
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -119,6 +119,8 @@ impl Executor {
         }
         if matches!(operation.op, Op::StartStandby | Op::StartInPlace) {
             generation::check(&self.ctx, operation.saved.copy)?;
+            // The record describes a cluster that was removed, and would mislead a later `primacy adopt`.
+            drop(std::fs::remove_file(self.ctx.run_dir.join(names::LAST_LEADER)));
         }
         if now() >= operation.start_by {
             return Err(Failure::TooLate);

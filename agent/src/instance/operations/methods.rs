@@ -42,6 +42,9 @@ impl ReplicaCreator {
     pub fn observe(&self, instance: &Instance) {
         let Instance::Standby { streaming, starved, ready, .. } = *instance else { return };
         let method = self.unproven.borrow_mut().take_if(|_| starved || (streaming && ready));
+        if method.is_some() {
+            self.ctx.status.lock().is_fresh_backup = false;
+        }
         if let Some(method) = method.filter(|_| starved) {
             let reason = "its backup needs WAL that neither the leader nor the archive has; set restore_command, or \
                           take a new backup";
@@ -76,6 +79,7 @@ impl ReplicaCreator {
         volume::check_mounted(ctx)?;
         state_file::end_rewind(&ctx.data_dir).map_err(state_failure)?;
         self.unproven.take();
+        ctx.status.lock().is_fresh_backup = false;
         let mut errors = Vec::new();
         for method in methods.iter().filter(|method| source.is_some() || method.needs_no_leader()) {
             set_aside_leftovers(ctx, operation).await?;
@@ -132,6 +136,7 @@ impl ReplicaCreator {
         let finish = async |data| self.finish(&data, operation, origin).await;
         let result = script::restore(ctx, method, &argv, operation, finish).await;
         self.failures.record(ctx, &method.name, result.as_ref().err());
+        ctx.status.lock().is_fresh_backup = result.is_ok();
         match &result {
             Ok(()) => drop(self.unproven.replace(Some(method.name.clone()))),
             Err(error) => tracing::error!("the replica method {} failed: {error}", method.name),

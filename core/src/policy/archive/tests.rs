@@ -27,6 +27,24 @@ fn the_segment_with_a_switch_point_belongs_to_the_new_timeline() {
 }
 
 #[test]
+fn only_an_election_after_a_rebuild_can_step_over_another_site() {
+    let history = |forks: &[(u32, u32)]| {
+        let mut view = View::default();
+        for (epoch, parent) in forks {
+            let (epoch, fork) = (Epoch(*epoch), Some(at(*parent, (*parent).into())));
+            let record = EpochRecord { epoch, holder: "a".into(), nonce: Nonce(1), fork, checkpointed: true };
+            view.put(Record::Epoch(record), Revision(1));
+        }
+        History::of(&view, Epoch(forks[forks.len() - 1].0)).unwrap()
+    };
+    let rebuilt_twice = history(&[(1, 0), (2, 1), (203, 2), (204, 203)]);
+    assert_eq!(rebuilt_twice.step_over(Epoch(202)), Some((Epoch(2), Epoch(203))));
+    assert_eq!(rebuilt_twice.step_over(Epoch(0)), None);
+    assert_eq!(history(&[(1, 0), (250, 1)]).step_over(Epoch(101)), None, "a promotion");
+    assert_eq!(history(&[(1, 0), (102, 1), (250, 102)]).step_over(Epoch(101)), None, "a later promotion");
+}
+
+#[test]
 fn a_placeholder_is_never_the_highest_reachable_history_file() {
     let (view, history) = cluster();
     let mut missing = Ledger::merged(&view, &history, SIZE, []).missing_histories();
