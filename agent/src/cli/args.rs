@@ -573,7 +573,10 @@ pub struct ReinitArgs {
 pub struct RebuildArgs {
     #[command(flatten)]
     pub cluster: Cluster,
-    /// Confirm that all agents are stopped, and that transactions this member lacks may be lost
+    /// Check these hosts too, at this member's ports; needed if this host has no record of the members
+    #[arg(long, value_name = "HOST,...", value_delimiter = ',', value_parser = super::etcd_args::host)]
+    pub hosts: Vec<String>,
+    /// Confirm that unreachable members are stopped, and that transactions this member lacks may be lost
     #[arg(long)]
     pub accept_loss: bool,
 }

@@ -28,9 +28,9 @@ pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
             "nothing to rebuild: etcd has the records of epoch {stored}, and {me} has seen no later epoch"
         )));
     }
-    let plan = Plan::new(&settings, &instance, &snapshot, &[]).await?;
+    let plan = Plan::new(&settings, &instance, &snapshot, &args.hosts).await?;
     // The agent writes this file also if it has no other member.
-    if plan.others.is_empty() && !addresses::has_file(&settings) {
+    if plan.others.is_empty() && args.hosts.is_empty() && !addresses::has_file(&settings) {
         return Err(unknown_members());
     }
     let warning = format!(
