@@ -6,7 +6,10 @@
 mod backups;
 mod data_directory;
 mod deployment;
+mod hosts;
 mod ledger;
+mod lost_keys;
+mod lost_quorum;
 mod no_leader;
 mod recreate;
 mod sites;
@@ -39,4 +42,12 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-keep-promoted", recreate::from_promoted_standby),
     Case::full("procedure-existing-data", recreate::from_existing_data),
     Case::full("procedure-remove", recreate::removing),
+    // managed-etcd.md, members.md, and etcd in runbook.md
+    Case::full("procedure-lost-quorum", lost_quorum::hosts_return),
+    Case::full("procedure-lost-quorum-wrong-host", lost_quorum::wrong_host),
+    Case::full("procedure-lost-quorum-survives", lost_quorum::quorum_survives),
+    Case::full("procedure-lost-keys", lost_keys::wrong_host),
+    Case::full("procedure-lost-etcd-directory", hosts::lose_etcd_directory),
+    Case::full("procedure-replace-host", hosts::replace),
+    Case::full("procedure-remove-member", hosts::remove),
 ];
