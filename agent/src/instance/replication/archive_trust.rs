@@ -1,9 +1,10 @@
-//! Keeps a standby from restoring another server's WAL, which may be in the archive under the number of an elected timeline.
+//! Keeps a standby from restoring another server's WAL, which may be in the archive under the number of an elected timeline,
+//! and from streaming WAL that a point-in-time recovery has abandoned.
 
 use crate::host::clock::now;
 use crate::instance::archive::shared_timelines;
 use crate::instance::context::Context;
-use primacy_core::{Epoch, Span, Time};
+use primacy_core::{Epoch, Node, Span, Time};
 use primacy_postgres::TimelineHistory;
 use std::cell::Cell;
 
@@ -15,8 +16,8 @@ const REPORT_TIME: Span = Span::secs(10);
 pub(super) struct ArchiveTrust {
     /// A timeline that the standby is about to enter, and until when it is not fetched.
     new: Cell<Option<(Epoch, Time)>>,
-    /// The first timeline that was last left out.
-    applied: Cell<Option<Epoch>>,
+    /// The first timeline that was last left out, and the last result of [`needs_archive`].
+    applied: Cell<(Option<Epoch>, bool)>,
 }
 
 impl ArchiveTrust {
@@ -27,23 +28,52 @@ impl ArchiveTrust {
 
     /// Whether [`history`](Self::history) would now give another result.
     pub fn has_changed(&self, ctx: &Context) -> bool {
-        self.first_excluded(ctx) != self.applied.get()
+        (self.first_excluded(ctx), needs_archive(ctx)) != self.applied.get()
     }
 
     /// The timelines to fetch. If some are left out, a timeline that has no files takes their place, so that the last of the others
     /// still ends at its switch point.
     pub fn history(&self, ctx: &Context) -> TimelineHistory {
         let (mut history, first) = (ctx.elected_history(), self.first_excluded(ctx));
-        self.applied.set(first);
+        self.applied.set((first, needs_archive(ctx)));
         let excluded = first.map(|first| history.split_off(&first.0)).unwrap_or_default();
         history.extend(excluded.into_values().min_by_key(|fork| fork.lsn).map(|fork| (u32::MAX, fork)));
         history
     }
 
+    /// Whether the last [`history`](Self::history) must come from the archive alone.
+    pub fn forbids_streaming(&self) -> bool {
+        self.applied.get().1
+    }
+
     fn first_excluded(&self, ctx: &Context) -> Option<Epoch> {
         ctx.settings().postgres.restore_command.as_ref()?;
-        let new = self.new.get().filter(|(_, until)| now() < *until).map(|(timeline, _)| timeline);
+        let new = self
+            .new
+            .get()
+            .filter(|(_, until)| now() < *until && !needs_archive(ctx))
+            .map(|(timeline, _)| timeline);
         let elected = || ctx.with_node(|node| primacy_core::archive::History::elected(node.view())).flatten();
         shared_timelines(&ctx.directory, elected).into_iter().chain(new).min()
     }
+}
+
+/// Whether this standby has yet to pass a recovery to a point before a role change. The leader would stream each older timeline up to
+/// its recorded end, which lies in abandoned WAL.
+fn needs_archive(ctx: &Context) -> bool {
+    let precedes_recovery = |node: &Node| {
+        let (epochs, own) = (&node.view().epochs, node.instance().data()?.position.epoch);
+        let mut fork = epochs.get(&node.view().epoch())?.fork?;
+        while fork.epoch > own {
+            let parent = epochs.get(&fork.epoch)?;
+            let earlier = parent.fork.filter(|earlier| earlier.epoch < fork.epoch)?;
+            // The timelines of a restored backup have no leader.
+            if earlier.lsn > fork.lsn && parent.holder.as_str().is_empty() {
+                return Some(());
+            }
+            fork = earlier;
+        }
+        None
+    };
+    ctx.settings().postgres.restore_command.is_some() && ctx.with_node(precedes_recovery).flatten().is_some()
 }

@@ -237,7 +237,8 @@ impl Follower {
             // The store has no record of the upstream's timelines.
             let command = self.ctx.settings().postgres.restore_command.clone();
             sources.restore = RestoreChoice::Unfiltered(command.unwrap_or_default());
-        } else if *upstream == Upstream::Archive {
+        } else if *upstream == Upstream::Archive || self.archive_trust.forbids_streaming() {
+            sources.upstream = None;
             self.ctx.postgres.bridge_skipped_timelines(&self.ctx.elected_history()).await.map_err(failure)?;
         }
         self.leader_check.restrict(&mut sources);

@@ -138,7 +138,7 @@ impl LocalHistory {
                 Verdict::Behind
             }
             Some(other) => decide(compare(&local, &other)),
-            None if is_complete && !self.wrote || end.epoch == Epoch(1) && !self.wrote => Verdict::Continues,
+            None if !self.wrote && (is_complete || end.epoch == Epoch(1)) => Verdict::Continues,
             None => Verdict::Behind,
         })
     }
