@@ -3,10 +3,12 @@
 use super::rewind::report_deadline;
 use crate::host::clock::{calendar_now, instant, now};
 use crate::instance::context::Context;
-use crate::instance::convert::{failure, state_failure};
+use crate::instance::convert::{data, failure, state_failure};
 use crate::instance::datadir::{losses, space, state_file};
+use primacy_core::Position;
 use primacy_core::instance::{Failure, Instance, Operation};
 use primacy_core::policy::reclone_space::Consent;
+use primacy_core::policy::standby_cluster::divergence;
 use primacy_postgres::QuarantineInfo;
 
 const EMPTIED: &str = "these files were left when the data directory was deleted";
@@ -21,6 +23,14 @@ pub async fn set_aside_leftovers(ctx: &Context, operation: &Operation) -> Result
         tracing::warn!(path = %path.display(), "moved the WAL and the tablespaces of a deleted data directory aside");
     }
     Ok(())
+}
+
+/// Where the WAL leaves the elected history according to the switch points alone. The core finds no such point in a data
+/// directory of a cluster that has since been created again, because none of its nonces is known.
+fn left_elected_history(ctx: &Context, instance: &Instance) -> Option<Position> {
+    let (own, elected) = (instance.data().filter(|_| !ctx.is_standby_cluster())?, ctx.elected_history());
+    let (&timeline, _) = elected.last_key_value()?;
+    divergence(own, &data(own.system.0, primacy_postgres::Position { timeline, lsn: u64::MAX }, &elected))
 }
 
 /// Quarantines the database, with a manifest that says why and what it contains.
@@ -49,7 +59,8 @@ pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance
     // loss was reported before the rewind began.
     let abandoned_rewind = matches!(instance, Instance::Stopped { signal: false, .. })
         && matches!(postgres.end_before_recovery(), Ok(Some(_)));
-    let diverged_at = operation.left.filter(|_| !abandoned_rewind);
+    let diverged_at =
+        operation.left.or_else(|| left_elected_history(ctx, instance)).filter(|_| !abandoned_rewind);
     let was_emptied = *instance == Instance::Incomplete
         && !ctx.data_dir.join("PG_VERSION").exists()
         && !state_file::rewind_marker(&ctx.data_dir).exists();

@@ -64,6 +64,7 @@ pub fn from_stale_member(cluster: &Cluster) -> Result<()> {
     a.start()?;
     a.wait_ok("/replica")?;
     ensure!(quarantined(&a)? == 1, "the rows that were given up are not kept in quarantine");
+    ensure!(a.log().contains("discarding diverged WAL"), "the loss of its rows is not reported");
     site.check(&[&a, &b, &c], &lost)
 }
 
