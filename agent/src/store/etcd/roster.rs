@@ -125,12 +125,14 @@ fn copy_path(settings: &Settings) -> Option<PathBuf> {
 }
 
 /// The names of the members that this host remembers, by client address. Without a roster, as after an agent that kept no copy,
-/// they are expected on the hosts of the databases, at this member's port.
+/// they are the [`database_hosts`].
 pub fn remembered_hosts(settings: &Settings) -> BTreeMap<String, String> {
+    Roster::last_known(settings).map_or_else(|| database_hosts(settings), |roster| roster.hosts())
+}
+
+/// The names of the other databases, by the client address that their etcd members have if they use this member's port.
+pub fn database_hosts(settings: &Settings) -> BTreeMap<String, String> {
     let Some(managed) = &settings.store.managed else { return BTreeMap::new() };
-    if let Some(roster) = Roster::last_known(settings) {
-        return roster.hosts();
-    }
     let databases = addresses::known(settings, &Contents::default(), &View::default());
     let others = databases.into_iter().filter(|(name, _)| name != settings.name.as_str());
     let with_port = others.filter_map(|(name, urls)| {

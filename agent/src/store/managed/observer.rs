@@ -3,7 +3,7 @@
 use super::local::LocalEtcd;
 use crate::store::etcd::EtcdClient;
 use crate::store::etcd::health::{alarms, client_endpoint};
-use crate::store::etcd::roster::{Roster, RosterEntry, remembered_endpoints};
+use crate::store::etcd::roster::{Roster, RosterEntry, database_hosts, remembered_endpoints};
 use anyhow::Context;
 use futures_util::future::join_all;
 use primacy_core::policy::etcd::membership::Change;
@@ -73,6 +73,8 @@ impl Observer {
         if local.roster().is_none() {
             configured.extend(remembered_endpoints(&local.settings));
         }
+        // A host that has not yet joined this cluster may be the next one to run `primacy etcd recover`.
+        configured.extend(database_hosts(&local.settings).keys().filter_map(|text| text.parse().ok()));
         Ok(Observer {
             client: EtcdClient::for_command(&local.settings)?.etcd,
             local: local.endpoint()?,
