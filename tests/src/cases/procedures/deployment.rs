@@ -50,6 +50,9 @@ impl Deployment {
 
     /// Takes a base backup, which [`Deployment::check`] restores from now on, and returns its label.
     pub fn take_backup(&self, primary: &Node) -> Result<String> {
+        wait_until("archiving is not suspended", TIMEOUT, || {
+            Ok(!primary.sql("SHOW archive_command")?.is_empty())
+        })?;
         self.backup.replace(self.archive.backup(primary)?);
         Ok(self.last_backup())
     }
