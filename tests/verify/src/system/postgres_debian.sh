@@ -30,7 +30,8 @@ libraries() { xargs apt-cache -c apt.conf depends --important "$@" | sed -n 's/^
 printf '%s\n' "postgresql-$major" "postgresql-client-$major" libpq5 > own
 { echo patchelf; libraries < own | grep -vx libpq5; } > direct
 xargs apt-get -c apt.conf -qq -t experimental download < own
-libraries --recurse < direct | sort -u - direct | xargs apt-get -c apt.conf -qq download
+libraries --recurse < direct > indirect
+sort -u direct indirect | xargs apt-get -c apt.conf -qq download
 for package in ./*.deb; do dpkg-deb --extract "$package" "$root"; done
 
 # The programs need a newer C library than the host's. They name it themselves, because the agent identifies them by their
