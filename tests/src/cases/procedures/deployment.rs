@@ -50,9 +50,7 @@ impl Deployment {
 
     /// Takes a base backup, which [`Deployment::check`] restores from now on, and returns its label.
     pub fn take_backup(&self, primary: &Node) -> Result<String> {
-        wait_until("archiving is not suspended", TIMEOUT, || {
-            Ok(!primary.sql("SHOW archive_command")?.is_empty())
-        })?;
+        wait_archiving(primary)?;
         self.backup.replace(self.archive.backup(primary)?);
         Ok(self.last_backup())
     }
@@ -175,4 +173,9 @@ pub fn refused(output: Output, expected: &str) -> Result<()> {
         output.text
     );
     Ok(())
+}
+
+/// Waits until a new primary has archived its history files, which it does before any WAL.
+pub fn wait_archiving(primary: &Node) -> Result<()> {
+    wait_until("archiving is not suspended", TIMEOUT, || Ok(!primary.sql("SHOW archive_command")?.is_empty()))
 }

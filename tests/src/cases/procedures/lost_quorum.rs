@@ -112,8 +112,8 @@ pub fn quorum_survives(cluster: &Cluster) -> Result<()> {
     recover_in_isolation()?;
     lead(&c)?;
     let given_up = site.ledger.write(&c)?;
-    // The history files are archived in descending order, and this one leads a default restore to the wrong side.
-    c.wait_log("00000002.history")?;
+    // These history files lead a default restore to the wrong side.
+    deployment::wait_archiving(&c)?;
     cluster.lab().set_rules(Vec::new())?;
     c.wait_log("the etcd cluster that was recovered on this host stays stopped")?;
     ensure!(!c.is_ok("/primary") && c.processes()?.etcd.is_none() && a.is_ok("/primary"));
