@@ -101,7 +101,6 @@ async fn run_member(
     let lease =
         LeaseExtension::new(live.clone(), core.clone(), before.as_ref().and_then(|it| it.lease_needed));
     let settings = live.get();
-
     etcd.connect(&client, &status);
     spawn_schedulers(&client, &live, &status, &directory);
     stopped_demotion::start(&client, &status, &directory, &run_dir, dynamic.as_ref())?;

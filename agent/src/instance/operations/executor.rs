@@ -163,10 +163,8 @@ impl Executor {
                 self.archiver.before_standby_start().await;
                 self.delay_restart().await;
                 self.slots.before_standby_start().await;
-                postgres
-                    .start_standby_in(&ctx.history_of(&operation.saved), &runner, by)
-                    .await
-                    .map_err(failure)
+                let history = ctx.history_of(&operation.saved);
+                postgres.start_standby_in(&history, &runner, by).await.map_err(failure)
             }
             // The core releases the lease after a start that has timed out.
             Op::StartInPlace if crash::prefers_failover(ctx, &self.monitor.last()).await => {
