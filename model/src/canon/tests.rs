@@ -41,9 +41,9 @@ impl Disguise {
     }
 }
 
-/// Maps a number to another one, preserving order, equality and 0.
+/// Maps a number to another one, preserving equality, 0 and the order of counters. An incarnation can be any number.
 fn gap(number: u64) -> u64 {
-    if number == 0 { 0 } else { 3 * number + 50 }
+    if number == 0 { 0 } else { number.wrapping_mul(3).wrapping_add(50) }
 }
 
 impl Disguise {
