@@ -12,10 +12,12 @@ use serde_json::{Value, json};
 
 #[test]
 fn the_generated_configuration_is_read_without_warnings() {
-    let settings = Settings::parse(&init_fixture("primacy.yml")).expect("the configuration");
+    let tls = init_path("tls");
+    let text = init_fixture("primacy.yml").replace("/srv/db2/tls", tls.to_str().expect("a UTF-8 path"));
+    let settings = Settings::parse(&text).expect("the configuration");
     assert_eq!(settings.reject_warnings(|_| false), Ok(()));
     assert_eq!(settings.store.managed.expect("managed etcd").data_dir.to_str(), Some("/srv/db2/etcd"));
-    assert_eq!(settings.pki.expect("the cluster CA").dir.to_str(), Some("/srv/db2/tls"));
+    assert_eq!(settings.pki.expect("the cluster CA").dir, tls);
 }
 
 #[test]
