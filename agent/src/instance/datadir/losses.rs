@@ -52,8 +52,8 @@ impl fmt::Display for LossReport {
              each with txid_status() there before repeating it"
         } else if self.synchronous {
             "In synchronous mode, these commits were never acknowledged to a client, unless a session used \
-             synchronous_commit below on or had its wait cancelled, an operator forced the failover, or the mode was \
-             enabled later"
+             synchronous_commit below on or had its wait cancelled, an operator forced the failover or recovered the \
+             cluster from another member, or the mode was enabled later"
         } else {
             "These transactions are lost, and clients may have received an acknowledgement for them"
         };
