@@ -8,12 +8,14 @@ use super::survey::print_contacts;
 use super::terminal::{confirm_loss, print};
 use crate::config::Settings;
 use crate::host::random;
+use crate::instance::archive;
 use crate::instance::offline::{self, OfflineInstance};
 use crate::peer::contact::Contacts;
 use crate::store::addresses::{self, Addresses};
 use crate::store::snapshot::Snapshot;
+use primacy_core::instance::PersistentState;
 use primacy_core::store::{Record, View};
-use primacy_core::{Nonce, Position, rebuild};
+use primacy_core::{Epoch, Nonce, Position, rebuild};
 
 pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
@@ -44,6 +46,19 @@ pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
     print(&format!("rebuilt the cluster's keys in etcd; start the agent of {me} first, then the others"))
 }
 
+/// The timeline number from which a rebuild skips ahead. A rebuild on another member skips equally far, so the archive may already
+/// have the timeline that this one would begin.
+async fn highest_used(instance: &OfflineInstance, view: &View) -> Epoch {
+    let mut highest = instance.saved.highest.max(instance.data.position.epoch).max(view.highest_epoch());
+    loop {
+        let skipped_to = Epoch(highest.0.saturating_add(rebuild::MARGIN));
+        match archive::highest_used(&instance.postgres, skipped_to).await {
+            used if used > skipped_to => highest = used,
+            _ => return highest,
+        }
+    }
+}
+
 /// A rebuild from the local data directory, for which no other member was found running.
 pub(super) struct Plan {
     pub records: Vec<Record>,
@@ -63,7 +78,8 @@ impl Plan {
     ) -> Result<Plan, Failure> {
         let (view, me, data) = (&snapshot.view, &settings.name, &instance.data);
         let nonce = Nonce(random::nonzero_u64()?);
-        let records = rebuild::records(view, me, &instance.saved, data, settings.core.ttl, nonce).ok_or_else(|| {
+        let saved = PersistentState { highest: highest_used(instance, view).await, ..instance.saved.clone() };
+        let records = rebuild::records(view, me, &saved, data, settings.core.ttl, nonce).ok_or_else(|| {
             Failure::not_done(
                 "this data directory was promoted manually or never belonged to a cluster, so its timelines cannot be \
                  verified; run the command on another member",
