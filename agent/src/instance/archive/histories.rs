@@ -4,7 +4,7 @@
 use super::archiver::{Archiver, TICK, lookup_deadline, query_deadline};
 use super::survey::{Survey, is_done};
 use crate::instance::convert::wal_position;
-use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use primacy_core::Epoch;
 use primacy_core::archive::{BATCH_MAX, History};
 use primacy_core::store::View;
@@ -19,6 +19,13 @@ const HOLD: Duration = Duration::from_secs(600);
 
 /// Replaces [`HOLD`] if the failing file may be a duplicate, whose upload would never succeed.
 const HOLD_FOR_DUPLICATE: Duration = Duration::from_secs(30);
+
+/// Runs archive commands concurrently, and returns their results in order. More commands than cores would delay the renewal of
+/// the leader lease.
+async fn one_per_core<F: Future>(commands: Vec<F>) -> Vec<F::Output> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    stream::iter(commands).buffered(cores).collect().await
+}
 
 /// The pause before the archive is checked again for another server's file of this timeline.
 const CONFLICT_INTERVAL: Duration = Duration::from_secs(5);
@@ -98,7 +105,8 @@ impl Archiver {
                 self.skip_archived(survey, backlog).await;
                 continue;
             }
-            let results = join_all(batch.iter().map(|number| self.upload_history(survey, *number))).await;
+            let results =
+                one_per_core(batch.iter().map(|number| self.upload_history(survey, *number)).collect()).await;
             for (number, archived) in batch.iter().zip(results) {
                 if !archived && self.is_refused(survey, *number, backlog) {
                     backlog.refused.insert(*number);
@@ -133,8 +141,8 @@ impl Archiver {
         let numbers: Vec<_> =
             backlog.missing.iter().map(|number| (*number, history_name(number.0))).collect();
         for batch in numbers.chunks(BATCH_MAX) {
-            let lookups =
-                join_all(batch.iter().map(|(_, name)| survey.archive.look_up(name, lookup_deadline()))).await;
+            let look_up = |name| async move { survey.archive.look_up(name, lookup_deadline()).await };
+            let lookups = one_per_core(batch.iter().map(|(_, name)| look_up(name)).collect()).await;
             for ((number, name), _) in batch.iter().zip(lookups).filter(|(_, lookup)| lookup.exists()) {
                 backlog.missing.remove(number);
                 self.state().failures.remove(name);
@@ -190,7 +198,7 @@ impl Archiver {
         };
         while !missing.is_empty() {
             let batch = history.next_files(view, &missing);
-            if join_all(batch.iter().copied().map(complete)).await.contains(&false) {
+            if one_per_core(batch.iter().copied().map(complete).collect()).await.contains(&false) {
                 return false;
             }
             missing.retain(|number| !batch.contains(number));
