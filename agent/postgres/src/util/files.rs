@@ -25,7 +25,7 @@ pub fn replace(path: &Path, content: &[u8]) -> Result<(), Error> {
 fn replace_unsynced(path: &Path, content: &[u8]) -> Result<(), Error> {
     let what = || Error::io(format!("write {}", path.display()));
     let temporary = path.with_extension(TEMP_EXTENSION);
-    let open = || File::options().create(true).truncate(true).write(true).mode(0o600).open(&temporary);
+    let open = || open_exclusively(&temporary);
     // An interrupted command may have left the temporary file with another owner.
     let mut file = open()
         .or_else(|why| fs::remove_file(&temporary).map_err(|_| why).and_then(|()| open()))
@@ -34,6 +34,20 @@ fn replace_unsynced(path: &Path, content: &[u8]) -> Result<(), Error> {
     let written = written.and_then(|()| file.write_all(content)).and_then(|()| file.sync_all());
     let replaced = written.and_then(|()| fs::rename(&temporary, path));
     replaced.inspect_err(|_| drop(fs::remove_file(&temporary))).map_err(what())
+}
+
+/// Opens an empty temporary file, and locks it against other threads and processes that replace the same file.
+fn open_exclusively(path: &Path) -> io::Result<File> {
+    loop {
+        let file = File::options().create(true).truncate(false).write(true).mode(0o600).open(path)?;
+        // Some network file systems have no locks.
+        drop(file.lock());
+        // The previous holder of the lock has renamed the file.
+        let inode = file.metadata()?.ino();
+        if fs::metadata(path).is_ok_and(|current| current.ino() == inode) {
+            return file.set_len(0).map(|()| file);
+        }
+    }
 }
 
 /// Whether this is the name of a file that an interrupted [`replace`] has left.
@@ -258,6 +272,25 @@ mod tests {
     use crate::{Postgres, Settings};
     use serde_json::json;
     use std::cell::RefCell;
+
+    #[test]
+    fn concurrent_replacements_all_succeed_and_are_whole() {
+        let directory = std::env::temp_dir().join(format!("primacy-concurrent-{}", std::process::id()));
+        fs::create_dir_all(&directory).unwrap();
+        let path = &directory.join("x.pgpass");
+        std::thread::scope(|scope| {
+            for writer in 1..=4u8 {
+                scope.spawn(move || {
+                    for _ in 0..25 {
+                        replace_unsynced(path, &vec![writer; writer.into()]).unwrap();
+                        let content = fs::read(path).unwrap();
+                        assert_eq!(content, vec![content[0]; content[0].into()]);
+                    }
+                });
+            }
+        });
+        fs::remove_dir_all(directory).unwrap();
+    }
 
     #[tokio::test(flavor = "current_thread")]
     async fn slow_write_blocks_only_later_writes() {
