@@ -3,12 +3,19 @@
 use super::args::SwitchoverArgs;
 use super::cluster::{read_cluster, settings, store_client};
 use super::failure::{Code, Failure};
-use super::terminal::{confirmed, print_line};
+use super::terminal::{confirmed, notify, print_line, printable};
 use crate::config::{Endpoint, Rest, Settings};
+use crate::control::unreplicated;
 use crate::http;
 use crate::store::directory::Contents;
 use crate::store::switchover;
-use serde_json::json;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The longest that a member which does not answer delays the command.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
@@ -27,6 +34,7 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     })?;
     let to = args.candidate.as_deref().unwrap_or("the best standby");
     let when = args.scheduled.map(|at| format!(" at {at}")).unwrap_or_default();
+    warn_of_losses(&contents, &settings.rest, &leader, args.candidate.as_deref()).await;
     if !args.force && !confirmed(&format!("Switch the primary from {leader} to {to}{when}?")) {
         return Err(Failure::unconfirmed("--force"));
     }
@@ -35,6 +43,25 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     let mut addresses = members(&contents, &leader);
     addresses.extend(settings.own_endpoint());
     post(&addresses, &settings.rest, &body).await
+}
+
+/// Prints what the primary has and the candidate, or any standby that can be promoted, lacks.
+async fn warn_of_losses(contents: &Contents, rest: &Rest, leader: &str, candidate: Option<&str>) {
+    let status = async |name: &str| {
+        let endpoint = contents.members.get(name)?.api_endpoint()?;
+        timeout(STATUS_TIMEOUT, http::status(rest, &endpoint)).await.ok()?
+    };
+    let Some(primary) = status(leader).await else { return };
+    let is_candidate = |name: &&str| *name != leader && candidate.is_none_or(|chosen| chosen == *name);
+    let has_copies = primary.get("logical_slots").is_some();
+    let names = contents.members.keys().map(String::as_str).filter(is_candidate).filter(|_| has_copies);
+    let standbys: Vec<(&str, Value)> =
+        join_all(names.map(async |name| (name, status(name).await.unwrap_or_default()))).await;
+    let promotable = standbys.iter().filter(|(_, status)| status["tags"]["nofailover"] != true);
+    let candidates: Vec<_> = promotable.map(|(name, status)| (*name, status)).collect();
+    for warning in unreplicated::warnings(&primary, &candidates) {
+        notify(&printable(&format!("warning: {warning}")));
+    }
 }
 
 /// `primacy flush switchover`.

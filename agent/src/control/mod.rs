@@ -10,6 +10,7 @@ mod schedule;
 pub mod slot_restart;
 pub mod stopped_demotion;
 pub mod switchover;
+pub mod unreplicated;
 mod validate;
 
 pub use await_standby::await_standby;

@@ -424,7 +424,11 @@ impl ExternalIo for AgentIo {
         };
         self.last_config.replace(Arc::clone(&change.config));
         if self.suspends_early_failover.get() {
-            Arc::make_mut(&mut change.config).suspect_after = Span::ZERO;
+            let config = Arc::make_mut(&mut change.config);
+            config.suspect_after = Span::ZERO;
+            if config.health_age == config.default_health_age() {
+                config.health_age = Config { acks: 0, ..config.clone() }.default_health_age();
+            }
         }
         let config = Arc::clone(&change.config);
         self.current_change.set(Some(change));

@@ -8,6 +8,8 @@ use super::harness::{Case, Cluster, Node, Signal, TIMEOUT, Target, wait_until};
 pub const CASES: &[Case] = &[
     Case::full("crash-keeps-local-commits", crash_keeps_local_commits),
     Case::full("crash-keeps-slots", crash_keeps_slots),
+    Case::full("rolling-restart-keeps-slots", rolling_restart_keeps_slots),
+    Case::full("stall-keeps-slots", stall_keeps_slots),
     Case::full("unreplicated-is-reported", unreplicated_is_reported),
 ];
 
@@ -98,6 +100,43 @@ fn crash_keeps_slots(cluster: &Cluster) -> Result<()> {
     primary.wait_log("failing over to a synchronous standby")?;
     wait_until("a standby is promoted", TIMEOUT, || Ok(cluster.wait_primary()? != *primary))?;
     cluster.wait_primary()?.wait_sql("SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'", "1")
+}
+
+/// A rolling restart switches over only if every slot survives that, and `switchover` says what it loses.
+fn rolling_restart_keeps_slots(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    cluster.dcs(json!({ "slots": { "cdc": { "database": "postgres", "plugin": "pgoutput" } } }));
+    let [primary, b, c] = cluster.start()?;
+    cluster.wait_electable(&[&b, &c])?;
+    let slots = "SELECT string_agg(slot_name, ',') FROM pg_replication_slots WHERE plugin <> ''";
+    primary.sql("SELECT pg_create_logical_replication_slot('own', 'pgoutput')")?;
+    wait_status(&primary, json!([null, ["own"], null]))?;
+    let declined = primary.cli(&["switchover"])?.text;
+    ensure!(declined.contains("loses these replication slots: own"), "no warning in:\n{declined}");
+    let restart = || primary.cli(&["restart", "--rolling", "--force"]).map(|output| output.text);
+    let output = restart()?;
+    ensure!(cluster.wait_healthy()? == primary && output.contains("restarting the primary"), "{output}");
+    primary.sql("SELECT pg_drop_replication_slot('own')")?;
+    wait_status(&primary, json!([null, null, null]))?;
+    let output = restart()?;
+    let successor = cluster.wait_healthy()?;
+    ensure!(successor != primary, "there was no switchover:\n{output}");
+    successor.wait_sql(slots, "cdc")
+}
+
+/// A stall that a synchronous cluster would answer with a failover is waited out while that would lose a slot.
+fn stall_keeps_slots(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    cluster.parameters(json!({ "wal_level": "logical" }));
+    let [primary, b, c] = cluster.start()?;
+    cluster.wait_electable(&[&b, &c])?;
+    primary.sql("SELECT pg_create_logical_replication_slot('own', 'pgoutput')")?;
+    wait_early_failover(cluster, false)?;
+    primary.signal(&Target::POSTGRES, Signal::Stop)?;
+    std::thread::sleep(std::time::Duration::from_secs(6));
+    primary.signal(&Target::POSTGRES, Signal::Continue)?;
+    ensure!(cluster.wait_healthy()? == primary, "the stall has caused a failover");
+    Ok(())
 }
 
 fn wait_early_failover(cluster: &Cluster, enabled: bool) -> Result<()> {

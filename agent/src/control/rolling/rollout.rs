@@ -3,6 +3,7 @@
 use super::observation::Observation;
 use super::selection::{Selection, pending_parameters};
 use crate::config::Settings;
+use crate::control::unreplicated::{uncopied_slots, unready_copies};
 use crate::http;
 use crate::store::StoreClient;
 use primacy_core::policy::rolling_restart::{Cluster, Member, Mode, Obstacle, Step, next};
@@ -15,6 +16,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How long the members' pending parameters must stay the same before the first step. Members reload their
 /// configuration files at slightly different times, and the order depends on all of them.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
+/// How long a switchover waits for the candidate's copies of the logical slots, which are verified again after its restart.
+const COPY_WAIT: Duration = Duration::from_secs(20);
 /// By how much a member's response may come later than the timeout that it was given.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(25);
 
@@ -51,7 +54,8 @@ pub struct Rollout<'a> {
     first_seen: BTreeMap<String, Value>,
     /// The start time of the running primary, and a WAL position after that start.
     primary_start: (Value, u64),
-    switched_over: bool,
+    /// A switchover has been requested, or would lose a replication slot.
+    keeps_primary: bool,
 }
 
 impl<'a> Rollout<'a> {
@@ -63,7 +67,7 @@ impl<'a> Rollout<'a> {
         timeout: Duration,
     ) -> Rollout<'a> {
         let (attempts, first_seen, primary_start) = Default::default();
-        let (automatic, switched_over) = (false, false);
+        let (automatic, keeps_primary) = (false, false);
         Rollout {
             store,
             settings,
@@ -73,7 +77,7 @@ impl<'a> Rollout<'a> {
             attempts,
             first_seen,
             primary_start,
-            switched_over,
+            keeps_primary,
         }
     }
 
@@ -113,6 +117,10 @@ impl<'a> Rollout<'a> {
                             continue;
                         }
                         Step::Done => return Ok(steps),
+                        Step::Switchover(to) if self.spares_slots(&seen, to, waiting_since, &report) => {
+                            sleep(POLL_INTERVAL).await;
+                            continue;
+                        }
                         step => {
                             self.perform(&seen, step, &report).await?;
                             (steps, waiting_since) = (steps + 1, Instant::now());
@@ -128,6 +136,28 @@ impl<'a> Rollout<'a> {
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Whether the switchover to `candidate` must be put off, because it would lose a slot that a restart in place keeps.
+    fn spares_slots(
+        &mut self,
+        seen: &Observation,
+        candidate: &str,
+        waiting_since: Instant,
+        report: &impl Fn(&str),
+    ) -> bool {
+        let uncopied = uncopied_slots(seen.primary());
+        let unready = unready_copies(seen.primary(), seen.status(candidate));
+        let may_wait = uncopied.is_empty() && waiting_since.elapsed() < COPY_WAIT.min(self.timeout / 2);
+        let lost = [uncopied, unready].concat();
+        if !lost.is_empty() && !may_wait {
+            report(&format!(
+                "not switching over, because {candidate} lacks these slots: {}",
+                lost.join(", ")
+            ));
+            self.keeps_primary = true;
+        }
+        !lost.is_empty()
     }
 
     fn remember(&mut self, seen: &Observation) {
@@ -183,7 +213,7 @@ impl<'a> Rollout<'a> {
             [&postgres.primary, &postgres.replica].iter().any(|role| role.parameters.contains_key(name))
         };
         let belongs_to_role = pending_parameters(seen.primary()).any(|(name, _)| by_role(name));
-        let switchover_helps = !self.switched_over && !belongs_to_role;
+        let switchover_helps = !self.keeps_primary && !belongs_to_role;
         Cluster { primary, standbys, mode, switchover_helps, on_hold: self.automatic && seen.is_paused() }
     }
 
@@ -207,7 +237,7 @@ impl<'a> Rollout<'a> {
             }
             Step::Switchover(candidate) => {
                 report(&format!("switching over from {leader} to {candidate}, which restarts {leader}"));
-                self.switched_over = true;
+                self.keeps_primary = true;
                 (leader, "/switchover", json!({"leader": leader, "candidate": candidate}))
             }
             Step::Stuck(name) => return Err(stuck(name, seen.status(name)).into()),

@@ -67,7 +67,7 @@ fn publish(ctx: &Context, found: &Findings) {
     status.unlogged_tables.clone_from(&found.unlogged_tables);
 }
 
-/// An early failover replaces a primary that may only be stalled, so it must not cost anything that this primary has.
+/// An early failover and a short `health_age` replace a primary that may only be stalled, so they must not cost anything that it has.
 fn suspend_early_failover(ctx: &Context, is_at_risk: bool) {
     let core = &ctx.settings().core;
     let suspends = is_at_risk && core.acks > 0;
@@ -90,14 +90,15 @@ async fn check_slots(ctx: &Context, found: &mut Findings) -> Result<(), Error> {
         if slots.is_empty() { BTreeMap::new() } else { ask_standbys(ctx, &quorum, probe_deadline()).await };
     let (known, settings) = (inventory(ctx, &slots, &standbys), ctx.settings());
     found.lacks_copies = slots.iter().any(|slot| known.standby_without(&slot.name, &quorum).is_some());
-    // A standby that is down is no reason to change a slot.
+    // A standby that is down is no reason to change a slot, and no sign that it has got a copy.
     quorum.members.retain(|name, _| standbys.contains_key(name));
     let is_reported = |name: &String| {
         // A subscriber creates these for the initial copy of a table, and creates them again if they are lost.
         let is_table_sync = name.starts_with("pg_") && name.contains("_sync_");
         !is_table_sync
             && !settings.slots.logical.contains_key(name)
-            && known.standby_without(name, &quorum).is_some()
+            && (known.standby_without(name, &quorum).is_some()
+                || standbys.is_empty() && found.unreplicated_slots.contains(name))
     };
     let mut names: Vec<String> = slots.into_iter().map(|slot| slot.name).filter(is_reported).collect();
     names.sort();

@@ -1,0 +1,47 @@
+//! Finds what a switchover would lose, from the members' `GET /patroni` documents.
+
+use serde_json::Value;
+
+/// The primary's slots that are not copied to the standbys.
+pub fn uncopied_slots(primary: &Value) -> Vec<&str> {
+    primary["unreplicated_slots"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
+}
+
+/// The primary's permanent logical slots of which `standby` does not report a ready copy.
+pub fn unready_copies<'a>(primary: &'a Value, standby: &Value) -> Vec<&'a str> {
+    let slots = primary["logical_slots"].as_object().into_iter().flatten();
+    let unready =
+        slots.filter(|(name, state)| *state == "ready" && standby["logical_slots"][name] != "ready");
+    unready.map(|(name, _)| name.as_str()).collect()
+}
+
+/// One sentence for each kind of loss in a switchover to any of `candidates`.
+pub fn warnings(primary: &Value, candidates: &[(&str, &Value)]) -> Vec<String> {
+    let mut lists =
+        vec![("the switchover loses these replication slots".to_owned(), uncopied_slots(primary))];
+    lists.extend(candidates.iter().map(|(name, standby)| {
+        (format!("{name} has no ready copy of these logical slots"), unready_copies(primary, standby))
+    }));
+    let databases = primary["unlogged_tables"].as_object().into_iter().flatten();
+    let databases = databases.map(|(name, _)| name.as_str()).collect();
+    lists.push(("the switchover empties the unlogged tables of these databases".to_owned(), databases));
+    let lists = lists.into_iter().filter(|(_, names)| !names.is_empty());
+    lists.map(|(what, names)| format!("{what}: {}", names.join(", "))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn silent_standby_has_no_copy() {
+        let primary = json!({"logical_slots": {"cdc": "ready", "gone": "lost"}});
+        let with = |state| json!({"logical_slots": {"cdc": state}});
+        assert!(warnings(&primary, &[("b", &with("ready"))]).is_empty());
+        for standby in [with("awaits_restart"), with("unverified"), Value::Null] {
+            let expected = ["b has no ready copy of these logical slots: cdc"];
+            assert_eq!(warnings(&primary, &[("b", &standby)]), expected);
+        }
+    }
+}
