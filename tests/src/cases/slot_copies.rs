@@ -10,7 +10,6 @@ pub const CASES: &[Case] = &[
     Case::full("logical-slot-options", copies_follow_the_options),
     Case::full("logical-slot-sole-standby", sole_standby_is_not_restarted),
     Case::full("logical-slot-promoted-site", promoted_site_reports_lost_slots),
-    Case::full("logical-slot-foreign-upstream", foreign_upstream_may_have_had_any_slot),
     Case::full("logical-slot-restored", restored_cluster_creates_its_slots),
 ];
 
@@ -124,7 +123,7 @@ fn promote_site(upstream: &Node, site: &Node) -> Result<()> {
     site.wait_ok("/primary")
 }
 
-/// The upstream's slot is lost until the operator adds it again. A slot that the upstream never had is created.
+/// Each slot is lost until the operator creates it or adds it again, also if the upstream has no record of it.
 fn promoted_site_reports_lost_slots(cluster: &Cluster) -> Result<()> {
     cluster.dcs(json!({ "slots": { "cdc": logical("pgoutput") } }));
     let [_, site] = cluster.nodes();
@@ -134,30 +133,16 @@ fn promoted_site_reports_lost_slots(cluster: &Cluster) -> Result<()> {
     let record = ["CREATE ROLE east SUPERUSER", "ALTER ROLE east SET primacy.logical_slots = 'east/cdc'"];
     upstream.sql_in("postgres", &record)?;
     promote_site(&upstream, &site)?;
-    wait_health(&site, "own", "ready")?;
+    wait_health(&site, "own", "lost")?;
     wait_health(&site, "cdc", "lost")?;
-    ensure!(site.sql(LOGICAL_COUNT)? == "1", "the slot was created again");
+    ensure!(site.sql(LOGICAL_COUNT)? == "0", "a slot was created again");
+    site.sql("SELECT pg_create_logical_replication_slot('own', 'pgoutput')")?;
+    wait_health(&site, "own", "ready")?;
     site.cli(&["edit-config", "--force", "-s", "slots.cdc=null"])?.checked()?;
     site.wait_sql("SELECT count(*) FROM pg_db_role_setting WHERE setconfig::text LIKE '%cdc%'", "0")?;
     let add =
         ["edit-config", "--force", "-s", "slots.cdc.database=postgres", "-s", "slots.cdc.plugin=pgoutput"];
     site.cli(&add)?.checked()?;
-    wait_health(&site, "cdc", "ready")
-}
-
-/// An upstream that Primacy does not manage has no record of its slots.
-fn foreign_upstream_may_have_had_any_slot(cluster: &Cluster) -> Result<()> {
-    cluster.parameters(json!({ "wal_level": "logical" }));
-    let [_, site] = cluster.nodes();
-    let [upstream] = cluster.start()?;
-    let foreign = [
-        "ALTER ROLE postgres RESET primacy.epoch",
-        "SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')",
-    ];
-    upstream.sql_in("postgres", &foreign)?;
-    promote_site(&upstream, &site)?;
-    wait_health(&site, "cdc", "lost")?;
-    site.sql("SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')")?;
     wait_health(&site, "cdc", "ready")
 }
 

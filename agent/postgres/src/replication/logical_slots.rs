@@ -122,16 +122,6 @@ impl Postgres {
         self.execute("record the logical slots", &script, deadline).await
     }
 
-    /// Whether a primary that Primacy managed has written to this database, and so has recorded its permanent logical slots.
-    ///
-    /// # Errors
-    /// If the server does not answer by the deadline.
-    pub async fn has_epoch_marker(&self, deadline: Instant) -> Result<bool, Error> {
-        let query = "SELECT count(*) > 0 FROM pg_db_role_setting, unnest(setconfig) AS setting \
-                      WHERE starts_with(setting, 'primacy.epoch=')";
-        Ok(self.value("read the epoch marker", query, deadline).await? == "t")
-    }
-
     /// Switches WAL segments on a primary until its position is beyond `lsn`.
     ///
     /// # Errors

@@ -99,26 +99,14 @@ async fn fetch<'a>(
     Ok(copies)
 }
 
-/// After the promotion of a standby cluster, accounts for the slots that consumers may have used on its upstream. Only Primacy
-/// records its slots in the database, so behind any other upstream every configured slot counts as lost.
+/// After the promotion of a standby cluster, records every configured slot as lost. A consumer may have used a slot of that name on
+/// the upstream, or here before a demotion, and the upstream's own record shows neither.
 pub(super) async fn after_cluster_promotion(ctx: &Context) -> Result<(), Error> {
-    let (postgres, by) = (&ctx.postgres, deadline(TIMEOUT));
     let configured: BTreeSet<String> = ctx.settings().slots.logical.keys().cloned().collect();
     if configured.is_empty() {
         return Ok(());
     }
-    let mut lost = configured.clone();
-    if postgres.has_epoch_marker(by).await? {
-        lost = &lost & &postgres.recorded_logical_slots(by).await?;
-    }
-    for slot in configured.difference(&lost) {
-        tracing::warn!(
-            slot,
-            "the upstream had no permanent logical slot of this name, so it is created at the current position; if a \
-             consumer has used such a slot there, resynchronize it"
-        );
-    }
-    postgres.record_logical_slots(&lost, by).await
+    ctx.postgres.record_logical_slots(&configured, deadline(TIMEOUT)).await
 }
 
 /// Makes the copies safe for their consumers, after the promotion and before the first commit.
