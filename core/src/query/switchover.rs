@@ -1,9 +1,11 @@
 //! Chooses and checks the target of a switchover.
 
+use super::lease;
 use crate::protocol::instance::Instance;
 use crate::protocol::records::{Refusal, Switchover};
 use crate::state::State;
 use crate::types::{Lsn, Name};
+use alloc::collections::BTreeMap;
 use core::cmp::Reverse;
 
 /// The unanswered switchover request for this leader's epoch.
@@ -30,7 +32,26 @@ pub(crate) fn target(state: &State, wanted: Option<&Name>) -> Result<Name, Refus
         let flushed = followers.get(name).ok_or(Refusal::NotStreaming)?;
         return check_target(state, name, *flushed, end).map(|()| name.clone());
     }
-    let valid = followers.iter().filter(|(name, flushed)| check_target(state, name, **flushed, end).is_ok());
+    best_target(state, followers, end, Lsn(0))
+}
+
+/// The target for a primary whose disk is full. Its shutdown may fail before it has sent any more WAL, so a standby whose stream
+/// has stalled does not qualify: it must have the WAL that the last heartbeat has published.
+pub(crate) fn target_for_full_disk(state: &State) -> Option<Name> {
+    let Instance::Primary { data, followers, .. } = state.instance() else { return None };
+    best_target(state, followers, data.position.lsn, lease::published_wal_end(state).min(data.position.lsn))
+        .ok()
+}
+
+fn best_target(
+    state: &State,
+    followers: &BTreeMap<Name, Lsn>,
+    end: Lsn,
+    needed: Lsn,
+) -> Result<Name, Refusal> {
+    let valid = followers
+        .iter()
+        .filter(|(name, flushed)| **flushed >= needed && check_target(state, name, **flushed, end).is_ok());
     let best = valid.min_by_key(|(name, flushed)| {
         let priority = state.store.member(name).map_or(0, |member| member.priority);
         (Reverse(priority), Reverse(**flushed), (*name).clone())

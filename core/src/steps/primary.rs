@@ -151,7 +151,7 @@ pub(super) fn switch_over_if_disk_full(state: &mut State, out: &mut Output) -> b
     let target = if state.lease.is_standby() {
         query::standby_cluster::switchover_target(state, None).ok()
     } else {
-        query::switchover::target(state, None).ok().filter(|_| replication::may_hand_over(state))
+        query::switchover::target_for_full_disk(state).filter(|_| replication::may_hand_over(state))
     };
     let Some(target) = target.filter(|_| !state.maintenance.is_requested()) else { return false };
     state.health.note_disk_full_switchover(out.now, state.settings.config());

@@ -30,6 +30,15 @@ fn full_primary_stays_without_successor() {
 }
 
 #[test]
+fn full_primary_waits_for_a_stalled_standby() {
+    let mut a = Host::primary_of(&[("b", 200)]);
+    probe(&mut a, true, &[("b", 199)]);
+    assert_eq!((a.take_events(), a.op()), (vec![], None), "the shutdown may fail before it sends the rest");
+    probe(&mut a, true, &[("b", 200)]);
+    assert_eq!(a.op(), Some(&Op::Stop));
+}
+
+#[test]
 fn full_member_publishes_priority_zero() {
     let mut b = Host::standby();
     b.full = true;

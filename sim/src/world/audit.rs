@@ -176,10 +176,18 @@ impl World {
         let view = self.history();
         let path = lineage::path(view, last).unwrap_or_default();
         let Some(at) = path.iter().position(|(step, _)| *step == epoch) else { return Lsn(0) };
-        // The other site of a standby cluster may have reused the number of an abandoned timeline.
+        // The other site of a standby cluster may have reused the number of an abandoned timeline, even at the same position.
+        let leader = view.epochs.get(&last).and_then(|record| self.setup.host(&record.holder));
+        let data = leader.and_then(|leader| self.hosts[usize::from(leader)].postgres.data.as_ref());
+        let is_remote = data.is_some_and(|data| {
+            data.timelines
+                .iter()
+                .any(|it| it.epoch == epoch && epoch > Epoch(1) && it.by != by && self.is_remote(it.by))
+        });
         let start = view.epochs.get(&epoch).and_then(|record| record.fork).map(|fork| fork.lsn);
-        let is_reused =
-            |timeline: &Timeline| self.setup.remote_site().is_some() && Some(timeline.start) != start;
+        let is_reused = |timeline: &Timeline| {
+            is_remote || self.setup.remote_site().is_some() && Some(timeline.start) != start
+        };
         if self.record.promotions.get(&epoch).is_none_or(|timeline| timeline.by != by || is_reused(timeline))
         {
             return Lsn(0);
@@ -218,6 +226,7 @@ impl World {
                 let machine = self.host(host);
                 machine.given_up = Some(machine.saved.copy);
             }
+            Event::LacksRoom { to } if !self.is_standby_cluster() => self.audit_full_disk_target(host, to),
             Event::Reinitializes { .. } => self.audit_reinit(host),
             Event::HolderIsSilent { .. } => {
                 let known = self.hosts[usize::from(host)].node().map(|node| node.view().epoch());
@@ -245,6 +254,21 @@ impl World {
                 self.record.wrong = Some((host, DataViolation::Unasked));
             }
             _ => {}
+        }
+    }
+
+    /// A shutdown on a full disk may send no more WAL, so the target must have what the leader has published. Storage faults can
+    /// shorten its WAL unnoticed.
+    fn audit_full_disk_target(&mut self, host: HostId, to: &Name) {
+        let end = |host: HostId| {
+            let data = self.hosts[usize::from(host)].postgres.data.as_ref();
+            data.filter(|data| !data.torn).map(|data| data.end)
+        };
+        let node = self.hosts[usize::from(host)].node();
+        let published = node.and_then(|node| Some(node.view().beat.as_ref()?.end)).min(end(host));
+        let reached = self.setup.host(to).and_then(end);
+        if reached.is_some() && reached < published && !self.record.forgetful {
+            self.record.wrong = Some((host, DataViolation::Short));
         }
     }
 
