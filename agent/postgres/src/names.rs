@@ -7,6 +7,8 @@
 
 /// The identity file: the directory's ID and the epochs whose WAL it contains.
 pub const IDENTITY: &str = "primacy.json";
+/// Counts up while the WAL advances, which reveals an older copy of the directory.
+pub const GENERATION: &str = "primacy.generation.json";
 /// PostgreSQL's marker that makes the server start as a standby.
 pub const STANDBY_SIGNAL: &str = "standby.signal";
 /// PostgreSQL's marker of a base backup on which no server has started yet.

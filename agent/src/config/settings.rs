@@ -28,11 +28,14 @@ use primacy_postgres::RetentionPolicy;
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The complete configuration of one member.
 #[derive(Clone, Debug)]
 pub struct Settings {
+    /// The file or directory that they were read from.
+    pub file: Option<PathBuf>,
     /// The cluster's name.
     pub scope: String,
     /// This member's name.
@@ -241,6 +244,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
         return Err(Invalid(errors.0));
     }
     Ok(Settings {
+        file: None,
         prefix: prefix(file.namespace.as_deref().unwrap_or("service"), &scope),
         scope,
         name: name.as_str().into(),

@@ -73,8 +73,9 @@ impl Source {
         };
         if let Some(path) = &self.path {
             let text = self.text.clone().map_or_else(|| text_at(path), Ok)?;
-            return parse(&text, env::vars_os().collect())
-                .map_err(|invalid| format!("invalid configuration in {}:\n{invalid}", path.display()));
+            let (settings, document) = parse(&text, env::vars_os().collect())
+                .map_err(|invalid| format!("invalid configuration in {}:\n{invalid}", path.display()))?;
+            return Ok((Settings { file: Some(path.clone()), ..settings }, document));
         }
         let text_in = |name| Some((name, env::var(name).ok().filter(|text| !text.trim().is_empty())?));
         if let Some((name, text)) = TEXT_VARIABLES.into_iter().find_map(text_in) {

@@ -141,6 +141,7 @@ pub(crate) async fn external_dirs(
 
 /// Moves the remaining external directories of a quarantined data directory, and updates the links to them.
 pub(crate) fn move_external_dirs(data_dir: &Path, manifest: &Manifest) -> Result<(), Error> {
+    relink_inner(data_dir, &manifest.from)?;
     for part in &manifest.elsewhere {
         let link = data_dir.join(&part.link);
         if fs::read_link(&link).is_ok_and(|target| target == part.to) {
@@ -171,6 +172,28 @@ pub(crate) fn move_external_dirs(data_dir: &Path, manifest: &Manifest) -> Result
         relink(data_dir, &part.link, &part.to)?;
     }
     Ok(())
+}
+
+/// Updates the links to locations inside a data directory that has moved here from `from`. A server that is started on it would
+/// otherwise write to the files of its successor.
+pub(crate) fn relink_inner(data_dir: &Path, from: &Path) -> Result<(), Error> {
+    let wal =
+        fs::read_link(data_dir.join("pg_wal")).ok().map(|target| ("pg_wal".into(), data_dir.join(target)));
+    for (link, target) in tablespace_links(data_dir)?.into_iter().chain(wal) {
+        let target = resolved(&target);
+        let moved = target.strip_prefix(resolved(from)).ok().map(|inner| data_dir.join(inner));
+        // A work directory is itself inside the data directory.
+        if let Some(moved) = moved.filter(|moved| moved.is_dir() && resolved(moved) != target) {
+            relink(data_dir, &link, &moved)?;
+        }
+    }
+    Ok(())
+}
+
+/// `path` without symbolic links, as far as it exists.
+fn resolved(path: &Path) -> PathBuf {
+    let real = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
+    path.ancestors().find_map(real).unwrap_or_else(|| path.to_owned())
 }
 
 /// Moves the contents of a tablespace to another directory of its file system.

@@ -7,7 +7,8 @@
 //! their library. Other files are not replicated to a standby, so they need not match the source's either.
 
 use crate::datadir::external::links;
-use crate::names::{BASE_CONF, BASE_IDENT, PATRONI_DYNAMIC, TEMP_EXTENSION};
+use crate::names::{self, BASE_CONF, BASE_IDENT};
+use crate::util::files;
 use crate::util::layout::{is_mount_point, is_reserved};
 use crate::util::parser::Configuration;
 use std::collections::BTreeSet;
@@ -22,6 +23,29 @@ const DIRECTORIES: &str = "base global pg_commit_ts pg_dynshmem pg_logical pg_mu
 const FILES: &str = "PG_VERSION backup_label backup_label.old backup_manifest current_logfiles current_logfiles.tmp logrotate \
     postgresql.auto.conf.tmp postmaster.opts postmaster.pid promote recovery.conf recovery.signal standby.signal \
     tablespace_map tablespace_map.old";
+
+/// The entries that the agent creates.
+const AGENTS: [&str; 19] = [
+    names::IDENTITY,
+    names::GENERATION,
+    names::IDENTIFIED_BACKUP,
+    names::SUSPENDED_SIGNAL,
+    names::SPOOL_PENDING,
+    names::RECOVERED,
+    names::SYNC_CONF,
+    names::SOURCES_CONF,
+    names::MANAGED_SLOTS,
+    names::POST_BOOTSTRAP_PENDING,
+    names::POST_BOOTSTRAP_RUNNING,
+    names::RESTORED,
+    names::STORAGE_PROBES[1],
+    names::INNER_MANIFEST,
+    names::KEPT,
+    names::PATRONI_DYNAMIC,
+    names::FETCHED_WAL,
+    names::NEW_LINK,
+    names::STAGING_MARKER,
+];
 
 /// The configuration files at their default places.
 pub(crate) const CONFIGURATION: [&str; 7] = [
@@ -165,11 +189,7 @@ fn is_standard(name: &OsStr) -> bool {
 
 /// Whether the agent writes a top-level entry of this name, other than PostgreSQL's configuration files.
 pub(crate) fn is_agents(name: &OsStr) -> bool {
-    let extension = Path::new(name).extension().unwrap_or_default();
-    let is_users = ["yml", "yaml", "crt", "key", "pem", "sh"].iter().any(|it| extension == *it);
-    name.as_encoded_bytes().starts_with(b"primacy") && !is_users
-        || extension == TEMP_EXTENSION
-        || name == PATRONI_DYNAMIC
+    AGENTS.iter().any(|known| name == *known) || files::is_temporary(name)
 }
 
 fn top(path: &Path) -> &OsStr {
@@ -225,6 +245,9 @@ mod tests {
             assert!(host.has(name.as_ref()), "{name}");
         }
         for name in ["server.key", "pg_service.conf", "pg_hba.conf", "primacy.yml", "orioledb.log"] {
+            assert!(host.has(name.as_ref()), "{name}");
+        }
+        for name in ["primacy-local.conf", "primacy.pgpass"] {
             assert!(host.has(name.as_ref()), "{name}");
         }
         for name in ["base", "global", "pg_stat_tmp", "pg_logical", "pg_tde", "orioledb_data", "lost+found"] {

@@ -12,7 +12,9 @@
 //! next attempt uses another number. A quarantined directory without a readable manifest is never deleted
 //! automatically.
 
-use crate::datadir::external::{external_dirs, movable_dirs, move_external_dirs, quarantine_paths, relink};
+use crate::datadir::external::{
+    external_dirs, movable_dirs, move_external_dirs, quarantine_paths, relink, relink_inner,
+};
 use crate::datadir::manifest::{
     Manifest, QuarantineInfo, QuarantinedDir, Uptime, manifest_path, read_manifest_file, unix_seconds,
 };
@@ -97,6 +99,7 @@ impl Postgres {
             return Ok(false);
         }
         move_in(&quarantined.path, dir)?;
+        relink_inner(dir, &quarantined.path)?;
         files::remove(&manifest_path(&quarantined.path))?;
         for part in parts {
             rename_durably(&part.to, &part.from)?;

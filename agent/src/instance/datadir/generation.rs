@@ -8,12 +8,10 @@ use crate::host::clock::now;
 use crate::instance::context::Context;
 use primacy_core::instance::{Failure, Instance};
 use primacy_core::{DataDirId, Position, Span, Time};
+use primacy_postgres::names::GENERATION as FILE;
 use primacy_postgres::{files, format};
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
-
-/// The name of the file in the data directory.
-const FILE: &str = "primacy.generation.json";
 
 /// The minimum time between two generations of a running server.
 const INTERVAL: Span = Span::secs(5);

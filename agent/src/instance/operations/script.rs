@@ -3,7 +3,7 @@
 //! The marker of a rewind exists meanwhile, so that an agent which finds the directory after a crash quarantines it as
 //! incomplete.
 
-use crate::config::Method;
+use crate::config::{Method, Settings};
 use crate::host::clock::{calendar_now, instant, now};
 use crate::instance::context::Context;
 use crate::instance::convert;
@@ -12,6 +12,7 @@ use primacy_core::instance::{Data, Operation, PersistentState};
 use primacy_postgres::{DataDirState, Error, ForeignData, Instant, QuarantineInfo, RestoreScript};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The delay before a failed command runs again. It doubles with each failure, up to [`RETRY_MAX`].
@@ -76,6 +77,22 @@ impl Failures {
     }
 }
 
+/// Fails if the agent needs a file in the data directory. A restore moves the host's files out of it, and an agent that was
+/// interrupted could not start again to put them back.
+fn check_own_files(settings: &Settings, data_dir: &Path) -> Result<(), MethodError> {
+    let tls =
+        [settings.rest.tls.as_ref(), Some(&settings.rest.client_tls), settings.store.tls_files.as_ref()];
+    let credentials = tls.into_iter().flatten().flat_map(|it| [&it.trusted, &it.certificate, &it.key]);
+    let is_inside = |path: &&PathBuf| {
+        path.ancestors().any(|dir| dir.canonicalize().is_ok_and(|dir| dir.starts_with(data_dir)))
+    };
+    let Some(path) = credentials.chain([&settings.file]).flatten().find(is_inside) else { return Ok(()) };
+    Err(MethodError::permanent(format!(
+        "the command needs an empty data directory, but the agent needs {}; move that file elsewhere, and restart the agent",
+        path.display()
+    )))
+}
+
 /// Runs `argv`, and then `finish`, which checks the restored data and returns its persistent state. The data directory is
 /// vacant after a failure.
 pub async fn restore(
@@ -86,6 +103,7 @@ pub async fn restore(
     finish: impl AsyncFnOnce(Data) -> Result<PersistentState, String>,
 ) -> Result<(), MethodError> {
     let (postgres, by) = (&ctx.postgres, instant(operation.until));
+    check_own_files(&ctx.settings(), &ctx.data_dir)?;
     postgres.prepare_restore(by).await.map_err(MethodError::transient)?;
     let (existed, unfinished) =
         (ctx.data_dir.exists(), PersistentState { mending: true, ..operation.saved.clone() });
@@ -183,5 +201,23 @@ async fn quarantine(
             ..error
         }),
         Err(second) => Err(MethodError::permanent(format!("{}; {second}", error.reason))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn method_is_refused_if_the_agent_needs_a_file_in_the_data_directory() {
+        let text = "{scope: s, name: n, restapi: {listen: localhost}, etcd3: {host: localhost}, postgresql: {listen: localhost, \
+                    data_dir: /d, authentication: {replication: {username: r, password: p}}}}";
+        let (settings, _) = Settings::read(text, None, std::iter::empty()).expect("valid");
+        let dir = tempfile::tempdir().expect("a directory");
+        let data_dir = dir.path().canonicalize().expect("a path").join("data");
+        std::fs::create_dir(&data_dir).expect("created");
+        let is_refused =
+            |file| check_own_files(&Settings { file: Some(file), ..settings.clone() }, &data_dir).is_err();
+        assert!(is_refused(data_dir.join("primacy.yml")) && !is_refused(dir.path().join("primacy.yml")));
     }
 }

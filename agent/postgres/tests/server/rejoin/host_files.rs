@@ -66,6 +66,27 @@ async fn assert_streams(node: &Node, source: &Node) {
 }
 
 #[test]
+fn quarantined_directory_does_not_link_into_its_successor() {
+    if as_postgres("rejoin::host_files::quarantined_directory_does_not_link_into_its_successor") {
+        runtime().block_on(async {
+            let (a, script) = (
+                primary("a").await,
+                "mkdir ts; ln -s $PWD/ts pg_tblspc/7; mv pg_wal wal; ln -s $PWD/wal pg_wal",
+            );
+            a.runner.kill_all().await.unwrap();
+            let data = a.root.join("data");
+            sh(&data, script, "");
+            let targets =
+                |dir: &Path| ["pg_tblspc/7", "pg_wal"].map(|link| fs::read_link(dir.join(link)).unwrap());
+            let path = quarantine(&a).await;
+            assert_eq!(targets(&path), [path.join("ts"), path.join("wal")]);
+            assert!(a.postgres.unquarantine(&a.postgres.quarantined_dirs().unwrap()[0]).unwrap());
+            assert_eq!(targets(&data), [data.join("ts"), data.join("wal")]);
+        });
+    }
+}
+
+#[test]
 fn a_rewind_neither_touches_nor_reads_the_files_of_either_host() {
     if as_postgres("rejoin::host_files::a_rewind_neither_touches_nor_reads_the_files_of_either_host") {
         runtime().block_on(async {
