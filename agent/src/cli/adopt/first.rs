@@ -42,7 +42,7 @@ pub fn last_leader(source: &Source, local: &Candidate) -> Option<LastLeader> {
     stored.or_else(|| LastLeader::saved(&source.settings)).filter(|last| last.system == local.data.system)
 }
 
-/// The objection to a data directory that lacks WAL of the last leader, or to a standby of which that is not known.
+/// The objection to a data directory that lacks WAL of the last leader, or of which that is not known although other copies may exist.
 async fn newer_copy(
     source: &Source,
     local: &Candidate,
@@ -65,7 +65,7 @@ async fn newer_copy(
                 format!("the WAL of {me} ends at {end}, but {} has reached {}", last.holder(), last.end);
             (Vec::from_iter(last.name), finding)
         }
-        None if !local.standby => return None,
+        None if others.0.is_empty() && !local.standby => return None,
         None if others.0.is_empty() => {
             let parameters = local.postgres.former_parameters(&former_config(&source.settings));
             let upstream = upstream(parameters.get("primary_conninfo")?)?;
@@ -77,7 +77,14 @@ async fn newer_copy(
         }
         None => {
             let names: Vec<_> = others.0.iter().map(|member| member.name.clone()).collect();
-            let finding = format!("{me} was a standby, so one of {} may have more WAL", names.join(", "));
+            let doubt = match local.standby {
+                true => format!("{me} was a standby"),
+                false => format!(
+                    "only the host on which `primacy remove` was run has a record of the last primary, and {me} may have been \
+                     replaced"
+                ),
+            };
+            let finding = format!("{doubt}, so one of {} may have more WAL", names.join(", "));
             (names, finding)
         }
     };
