@@ -12,6 +12,7 @@ use crate::instance::archive;
 use crate::instance::offline::{self, OfflineInstance};
 use crate::peer::contact::Contacts;
 use crate::store::addresses::{self, Addresses};
+use crate::store::restore_intent::Intent;
 use crate::store::snapshot::Snapshot;
 use primacy_core::instance::PersistentState;
 use primacy_core::store::{Record, View};
@@ -22,6 +23,13 @@ pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
     let instance = offline::inspect(settings.clone()).await?;
     let snapshot = read_store(&settings).await?;
     let (view, me, saved, data) = (&snapshot.view, &settings.name, &instance.saved, &instance.data);
+    if view.reign.is_none() && Intent::find(&snapshot.contents.notes).is_some() {
+        return Err(Failure::not_done(
+            "this cluster was removed for a restore, which a rebuild would undo. To continue the restore, move the old data and \
+             run directories away on every host, and repeat `primacy remove --for-restore`. To return to the old data, run \
+             `primacy remove` first; nothing was done",
+        ));
+    }
     let stored = view.highest_epoch();
     let has_current_lease = view.reign.as_ref().is_some_and(|lease| lease.epoch >= stored);
     let is_complete = stored >= saved.highest && has_current_lease && view.rule.is_some();

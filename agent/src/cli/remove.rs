@@ -2,18 +2,22 @@
 
 use super::args::RemoveArgs;
 use super::cluster::{read_cluster, settings, store_client};
-use super::failure::Failure;
+use super::failure::{Code, Failure};
 use super::former::{self, LastLeader};
 use super::survey::print_contacts;
 use super::terminal::{notify, print_line, prompt};
+use crate::config::pause;
 use crate::peer::contact::Contacts;
+use crate::store::StoreClient;
+use crate::store::addresses::Addresses;
 use crate::store::restore_intent::Intent;
+use crate::store::snapshot::Snapshot;
 
 pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let snapshot = read_cluster(&settings).await?;
     let keys = former::read_keys(&settings, &snapshot).await?;
-    let members = former::members(&settings, &snapshot, &keys);
+    let mut members = former::members(&settings, &snapshot, &keys);
     if members.is_empty() && args.exclude.is_empty() {
         return Err(Failure::not_done(
             "etcd names no member of this cluster, so it cannot be verified that they are stopped. Stop them, and confirm \
@@ -28,10 +32,16 @@ pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
     if let Some(last) = &last {
         notify(&format!("The most recent data is on {}, whose WAL has reached {}.", last.holder(), last.end));
     }
-    let warning = format!(
-        "This deletes all keys below {prefix}: the history, dynamic configuration and election records of cluster {scope}. \
-         Data directories are kept"
-    );
+    let warning = match args.for_restore {
+        true => format!(
+            "This deletes the history and election records of cluster {scope} below {prefix}. Data directories are kept, and so \
+             is the dynamic configuration, which applies to the restored cluster"
+        ),
+        false => format!(
+            "This deletes all keys below {prefix}: the history, dynamic configuration and election records of cluster {scope}. \
+             Data directories are kept"
+        ),
+    };
     let answer =
         args.confirm.clone().or_else(|| prompt(&format!("{warning}.\nType the cluster's name to confirm:")));
     if answer.as_ref() != Some(scope) {
@@ -43,7 +53,7 @@ pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
         notify(&format!("{warning}."));
     } else {
         // The operator may have taken a long time to answer.
-        require_stopped(Contacts::ask(&settings, members).await)?;
+        require_stopped(Contacts::ask(&settings, members.clone()).await)?;
     }
     if let Some(Err(error)) = last.map(|last| last.save(&settings)) {
         notify(&format!(
@@ -57,12 +67,29 @@ pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
         ));
     }
     // etcd rejects a transaction that deletes and writes the same key.
-    if args.for_restore
-        && let Err(error) = Intent::announce(&client).await
-    {
-        notify(&format!(
-            "primacy: {error}; start the restoring member first, or another one creates an empty cluster"
-        ));
+    if args.for_restore {
+        members.retain(|name, _| !args.exclude.contains(name));
+        announce_restore(&client, &snapshot, &members).await?;
     }
     print_line(&format!("removed cluster {scope} from etcd"))
+}
+
+async fn announce_restore(
+    client: &StoreClient,
+    removed: &Snapshot,
+    members: &Addresses,
+) -> Result<(), Failure> {
+    let (view, earlier) = (&removed.view, Intent::find(&removed.contents.notes).unwrap_or_default());
+    let system = view.initialize.as_ref().and_then(|initialize| initialize.system);
+    let elected = system.zip(view.rule.as_ref().map(|record| record.epoch).filter(|epoch| epoch.0 > 0));
+    let timeline = view.highest_epoch().max(earlier.timeline);
+    let intent = Intent { timeline, elected: elected.or(earlier.elected), ..Intent::default() };
+    let dynamic = removed.contents.dynamic.borrow().clone().map(|stored| pause::without(stored.section));
+    intent.announce(client, dynamic.as_ref(), members).await.map_err(|error| {
+        let message = format!(
+            "the cluster was removed, but the restore could not be recorded: {error}. Copy DATA_DIR.run/dynamic.json into \
+             bootstrap.dcs of the restoring member, and start that member first"
+        );
+        Failure(Code::Unknown, message)
+    })
 }

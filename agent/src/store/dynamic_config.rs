@@ -132,8 +132,12 @@ pub(super) async fn put(
             None => 0,
         },
     };
-    let put = Write::Put(key.clone(), encode(section));
-    store.compare_and_swap(vec![(key, expected)], vec![put], REQUEST_TIMEOUT).await
+    store.compare_and_swap(vec![(key, expected)], vec![write(store, section)], REQUEST_TIMEOUT).await
+}
+
+/// The write that stores `section`.
+pub(super) fn write(store: &impl Backend, section: &Section) -> Write {
+    Write::Put(store.paths().patroni(KEY), encode(section))
 }
 
 /// The dynamic configurations that a starting agent can use, in order of preference: the stored one, then the local

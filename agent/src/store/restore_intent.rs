@@ -1,37 +1,58 @@
 //! The note that a cluster is to be restored from a backup, so that no member runs `initdb` in the meantime.
 
+use super::addresses::{self, Addresses};
 use super::backend::{Backend, StoreError, Write};
+use super::dynamic_config;
+use crate::config::Section;
+use crate::status::Notes;
+use primacy_core::{Epoch, SystemId};
 use primacy_postgres::format;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The note's value.
-#[derive(PartialEq, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Intent {
-    /// The member that has begun the restore.
+    /// The member that has begun the restore; empty until one has.
     pub member: String,
     /// Its `bootstrap.method`.
     pub method: String,
+    /// The highest timeline number that the removed cluster has used; 0 if it is unknown.
+    pub timeline: Epoch,
+    /// The system identifier of that cluster, and the timeline of its last primary.
+    pub elected: Option<(SystemId, Epoch)>,
 }
 
 impl Intent {
     /// The key below `primacy/`.
     pub const KEY: &str = "bootstrap/method";
 
-    /// The value before any member has begun.
-    pub fn announced() -> Intent {
-        Intent { member: String::new(), method: String::new() }
+    /// The note among `notes`, which stays after the restore.
+    pub fn find(notes: &Notes) -> Option<Intent> {
+        Intent::deserialize(notes.get(Intent::KEY)?).ok()
     }
 
-    /// Writes [`Intent::announced`].
+    /// Writes the note, with the dynamic configuration and the members of the removed cluster.
     ///
     /// # Errors
     /// If the store did not confirm the write.
-    pub async fn announce(store: &impl Backend) -> Result<(), StoreError> {
-        let value = format::encode(&Intent::announced()).unwrap_or_default();
-        let put = vec![Write::Put(store.paths().note(Intent::KEY), value)];
-        store.compare_and_swap(Vec::new(), put, REQUEST_TIMEOUT).await.map(drop)
+    pub async fn announce(
+        &self,
+        store: &impl Backend,
+        dynamic: Option<&Section>,
+        members: &Addresses,
+    ) -> Result<(), StoreError> {
+        let intent = (Intent::KEY.to_owned(), json!(format::versioned(self)));
+        let members =
+            members.iter().filter_map(|(name, urls)| Some(addresses::note_of(name, urls.as_ref()?)));
+        let put =
+            |(key, value): (String, Value)| Write::Put(store.paths().note(&key), value.to_string().into());
+        let writes =
+            members.chain([intent]).map(put).chain(dynamic.map(|it| dynamic_config::write(store, it)));
+        store.compare_and_swap(Vec::new(), writes.collect(), REQUEST_TIMEOUT).await.map(drop)
     }
 }

@@ -202,6 +202,15 @@ impl fmt::Display for Eligibility {
 impl fmt::Display for NeedsOperator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            NeedsOperator::StoreWentBack { seen, found } if seen.0 > 0 && found.0 == 0 => {
+                return write!(
+                    f,
+                    "etcd was wiped or restored from an old backup: it has no timeline, but a member has seen timeline {seen}. If \
+                     the cluster was removed on purpose, as for a restore, stop all agents, move the old data and run \
+                     directories away on every host, and repeat `primacy remove`. Otherwise, if scope, namespace and etcd3 are \
+                     correct, stop all agents, run `primacy rebuild-store` on the member with the most WAL, and start the agents"
+                );
+            }
             NeedsOperator::StoreWentBack { seen, found } if seen > found => {
                 return write!(
                     f,

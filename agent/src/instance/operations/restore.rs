@@ -17,6 +17,8 @@ use std::ops::RangeInclusive;
 
 type Parameters = BTreeMap<String, String>;
 
+const TARGET_TIMELINE: &str = "recovery_target_timeline";
+
 /// The interval between checks whether a failed method may run again.
 const RETRY_POLL: Span = Span::millis(250);
 
@@ -26,12 +28,10 @@ const SKIPPED: u32 = 32;
 
 /// Fails if the cluster is to be restored from a backup.
 pub fn check_not_restoring(ctx: &Context) -> Result<(), Failure> {
-    let (settings, stored) = (ctx.settings(), ctx.directory.lock().notes.get(Intent::KEY).cloned());
-    let finding = match stored.and_then(|value| serde_json::from_value::<Intent>(value).ok()) {
-        Some(intent) if intent == Intent::announced() => {
-            "this cluster was removed with --for-restore".to_owned()
-        }
-        Some(Intent { member, method }) if member != settings.name.as_str() => {
+    let (settings, stored) = (ctx.settings(), Intent::find(&ctx.directory.lock().notes));
+    let finding = match stored {
+        Some(intent) if intent.member.is_empty() => "this cluster was removed with --for-restore".to_owned(),
+        Some(Intent { member, method, .. }) if member != settings.name.as_str() => {
             format!("{member} has begun to restore this cluster with the method {method}")
         }
         Some(_) | None => return Ok(()),
@@ -41,6 +41,11 @@ pub fn check_not_restoring(ctx: &Context) -> Result<(), Failure> {
          For an empty cluster, stop all agents and run `primacy remove`"
     );
     Err(Failure::Other(message.into()))
+}
+
+/// What is known about the cluster that was removed for this restore.
+fn removed_cluster(ctx: &Context) -> Intent {
+    Intent::find(&ctx.directory.lock().notes).unwrap_or_default()
 }
 
 /// Runs the configured method and recovers its backup. After a failure, it first waits until the method may run again; the
@@ -60,7 +65,8 @@ pub async fn bootstrap(ctx: &Context, failures: &Failures, operation: &Operation
         sleep(RETRY_POLL).await;
     };
     let name = &method.0.name;
-    let intent = Intent { member: ctx.settings().name.to_string(), method: name.clone() };
+    let intent =
+        Intent { member: ctx.settings().name.to_string(), method: name.clone(), ..removed_cluster(ctx) };
     let intent = serde_json::to_value(format::versioned(&intent)).unwrap_or_default();
     ctx.status.lock().notes.insert(Intent::KEY.to_owned(), intent);
     ctx.status.lock().activity = Some("running custom bootstrap script");
@@ -107,7 +113,20 @@ async fn recover(ctx: &Context, mut parameters: Parameters, backup: &Data, by: I
     let target = parameters.iter().find(|(name, _)| RECOVERY_TARGETS.contains(&name.as_str()));
     let target = target.map_or("the end of the WAL".to_owned(), |(name, value)| format!("{name} = {value}"));
     tracing::info!(postgres_log = %postgres.log_path().display(), "recovering the backup to {target}");
-    let used = archive::highest_used(postgres, backup.position.epoch).await;
+    let removed = removed_cluster(ctx);
+    if let Some((system, elected)) = removed.elected
+        && system == backup.system
+        && elected >= backup.position.epoch
+        && parameters.get(TARGET_TIMELINE).is_none_or(|timeline| timeline == "latest")
+        && archive::highest_used(postgres, elected).await > elected
+    {
+        tracing::warn!(
+            "recovering along timeline {elected} of the removed cluster, although another server, such as a restore drill, has \
+             archived a later one; to follow that, set {TARGET_TIMELINE} to its number"
+        );
+        parameters.insert(TARGET_TIMELINE.to_owned(), elected.to_string());
+    }
+    let used = archive::highest_used(postgres, backup.position.epoch.max(removed.timeline)).await;
     let random = random::nonzero_u64().unwrap_or_default() % u64::from(SKIPPED);
     let used = used.0 + SKIPPED + u32::try_from(random).unwrap_or_default();
     if let Some(command) = parameters.get_mut("restore_command") {

@@ -1,7 +1,7 @@
 //! The procedures of restore.md and backups.md.
 
 use anyhow::{Result, ensure};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::deployment::{self, Deployment, refused};
 use super::ledger::{self, Rows};
@@ -24,21 +24,20 @@ fn restore_on(site: &Deployment, node: &Node, target: Option<&str>) {
     node.configure(json!({"bootstrap": {"method": "backup", "backup": method}}));
 }
 
-/// Commits rows before and after the restore point `good`, and takes steps 1 and 2. Returns the later rows.
-fn prepare_recovery(site: &Deployment, primary: &Node, restoring: &Node) -> Result<Rows> {
+/// Commits rows before and after the restore point `good`, and takes step 1. Returns the later rows.
+fn prepare_recovery(site: &Deployment, primary: &Node) -> Result<Rows> {
     site.ledger.write(primary)?;
     primary.sql("SELECT pg_create_restore_point('good')")?;
     let later = site.ledger.write(primary)?;
     site.archive.flush(primary, TIMEOUT)?;
-    let dynamic: Value = serde_saphyr::from_str(&primary.cli(&["show-config"])?.checked()?)?;
-    restoring.configure(json!({"bootstrap": {"dcs": dynamic}}));
+    primary.cli(&["edit-config", "--force", "-p", "work_mem=7MB"])?.checked()?;
     Ok(later)
 }
 
 /// "Point-in-time recovery", with a wrong target, repeated steps, and hosts started in the wrong order.
 pub fn point_in_time(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
-    let later = prepare_recovery(&site, &a, &b)?;
+    let later = prepare_recovery(&site, &a)?;
 
     println!("  an agent still runs");
     b.stop()?;
@@ -69,6 +68,7 @@ pub fn point_in_time(cluster: &Cluster) -> Result<()> {
     b.start()?;
     b.wait_ok("/primary")?;
     ensure!(site.ledger.missing(&b)? == later, "the recovery did not stop at its target");
+    ensure!(b.sql("SHOW work_mem")? == "7MB", "the dynamic configuration is lost");
     let old_backup = site.last_backup();
     site.take_backup(&b)?;
     a.start()?;
@@ -82,7 +82,7 @@ pub fn point_in_time(cluster: &Cluster) -> Result<()> {
 /// "Point-in-time recovery" without `primacy remove`, and then with a host that has kept its directories.
 pub fn point_in_time_skipped(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
-    let later = prepare_recovery(&site, &a, &b)?;
+    let later = prepare_recovery(&site, &a)?;
     [&c, &b, &a].iter().try_for_each(|node| node.stop())?;
     b.sh(MOVE_AWAY)?;
     c.sh(MOVE_AWAY)?;
@@ -101,6 +101,7 @@ pub fn point_in_time_skipped(cluster: &Cluster) -> Result<()> {
     wait_until("it needs an operator", TIMEOUT, || Ok(!a.get("/patroni")?.body["needs_operator"].is_null()))?;
     ensure!(!a.is_ok("/primary"), "the removed cluster runs again");
     a.stop()?;
+    refused(a.cli(&["rebuild-store", "--accept-loss"])?, "removed for a restore")?;
     // Its report of the missing records keeps the others from creating a cluster.
     b.cli(&REMOVE)?.checked()?;
     b.start()?;
@@ -166,6 +167,25 @@ pub fn drill(cluster: &Cluster) -> Result<()> {
     site.archive.flush(&restored, TIMEOUT)?;
     drop(client);
     site.check(&[&a, &b], &Rows::new())
+}
+
+/// "Point-in-time recovery" to the end of the WAL, while the newest timeline in the archive is that of a drill.
+pub fn recovery_after_drill(cluster: &Cluster) -> Result<()> {
+    let (site, [a]) = Deployment::start(cluster)?;
+    site.archive.flush(&a, TIMEOUT)?;
+    let restored = site.archive.restore_with(&site.last_backup(), "-c archive_mode=on")?;
+    restored.sql("TRUNCATE ledger")?;
+    site.archive.flush(&restored, TIMEOUT)?;
+    restored.sh("pg_ctl stop -m immediate")?;
+    site.ledger.write(&a)?;
+    site.archive.flush(&a, TIMEOUT)?;
+    a.stop()?;
+    a.cli(&REMOVE)?.checked()?;
+    a.sh(MOVE_AWAY)?;
+    restore_on(&site, &a, None);
+    a.start()?;
+    a.wait_ok("/primary")?;
+    site.check(&[&a], &Rows::new())
 }
 
 /// "Replica methods": a re-clone from the backup, from a backup that does not exist, and of the wrong member.
