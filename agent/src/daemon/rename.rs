@@ -10,7 +10,7 @@ use crate::host::machine;
 use crate::instance::state_file;
 use crate::store::backend::Backend as _;
 use crate::store::snapshot::Snapshot;
-use crate::store::{StoreClient, hosts};
+use crate::store::{StoreClient, addresses, hosts};
 use anyhow::{Context, bail};
 use primacy_core::policy::rename;
 use primacy_core::{DataDirId, MachineId, Name};
@@ -83,6 +83,14 @@ async fn transfer(client: &StoreClient, old: &Name, new: &Name, id: DataDirId) -
     loop {
         let error = match Snapshot::read(&store).await {
             Ok(snapshot) => {
+                let owner = snapshot.view.members.get(new).filter(|member| member.copy != id);
+                if owner.is_some()
+                    && addresses::in_store(&snapshot.contents, &snapshot.view).contains_key(new.as_str())
+                {
+                    bail!(
+                        "the cluster has another member named {new}; if that is gone for good, run `primacy forget {new}`"
+                    );
+                }
                 let Ok(records) = rename::records(&snapshot.view, old, new, id) else {
                     bail!("another member named {new} is the leader or can be elected; choose another name");
                 };

@@ -35,8 +35,8 @@ pub(super) async fn check(
     let listening = held.rest.local_addr()?;
     if timeout(AGENT_TIMEOUT, answers_as_member(&endpoint, settings, name, listening)).await == Ok(true) {
         bail!(
-            "another agent, at {endpoint}, already runs as member {name} of cluster {}; give this member its own name and an \
-             empty data directory, or stop the other agent first",
+            "another agent, at {endpoint}, already runs as member {name} of cluster {}; correct the name on the host that has \
+             the wrong one, and restart its agent",
             settings.scope
         );
     }

@@ -2,6 +2,7 @@
 
 use super::backend::{Backend, StoreError, Write};
 use super::records;
+use crate::status::Notes;
 use primacy_core::store::View;
 use primacy_postgres::format;
 use serde::de::DeserializeOwned;
@@ -35,6 +36,11 @@ struct Tokens {
 /// If the store is unreachable or the record is unreadable.
 pub async fn claim_to(store: &impl Backend, name: &str) -> Result<(Option<Claim>, i64), StoreError> {
     read(store, claim_key(store, name)).await
+}
+
+/// The claim to `name` among the notes that the agent watches.
+pub fn claim_in(notes: &Notes, name: &str) -> Option<Claim> {
+    Claim::deserialize(notes.get(&claim_note(name))?).ok()
 }
 
 /// Writes a claim. Returns false if its key no longer has `revision`.
@@ -111,7 +117,11 @@ pub async fn revoke_tokens(store: &impl Backend) -> Result<(), StoreError> {
 
 /// PostgreSQL ignores case in `synchronous_standby_names`, so names that differ only in case share a key.
 fn claim_key(store: &impl Backend, name: &str) -> String {
-    store.paths().note(&format!("hosts/{}", name.to_ascii_lowercase()))
+    store.paths().note(&claim_note(name))
+}
+
+fn claim_note(name: &str) -> String {
+    format!("hosts/{}", name.to_ascii_lowercase())
 }
 
 async fn read<T: DeserializeOwned>(

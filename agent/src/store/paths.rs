@@ -27,7 +27,7 @@ pub enum Meaning {
     Dynamic,
     /// Patroni's `failover`: a scheduled switchover.
     ScheduledSwitchover,
-    /// A member's report to operators (elections, data loss, volume state), named by its key below `primacy/`.
+    /// A member's report to operators (elections, data loss, volume state, addresses), named by its key below `primacy/`.
     Note(String),
     /// A key that Primacy does not use.
     Other,
@@ -78,7 +78,8 @@ impl Paths {
             Some(("pledge", name)) => Some(Key::Pledge(Name::from(name))),
             Some(("members", name)) => Some(Key::Member(Name::from(name))),
             Some((
-                "addresses" | "bootstrap" | "elections" | "generations" | "losses" | "removed" | "volumes",
+                "addresses" | "bootstrap" | "elections" | "generations" | "hosts" | "losses" | "removed"
+                | "volumes",
                 _,
             )) => {
                 return Meaning::Note(relative.to_owned());

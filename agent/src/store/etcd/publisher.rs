@@ -11,11 +11,12 @@ use crate::host::clock::{duration, sleep, span};
 use crate::status::Notes;
 use crate::store::backend::StoreError;
 use crate::store::directory::{Directory, Member};
-use crate::store::dynamic_config;
 use crate::store::patroni_keys::{self, Published};
+use crate::store::{dynamic_config, hosts};
 use primacy_core::store::{Key, QuorumRecord, Versioned};
 use primacy_core::{Name, Revision};
 use primacy_etcd::{Compare, Instant, Is, LeaseId, Op, Renewal};
+use rustix::process::{Signal, getpid, kill_process};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -124,16 +125,26 @@ impl Publisher {
         }
     }
 
-    /// Logs an error if another agent overwrites this member's key. No other action is needed, because the leader
-    /// lease belongs to one agent process and not to a name.
+    /// Logs an error if another agent overwrites this member's key. If that one has replaced this host, the agent stops: its standby
+    /// would acknowledge commits under a name that elections attribute to the other data directory.
     fn report_duplicate_agent(&mut self, own: &Member) {
         let other = duplicate_agent(own, self.directory.lock().members.get(self.me.as_str()));
         if let Some(other) = other.filter(|other| self.reported_duplicate.as_ref() != Some(other)) {
-            tracing::error!(
-                name = %self.me,
-                "another agent, at {other}, runs under this member's name; stop one of the two, or give it its own \
-                 name and data directory"
-            );
+            let claim = hosts::claim_in(&self.directory.lock().notes, self.me.as_str());
+            if claim.is_some_and(|claim| claim.address == other.address.to_string()) {
+                tracing::error!(
+                    name = %self.me,
+                    "the host at {other} has joined under this member's name; stopping PostgreSQL and the agent. To use this \
+                     host again, join it under another name"
+                );
+                let _ = kill_process(getpid(), Signal::TERM);
+            } else {
+                tracing::error!(
+                    name = %self.me,
+                    "another agent, at {other}, runs under this member's name; stop one of the two, or give it its own \
+                     name and data directory"
+                );
+            }
             self.reported_duplicate = Some(other);
         }
     }

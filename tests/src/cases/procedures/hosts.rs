@@ -75,6 +75,24 @@ pub fn replace(cluster: &Cluster) -> Result<()> {
     site.check(&[&a, &b, &c], &Rows::new())
 }
 
+/// The host that is replaced is only cut off, and returns.
+pub fn replace_isolated(cluster: &Cluster) -> Result<()> {
+    let (site, [a, old]) = Deployment::start(cluster)?;
+    let [.., new] = cluster.nodes::<3>();
+    cluster.lab().set_rules(Rule::isolate(old.host))?;
+    wait_until("h2 counts as down", TIMEOUT, || {
+        let report = deployment::join(&new, &a, &["--replace", "--name", "h2"])?.checked()?;
+        ensure!(report.contains("not reached: h2"), "{report}");
+        Ok(true)
+    })?;
+    new.start()?;
+    new.wait_ok("/replica")?;
+    cluster.lab().set_rules(Vec::new())?;
+    old.wait_log("has joined under this member's name")?;
+    wait_until("the old standby has stopped", TIMEOUT, || Ok(!old.data().join("postmaster.pid").exists()))?;
+    site.check(&[&a, &new], &Rows::new())
+}
+
 pub fn remove(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = start(cluster)?;
     let client = site.ledger.keep_writing(&[&a, &b, &c])?;
