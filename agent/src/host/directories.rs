@@ -270,7 +270,8 @@ pub fn lock(run_dir: &Path) -> anyhow::Result<File> {
     if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
         let pid = std::fs::read_to_string(&path).unwrap_or_default();
         bail!(
-            "another agent or primacy command is using this data directory: process {} holds {}",
+            "another agent or primacy command is using this data directory: process {} holds {}; stop that agent, or wait \
+             for the command",
             pid.trim(),
             path.display()
         );

@@ -7,7 +7,7 @@ use super::{Notes, StatusHandle};
 use crate::host::clock::calendar_now;
 use primacy_core::event::Eligibility;
 use primacy_core::instance::Instance;
-use primacy_core::{DataDirId, Epoch, Event, Node};
+use primacy_core::{DataDirId, Epoch, Event, Node, rebuild};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::cell::RefCell;
@@ -16,7 +16,7 @@ use std::cell::RefCell;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Election {
-    /// `switchover`, `failover`, `manual failover` or `leader returned`.
+    /// `switchover`, `failover`, `manual failover`, `leader returned` or `recovery`.
     pub cause: Option<String>,
     /// The winner.
     pub leader: Option<String>,
@@ -90,8 +90,11 @@ impl Seen {
         let stays_standby = |node: &Node| {
             node.options().standby_cluster && !matches!(node.instance(), Instance::Primary { .. })
         };
+        let is_rebuilt = |node: &Node| {
+            node.view().epoch() > Epoch(0) && node.view().epoch() == rebuild::last_epoch(node.view())
+        };
         Election {
-            cause: Some(describe(grounds).to_owned()),
+            cause: Some(if node.is_some_and(is_rebuilt) { "recovery" } else { describe(grounds) }.to_owned()),
             leader: node.map(|node| node.config().me.to_string()),
             at: None,
             grounds: Some(grounds),

@@ -32,7 +32,11 @@ pub(super) fn members(facts: &Facts) -> Vec<Outcome> {
         // A proxy, or a user without the privilege, can read keys but not the member list.
         Err(reason) if facts.etcd.read_latency.is_ok() => return vec![Outcome::unknown(reason)],
         Err(reason) => {
-            let start = if is_managed { "start the agents, which start etcd" } else { "start etcd" };
+            let start = if is_managed {
+                "start the agents, which start etcd, and read their logs"
+            } else {
+                "start etcd"
+            };
             let remedy = format!(
                 "{start}, or correct etcd3.hosts and the TLS files; no failover is possible meanwhile"
             );
@@ -43,7 +47,7 @@ pub(super) fn members(facts: &Facts) -> Vec<Outcome> {
         Err(reason) if is_managed => Outcome::warning(
             format!("this etcd member is down: {reason}"),
             format!(
-                "start the agent on its host; if the host is lost, run `primacy etcd remove {}`",
+                "start the agent on its host; if the host is lost and etcd has a quorum, run `primacy etcd remove {}`",
                 member.name
             ),
         ),

@@ -110,7 +110,11 @@ pub enum Obstacle {
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreachable => write!(f, "no etcd member answers; check etcd3.hosts and the firewall"),
+            Self::Unreachable => write!(
+                f,
+                "no etcd member answers; start the other hosts, and check etcd3.hosts and the firewall. If all hosts have lost \
+                 their etcd data, see \"Recovering from a lost quorum\" in docs/operations/managed-etcd.md"
+            ),
             Self::NoQuorum => write!(
                 f,
                 "etcd has no quorum; start the agents on the other hosts, which loses nothing. If those hosts are lost for \
