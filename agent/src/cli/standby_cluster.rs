@@ -7,19 +7,19 @@ use super::cluster::{read_cluster, settings, source, store_client};
 use super::failure::{Code, Failure};
 use super::survey::contact_members;
 use super::terminal::{confirm_loss, confirmed, notify, print_line, printable};
-use crate::config::{Section, Settings, StandbyCluster, pause};
+use crate::config::{Address, Section, Settings, StandbyCluster, pause};
 use crate::control::stopped_demotion::{self, Request};
 use crate::control::validate_dynamic;
 use crate::instance::offline;
-use crate::instance::other_site::{self, OtherSite};
+use crate::instance::other_site::{self, OtherSite, Server};
 use crate::peer::contact::Contact;
 use crate::store::dynamic_config::{Change, change};
 use crate::store::snapshot::Snapshot;
 use primacy_core::instance::Data;
-use primacy_core::policy::standby_cluster::is_standby_cluster;
+use primacy_core::policy::standby_cluster::{has_written, is_standby_cluster};
 use primacy_core::store::View;
 use primacy_core::{Position, lineage};
-use risks::Risk;
+use risks::{Received, Risk};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,11 +61,28 @@ async fn promotion_risk(
     let deadline = Instant::now() + WAL_TIMEOUT;
     loop {
         let servers = site.servers(&upstream.hosts).await;
-        let view = read_cluster(settings).await?.view;
+        let Snapshot { view, contents, .. } = read_cluster(settings).await?;
         let system = view.initialize.as_ref().and_then(|initialize| initialize.system);
-        let (Some(system), Some(heartbeat)) = (system, &view.beat) else { return Err(no_history()) };
-        let risk =
-            risks::of_promotion(&servers, system, heartbeat.end, site.has_shutdown_at(heartbeat.end).await);
+        let leader = contents.leader.as_ref().and_then(|(name, _)| contents.members.get(name));
+        let (Some(system), Some(heartbeat), Some(leader)) = (system, &view.beat, leader) else {
+            return Err(no_history());
+        };
+        let own = match site
+            .servers(leader.address().map(|(host, port)| Address { host, port }).as_slice())
+            .await
+            .pop()
+        {
+            Some((_, Server::Standby(own))) => Some(own),
+            _ => None,
+        };
+        let end = own.as_ref().map_or(heartbeat.end, |own| own.position.lsn.max(heartbeat.end));
+        let received = Received {
+            end,
+            has_shutdown: site.has_shutdown_at(end).await,
+            is_own: own.as_ref().is_none_or(|own| has_written(&view, own)),
+            has_diverged: leader.more.contains_key("diverged"),
+        };
+        let risk = risks::of_promotion(&servers, system, own.as_ref(), received);
         if !matches!(risk, Risk::Pending(_)) || Instant::now() >= deadline {
             report_servers(&servers);
             return Ok(risk);

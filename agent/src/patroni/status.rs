@@ -75,6 +75,9 @@ pub fn member(snapshot: &StatusSnapshot, settings: &Settings, now: Time) -> Memb
     if let Some(reason) = snapshot.needs_operator() {
         more.insert("needs_operator".to_owned(), json!(reason));
     }
+    if snapshot.source_verdict.is_some_and(|verdict| verdict.needs_repair()) {
+        more.insert("diverged".to_owned(), json!(true));
+    }
     if snapshot.details.guard_weak.is_some() {
         more.insert("guard".to_owned(), json!("weak"));
     }

@@ -19,6 +19,7 @@ use crate::status::restart::ScheduledRestart;
 use primacy_core::effect::Reply;
 use primacy_core::policy::reclone_space::Consent;
 use primacy_core::policy::slots::logical::SlotHealth;
+use primacy_core::policy::standby_cluster::Verdict;
 use primacy_core::{Command, Lsn, Node, Position, Status, Time};
 use primacy_postgres::{ChecksumStatus, Timestamp};
 use serde_json::Value;
@@ -105,6 +106,8 @@ pub struct StatusSnapshot {
     pub kept_commits: Option<String>,
     /// The last range of kept WAL that was found to contain no commit.
     pub commit_free_wal: Option<(Position, Position)>,
+    /// The result of the last comparison with the WAL of the standby leader or of its upstream.
+    pub source_verdict: Option<Verdict>,
     /// The error of the last start of PostgreSQL, if that has failed.
     pub start_error: Option<String>,
     /// A replica method has restored the data directory, and the standby has not streamed yet.

@@ -109,7 +109,11 @@ pub fn has_written(view: &View, data: &Data) -> bool {
 /// before the promotion of a standby cluster, so that includes a member which has missed the promotion.
 pub fn must_verify(view: &View, me: &Name, data_dir: DataDirId, data: &Data) -> bool {
     let is_listed = view.rule.as_ref().is_some_and(|record| record.quorum.lists(me, data_dir));
-    is_standby_cluster(view) || !is_listed && last_promotion(view) > Some(data.position.epoch)
+    // The new leader publishes its history only once it has been promoted.
+    let is_under_way =
+        !super::lineage::has_path(view, view.epoch()) && is_promotion(data.position.epoch, view.epoch());
+    is_standby_cluster(view)
+        || !is_listed && (is_under_way || last_promotion(view) > Some(data.position.epoch))
 }
 
 /// The newest timeline of the elected history that the promotion of a standby cluster has begun.

@@ -62,7 +62,8 @@ pub struct Status {
     pub kept_wal: Option<KeptWal>,
 }
 
-/// WAL that the leader lacks because the store was [rebuilt](crate::rebuild) from another member's data directory.
+/// WAL that the leader lacks because the store was [rebuilt](crate::rebuild) from another member's data directory, or because
+/// the cluster was demoted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeptWal {

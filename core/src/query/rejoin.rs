@@ -1,6 +1,6 @@
 //! Decides whether a standby can follow the leader as it is, or needs a rewind or a re-clone.
 
-use super::{lease, startup};
+use super::{lease, standby_cluster, startup};
 use crate::policy::{lineage, rebuild};
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::operation::Operation;
@@ -43,13 +43,27 @@ pub(crate) fn needs_repair(state: &State, now: Time, data: &Data) -> bool {
     follows.is_some_and(|follows| !follows || state.local.is_manually_promoted())
 }
 
-/// The WAL for which a stopped data directory is not repaired: a rebuild of the store has left it out, and it may contain
-/// commits. Only an operator's re-clone discards it.
+/// The WAL for which a data directory is not repaired, because it may contain commits that a rebuild of the store has left out, or
+/// that the cluster has lost in a demotion. Only an operator's re-clone discards it.
 pub(crate) fn kept_wal(state: &State, now: Time) -> Option<KeptWal> {
-    let Instance::Stopped { data, .. } = state.instance() else { return None };
-    let wal = rebuild::left_out(state.store.view(), state.local.persistent(), data)?;
-    let has_no_commit = wal.from.is_some_and(|from| state.options().commit_free_wal == Some((from, wal.end)));
-    (!has_no_commit && needs_repair(state, now, data) && !is_reclone_due(state, now)).then_some(wal)
+    let wal = match state.instance() {
+        Instance::Stopped { data, .. } if needs_repair(state, now, data) => {
+            let demoted = || {
+                let wal = KeptWal { from: divergence(state), end: data.position };
+                standby_cluster::may_have_unique_commits(state, data).then_some(wal)
+            };
+            rebuild::left_out(state.store.view(), state.local.persistent(), data).or_else(demoted)?
+        }
+        Instance::Standby { data, starved: true, .. }
+            if !state.lease.is_held() && standby_cluster::may_have_unique_commits(state, data) =>
+        {
+            KeptWal { from: None, end: data.position }
+        }
+        _ => return None,
+    };
+    let is_examined = |(from, end)| end == wal.end && wal.from.is_none_or(|known| known == from);
+    let has_no_commit = state.options().commit_free_wal.is_some_and(is_examined);
+    (!has_no_commit && !is_reclone_due(state, now)).then_some(wal)
 }
 
 pub(crate) fn may_rewind(state: &State, data: &Data) -> bool {

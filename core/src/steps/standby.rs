@@ -171,7 +171,8 @@ fn repair(state: &mut State, out: &mut Output, data: &Data) {
 fn detect_missing_wal(state: &mut State, out: &mut Output, data: &Data, source: Option<&(Name, Epoch)>) {
     let (Instance::Standby { starved: true, .. }, Some(source)) = (state.instance(), source) else { return };
     let from_leader = rejoin::live_upstream(state, out.now).as_ref() == Some(source);
-    if from_leader && state.operations.is_idle() && !rejoin::is_reclone_due(state, out.now) {
+    let is_settled = rejoin::is_reclone_due(state, out.now) || rejoin::kept_wal(state, out.now).is_some();
+    if from_leader && state.operations.is_idle() && !is_settled {
         state.local.request_reclone(source.1);
         out.emit(Event::Starved { source: source.0.clone(), position: data.position });
     }

@@ -39,7 +39,8 @@ pub struct Options {
     pub retry_timeout: Option<Span>,
 
     /// A range of [kept WAL](crate::rebuild::KeptWal) that the caller has read completely without finding a committed or prepared
-    /// transaction. The node discards it without an operator's consent.
+    /// transaction. The node discards it without an operator's consent. If the node does not know where the range begins, the caller
+    /// must have verified that the leader has all earlier WAL.
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
     pub commit_free_wal: Option<(Position, Position)>,
 }

@@ -3,8 +3,8 @@
 use crate::host::*;
 use primacy_core::effect::Reply;
 use primacy_core::instance::{Failure, Foreign, Instance, Op};
-use primacy_core::store::{Record, Refusal};
-use primacy_core::{Command, Epoch, Event};
+use primacy_core::store::{EpochRecord, LeaseRecord, Record, Refusal};
+use primacy_core::{Command, Epoch, Event, Options};
 
 fn request_reinit(b: &mut Host, consent: bool) -> Reply {
     b.command(Command::Reinit { consent });
@@ -102,6 +102,44 @@ fn unlisted_member_of_a_demoted_cluster_requires_acceptance() {
     };
     assert_eq!(reply(&[]), Reply::MayLose { ours: at(2, 300), published: at(3, 300) });
     assert_eq!(reply(&["b"]), Reply::Reinitializes);
+}
+
+#[test]
+fn diverged_member_of_a_demoted_cluster_keeps_its_commits() {
+    let diverged = || {
+        let mut store = store_led_by_a(3);
+        write(&mut store, [Record::Rule(quorum_record(0, "a", &[]))]);
+        let (data, source) = (data(at(2, 300)), Some(("a".into(), Epoch(3))));
+        let instance = Instance::Standby { data, source, streaming: false, ready: true, starved: true };
+        Host::started(config("b"), persistent_state("b", &[1, 2]), store, instance)
+    };
+    let mut b = diverged();
+    assert_eq!((b.op(), b.node.status(b.now).kept_wal.map(|wal| wal.end)), (None, Some(at(2, 300))));
+    assert_eq!((request_reinit(&mut b, true), b.op()), (Reply::Reinitializes, Some(&Op::Stop)));
+    let is_kept = |examined_to| {
+        let (mut b, mut options) = (diverged(), Options::default());
+        options.commit_free_wal = Some((at(2, 100), at(2, examined_to)));
+        b.node.reconfigure_with(b.now, &config("b"), options).is_empty()
+    };
+    assert_eq!([is_kept(299), is_kept(300)], [true, false]);
+}
+
+#[test]
+fn commits_from_before_a_demotion_are_kept_after_the_next_promotion() {
+    let is_kept = |timeline| {
+        let mut store = store_led_by_a(2);
+        let (lease, record) = (store.reign.as_ref().expect("a lease"), &store.epochs[&Epoch(2)]);
+        let lease = LeaseRecord { epoch: Epoch(timeline), ..LeaseRecord::clone(lease) };
+        let record =
+            EpochRecord { epoch: Epoch(timeline), fork: Some(at(2, 250)), ..EpochRecord::clone(record) };
+        let quorum = Record::Rule(quorum_record(timeline, "a", &[]));
+        write(&mut store, [Record::Reign(lease), Record::Epoch(record), quorum, heartbeat(timeline, 400)]);
+        let instance = Instance::Stopped { data: data(at(2, 300)), clean: true, signal: false };
+        let b = Host::started(config("b"), persistent_state("b", &[1, 2]), store, instance);
+        assert_eq!(b.node.status(b.now).kept_wal.is_some(), b.op().is_none());
+        b.op().is_none()
+    };
+    assert_eq!([is_kept(3), is_kept(150)], [false, true], "only a promotion skips that many timelines");
 }
 
 #[test]

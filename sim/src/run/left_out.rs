@@ -1,5 +1,5 @@
-//! I8 after a rebuild of the store: an acknowledged commit that the chosen data directory lacks is discarded only after an
-//! operator's consent for the member that has it.
+//! I8 after a rebuild of the store or a demotion of the cluster: an acknowledged commit that the leader lacks is discarded only after
+//! an operator's consent for the member that has it.
 
 use super::state::{Commit, Run};
 use crate::invariants::Violation;
@@ -15,6 +15,16 @@ impl Commit {
     }
 }
 
+/// The last acknowledged commit that `host` has of each timeline, if `other` lacks it.
+fn commits_missing_on(world: &World, host: HostId, other: HostId) -> impl Iterator<Item = Commit> {
+    world.record.acknowledged.iter().filter_map(move |(&(epoch, by), end)| {
+        let start = world.record.promotions.get(&epoch).map_or(Lsn(0), |timeline| timeline.start);
+        let reached = world.hosts[usize::from(host)].postgres.data.as_ref()?.reaches(epoch, by)?;
+        let commit = Commit { host, epoch, by, lsn: reached.min(*end) };
+        (commit.lsn > start && commit.is_on(world, host) && !commit.is_on(world, other)).then_some(commit)
+    })
+}
+
 impl Run {
     /// Notes the commits that a rebuild has just left out.
     pub(super) fn note_rebuild(&mut self) {
@@ -22,20 +32,35 @@ impl Run {
         let source = world.store.view.rule.as_ref().and_then(|record| world.setup.host(&record.leader));
         let Some(source) = source.filter(|_| world.record.forgotten.is_none()) else { return };
         self.left_out.clear();
-        for (host, machine) in (0..).zip(&world.hosts) {
-            for (&(epoch, by), end) in &world.record.acknowledged {
-                let start = world.record.promotions.get(&epoch).map_or(Lsn(0), |timeline| timeline.start);
-                let reached = machine.postgres.data.as_ref().and_then(|data| data.reaches(epoch, by));
-                let commit = reached.map(|reached| Commit { host, epoch, by, lsn: reached.min(*end) });
-                self.left_out.extend(commit.filter(|it| it.lsn > start && !it.is_on(world, source)));
-            }
+        for host in 0..world.hosts.len() as HostId {
+            self.left_out.extend(commits_missing_on(world, host, source));
         }
         if !self.left_out.is_empty() {
             *self.counts.told.entry("rebuild left out commits").or_default() += 1;
         }
     }
 
+    fn check_demoted(&mut self) {
+        let world = &self.world;
+        let leader = world.store.view.reign.as_ref().and_then(|lease| world.setup.host(&lease.holder));
+        let Some(leader) = leader.filter(|_| world.is_standby_cluster()) else { return };
+        let discards_unasked = |host: &HostId| {
+            let machine = &world.hosts[usize::from(*host)];
+            machine.order.as_ref().is_some_and(|(_, it)| it.op == Op::SetAside)
+                && machine.given_up != Some(machine.saved.copy)
+                && commits_missing_on(world, *host, leader).next().is_some()
+        };
+        if let Some(host) = (0..self.hosts()).find(discards_unasked) {
+            let name = world.setup.name(host);
+            let what = format!(
+                "data preservation: {name} discards commits that its standby leader lacks, without consent"
+            );
+            self.record_violation(Violation { id: "I8", what });
+        }
+    }
+
     pub(super) fn check_left_out(&mut self) {
+        self.check_demoted();
         if self.left_out.is_empty() {
             return;
         }

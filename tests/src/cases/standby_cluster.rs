@@ -11,6 +11,7 @@ pub const CASES: &[Case] = &[
     Case::full("standby-leader-failover", standby_leader_is_replaced),
     Case::full("standby-bad-upstream", bad_upstream_destroys_nothing),
     Case::full("standby-diverged", diverged_site_rejoins),
+    Case::full("standby-archive-diverged", archive_leaves_the_site_behind),
     Case::full("standby-same-timeline-host", |cluster| same_timeline_is_divergence(cluster, true, false)),
     Case::full("standby-same-timeline-archive", |cluster| same_timeline_is_divergence(cluster, false, true)),
     Case::full("standby-same-timeline-both", |cluster| same_timeline_is_divergence(cluster, true, true)),
@@ -148,6 +149,29 @@ fn sites_switch_over_through_the_archive(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// The upstream fails over to a standby that lacks WAL which the second site has restored.
+fn archive_leaves_the_site_behind(cluster: &Cluster) -> Result<()> {
+    let archive = cluster.archive(Tool::Cp)?;
+    let ([a, b], [.., site]) = (cluster.start()?, cluster.nodes::<3>());
+    a.sql("CREATE TABLE t (id serial)")?;
+    configure_remote(&site, &json!({"host": address(&a), "restore_command": archive.restore_command()}));
+    site.start()?;
+    site.wait_ok("/standby-leader")?;
+    set_upstream(&site, "null")?;
+    wait_rows(&[&b], 0)?;
+    b.stop()?;
+    insert(&a)?;
+    archive.flush(&a, TIMEOUT)?;
+    wait_rows(&[&site], 10)?;
+    a.crash()?;
+    b.start()?;
+    wait_until("the lagging standby is promoted", TIMEOUT, || {
+        Ok(b.is_ok("/primary") || b.cli(&["failover", "--accept-loss"])?.success)
+    })?;
+    site.wait_log("may have diverged from the upstream")?;
+    wait_rows(&[&site], 10)
+}
+
 fn standby_leader_is_replaced(cluster: &Cluster) -> Result<()> {
     cluster.dcs(json!({"postgresql": {"parameters_standby_leader": {"work_mem": "7MB"}}}));
     let [first] = cluster.nodes();
@@ -225,7 +249,16 @@ fn diverged_site_rejoins(cluster: &Cluster) -> Result<()> {
     assert_eq!(b.sql("SELECT to_regclass('kept')")?, "kept");
     ensure!(cli(&b, &["reinit", "--force", &b.name()]).is_err(), "the re-clone needed no consent");
     cli(&b, &["reinit", "--force", "--accept-loss", &b.name()])?;
+    c.wait_log("WAL from before the demotion")?;
+    assert_eq!(c.sql("SELECT to_regclass('kept')")?, "kept");
+    cli(&c, &["reinit", "--force", "--accept-loss", &c.name()])?;
     wait_rows(&[&b, &c], 30)?;
+    for node in [&b, &c] {
+        ensure!(
+            node.sh("cat data.aside-*.json")?.contains("\"transactions\""),
+            "{node:?} has reported no loss"
+        );
+    }
     c.wait_sql("SELECT to_regclass('kept')", "")
 }
 
@@ -282,6 +315,8 @@ fn same_timeline_is_divergence(cluster: &Cluster, by_host: bool, by_archive: boo
     set_upstream(&a, &host)?;
     a.wait_log(&format!("has diverged from the upstream {host}"))?;
     cli(&a, &["reinit", "--accept-loss", &a.name()])?;
+    b.wait_log("WAL from before the demotion")?;
+    cli(&b, &["reinit", "--accept-loss", &b.name()])?;
     for node in [&a, &b] {
         node.wait_sql("SELECT concat(to_regclass('kept'), count(*)) FROM t", "50")?;
     }

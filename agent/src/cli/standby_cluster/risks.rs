@@ -48,9 +48,22 @@ fn other_system(servers: &Servers, system: SystemId) -> Option<String> {
     ))
 }
 
-/// Judges the promotion of a standby cluster whose WAL ends at `end`. `has_shutdown` says whether its last record is the shutdown
-/// checkpoint of the upstream.
-pub fn of_promotion(servers: &Servers, system: SystemId, end: Lsn, has_shutdown: bool) -> Risk {
+/// What is known about the WAL of a standby cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Received {
+    /// Where it ends.
+    pub end: Lsn,
+    /// Its last record is a shutdown checkpoint.
+    pub has_shutdown: bool,
+    /// It ends on a timeline that this cluster has written before its demotion.
+    pub is_own: bool,
+    /// The standby leader has found that the upstream does not continue it.
+    pub has_diverged: bool,
+}
+
+/// Judges the promotion of a standby cluster. `own` is the standby leader's WAL, if that has answered.
+pub fn of_promotion(servers: &Servers, system: SystemId, own: Option<&Data>, received: Received) -> Risk {
+    let Received { end, has_shutdown, is_own, has_diverged } = received;
     if let Some(why) = other_system(servers, system) {
         return Risk::Loss(format!(
             "{why}. The real upstream may still accept writes, which this cluster would never get"
@@ -62,6 +75,16 @@ pub fn of_promotion(servers: &Servers, system: SystemId, end: Lsn, has_shutdown:
              lost; run `primacy demote-cluster` there first"
         ));
     }
+    let has_other_history = |wal: &Data| {
+        own.is_some_and(|own| wal.position.epoch > own.position.epoch && divergence(own, wal).is_some())
+    };
+    if has_diverged || answers(servers).any(|(_, wal, _)| has_other_history(wal)) {
+        return Risk::Loss(
+            "This cluster has diverged from the upstream, and lacks all of its commits since then. To keep them, run `primacy \
+             reinit --accept-loss` here first"
+                .into(),
+        );
+    }
     if let Some((address, wal, _)) = answers(servers).find(|(_, wal, _)| wal.position.lsn > end) {
         return Risk::Pending(format!(
             "The upstream {address} has {} bytes of WAL after {end} that have not arrived, and their commits would be lost; see \
@@ -69,22 +92,41 @@ pub fn of_promotion(servers: &Servers, system: SystemId, end: Lsn, has_shutdown:
             wal.position.lsn.0 - end.0
         ));
     }
-    let is_stopped = |(_, server): &(Address, Server)| matches!(server, Server::Stopped);
-    let is_reached =
-        servers.is_empty() || servers.iter().all(is_stopped) || answers(servers).next().is_some();
-    if !is_reached {
-        Risk::Loss(format!(
-            "The upstream was not reached, so it may still accept writes. Any commit after {end} would be lost; make sure that \
-             the other site is down"
-        ))
-    } else if has_shutdown {
+    if !servers.is_empty() && answers(servers).next().is_none() {
+        return without_answer(servers, received);
+    }
+    // An archive cannot show that the other site has no more WAL, unless this cluster has followed it to a shutdown.
+    if has_shutdown && !(is_own && servers.is_empty()) {
         Risk::None(format!("this cluster has the upstream's WAL up to its shutdown at {end}"))
-    } else if !servers.is_empty() && servers.iter().all(is_stopped) {
-        Risk::None(format!("the upstream is down; any commit that it made after {end} is lost"))
     } else {
         Risk::Pending(format!(
             "The WAL of this cluster ends at {end}, and not with a shutdown of the upstream. The other site may still accept \
              writes, or have commits that would be lost"
+        ))
+    }
+}
+
+/// Judges a promotion for which no server of the upstream has answered.
+fn without_answer(servers: &Servers, Received { end, has_shutdown, is_own, .. }: Received) -> Risk {
+    if !servers.iter().all(|(_, server)| matches!(server, Server::Stopped)) {
+        Risk::Loss(format!(
+            "The upstream was not reached, so it may still accept writes. Any commit after {end} would be lost; make sure that \
+             the other site is down"
+        ))
+    } else if is_own {
+        Risk::Loss(format!(
+            "No WAL of the upstream's own timeline has arrived since the demotion of this cluster. If it was promoted, its commits \
+             after {end} would be lost; start it, and let this cluster catch up"
+        ))
+    } else if has_shutdown {
+        Risk::Loss(format!(
+            "The upstream was shut down at {end}, and may have handed over to another member, whose commits would be lost. Start \
+             it, and run `primacy demote-cluster` there first"
+        ))
+    } else {
+        Risk::None(format!(
+            "warning: the upstream has crashed; any commit after {end} is lost, also on a member that standby_cluster.host does \
+             not name"
         ))
     }
 }
@@ -101,17 +143,18 @@ pub fn of_demotion(servers: &Servers, own: &Data, is_stopped: bool) -> Risk {
         );
     };
     let promoted = own.forks.iter().rfind(|(timeline, fork)| is_promotion(fork.epoch, **timeline));
-    if let Some((timeline, _)) =
-        promoted.filter(|(timeline, _)| is_primary && wal.position.epoch < **timeline)
-    {
+    if let Some((timeline, _)) = promoted.filter(|(timeline, _)| wal.position.epoch < **timeline) {
         return Risk::Loss(format!(
             "This cluster was promoted to timeline {timeline} in place of {address}, which lacks all commits since then; run the \
-             command at that site instead"
+             command at that site instead, and let it catch up"
         ));
     }
     match divergence(own, wal) {
         _ if !is_primary && is_stopped => Risk::Loss(format!(
             "{address} is not promoted, so this cluster may still be in use; run `primacy promote-cluster` there first"
+        )),
+        Some(point) if !is_primary => Risk::Loss(format!(
+            "{address} has diverged from this cluster at {point}, and cannot receive its commits; re-clone that site first"
         )),
         Some(point) => Risk::None(format!(
             "the upstream lacks this cluster's WAL after {point}; commits in it stay readable here until `primacy reinit`"
@@ -140,6 +183,9 @@ mod tests {
         servers.into_iter().map(|server| (Address { host: "east".into(), port: 5432 }, server)).collect()
     }
 
+    const COMPLETE: Received =
+        Received { end: Lsn(90), has_shutdown: true, is_own: false, has_diverged: false };
+
     fn unknown() -> Server {
         Server::Unknown("timeout".into())
     }
@@ -150,6 +196,7 @@ mod tests {
         for (servers, has_shutdown, is_safe) in [
             (vec![Server::Standby(wal(1, 90)), unknown()], true, true),
             (vec![Server::Stopped, Server::Stopped], false, true),
+            (vec![Server::Stopped, Server::Stopped], true, false),
             (vec![], true, true),
             (vec![], false, false),
             (vec![Server::Stopped, Server::Primary(wal(1, 90))], true, false),
@@ -158,9 +205,24 @@ mod tests {
             (vec![Server::Stopped, unknown()], true, false),
             (vec![foreign], true, false),
         ] {
-            let risk = of_promotion(&site(servers.clone()), SystemId(1), Lsn(90), has_shutdown);
+            let received = Received { has_shutdown, ..COMPLETE };
+            let risk = of_promotion(&site(servers.clone()), SystemId(1), Some(&wal(1, 90)), received);
             assert_eq!(matches!(risk, Risk::None(_)), is_safe, "{servers:?}: {risk:?}");
         }
+    }
+
+    #[test]
+    fn own_shutdown_does_not_count_as_the_upstreams() {
+        let is_safe = |servers: Vec<Server>, received| {
+            let risk = of_promotion(&site(servers), SystemId(1), Some(&wal(1, 90)), received);
+            matches!(risk, Risk::None(_))
+        };
+        let demoted = Received { is_own: true, ..COMPLETE };
+        assert!(is_safe(vec![Server::Standby(wal(1, 90))], demoted), "the demotion is cancelled");
+        assert!(!is_safe(vec![Server::Standby(wal(150, 60))], demoted), "less WAL, but on another timeline");
+        assert!(!is_safe(vec![Server::Standby(wal(1, 90))], Received { has_diverged: true, ..demoted }));
+        assert!(!is_safe(vec![Server::Stopped], Received { has_shutdown: false, ..demoted }));
+        assert!(!is_safe(vec![], demoted), "nothing has arrived from the archive");
     }
 
     #[test]
@@ -176,5 +238,7 @@ mod tests {
             matches!(judge(Server::Primary(wal(2, 60)), wal(150, 90), false), Risk::Loss(_)),
             "the wrong site"
         );
+        assert!(matches!(judge(Server::Standby(wal(2, 60)), wal(150, 90), false), Risk::Loss(_)));
+        assert!(matches!(judge(Server::Standby(wal(3, 60)), wal(2, 90), false), Risk::Loss(_)));
     }
 }

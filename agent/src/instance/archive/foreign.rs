@@ -116,8 +116,13 @@ impl Archiver {
 
     /// Searches the archive periodically on the leader, and on a standby when an election may be near.
     pub(super) async fn watch_timelines(self) {
+        let mut checked = None;
         loop {
             let survey = self.next_survey().await;
+            let timeline = Some(survey.history.timeline());
+            if survey.leads && checked != timeline && self.check_inherited_wal(&survey).await {
+                checked = timeline;
+            }
             if survey.leads || !self.node_has(|node| node.is_leader_current(now())) {
                 self.search(&survey.archive, survey.history.timeline()).await;
                 sleep(SEARCH).await;

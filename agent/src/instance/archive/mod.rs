@@ -8,6 +8,7 @@ mod demotion;
 mod foreign;
 mod foreign_use;
 mod histories;
+mod promotion;
 mod retention;
 mod state;
 mod status;

@@ -5,6 +5,7 @@ use crate::host::clock::{calendar_now, instant, now};
 use crate::instance::context::Context;
 use crate::instance::convert::{data, failure, state_failure};
 use crate::instance::datadir::{losses, space, state_file};
+use crate::instance::replication::history_check::parting_point;
 use primacy_core::Position;
 use primacy_core::instance::{Failure, Instance, Operation};
 use primacy_core::policy::reclone_space::Consent;
@@ -25,10 +26,14 @@ pub async fn set_aside_leftovers(ctx: &Context, operation: &Operation) -> Result
     Ok(())
 }
 
-/// Where the WAL leaves the elected history according to the switch points alone. The core finds no such point in a data
-/// directory of a cluster that has since been created again, because none of its nonces is known.
+/// Where the WAL leaves the leader's history, in the cases that the core cannot judge: where only a comparison shows it, and in a data directory
+/// of a cluster that has since been created again, because none of its nonces is known.
 fn left_elected_history(ctx: &Context, instance: &Instance) -> Option<Position> {
-    let (own, elected) = (instance.data().filter(|_| !ctx.is_standby_cluster())?, ctx.elected_history());
+    let (own, elected) = (instance.data()?, ctx.elected_history());
+    let compared = ctx.status.lock().source_verdict.and_then(|verdict| parting_point(verdict, own));
+    if compared.is_some() || ctx.is_standby_cluster() {
+        return compared;
+    }
     let (&timeline, _) = elected.last_key_value()?;
     divergence(own, &data(own.system.0, primacy_postgres::Position { timeline, lsn: u64::MAX }, &elected))
 }
@@ -81,5 +86,6 @@ pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance
     aside.partial &= !was_emptied;
     let path = postgres.quarantine(&aside, still_wanted, by).await.map_err(failure)?;
     tracing::warn!(path = %path.display(), reason, "moved the data directory aside");
+    ctx.status.lock().source_verdict = None;
     state_file::end_rewind(&ctx.data_dir).map_err(state_failure)
 }

@@ -143,6 +143,21 @@ impl LocalHistory {
         })
     }
 
+    /// Compares this WAL with the newest timeline in the archive that `command` reads. The result is never final.
+    ///
+    /// # Errors
+    /// If the configuration cannot be read.
+    pub async fn check_latest_timeline(&self, command: &str) -> Result<Verdict, Error> {
+        let (archive, own) = (self.archive(command).await?, &self.data);
+        let latest = archive::latest_history(&archive, own.position.epoch, deadline(CHECK_TIMEOUT)).await;
+        let point = latest.filter(|(epoch, _)| *epoch > own.position.epoch).and_then(|(epoch, file)| {
+            let theirs =
+                data(own.system.0, wal_position(Position { epoch, lsn: Lsn(u64::MAX) }), &file.forks);
+            divergence(&with_ancestors(own, &theirs), &theirs)
+        });
+        Ok(point.map_or(Verdict::Behind, Verdict::Diverged))
+    }
+
     async fn archive(&self, command: &str) -> Result<Archive, Error> {
         Ok(self.postgres.archive(environment(), deadline(CHECK_TIMEOUT)).await?.read_with(command))
     }
@@ -180,6 +195,15 @@ fn with_ancestors(own: &Data, source: &Data) -> Data {
     }
     let forks = source.forks.range(..=epoch).map(|(timeline, fork)| (*timeline, *fork));
     Data { forks: Arc::new(forks.collect()), ..own.clone() }
+}
+
+/// The position after which a source lacks the WAL `own`, if `verdict` names one.
+pub fn parting_point(verdict: Verdict, own: &Data) -> Option<Position> {
+    match verdict {
+        Verdict::Rewindable(point) | Verdict::Diverged(point) => Some(point),
+        Verdict::Reused(timeline) => own.forks.get(&timeline).copied(),
+        _ => None,
+    }
 }
 
 /// How the local WAL differs from that of a source, as the end of a sentence; `None` if it does not.

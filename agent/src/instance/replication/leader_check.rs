@@ -58,6 +58,7 @@ impl LeaderCheck {
         let Instance::Standby { data, streaming, .. } = instance else { return false };
         if !must_verify(&self.ctx, data) {
             self.reset();
+            self.ctx.status.lock().source_verdict = None;
             return self.restricts.get();
         }
         // A standby leader that is re-cloned returns with another history, before the store says so.
@@ -70,6 +71,7 @@ impl LeaderCheck {
         let changed = self.archive.poll_archive(local.clone(), command).await;
         let Some(source) = self.ctx.upstream(leader).ok().filter(|_| streams) else { return changed };
         let is_new = self.leader.poll(async move { local.check_member(&source).await }).await;
+        self.ctx.status.lock().source_verdict = self.leader.verdict();
         if let Some(how) = self.leader.verdict().and_then(difference).filter(|_| is_new) {
             tracing::warn!("this member has diverged from {leader} {how}");
         }

@@ -3,7 +3,7 @@
 //! The upstream is outside the cluster's control and may be the wrong one, so no committed transaction is discarded for its sake.
 
 use super::history_check::{
-    CHECK_INTERVAL, CHECK_TIMEOUT, DIVERGED_INTERVAL, LocalHistory, SourceCheck, difference,
+    CHECK_INTERVAL, CHECK_TIMEOUT, DIVERGED_INTERVAL, LocalHistory, SourceCheck, difference, parting_point,
 };
 use crate::config::{Settings, StandbyCluster};
 use crate::host::clock::{deadline, now};
@@ -16,7 +16,7 @@ use primacy_core::policy::standby_cluster::Verdict;
 use primacy_core::policy::supervision::ReplicationStall;
 use primacy_core::{Position, Span, SystemId, Time};
 use primacy_postgres::{
-    Error, Instant, Postgres, RestoreChoice, SlotChoice, SourceHistory, Upstream, WalSources,
+    Error, Instant, Loss, Postgres, RestoreChoice, SlotChoice, SourceHistory, Upstream, WalSources,
 };
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -25,8 +25,8 @@ use tokio::task::JoinHandle;
 /// The time limit for one of several hosts, so that a host that hangs does not hide the others.
 const HOST_TIMEOUT: Span = Span::secs(10);
 
-/// How long an inconsistent backup may get no WAL from the archive before that is reported.
-const BACKUP_WAIT: Span = Span::secs(10);
+/// How long a server may get no WAL from the archive before the cause is looked for.
+const ARCHIVE_WAIT: Span = Span::secs(10);
 
 /// The pause after the first failed rewind. It doubles, because each attempt restarts PostgreSQL.
 const REWIND_INTERVAL: Span = Span::secs(15);
@@ -44,11 +44,13 @@ pub(super) struct Remote {
     /// The server of those settings that was found to have this cluster's history. PostgreSQL compares only timeline numbers, which
     /// two sites can both have used, and would overwrite the local WAL with that of the other history.
     verified: RefCell<Option<Upstream>>,
-    /// The end of the WAL of an inconsistent server, and since when it has been there.
-    inconsistent: Cell<Option<(Position, Time)>>,
+    /// The end of the WAL of a server that has only the archive, and since when it has been there.
+    replayed: Cell<Option<(Position, Time)>>,
     /// The last check of a server has found another history.
     diverged: Cell<bool>,
     archive: SourceCheck,
+    /// Whether the newest timeline in the archive has left this cluster behind.
+    branch: SourceCheck,
     stall: RefCell<ReplicationStall>,
     /// Runs in the background, because an unreachable host must not delay probes.
     check: RefCell<Option<JoinHandle<Result<Finding, String>>>>,
@@ -67,18 +69,19 @@ enum Finding {
     /// Not yet, because the upstream has no further WAL.
     Wait,
     /// Not at all, for this reason.
-    Diverged(String),
+    Diverged(Verdict, String),
 }
 
 impl Remote {
     pub fn new(ctx: Context) -> Remote {
         let (applied, verified, stall, check, next_check, rewindable, rewinds, errors) = Default::default();
-        let (inconsistent, diverged, archive) = Default::default();
+        let (replayed, diverged, archive, branch) = Default::default();
         Remote {
             ctx,
             applied,
             verified,
-            inconsistent,
+            replayed,
+            branch,
             diverged,
             archive,
             stall,
@@ -143,7 +146,7 @@ impl Remote {
     fn reset_server(&self) {
         self.verified.take();
         self.diverged.take();
-        self.inconsistent.take();
+        self.replayed.take();
         self.rewindable.set(false);
         self.stall.take();
         self.next_check.take();
@@ -183,13 +186,17 @@ impl Remote {
             self.reconnect().await;
         }
         if let Some(how) = self.archive.verdict().and_then(difference).filter(|_| cluster.hosts.is_empty()) {
-            return self.report(diverged(&settings, "archive", &how));
+            self.ctx.status.lock().source_verdict = self.archive.verdict();
+            return self.report(diverged(&settings, "archive", &how, None));
         }
         self.stall.borrow_mut().observe(instance, now());
         if cluster.hosts.is_empty() && !ready {
             return self.watch_backup(data.position);
         }
-        if cluster.hosts.is_empty() || (self.is_verified() && !self.stall.borrow().is_stalled()) {
+        if cluster.hosts.is_empty() {
+            return self.watch_archive(local, &settings).await;
+        }
+        if self.is_verified() && !self.stall.borrow().is_stalled() {
             return self.forget_problem();
         }
         let finished = self.check.borrow_mut().take_if(|check| check.is_finished());
@@ -201,7 +208,8 @@ impl Remote {
                 return;
             }
             Some(Ok(Finding::Wait)) => self.forget_problem(),
-            Some(Ok(Finding::Diverged(problem))) => {
+            Some(Ok(Finding::Diverged(verdict, problem))) => {
+                self.ctx.status.lock().source_verdict = Some(verdict);
                 self.next_check.set(now() + DIVERGED_INTERVAL);
                 self.verified.take();
                 if !self.diverged.replace(true) {
@@ -210,6 +218,7 @@ impl Remote {
                 self.report(problem);
             }
             Some(Ok(Finding::Stream(server))) => {
+                self.ctx.status.lock().source_verdict = None;
                 self.verified.replace(Some(server));
                 self.diverged.set(false);
                 self.rewindable.set(false);
@@ -235,17 +244,40 @@ impl Remote {
 
     /// Reports a restored backup whose WAL has ended at `position` for a while, although the archive is its only source.
     fn watch_backup(&self, position: Position) {
-        match self.inconsistent.get().filter(|(known, _)| *known == position) {
-            Some((_, since)) if now().since(since) >= BACKUP_WAIT => self.report(format!(
+        match self.replayed.get().filter(|(known, _)| *known == position) {
+            Some((_, since)) if now().since(since) >= ARCHIVE_WAIT => self.report(format!(
                 "the restored backup is not consistent yet, and standby_cluster.restore_command delivers no WAL after \
                  {position}; check that command and its messages in {}",
                 self.ctx.postgres.log_path().display()
             )),
             Some(_) => {}
             None => {
-                self.inconsistent.set(Some((position, now())));
+                self.replayed.set(Some((position, now())));
                 self.forget_problem();
             }
+        }
+    }
+
+    /// Reports a later timeline in the archive that recovery cannot follow, once no WAL has arrived for a while.
+    async fn watch_archive(&self, local: LocalHistory, settings: &Settings) {
+        let position = local.data.position;
+        let Some((_, since)) = self.replayed.get().filter(|(known, _)| *known == position) else {
+            self.replayed.set(Some((position, now())));
+            self.branch.reset();
+            return self.forget_problem();
+        };
+        let Some(command) = restore_command(settings).filter(|_| now().since(since) >= ARCHIVE_WAIT) else {
+            return;
+        };
+        self.branch.poll(async move { local.check_latest_timeline(&command).await }).await;
+        match self.branch.verdict().and_then(difference) {
+            Some(how) => self.report(format!(
+                "this cluster may have diverged from the upstream: no WAL arrives, and the newest timeline in the archive \
+                 branches off {how}, before this cluster's position. Unless a restore drill has archived that timeline, this \
+                 cluster cannot continue; {}",
+                remedy(settings)
+            )),
+            None => self.forget_problem(),
         }
     }
 
@@ -290,10 +322,12 @@ fn restore_command(settings: &Settings) -> Option<String> {
     cluster.restore_command.clone().or_else(|| settings.postgres.restore_command.clone())
 }
 
-/// Reports that this cluster differs from `upstream` as `how` says.
-fn diverged(settings: &Settings, upstream: &str, how: &str) -> String {
+/// Reports that this cluster differs from `upstream` as `how` says, by `loss` if that was measured.
+fn diverged(settings: &Settings, upstream: &str, how: &str, loss: Option<Loss>) -> String {
+    let loss = loss.map(|loss| format!(" ({loss})")).unwrap_or_default();
     format!(
-        "this cluster has diverged from the upstream {upstream} {how}, and may have transactions that the upstream lacks; {}",
+        "this cluster has diverged from the upstream {upstream} {how}, and may have transactions that the upstream lacks{loss}; \
+         copy out the rows that you need first; {}",
         remedy(settings)
     )
 }
@@ -367,7 +401,11 @@ async fn examine(
         return Ok(Finding::Rewind);
     }
     if let Some(how) = difference(verdict) {
-        return Ok(Finding::Diverged(diverged(&settings, &upstream, &how)));
+        let loss = match parting_point(verdict, &local.data) {
+            Some(point) => measure(postgres, &local.data, point).await,
+            None => None,
+        };
+        return Ok(Finding::Diverged(verdict, diverged(&settings, &upstream, &how, loss)));
     }
     if verdict == Verdict::Behind && stalled.is_none() {
         return Ok(Finding::Wait);
@@ -388,12 +426,16 @@ async fn examine(
 
 /// Whether the WAL of `own` after `point` is known to hold no commit and no prepared transaction.
 pub async fn is_lossless(postgres: &Postgres, own: &Data, point: Position) -> bool {
+    let loss = measure(postgres, own, point).await;
+    loss.is_some_and(|loss| loss.transactions + loss.prepared == 0 && loss.missing.is_empty())
+}
+
+/// The transactions in the WAL of `own` after `point`, unless that is too long or unreadable.
+async fn measure(postgres: &Postgres, own: &Data, point: Position) -> Option<Loss> {
     if own.position.lsn.0.saturating_sub(point.lsn.0) > EXAMINED_BYTES_MAX {
-        return false;
+        return None;
     }
-    let loss =
-        postgres.measure_loss(wal_position(point), wal_position(own.position), deadline(CHECK_TIMEOUT)).await;
-    loss.is_ok_and(|loss| loss.transactions + loss.prepared == 0 && loss.missing.is_empty())
+    postgres.measure_loss(wal_position(point), wal_position(own.position), deadline(CHECK_TIMEOUT)).await.ok()
 }
 
 /// Whether the standby leader `source` has removed the WAL that this member needs next.

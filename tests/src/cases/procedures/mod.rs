@@ -23,6 +23,7 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-point-in-time-skipped", backups::point_in_time_skipped),
     Case::full("procedure-bootstrap-backup", backups::bootstrap_beside_old_cluster),
     Case::full("procedure-restore-drill", backups::drill),
+    Case::full("procedure-recovery-after-drill", backups::recovery_after_drill),
     Case::full("procedure-replica-method", backups::replica_method),
     Case::full("procedure-copy-standby", backups::copy_standby),
     // standby-cluster.md
@@ -32,6 +33,8 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-site-loss-no-archive", |cluster| sites::loss(cluster, false)),
     Case::full("procedure-site-returns-as-primary", |cluster| sites::late_demotion(cluster, false)),
     Case::full("procedure-site-keeps-running", |cluster| sites::late_demotion(cluster, true)),
+    Case::full("procedure-site-failback", sites::hasty_failback),
+    Case::full("procedure-site-archive-gap", sites::archive_gap),
     // runbook.md and maintenance.md
     Case::full("procedure-forced-failover", no_leader::forced_failover),
     Case::full("procedure-harmless-remedies", no_leader::harmless_remedies),
@@ -49,5 +52,6 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-lost-keys", lost_keys::wrong_host),
     Case::full("procedure-lost-etcd-directory", hosts::lose_etcd_directory),
     Case::full("procedure-replace-host", hosts::replace),
+    Case::full("procedure-replace-isolated-host", hosts::replace_isolated),
     Case::full("procedure-remove-member", hosts::remove),
 ];

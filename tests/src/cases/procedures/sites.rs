@@ -85,7 +85,10 @@ impl Sites {
         leader.wait_log("has diverged from the upstream")?;
         wait_until("the lost rows are readable", TIMEOUT, || Ok(ledger::rows(&leader)?.is_superset(lost)))?;
         refused(leader.cli(&["reinit", "--force", &leader.name()])?, "--accept-loss")?;
-        cli(&leader, &["reinit", "--accept-loss", &leader.name()]).map(drop)
+        cli(&leader, &["reinit", "--accept-loss", &leader.name()])?;
+        let other = &self.east[usize::from(leader == self.east[0])];
+        other.wait_log("WAL from before the demotion")?;
+        cli(other, &["reinit", "--accept-loss", &other.name()]).map(drop)
     }
 
     fn check(&self, lost: &Rows) -> Result<()> {
@@ -176,6 +179,52 @@ pub fn loss(cluster: &Cluster, archives: bool) -> Result<()> {
     Ok(())
 }
 
+/// "Switching sites" goes wrong, and the operator tries to go back while east lacks the commits of west.
+pub fn hasty_failback(cluster: &Cluster) -> Result<()> {
+    let sites = Sites::start(cluster, false)?;
+    let ([a, b], west) = (&sites.east, &sites.west);
+    println!("  the upstream was stopped instead of demoted");
+    [b, a].into_iter().try_for_each(Node::stop)?;
+    refused(west.cli(&["promote-cluster", "--force"])?, "may have handed over")?;
+    [a, b].into_iter().try_for_each(Node::start)?;
+    let primary = sites.east_with("/primary")?;
+
+    println!("  the promoted site commits and dies before the demoted one has followed it");
+    Sites::demote(&primary, &[west])?.checked()?;
+    west.wait_sql("SELECT pg_last_wal_replay_lsn() = pg_last_wal_receive_lsn()", "t")?;
+    [b, a].into_iter().try_for_each(Node::stop)?;
+    cli(west, &["promote-cluster", "--accept-loss"])?;
+    sites.deployment.ledger.write(west)?;
+    west.crash()?;
+    [a, b].into_iter().try_for_each(Node::start)?;
+    sites.east_with("/standby-leader")?;
+    refused(a.cli(&["promote-cluster", "--force"])?, "since the demotion")?;
+    west.start()?;
+    sites.check(&Rows::new())
+}
+
+/// East is lost with WAL that it has sent but not archived, and west has recycled that.
+pub fn archive_gap(cluster: &Cluster) -> Result<()> {
+    let sites = Sites::start(cluster, true)?;
+    let ([a, b], west) = (&sites.east, &sites.west);
+    sites.deployment.archive.flush(a, TIMEOUT)?;
+    cli(a, &["edit-config", "--force", "-p", "archive_command=exit 1"])?;
+    cli(west, &["edit-config", "--force", "-p", "wal_keep_size=0"])?;
+    a.wait_sql("SHOW archive_command", "exit 1")?;
+    for _ in 0..4 {
+        a.sql_in("postgres", &["SELECT pg_switch_wal()", "CHECKPOINT"])?;
+        sites.wait_replicated()?;
+        west.sql("CHECKPOINT")?;
+    }
+    [b, a].into_iter().try_for_each(Node::crash)?;
+    cli(west, &["promote-cluster", "--accept-loss"])?;
+    sites.deployment.ledger.write(west)?;
+    sites.deployment.archive.flush(west, TIMEOUT)?;
+    west.wait_log("is not known to be archived")?;
+    sites.deployment.take_backup(west)?;
+    sites.deployment.check(&[west], &Rows::new())
+}
+
 /// East is not demoted in time: it `keeps_running`, or returns as a primary. It then changes its primary twice and accepts commits.
 pub fn late_demotion(cluster: &Cluster, keeps_running: bool) -> Result<()> {
     let sites = Sites::start(cluster, true)?;
@@ -205,6 +254,7 @@ pub fn late_demotion(cluster: &Cluster, keeps_running: bool) -> Result<()> {
     refused(Sites::demote(west, &[a, b])?, "run the command at that site")?;
 
     Sites::demote(&primary, &[west])?.checked()?;
+    refused(Sites::demote(west, &[a, b])?, "--accept-loss")?;
     sites.discard_east(&lost)?;
     sites.check(&lost)?;
     let own = west.sql("SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)")?;
