@@ -46,19 +46,16 @@ pub(crate) fn needs_repair(state: &State, now: Time, data: &Data) -> bool {
 /// The WAL for which a data directory is not repaired, because it may contain commits that a rebuild of the store has left out, or
 /// that the cluster has lost in a demotion. Only an operator's re-clone discards it.
 pub(crate) fn kept_wal(state: &State, now: Time) -> Option<KeptWal> {
+    // Nonces do not identify the timelines of another site, so only the agent can find where this WAL begins.
+    let demoted = |data| {
+        standby_cluster::may_have_unique_commits(state, data)
+            .then_some(KeptWal { from: None, end: data.position })
+    };
     let wal = match state.instance() {
         Instance::Stopped { data, .. } if needs_repair(state, now, data) => {
-            let demoted = || {
-                let wal = KeptWal { from: divergence(state), end: data.position };
-                standby_cluster::may_have_unique_commits(state, data).then_some(wal)
-            };
-            rebuild::left_out(state.store.view(), state.local.persistent(), data).or_else(demoted)?
+            rebuild::left_out(state.store.view(), state.local.persistent(), data).or_else(|| demoted(data))?
         }
-        Instance::Standby { data, starved: true, .. }
-            if !state.lease.is_held() && standby_cluster::may_have_unique_commits(state, data) =>
-        {
-            KeptWal { from: None, end: data.position }
-        }
+        Instance::Standby { data, starved: true, .. } if !state.lease.is_held() => demoted(data)?,
         _ => return None,
     };
     let is_examined = |(from, end)| end == wal.end && wal.from.is_none_or(|known| known == from);

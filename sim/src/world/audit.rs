@@ -52,7 +52,12 @@ impl World {
             // A member that an operator re-clones cannot report a failover that it has not learned of.
             let is_uninformed = machine.given_up == Some(machine.saved.copy)
                 && machine.node().is_some_and(|node| node.view().epoch() < self.store.view.epoch());
+            // The agent compares the WAL of a member that has missed a promotion, and reports that result before the consent.
+            let leader = self.store.view.reign.as_ref().and_then(|lease| self.setup.host(&lease.holder));
+            let is_compared = machine.given_up == Some(machine.saved.copy)
+                && leader.is_some_and(|leader| self.is_unrewindable(host, leader));
             let reported = is_anonymous
+                || is_compared
                 || is_uninformed
                 || operation.left.is_some_and(|left| left.lsn <= needed.max(start));
             if held > needed.max(start) && !reported {

@@ -52,7 +52,10 @@ fn rename_stopped_members(cluster: &Cluster) -> Result<()> {
     b.wait_ok("/primary")?;
     restart_as(&a, "first")?;
     ensure!(cluster.wait_healthy()? == b);
-    a.wait_sql("TABLE t", "42")
+    a.wait_sql("TABLE t", "42")?;
+    [&a, &b].into_iter().try_for_each(Node::stop)?;
+    restart_as(&a, "third")?;
+    a.wait_log("the cluster has another member named third")
 }
 
 /// A copy of a member's whole disk that is started under another name joins as a new member.

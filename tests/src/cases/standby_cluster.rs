@@ -11,6 +11,7 @@ pub const CASES: &[Case] = &[
     Case::full("standby-leader-failover", standby_leader_is_replaced),
     Case::full("standby-bad-upstream", bad_upstream_destroys_nothing),
     Case::full("standby-diverged", diverged_site_rejoins),
+    Case::full("standby-member-misses-promotion", member_misses_the_promotion),
     Case::full("standby-archive-diverged", archive_leaves_the_site_behind),
     Case::full("standby-same-timeline-host", |cluster| same_timeline_is_divergence(cluster, true, false)),
     Case::full("standby-same-timeline-archive", |cluster| same_timeline_is_divergence(cluster, false, true)),
@@ -260,6 +261,35 @@ fn diverged_site_rejoins(cluster: &Cluster) -> Result<()> {
         );
     }
     c.wait_sql("SELECT to_regclass('kept')", "")
+}
+
+/// The only member with some commits is down from before the demotion of its cluster until after the next promotion.
+fn member_misses_the_promotion(cluster: &Cluster) -> Result<()> {
+    let [first] = cluster.nodes();
+    let [a, b, c] = start_sites(cluster, &json!({"host": address(&first)}))?;
+    switch_sites(&a, &b, &["--host", &format!("{},{}", address(&b), address(&c))])?;
+    insert(&b)?;
+    wait_rows(&[&a, &c], 10)?;
+    [&a, &c].into_iter().try_for_each(Node::stop)?;
+    b.sql("CREATE TABLE kept ()")?;
+    b.crash()?;
+    a.start()?;
+    a.wait_ok("/standby-leader")?;
+    cli(&a, &["promote-cluster", "--accept-loss"])?;
+    cli(&c, &["demote-cluster", "--force", "--host", &address(&a)])?;
+    c.start()?;
+    wait_until("the remaining member leads", TIMEOUT, || {
+        Ok(c.is_ok("/standby-leader") || c.cli(&["failover", "--accept-loss"])?.success)
+    })?;
+    insert(&a)?;
+    wait_rows(&[&c], 20)?;
+    switch_sites(&a, &c, &["--host", &address(&c)])?;
+    b.start()?;
+    b.wait_log("WAL from before the demotion")?;
+    ensure!(!b.log().contains("pg_rewind"), "the member was rewound");
+    cli(&b, &["reinit", "--force", "--accept-loss", &b.name()])?;
+    b.wait_log("discarding diverged WAL")?;
+    wait_rows(&[&b], 20)
 }
 
 /// A server without Primacy and the returning cluster are promoted to timeline 2 at the same position, and share an archive. The

@@ -5,10 +5,10 @@
 use crate::host::clock::{deadline, now, tick};
 use crate::instance::context::Context;
 use crate::instance::convert::wal_position;
-use crate::instance::replication::history_check::must_verify;
+use crate::instance::replication::history_check::{LocalHistory, must_verify, parting_point};
 use primacy_core::Position;
+use primacy_core::instance::Data;
 use primacy_core::policy::standby_cluster::Verdict;
-use primacy_core::rebuild::{self, KeptWal};
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -19,46 +19,59 @@ pub async fn run(ctx: Context) {
     loop {
         tick(INTERVAL).await;
         let kept = ctx.with_node(|node| node.status(now()).kept_wal).flatten();
-        let kept = kept.map(|wal| (shared_end(&ctx, wal), wal.end));
-        if std::mem::replace(&mut examined, kept) == kept {
+        if examined == kept {
             continue;
         }
         ctx.status.lock().kept_commits = None;
-        let Some((from, end)) = kept else { continue };
-        let Some(contents) = commits(&ctx, from, end).await else {
-            ctx.status.lock().commit_free_wal = from.map(|from| (from, end));
+        let Some(wal) = kept else {
+            examined = None;
             continue;
         };
         let own = ctx.with_node(|node| node.instance().data().cloned()).flatten();
-        let rebuilt = ctx.with_node(|node| rebuild::last_epoch(node.view())).unwrap_or_default();
-        let finding = match ctx.is_standby_cluster()
-            || rebuilt < end.epoch && own.is_some_and(|own| must_verify(&ctx, &own))
-        {
-            true => format!(
-                "this member has WAL from before the demotion that the leader lacks: {contents}. Its data is kept, so \
-                 that you can copy out the rows that you need"
-            ),
-            false => format!(
-                "this member has WAL that the primary lacks, because the cluster was recovered from another member: \
-                 {contents}. PostgreSQL stays stopped and its data is kept. To keep these commits, see \"Member has commits \
-                 that a recovery left out\" in docs/operations/runbook.md"
-            ),
+        let demoted = own.filter(|own| wal.from.is_none() && must_verify(&ctx, own));
+        let from = match &demoted {
+            None => wal.from,
+            Some(own) => match compare_with_leader(&ctx, own).await {
+                Some(Verdict::Continues) => Some(wal.end),
+                Some(Verdict::Diverged(_) | Verdict::Unverified) => None,
+                Some(Verdict::Behind) | None => continue,
+                Some(verdict) => parting_point(verdict, own),
+            },
         };
-        let name = &ctx.settings().name;
-        let reason = format!("{finding}; to give them up, run `primacy reinit --accept-loss {name}`");
-        tracing::warn!("needs an operator: {reason}");
-        ctx.status.lock().kept_commits = Some(reason);
+        examined = kept;
+        match commits(&ctx, from, wal.end).await {
+            Some(contents) => report(&ctx, &contents, demoted.is_some()),
+            None => ctx.status.lock().commit_free_wal = from.map(|from| (from, wal.end)),
+        }
     }
 }
 
-/// The last position of `wal` that the leader is known to have too. For a running standby, only a comparison of the WAL shows it.
-fn shared_end(ctx: &Context, wal: KeptWal) -> Option<Position> {
-    let verdict = ctx.status.lock().source_verdict;
-    match verdict.filter(|_| ctx.with_node(|node| node.instance().is_running()) == Some(true)) {
-        Some(Verdict::Continues) => Some(wal.end),
-        Some(Verdict::Rewindable(point)) => Some(point),
-        _ => wal.from,
-    }
+/// Compares the WAL `own` with the leader's, and keeps the result for the loss report; `None` if that fails.
+async fn compare_with_leader(ctx: &Context, own: &Data) -> Option<Verdict> {
+    let leader = ctx.with_node(|node| Some(node.view().reign.as_ref()?.holder.clone()))??;
+    let compared = LocalHistory::new(ctx, own).check_member(&ctx.upstream(&leader).ok()?).await;
+    let verdict =
+        compared.inspect_err(|error| tracing::debug!(%error, "could not compare the kept WAL")).ok()?;
+    ctx.status.lock().source_verdict = Some(verdict);
+    Some(verdict)
+}
+
+fn report(ctx: &Context, contents: &str, is_demoted: bool) {
+    let finding = match is_demoted {
+        true => format!(
+            "this member has WAL from before the demotion that the leader lacks: {contents}. Its data is kept, so that you can \
+             copy out the rows that you need"
+        ),
+        false => format!(
+            "this member has WAL that the primary lacks, because the cluster was recovered from another member: {contents}. \
+             PostgreSQL stays stopped and its data is kept. To keep these commits, see \"Member has commits that a recovery left \
+             out\" in docs/operations/runbook.md"
+        ),
+    };
+    let reason =
+        format!("{finding}; to give them up, run `primacy reinit --accept-loss {}`", ctx.settings().name);
+    tracing::warn!("needs an operator: {reason}");
+    ctx.status.lock().kept_commits = Some(reason);
 }
 
 /// Describes the transactions between two positions; `None` only if all of that WAL was read and there are none.

@@ -26,14 +26,16 @@ pub async fn set_aside_leftovers(ctx: &Context, operation: &Operation) -> Result
     Ok(())
 }
 
-/// Where the WAL leaves the leader's history, in the cases that the core cannot judge: where only a comparison shows it, and in a data directory
-/// of a cluster that has since been created again, because none of its nonces is known.
-fn left_elected_history(ctx: &Context, instance: &Instance) -> Option<Position> {
-    let (own, elected) = (instance.data()?, ctx.elected_history());
+/// Where the WAL leaves the leader's history. A comparison of the contents can show an earlier position than `judged`, which the
+/// core has derived from nonces. It finds none in a standby cluster, or after the cluster was created again.
+fn left_leaders_history(ctx: &Context, instance: &Instance, judged: Option<Position>) -> Option<Position> {
+    let Some(own) = instance.data() else { return judged };
     let compared = ctx.status.lock().source_verdict.and_then(|verdict| parting_point(verdict, own));
-    if compared.is_some() || ctx.is_standby_cluster() {
-        return compared;
+    let known = compared.into_iter().chain(judged).min_by_key(|point| point.lsn);
+    if known.is_some() || ctx.is_standby_cluster() {
+        return known;
     }
+    let elected = ctx.elected_history();
     let (&timeline, _) = elected.last_key_value()?;
     divergence(own, &data(own.system.0, primacy_postgres::Position { timeline, lsn: u64::MAX }, &elected))
 }
@@ -64,8 +66,7 @@ pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance
     // loss was reported before the rewind began.
     let abandoned_rewind = matches!(instance, Instance::Stopped { signal: false, .. })
         && matches!(postgres.end_before_recovery(), Ok(Some(_)));
-    let diverged_at =
-        operation.left.or_else(|| left_elected_history(ctx, instance)).filter(|_| !abandoned_rewind);
+    let diverged_at = left_leaders_history(ctx, instance, operation.left).filter(|_| !abandoned_rewind);
     let was_emptied = *instance == Instance::Incomplete
         && !ctx.data_dir.join("PG_VERSION").exists()
         && !state_file::rewind_marker(&ctx.data_dir).exists();
