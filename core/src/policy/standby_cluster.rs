@@ -173,7 +173,7 @@ pub(crate) fn lineage(view: &View, saved: &PersistentState, data: &Data) -> Vec<
 }
 
 /// The epoch records to write before this data directory is promoted, so that the other members can verify its history. A record
-/// of an abandoned epoch is replaced if the upstream has used its number.
+/// of an abandoned epoch is replaced if the upstream has used its number. It keeps its holder for [`has_written`].
 pub(crate) fn missing_records<'a>(
     view: &'a View,
     saved: &'a PersistentState,
@@ -183,7 +183,8 @@ pub(crate) fn missing_records<'a>(
         let fork = Some(*data.forks.get(&epoch)?);
         let is_stored =
             view.epochs.get(&epoch).is_some_and(|record| (record.nonce, record.fork) == (nonce, fork));
-        (!is_stored).then(|| EpochRecord { epoch, holder: Name::from(""), nonce, fork, checkpointed: true })
+        let holder = view.epochs.get(&epoch).map_or(Name::from(""), |record| record.holder.clone());
+        (!is_stored).then_some(EpochRecord { epoch, holder, nonce, fork, checkpointed: true })
     })
 }
 

@@ -82,11 +82,8 @@ pub(crate) fn is_ahead_of_leader(state: &State) -> bool {
 /// Whether this member may have commits from before a demotion that the leader lacks: its WAL ends on a timeline of this cluster,
 /// and it has not been seen to follow a leader since. That lasts beyond the next promotion of the cluster.
 pub(crate) fn may_have_unique_commits(state: &State, data: &Data) -> bool {
-    let (view, timeline) = (state.store.view(), data.position.epoch);
-    // A promotion replaces the record of an abandoned timeline whose number the upstream has used.
-    let is_replaced =
-        view.epochs.get(&timeline).is_some_and(|it| it.fork.as_ref() != data.forks.get(&timeline));
-    let is_own = standby_cluster::has_written(view, data) || is_replaced;
+    let view = state.store.view();
+    let is_own = standby_cluster::has_written(view, data);
     let follows = matches!(state.instance(), Instance::Standby { streaming: true, .. })
         || state.store.quorum().is_some_and(|quorum| quorum.lists(state.me(), state.local.data_dir()));
     is_own && !follows && standby_cluster::must_verify(view, state.me(), state.local.data_dir(), data)

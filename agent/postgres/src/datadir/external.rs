@@ -176,10 +176,8 @@ pub(crate) fn move_external_dirs(data_dir: &Path, manifest: &Manifest) -> Result
 
 /// Updates the links to locations inside a data directory that has moved here from `from`. A server that is started on it would
 /// otherwise write to the files of its successor.
-pub(crate) fn relink_inner(data_dir: &Path, from: &Path) -> Result<(), Error> {
-    let wal =
-        fs::read_link(data_dir.join("pg_wal")).ok().map(|target| ("pg_wal".into(), data_dir.join(target)));
-    for (link, target) in tablespace_links(data_dir)?.into_iter().chain(wal) {
+fn relink_inner(data_dir: &Path, from: &Path) -> Result<(), Error> {
+    for (link, target) in all_links(data_dir)? {
         let target = resolved(&target);
         let moved = target.strip_prefix(resolved(from)).ok().map(|inner| data_dir.join(inner));
         // A work directory is itself inside the data directory.
@@ -188,6 +186,26 @@ pub(crate) fn relink_inner(data_dir: &Path, from: &Path) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+/// Updates such links after a quarantined directory has been put back, also by an operator.
+pub(crate) fn relink_returned(data_dir: &Path) -> Result<(), Error> {
+    let is_quarantined =
+        |path: &&Path| path.file_name().is_some_and(|it| it.to_string_lossy().contains(QUARANTINE_SUFFIX));
+    for (_, target) in all_links(data_dir).unwrap_or_default() {
+        if let Some(former) =
+            target.ancestors().skip(1).find(is_quarantined).filter(|former| !former.exists())
+        {
+            relink_inner(data_dir, former)?;
+        }
+    }
+    Ok(())
+}
+
+/// Like [`tablespace_links`], with `pg_wal`.
+fn all_links(dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, Error> {
+    let wal = fs::read_link(dir.join("pg_wal")).ok().map(|target| ("pg_wal".into(), dir.join(target)));
+    Ok(tablespace_links(dir)?.into_iter().chain(wal).collect())
 }
 
 /// `path` without symbolic links, as far as it exists.

@@ -68,6 +68,10 @@ const CREDENTIALS: [(&str, &str); 6] = [
     ("krb_server_keyfile", ""),
 ];
 
+/// Commonly preloaded libraries that have no directory of their own.
+const WITHOUT_DIRECTORY: [&str; 5] =
+    ["auto_explain", "pg_cron", "pg_prewarm", "pg_stat_statements", "pgaudit"];
+
 /// Directories of temporary files, which administrators replace with links to other storage, or mount that on.
 const SCRATCH: [&str; 2] = ["pg_stat_tmp", "base/pgsql_tmp"];
 
@@ -125,7 +129,10 @@ impl HostFiles {
                 .collect(),
             key: credentials[0].clone().filter(|_| has_tls),
             credentials: credentials.into_iter().flatten().collect(),
-            libraries: libraries.map(str::to_owned).collect(),
+            libraries: libraries
+                .filter(|name| !WITHOUT_DIRECTORY.contains(name))
+                .map(str::to_owned)
+                .collect(),
             storage: storage.map(|path| top(&path).to_owned()).collect(),
         }
     }
@@ -233,7 +240,7 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("primacy-host-files-{}", std::process::id()));
         fs::create_dir_all(dir.join("pg_settings")).unwrap();
         let main = "include_dir 'pg_settings'\ninclude 'primacy.acks.conf'\nstats_temp_directory = 'pg_stat_tmp'\n\
-                    shared_preload_libraries = 'age,pg_tde, \"$libdir/orioledb.so\"'\nlog_directory = 'global'\n";
+                    shared_preload_libraries = 'age,pgaudit,pg_tde, \"$libdir/orioledb.so\"'\nlog_directory = 'global'\n";
         fs::write(dir.join("postgresql.conf"), main).unwrap();
         let included = format!(
             "ssl = on\nssl_key_file = '{}/x/../pg_tls/key'\nssl_ca_file 'global/ca'\n",
@@ -247,7 +254,7 @@ mod tests {
         for name in ["server.key", "pg_service.conf", "pg_hba.conf", "primacy.yml", "orioledb.log"] {
             assert!(host.has(name.as_ref()), "{name}");
         }
-        for name in ["primacy-local.conf", "primacy.pgpass"] {
+        for name in ["primacy-local.conf", "primacy.pgpass", "pgaudit_export"] {
             assert!(host.has(name.as_ref()), "{name}");
         }
         for name in ["base", "global", "pg_stat_tmp", "pg_logical", "pg_tde", "orioledb_data", "lost+found"] {

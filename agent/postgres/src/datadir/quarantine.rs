@@ -13,7 +13,7 @@
 //! automatically.
 
 use crate::datadir::external::{
-    external_dirs, movable_dirs, move_external_dirs, quarantine_paths, relink, relink_inner,
+    external_dirs, movable_dirs, move_external_dirs, quarantine_paths, relink, relink_returned,
 };
 use crate::datadir::manifest::{
     Manifest, QuarantineInfo, QuarantinedDir, Uptime, manifest_path, read_manifest_file, unix_seconds,
@@ -99,7 +99,7 @@ impl Postgres {
             return Ok(false);
         }
         move_in(&quarantined.path, dir)?;
-        relink_inner(dir, &quarantined.path)?;
+        relink_returned(dir)?;
         files::remove(&manifest_path(&quarantined.path))?;
         for part in parts {
             rename_durably(&part.to, &part.from)?;

@@ -10,7 +10,9 @@
 //! For the same reason, and because `pg_basebackup` needs an empty location, a tablespace can be *staged* in its own work
 //! directory. Its symbolic link points there until its contents have moved up again.
 
-use crate::datadir::external::{is_version_dir, links, move_tablespace, relink, tablespace_links};
+use crate::datadir::external::{
+    is_version_dir, links, move_tablespace, relink, relink_returned, tablespace_links,
+};
 use crate::datadir::host_files::{CONFIGURATION, HostFiles};
 use crate::datadir::kept;
 use crate::error::Error;
@@ -133,7 +135,7 @@ pub(crate) fn move_in(from: &Path, data_dir: &Path) -> Result<(), Error> {
 pub fn finish_move(data_dir: &Path) -> Result<(), Error> {
     let transit = transit_dir(data_dir);
     if !transit.is_dir() {
-        return Ok(());
+        return relink_returned(data_dir);
     }
     if transit.join(VERSION).exists() && data_dir.join(VERSION).exists() {
         return Err(Error::Unfit(format!(

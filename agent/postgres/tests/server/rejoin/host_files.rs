@@ -82,6 +82,10 @@ fn quarantined_directory_does_not_link_into_its_successor() {
             assert_eq!(targets(&path), [path.join("ts"), path.join("wal")]);
             assert!(a.postgres.unquarantine(&a.postgres.quarantined_dirs().unwrap()[0]).unwrap());
             assert_eq!(targets(&data), [data.join("ts"), data.join("wal")]);
+            let path = quarantine(&a).await;
+            sh(&a.root, "rm -rf data; mv \"$1\" data", &path.to_string_lossy());
+            finish_move(&data).unwrap();
+            assert_eq!(targets(&data), [data.join("ts"), data.join("wal")], "an operator has put it back");
         });
     }
 }
