@@ -32,6 +32,9 @@ fn full_primary_stays_without_successor() {
 #[test]
 fn full_primary_waits_for_a_stalled_standby() {
     let mut a = Host::primary_of(&[("b", 200)]);
+    a.wake_for(Timer::Beat);
+    a.settle();
+    a.take_events();
     probe(&mut a, true, &[("b", 199)]);
     assert_eq!((a.take_events(), a.op()), (vec![], None), "the shutdown may fail before it sends the rest");
     probe(&mut a, true, &[("b", 200)]);
