@@ -207,7 +207,10 @@ impl Remote {
                 self.rewindable.set(true);
                 return;
             }
-            Some(Ok(Finding::Wait)) => self.forget_problem(),
+            Some(Ok(Finding::Wait)) => {
+                self.ctx.status.lock().source_verdict = None;
+                self.forget_problem();
+            }
             Some(Ok(Finding::Diverged(verdict, problem))) => {
                 self.ctx.status.lock().source_verdict = Some(verdict);
                 self.next_check.set(now() + DIVERGED_INTERVAL);

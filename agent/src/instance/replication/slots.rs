@@ -183,6 +183,7 @@ impl SlotManager {
 
     /// Prepares the slots of a server that has just been promoted. `instance` is the result of the last probe.
     pub async fn after_promotion(&self, instance: &Instance) {
+        self.ctx.status.lock().source_verdict = None;
         if self.has_upstream.take()
             && let Err(error) = logical_transitions::after_cluster_promotion(&self.ctx).await
         {
