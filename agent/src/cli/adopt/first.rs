@@ -93,7 +93,8 @@ async fn newer_copy(
     }
     let names = if holders.is_empty() { "with its name".to_owned() } else { holders.join(" --exclude ") };
     Some(format!(
-        "{finding}. Adopt the last primary first, which loses nothing. To give up its WAL instead, pass --exclude {names}"
+        "{finding}. Adopt the last primary first, which loses nothing. If you know that {me} has all WAL, or to give up the \
+         rest, pass --exclude {names}"
     ))
 }
 

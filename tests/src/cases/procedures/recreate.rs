@@ -45,9 +45,6 @@ pub fn from_stale_member(cluster: &Cluster) -> Result<()> {
     refused(c.cli(&ADOPT)?, "already belongs to a Primacy cluster")?;
     c.sh(FORGET_IDENTITY)?;
     refused(c.cli(&ADOPT)?, "but h1 has reached")?;
-    a.sh(&format!("tar cf identity.tar data/primacy.json data.run/primacy.json && {FORGET_IDENTITY}"))?;
-    refused(a.cli(&ADOPT)?, "h1 may have been replaced")?;
-    a.sh("tar xf identity.tar")?;
 
     println!("  a host cannot be reached");
     cluster.lab().set_rules(Rule::isolate(b.host))?;
@@ -119,8 +116,9 @@ pub fn from_existing_data(cluster: &Cluster) -> Result<()> {
     a.stop()?;
     refused(a.cli(&ADOPT)?, "the agent of h3 is running")?;
     c.stop()?;
+    refused(a.cli(&ADOPT)?, "h1 may have been replaced")?;
     for _ in 0..2 {
-        a.cli(&ADOPT)?.checked()?;
+        a.cli(&["adopt", "--accept-loss", "--exclude", "h2", "--exclude", "h3"])?.checked()?;
     }
     a.start()?;
     a.wait_ok("/primary")?;
