@@ -216,10 +216,11 @@ fn copied_standby(c: &Cluster) -> Result<()> {
     };
     a.sql("CREATE TABLE t AS SELECT 1 AS n")?;
     for variant in ["", " -R; rm data/primacy.json"] {
-        b.sh(&format!("rm -rf data; {}{variant}; touch data/mine", copy(&a, "data")))?;
+        b.sh(&format!("rm -rf data; {}{variant}", copy(&a, "data")))?;
+        b.mark()?;
         b.start()?;
         c.wait_healthy()?;
-        ensure!(b.data().join("mine").exists() && data_dir_id(&b)? != data_dir_id(&a)?, "the copy{variant}");
+        ensure!(b.is_marked() && data_dir_id(&b)? != data_dir_id(&a)?, "the copy{variant}");
         b.stop()?;
     }
     other.sh(&format!("cp -a {} data", b.data().display()))?;

@@ -58,12 +58,12 @@ fn wait_rows(nodes: &[&Node], rows: u32) -> Result<()> {
 
 /// Marks the data directories. A mark is gone after a re-clone or a rewind.
 fn mark(nodes: &[&Node]) -> Result<()> {
-    nodes.iter().try_for_each(|node| node.sh("touch data/mark").map(drop))
+    nodes.iter().try_for_each(|node| node.mark())
 }
 
 fn assert_marked(nodes: &[&Node]) {
     for node in nodes {
-        assert!(node.data().join("mark").exists(), "{node:?} was re-cloned or rewound");
+        assert!(node.is_marked(), "{node:?} was re-cloned or rewound");
     }
 }
 

@@ -49,18 +49,13 @@ fn start_cascade(cluster: &Cluster, tags: &Value) -> Result<[Node; 3]> {
     Ok(nodes)
 }
 
-/// Marks the data directory. The mark is gone after a re-clone.
-fn mark(node: &Node) -> Result<()> {
-    node.sh("touch data/mark").map(drop)
-}
-
 fn assert_marked(node: &Node) {
-    assert!(node.data().join("mark").exists(), "{node:?} was re-cloned or rewound");
+    assert!(node.is_marked(), "{node:?} was re-cloned or rewound");
 }
 
 fn cascade_falls_back_and_returns(cluster: &Cluster) -> Result<()> {
     let [primary, middle, last] = start_cascade(cluster, &json!({}))?;
-    mark(&last)?;
+    last.mark()?;
     wait_until("the list shows the cascade", TIMEOUT, || {
         Ok(primary.cli(&["topology"])?.checked()?.contains(&format!("|   + {} ", last.name())))
     })?;
@@ -86,7 +81,7 @@ fn cascaded_standby_is_promoted(cluster: &Cluster) -> Result<()> {
     let [primary, middle] = cluster.nodes();
     middle.configure(json!({"tags": {"nofailover": true, "clonefrom": "true"}}));
     cluster.start::<2>()?;
-    mark(&middle)?;
+    middle.mark()?;
     // This member never connects to the leader, which lists it from its reports alone.
     let [.., last] = cluster.nodes::<3>();
     last.configure(json!({"tags": {"replicatefrom": middle.name()}}));
@@ -112,7 +107,7 @@ fn wal_missing_on_the_upstream(cluster: &Cluster) -> Result<()> {
     middle
         .configure(json!({"postgresql": {"parameters": {"wal_keep_size": 0, "max_slot_wal_keep_size": 0}}}));
     let [primary, middle, last] = start_cascade(cluster, &json!({}))?;
-    mark(&last)?;
+    last.mark()?;
     let needed = primary.sql("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
     last.stop()?;
     let mut round = 0;
@@ -154,7 +149,7 @@ fn cascaded_standby_does_not_acknowledge(cluster: &Cluster) -> Result<()> {
 
 fn bad_tags_mean_the_leader(cluster: &Cluster) -> Result<()> {
     let [primary, middle, last] = start_cascade(cluster, &json!({}))?;
-    mark(&last)?;
+    last.mark()?;
     retag(&middle, &json!({"replicatefrom": last.name()}))?;
     for node in [&middle, &last] {
         node.wait_log("the replicatefrom tags form a cycle")?;
@@ -179,7 +174,7 @@ fn nostream_restores_from_the_archive(cluster: &Cluster) -> Result<()> {
         "recovery_end_command": "touch ../promoted"});
     cluster.configure(json!({"postgresql": {"recovery_conf": recovery}}));
     let [primary, standby, archived] = cluster.start()?;
-    mark(&archived)?;
+    archived.mark()?;
     retag(&archived, &json!({"nostream": true}))?;
     archived.wait_sql("SHOW primary_conninfo", "")?;
     replicate(&primary, &archived, "restored")?;
@@ -208,7 +203,7 @@ fn delay_survives_restart_and_divergence(cluster: &Cluster) -> Result<()> {
     delayed.start()?;
     wait_upstream(&delayed, &primary)?;
     cluster.wait_electable(&[&standby])?;
-    mark(&delayed)?;
+    delayed.mark()?;
     primary.sql("DROP TABLE dropped")?;
     standby.wait_sql("SELECT to_regclass('dropped')", "")?;
     // Only the delayed standby gets this commit, so it has diverged after the failover.

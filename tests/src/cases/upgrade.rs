@@ -119,12 +119,10 @@ fn restart_upgraded(cluster: &Cluster, node: &Node) -> Result<()> {
 }
 
 fn reclone(cluster: &Cluster, node: &Node) -> Result<()> {
-    node.sh("touch data/previous-copy")?;
+    node.mark()?;
     let response = node.rest("POST", "/reinitialize", json!({}))?;
     ensure!(response.code == 200, "{}", response.text);
-    wait_until("the data directory is replaced", TIMEOUT, || {
-        Ok(!node.data().join("previous-copy").exists())
-    })?;
+    wait_until("the data directory is replaced", TIMEOUT, || Ok(!node.is_marked()))?;
     cluster.wait_healthy().map(drop)
 }
 

@@ -155,6 +155,16 @@ impl Node {
         self.lab().signal(self.host, targets, signal).map(drop)
     }
 
+    /// Marks the database. A file at the top of the data directory would be the host's, and survive a rewind or a re-clone.
+    pub fn mark(&self) -> Result<()> {
+        self.sh(&format!("touch data/global/mark-{}", self.name())).map(drop)
+    }
+
+    /// Whether the database has been neither rewound nor replaced since [`Node::mark`].
+    pub fn is_marked(&self) -> bool {
+        self.data().join(format!("global/mark-{}", self.name())).exists()
+    }
+
     /// Stops all PostgreSQL processes with SIGSTOP.
     pub fn freeze(&self) -> Result<()> {
         self.signal(&Target::POSTGRES, Signal::Stop)

@@ -220,10 +220,11 @@ pub fn copy_standby(cluster: &Cluster) -> Result<()> {
         format!("PGPASSWORD={password} pg_basebackup -cfast -h {} -U replicator -D data", a.host.address());
     ensure!(b.sh(&copy).is_err(), "pg_basebackup has overwritten a running member");
     b.stop()?;
-    b.sh(&format!("mv data data.old; {copy}; touch data/mine"))?;
+    b.sh(&format!("mv data data.old; {copy}"))?;
+    b.mark()?;
     b.start()?;
     cluster.wait_healthy()?;
-    ensure!(b.data().join("mine").exists(), "the copy was replaced");
+    ensure!(b.is_marked(), "the copy was replaced");
 
     println!("  the only standby with the last commit goes back to a snapshot, and the primary is lost");
     b.stop()?;

@@ -45,12 +45,13 @@ pub(super) fn backup_becomes_consistent_by_streaming(cluster: &Cluster) -> Resul
     primary.sql("CREATE TABLE t AS SELECT 1 AS n")?;
     let backup = archive.backup(&primary)?;
     let section = json!({"host": primary.host.address().to_string()});
-    leader.sh(&format!("cp -a {backup} data; touch data/mark; ! ls data/pg_wal/0*"))?;
+    leader.sh(&format!("cp -a {backup} data; ! ls data/pg_wal/0*"))?;
+    leader.mark()?;
     configure_remote(&leader, &section, &backup);
     leader.start()?;
     leader.wait_ok("/standby-leader")?;
     leader.wait_sql(ROWS, "1")?;
-    ensure!(leader.data().join("mark").exists(), "the restored backup was replaced");
+    ensure!(leader.is_marked(), "the restored backup was replaced");
 
     // A further member gets the same backup from a method, and its WAL from the standby leader.
     member.stop()?;
