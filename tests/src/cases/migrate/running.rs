@@ -192,7 +192,7 @@ fn dry_runs_change_nothing(cluster: &Cluster, primary: &Node) -> Result<()> {
         ["shared_buffers: '32MB' -> '40MB'", "pg_hba + local all postgres peer", "pg_ident + admins"];
     ensure!(expected.iter().all(|line| later.contains(line)), "{report}");
     let report = primary.cli(&["adopt", "--dry-run"])?.checked()?;
-    ensure!(report.contains("PostgreSQL on h2 is running") && report.contains("work_mem"), "{report}");
+    ensure!(report.contains("the agent of h2 is running") && report.contains("work_mem"), "{report}");
     primary.configure(json!({ "postgresql": { "parameters": { "temp_buffers": "much" } } }));
     let report = primary.cli(&["adopt", "--running", "--dry-run"])?;
     ensure!(!report.success && report.text.contains("1 blocker"), "{}", report.text);
