@@ -87,7 +87,7 @@ fn cascaded_standby_is_promoted(cluster: &Cluster) -> Result<()> {
     last.configure(json!({"tags": {"replicatefrom": middle.name()}}));
     last.start()?;
     wait_upstream(&last, &middle)?;
-    assert_marked(&last);
+    ensure!(last.data().join("global/mark-h2").exists(), "the member was not cloned from {middle:?}");
     cluster.wait_electable(&[&last])?;
     cluster.switchover(&primary, &last)?;
     cluster.wait_healthy()?;

@@ -89,14 +89,15 @@ pub struct Process {
     pub target: Option<Target>,
 }
 
-/// All processes in the PID namespace of the given init process, sorted by PID.
+/// All processes in the PID namespace of the given init process, oldest first. A new backend briefly has the command line of its
+/// postmaster, and PIDs wrap around.
 pub fn of_host(init: i32) -> Vec<Process> {
     let Some(namespace) = namespace_of(init) else { return Vec::new() };
     let mut found: Vec<Process> = all()
         .filter(|pid| namespace_of(*pid).as_ref() == Some(&namespace))
         .map(|pid| Process { pid, target: target_of(pid) })
         .collect();
-    found.sort_by_key(|process| process.pid);
+    found.sort_by_cached_key(|process| (stat_field(process.pid, 22).unwrap_or(u64::MAX), process.pid));
     found
 }
 
@@ -125,8 +126,13 @@ fn namespace_of(pid: i32) -> Option<std::path::PathBuf> {
 }
 
 fn parent_of(pid: i32) -> Option<i32> {
+    stat_field(pid, 4)
+}
+
+/// A field of `/proc/PID/stat`, numbered as in proc(5).
+fn stat_field<T: std::str::FromStr>(pid: i32, number: usize) -> Option<T> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()
+    stat.rsplit_once(") ")?.1.split(' ').nth(number - 3)?.parse().ok()
 }
 
 fn target_of(pid: i32) -> Option<Target> {
