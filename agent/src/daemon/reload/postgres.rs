@@ -46,7 +46,7 @@ pub struct PostgresReloader {
     confirmed_by_store: bool,
     /// Settings that no running PostgreSQL has accepted or rejected yet.
     undelivered: Option<DesiredConfig>,
-    /// The last valid version of the configuration file.
+    /// The last version of the configuration file that PostgreSQL has not rejected.
     last_valid_file: Option<Source>,
     /// The warnings of the previous round, which are not logged again.
     warnings: Vec<String>,
@@ -172,13 +172,15 @@ impl PostgresReloader {
 
     /// Returns `None` if there is nothing to report.
     async fn process(&mut self, job: Job) -> Option<Delivery> {
-        self.last_valid_file = Some(job.last_valid_file);
+        let accepted = self.last_valid_file.get_or_insert_with(|| job.last_valid_file.clone()).clone();
         let Trigger::Dynamic(section) = job.trigger else {
-            return Some(match job.result {
+            let delivery = match job.result {
                 // The operator may have changed a file that the configuration includes, so PostgreSQL always reloads.
                 Ok(_) => self.apply(&job.file, true).await,
                 Err(error) => Err(error),
-            });
+            };
+            self.last_valid_file = Some(if delivery.is_ok() { job.last_valid_file } else { accepted });
+            return Some(delivery);
         };
         let previous = self.dynamic.replace(section);
         let delivery = match job.result {
@@ -188,9 +190,15 @@ impl PostgresReloader {
         };
         self.dynamic_rejected = matches!(delivery, Some(Err(_)));
         if self.dynamic_rejected {
-            self.apply_in_part().await;
+            // The first stage does not check PostgreSQL's parameters.
+            if !self.apply_in_part(&job.last_valid_file).await {
+                self.apply_in_part(&accepted).await;
+            }
             self.dynamic = previous;
             return delivery;
+        }
+        if delivery.is_some() {
+            self.last_valid_file = Some(job.last_valid_file);
         }
         if let Some(dynamic) = &self.dynamic
             && let Err(error) = save_copy(dynamic, &self.settings.get().prefix, &self.run_dir).await
@@ -226,15 +234,14 @@ impl PostgresReloader {
     }
 
     /// Applies the cluster's parameters despite a mistake in this member's file or in `pg_hba`, because this member can still
-    /// be promoted.
-    async fn apply_in_part(&mut self) {
-        let Some(file) = &self.last_valid_file else { return };
-        let Ok((settings, _)) = read(file, self.dynamic.as_ref()).await else { return };
+    /// be promoted. Returns whether PostgreSQL accepts them with `file`.
+    async fn apply_in_part(&mut self, file: &Source) -> bool {
+        let Ok((settings, _)) = read(file, self.dynamic.as_ref()).await else { return false };
         let desired = self.desired(&settings);
         let parameters_only = with_access_of(&desired, &self.postgres.desired_config());
         for config in [desired, parameters_only] {
             if self.postgres.is_applied(&config) {
-                return;
+                return true;
             }
             if let Ok(delivered) = self.postgres.reconfigure(config, deadline()).await {
                 self.undelivered = None;
@@ -243,9 +250,10 @@ impl PostgresReloader {
                         "applied the parameters of the dynamic configuration, although the rest is refused"
                     );
                 }
-                return;
+                return true;
             }
         }
+        false
     }
 
     /// Schedules a reload of a server that was already running, because the settings may have changed while the agent was
@@ -270,7 +278,11 @@ impl PostgresReloader {
                 self.undelivered = Some(desired);
                 return None;
             }
-            Err(_) => self.apply_in_part().await,
+            Err(_) => {
+                if let Some(file) = self.last_valid_file.clone() {
+                    self.apply_in_part(&file).await;
+                }
+            }
         }
         Some(delivery)
     }
