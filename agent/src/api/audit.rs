@@ -11,7 +11,6 @@ use axum::response::Response;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use primacy_core::{Span, Time};
-use primacy_tls::ServerStream;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,8 +29,7 @@ const FAILSAFE_SOURCES_MAX: usize = 32;
 static LIMITS: Mutex<Limits> = Mutex::new(Limits::new());
 
 /// The subject of the client's certificate, which the handshake has verified.
-pub(super) fn certificate_subject(stream: &ServerStream) -> Option<Arc<str>> {
-    let certificate = stream.get_ref().1.peer_certificates()?.first()?;
+pub(super) fn certificate_subject(certificate: &[u8]) -> Option<Arc<str>> {
     Some(x509_parser::parse_x509_certificate(certificate).ok()?.1.subject().to_string().into())
 }
 

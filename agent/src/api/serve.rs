@@ -2,34 +2,31 @@
 //! renewal.
 
 use super::audit::certificate_subject;
+use super::connections::{Connection, Connections};
 use super::request::{CLIENT_TIMEOUT, ClientInfo};
 use super::routes::router;
 use super::state::Api;
+use crate::host::open_files;
 use axum::Router;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use primacy_tls::{Server, has_client_certificate};
+use primacy_tls::Server;
 use rustix::net::sockopt;
-use std::collections::VecDeque;
 use std::io;
 use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// The connection limit, chosen to exceed the needs of any set of load balancers.
-const CONNECTIONS_MAX: usize = 256;
-
-/// The length of the listen queue that the socket is created with. A shorter one would lose health checks during a live
-/// upgrade.
-const BACKLOG_MIN: i32 = 128;
+/// The least length of the listen queue. A shorter one would lose health checks during a live upgrade or a burst of
+/// connections.
+const BACKLOG_MIN: i32 = 2048;
 
 /// The pause after an error, which usually means that the process has run out of file descriptors.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -85,12 +82,12 @@ impl AcceptGate {
 pub fn start(listener: TcpListener, api: Api, tls: Tls) -> io::Result<AcceptGate> {
     let backlog = i32::try_from(api.settings.get().rest.backlog).unwrap_or(i32::MAX);
     rustix::net::listen(&listener, backlog.max(BACKLOG_MIN))?;
-    start_router(listener, router(api), tls)
+    start_bounded(listener, router(api), tls, open_files::for_rest_api())
 }
 
-/// Like [`start`], with other routes.
+/// Like [`start`], with other routes and at most 256 connections.
 pub fn start_router(listener: TcpListener, router: Router, tls: Tls) -> io::Result<AcceptGate> {
-    start_bounded(listener, router, tls, CONNECTIONS_MAX)
+    start_bounded(listener, router, tls, 256)
 }
 
 fn start_bounded(
@@ -141,7 +138,7 @@ async fn accept(
 ) -> io::Result<()> {
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let mut connections = JoinSet::new();
-    let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
+    let limits = Connections::new(connections_max);
     while *stage.borrow_and_update() != Stage::Closed {
         // Subscribe before reading the stage, so that a pause cannot miss a connection that is about to be accepted.
         let busy = Some(busy.subscribe()).filter(|_| *stage.borrow() == Stage::Open);
@@ -159,17 +156,17 @@ async fn accept(
             else => break,
         };
         match accepted {
-            Ok((stream, _)) => {
-                oldest_first.retain(|connection| !connection.is_finished());
-                // Evict the oldest connection, which is slow or idle: a health check ends long before it
-                // becomes the oldest.
-                if oldest_first.len() >= connections_max
-                    && let Some(oldest) = oldest_first.pop_front()
-                {
-                    oldest.abort();
-                }
-                let connection = serve_connection(stream, router.clone(), tls.clone());
-                oldest_first.push_back(connections.spawn(hold_at_first(busy, connection)));
+            Ok((stream, client)) => {
+                let (stream, evicted) = limits.admit(stream, client.ip().to_canonical());
+                let (router, tls) = (router.clone(), tls.clone());
+                // The future is boxed, because each function that takes it by value would reserve its size again.
+                let connection = Box::pin(async move {
+                    tokio::select! {
+                        () = evicted.notified() => {}
+                        () = serve_connection(stream, router, tls) => {}
+                    }
+                });
+                connections.spawn(hold_at_first(busy, connection));
             }
             Err(error) => {
                 tracing::warn!(%error, "could not accept a REST API connection; check the limit on open files");
@@ -190,24 +187,27 @@ async fn hold_at_first<T>(token: T, connection: impl Future<Output = ()>) {
     }
 }
 
-async fn serve_connection(stream: TcpStream, router: Router, mut tls: Tls) {
+async fn serve_connection(stream: Connection, router: Router, mut tls: Tls) {
+    let socket = &stream.stream;
     // These options only speed up responses and the detection of dead clients, so errors are ignored.
-    let _ = stream.set_nodelay(true);
-    let _ = sockopt::set_tcp_user_timeout(&stream, CLIENT_TIMEOUT.as_millis() as u32);
+    let _ = socket.set_nodelay(true);
+    let _ = sockopt::set_tcp_user_timeout(socket, CLIENT_TIMEOUT.as_millis() as u32);
     // A client of `/events` sends nothing, so only keepalives show that it has disappeared.
-    let _ = sockopt::set_tcp_keepidle(&stream, CLIENT_TIMEOUT);
-    let _ = sockopt::set_tcp_keepintvl(&stream, CLIENT_TIMEOUT);
-    let _ = sockopt::set_socket_keepalive(&stream, true);
-    let address = stream.peer_addr().ok().map(|peer| peer.ip().to_canonical());
+    let _ = sockopt::set_tcp_keepidle(socket, CLIENT_TIMEOUT);
+    let _ = sockopt::set_tcp_keepintvl(socket, CLIENT_TIMEOUT);
+    let _ = sockopt::set_socket_keepalive(socket, true);
+    let address = Some(stream.client());
     let server = tls.borrow_and_update().clone();
     let Some(server) = server else {
         return serve_http(stream, router, ClientInfo { address, ..ClientInfo::default() }, tls).await;
     };
-    match timeout(CLIENT_TIMEOUT, server.accept(stream)).await {
+    match timeout(CLIENT_TIMEOUT, server.acceptor().accept(stream)).await {
         Ok(Ok(stream)) => {
-            let (has_certificate, subject) = (has_client_certificate(&stream), certificate_subject(&stream));
+            let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+            let (has_certificate, subject) =
+                (certificate.is_some(), certificate.and_then(|der| certificate_subject(der)));
             let client = ClientInfo { address, has_certificate, subject };
-            serve_http(stream, router, client, tls).await;
+            serve_http(Box::new(stream), router, client, tls).await;
         }
         Ok(Err(error)) => tracing::debug!(%error, "TLS handshake with a REST API client failed"),
         Err(_) => {}

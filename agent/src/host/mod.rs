@@ -7,6 +7,7 @@ pub mod escape;
 pub mod files;
 pub mod init;
 pub mod machine;
+pub mod open_files;
 pub mod process;
 pub mod program_names;
 pub mod random;

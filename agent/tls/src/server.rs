@@ -63,7 +63,13 @@ impl Server {
     /// # Errors
     /// If the handshake fails or the connection breaks.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<ServerStream> {
-        TlsAcceptor::from(self.0.current()).accept(stream).await
+        self.acceptor().accept(stream).await
+    }
+
+    /// An acceptor with the current certificates, for any kind of stream.
+    #[doc(hidden)]
+    pub fn acceptor(&self) -> TlsAcceptor {
+        TlsAcceptor::from(self.0.current())
     }
 }
 

@@ -171,7 +171,7 @@ const RELOAD: &str = "kill -HUP $(cat data.run/agent.lock)";
 fn rest_and_log_keys(cluster: &Cluster) -> Result<()> {
     let [node] = cluster.nodes();
     node.configure(json!({
-        "restapi": { "request_queue_size": 300, "server_tokens": "ProductOnly" },
+        "restapi": { "request_queue_size": 3000, "server_tokens": "ProductOnly" },
         "log": { "format": "%(asctime)s %(levelname)s: %(message)s", "dir": node.home(), "mode": "0640",
             "loggers": { "patroni.api": "LOUD" } },
     }));
@@ -182,7 +182,7 @@ fn rest_and_log_keys(cluster: &Cluster) -> Result<()> {
     ensure!(others.is_empty(), "{others}");
     node.sh("grep 'WARNING: log.loggers.patroni.api: expected' primacy.log")?;
     let socket = node.sh("ss -Hltn sport = 8008")?;
-    ensure!(socket.split_whitespace().nth(2) == Some("300"), "{socket}");
+    ensure!(socket.split_whitespace().nth(2) == Some("3000"), "{socket}");
 
     self_signed(&node, "rest", None)?;
     let (allowed, refused) = ("ECDHE-ECDSA-AES256-GCM-SHA384", "ECDHE-ECDSA-AES128-GCM-SHA256");

@@ -30,6 +30,7 @@ mod proxy;
 mod proxy_sessions;
 mod reconfigure;
 mod rejoin;
+mod rest_load;
 mod restore;
 mod rolling_restart;
 mod setup;
@@ -86,6 +87,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("pgbouncer", pgbouncer::CASES),
     ("monitoring", monitoring::CASES),
     ("health", health::CASES),
+    ("rest-load", rest_load::CASES),
     ("reconfigure", reconfigure::CASES),
     ("keys", keys::CASES),
     ("clients", clients::CASES),

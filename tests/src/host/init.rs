@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
-use rustix::process::{Pid, WaitOptions, WaitStatus, wait};
+use rustix::process::{Pid, Resource, Rlimit, WaitOptions, WaitStatus, getrlimit, setrlimit, wait};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
@@ -31,9 +31,17 @@ pub const READY: &str = "ready";
 pub fn run(name: &str) -> Result<()> {
     rustix::system::sethostname(name.as_bytes()).context("set the host name")?;
     mount_private()?;
+    raise_open_files()?;
     println!("{READY}");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(Init::default().serve())
+}
+
+/// Sets the limit on open files to that of the packaged systemd units, as far as the hard limit allows.
+pub(crate) fn raise_open_files() -> Result<()> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let current = Some(maximum.unwrap_or(u64::MAX).min(65_536));
+    setrlimit(Resource::Nofile, Rlimit { current, maximum }).context("raise the limit on open files")
 }
 
 /// Mounts a private /proc and /dev/shm. The mounts do not propagate to the real machine.
