@@ -48,7 +48,7 @@ impl Cluster {
             eprintln!("cannot raise the priority of the lab's network, so load delays packets: {error:#}");
         }
         let version = setup.install(&paths::lab_dir(&lab.name))?;
-        let etcd = Etcd { namespace: lab.namespace(CLIENT)? };
+        let etcd = Etcd::new(lab)?;
         etcd.wait_until_complete()?;
         lab.start_agents()?;
         Ok(Cluster { lab, system: setup.system, etcd, version })
@@ -117,7 +117,7 @@ impl Cluster {
     }
 
     fn is_ok(&self, host: Host, path: &str) -> bool {
-        let response = self.etcd.block_on(http::call(host, REST_PORT, path, None, REQUEST_TIMEOUT));
+        let response = self.etcd.block_on(self.etcd.http.call(host, REST_PORT, path, None, REQUEST_TIMEOUT));
         matches!(response, Ok(Ok(response)) if response.code == 200)
     }
 

@@ -194,7 +194,7 @@ async fn check_health(primary: Host, mut stopped: oneshot::Receiver<()>) -> Heal
     let mut checks = HealthChecks::default();
     while tokio::time::timeout(CHECK_INTERVAL, &mut stopped).await.is_err() {
         let sent = Instant::now();
-        match http::call(primary, REST_PORT, "/primary", None, CHECK_TIMEOUT).await {
+        match http::Http::default().call(primary, REST_PORT, "/primary", None, CHECK_TIMEOUT).await {
             Ok(response) => checks.refused += u64::from(response.code != 200),
             Err(_) => checks.unanswered += 1,
         }

@@ -265,14 +265,15 @@ fn options(arguments: &Arguments) -> Result<Options> {
             text.split_once('=').with_context(|| format!("--set {text}: expected KEY=VALUE"))?;
         Ok((key.to_string(), value.to_string()))
     };
-    let mode = arguments.mode.into_iter().flat_map(Mode::settings);
+    let EtcdOptions { is_managed, uses_init, .. } = arguments.etcd;
+    let mode = arguments.mode.or(uses_init.then_some(Mode::Quorum)).into_iter().flat_map(Mode::settings);
     let mode = mode.map(|(key, value)| Ok(((*key).to_owned(), (*value).to_owned())));
     let dynamic = mode.chain(arguments.dynamic.iter().map(pair)).collect::<Result<_>>()?;
     Ok(Options {
         name: arguments.name.clone(),
         agent: arguments.agent.clone().unwrap_or_else(paths::agent),
         dynamic,
-        etcd: arguments.etcd.clone(),
+        etcd: EtcdOptions { is_managed: is_managed || uses_init, ..arguments.etcd.clone() },
     })
 }
 

@@ -34,7 +34,7 @@ pub(super) fn manage(cluster: &Cluster, settings: Value) -> Result<Etcd> {
     }
     let [first] = cluster.nodes();
     cluster.lab().managed_etcd(first.host).allow_bootstrap()?;
-    Ok(Etcd { namespace: cluster.lab().namespace(CLIENT)? })
+    Etcd::new(&cluster.lab())
 }
 
 fn etcd_pid(node: &Node) -> Result<i32> {

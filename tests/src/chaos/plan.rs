@@ -28,6 +28,7 @@ enum Resource {
     Etcd,
     Role,
     Data,
+    Space,
 }
 
 /// A group of faults that are all undone by the end of the round.
@@ -41,9 +42,11 @@ pub struct Round {
     pub end: u64,
 }
 
-/// Each entry is `((kind, minimum duration, exclusive maximum duration), weight)`, with durations in
+/// `((kind, minimum duration, exclusive maximum duration), weight)`, with durations in
 /// milliseconds.
-const KINDS: &[((Kind, u64, u64), u64)] = &[
+type Weighted = ((Kind, u64, u64), u64);
+
+const KINDS: &[Weighted] = &[
     ((Kind::Killed(Victim::Postmaster), 0, 0), 4),
     ((Kind::Killed(Victim::Backends), 0, 0), 2),
     ((Kind::Killed(Victim::Checkpointer), 0, 0), 2),
@@ -73,15 +76,31 @@ const KINDS: &[((Kind, u64, u64), u64)] = &[
     ((Kind::Wiped, 500, 3_000), 3),
 ];
 
+/// The further kinds of `--storage-faults`.
+const STORAGE_KINDS: &[Weighted] = &[
+    ((Kind::StoreWiped, 500, 5_000), 8),
+    ((Kind::DiskFull, 5_000, 20_000), 6),
+    ((Kind::AllDisksFull, 5_000, 20_000), 6),
+];
+
 impl Round {
     /// Generates round `number` of the plan for `seed`.
     pub fn draw(seed: u64, number: u64) -> Round {
+        Round::draw_from(KINDS, seed, number)
+    }
+
+    /// Like [`Round::draw`], with full disks and lost etcd directories.
+    pub fn draw_with_storage_faults(seed: u64, number: u64) -> Round {
+        Round::draw_from(&[KINDS, STORAGE_KINDS].concat(), seed, number)
+    }
+
+    fn draw_from(kinds: &[Weighted], seed: u64, number: u64) -> Round {
         let mut random = Random::new(seed, number);
         let mut faults: Vec<PlannedFault> = Vec::new();
         let (mut now, mut end) = (random.between(500, 4_000), 0);
         while faults.len() < FAULTS_PER_ROUND {
             let many = *random.weighted(&[(1, 4), (2, 3), (3, 3)]);
-            let burst = burst(&mut random, now, many.min(FAULTS_PER_ROUND - faults.len()));
+            let burst = burst(kinds, &mut random, now, many.min(FAULTS_PER_ROUND - faults.len()));
             end = burst.iter().map(|fault| fault.until).max().unwrap_or(now);
             let wiped = burst.iter().any(|fault| fault.kind == Kind::Wiped);
             now = end + if wiped { WIPE_QUIET_MILLIS } else { quiet(&mut random) };
@@ -99,10 +118,10 @@ fn quiet(random: &mut Random) -> u64 {
 
 /// Draws up to `many` faults that start within 4 s of each other. A data directory wipe always forms a burst
 /// of its own.
-fn burst(random: &mut Random, from: u64, many: usize) -> Vec<PlannedFault> {
+fn burst(kinds: &[Weighted], random: &mut Random, from: u64, many: usize) -> Vec<PlannedFault> {
     let mut faults: Vec<PlannedFault> = Vec::new();
     while faults.len() < many {
-        let fault = draw_fault(random, from);
+        let fault = draw_fault(kinds, random, from);
         if fault.kind == Kind::Wiped {
             if faults.is_empty() {
                 let later = |at| at + WIPE_QUIET_MILLIS;
@@ -117,8 +136,8 @@ fn burst(random: &mut Random, from: u64, many: usize) -> Vec<PlannedFault> {
     faults
 }
 
-fn draw_fault(random: &mut Random, from: u64) -> PlannedFault {
-    let (kind, least, most) = *random.weighted(KINDS);
+fn draw_fault(kinds: &[Weighted], random: &mut Random, from: u64) -> PlannedFault {
+    let (kind, least, most) = *random.weighted(kinds);
     let slow = matches!(kind, Kind::Network(NetworkFault::Slow { .. }));
     let kind = if slow { Kind::Network(NetworkFault::Slow { millis: random.between(5, 400) }) } else { kind };
     let standby = if random.percent(50) { TargetRole::OneStandby } else { TargetRole::OtherStandby };
@@ -140,7 +159,8 @@ impl Kind {
             | Kind::AgentAway
             | Kind::AgentStopped
             | Kind::AgentFrozen => Resource::Agent,
-            Kind::PowerLost | Kind::ShutDown => Resource::Power,
+            Kind::PowerLost | Kind::ShutDown | Kind::StoreWiped => Resource::Power,
+            Kind::DiskFull | Kind::AllDisksFull => Resource::Space,
             Kind::Network(_) => Resource::Network,
             Kind::Killed(Victim::Etcd) | Kind::StoreFrozen | Kind::StoreMajorityFrozen | Kind::StoreAway => {
                 Resource::Etcd
@@ -156,7 +176,7 @@ mod tests {
     use super::*;
 
     fn many() -> impl Iterator<Item = Round> {
-        (0..40).flat_map(|seed| (1..=25).map(move |number| Round::draw(seed, number)))
+        (0..40).flat_map(|seed| (1..=25).map(move |number| Round::draw_with_storage_faults(seed, number)))
     }
 
     #[test]
@@ -209,7 +229,7 @@ mod tests {
     #[test]
     fn every_kind_is_drawn() {
         let drawn: Vec<Kind> = many().flat_map(|round| round.faults).map(|fault| fault.kind).collect();
-        for ((kind, ..), _) in KINDS {
+        for ((kind, ..), _) in KINDS.iter().chain(STORAGE_KINDS) {
             let slow = |kind: &Kind| matches!(kind, Kind::Network(NetworkFault::Slow { .. }));
             assert!(drawn.iter().any(|other| other == kind || slow(other) && slow(kind)), "{kind:?}");
         }

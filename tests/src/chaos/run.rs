@@ -15,7 +15,6 @@ use crate::faults::injector::Injector;
 use crate::faults::{SETTLE_TIME, wait_healthy_within};
 use crate::lab::Lab;
 use crate::lab::logs::AgentLogs;
-use crate::network::CLIENT;
 use crate::system::time::Timestamp;
 
 /// The parameters of a chaos run.
@@ -30,6 +29,7 @@ pub struct Options {
 /// The state of a chaos run in progress.
 struct Chaos<'a> {
     clients: &'a Clients,
+    etcd: Etcd,
     injector: Injector<'a>,
     interrupt: &'a Interrupt,
     start: Timestamp,
@@ -70,6 +70,7 @@ pub fn run_with(
     let start = Timestamp::now();
     let mut chaos = Chaos {
         clients: &clients,
+        etcd: Etcd::new(lab)?,
         injector: Injector::new(lab, &clients)?,
         interrupt,
         start,
@@ -81,7 +82,8 @@ pub fn run_with(
         missing: Missing::new(),
         problems: Vec::new(),
     };
-    chaos.run_rounds(options.seed)?;
+    let draw = if workload.has_storage_faults { Round::draw_with_storage_faults } else { Round::draw };
+    chaos.run_rounds(|number| draw(options.seed, number))?;
     let Chaos { faults, checkpoints, mut problems, .. } = chaos;
     let end = Timestamp::now();
     let (history, missing) = clients.finish()?;
@@ -93,7 +95,7 @@ pub fn run_with(
     let kept: Vec<_> = history.acks.iter().filter(|ack| !missing.contains(&ack.id)).copied().collect();
     problems.extend(workload.finish(lab, &kept, log).err().map(|error| format!("{error:#}")));
     let (synchronous, elections) = (lab.is_synchronous()?, logs.elections());
-    let reports = losses::reports(&Etcd { namespace: lab.namespace(CLIENT)? }).unwrap_or_default();
+    let reports = losses::reports(&Etcd::new(lab)?).unwrap_or_default();
     let mut report = ChaosReport {
         seed: options.seed,
         seconds: end.since(start),
@@ -120,9 +122,9 @@ pub fn run_with(
 
 impl Chaos<'_> {
     /// Runs rounds until the time is up, the run is interrupted or the cluster fails to recover.
-    fn run_rounds(&mut self, seed: u64) -> Result<()> {
+    fn run_rounds(&mut self, draw: impl Fn(u64) -> Round) -> Result<()> {
         for number in 1.. {
-            let round = Round::draw(seed, number);
+            let round = draw(number);
             self.inject(&round)?;
             self.injector.undo_all()?;
             let recovered = self.check(number);
@@ -202,7 +204,8 @@ impl Chaos<'_> {
     /// Returns whether the run can continue.
     fn check(&mut self, round: u64) -> bool {
         let undone = Timestamp::now();
-        if let Err(error) = wait_healthy_within(self.clients, undone, SETTLE_TIME, self.recovery_timeout) {
+        let healthy = wait_healthy_within(self.clients, undone, SETTLE_TIME, self.recovery_timeout);
+        if let Err(error) = healthy.and_then(|()| self.etcd.wait_until_complete()) {
             self.problems.push(format!("after round {round}: {error:#}"));
             self.log(&format!("checkpoint {round}: {error:#}"));
             return false;

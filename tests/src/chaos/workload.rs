@@ -8,10 +8,12 @@ use anyhow::{Context, Result, ensure};
 use super::restore::FirstBackup;
 use crate::client::Ack;
 use crate::faults::RECOVERY_TIMEOUT;
+use crate::host::volume::{self, Volume};
 use crate::lab::Lab;
 use crate::lab::backup::{Archive, Tool};
 use crate::lab::shell::{Job, Shell, wait_for};
 use crate::network::{CLIENT, NODES};
+use crate::supervisor::protocol::Request;
 use crate::system::paths;
 
 /// The number of pgbench transactions, and whether the balances agree with them.
@@ -33,21 +35,30 @@ pub struct WorkloadOptions {
     /// Archives with pgBackRest, delayed by this many seconds per file, and restores the first backup at the end.
     #[arg(long, value_name = "SECONDS")]
     archive: Option<u32>,
+    /// Also fills the hosts' volumes and deletes etcd directories. The volumes are kept in memory.
+    #[arg(long)]
+    storage_faults: bool,
 }
 
 impl WorkloadOptions {
     /// Whether any option is set, in which case the run needs a new lab.
     pub fn is_set(&self) -> bool {
-        self.pgbench.is_some() || self.shared_buffers.is_some() || self.archive.is_some()
+        self.pgbench.is_some()
+            || self.shared_buffers.is_some()
+            || self.archive.is_some()
+            || self.storage_faults
     }
 
     /// Bootstraps the cluster of a new lab, loads the data, takes the backup and starts pgbench.
     pub fn start(&self, lab: &Lab, log: &mut dyn FnMut(&str)) -> Result<Workload> {
         lab.power_on_idle(CLIENT)?;
+        if self.storage_faults {
+            mount_volumes(lab)?;
+        }
         let archive = self.archive.map(|_| Archive::create(&lab.name, Tool::PgBackRest)).transpose()?;
         self.configure(lab, archive.as_ref())?;
         crate::faults::prepare(lab)?;
-        let mut workload = Workload::default();
+        let mut workload = Workload { has_storage_faults: self.storage_faults, ..Workload::default() };
         if let Some(archive) = &archive {
             archive.initialize(&primary(lab)?)?;
         }
@@ -103,6 +114,7 @@ pub struct Workload {
     pgbench: Option<Job>,
     backup: Option<FirstBackup>,
     clone_time: Duration,
+    pub(super) has_storage_faults: bool,
 }
 
 impl Workload {
@@ -137,6 +149,18 @@ impl Workload {
         }
         Ok(())
     }
+}
+
+/// Gives each host a volume of its own. The lab's cleanup unmounts them, after the logs on them have been saved.
+fn mount_volumes(lab: &Lab) -> Result<()> {
+    ensure!(lab.has_managed_etcd(), "--storage-faults needs --init or --managed-etcd");
+    for host in NODES {
+        lab.request(Request::Power(host, false))?;
+        std::mem::forget(Volume::mount(&lab.name, host)?);
+        volume::grow(&lab.name, host)?;
+        lab.request(Request::Power(host, true))?;
+    }
+    Ok(())
 }
 
 fn primary(lab: &Lab) -> Result<Shell> {

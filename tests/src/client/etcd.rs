@@ -7,8 +7,9 @@ use anyhow::{Context, Result, bail};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
 
-use super::http;
-use crate::network::{Host, NODES, enter};
+use super::http::{self, Http};
+use crate::lab::Lab;
+use crate::network::{CLIENT, Host, NODES, enter};
 
 const PORT: u16 = 2379;
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -21,6 +22,8 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 pub struct Etcd {
     /// The network namespace from which requests are sent.
     pub namespace: PathBuf,
+    /// The HTTP client.
+    pub http: Http,
 }
 
 /// A member's report about itself.
@@ -43,6 +46,11 @@ pub struct Member {
 }
 
 impl Etcd {
+    /// A client on the client host.
+    pub fn new(lab: &Lab) -> Result<Etcd> {
+        Ok(Etcd { namespace: lab.namespace(CLIENT)?, http: Http::new(lab) })
+    }
+
     /// Waits until etcd has a leader, and returns its host.
     pub fn leader(&self) -> Result<Host> {
         let end = Instant::now() + RECOVERY_TIMEOUT;
@@ -85,7 +93,8 @@ impl Etcd {
             members.iter().find(|member| member.host == to).with_context(|| format!("{to} has no etcd"))?;
         let body = json!({ "targetID": target.id.to_string() });
         let path = "/v3/maintenance/transfer-leadership";
-        let response = self.block_on(http::call(from, PORT, path, Some(&body), Duration::from_secs(5)))??;
+        let response =
+            self.block_on(self.http.call(from, PORT, path, Some(&body), Duration::from_secs(5)))??;
         if response.code != 200 {
             bail!("etcd on {from} did not transfer leadership to {to}: {}", response.text);
         }
@@ -104,7 +113,7 @@ impl Etcd {
         // The exclusive end of the range. UTF-8 never contains the byte 0xff, so this cannot overflow.
         *after.last_mut().context("a prefix")? += 1;
         let body = json!({ "key": BASE64_STANDARD.encode(prefix.as_bytes()), "range_end": BASE64_STANDARD.encode(&after) });
-        self.block_on(http::call(NODES[0], PORT, path, Some(&body), Duration::from_secs(5)))?
+        self.block_on(self.http.call(NODES[0], PORT, path, Some(&body), Duration::from_secs(5)))?
     }
 
     /// Returns all keys with this prefix and their values, as text.
@@ -121,14 +130,15 @@ impl Etcd {
     pub fn put(&self, host: Host, key: &str, value: &[u8]) -> Result<()> {
         let body = json!({ "key": BASE64_STANDARD.encode(key), "value": BASE64_STANDARD.encode(value) });
         let response =
-            self.block_on(http::call(host, PORT, "/v3/kv/put", Some(&body), Duration::from_secs(5)))??;
+            self.block_on(self.http.call(host, PORT, "/v3/kv/put", Some(&body), Duration::from_secs(5)))??;
         if response.code != 200 { bail!("etcd did not write {key}: {}", response.text) } else { Ok(()) }
     }
 
     /// The sorted names in the member list of the member on `host`.
     pub fn member_names(&self, host: Host) -> Result<Vec<String>> {
         let (path, body) = ("/v3/cluster/member/list", json!({}));
-        let response = self.block_on(http::call(host, PORT, path, Some(&body), Duration::from_secs(5)))??;
+        let response =
+            self.block_on(self.http.call(host, PORT, path, Some(&body), Duration::from_secs(5)))??;
         let members = response.body["members"].as_array().with_context(|| response.text.clone())?;
         let mut names: Vec<String> =
             members.iter().map(|it| it["name"].as_str().unwrap_or("").into()).collect();
@@ -138,7 +148,8 @@ impl Etcd {
 
     /// The mean duration of the write-ahead log's fsync calls since the member on `host` started.
     pub fn mean_fsync(&self, host: Host) -> Result<Duration> {
-        let metrics = self.block_on(http::call(host, PORT, "/metrics", None, Duration::from_secs(5)))??.text;
+        let metrics =
+            self.block_on(self.http.call(host, PORT, "/metrics", None, Duration::from_secs(5)))??.text;
         let value = |suffix: &str| -> Result<f64> {
             let name = format!("etcd_disk_wal_fsync_duration_seconds_{suffix} ");
             Ok(metrics.lines().find_map(|line| line.strip_prefix(&name)).context(name.clone())?.parse()?)
@@ -148,7 +159,8 @@ impl Etcd {
 
     /// The member on `host`.
     pub fn member(&self, host: Host) -> Result<Member> {
-        self.block_on(status(host))?.with_context(|| format!("the etcd of {host} does not respond"))
+        self.block_on(status(&self.http, host))?
+            .with_context(|| format!("the etcd of {host} does not respond"))
     }
 
     /// The members that respond.
@@ -156,7 +168,7 @@ impl Etcd {
         self.block_on(async {
             let mut members = Vec::new();
             for host in NODES {
-                members.extend(status(host).await);
+                members.extend(status(&self.http, host).await);
             }
             members
         })
@@ -175,8 +187,8 @@ impl Etcd {
     }
 }
 
-async fn status(host: Host) -> Option<Member> {
-    let response = http::call(host, PORT, "/v3/maintenance/status", Some(&json!({})), STATUS_TIMEOUT).await;
+async fn status(http: &Http, host: Host) -> Option<Member> {
+    let response = http.call(host, PORT, "/v3/maintenance/status", Some(&json!({})), STATUS_TIMEOUT).await;
     let body = response.ok()?.body;
     // The gateway writes 64-bit numbers as strings, and omits those that are zero.
     let number = |value: &serde_json::Value| value.as_str()?.parse().ok();

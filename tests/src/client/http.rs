@@ -1,5 +1,6 @@
 //! A minimal HTTP client for the agents' REST API and etcd's JSON gateway. Each request uses a new connection.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -9,12 +10,17 @@ use hyper::Request;
 use hyper::body::Bytes;
 use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST};
 use hyper_util::rt::TokioIo;
-use primacy_tls::ServerVerification;
+use primacy_tls::{Files, ServerVerification};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
+use crate::lab::Lab;
 use crate::network::Host;
+use crate::system::paths;
+
+/// The port of the agents' REST API.
+pub const REST_PORT: u16 = 8008;
 
 /// An HTTP response with its complete body.
 #[derive(Clone, Debug)]
@@ -27,19 +33,46 @@ pub struct Response {
     pub text: String,
 }
 
-/// Sends a GET request to a lab host, or a POST request if there is a body.
-pub async fn call(
-    host: Host,
-    port: u16,
-    path: &str,
-    body: Option<&Value>,
-    timeout: Duration,
-) -> Result<Response> {
-    let method = if body.is_some() { "POST" } else { "GET" };
-    let address = format!("{}:{port}", host.address());
-    tokio::time::timeout(timeout, send(&address, method, path, None, body.map(Value::to_string)))
-        .await
-        .with_context(|| format!("{host} did not respond within {:.1} s", timeout.as_secs_f64()))?
+/// A client for the hosts of one lab. It uses TLS and credentials if `primacy init` has created the cluster.
+#[derive(Clone, Debug, Default)]
+pub struct Http {
+    /// The directory of the certificate and the REST password. They change whenever the cluster is created again.
+    credentials: Option<PathBuf>,
+}
+
+impl Http {
+    /// A client for `lab`.
+    pub fn new(lab: &Lab) -> Http {
+        Http { credentials: lab.uses_init().then(|| paths::lab_dir(&lab.name)) }
+    }
+
+    /// Sends a GET request, or a POST request if there is a body.
+    pub async fn call(
+        &self,
+        host: Host,
+        port: u16,
+        path: &str,
+        body: Option<&Value>,
+        timeout: Duration,
+    ) -> Result<Response> {
+        let method = if body.is_some() { "POST" } else { "GET" };
+        let (address, body) = (format!("{}:{port}", host.address()), body.map(Value::to_string));
+        let request = async {
+            let Some(directory) = &self.credentials else {
+                return send(&address, method, path, None, body).await;
+            };
+            if port == REST_PORT {
+                let password = std::fs::read_to_string(directory.join("rest-password"))?;
+                return send_with_tls(&address, method, path, Some(("primacy", &password)), body).await;
+            }
+            let [certificate, key] = ["member.crt", "member.key"].map(|name| Some(directory.join(name)));
+            let stream = connect_with_tls(&address, Files { certificate, key, ..Files::default() }).await?;
+            exchange(stream, &address, method, path, None, body).await
+        };
+        tokio::time::timeout(timeout, request)
+            .await
+            .with_context(|| format!("{host} did not respond within {:.1} s", timeout.as_secs_f64()))?
+    }
 }
 
 /// Sends a request to `address` (`host:port`), without a timeout.
@@ -63,9 +96,15 @@ pub(crate) async fn send_with_tls(
     login: Option<(&str, &str)>,
     body: Option<String>,
 ) -> Result<Response> {
-    let tls = primacy_tls::Client::new(Default::default(), ServerVerification::Nothing, "http/1.1")?;
-    let stream = tls.connect("localhost", TcpStream::connect(address).await?).await?;
-    exchange(stream, address, method, path, login, body).await
+    exchange(connect_with_tls(address, Files::default()).await?, address, method, path, login, body).await
+}
+
+async fn connect_with_tls(address: &str, files: Files) -> Result<primacy_tls::ClientStream> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    Ok(primacy_tls::Client::new(files, ServerVerification::Nothing, "http/1.1")?
+        .connect("localhost", stream)
+        .await?)
 }
 
 async fn exchange(

@@ -33,8 +33,8 @@ use crate::system::time::Timestamp;
 pub use etcd::Etcd;
 use history::Shared;
 pub use history::{Ack, History, Reads, Writer};
+pub use http::REST_PORT;
 pub(crate) use namespace::in_namespace;
-pub use poller::REST_PORT;
 pub use session::Missing;
 pub use status::{ClusterView, NodeStatus, Sample};
 
@@ -60,8 +60,8 @@ impl Clients {
         let mut threads = Vec::new();
         let same = shared.clone();
         threads.push(in_namespace(namespace.clone(), move || multi_host::run(same))?);
-        let same = shared.clone();
-        threads.push(in_namespace(namespace.clone(), move || poller::run(same))?);
+        let (http, same) = (http::Http::new(lab), shared.clone());
+        threads.push(in_namespace(namespace.clone(), move || poller::run(http, same))?);
         for host in NODES {
             let same = shared.clone();
             threads.push(in_namespace(lab.namespace(host)?, move || pinned::run(host, same))?);

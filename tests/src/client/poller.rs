@@ -7,7 +7,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::history::Shared;
-use super::http;
+use super::http::{Http, REST_PORT};
 use super::session::Session;
 use super::status::{NodeStatus, Sample};
 use crate::network::{Host, NODES};
@@ -16,22 +16,19 @@ use crate::system::time::Timestamp;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The port of the agents' REST API.
-pub const REST_PORT: u16 = 8008;
-
 /// Polls until stopped.
-pub async fn run(shared: Arc<Shared>) {
-    let pollers = NODES.map(|host| tokio::spawn(poll(host, shared.clone())));
+pub async fn run(http: Http, shared: Arc<Shared>) {
+    let pollers = NODES.map(|host| tokio::spawn(poll(http.clone(), host, shared.clone())));
     for poller in pollers {
         let _ = poller.await;
     }
 }
 
-async fn poll(host: Host, shared: Arc<Shared>) {
+async fn poll(http: Http, host: Host, shared: Arc<Shared>) {
     let mut session = None;
     while !shared.stopped() {
         let sent = Timestamp::now();
-        let response = http::call(host, REST_PORT, "/primary", None, RESPONSE_TIMEOUT).await.ok();
+        let response = http.call(host, REST_PORT, "/primary", None, RESPONSE_TIMEOUT).await.ok();
         let received = Timestamp::now();
         let mut status = response.map(|response| parse_status(response.code, &response.body));
         if let Some(status) = status.as_mut().filter(|status| status.primary) {

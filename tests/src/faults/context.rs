@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::client::{Clients, Etcd, http};
 use crate::host::Service;
 use crate::lab::Lab;
 use crate::lab::shell::Shell;
-use crate::network::{Action, CLIENT, Host, NODES, Peer, Rule};
+use crate::network::{Action, Host, NODES, Peer, Rule};
 use crate::supervisor::protocol::Request;
 use crate::system::processes::{Signal, Target};
 use crate::system::time::Timestamp;
@@ -110,7 +110,13 @@ impl FaultContext<'_> {
 
     /// An etcd client on the client host.
     pub fn etcd(&self) -> Result<Etcd> {
-        Ok(Etcd { namespace: self.lab.namespace(CLIENT)? })
+        Etcd::new(self.lab)
+    }
+
+    /// Sends a REST request from the client host, with a timeout in seconds.
+    fn rest(&self, host: Host, path: &str, body: Option<&Value>, seconds: u64) -> Result<http::Response> {
+        let client = self.etcd()?;
+        client.block_on(client.http.call(host, http::REST_PORT, path, body, Duration::from_secs(seconds)))?
     }
 
     /// Moves etcd's leader onto `host` if `colocated` is true, and away from it otherwise.
@@ -293,8 +299,7 @@ impl FaultContext<'_> {
 
     /// Whether a GET request to a member's REST API returns 200.
     fn returns_ok(&self, host: Host, path: &str) -> Result<bool> {
-        let request = http::call(host, crate::client::REST_PORT, path, None, Duration::from_secs(2));
-        Ok(self.etcd()?.block_on(request)?.is_ok_and(|response| response.code == 200))
+        Ok(self.rest(host, path, None, 2).is_ok_and(|response| response.code == 200))
     }
 
     /// Drops all replication traffic between `primary` and the other nodes.
@@ -388,12 +393,7 @@ impl FaultContext<'_> {
         let at = Timestamp::now();
         self.record(at, format!("switchover from {from} to {to} requested"));
         let body = json!({ "leader": from.to_string(), "candidate": to.to_string() });
-        let timeout = Duration::from_secs(40);
-        let port = crate::client::REST_PORT;
-        let response = self
-            .etcd()?
-            .block_on(http::call(from, port, "/switchover", Some(&body), timeout))?
-            .context("request a switchover")?;
+        let response = self.rest(from, "/switchover", Some(&body), 40).context("request a switchover")?;
         let text: String = response.text.trim().chars().take(60).collect();
         self.record(Timestamp::now(), format!("HTTP {}: {text}", response.code));
         if response.code != 200 {
@@ -409,10 +409,8 @@ impl FaultContext<'_> {
     pub fn reinitialize(&mut self, standby: Host) -> Result<()> {
         let at = Timestamp::now();
         self.record(at, format!("re-clone of {standby} requested"));
-        let (port, timeout) = (crate::client::REST_PORT, Duration::from_secs(10));
-        let body = json!({});
-        let request = http::call(standby, port, "/reinitialize", Some(&body), timeout);
-        let response = self.etcd()?.block_on(request)?.context("request a re-clone")?;
+        let response =
+            self.rest(standby, "/reinitialize", Some(&json!({})), 10).context("request a re-clone")?;
         let text = response.text.trim();
         self.record(Timestamp::now(), format!("HTTP {}: {text}", response.code));
         if response.code != 200 {

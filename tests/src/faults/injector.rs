@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use super::context::{ETCD_PORTS, FaultContext};
 use super::kind::{Kind, NetworkFault, PlannedFault, TargetRole, Victim};
-use crate::client::{Clients, Etcd, REST_PORT, http};
-use crate::host::Service;
+use crate::client::{Clients, Etcd, REST_PORT};
+use crate::host::{Service, volume};
 use crate::lab::Lab;
-use crate::network::{Action, CLIENT, Host, NODES, Peer, Rule};
+use crate::network::{Action, Host, NODES, Peer, Rule};
 use crate::supervisor::protocol::Request;
 use crate::system::processes::{Signal, Target};
 
@@ -37,7 +37,7 @@ pub struct Injector<'a> {
 impl<'a> Injector<'a> {
     /// Creates an injector with no active faults.
     pub fn new(lab: &'a Lab, clients: &'a Clients) -> Result<Injector<'a>> {
-        let etcd = Etcd { namespace: lab.namespace(CLIENT)? };
+        let etcd = Etcd::new(lab)?;
         let primary = clients.nodes().primary().unwrap_or(NODES[0]);
         let (active, rules) = (BTreeMap::new(), BTreeMap::new());
         Ok(Injector {
@@ -80,7 +80,11 @@ impl<'a> Injector<'a> {
             Kind::StoreAway => {
                 NODES.into_iter().try_for_each(|host| self.set_enabled(host, Service::Etcd, true))?;
             }
-            Kind::PowerLost | Kind::Wiped => self.power(host, true)?,
+            Kind::PowerLost | Kind::Wiped | Kind::StoreWiped => self.power(host, true)?,
+            Kind::DiskFull => volume::grow(&self.lab.name, host)?,
+            Kind::AllDisksFull => {
+                NODES.into_iter().try_for_each(|host| volume::grow(&self.lab.name, host))?
+            }
             Kind::ShutDown => {
                 self.power(host, false)?;
                 self.set_enabled(host, Service::Etcd, true)?;
@@ -157,6 +161,9 @@ impl<'a> Injector<'a> {
             }
             Kind::ShutDown => self.lab.shut_down(host).map(drop),
             Kind::Wiped => self.wipe(number, host),
+            Kind::StoreWiped => self.wipe_store(number, host),
+            Kind::DiskFull => volume::shrink(&self.lab.name, host),
+            Kind::AllDisksFull => NODES.into_iter().try_for_each(|host| volume::shrink(&self.lab.name, host)),
             Kind::Network(network_fault) => self.cut(number, rules(network_fault, host)),
             Kind::Switchover => self.switchover(host, None),
             Kind::SwitchoverTo => self.switchover(self.primary, Some(host)),
@@ -176,6 +183,18 @@ impl<'a> Injector<'a> {
         self.lab.request(Request::WipeData(host)).map(drop)
     }
 
+    /// Powers a host off and deletes its etcd directory, but only while the other two members vote. The loss of a
+    /// majority needs an operator.
+    fn wipe_store(&mut self, number: usize, host: Host) -> Result<()> {
+        if self.etcd.members()?.iter().filter(|member| member.host != host && !member.is_learner).count() < 2
+        {
+            bail!("skipped because this member's data may be needed");
+        }
+        self.cut(number, Rule::isolate(host))?;
+        self.power(host, false)?;
+        self.lab.managed_etcd(host).wipe()
+    }
+
     fn switchover(&mut self, from: Host, to: Option<Host>) -> Result<()> {
         self.post(from, "switchover", switchover_body(from, to))
     }
@@ -185,7 +204,7 @@ impl<'a> Injector<'a> {
         let (etcd, sender) = (self.etcd.clone(), self.responses.0.clone());
         self.request_threads.push(thread::spawn(move || {
             let path = format!("/{endpoint}");
-            let request = http::call(host, REST_PORT, &path, Some(&body), REQUEST_TIMEOUT);
+            let request = etcd.http.call(host, REST_PORT, &path, Some(&body), REQUEST_TIMEOUT);
             let response = etcd.block_on(request);
             let text = match response.and_then(|response| response) {
                 Ok(response) => format!("{}: {}", response.code, response.text.trim()),

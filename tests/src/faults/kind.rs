@@ -40,6 +40,12 @@ pub enum Kind {
     Restart,
     /// A host loses power and returns with an empty data directory.
     Wiped,
+    /// A host loses power and returns without its etcd directory.
+    StoreWiped,
+    /// The host's volume is full.
+    DiskFull,
+    /// The volumes of all hosts are full.
+    AllDisksFull,
 }
 
 /// The processes that [`Kind::Killed`] kills.
@@ -127,6 +133,9 @@ impl fmt::Display for Kind {
             Kind::SwitchoverTo => f.write_str("switchover to this node requested"),
             Kind::Reinit => f.write_str("re-clone requested"),
             Kind::Restart => f.write_str("restart requested"),
+            Kind::StoreWiped => f.write_str("power lost and etcd directory removed"),
+            Kind::DiskFull => f.write_str("volume full"),
+            Kind::AllDisksFull => f.write_str("volumes of all hosts full"),
             Kind::Wiped => f.write_str("power lost and data directory removed"),
         }
     }

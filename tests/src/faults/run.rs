@@ -16,7 +16,7 @@ use crate::analysis::{self, Loss, MIN_OUTAGE_SECONDS, Outage, Overlap, PrimaryPe
 use crate::client::{Ack, Clients, Etcd, History, Missing, Reads};
 use crate::lab::Lab;
 use crate::lab::logs::{AgentLogs, RejoinMethod, aside_directories};
-use crate::network::{CLIENT, Host};
+use crate::network::Host;
 use crate::system::time::Timestamp;
 
 /// The time within which the cluster must become healthy, before and after a fault.
@@ -141,7 +141,7 @@ pub fn run(lab: &Lab, fault: &Fault, watch: &mut dyn FnMut(&Clients)) -> Result<
     if let Err(error) = wait_healthy(&clients, repaired, SETTLE_TIME) {
         problems.push(format!("after the fault: {error:#}"));
     }
-    if let Err(error) = (Etcd { namespace: lab.namespace(CLIENT)? }).wait_until_complete() {
+    if let Err(error) = Etcd::new(lab)?.wait_until_complete() {
         problems.push(format!("after the fault: {error:#}"));
     }
     let after = clients.nodes().primary();

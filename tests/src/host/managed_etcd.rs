@@ -13,14 +13,23 @@ use crate::system::paths;
 /// The file in the lab's directory whose presence makes the agents run etcd.
 const MARKER: &str = "managed-etcd";
 
+/// The marker's content if `primacy init` creates the cluster.
+const INIT: &str = "init";
+
 /// Whether the agents of the lab in `root` run etcd.
 pub fn is_enabled(root: &Path) -> bool {
     root.join(MARKER).exists()
 }
 
+/// Whether `primacy init` creates the cluster of the lab in `root`.
+pub fn uses_init(root: &Path) -> bool {
+    fs::read_to_string(root.join(MARKER)).is_ok_and(|text| text == INIT)
+}
+
 /// Makes the agents of the lab in `root` run etcd. Call this before the hosts' files are installed.
-pub fn enable(root: &Path) -> Result<()> {
-    fs::write(root.join(MARKER), "").context("mark the lab as using managed etcd")
+pub fn enable(root: &Path, uses_init: bool) -> Result<()> {
+    fs::write(root.join(MARKER), if uses_init { INIT } else { "" })
+        .context("mark the lab as using managed etcd")
 }
 
 /// One host's managed etcd.
@@ -38,12 +47,17 @@ impl ManagedEtcd {
 
     /// The value of `primacy.etcd.data_dir`.
     pub fn directory(&self) -> PathBuf {
-        self.file("etcd")
+        self.file(if uses_init(&self.root) { "postgres/etcd" } else { "etcd" })
+    }
+
+    /// The script through which the agent starts etcd.
+    pub fn program(&self) -> PathBuf {
+        self.file("start-etcd")
     }
 
     /// The section `primacy.etcd` of the agent's configuration.
     pub fn section(&self) -> Value {
-        json!({ "data_dir": self.directory(), "bin": self.file("start-etcd") })
+        json!({ "data_dir": self.directory(), "bin": self.program() })
     }
 
     /// The value of `etcd3.hosts`.
@@ -60,12 +74,15 @@ impl ManagedEtcd {
         let (blocked, etcd) = (blocked.display(), etcd.display());
         let script =
             format!("#!/bin/sh\n[ \"$1\" != --version ] && [ -e {blocked} ] && exit 1\nexec {etcd} \"$@\"\n");
-        fs::write(self.file("start-etcd"), script)?;
-        Ok(fs::set_permissions(self.file("start-etcd"), fs::Permissions::from_mode(0o755))?)
+        fs::write(self.program(), script)?;
+        Ok(fs::set_permissions(self.program(), fs::Permissions::from_mode(0o755))?)
     }
 
     /// Lets this host's agent create a new etcd cluster, as `primacy init` does.
     pub fn allow_bootstrap(&self) -> Result<()> {
+        if uses_init(&self.root) {
+            return Ok(());
+        }
         fs::write(self.directory().join("bootstrap"), "").context("allow etcd's bootstrap")
     }
 

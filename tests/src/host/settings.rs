@@ -45,6 +45,9 @@ impl Settings {
             etcd.install()?;
         }
         let file = self.agent_file(host);
+        if file.is_symlink() {
+            fs::remove_file(&file)?;
+        }
         fs::write(&file, self.agent_yaml(host)).with_context(|| format!("write {}", file.display()))
     }
 

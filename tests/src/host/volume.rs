@@ -74,6 +74,25 @@ impl Drop for Volume {
     }
 }
 
+/// Shrinks a host's volume to the space that is in use.
+pub fn shrink(lab: &str, host: Host) -> Result<()> {
+    // The kernel refuses the size if a file has grown in the meantime.
+    (0..100).find_map(|_| resize(lab, host, 0).ok()).map_or_else(|| resize(lab, host, 0), Ok)
+}
+
+/// Grows a host's volume by more than a chaos run needs.
+pub fn grow(lab: &str, host: Host) -> Result<()> {
+    resize(lab, host, 6 << 30)
+}
+
+fn resize(lab: &str, host: Host, free_bytes: u64) -> Result<()> {
+    let path = directory(lab, host);
+    let usage = rustix::fs::statvfs(&path)?;
+    let options = format!("size={}", (usage.f_blocks - usage.f_bfree) * usage.f_frsize + free_bytes);
+    rustix::mount::mount_remount(&path, rustix::mount::MountFlags::empty(), options)
+        .with_context(|| format!("resize {}", path.display()))
+}
+
 /// Unmounts any volumes that an interrupted test left in the named lab.
 pub fn release_all(lab: &str) {
     crate::network::NODES.iter().for_each(|host| release(&directory(lab, *host)));

@@ -12,6 +12,9 @@ pub struct EtcdOptions {
     /// Lets each host's agent run etcd, instead of the host's service manager. Cases choose for themselves.
     #[arg(long = "managed-etcd", global = true)]
     pub is_managed: bool,
+    /// Creates the cluster with `primacy init` and `primacy join`: managed etcd, TLS and quorum commit.
+    #[arg(long = "init", global = true)]
+    pub uses_init: bool,
     /// The etcd executable, instead of the one in PATH. The user postgres must be able to run it.
     #[arg(id = "etcd", long, global = true, value_name = "PATH")]
     pub program: Option<PathBuf>,

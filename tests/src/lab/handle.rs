@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail};
 
 use super::etcd_options::EtcdOptions;
+use super::provision;
 use crate::host::managed_etcd::{self, ManagedEtcd};
 use crate::host::{Service, init};
 use crate::network::{CLIENT, Host, NODES, Rule};
@@ -89,7 +90,7 @@ impl Lab {
         install_programs(&root, &options.agent)?;
         options.etcd.install(&root.join("bin"))?;
         if options.etcd.is_managed {
-            managed_etcd::enable(&root)?;
+            managed_etcd::enable(&root, options.etcd.uses_init)?;
         }
         let supervisor = spawn_supervisor(&root, options)?;
         let log = fs::File::open(root.join("supervisor.log")).context("open the supervisor's log")?;
@@ -114,6 +115,11 @@ impl Lab {
     /// Whether the lab was started with managed etcd.
     pub fn has_managed_etcd(&self) -> bool {
         managed_etcd::is_enabled(&paths::lab_dir(&self.name))
+    }
+
+    /// Whether the cluster is created by `primacy init` and `primacy join`.
+    pub fn uses_init(&self) -> bool {
+        managed_etcd::uses_init(&paths::lab_dir(&self.name))
     }
 
     /// The files of the etcd member that a host's agent runs.
@@ -210,6 +216,9 @@ impl Lab {
     pub fn start_agents(&self) -> Result<Timestamp> {
         let at = Timestamp::now();
         for host in NODES {
+            if self.uses_init() {
+                provision::member(&self.name, host)?;
+            }
             self.request(Request::Service(host, Service::Agent, true))?;
         }
         Ok(at)

@@ -87,7 +87,9 @@ fn inject(cluster: &Cluster, row: Row, primary: Host) -> Result<(Timestamp, Opti
             let (now, body) =
                 (Timestamp::now(), json!({ "leader": primary, "candidate": others(primary)[0] }));
             let request = in_namespace(cluster.etcd.namespace.clone(), move || async move {
-                let response = http::call(primary, REST_PORT, "/switchover", Some(&body), TIMEOUT).await?;
+                let response = http::Http::default()
+                    .call(primary, REST_PORT, "/switchover", Some(&body), TIMEOUT)
+                    .await?;
                 ensure!(response.code == 200, "the switchover failed: {}", response.text);
                 Ok(())
             })?;

@@ -136,6 +136,8 @@ const STEPS: &[Step] = &[
     step("clusters",    Quick,  Foreground,  10, "@lab --name verify fault quick"),
     step("clusters",    Full,   Foreground,  60, "@lab --name verify fault all --times 3"),
     step("managed-etcd", Full,  Foreground,  60, "@lab --name verify --managed-etcd fault etcd bootstrap primary-host-loss host-shutdown switchover"),
+    step("init-faults", Full,   Foreground,  90, "@lab --name verify --init fault all"),
+    step("init-chaos",  Full,   Foreground,  40, "@lab --name verify --init chaos --minutes 20 --pgbench 2 --storage-faults"),
     step("cases",       Quick,  Foreground,  30, "@lab case quick"),
     step("cases",       Full,   Foreground, 120, "@lab case all"),
     step("fence",       Full,   Foreground,  30, "@lab fence --load=idle,busy --kill=agent,guard,both"),
