@@ -48,7 +48,7 @@ impl Cluster {
             eprintln!("cannot raise the priority of the lab's network, so load delays packets: {error:#}");
         }
         let version = setup.install(&paths::lab_dir(&lab.name))?;
-        let etcd = Etcd::new(lab)?;
+        let etcd = Etcd::new(&lab)?;
         etcd.wait_until_complete()?;
         lab.start_agents()?;
         Ok(Cluster { lab, system: setup.system, etcd, version })

@@ -9,7 +9,6 @@ use super::harness::{Case, Cluster, Node, Signal, TIMEOUT, Target, wait_until};
 use crate::client::Etcd;
 use crate::host::Service;
 use crate::host::managed_etcd::ManagedEtcd;
-use crate::network::CLIENT;
 use crate::supervisor::protocol::Request;
 
 pub const CASES: &[Case] = &[
