@@ -91,10 +91,10 @@ pub(crate) fn movable_dirs(dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, Error>
             parts.extend(is_renamable(&location).then_some((link, location)));
             continue;
         }
-        let is_foreign = |name: &&OsString| !is_reserved(name) && !is_version_dir(name);
+        let is_foreign = |name: &&OsString| !is_reserved(name) && !is_version_dir(dir, name);
         if let Some(name) = entry_names(&location)?.iter().find(is_foreign) {
             return Err(Error::Unfit(format!(
-                "cannot quarantine {}: its tablespace at {} cannot be moved: it contains {}, which is not part of a \
+                "cannot quarantine {}: its tablespace at {} cannot be moved: it contains {}, which is not part of this \
                  tablespace; move that away. Nothing was moved",
                 dir.display(),
                 location.display(),
@@ -106,8 +106,16 @@ pub(crate) fn movable_dirs(dir: &Path) -> Result<Vec<(PathBuf, PathBuf)>, Error>
     Ok(parts)
 }
 
-pub(crate) fn is_version_dir(name: &OsString) -> bool {
-    name.to_string_lossy().starts_with(VERSION_DIR_PREFIX)
+/// The name prefix of the subdirectory that the database in `dir` has in a tablespace location, which other major versions may
+/// share. An unfinished restore may not show its version.
+pub(crate) fn version_prefix(dir: &Path) -> String {
+    let version = fs::read_to_string(dir.join("PG_VERSION")).ok().filter(|it| !it.trim().is_empty());
+    version.map_or(VERSION_DIR_PREFIX.to_owned(), |it| format!("{VERSION_DIR_PREFIX}{}_", it.trim()))
+}
+
+/// Whether this entry of a tablespace location belongs to the database in `dir`.
+pub(crate) fn is_version_dir(dir: &Path, name: &OsString) -> bool {
+    name.to_string_lossy().starts_with(&version_prefix(dir))
 }
 
 fn is_renamable(location: &Path) -> bool {
@@ -158,7 +166,7 @@ pub(crate) fn move_external_dirs(data_dir: &Path, manifest: &Manifest) -> Result
                 let created = DirBuilder::new().recursive(true).mode(0o700).create(&partial);
                 created.map_err(Error::io(format!("create {}", partial.display())))?;
                 files::sync_parent(&partial)?;
-                move_tablespace(&part.from, &partial)?;
+                move_tablespace(data_dir, &part.from, &partial)?;
                 rename_durably(&partial, &part.to)?;
             } else {
                 rename_durably(&part.from, &part.to)?;
@@ -214,12 +222,12 @@ fn resolved(path: &Path) -> PathBuf {
     path.ancestors().find_map(real).unwrap_or_else(|| path.to_owned())
 }
 
-/// Moves the contents of a tablespace to another directory of its file system.
-pub(crate) fn move_tablespace(from: &Path, to: &Path) -> Result<(), Error> {
+/// Moves the contents of a tablespace of `dir` to another directory of its file system.
+pub(crate) fn move_tablespace(dir: &Path, from: &Path, to: &Path) -> Result<(), Error> {
     let names = entry_names(from)?;
     names
         .iter()
-        .filter(|name| is_version_dir(name))
+        .filter(|name| is_version_dir(dir, name))
         .try_for_each(|it| rename_durably(&from.join(it), &to.join(it)))
 }
 
@@ -243,7 +251,8 @@ pub(crate) fn clear_external(data_dir: &Path, recorded: &[PathBuf]) -> io::Resul
         remove_entries(location, VERSION_DIR_PREFIX)?;
     }
     for (link, location) in links(data_dir).map_err(io::Error::other)? {
-        remove_entries(&location, if link.starts_with(TABLESPACES) { VERSION_DIR_PREFIX } else { "" })?;
+        let prefix = if link.starts_with(TABLESPACES) { version_prefix(data_dir) } else { String::new() };
+        remove_entries(&location, &prefix)?;
     }
     Ok(())
 }

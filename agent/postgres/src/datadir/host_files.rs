@@ -8,6 +8,7 @@
 
 use crate::datadir::external::links;
 use crate::names::{self, BASE_CONF, BASE_IDENT};
+use crate::util::dirs::entry_names;
 use crate::util::files;
 use crate::util::layout::{is_mount_point, is_reserved};
 use crate::util::parser::Configuration;
@@ -74,6 +75,10 @@ const WITHOUT_DIRECTORY: [&str; 5] =
 
 /// Directories of temporary files, which administrators replace with links to other storage, or mount that on.
 const SCRATCH: [&str; 2] = ["pg_stat_tmp", "base/pgsql_tmp"];
+
+/// How the names begin that PostgreSQL, its tools and the agent create in `pg_wal`, besides segments and history files.
+pub(crate) const WAL_PREFIXES: [&str; 7] =
+    ["archive_status", "summaries", "RECOVERY", "xlogtemp", "primacy", "walg_data", ".wal-g"];
 
 /// What the configuration in a data directory says about its entries. All paths are relative to that directory.
 pub(crate) struct HostFiles {
@@ -183,6 +188,26 @@ impl HostFiles {
         };
         !name.contains('.') && self.libraries.iter().any(is_of)
     }
+}
+
+/// The host's entries of the WAL directory of `dir`, such as a file that reserves space. The paths are relative to `dir`.
+pub(crate) fn in_wal_dir(dir: &Path) -> Vec<PathBuf> {
+    let is_hosts = |name: &OsString| {
+        let text = name.to_string_lossy();
+        let digits = text.bytes().take_while(u8::is_ascii_hexdigit).count();
+        let is_wal = digits >= 24 || digits == 8 && text[8..].starts_with(".history");
+        !(is_wal
+            || is_reserved(name)
+            || files::is_temporary(name)
+            || WAL_PREFIXES.iter().any(|it| text.starts_with(it)))
+    };
+    let names = entry_names(&dir.join("pg_wal")).unwrap_or_default();
+    let locations = links(dir).unwrap_or_default();
+    let has_tablespace = |path: &PathBuf| {
+        dir.join(path).canonicalize().is_ok_and(|real| locations.iter().any(|(_, it)| it.starts_with(&real)))
+    };
+    let paths = names.into_iter().filter(is_hosts).map(|name| Path::new("pg_wal").join(name));
+    paths.filter(|path| !has_tablespace(path)).collect()
 }
 
 /// Whether this is the name of a directory that PostgreSQL creates.

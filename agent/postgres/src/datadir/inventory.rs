@@ -61,9 +61,7 @@ impl Inode {
 
 /// The tablespaces and the separate WAL directory that `dir` uses.
 fn parts_of(dir: &Path) -> Result<Vec<Part>, Error> {
-    // An unfinished restore may lack the file.
-    let version =
-        files::read(&dir.join("PG_VERSION"))?.map_or("PG_".into(), |it| format!("PG_{}_", it.trim()));
+    let version = super::external::version_prefix(dir);
     let (mut found, wal) = (links(dir)?, dir.join("pg_wal"));
     found.retain(|(_, location)| !location.starts_with(dir));
     found.extend(is_mount_point(&wal).then(|| ("pg_wal".into(), wal)));

@@ -4,13 +4,15 @@
 //! keep their type, owner and mode, and no interruption can lose them. Meanwhile the data directory contains [`KEPT`], which
 //! says that its entries are the host's, and holds those of the host's files that were within PostgreSQL's directories.
 
-use crate::datadir::host_files::{HostFiles, is_standard_dir};
+use crate::datadir::host_files::{HostFiles, in_wal_dir, is_standard_dir};
 use crate::error::Error;
-use crate::names::KEPT;
+use crate::names::{KEPT, TEMP_EXTENSION};
 use crate::util::dirs::{copy_entry, entry_names, remove_entry, rename_durably};
 use crate::util::files;
+use crate::util::layout::with_suffix;
 use std::ffi::OsStr;
 use std::fs::DirBuilder;
+use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
@@ -29,9 +31,10 @@ pub(crate) fn mark(dir: &Path, host: &HostFiles) -> Result<(), Error> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&marker);
     created.map_err(Error::io(format!("create {}", marker.display())))?;
     files::sync_parent(&marker)?;
-    for path in host.nested().filter(|path| dir.join(path).symlink_metadata().is_ok()) {
+    for path in host.nested().chain(&in_wal_dir(dir)).filter(|path| dir.join(path).symlink_metadata().is_ok())
+    {
         let name = path.to_string_lossy().replace('/', SEPARATOR);
-        if let Err(error) = rename_durably(&dir.join(path), &marker.join(name)) {
+        if let Err(error) = move_entry(&dir.join(path), &marker.join(name)) {
             tracing::warn!(%error, "could not keep a file of this host; store it outside PostgreSQL's subdirectories");
         }
     }
@@ -65,7 +68,7 @@ pub(crate) fn unmark(dir: &Path, new: &Path) -> Result<(), Error> {
             files::remove(&present)?;
         }
     }
-    for name in entry_names(&marker)? {
+    for name in entry_names(&marker)?.into_iter().filter(|name| !files::is_temporary(name)) {
         let path = name.to_string_lossy().replace(SEPARATOR, "/");
         let top = path.split('/').next().unwrap_or_default();
         // After an interrupted move, PostgreSQL's directory can be in either place.
@@ -73,11 +76,29 @@ pub(crate) fn unmark(dir: &Path, new: &Path) -> Result<(), Error> {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(to.with_file_name(""));
         created.map_err(Error::io(format!("create the directory of {}", to.display())))?;
         remove_entry(&to)?;
-        rename_durably(&marker.join(name), &to)?;
+        move_entry(&marker.join(name), &to)?;
     }
     files::sync_parent(&new.join(KEPT))?;
     remove_entry(&marker)?;
     files::sync_parent(&marker)
+}
+
+/// Moves an entry, also to another file system, on which `pg_wal` may be.
+fn move_entry(from: &Path, to: &Path) -> Result<(), Error> {
+    match rename_durably(from, to) {
+        Err(Error::Io { why, .. }) if why.kind() == ErrorKind::CrossesDevices => {
+            // An interruption leaves no partial directory under either name.
+            let [original, copy] = [from, to].map(|path| with_suffix(path, &format!(".{TEMP_EXTENSION}")));
+            remove_entry(&copy)?;
+            copy_entry(from, &copy, &|| false)
+                .inspect_err(|_| drop(remove_entry(&copy)))
+                .map_err(Error::io(format!("copy {}", from.display())))?;
+            rename_durably(&copy, to)?;
+            rename_durably(from, &original)?;
+            remove_entry(&original)
+        }
+        moved => moved,
+    }
 }
 
 /// Copies the configuration and the credentials to a quarantined directory, so that a server can be started on it.

@@ -1,5 +1,6 @@
 //! Reads and writes timeline history files.
 
+use crate::datadir::control::ControlData;
 use crate::error::Error;
 use crate::lsn::{Position, parse_lsn};
 use crate::settings::Settings;
@@ -46,6 +47,25 @@ impl Settings {
                 break;
             }
             files::remove(&path)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the history files of later timelines that do not contain the replayed WAL. A standby fetches them from a source that
+    /// has diverged, and then refuses to start.
+    pub(crate) fn remove_diverged_histories(&self, control: &ControlData) -> Result<(), Error> {
+        // The control file of a backup or a rewound directory is that of its source.
+        if files::exists(&self.data_dir.join("backup_label"))? {
+            return Ok(());
+        }
+        let own = control.checkpoint.timeline.max(control.recovery_end.timeline);
+        let replayed = (control.checkpoint.lsn + 1).max(control.recovery_end.lsn);
+        for timeline in self.histories()?.into_iter().rev().take_while(|timeline| *timeline > own) {
+            let history = self.timeline_history(timeline)?;
+            if history.contains_key(&own) && history.range(own + 1..).all(|(_, fork)| fork.lsn >= replayed) {
+                break;
+            }
+            files::remove(&self.wal_dir().join(format!("{timeline:08X}.history")))?;
         }
         Ok(())
     }

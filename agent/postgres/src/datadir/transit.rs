@@ -173,7 +173,9 @@ impl<'a> Transit<'a> {
     /// Moves the database away from everything that `pg_rewind` must not delete or overwrite.
     pub(crate) fn for_rewind(data_dir: &'a Path) -> Result<Transit<'a>, Error> {
         let mut shared = tablespace_links(data_dir)?;
-        shared.retain(|(_, location)| entry_names(location).is_ok_and(|all| !all.iter().all(is_version_dir)));
+        shared.retain(|(_, location)| {
+            entry_names(location).is_ok_and(|all| !all.iter().all(|name| is_version_dir(data_dir, name)))
+        });
         let (host, mut staying) = (HostFiles::of(data_dir), entry_names(data_dir)?);
         // A tablespace inside the data directory is rewound through its link.
         staying.retain(|name| host.has(name) || host.is_storage(name));
@@ -184,7 +186,7 @@ impl<'a> Transit<'a> {
             let location = path.with_file_name("").join(location);
             let staged = create_staged_dir(&location)?;
             relink(&transit.path, &link, &staged)?;
-            move_tablespace(&location, &staged)?;
+            move_tablespace(&transit.path, &location, &staged)?;
         }
         Ok(transit)
     }
@@ -246,7 +248,7 @@ fn unstage_tablespaces(dir: &Path) -> Result<(), Error> {
     for (link, staged) in tablespace_links(dir)? {
         let location = staged.ancestors().nth(3).filter(|it| inner_path(it, STAGED_SUFFIX) == staged);
         let Some(location) = location else { continue };
-        move_tablespace(&staged, location)?;
+        move_tablespace(dir, &staged, location)?;
         // Anything else was copied from the source's tablespace location.
         for path in entry_names(&staged)?.iter().map(|name| staged.join(name)) {
             remove_entry(&path)?;

@@ -6,7 +6,7 @@
 //! all queries in one `psql` session, which connects as `pg_rewind` would. Rows pass unchanged, because those of a binary `COPY`
 //! have the layout of the protocol's `DataRow` message.
 
-use crate::datadir::host_files::{CONFIGURATION, HostFiles};
+use crate::datadir::host_files::{CONFIGURATION, HostFiles, WAL_PREFIXES};
 use crate::error::Error;
 use crate::names::{REWIND_SOCKET_PORT, WORK_PARENT};
 use crate::settings::{Setup, Upstream};
@@ -19,9 +19,25 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, BufStream};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::Instant;
 
-/// Lists the top-level entries, and `/` for each entry of a tablespace location that is not PostgreSQL's or the agent's.
-const ENTRIES: &str = "SELECT translate(name, E'\\n', '?') FROM pg_ls_dir('.', true, false) name UNION ALL \
-    SELECT '/' FROM pg_tablespace, pg_ls_dir('pg_tblspc/' || oid, true, false) name WHERE name !~ '^(PG_|[.]primacy$)'";
+/// Lists the top-level entries, and `/` for each entry of a tablespace location that is not the server's or the agent's, and for
+/// each entry of `pg_wal` that is the host's.
+fn entries_query() -> String {
+    format!(
+        "SELECT translate(name, E'\\n', '?') FROM pg_ls_dir('.', true, false) name UNION ALL \
+    SELECT '/' FROM pg_tablespace, pg_ls_dir('pg_tblspc/' || oid, true, false) name \
+    WHERE name !~ {VERSION_DIR} AND name <> '.primacy' UNION ALL \
+    SELECT '/' FROM pg_ls_dir('pg_wal', true, false) name WHERE name !~ {}",
+        wal_pattern()
+    )
+}
+
+/// The pattern of the server's own subdirectory in a tablespace location.
+const VERSION_DIR: &str = "('^PG_' || current_setting('server_version_num')::int / 10000 || '_')";
+
+/// The pattern of the database's entries in `pg_wal`.
+fn wal_pattern() -> String {
+    format!("'^([0-9A-F]{{24}}|[0-9A-F]{{8}}[.]history|{})'", WAL_PREFIXES.join("|"))
+}
 
 /// The parts of `pg_rewind`'s query that list the data directory, and each directory below it.
 const TOP_LEVEL: &str = "pg_ls_dir('.', true, false)";
@@ -54,7 +70,7 @@ impl Setup {
     ) -> Result<Option<Relay>, Error> {
         let host = HostFiles::of(&self.data_dir);
         let (mut shown, mut hides) = (Vec::new(), false);
-        for name in self.query(source, ENTRIES, deadline).await?.lines() {
+        for name in self.query(source, &entries_query(), deadline).await?.lines() {
             if host.has(name.as_ref()) || layout::is_reserved(name.as_ref()) || host.is_storage(name.as_ref())
             {
                 hides |= !CONFIGURATION.contains(&name) && name != WORK_PARENT;
@@ -149,8 +165,11 @@ impl Relay {
         let (sql, columns) = if let Some(name) = sql.strip_prefix("SHOW ") {
             (format!("SELECT current_setting({})", literal(name)), 1)
         } else if sql.contains(TOP_LEVEL) {
-            let below =
-                format!("(SELECT fn FROM {BELOW} AS fn WHERE parent.path <> 'pg_tblspc/' OR fn ~ '^PG_')");
+            let below = format!(
+                "(SELECT fn FROM {BELOW} AS fn WHERE (parent.path <> 'pg_tblspc/' OR fn ~ {VERSION_DIR}) \
+                 AND (parent.path || parent.filename <> 'pg_wal' OR fn ~ {}))",
+                wal_pattern()
+            );
             let sql = sql.replace(&format!("{BELOW} AS fn"), &format!("LATERAL {below} AS entries"));
             let sql = sql.replace(TOP_LEVEL, &format!("unnest(ARRAY[{}])", self.shown.join(", ")));
             (format!("SELECT a, b::text, left(c::text, 1), d FROM ({sql}) AS q(a, b, c, d)"), 4)

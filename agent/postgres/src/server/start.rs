@@ -55,6 +55,7 @@ impl Postgres {
         (self.state().clients_rejected, self.state().primary) = (false, false);
         self.write_config().await?;
         self.open_archive_for_backup(history, deadline).await?;
+        self.setup().remove_diverged_histories(&self.setup().control(deadline).await?)?;
         self.setup().remove_placeholders()?;
         self.remove_conflict_slot(deadline).await?;
         self.setup().remove_partial_segments(false, deadline).await?;

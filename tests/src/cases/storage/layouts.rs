@@ -94,7 +94,13 @@ pub(super) fn mount_points(cluster: &Cluster) -> Result<()> {
     // A rewind copies no quarantined data from its source, and deletes none of its own.
     fail_over(cluster, &a, &b)?;
     mount(&a)?;
+    // Each host has another major version in the tablespace location, and a file of its own beside the WAL.
+    let own =
+        |node: &Node| format!("{}/PG_13_{node:?} {}/pg_wal/of-{node:?}", space.display(), data.display());
+    [&a, &b].into_iter().try_for_each(|node| node.sh(&format!("mkdir {}", own(node))).map(drop))?;
     rewind(&a, &b)?;
+    let found = (count(&a, &data, &own(&a))?, count(&a, &data, &own(&b))?);
+    ensure!(found == (2, 0), "h1 has {found:?} of its own entries and the source's");
     ensure!(count(&a, &data, &format!("{WORK}/data.aside-*"))? == 0, "the rewind copied quarantined data");
     fail_over(cluster, &b, &a)?;
     mount(&b)?;

@@ -17,7 +17,7 @@ use std::time::Duration;
 const FURNISH: &str = r#"
     mkdir conf.d log pg_certs pg_archive locked sealed ../outside ../scratch
     for file in server.crt server.key root.crl log/old.log pg_certs/dh.pem pg_archive/1 locked/x sealed/x global/ca.crt \
-        "it's $1" unreadable ../outside/keytab; do echo $1 > "$file"; done
+        "it's $1" pg_wal/notes-$1 unreadable ../outside/keytab; do echo $1 > "$file"; done
     echo "cluster_name = '$1'" > own-$1.conf
     printf "ssl_ca_file = 'global/ca.crt'\nssl_dh_params_file = '$PWD/pg_certs/dh.pem'\nkrb_server_keyfile = 'keytab'\n" > conf.d/tls.conf
     printf "include_dir 'conf.d'\ninclude 'own-$1.conf'\n" >> postgresql.base.conf
@@ -28,7 +28,7 @@ const FURNISH: &str = r#"
 
 /// Lists the inode, type, mode, size and target of those entries.
 const DESCRIBE: &str = "find conf.d log pg_certs pg_archive sealed global/ca.crt base/pgsql_tmp server.* root.crl it* own-* \
-    unreadable keytab linked dangling loop self fifo socket postgresql.base.conf locked \\( -name locked -prune -o -true \\) \
+    pg_wal/notes-* unreadable keytab linked dangling loop self fifo socket postgresql.base.conf locked \\( -name locked -prune -o -true \\) \
     -printf '%p %i %M %s %l\\n' | sort";
 
 fn sh(dir: &Path, script: &str, argument: &str) -> String {
