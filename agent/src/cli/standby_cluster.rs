@@ -12,7 +12,7 @@ use crate::control::stopped_demotion::{self, Request};
 use crate::control::validate_dynamic;
 use crate::instance::offline;
 use crate::instance::other_site::{self, OtherSite, Server};
-use crate::peer::contact::Contact;
+use crate::peer::contact::{Contact, Contacts};
 use crate::store::dynamic_config::{Change, change};
 use crate::store::snapshot::Snapshot;
 use primacy_core::instance::Data;
@@ -34,11 +34,11 @@ pub async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let snapshot = read_cluster(&settings).await?;
     check_state(&snapshot, false)?;
-    contact_members(&settings, &snapshot, None).await;
+    let members = contact_members(&settings, &snapshot, None).await;
     // Without the section, an earlier command has begun the promotion.
     if let Some(upstream) = stored_upstream(&snapshot).transpose() {
         let risk = match (upstream, OtherSite::new(&settings).await) {
-            (Ok(upstream), Ok(site)) => promotion_risk(&settings, &site, &upstream).await?,
+            (Ok(upstream), Ok(site)) => promotion_risk(&settings, &site, &upstream, &members).await?,
             (Err(invalid), _) => Risk::Loss(format!("The other site cannot be checked: {invalid}")),
             (_, Err(error)) => unchecked(&error),
         };
@@ -57,6 +57,7 @@ async fn promotion_risk(
     settings: &Settings,
     site: &OtherSite,
     upstream: &StandbyCluster,
+    members: &Contacts,
 ) -> Result<Risk, Failure> {
     let deadline = Instant::now() + WAL_TIMEOUT;
     loop {
@@ -82,10 +83,20 @@ async fn promotion_risk(
             is_own: own.as_ref().is_none_or(|own| has_written(&view, own)),
             has_diverged: leader.more.contains_key("diverged"),
         };
-        let risk = risks::of_promotion(&servers, system, own.as_ref(), received);
-        if !matches!(risk, Risk::Pending(_)) || Instant::now() >= deadline {
+        let timeline = own.as_ref().map(|own| own.position.epoch).unwrap_or_default();
+        let mut risk = risks::of_promotion(&servers, system, own.as_ref(), received);
+        if let (Risk::None(_), Some(command)) = (&risk, &upstream.restore_command)
+            && let Some(later) = site.later_timeline(command, timeline).await
+        {
+            risk = Risk::Pending(format!(
+                "The archive has timeline {later}, which this cluster has not reached. The other site may accept writes \
+                 again, and its commits would be lost"
+            ));
+        }
+        let ahead = risks::of_member_ahead(members, Position { epoch: timeline, lsn: end });
+        if ahead.is_none() && !matches!(risk, Risk::Pending(_)) || Instant::now() >= deadline {
             report_servers(&servers);
-            return Ok(risk);
+            return Ok(ahead.unwrap_or(risk));
         }
         sleep(POLL_INTERVAL * 2).await;
     }

@@ -93,6 +93,11 @@ impl OtherSite {
         }
     }
 
+    /// See [`later_timeline`].
+    pub async fn later_timeline(&self, command: &str, timeline: Epoch) -> Option<Epoch> {
+        later_timeline(&self.postgres, command, timeline).await
+    }
+
     /// Whether this member has WAL up to `end`, and its last record there is the shutdown checkpoint of a primary.
     pub async fn has_shutdown_at(&self, end: Lsn) -> bool {
         self.postgres.has_shutdown_before(end.0, Instant::now() + TIMEOUT).await.unwrap_or(false)

@@ -12,6 +12,8 @@ pub const CASES: &[Case] = &[
     Case::full("standby-bad-upstream", bad_upstream_destroys_nothing),
     Case::full("standby-diverged", diverged_site_rejoins),
     Case::full("standby-member-misses-promotion", member_misses_the_promotion),
+    Case::full("standby-member-ahead", member_ahead_prevents_the_promotion),
+    Case::full("standby-archive-promoted-again", archive_shows_a_new_primary),
     Case::full("standby-archive-diverged", archive_leaves_the_site_behind),
     Case::full("standby-same-timeline-host", |cluster| same_timeline_is_divergence(cluster, true, false)),
     Case::full("standby-same-timeline-archive", |cluster| same_timeline_is_divergence(cluster, false, true)),
@@ -372,4 +374,46 @@ fn starts_on_a_backup_and_follows_a_failover(cluster: &Cluster) -> Result<()> {
     b.wait_ok("/standby-leader")?;
     assert_marked(&[&b]);
     Ok(())
+}
+
+/// A lagging member has become the standby leader, and the previous one returns with more WAL.
+fn member_ahead_prevents_the_promotion(cluster: &Cluster) -> Result<()> {
+    let [first] = cluster.nodes();
+    let [a, b, c] = start_sites(cluster, &json!({"host": address(&first)}))?;
+    b.sh(&format!("kill -STOP {}", b.sql("SELECT pid FROM pg_stat_replication")?))?;
+    insert(&a)?;
+    wait_rows(&[&b], 10)?;
+    a.crash()?;
+    b.crash()?;
+    c.wait_ok("/standby-leader")?;
+    b.start()?;
+    wait_rows(&[&b], 10)?;
+    b.wait_ok("/health")?;
+    let refusal = c.cli(&["promote-cluster", "--accept-loss"])?;
+    ensure!(!refusal.success && refusal.text.contains("failover --candidate h2"), "{}", refusal.text);
+    c.stop()?;
+    wait_until("h2 leads", TIMEOUT, || {
+        Ok(b.is_ok("/standby-leader")
+            || cli(&b, &["failover", "--candidate", "h2", "--accept-loss"]).map(|_| false)?)
+    })?;
+    cli(&b, &["promote-cluster", "--accept-loss"])?;
+    c.start()?;
+    wait_rows(&[&b, &c], 10)
+}
+
+/// The other site was demoted and promoted again, and has archived only the history files of its new timeline.
+fn archive_shows_a_new_primary(cluster: &Cluster) -> Result<()> {
+    let archive = cluster.archive(Tool::Cp)?;
+    let ([first], command) = (cluster.nodes(), archive.restore_command());
+    let [a, b, _] = start_sites(cluster, &json!({"host": address(&first), "restore_command": command}))?;
+    set_upstream(&b, "null")?;
+    insert(&a)?;
+    cli(&a, &["demote-cluster", "--force", "--restore-command", &command])?;
+    wait_rows(&[&b], 10)?;
+    cli(&a, &["promote-cluster", "--accept-loss"])?;
+    super::procedures::deployment::wait_archiving(&a)?;
+    insert(&a)?;
+    let refusal = b.cli(&["promote-cluster", "--force"])?;
+    ensure!(!refusal.success && refusal.text.contains("may accept writes again"), "{}", refusal.text);
+    assert_read_only(&b)
 }

@@ -2,9 +2,10 @@
 
 use crate::config::Address;
 use crate::instance::other_site::Server;
+use crate::peer::contact::Contacts;
 use primacy_core::instance::Data;
 use primacy_core::policy::standby_cluster::{divergence, is_promotion};
-use primacy_core::{Lsn, SystemId};
+use primacy_core::{Lsn, Position, SystemId};
 
 /// The servers of the other site, with their answers.
 pub type Servers = [(Address, Server)];
@@ -80,8 +81,8 @@ pub fn of_promotion(servers: &Servers, system: SystemId, own: Option<&Data>, rec
     };
     if has_diverged || answers(servers).any(|(_, wal, _)| has_other_history(wal)) {
         return Risk::Loss(
-            "This cluster has diverged from the upstream, and lacks all of its commits since then. To keep them, run `primacy \
-             reinit --accept-loss` here first"
+            "This cluster has diverged from the upstream, and lacks all of its commits since then. If the upstream is running, \
+             `primacy reinit --accept-loss` here gets them, and gives up those that only this cluster has"
                 .into(),
         );
     }
@@ -106,6 +107,19 @@ pub fn of_promotion(servers: &Servers, system: SystemId, own: Option<&Data>, rec
     }
 }
 
+/// Refuses a promotion at `end` that would rewind a running member. One that waits for an operator keeps its data.
+pub fn of_member_ahead(members: &Contacts, end: Position) -> Option<Risk> {
+    let rewindable = members.0.iter().filter(|member| member.status["needs_operator"].is_null());
+    let positions = rewindable.filter_map(|member| Some((member.position()?, &member.name)));
+    let (position, name) = positions.filter(|(at, _)| at.epoch >= end.epoch && at.lsn > end.lsn).max()?;
+    Some(Risk::Refused(format!(
+        "{name} has {} bytes of WAL that the standby leader lacks, and the promotion would discard them. To keep them, stop the \
+         standby leader's agent, and run `primacy failover --candidate {name}` unless {name} takes over by itself. To give them \
+         up, stop the agent of {name}",
+        position.lsn.0 - end.lsn.0
+    )))
+}
+
 /// Judges a promotion for which no server of the upstream has answered.
 fn without_answer(servers: &Servers, Received { end, has_shutdown, is_own, .. }: Received) -> Risk {
     if !servers.iter().all(|(_, server)| matches!(server, Server::Stopped)) {
@@ -125,8 +139,8 @@ fn without_answer(servers: &Servers, Received { end, has_shutdown, is_own, .. }:
         ))
     } else {
         Risk::None(format!(
-            "warning: the upstream has crashed; any commit after {end} is lost, also on a member that standby_cluster.host does \
-             not name"
+            "warning: all servers in standby_cluster.host are stopped, and any commit after {end} is lost. If the other site has \
+             further members, make sure that they are stopped too"
         ))
     }
 }
@@ -169,7 +183,7 @@ pub fn of_demotion(servers: &Servers, own: &Data, is_stopped: bool) -> Risk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use primacy_core::{Epoch, Position};
+    use primacy_core::Epoch;
     use std::sync::Arc;
 
     /// WAL of system 1 that ends at `end` on `timeline`, which begins at 50 unless it is the first.

@@ -11,9 +11,10 @@ use crate::instance::context::Context;
 use primacy_core::instance::Instance;
 use primacy_core::policy::slots::SlotRetention;
 use primacy_core::policy::slots::logical::consumers_wait_for;
-use primacy_core::{Span, Time};
+use primacy_core::policy::standby_cluster::is_promotion;
+use primacy_core::{Node, Span, Time};
 use primacy_postgres::{Feature, slot_name};
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -34,8 +35,6 @@ pub struct SlotManager {
     ctx: Context,
     retention: RefCell<SlotRetention>,
     rounds: RefCell<Rounds>,
-    /// The last primary whose WAL this server has replayed belongs to the upstream of a standby cluster.
-    has_upstream: Cell<bool>,
 }
 
 /// The rounds of upkeep since the server last started or changed its role.
@@ -101,12 +100,7 @@ impl SlotManager {
     /// Creates a manager that has not seen any member yet, and starts the check for what a failover would lose.
     pub fn new(ctx: Context) -> SlotManager {
         tokio::spawn(unreplicated::run(ctx.clone()));
-        SlotManager {
-            ctx,
-            retention: RefCell::default(),
-            rounds: RefCell::default(),
-            has_upstream: Cell::new(false),
-        }
+        SlotManager { ctx, retention: RefCell::default(), rounds: RefCell::default() }
     }
 
     /// Starts a round of upkeep if one is due. `is_primary` may be newer than the last probe, which found `instance`.
@@ -116,11 +110,6 @@ impl SlotManager {
         if rounds.is_primary != is_primary {
             *rounds = Rounds::default();
             rounds.is_primary = is_primary;
-        }
-        if self.ctx.settings().options().standby_cluster {
-            self.has_upstream.set(true);
-        } else if is_primary || inputs.1 && !self.ctx.is_standby_cluster() {
-            self.has_upstream.set(false);
         }
         // No member is known until the store has been read.
         if inputs.0.members.is_empty() || !rounds.is_due(&inputs) {
@@ -184,7 +173,11 @@ impl SlotManager {
     /// Prepares the slots of a server that has just been promoted. `instance` is the result of the last probe.
     pub async fn after_promotion(&self, instance: &Instance) {
         self.ctx.status.lock().source_verdict = None;
-        if self.has_upstream.take()
+        // The quorum record has the upstream's timeline until a primary is activated, however many attempts that takes.
+        let replaces_upstream = |node: &Node| {
+            node.view().rule.as_ref().is_some_and(|record| is_promotion(record.epoch, node.view().epoch()))
+        };
+        if self.ctx.with_node(replaces_upstream) == Some(true)
             && let Err(error) = logical_transitions::after_cluster_promotion(&self.ctx).await
         {
             tracing::error!(%error, "could not record the upstream's logical slots; resynchronize their consumers");
