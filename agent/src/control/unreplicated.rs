@@ -15,6 +15,11 @@ pub fn unready_copies<'a>(primary: &'a Value, standby: &Value) -> Vec<&'a str> {
     unready.map(|(name, _)| name.as_str()).collect()
 }
 
+/// The databases that have unlogged tables.
+pub fn with_unlogged_tables(primary: &Value) -> Vec<&str> {
+    primary["unlogged_tables"].as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect()
+}
+
 /// One sentence for each kind of loss in a switchover to any of `candidates`.
 pub fn warnings(primary: &Value, candidates: &[(&str, &Value)]) -> Vec<String> {
     let mut lists =
@@ -22,8 +27,7 @@ pub fn warnings(primary: &Value, candidates: &[(&str, &Value)]) -> Vec<String> {
     lists.extend(candidates.iter().map(|(name, standby)| {
         (format!("{name} has no ready copy of these logical slots"), unready_copies(primary, standby))
     }));
-    let databases = primary["unlogged_tables"].as_object().into_iter().flatten();
-    let databases = databases.map(|(name, _)| name.as_str()).collect();
+    let databases = with_unlogged_tables(primary);
     lists.push(("the switchover empties the unlogged tables of these databases".to_owned(), databases));
     let lists = lists.into_iter().filter(|(_, names)| !names.is_empty());
     lists.map(|(what, names)| format!("{what}: {}", names.join(", "))).collect()

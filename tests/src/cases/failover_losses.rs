@@ -118,6 +118,11 @@ fn rolling_restart_keeps_slots(cluster: &Cluster) -> Result<()> {
     ensure!(cluster.wait_healthy()? == primary && output.contains("restarting the primary"), "{output}");
     primary.sql("SELECT pg_drop_replication_slot('own')")?;
     wait_status(&primary, json!([null, null, null]))?;
+    primary.sql("CREATE UNLOGGED TABLE cache AS SELECT 1")?;
+    let output = restart()?;
+    ensure!(cluster.wait_healthy()?.sql("TABLE cache")? == "1", "the unlogged table is empty:\n{output}");
+    primary.sql("DROP TABLE cache")?;
+    wait_status(&primary, json!([null, null, null]))?;
     let output = restart()?;
     let successor = cluster.wait_healthy()?;
     ensure!(successor != primary, "there was no switchover:\n{output}");

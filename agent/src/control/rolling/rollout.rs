@@ -3,7 +3,7 @@
 use super::observation::Observation;
 use super::selection::{Selection, pending_parameters};
 use crate::config::Settings;
-use crate::control::unreplicated::{uncopied_slots, unready_copies};
+use crate::control::unreplicated::{uncopied_slots, unready_copies, with_unlogged_tables};
 use crate::http;
 use crate::store::StoreClient;
 use primacy_core::policy::rolling_restart::{Cluster, Member, Mode, Obstacle, Step, next};
@@ -18,6 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// How long a switchover waits for the candidate's copies of the logical slots, which are verified again after its restart.
 const COPY_WAIT: Duration = Duration::from_secs(20);
+/// The time within which the primary's status shows a new slot or unlogged table.
+const STATUS_AGE: Duration = Duration::from_secs(12);
 /// By how much a member's response may come later than the timeout that it was given.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(25);
 
@@ -54,8 +56,9 @@ pub struct Rollout<'a> {
     first_seen: BTreeMap<String, Value>,
     /// The start time of the running primary, and a WAL position after that start.
     primary_start: (Value, u64),
-    /// A switchover has been requested, or would lose a replication slot.
+    /// A switchover has been requested, or would lose data.
     keeps_primary: bool,
+    began: Instant,
 }
 
 impl<'a> Rollout<'a> {
@@ -69,6 +72,7 @@ impl<'a> Rollout<'a> {
         let (attempts, first_seen, primary_start) = Default::default();
         let (automatic, keeps_primary) = (false, false);
         Rollout {
+            began: Instant::now(),
             store,
             settings,
             selection,
@@ -117,7 +121,7 @@ impl<'a> Rollout<'a> {
                             continue;
                         }
                         Step::Done => return Ok(steps),
-                        Step::Switchover(to) if self.spares_slots(&seen, to, waiting_since, &report) => {
+                        Step::Switchover(to) if self.spares_data(&seen, to, waiting_since, &report) => {
                             sleep(POLL_INTERVAL).await;
                             continue;
                         }
@@ -138,14 +142,22 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// Whether the switchover to `candidate` must be put off, because it would lose a slot that a restart in place keeps.
-    fn spares_slots(
+    /// Whether the switchover to `candidate` must be put off, because it would lose something that a restart in place keeps.
+    fn spares_data(
         &mut self,
         seen: &Observation,
         candidate: &str,
         waiting_since: Instant,
         report: &impl Fn(&str),
     ) -> bool {
+        let unlogged = with_unlogged_tables(seen.primary()).join(", ");
+        if !unlogged.is_empty() {
+            report(&format!(
+                "not switching over, because that would empty the unlogged tables of these databases: {unlogged}"
+            ));
+            self.keeps_primary = true;
+            return true;
+        }
         let uncopied = uncopied_slots(seen.primary());
         let unready = unready_copies(seen.primary(), seen.status(candidate));
         let may_wait = uncopied.is_empty() && waiting_since.elapsed() < COPY_WAIT.min(self.timeout / 2);
@@ -157,7 +169,7 @@ impl<'a> Rollout<'a> {
             ));
             self.keeps_primary = true;
         }
-        !lost.is_empty()
+        !lost.is_empty() || self.began.elapsed() < STATUS_AGE
     }
 
     fn remember(&mut self, seen: &Observation) {

@@ -116,13 +116,11 @@ async fn check_slots(ctx: &Context, found: &mut Findings) -> Result<(), Error> {
 /// Warns about the places that lower `synchronous_commit`, and the unlogged tables. In asynchronous mode no commit is protected.
 async fn check_commits(ctx: &Context, found: &mut Findings) -> Result<(), Error> {
     let (mut overrides, databases) = (Vec::new(), &mut found.databases);
+    examine_databases(ctx, databases).await?;
     if ctx.settings().core.acks > 0 {
         overrides = ctx.postgres.async_commit_overrides(probe_deadline()).await?;
-        examine_databases(ctx, databases).await?;
-    } else {
-        databases.clear();
+        overrides.extend(databases.values().flat_map(|database| database.objects.functions.clone()));
     }
-    overrides.extend(databases.values().flat_map(|database| database.objects.functions.clone()));
     if !overrides.is_empty() && found.opted_out != overrides {
         tracing::warn!(
             overrides = overrides.join("; "),
