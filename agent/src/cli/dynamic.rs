@@ -63,7 +63,16 @@ async fn stored(client: &StoreClient) -> Result<Stored, Failure> {
 fn edited_config(args: &EditArgs, before: &Section) -> Result<Section, Failure> {
     let mut after = before.clone();
     if let Some(path) = &args.replace {
-        after = section(&text_of(path)?)?;
+        let text = text_of(path)?;
+        // A failed `primacy show-config >FILE` leaves such a file.
+        if text.trim().is_empty() {
+            let message = format!(
+                "{} is empty, and nothing was changed; to remove all settings, write {{}} into it",
+                path.display()
+            );
+            return Err(Failure::not_done(message));
+        }
+        after = section(&text)?;
     }
     if let Some(path) = &args.apply {
         patch(&mut after, section(&text_of(path)?)?);

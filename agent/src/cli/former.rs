@@ -51,6 +51,9 @@ pub struct LastLeader {
     pub system: SystemId,
     /// The last WAL position that it has published.
     pub end: Position,
+    /// It has published that position after a clean shutdown, and so has no further WAL.
+    #[serde(default)]
+    pub is_final: bool,
 }
 
 impl LastLeader {
@@ -60,7 +63,7 @@ impl LastLeader {
         let system = SystemId(keys.text("initialize")?.parse().ok()?);
         if !adopt::cluster_exists(view) {
             let (name, end) = keys.last_leader()?;
-            return Some(LastLeader { name, system, end });
+            return Some(LastLeader { name, system, end, is_final: false });
         }
         // The lease of a later epoch may never have been activated, and a standby cluster has no epoch of its own.
         let active = view.rule.as_ref().filter(|record| record.epoch.0 > 0)?;
@@ -71,6 +74,7 @@ impl LastLeader {
             name: Some(active.leader.to_string()),
             system,
             end: Position { epoch: active.epoch, lsn },
+            is_final: released.is_some(),
         })
     }
 
@@ -115,7 +119,7 @@ mod tests {
     #[test]
     fn a_copy_is_complete_only_if_its_history_has_the_leaders_end() {
         let at = |epoch, lsn| Position { epoch: Epoch(epoch), lsn: Lsn(lsn) };
-        let last = LastLeader { name: None, system: SystemId(1), end: at(2, 500) };
+        let last = LastLeader { name: None, system: SystemId(1), end: at(2, 500), is_final: true };
         let contains = |position, third_began| {
             let forks = [(Epoch(2), at(1, 100)), (Epoch(3), at(2, third_began))].into();
             last.is_contained_in(&Data { system: SystemId(1), position, forks: Arc::new(forks) })

@@ -6,17 +6,20 @@ use super::failure::Failure;
 use super::offline::write_records;
 use super::survey::print_contacts;
 use super::terminal::{confirm_loss, print};
-use crate::config::Settings;
+use crate::config::{Settings, StandbyCluster};
+use crate::control::stopped_demotion::Request;
 use crate::host::random;
 use crate::instance::archive;
 use crate::instance::offline::{self, OfflineInstance};
 use crate::peer::contact::Contacts;
 use crate::store::addresses::{self, Addresses};
+use crate::store::dynamic_config::read_copy;
 use crate::store::restore_intent::Intent;
 use crate::store::snapshot::Snapshot;
 use primacy_core::instance::PersistentState;
 use primacy_core::store::{Record, View};
 use primacy_core::{Epoch, Nonce, Position, rebuild};
+use serde_json::Value;
 
 pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
@@ -49,7 +52,7 @@ pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
     );
     confirm_loss(args.accept_loss, &warning, "Rebuild the cluster's keys from this data directory?")?;
     plan.check_again(&settings, args.accept_loss).await?;
-    instance.keep_identity().await?;
+    plan.prepare(&settings, &instance).await?;
     write_records(&settings, &snapshot, &plan.records).await?;
     print(&format!("rebuilt the cluster's keys in etcd; start the agent of {me} first, then the others"))
 }
@@ -74,6 +77,8 @@ pub(super) struct Plan {
     pub others: Addresses,
     /// What the operator has to confirm, without a final period.
     pub warning: String,
+    /// The `standby_cluster` section that this member has last used, if the store lacks it.
+    demotion: Option<Value>,
 }
 
 impl Plan {
@@ -109,14 +114,24 @@ impl Plan {
                 unreached.join(", ")
             ),
         };
+        let (configuration, demotion) = compare_configuration(settings, snapshot);
         let warning = format!(
             "The WAL of {me} ends at {}{}. The new primary will lack the transactions that only other members have, so \
              compare their positions first; such a member keeps its data until you accept the loss there, unless its agent is \
-             older than 0.2.0{unverified}",
+             older than 0.2.0{unverified}{configuration}",
             data.position,
             known_loss(view, data.position)
         );
-        Ok(Plan { records, others, warning })
+        Ok(Plan { records, others, warning, demotion })
+    }
+
+    /// Writes this member's files, which must precede the records.
+    pub async fn prepare(&self, settings: &Settings, instance: &OfflineInstance) -> Result<(), Failure> {
+        if let Some(standby_cluster) = self.demotion.clone() {
+            let epoch = instance.saved.highest.max(instance.data.position.epoch);
+            Request { standby_cluster, epoch }.save(&settings.postgres.run_dir())?;
+        }
+        Ok(instance.keep_identity().await?)
     }
 
     /// Repeats the check after a question, which the operator may have taken a long time to answer.
@@ -127,6 +142,36 @@ impl Plan {
             require_none_running(&Contacts::ask(settings, self.others.clone()).await)
         }
     }
+}
+
+/// Compares the dynamic configuration in `snapshot`, which may come from an old backup, with the one that this member has last used.
+/// Returns the continuation of the warning, and the section that keeps a demoted cluster from becoming writable.
+fn compare_configuration(settings: &Settings, snapshot: &Snapshot) -> (String, Option<Value>) {
+    // Without a stored configuration, the agent uses its copy.
+    let Some(stored) = snapshot.contents.dynamic.borrow().clone().map(|stored| stored.section) else {
+        return (String::new(), None);
+    };
+    let run_dir = settings.postgres.run_dir();
+    let used = read_copy(&settings.prefix, &run_dir).unwrap_or_else(|| stored.clone());
+    let [stored_upstream, used_upstream] = [&stored, &used].map(|section| {
+        section.get("standby_cluster").filter(|it| !matches!(StandbyCluster::parse(it), Ok(None))).cloned()
+    });
+    let mut text = String::from(match stored_upstream.is_some() || used_upstream.is_some() {
+        true => ". The cluster starts as a standby cluster",
+        false => {
+            ". The cluster will accept writes; if another site has taken over, run `primacy demote-cluster` before you start it"
+        }
+    });
+    let keys = stored.keys().chain(used.keys().filter(|key| !stored.contains_key(*key)));
+    let changed: Vec<_> = keys.filter(|key| stored.get(*key) != used.get(*key)).map(String::as_str).collect();
+    if !changed.is_empty() {
+        text += &format!(
+            ". This member has last used other values for {}; to apply them again, save {} before you start the agent",
+            changed.join(", "),
+            run_dir.join("dynamic.json").display()
+        );
+    }
+    (text, used_upstream.filter(|_| stored_upstream.is_none()))
 }
 
 fn require_none_running(contacts: &Contacts) -> Result<(), Failure> {

@@ -32,10 +32,18 @@ pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
     if let Some(last) = &last {
         notify(&format!("The most recent data is on {}, whose WAL has reached {}.", last.holder(), last.end));
     }
+    if !args.for_restore && snapshot.view.reign.is_none() && Intent::find(&snapshot.contents.notes).is_some()
+    {
+        notify(
+            "warning: this cancels a pending restore, and deletes the settings for archiving and synchronous replication that \
+             were kept for it. To repeat the restore, pass --for-restore.",
+        );
+    }
     let warning = match args.for_restore {
         true => format!(
             "This deletes the history and election records of cluster {scope} below {prefix}. Data directories are kept, and so \
-             is the dynamic configuration, which applies to the restored cluster"
+             is the dynamic configuration, which applies to the restored cluster. A restore gets only the WAL that has been \
+             archived, so keep the data directories until you have checked it"
         ),
         false => format!(
             "This deletes all keys below {prefix}: the history, dynamic configuration and election records of cluster {scope}. \
@@ -55,7 +63,7 @@ pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
         // The operator may have taken a long time to answer.
         require_stopped(Contacts::ask(&settings, members.clone()).await)?;
     }
-    if let Some(Err(error)) = last.map(|last| last.save(&settings)) {
+    if let Some(Err(error)) = last.as_ref().map(|last| last.save(&settings)) {
         notify(&format!(
             "primacy: {error}; `primacy adopt` will not know which member has the most recent data"
         ));
@@ -69,7 +77,7 @@ pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
     // etcd rejects a transaction that deletes and writes the same key.
     if args.for_restore {
         members.retain(|name, _| !args.exclude.contains(name));
-        announce_restore(&client, &snapshot, &members).await?;
+        announce_restore(&client, &snapshot, &members, last).await?;
     }
     print_line(&format!("removed cluster {scope} from etcd"))
 }
@@ -78,12 +86,19 @@ async fn announce_restore(
     client: &StoreClient,
     removed: &Snapshot,
     members: &Addresses,
+    last: Option<LastLeader>,
 ) -> Result<(), Failure> {
     let (view, earlier) = (&removed.view, Intent::find(&removed.contents.notes).unwrap_or_default());
     let system = view.initialize.as_ref().and_then(|initialize| initialize.system);
     let elected = system.zip(view.rule.as_ref().map(|record| record.epoch).filter(|epoch| epoch.0 > 0));
     let timeline = view.highest_epoch().max(earlier.timeline);
-    let intent = Intent { timeline, elected: elected.or(earlier.elected), ..Intent::default() };
+    let (elected, mut abandoned) = (elected.or(earlier.elected), earlier.abandoned);
+    abandoned.extend(earlier.elected.filter(|it| Some(*it) != elected).map(|(_, timeline)| timeline));
+    let end = last.map(|last| last.end).or(earlier.end);
+    let intent = Intent { end, timeline, elected, abandoned, ..Intent::default() };
+    if let Some(choice) = intent.timeline_choice(Default::default()) {
+        notify(&format!("This cluster was restored before. To use a backup from before that, {choice}."));
+    }
     let dynamic = removed.contents.dynamic.borrow().clone().map(|stored| pause::without(stored.section));
     intent.announce(client, dynamic.as_ref(), members).await.map_err(|error| {
         let message = format!(

@@ -221,9 +221,10 @@ impl AgentIo {
         let status = node.status(now);
         let is_settled = status.needs_operator.is_none() && !self.resuming.get();
         self.last_published.replace(is_settled.then(|| (now, status.clone(), leader_revisions(node))));
-        let known = previous.as_ref().and_then(Node::needs_operator);
-        if let Some(reason) =
-            self.unreported.replace(status.needs_operator.filter(|reason| known != Some(*reason)))
+        // A view that is only partly read can lack the lease, as it does after a loss of etcd's data.
+        let verified = |node: &Node| node.needs_operator().filter(|_| !node.is_store_stale());
+        let known = previous.as_ref().and_then(verified);
+        if let Some(reason) = self.unreported.replace(verified(node).filter(|reason| known != Some(*reason)))
         {
             tracing::warn!("needs an operator: {reason}");
         }

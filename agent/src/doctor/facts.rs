@@ -91,6 +91,7 @@ pub struct MemberStatus {
 #[serde(default)]
 pub struct Archive {
     pub pending_files: u64,
+    pub unreadable: bool,
     pub lag_seconds: u64,
     pub error: Option<String>,
 }

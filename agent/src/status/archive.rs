@@ -24,6 +24,9 @@ pub struct ArchiveStatus {
     pub held: Segments,
     /// This member can archive its `held` segments, so other members need not.
     pub uploads: bool,
+    /// No command is known that reads the archive.
+    #[serde(skip)]
+    pub unreadable: bool,
 }
 
 impl ArchiveStatus {
@@ -35,6 +38,7 @@ impl ArchiveStatus {
             "lag_seconds": self.lag_seconds(),
             "failures": self.failures,
             "error": self.error,
+            "unreadable": self.unreadable,
         })
     }
 

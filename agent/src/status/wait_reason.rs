@@ -19,6 +19,10 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
             "needs an operator: there is no leader, and no election is possible because {prefix}primacy/rule is missing \
              from etcd. Stop all agents, run `primacy rebuild-store` on the member with the most WAL, and start them again"
         ),
+        Blocked::NoLeader { last_leader, .. } if last_leader == node.config().me && has_other_data_dir(node) =>
+            "there is no leader; this member has led last, but with another data directory. Stop the agent and put that directory \
+             back, which loses nothing; if it is lost, `primacy failover` promotes a member, after showing what that loses"
+            .to_owned(),
         Blocked::NoLeader { last_leader, best, more_needed, absent } => {
             let alternative = match best {
                 Some(best) => format!(", or for {best}, which has the most WAL of the other members"),
@@ -49,6 +53,11 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
              `primacy remove` and start them again"
             .to_owned(),
     })
+}
+
+/// Whether the local data directory is not the one of the last leader.
+fn has_other_data_dir(node: &Node) -> bool {
+    node.view().rule.as_ref().is_some_and(|record| record.leader_copy != node.persistent_state().copy)
 }
 
 fn list(names: &[Name]) -> String {

@@ -5,7 +5,7 @@ use super::backend::{Backend, StoreError, Write};
 use super::dynamic_config;
 use crate::config::Section;
 use crate::status::Notes;
-use primacy_core::{Epoch, SystemId};
+use primacy_core::{Epoch, Position, SystemId};
 use primacy_postgres::format;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -25,6 +25,10 @@ pub struct Intent {
     pub timeline: Epoch,
     /// The system identifier of that cluster, and the timeline of its last primary.
     pub elected: Option<(SystemId, Epoch)>,
+    /// The last WAL position that this primary has published.
+    pub end: Option<Position>,
+    /// The last timelines of the clusters that earlier restores have replaced.
+    pub abandoned: Vec<Epoch>,
 }
 
 impl Intent {
@@ -34,6 +38,16 @@ impl Intent {
     /// The note among `notes`, which stays after the restore.
     pub fn find(notes: &Notes) -> Option<Intent> {
         Intent::deserialize(notes.get(Intent::KEY)?).ok()
+    }
+
+    /// The choice that an operator must make if a backup on `timeline` leads to several histories.
+    pub fn timeline_choice(&self, timeline: Epoch) -> Option<String> {
+        let (_, elected) = self.elected?;
+        let first = self.abandoned.iter().find(|abandoned| **abandoned >= timeline)?;
+        Some(format!(
+            "set recovery_target_timeline in the method's recovery_conf: to {first} for the history before that restore, or to \
+             {elected} for the cluster that was removed last"
+        ))
     }
 
     /// Writes the note, with the dynamic configuration and the members of the removed cluster.

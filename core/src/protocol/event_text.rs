@@ -206,8 +206,8 @@ impl fmt::Display for NeedsOperator {
                 return write!(
                     f,
                     "etcd was wiped or restored from an old backup: it has no timeline, but a member has seen timeline {seen}. If \
-                     the cluster was removed on purpose, as for a restore, stop all agents, move the old data and run \
-                     directories away on every host, and repeat `primacy remove`. Otherwise, if scope, namespace and etcd3 are \
+                     the cluster was removed for a restore, stop all agents, move the old data and run \
+                     directories away on every host, and repeat `primacy remove --for-restore`. Otherwise, if scope, namespace and etcd3 are \
                      correct, stop all agents, run `primacy rebuild-store` on the member with the most WAL, and start the agents"
                 );
             }

@@ -119,7 +119,10 @@ fn promote_site(upstream: &Node, site: &Node) -> Result<()> {
     site.start()?;
     site.wait_ok("/standby-leader")?;
     upstream.crash()?;
-    site.cli(&["promote-cluster", "--force"])?.checked()?;
+    // The agent that promotes the cluster has never seen it as a standby cluster.
+    site.stop()?;
+    site.cli(&["edit-config", "--force", "-s", "standby_cluster=null"])?.checked()?;
+    site.start()?;
     site.wait_ok("/primary")
 }
 
@@ -164,5 +167,12 @@ fn restored_cluster_creates_its_slots(cluster: &Cluster) -> Result<()> {
     a.start()?;
     wait_health(&a, "cdc", "ready")?;
     ensure!(a.log().contains("resynchronize its consumer before it connects"), "the log has no warning");
-    Ok(())
+
+    println!("  the restore replaces a cluster, whose consumers would reconnect");
+    archive.flush(&a, TIMEOUT)?;
+    a.stop()?;
+    a.cli(&["remove", "--for-restore", "--confirm", "lab"])?.checked()?;
+    a.sh("rm -r data data.run")?;
+    a.start()?;
+    wait_health(&a, "cdc", "lost")
 }

@@ -51,7 +51,14 @@ async fn newer_copy(
 ) -> Option<String> {
     let (me, end) = (source.settings.name.as_str(), local.data.position);
     let (holders, finding) = match last_leader(source, local) {
-        Some(last) if last.is_contained_in(&local.data) => return None,
+        Some(last) if last.is_contained_in(&local.data) => {
+            if last.is_final || last.name.as_deref().map_or(!local.standby, |it| it == me) {
+                return None;
+            }
+            let finding =
+                format!("{} has not recorded a clean shutdown, and may have WAL after {end}", last.holder());
+            (Vec::from_iter(last.name), finding)
+        }
         // After a crash, the position that a leader has published can lie inside its last, incomplete record.
         Some(last)
             if !local.standby

@@ -57,7 +57,7 @@ pub(super) async fn run(
         check_etcd_stopped(&others).await?;
     }
     plan.check_again(settings, accept_loss).await?;
-    instance.keep_identity().await?;
+    plan.prepare(settings, &instance).await?;
     recovery.create(&old, &plan.records, others).await?;
     print(&format!(
         "created a new etcd cluster; start the agent of {me} first, then the others, which join by themselves"

@@ -48,6 +48,10 @@ pub(super) fn archive(facts: &Facts) -> Vec<Outcome> {
             }
         };
         match &archive.error {
+            None if archive.unreadable => Outcome::warning(
+                "the agent cannot read the archive, and so cannot avoid the timeline number of a restore drill",
+                "set postgresql.recovery_conf.restore_command with `primacy edit-config`",
+            ),
             None => if_running(status, Outcome::ok(pending)),
             Some(error) => Outcome::critical(
                 format!("{error} ({pending})"),

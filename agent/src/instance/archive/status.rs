@@ -26,6 +26,13 @@ impl Archiver {
         let survey = self.state().survey.clone();
         let status = survey.map(|survey| status(&survey, &mut self.state(), current));
         let error = status.as_ref().and_then(|status| status.error.clone());
+        let is_unreadable = |status: &Option<ArchiveStatus>| status.as_ref().is_some_and(|it| it.unreadable);
+        if is_unreadable(&status) && !is_unreadable(&self.status.lock().archive) {
+            tracing::warn!(
+                "the agent cannot read the WAL archive, and so cannot avoid the timeline number of a restore drill; set \
+                 postgresql.recovery_conf.restore_command"
+            );
+        }
         let before =
             std::mem::replace(&mut self.status.lock().archive, status).and_then(|status| status.error);
         match error {
@@ -49,6 +56,7 @@ fn status(survey: &Survey, state: &mut State, current: bool) -> ArchiveStatus {
         ledger,
         held: segments.collect(),
         uploads: false,
+        unreadable: !survey.archive.is_readable(),
     };
     status.uploads = current && status.error.is_none() && state.can_upload(survey);
     if survey.leads {

@@ -48,10 +48,16 @@ pub async fn create_cluster(
 }
 
 /// In a cluster that a bootstrap method has restored, clears the record of the logical slots, so that they are created again.
+/// If the cluster replaces one that was removed for the restore, they are recorded as lost, because its consumers reconnect.
 pub async fn forget_logical_slots(ctx: &Context, by: Instant) -> Result<(), Failure> {
     let marker = ctx.data_dir.join(RESTORED);
     if !marker.exists() {
         return Ok(());
+    }
+    if restore::removed_cluster(ctx).elected.is_some() {
+        let configured = ctx.settings().slots.logical.keys().cloned().collect();
+        ctx.postgres.record_logical_slots(&configured, by).await.map_err(failure)?;
+        return fs::remove_file(&marker).map_err(state_failure);
     }
     let recorded = ctx.postgres.recorded_logical_slots(by).await.map_err(failure)?;
     for slot in recorded.iter().filter(|name| ctx.settings().slots.logical.contains_key(*name)) {

@@ -8,6 +8,7 @@ use crate::instance::archive;
 use crate::instance::context::Context;
 use crate::instance::convert;
 use crate::instance::fencing::environment;
+use crate::instance::other_site::later_timeline;
 use crate::store::restore_intent::Intent;
 use primacy_core::instance::{Data, Failure, Operation};
 use primacy_core::{Epoch, Role, Span};
@@ -25,6 +26,9 @@ const RETRY_POLL: Span = Span::millis(250);
 /// A restored cluster skips at least this many timeline numbers, and fewer than twice as many. The backup's source, or another
 /// restore, may use the next ones without archiving them here.
 const SKIPPED: u32 = 32;
+
+/// The most WAL that a clean shutdown leaves unarchived: a page header and the checkpoint.
+const SHUTDOWN_BYTES: u64 = 200;
 
 /// Fails if the cluster is to be restored from a backup.
 pub fn check_not_restoring(ctx: &Context) -> Result<(), Failure> {
@@ -44,7 +48,7 @@ pub fn check_not_restoring(ctx: &Context) -> Result<(), Failure> {
 }
 
 /// What is known about the cluster that was removed for this restore.
-fn removed_cluster(ctx: &Context) -> Intent {
+pub fn removed_cluster(ctx: &Context) -> Intent {
     Intent::find(&ctx.directory.lock().notes).unwrap_or_default()
 }
 
@@ -107,18 +111,35 @@ fn skipping(command: &str, timelines: RangeInclusive<u32>) -> String {
     )
 }
 
-/// Recovers the backup onto a timeline well above those in the cluster's archive.
-async fn recover(ctx: &Context, mut parameters: Parameters, backup: &Data, by: Instant) -> Result<(), Error> {
-    let (postgres, stall) = (&ctx.postgres, ctx.settings().methods.stall_timeout);
-    let target = parameters.iter().find(|(name, _)| RECOVERY_TARGETS.contains(&name.as_str()));
-    let target = target.map_or("the end of the WAL".to_owned(), |(name, value)| format!("{name} = {value}"));
-    tracing::info!(postgres_log = %postgres.log_path().display(), "recovering the backup to {target}");
-    let removed = removed_cluster(ctx);
-    if let Some((system, elected)) = removed.elected
-        && system == backup.system
-        && elected >= backup.position.epoch
-        && parameters.get(TARGET_TIMELINE).is_none_or(|timeline| timeline == "latest")
-        && archive::highest_used(postgres, elected).await > elected
+/// The highest timeline number from `timeline` upwards, in the cluster's archive or in the one that the recovery reads.
+async fn highest_used(ctx: &Context, parameters: &Parameters, timeline: Epoch) -> Epoch {
+    let used = archive::highest_used(&ctx.postgres, timeline).await;
+    match parameters.get("restore_command") {
+        Some(command) => later_timeline(&ctx.postgres, command, used).await.unwrap_or(used),
+        None => used,
+    }
+}
+
+/// Makes the recovery follow the removed cluster. Fails if that cluster has had several histories since the backup, and
+/// `parameters` name none of them.
+async fn choose_timeline(
+    ctx: &Context,
+    removed: &Intent,
+    backup: &Data,
+    parameters: &mut Parameters,
+) -> Result<(), Error> {
+    let start = backup.position.epoch;
+    let Some((_, elected)) =
+        removed.elected.filter(|(system, elected)| *system == backup.system && *elected >= start)
+    else {
+        return Ok(());
+    };
+    let chosen = parameters.get(TARGET_TIMELINE);
+    if let Some(choice) = removed.timeline_choice(start).filter(|_| chosen.is_none()) {
+        return Err(Error::Unfit(format!("the backup is older than an earlier restore, so {choice}")));
+    }
+    if chosen.is_none_or(|timeline| timeline == "latest")
+        && highest_used(ctx, parameters, elected).await > elected
     {
         tracing::warn!(
             "recovering along timeline {elected} of the removed cluster, although another server, such as a restore drill, has \
@@ -126,7 +147,19 @@ async fn recover(ctx: &Context, mut parameters: Parameters, backup: &Data, by: I
         );
         parameters.insert(TARGET_TIMELINE.to_owned(), elected.to_string());
     }
-    let used = archive::highest_used(postgres, backup.position.epoch.max(removed.timeline)).await;
+    Ok(())
+}
+
+/// Recovers the backup onto a timeline well above those in the cluster's archive.
+async fn recover(ctx: &Context, mut parameters: Parameters, backup: &Data, by: Instant) -> Result<(), Error> {
+    let (postgres, stall) = (&ctx.postgres, ctx.settings().methods.stall_timeout);
+    let target = parameters.iter().find(|(name, _)| RECOVERY_TARGETS.contains(&name.as_str()));
+    let has_target = target.is_some();
+    let target = target.map_or("the end of the WAL".to_owned(), |(name, value)| format!("{name} = {value}"));
+    tracing::info!(postgres_log = %postgres.log_path().display(), "recovering the backup to {target}");
+    let removed = removed_cluster(ctx);
+    choose_timeline(ctx, &removed, backup, &mut parameters).await?;
+    let used = highest_used(ctx, &parameters, backup.position.epoch.max(removed.timeline)).await;
     let random = random::nonzero_u64().unwrap_or_default() % u64::from(SKIPPED);
     let used = used.0 + SKIPPED + u32::try_from(random).unwrap_or_default();
     if let Some(command) = parameters.get_mut("restore_command") {
@@ -146,5 +179,13 @@ async fn recover(ctx: &Context, mut parameters: Parameters, backup: &Data, by: I
     let forks = convert::data(found.system_id, found.position, &found.forks).forks;
     let end = forks.get(&Epoch(timeline)).copied().unwrap_or_default();
     tracing::info!("recovered the backup up to {end}; the cluster begins on timeline {timeline}");
+    if let Some(reached) =
+        removed.end.filter(|reached| !has_target && reached.lsn.0 > end.lsn.0 + SHUTDOWN_BYTES)
+    {
+        tracing::warn!(
+            "the restored WAL ends at {end}, but the removed cluster had reached {reached}; any commits in between are missing. \
+             To get them, archive the segments in pg_wal of the old primary's data directory, and repeat the restore"
+        );
+    }
     Ok(())
 }

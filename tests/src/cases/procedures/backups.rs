@@ -8,16 +8,16 @@ use super::ledger::{self, Rows};
 use crate::cases::harness::{Cluster, Node, Signal, TIMEOUT, Target, wait_until};
 
 /// Step 4 of "Point-in-time recovery".
-const MOVE_AWAY: &str = r#"DATA_DIR=$HOME/data
+pub(super) const MOVE_AWAY: &str = r#"DATA_DIR=$HOME/data
 old=old-$(date +%Y%m%d-%H%M%S)
 for dir in "$DATA_DIR" "$DATA_DIR.run" "$DATA_DIR.unarchived" "$DATA_DIR.archiving"; do
     if [ -e "$dir" ]; then mv -T "$dir" "$dir.$old"; fi
 done"#;
 
-const REMOVE: [&str; 4] = ["remove", "--for-restore", "--confirm", "main"];
+pub(super) const REMOVE: [&str; 4] = ["remove", "--for-restore", "--confirm", "main"];
 
 /// Sets the bootstrap method of `node` to a restore of the last backup, up to the restore point `target` if there is one.
-fn restore_on(site: &Deployment, node: &Node, target: Option<&str>) {
+pub(super) fn restore_on(site: &Deployment, node: &Node, target: Option<&str>) {
     let command = site.archive.restore_backup_command(node, &site.last_backup(), "");
     let recovery = json!({"restore_command": site.archive.restore_command(), "recovery_target_name": target});
     let method = json!({"command": command, "no_params": true, "recovery_conf": recovery});
@@ -25,7 +25,7 @@ fn restore_on(site: &Deployment, node: &Node, target: Option<&str>) {
 }
 
 /// Commits rows before and after the restore point `good`, and takes step 1. Returns the later rows.
-fn prepare_recovery(site: &Deployment, primary: &Node) -> Result<Rows> {
+pub(super) fn prepare_recovery(site: &Deployment, primary: &Node) -> Result<Rows> {
     site.ledger.write(primary)?;
     primary.sql("SELECT pg_create_restore_point('good')")?;
     let later = site.ledger.write(primary)?;
@@ -77,6 +77,46 @@ pub fn point_in_time(cluster: &Cluster) -> Result<()> {
     site.check(&[&a, &b, &c], &later)?;
     ensure!(ledger::rows(&site.archive.restore(&old_backup)?)? == ledger::rows(&b)?, "the older backup");
     Ok(())
+}
+
+/// "Point-in-time recovery" whose first target was too early.
+pub fn second_attempt(cluster: &Cluster) -> Result<()> {
+    let (site, [a]) = Deployment::start(cluster)?;
+    prepare_recovery(&site, &a)?;
+    let restore = |target| {
+        a.stop()?;
+        a.cli(&REMOVE)?.checked()?;
+        a.sh(MOVE_AWAY)?;
+        restore_on(&site, &a, target);
+        a.start()
+    };
+    restore(Some("good"))?;
+    a.wait_ok("/primary")?;
+    site.archive.flush(&a, TIMEOUT)?;
+    restore(None)?;
+    a.wait_log("to 1 for the history before that restore")?;
+    a.configure(json!({"bootstrap": {"backup": {"recovery_conf": {"recovery_target_timeline": 1}}}}));
+    restore(None)?;
+    site.check(&[&a], &Rows::new())
+}
+
+/// A restore to the end of the archive, after a crash has prevented step 1.
+pub fn unarchived_commits(cluster: &Cluster) -> Result<()> {
+    let (site, [a, b, c]) = Deployment::start(cluster)?;
+    site.archive.flush(&a, TIMEOUT)?;
+    let unarchived = site.ledger.write(&a)?;
+    [&c, &b].iter().try_for_each(|node| node.stop())?;
+    // A heartbeat publishes the position.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    a.crash()?;
+    wait_until("the cluster is removed", TIMEOUT, || b.cli(&REMOVE)?.checked().map(|_| true))?;
+    refused(b.cli(&["remove"])?, "cancels a pending restore")?;
+    [&a, &b, &c].iter().try_for_each(|node| node.sh(MOVE_AWAY).map(drop))?;
+    restore_on(&site, &b, None);
+    b.start()?;
+    b.wait_log("any commits in between are missing")?;
+    [&a, &c].iter().try_for_each(|node| node.start())?;
+    site.check(&[&a, &b, &c], &unarchived)
 }
 
 /// "Point-in-time recovery" without `primacy remove`, and then with a host that has kept its directories.
@@ -179,6 +219,10 @@ pub fn recovery_after_drill(cluster: &Cluster) -> Result<()> {
     restored.sh("pg_ctl stop -m immediate")?;
     site.ledger.write(&a)?;
     site.archive.flush(&a, TIMEOUT)?;
+    println!("  only the bootstrap method can read the archive");
+    let wrapped = format!("archive_command={} && true", site.archive.archive_command());
+    a.cli(&["edit-config", "--force", "-p", &wrapped, "-s", "postgresql.recovery_conf=null"])?.checked()?;
+    wait_until("doctor warns", TIMEOUT, || Ok(a.cli(&["doctor"])?.text.contains("cannot read the archive")))?;
     a.stop()?;
     a.cli(&REMOVE)?.checked()?;
     a.sh(MOVE_AWAY)?;

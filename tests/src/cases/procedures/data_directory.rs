@@ -141,3 +141,24 @@ pub fn recloning(cluster: &Cluster) -> Result<()> {
     wait_until("maintenance mode ends", TIMEOUT, || b.cli(&["resume"])?.checked().map(|_| true))?;
     site.check(&[&a, &b, &c], &Rows::new())
 }
+
+/// A quarantined directory is put back: by mistake on the only member with the last commits, and then on a standby.
+pub fn putting_back(cluster: &Cluster) -> Result<()> {
+    let (site, [a, b, c]) = Deployment::start(cluster)?;
+    let swap = |script: &str| b.stop().and_then(|()| b.sh(script)).and_then(|_| b.start());
+    a.cli(&["reinit", "h2", "--wait", "--force"])?.checked()?;
+    cluster.wait_healthy()?;
+    cluster.switchover(&a, &b)?;
+    [&a, &c].iter().try_for_each(|node| node.stop())?;
+    b.wait_sql("SHOW synchronous_standby_names", "")?;
+    site.ledger.write(&b)?;
+    swap("mv data newer; mv data.aside-*[0-9] data")?;
+    wait_status(&b, "waits", "put that directory back")?;
+    swap("mv data older; mv newer data")?;
+    b.wait_ok("/primary")?;
+    [&a, &c].iter().try_for_each(|node| node.start())?;
+    cluster.wait_healthy()?;
+    cluster.switchover(&b, &a)?;
+    swap("mv data newer; mv older data")?;
+    site.check(&[&a, &b, &c], &Rows::new())
+}

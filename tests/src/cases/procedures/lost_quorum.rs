@@ -160,3 +160,47 @@ pub(super) fn wait_keeping_commits(node: &Node) -> Result<()> {
         Ok(true)
     })
 }
+
+/// A member is turned into a witness. All three hosts then lose their etcd directories.
+pub fn without_keys(cluster: &Cluster) -> Result<()> {
+    let (site, [a, b, c]) = start(cluster)?;
+    c.stop()?;
+    c.crash()?;
+    erase(&c)?;
+    wait_until("h3 joins as a witness", TIMEOUT, || {
+        deployment::join(&c, &a, &["--witness", "--replace"])?.checked().map(|_| true)
+    })?;
+    c.start()?;
+    c.wait_ok("/readiness")?;
+    deployment::wait_voters(&c, 3)?;
+    site.ledger.write(&a)?;
+    stop_with_etcd(&[&b, &a, &c])?;
+    [&a, &b, &c].iter().try_for_each(|node| node.sh("rm -r etcd").map(drop))?;
+    refused(c.cli(RECOVER)?, "a witness cannot become the primary")?;
+    recover_on(&a, [&b, &c])?;
+    deployment::wait_voters(&a, 3)?;
+    site.check(&[&a, &b], &Rows::new())
+}
+
+/// "To keep the recovered side", after both sides have committed.
+pub fn keep_recovered(cluster: &Cluster) -> Result<()> {
+    let (site, [a, b, c]) = start(cluster)?;
+    wait_replicated(&site, &c)?;
+    stop_with_etcd(&[&c])?;
+    super::no_leader::cut(cluster, &c, &[&a, &b], &[])?;
+    c.cli(RECOVER)?.checked()?;
+    lead(&c)?;
+    site.ledger.write(&c)?;
+    let given_up = site.ledger.write(&a)?;
+    cluster.lab().set_rules(Vec::new())?;
+    c.wait_log("the etcd cluster that was recovered on this host stays stopped")?;
+    c.stop()?;
+    refused(c.cli(RECOVER)?, "is running")?;
+    stop_with_etcd(&[&b, &a])?;
+    recover_on(&c, [&a, &b])?;
+    for node in [&a, &b] {
+        wait_keeping_commits(node)?;
+        node.cli(&["reinit", "--accept-loss", "--delete-old-data"])?.checked()?;
+    }
+    site.check(&[&a, &b, &c], &given_up)
+}

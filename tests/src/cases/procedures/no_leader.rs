@@ -10,7 +10,7 @@ use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_until};
 use crate::network::{Action, Peer, Rule};
 
 /// Drops the traffic on `ports`, or all traffic, between `node` and `others`. The client still reaches every host.
-fn cut(cluster: &Cluster, node: &Node, others: &[&Node], ports: &[u16]) -> Result<()> {
+pub(super) fn cut(cluster: &Cluster, node: &Node, others: &[&Node], ports: &[u16]) -> Result<()> {
     let rule = |from: &Node, to: &Node| Rule {
         from: Peer::Only(from.host),
         to: Peer::Only(to.host),
@@ -118,4 +118,24 @@ pub fn harmless_remedies(cluster: &Cluster) -> Result<()> {
     site.check(&[&a, &b, &c], &Rows::new())?;
     ensure!(a.get("/patroni")?.body["start_error"].is_null(), "the error has outlived a successful start");
     Ok(())
+}
+
+/// "Another member has more WAL", which the operator gives up.
+pub fn excluded_member(cluster: &Cluster) -> Result<()> {
+    let (site, [a, b, c]) = Deployment::start(cluster)?;
+    commit_alone(&site, &a, [&b, &c])?;
+    a.crash()?;
+    c.configure(json!({"tags": {"nofailover": true}}));
+    for standby in [&b, &c] {
+        standby.start()?;
+        wait_status(standby, "state", "running")?;
+    }
+    let lost = site.ledger.missing(&b)?;
+    wait_until("h2 is promoted", TIMEOUT, || {
+        refused(b.cli(&["failover", "--candidate", "h2", "--accept-loss"])?, "--exclude h3")?;
+        b.cli(&["failover", "--candidate", "h2", "--accept-loss", "--exclude", "h3"])?.checked().map(|_| true)
+    })?;
+    a.start()?;
+    [&a, &c].iter().try_for_each(|node| node.wait_log("discarding diverged WAL"))?;
+    site.check(&[&a, &b, &c], &lost)
 }

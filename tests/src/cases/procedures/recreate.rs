@@ -20,6 +20,7 @@ fn save_config(node: &Node) -> Result<()> {
 fn start_first(node: &Node) -> Result<()> {
     node.start()?;
     node.wait_ok("/primary")?;
+    refused(node.cli(&["edit-config", "--replace", "/dev/null", "--force"])?, "is empty")?;
     node.cli(&["edit-config", "--replace", "dynamic.yml", "--force"])?.checked().map(drop)
 }
 
@@ -66,6 +67,26 @@ pub fn from_stale_member(cluster: &Cluster) -> Result<()> {
     ensure!(quarantined(&a)? == 1, "the rows that were given up are not kept in quarantine");
     ensure!(a.log().contains("discarding diverged WAL"), "the loss of its rows is not reported");
     site.check(&[&a, &b, &c], &lost)
+}
+
+/// The primary has continued after its agent's last heartbeat, which the chosen standby has reached.
+pub fn in_maintenance_mode(cluster: &Cluster) -> Result<()> {
+    let (site, [a, b, c]) = Deployment::start(cluster)?;
+    save_config(&a)?;
+    a.cli(&["pause", "--wait"])?.checked()?;
+    [&a, &b, &c].iter().try_for_each(|node| node.stop())?;
+    for node in [&c, &a] {
+        site.ledger.write(&a)?;
+        node.sh("pg_ctl stop")?;
+        node.sh(FORGET_IDENTITY)?;
+    }
+    b.sh("pg_ctl stop")?;
+    c.cli(&REMOVE)?.checked()?;
+    refused(c.cli(&ADOPT)?, "h1 has not recorded a clean shutdown")?;
+    a.cli(&["adopt", "--accept-loss", "--exclude", "h2", "--exclude", "h3"])?.checked()?;
+    start_first(&a)?;
+    [&b, &c].into_iter().try_for_each(start_other)?;
+    site.check(&[&a, &b, &c], &Rows::new())
 }
 
 /// "Standby was promoted manually", when its data must be kept.

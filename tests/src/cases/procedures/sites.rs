@@ -5,7 +5,9 @@ use std::fs;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
+use super::backups::{MOVE_AWAY, REMOVE, prepare_recovery, restore_on};
 use super::deployment::{self, Deployment, refused};
+use super::hosts::stop_with_etcd;
 use super::ledger::{self, Rows};
 use crate::cases::harness::{Cluster, Node, Output, TIMEOUT, wait_for, wait_until};
 
@@ -262,4 +264,48 @@ pub fn late_demotion(cluster: &Cluster, keeps_running: bool) -> Result<()> {
     let files = &sites.deployment.archive.files() - &archived;
     ensure!(files.iter().find(is_foreign).is_none(), "east has archived its own timelines: {files:?}");
     Ok(())
+}
+
+/// After "Switching sites", east's two hosts recover etcd from a snapshot that is older than the demotion.
+pub fn old_snapshot(cluster: &Cluster) -> Result<()> {
+    let sites = Sites::start(cluster, false)?;
+    let ([a, b], west) = (&sites.east, &sites.west);
+    cli(a, &["etcd", "snapshot", "before.db"])?;
+    Sites::demote(a, &[west])?.checked()?;
+    cli(west, &["promote-cluster", "--force"])?;
+    sites.check(&Rows::new())?;
+    stop_with_etcd(&[b, a])?;
+    cli(a, &["etcd", "recover", "--accept-loss", "--snapshot", "before.db"])?;
+    a.start()?;
+    a.wait_ok("/leader")?;
+    ensure!(!a.is_ok("/primary"), "both sites are writable");
+    b.start()?;
+    sites.check(&Rows::new())
+}
+
+/// East goes back in time and is then lost. West has diverged, but must still restart and be promoted.
+pub fn upstream_restored(cluster: &Cluster) -> Result<()> {
+    let sites = Sites::start(cluster, true)?;
+    let ([a, b], west, site) = (&sites.east, &sites.west, &sites.deployment);
+    prepare_recovery(site, a)?;
+    sites.wait_replicated()?;
+    [b, a].iter().try_for_each(|node| node.stop())?;
+    cli(a, &REMOVE)?;
+    a.sh(MOVE_AWAY)?;
+    restore_on(site, a, Some("good"));
+    a.start()?;
+    west.wait_log("has diverged from the upstream")?;
+    deployment::wait_archiving(a)?;
+    // PostgreSQL fetches these files if it reconnects before the agent has compared the histories.
+    west.sh(&format!("cp {}/pg_wal/*.history data/pg_wal/", a.data().display()))?;
+    a.crash()?;
+    west.stop()?;
+    west.start()?;
+    west.wait_ok("/standby-leader")?;
+    println!("  a re-clone is requested although there is nothing to clone");
+    west.cli(&["reinit", "--accept-loss"])?;
+    wait_until("west is promoted", TIMEOUT, || {
+        Ok(west.is_ok("/primary") || cli(west, &["promote-cluster", "--accept-loss"]).map(|_| true)?)
+    })?;
+    site.check(&[west], &Rows::new())
 }
