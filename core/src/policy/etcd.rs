@@ -2,8 +2,10 @@
 //!
 //! Each agent supervises one etcd member. It observes the cluster as a [`view::View`] and asks these policies for its next step.
 
+pub mod damage;
 pub mod maintenance;
 pub mod membership;
 pub mod recovery;
 pub mod timing;
+pub mod version;
 pub mod view;

@@ -1,19 +1,21 @@
 //! Invariant I28: no change of etcd's membership costs the quorum, no member returns under its ID without its data, no two voters
-//! share a name, and every node becomes a member once the faults end.
+//! share a name, and every node becomes a member once the faults end. If no third member ever gets a vote, the second loses its own.
 //!
 //! The agents decide with [`primacy_core::policy::etcd::membership`] against a model of etcd that has its own clock and hosts.
 //! Requests are delayed, so several are in flight, each from an older view. Hosts crash and lose their disks, and an operator
-//! removes members at random. Of etcd's strict reconfiguration check the model has only the refusal to remove the last voter.
+//! removes members at random. Hosts change their addresses or cannot run etcd, and etcd lists stopped voters without their names.
+//! Of etcd's strict reconfiguration check the model has only the refusal to remove the last voter.
 
 use crate::rng::Rng;
-use primacy_core::policy::etcd::membership::{self, Change, Identity, Local, Membership, Start};
+use primacy_core::policy::etcd::membership::{self, Change, Identity, Local, Membership, Relocation, Start};
 use primacy_core::policy::etcd::view::{Member, MemberId, Status, View};
 use primacy_core::{Span, Time};
 use std::collections::BTreeSet;
 
 /// The hosts' names. The last host is misconfigured with the name of another.
 const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "b"];
-const URLS: [&str; 6] = ["0", "1", "2", "3", "4", "5"];
+/// Each host has two addresses.
+const URLS: [[&str; 6]; 2] = [["0", "1", "2", "3", "4", "5"], ["6", "7", "8", "9", "10", "11"]];
 
 const STEP: Span = Span::secs(10);
 const STEPS_PER_ROUND: u32 = 6;
@@ -29,6 +31,8 @@ pub(super) struct Check {
     leader: MemberId,
     last_id: MemberId,
     requests: Vec<Request>,
+    /// Whether there are three hosts, of which the last cannot run etcd and is switched off when the faults end.
+    third_fails: bool,
     /// Updated in place before each decision.
     view: View,
 }
@@ -38,6 +42,8 @@ struct Host {
     is_down: bool,
     is_etcd_running: bool,
     data: Option<Identity>,
+    is_provisional: bool,
+    address: usize,
     policy: Membership,
 }
 
@@ -45,6 +51,7 @@ struct Host {
 struct Entry {
     id: MemberId,
     host: usize,
+    address: usize,
     is_learner: bool,
     has_started: bool,
 }
@@ -65,8 +72,9 @@ impl Check {
         let mut rng = Rng::new(seed.rotate_left(28));
         let mut hosts = vec![Host::default(); rng.between(2, NAMES.len() as u64) as usize];
         hosts[0].data = Some(Identity { cluster_id: 1, member_id: 1, was_voter: true });
-        let members = vec![Entry { id: 1, host: 0, is_learner: false, has_started: true }];
+        let members = vec![Entry { id: 1, host: 0, address: 0, is_learner: false, has_started: true }];
         Check {
+            third_fails: hosts.len() == 3 && rng.permille(500),
             rng,
             step: 0,
             hosts,
@@ -84,7 +92,7 @@ impl Check {
             let is_calm = self.step > PHASES.0;
             for host in 0..self.hosts.len() {
                 if is_calm {
-                    self.hosts[host].is_down = false;
+                    self.hosts[host].is_down = self.third_fails && host == 2;
                 } else {
                     self.inject_fault(host);
                 }
@@ -108,9 +116,11 @@ impl Check {
             self.hosts[host].is_down = !self.rng.permille(200);
         } else if self.rng.permille(40) {
             let data = self.hosts[host].data.filter(|_| !self.rng.permille(150));
-            self.hosts[host] = Host { is_down: true, data, ..Host::default() };
+            let Host { is_provisional, address, .. } = self.hosts[host];
+            let address = address ^ usize::from(self.rng.permille(200));
+            self.hosts[host] = Host { is_down: true, data, is_provisional, address, ..Host::default() };
         }
-        if self.rng.permille(50) {
+        if self.rng.permille(50) && !self.third_fails {
             let id = self.members[self.rng.between(0, self.members.len() as u64 - 1) as usize].id;
             let decide = if self.rng.permille(500) { membership::leave } else { membership::remove };
             self.update_view();
@@ -125,24 +135,52 @@ impl Check {
             return Ok(());
         }
         self.update_view();
+        if self.hosts[index].is_etcd_running { self.tend(index) } else { self.start(index, is_calm) }
+    }
+
+    fn tend(&mut self, index: usize) -> Result<(), String> {
         let (now, view) = (Time(STEP.0 * u64::from(self.step)), &self.view);
         let host = &mut self.hosts[index];
-        if let Some(identity) = host.data.as_mut().filter(|_| host.is_etcd_running) {
-            // etcd exits when it has been removed.
-            let own = view.member(identity.member_id);
-            host.is_etcd_running = own.is_some();
-            identity.was_voter |= own.is_some_and(|own| !own.is_learner);
-            let change = host.policy.tend(now, identity.member_id, view);
-            change.into_iter().for_each(|change| self.send(index, change));
-            return Ok(());
+        let Some(identity) = &mut host.data else { return Ok(()) };
+        let (me, own) = (identity.member_id, view.member(identity.member_id));
+        // etcd exits when it has been removed.
+        host.is_etcd_running = own.is_some();
+        host.is_provisional = membership::is_provisional(host.is_provisional, view, me);
+        identity.was_voter |= own.is_some_and(|own| !own.is_learner) && !host.is_provisional;
+        let mut change =
+            host.policy.step_down(now, me, host.is_provisional, view).or(host.policy.tend(now, me, view));
+        let relocation = membership::relocate(view, me, URLS[host.address][index]);
+        match relocation.zip(self.members.iter_mut().find(|entry| entry.id == me)) {
+            Some((Relocation::Update, entry)) if entry.is_learner => {
+                return Err(format!("an update of its address lists learner {me} as a voter"));
+            }
+            Some((Relocation::Update, entry)) => entry.address = host.address,
+            Some(_) => change = Some(Change::Remove(me)),
+            None => {}
         }
-        let (name, peer_url, identity) = (NAMES[index], URLS[index], host.data);
+        change.into_iter().for_each(|change| self.send(index, change));
+        Ok(())
+    }
+
+    fn start(&mut self, index: usize, is_calm: bool) -> Result<(), String> {
+        let host = &mut self.hosts[index];
+        if let Some(own) = self.members.iter().position(|entry| entry.host == index && host.data.is_none()) {
+            // A host that has lost both its data and its address needs an operator.
+            host.address = self.members[own].address;
+            if !self.members[own].is_learner && self.rng.permille(300) {
+                self.view.members[own].name.clear();
+            }
+        }
+        let (now, view) = (Time(STEP.0 * u64::from(self.step)), &self.view);
+        let (name, peer_url, identity) = (NAMES[index], URLS[host.address][index], host.data);
         let local = Local { name, peer_url, has_data: identity.is_some(), identity, ..Local::default() };
         let is_reachable = is_calm || !self.rng.permille(200);
         match host.policy.start(now, &local, Some(view).filter(|_| is_reachable)) {
             Start::Bootstrap => return Err(format!("host {index} creates a second cluster")),
             Start::Existing => host.is_etcd_running = true,
+            Start::Join(_) if self.third_fails && index == 2 => {}
             Start::Join(id) => {
+                host.is_provisional = membership::is_provisional(host.is_provisional, view, id);
                 let entry =
                     self.members.iter_mut().find(|it| it.id == id && it.host == index && !it.has_started);
                 entry
@@ -183,7 +221,8 @@ impl Check {
             Change::AddLearner => {
                 self.last_id += 1;
                 let (id, host) = (self.last_id, request.host);
-                self.members.push(Entry { id, host, is_learner: true, has_started: false });
+                let address = self.hosts[host].address;
+                self.members.push(Entry { id, host, address, is_learner: true, has_started: false });
             }
             Change::Promote(id) => self.members.iter_mut().for_each(|it| it.is_learner &= it.id != id),
             Change::Remove(id) if self.voters().all(|voter| voter.id == id) => {}
@@ -206,7 +245,11 @@ impl Check {
     /// Lost disks can cost the quorum for good, which needs `primacy etcd recover`.
     fn check_complete(&self) -> Result<(), String> {
         let (running, names) = (self.running(), BTreeSet::from_iter(&NAMES[..self.hosts.len()]).len());
-        let is_complete = running.len() == names && (names == 2 || self.voters().count() == names);
+        let is_complete =
+            match self.third_fails {
+                true => running.len() == 2 && self.voters().count() == 1,
+                false => running.len() == names && (names == 2 || self.voters().count() == names),
+            } && self.members.iter().all(|entry| entry.address == self.hosts[entry.host].address);
         if self.is_majority(&running) && !is_complete {
             return Err(format!("{names} nodes without faults remain at {:?}", self.members));
         }
@@ -241,8 +284,9 @@ impl Check {
         for (member, entry) in members.iter_mut().zip(&self.members) {
             if (member.id, !member.name.is_empty()) != (entry.id, entry.has_started) {
                 member.name = if entry.has_started { NAMES[entry.host].into() } else { String::new() };
-                (member.id, member.peer_url) = (entry.id, URLS[entry.host].into());
+                member.id = entry.id;
             }
+            URLS[entry.address][entry.host].clone_into(&mut member.peer_url);
             member.is_learner = entry.is_learner;
             member.status = self.is_running(entry).then(|| Status { leader, ..Status::default() });
         }

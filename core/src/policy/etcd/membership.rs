@@ -11,7 +11,8 @@
 //! reconfiguration check.
 //!
 //! Two voters tolerate no failure and depend on two hosts, so they are less available than one. The second member therefore stays
-//! a learner until a third wants to join, which needs the only place that etcd has for a learner.
+//! a learner until a third wants to join, which needs the only place that etcd has for a learner. Its vote is provisional: if
+//! the third does not get one, the second leaves and joins again, because etcd cannot turn a voter into a learner.
 
 use super::view::{Member, MemberId, View};
 use crate::types::{Span, Time};
@@ -20,6 +21,12 @@ use core::fmt;
 
 /// How long a learner may be unhealthy before it is removed, so that another node can join.
 pub const ABANDONED_AFTER: Span = Span::secs(60);
+
+/// How long a provisional voter waits for a third member to be added.
+pub const PROVISIONAL_FOR: Span = Span::secs(20);
+
+/// The time between a third member's first two attempts to join. It doubles, because each leaves two voters for a while.
+const JOIN_PAUSE: Span = Span::secs(300);
 
 /// The state of a node whose etcd is not running.
 #[derive(Clone, Copy, Debug, Default)]
@@ -105,6 +112,8 @@ pub enum Obstacle {
     RunningLearner(String),
     /// This voter is running, so its host is not lost.
     Running(String),
+    /// This node's last attempt to become the third member has failed.
+    JoinFailed,
 }
 
 impl fmt::Display for Obstacle {
@@ -136,6 +145,11 @@ impl fmt::Display for Obstacle {
                 "etcd member {name} has the same address and peer port; choose another port, or run \
                  `primacy etcd remove {name}` if that member is lost"
             ),
+            Self::JoinFailed => write!(
+                f,
+                "the last attempt failed, and etcd depends on both other hosts during each attempt; correct the cause in \
+                 etcd.log, and restart the agent to try again at once"
+            ),
             Self::LastVoter => write!(f, "this is the last voting etcd member; join another node first"),
             Self::RunningLearner(name) => {
                 write!(
@@ -157,6 +171,22 @@ impl fmt::Display for Obstacle {
 pub struct Membership {
     /// The learner that has been unhealthy in every view since this time.
     unhealthy_learner: Option<(MemberId, Time)>,
+    /// Since when the local member has been a provisional voter.
+    provisional_since: Option<Time>,
+    /// Whether this node has promoted the second member, and has not been healthy since.
+    has_promoted: bool,
+    /// When this node last started as a learner after such a promotion, and the pause after that.
+    attempt: Option<(Time, Span)>,
+}
+
+/// How a member registers its new peer URL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Relocation {
+    /// It updates its entry.
+    Update,
+    /// It removes its entry, and joins again. Before etcd 3.5.31 and 3.6.12, an update would list a learner as a voter.
+    Rejoin,
 }
 
 impl Membership {
@@ -178,6 +208,9 @@ impl Membership {
     /// Decides what the agent of the running member `me` does about the learner. Call it with every view.
     pub fn tend(&mut self, now: Time, me: MemberId, view: &View) -> Option<Change> {
         let is_abandoned = self.is_learner_abandoned(now, view);
+        if view.member(me).is_some_and(|member| view.is_healthy(member)) {
+            (self.has_promoted, self.attempt) = (false, None);
+        }
         let learner = view.learner()?;
         let is_second_member = view.voters().count() == 1 && !learner.name.is_empty();
         // Only the leader's agent removes, because another agent may be the one that is cut off.
@@ -186,6 +219,20 @@ impl Membership {
             return Some(Change::Remove(learner.id));
         }
         (!is_second_member && is_promotable(view, learner)).then_some(Change::Promote(learner.id))
+    }
+
+    /// Returns the next step with which the running member `me` gives up a [provisional](is_provisional) vote. Call it with every view.
+    pub fn step_down(
+        &mut self,
+        now: Time,
+        me: MemberId,
+        is_provisional: bool,
+        view: &View,
+    ) -> Option<Change> {
+        let is_pair = view.leader.is_some() && view.voters().count() == 2;
+        self.provisional_since = (is_provisional && is_pair).then(|| self.provisional_since.unwrap_or(now));
+        let is_due = now.since(self.provisional_since?) >= PROVISIONAL_FOR && view.learner().is_none();
+        leave(view, me).ok()?.filter(|_| is_due)
     }
 
     fn join(&mut self, now: Time, local: &Local<'_>, view: &View) -> Start {
@@ -201,9 +248,18 @@ impl Membership {
         }
         if let Some(own) = own {
             return match own.status {
-                None if own.name.is_empty() => Start::Join(own.id),
-                // A member that has lost its log has forgotten its votes, so it must not return under the same ID.
-                None if own.name == local.name => Start::Change(Change::Remove(own.id)),
+                None if own.name.is_empty() && own.is_learner => {
+                    if core::mem::take(&mut self.has_promoted) {
+                        self.attempt =
+                            Some((now, self.attempt.map_or(JOIN_PAUSE, |(_, pause)| pause.times(2))));
+                    }
+                    Start::Join(own.id)
+                }
+                // A member that has lost its log has forgotten its votes, so it must not return under the same ID. After an
+                // upgrade, etcd may list a voter without its name.
+                None if own.name == local.name || own.name.is_empty() => {
+                    Start::Change(Change::Remove(own.id))
+                }
                 _ => Start::Refuse(Obstacle::DuplicateAddress(own.label().into())),
             };
         }
@@ -211,9 +267,15 @@ impl Membership {
         if let Some(voter) = view.voters().find(|voter| !view.is_healthy(voter)) {
             return Start::Wait(Obstacle::Unhealthy(voter.label().into()));
         }
+        if view.voters().count() < 3 && self.attempt.is_some_and(|(at, pause)| now.since(at) < pause) {
+            return Start::Wait(Obstacle::JoinFailed);
+        }
         match view.learner() {
             None => Start::Change(Change::AddLearner),
-            Some(learner) if is_promotable(view, learner) => Start::Change(Change::Promote(learner.id)),
+            Some(learner) if is_promotable(view, learner) => {
+                self.has_promoted = view.voters().count() == 1;
+                Start::Change(Change::Promote(learner.id))
+            }
             Some(learner) if is_abandoned => Start::Change(Change::Remove(learner.id)),
             Some(learner) => Start::Wait(Obstacle::OtherLearner(learner.label().into())),
         }
@@ -228,6 +290,23 @@ impl Membership {
         });
         self.unhealthy_learner.is_some_and(|(_, since)| now.since(since) >= ABANDONED_AFTER)
     }
+}
+
+/// Whether `me` has joined as the second member, and the cluster has not had three voters since. `before` is the result for the
+/// previous view with a quorum. Such a member joins again after its removal, so [`Identity::was_voter`] is false for it.
+pub fn is_provisional(before: bool, view: &View, me: MemberId) -> bool {
+    match (view.member(me), view.voters().count()) {
+        (Some(member), 1) => member.is_learner,
+        (Some(member), 2) => before && !member.is_learner,
+        (Some(_), _) => false,
+        (None, _) => before,
+    }
+}
+
+/// Decides for the member `me`, which runs at `peer_url`; `None` unless a quorum expects it elsewhere.
+pub fn relocate(view: &View, me: MemberId, peer_url: &str) -> Option<Relocation> {
+    let member = view.leader.and(view.member(me)).filter(|member| member.peer_url != peer_url)?;
+    Some(if member.is_learner { Relocation::Rejoin } else { Relocation::Update })
 }
 
 /// Returns the next step towards the departure of the local member `me`, or `None` once it is no longer a member.
@@ -272,6 +351,10 @@ fn restart(local: &Local<'_>, view: Option<&View>) -> Start {
     match view.member(identity.member_id) {
         None if is_authoritative && identity.was_voter && !is_replaced => Start::Removed,
         None if is_authoritative => Start::DiscardData,
+        // The data is a copy, and the original is running.
+        Some(member) if member.status.is_some() && member.peer_url != local.peer_url => {
+            Start::Refuse(Obstacle::DuplicateName(member.peer_url.clone()))
+        }
         _ => Start::Existing,
     }
 }

@@ -103,6 +103,50 @@ fn member_that_its_own_agent_has_replaced_joins_again() {
     assert_eq!((start("db3", "url3"), start("db3", "elsewhere")), (Start::DiscardData, Start::Removed));
 }
 
+#[test]
+fn voter_without_a_name_never_starts_without_its_log() {
+    let mut view = sketch("VVv");
+    view.members[2].name.clear();
+    let decision = Membership::default().start(Time(0), &node("db3", "url3"), Some(&view));
+    assert_eq!(decision, Start::Change(Change::Remove(3)));
+}
+
+#[test]
+fn second_member_gives_up_its_vote_if_no_third_gets_one() {
+    let after = |history: &[&str]| {
+        let (mut membership, mut provisional, mut step) = (Membership::default(), false, None);
+        for (view, round) in history.iter().map(|letters| sketch(letters)).zip(0..) {
+            provisional = is_provisional(provisional, &view, 2);
+            step = membership.step_down(Time(PROVISIONAL_FOR.0 * round), 2, provisional, &view);
+        }
+        step
+    };
+    assert_eq!(after(&["VL", "VVu", "VV"]), Some(Change::Remove(2)));
+    assert_eq!((after(&["VL", "VV"]), after(&["VL", "VV", "VVL"])), (None, None));
+    assert_eq!(after(&["VL", "VVV", "VV", "VV"]), None);
+}
+
+#[test]
+fn third_member_pauses_after_a_failed_attempt() {
+    let mut membership = Membership::default();
+    let mut join = |now, letters| membership.start(Time(now), &node("db3", "url3"), Some(&sketch(letters)));
+    for (now, pause) in [(0, JOIN_PAUSE.0), (JOIN_PAUSE.0, 2 * JOIN_PAUSE.0)] {
+        assert_eq!((join(now, "VL"), join(now, "VVu")), (Start::Change(Change::Promote(2)), Start::Join(3)));
+        assert_eq!(join(now + pause - 1, "VL"), Start::Wait(Obstacle::JoinFailed));
+    }
+}
+
+#[test]
+fn member_moves_unless_it_still_runs_at_its_old_address() {
+    let identity = Some(Identity { cluster_id: 7, member_id: 3, was_voter: true });
+    let moved = Local { has_data: true, identity, ..node("db3", "new") };
+    assert_eq!(start(moved, "VVv"), Start::Existing);
+    assert_eq!(start(moved, "VVV"), Start::Refuse(Obstacle::DuplicateName("url3".into())));
+    assert_eq!(relocate(&sketch("VVV"), 3, "new"), Some(Relocation::Update));
+    assert_eq!(relocate(&sketch("VL"), 2, "new"), Some(Relocation::Rejoin));
+    assert_eq!(relocate(&sketch("VVV"), 3, "url3"), None);
+}
+
 fn has_quorum(view: &View) -> bool {
     view.voters().filter(|voter| voter.status.is_some()).count() * 2 > view.voters().count()
 }
