@@ -18,7 +18,7 @@ use pb::maintenance_client::MaintenanceClient;
 ///
 /// Each call makes one attempt, which may take until its deadline. The cluster ID is **not** verified. The connection
 /// is never reopened, so a caller that has checked the ID in [`Admin::status`] can rely on it for later calls. A
-/// learner answers only [`Admin::status`].
+/// learner answers only [`Admin::status`] and [`Admin::page`].
 #[derive(Clone, Debug)]
 pub struct Admin {
     client: Client,
@@ -90,6 +90,37 @@ impl Admin {
     pub async fn range(&self, keys: Keys, deadline: Instant) -> Result<Range, Error> {
         let request = kv::range_request(keys);
         self.send(deadline, |link| kv::range(link, request.clone())).await
+    }
+
+    /// Reads up to `limit` keys, beginning at `from`, as they were at `revision` in this member's database. With `linearizable`, which
+    /// a learner refuses, the member first applies all committed changes.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `OutOfRange` if the revision is compacted or lies in the future.
+    pub async fn page(
+        &self,
+        from: &[u8],
+        limit: u16,
+        revision: i64,
+        linearizable: bool,
+        deadline: Instant,
+    ) -> Result<Range, Error> {
+        let all = kv::range_request(Keys::prefix(""));
+        let key = from.max(&all.key).to_vec();
+        let request =
+            pb::RangeRequest { key, limit: limit.into(), revision, serializable: !linearizable, ..all };
+        self.send(deadline, |link| kv::range(link, request.clone())).await
+    }
+
+    /// Changes the URL at which the other members reach the voting member `id`.
+    ///
+    /// # Errors
+    /// etcd refuses a URL that is in use.
+    pub async fn set_peer_url(&self, id: u64, peer_url: &str, deadline: Instant) -> Result<(), Error> {
+        let request = pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url.to_owned()] };
+        self.send(deadline, async |link| ClusterClient::new(link).member_update(request.clone()).await)
+            .await
+            .map(drop)
     }
 
     /// Adds a non-voting member. Returns its ID and the new member list.

@@ -3,12 +3,13 @@
 use super::client::{Refusal, Session};
 use super::install::{Installed, Origin, Plan};
 use super::member::{Cluster, Options};
-use super::protocol::{Offer, Request};
-use super::{address, document};
+use super::protocol::{EtcdPeer, Offer, Request};
+use super::{address, document, programs};
 use crate::config::{Address, Endpoint};
 use crate::host::account::Account;
 use crate::pki::{Authority, Token};
 use anyhow::{Context as _, bail, ensure};
+use primacy_core::policy::etcd::version::Version as EtcdVersion;
 use primacy_postgres::Version;
 use std::net::IpAddr;
 
@@ -47,6 +48,16 @@ pub async fn prepare(
     let version = Some(Version::parse(&offer.postgres_version)?);
     let cluster = Cluster { scope, ports: offer.ports, version, managed_etcd: offer.managed_etcd.clone() };
     let member = options.resolve(account, address, cluster, application.witness)?;
+    if let Some(etcd) = &member.etcd {
+        if let Some(obstacle) = EtcdPeer::obstacle(&offer.etcd_members) {
+            bail!("{obstacle}. Nothing was changed; repeat this command afterwards");
+        }
+        let peers = offer
+            .etcd_members
+            .iter()
+            .map(|it| (&*it.name, it.version.as_deref().and_then(EtcdVersion::parse)));
+        programs::etcd_beside(account, &etcd.bin, &Vec::from_iter(peers))?;
+    }
     let document = document::complete(&offer.shared, &member, ip);
     let authority = Authority::from_pem(&offer.ca, &offer.ca_key)?;
     let plan = Plan { account: account.clone(), config, member, ip, document };

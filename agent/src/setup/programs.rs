@@ -2,10 +2,11 @@
 
 use crate::host::account::Account;
 use crate::host::directories::find_bin_dir;
-use anyhow::{Context as _, bail, ensure};
+use crate::store::managed::Program;
+use anyhow::{anyhow, bail};
+use primacy_core::policy::etcd::version::{self, Peer};
 use primacy_postgres::{Instant, Version};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 /// Returns `given`, or else the first of the installation on the `PATH` and the packaged ones, newest first, that has the
@@ -57,19 +58,17 @@ fn installations() -> Vec<PathBuf> {
         .collect()
 }
 
-/// Returns `given`, or else the `etcd` on the `PATH`, if it runs.
+/// Returns `given`, or else the installed `etcd`, if its version is usable.
 pub(super) fn etcd(account: &Account, given: Option<&Path>) -> anyhow::Result<PathBuf> {
-    account.run(|| {
-        let program = given.map(Path::to_owned).or_else(|| on_path("etcd")).context(
-            "found no etcd on the PATH; install it (the Debian package is etcd-server), or pass its path with --etcd-bin",
-        )?;
-        let program = std::path::absolute(program)?;
-        let output = Command::new(&program).arg("--version").env_clear().output();
-        let output = output.with_context(|| format!("could not run {}", program.display()))?;
-        let why = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{} --version failed: {}", program.display(), why.trim());
-        Ok(program)
-    })
+    let bin = given.map_or_else(|| Ok("etcd".into()), std::path::absolute)?;
+    etcd_beside(account, &bin, &[])
+}
+
+/// Returns the path of `bin`, if it may join these members.
+pub(super) fn etcd_beside(account: &Account, bin: &Path, members: &[Peer<'_>]) -> anyhow::Result<PathBuf> {
+    let Program { path, version, .. } = account.run(|| Program::find(bin, "--etcd-bin"))?;
+    version::check(version, None, members).map_err(|why| anyhow!("--etcd-bin: {}: {why}", path.display()))?;
+    Ok(path)
 }
 
 fn on_path(program: &str) -> Option<PathBuf> {

@@ -1,7 +1,9 @@
 //! The JSON bodies of `GET /join` and `POST /join`.
 
 use crate::config::Section;
+use crate::store::EtcdMember;
 use jiff::Timestamp;
+use primacy_core::policy::etcd::membership::Obstacle;
 use serde::{Deserialize, Serialize};
 
 /// The path of both requests.
@@ -50,9 +52,41 @@ pub struct Offer {
     pub postgres_version: String,
     /// The client endpoints of managed etcd; `None` if etcd is external.
     pub managed_etcd: Option<Vec<String>>,
+    /// The other members of managed etcd. Earlier releases send none.
+    #[serde(default)]
+    pub etcd_members: Vec<EtcdPeer>,
     /// For a replacement: the members that were reached, and what is lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+}
+
+/// A member of managed etcd that has started at least once.
+#[derive(Serialize, Deserialize)]
+pub struct EtcdPeer {
+    /// Its name.
+    pub name: String,
+    /// Whether it has no vote.
+    pub is_learner: bool,
+    /// Its etcd version; `None` if it does not answer.
+    pub version: Option<String>,
+}
+
+impl EtcdPeer {
+    /// Describes the members other than `joiner`.
+    pub fn list(members: &[EtcdMember], joiner: &str) -> Vec<EtcdPeer> {
+        let describe = |member: &EtcdMember| EtcdPeer {
+            name: member.name.clone(),
+            is_learner: member.is_learner,
+            version: member.status.as_ref().ok().map(|status| status.version.clone()),
+        };
+        members.iter().filter(|it| !it.name.is_empty() && it.name != joiner).map(describe).collect()
+    }
+
+    /// Why no host can join etcd beside `peers` at present, with the remedy.
+    pub fn obstacle(peers: &[EtcdPeer]) -> Option<String> {
+        let down = peers.iter().find(|peer| !peer.is_learner && peer.version.is_none())?;
+        Some(format!("no host can join while {}", Obstacle::Unhealthy(down.name.clone())))
+    }
 }
 
 /// The TCP ports of a member.

@@ -2,6 +2,7 @@
 
 use super::install::Installed;
 use super::member::is_plain;
+use super::protocol::EtcdPeer;
 use crate::config::{DEFAULT_PATH, Settings};
 use crate::http;
 use crate::store::etcd_health;
@@ -14,6 +15,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long the operator waits for a clone without an explanation.
 const NOTICE_DELAY: Duration = Duration::from_secs(15);
+
+/// How long another etcd member may be down before the wait ends. A restart takes less.
+const OBSTACLE_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The number of restarts after which the agent is assumed to fail for good.
 const RESTARTS_MAX: u64 = 3;
@@ -60,10 +64,21 @@ pub(super) async fn wait_until_ready(
     mut is_running: impl FnMut() -> anyhow::Result<()>,
 ) -> anyhow::Result<String> {
     let (mut since, mut notice_at) = (Instant::now(), Some(Instant::now() + NOTICE_DELAY));
+    let mut blocked_since = None;
     loop {
         let state = match state(settings).await {
             Ok(ready) => return Ok(ready.to_owned()),
-            Err(state) => state,
+            Err(Unready::Blocked(why)) => {
+                ensure!(
+                    blocked_since.get_or_insert_with(Instant::now).elapsed() < OBSTACLE_PATIENCE,
+                    "{why}"
+                );
+                why
+            }
+            Err(Unready::State(state)) => {
+                blocked_since = None;
+                state
+            }
         };
         if state == CLONING {
             since = Instant::now();
@@ -85,25 +100,36 @@ pub(super) async fn wait_until_ready(
 /// The `state` of `GET /patroni` during a clone.
 const CLONING: &str = "creating replica";
 
-/// The role of a member that is ready, or else its state.
-async fn state(settings: &Settings) -> Result<&'static str, String> {
-    let status =
-        http::status(&settings.rest, &settings.rest.endpoint()).await.ok_or("the agent does not answer")?;
+enum Unready {
+    /// The member's present state.
+    State(String),
+    /// An obstacle that the operator must remove.
+    Blocked(String),
+}
+
+/// The role of a member that is ready.
+async fn state(settings: &Settings) -> Result<&'static str, Unready> {
+    let status = http::status(&settings.rest, &settings.rest.endpoint()).await;
+    let status = status.ok_or_else(|| Unready::State("the agent does not answer".to_owned()))?;
     let role = match (status["role"].as_str(), status["state"].as_str()) {
         _ if settings.witness => "a witness",
         (Some("primary"), Some("running")) => "the primary",
         _ if status["replication_state"] == "streaming" => "a streaming standby",
         _ if crate::status::upstream::is_detached_by_design(&status) => "a standby",
-        (_, state) => return Err(state.unwrap_or("unknown").to_owned()),
+        (_, state) => return Err(Unready::State(state.unwrap_or("unknown").to_owned())),
     };
     if settings.store.managed.is_some() {
-        let health = etcd_health(settings).await.map_err(|error| error.to_string())?;
+        let health = etcd_health(settings).await.map_err(|error| Unready::State(error.to_string()))?;
         // The second etcd member stays a learner until there is a third.
         let running = health.members.iter().filter(|member| member.status.is_ok()).count();
         let votes = |is_learner: bool| !is_learner || running != 3;
         let mut own = health.members.iter().filter(|member| member.name == settings.name.as_str());
         if !own.any(|member| member.status.is_ok() && votes(member.is_learner)) {
-            return Err("its etcd member has not joined".to_owned());
+            let obstacle = EtcdPeer::obstacle(&EtcdPeer::list(&health.members, settings.name.as_str()));
+            return Err(obstacle.map_or_else(
+                || Unready::State("its etcd member has not joined".to_owned()),
+                Unready::Blocked,
+            ));
         }
     }
     Ok(role)

@@ -41,10 +41,14 @@ pub async fn run(command: &EtcdCommand) -> Result<(), Failure> {
         EtcdCommand::Recover { config, snapshot, hosts, accept_loss } => {
             recover::run(&read_as_owner(config)?, snapshot.as_deref(), hosts, *accept_loss).await
         }
-        EtcdCommand::Stop { config } => match read_as_owner(config)?.store.managed {
-            Some(etcd) if managed::stop(&etcd).await? => print_line("stopped etcd"),
-            Some(_) | None => Ok(()),
-        },
+        EtcdCommand::Stop { config } => {
+            let settings = read_as_owner(config)?;
+            managed::check_restart(&settings)?;
+            match settings.store.managed {
+                Some(etcd) if managed::stop(&etcd).await? => print_line("stopped etcd"),
+                Some(_) | None => Ok(()),
+            }
+        }
     }
 }
 

@@ -27,6 +27,8 @@ pub(super) async fn run(
     }
     let instance = offline::inspect(settings.clone()).await?;
     let recovery = Recovery::begin(settings)?;
+    // The certificate may have expired, or may name a previous address of this host.
+    crate::pki::renew_at_start(settings).await;
     let others = recovery.other_members(hosts);
     check_etcd_stopped(&others).await?;
     let old = recovery.read(snapshot).await?;

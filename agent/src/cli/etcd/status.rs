@@ -27,7 +27,17 @@ pub(super) async fn run(settings: &Settings, format: Format) -> Result<(), Failu
         (true, Some(alarm)) => {
             Err(Failure::not_done(format!("etcd rejects writes because of its {alarm} alarm")))
         }
-        (true, None) => Ok(()),
+        (true, None) => check_keys(settings, &health).await,
+    }
+}
+
+async fn check_keys(settings: &Settings, health: &EtcdHealth) -> Result<(), Failure> {
+    let ids = managed::differing_members(settings, health).await;
+    let differing = health.members.iter().filter(|member| member.id.is_some_and(|id| ids.contains(&id)));
+    let names = Vec::from_iter(differing.map(|member| printable(&member.name))).join(", ");
+    match ids.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::not_done(format!("etcd's keys differ on {names}; {}", managed::DAMAGE_HINT))),
     }
 }
 

@@ -23,7 +23,8 @@ pub(super) async fn members(settings: &Settings) -> Fact<Vec<EtcdMember>> {
     let started = Instant::now();
     let health = timeout(TIMEOUT, store::etcd_health(settings)).await.map_err(|_| no_answer(TIMEOUT));
     let health = health.and_then(|health| health.map_err(|error| error.to_string()));
-    let mut members = health.map_err(|reason| format!("cannot query etcd's members: {reason}"))?.members;
+    let health = health.map_err(|reason| format!("cannot query etcd's members: {reason}"))?;
+    let mut members = health.members.clone();
     if members.iter().all(|member| member.status.is_err()) {
         let reasons: Vec<_> = members.into_iter().filter_map(|member| member.status.err()).collect();
         return Err(format!("no etcd member answers: {}", reasons.join("; ")));
@@ -33,7 +34,13 @@ pub(super) async fn members(settings: &Settings) -> Fact<Vec<EtcdMember>> {
         members.retain(|member| member.id.is_some());
     }
     let watches = started.elapsed() < PATIENCE;
-    Ok(join_all(members.into_iter().map(|member| describe(settings, member, watches))).await)
+    let described = join_all(members.iter().map(|member| describe(settings, member.clone(), watches)));
+    let (mut described, differing) =
+        tokio::join!(described, store::managed::differing_members(settings, &health));
+    for (fact, member) in described.iter_mut().zip(members) {
+        fact.differs = member.id.is_some_and(|id| differing.contains(&id));
+    }
+    Ok(described)
 }
 
 async fn describe(settings: &Settings, member: store::EtcdMember, watches: bool) -> EtcdMember {
@@ -48,6 +55,7 @@ async fn describe(settings: &Settings, member: store::EtcdMember, watches: bool)
                 .ok_or_else(|| "this etcd member does not serve its metrics on its client port".to_owned())
         });
     EtcdMember {
+        differs: false,
         is_local: machine::sort_local_first(&mut [member.endpoint.clone()]),
         name: if member.name.is_empty() { member.endpoint } else { member.name },
         is_learner: member.is_learner,

@@ -3,8 +3,10 @@
 use super::subjects::{each_etcd, period, same_version};
 use crate::doctor::facts::{EtcdMember, Facts};
 use crate::doctor::outcome::Outcome;
+use crate::store::managed::DAMAGE_HINT;
 use primacy_core::Span;
 use primacy_core::policy::etcd::timing::Timeouts;
+use primacy_core::policy::etcd::version::{self, Version};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -55,6 +57,9 @@ pub(super) fn members(facts: &Facts) -> Vec<Outcome> {
             format!("this etcd member is down: {reason}"),
             "start it; if its host is lost, replace it with `etcdctl member remove` and `etcdctl member add`",
         ),
+        Ok(_) if member.differs => {
+            Outcome::critical("the keys of this etcd member differ from those of another", DAMAGE_HINT)
+        }
         Ok(status) if !status.has_leader => Outcome::warning(
             "this etcd member knows no etcd leader",
             "start the other etcd members, and check that it reaches their peer ports",
@@ -198,10 +203,11 @@ pub(super) fn versions(facts: &Facts) -> Vec<Outcome> {
     with_members(facts, |members| {
         let versions =
             members.iter().map(|it| (it.name.as_str(), it.status.clone().map(|status| status.version)));
-        same_version(
-            "etcd",
-            versions,
-            "install one version on all hosts, and restart one etcd member at a time",
-        )
+        let unfit = versions.clone().filter(|_| facts.etcd.is_managed).filter_map(|(name, text)| {
+            let why = version::check(Version::parse(&text.ok()?)?, None, &[]).err()?;
+            Some(Outcome::warning(why, "see \"Versions\" in docs/operations/managed-etcd.md").about(name))
+        });
+        let remedy = "install one version on all hosts, and restart one etcd member at a time";
+        unfit.chain(same_version("etcd", versions, remedy)).collect()
     })
 }

@@ -1,6 +1,7 @@
 //! etcd's options.
 
 use super::local::LocalEtcd;
+use super::program::Program;
 use crate::config::Address;
 use primacy_core::Span;
 use primacy_core::policy::etcd::timing::Timeouts;
@@ -13,6 +14,9 @@ const FILE: &str = "options.json";
 
 /// The Raft entries that etcd keeps in memory. The default of 100,000 is meant for a much higher write rate.
 const SNAPSHOT_COUNT: u32 = 10_000;
+
+/// The saved name of an option whose real name depends on the version.
+const SKIP_PEER_ADDRESS: &str = "experimental-peer-skip-client-san-verification";
 
 /// How a member comes to its cluster.
 #[derive(Clone, Copy, Debug)]
@@ -57,11 +61,7 @@ impl Options {
             }
             // etcd would also require a peer's source address to be in its certificate, which fails behind NAT and on
             // hosts with several addresses. The same certificate gives full access to the client port from anywhere.
-            let checks = [
-                "client-cert-auth",
-                "peer-client-cert-auth",
-                "experimental-peer-skip-client-san-verification",
-            ];
+            let checks = ["client-cert-auth", "peer-client-cert-auth", SKIP_PEER_ADDRESS];
             configured.extend(checks.map(|option| format!("--{option}=true")));
         }
         Options {
@@ -80,12 +80,22 @@ impl Options {
         Ok(files::replace(&dir.join(FILE), &format::encode(self)?)?)
     }
 
+    pub fn peer_url(&self) -> Option<&str> {
+        self.configured.iter().find_map(|option| option.strip_prefix("--initial-advertise-peer-urls="))
+    }
+
     pub fn timeouts(&self) -> Timeouts {
         Timeouts { heartbeat: Span::millis(self.heartbeat_ms), election: Span::millis(self.election_ms) }
     }
 
     /// The complete arguments for a start on `data`.
-    pub fn arguments(&self, local: &LocalEtcd, data: &Path, origin: Origin<'_>) -> Vec<String> {
+    pub fn arguments(
+        &self,
+        local: &LocalEtcd,
+        program: &Program,
+        data: &Path,
+        origin: Origin<'_>,
+    ) -> Vec<String> {
         let own_url = local.peer_url();
         let mut cluster = format!("--initial-cluster={}={own_url}", local.name());
         if let Origin::Joining(view) = origin {
@@ -99,7 +109,11 @@ impl Options {
             // With the default, `new`, a member whose data had vanished would create a second cluster.
             Origin::Existing | Origin::Joining(_) => "--initial-cluster-state=existing".to_owned(),
         });
-        arguments.extend(self.configured.iter().cloned());
+        let renamed = |option: &String| match *option == format!("--{SKIP_PEER_ADDRESS}=true") {
+            true => format!("--{}=true", program.series.skip_peer_address_option),
+            false => option.clone(),
+        };
+        arguments.extend(self.configured.iter().map(renamed));
         arguments.extend([
             format!("--heartbeat-interval={}", self.heartbeat_ms),
             format!("--election-timeout={}", self.election_ms),

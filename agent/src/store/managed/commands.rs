@@ -5,12 +5,13 @@ use super::local::{LEFT, LocalEtcd};
 use super::lock::{Lock, TASK_TIMEOUT};
 use super::observer::{Observation, Observer, TIMEOUT};
 use super::process::Process;
-use super::program::find_program;
 use super::snapshots;
+use super::versions::checked_program;
 use crate::config::{ManagedEtcd, Settings};
 use crate::host::clock::duration;
 use crate::store::etcd::EtcdClient;
-use anyhow::anyhow;
+use crate::store::etcd::roster::Roster;
+use anyhow::{anyhow, bail};
 use primacy_core::policy::etcd::membership::{self, Change, Obstacle};
 use primacy_core::policy::etcd::view::{MemberId, View};
 use primacy_etcd::{Instant, Keys};
@@ -44,8 +45,30 @@ pub enum Error {
 /// If the agent could not run etcd.
 pub fn check_host(settings: &Settings) -> anyhow::Result<()> {
     let Some(local) = LocalEtcd::of(settings) else { return Ok(()) };
-    find_program(&local.config)?;
+    check_program(&local)?;
     local.check_dir()
+}
+
+/// Checks that a running agent could start the running etcd again after [`stop`].
+///
+/// # Errors
+/// If the agent would refuse the program that is installed now.
+pub fn check_restart(settings: &Settings) -> anyhow::Result<()> {
+    let Some(local) = LocalEtcd::of(settings) else { return Ok(()) };
+    if Process::find(&local.config.data_dir)?.is_some()
+        && let Err(error) = check_program(&local)
+        && local.is_claimed()
+    {
+        bail!(
+            "{error:#}. etcd keeps running, because it could not start again; to stop it anyway, stop the agent first"
+        );
+    }
+    Ok(())
+}
+
+fn check_program(local: &LocalEtcd) -> anyhow::Result<()> {
+    let roster = Roster::last_known(&local.settings).filter(|_| !local.has_marker(LEFT));
+    checked_program(local, &roster.unwrap_or_default().members, local.has_data().unwrap_or(true)).map(drop)
 }
 
 /// Checks that the ports of a managed etcd are free, unless it is running.

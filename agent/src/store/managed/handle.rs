@@ -16,6 +16,7 @@ use crate::telemetry::log_rotation;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use anyhow::{Context, bail};
 use primacy_core::Command;
+use primacy_core::policy::etcd::damage::Exits;
 use primacy_core::policy::etcd::membership::Membership;
 use primacy_core::policy::etcd::timing::{Timeouts, Tuner};
 use primacy_etcd::{Admin, Instant};
@@ -140,13 +141,26 @@ impl Supervision {
     }
 }
 
+/// Reads the roster, and updates its copy.
+fn load_roster(local: &LocalEtcd) -> Option<Roster> {
+    let mut roster = local.roster()?;
+    let copy = Roster::load_copy(&local.settings).filter(|copy| copy.cluster_id == roster.cluster_id);
+    if copy.is_some_and(|copy| copy.member_id != roster.member_id) {
+        // An agent has run without this directory's volume, and may have removed the member. The copy is the only record of that.
+        roster.was_voter = false;
+    } else {
+        roster.save_copy(&local.settings);
+    }
+    Some(roster)
+}
+
 async fn supervise(local: &LocalEtcd, mut outputs: Outputs) {
     let observer = match Observer::new(local) {
         Ok(observer) => observer,
         Err(error) => return drop(outputs.ready.take().map(|ready| ready.send(Err(error)))),
     };
     tokio::spawn(log_rotation::run(local.path(LOG_FILE)));
-    outputs.roster.send_replace(local.roster().inspect(|roster| roster.save_copy(&local.settings)));
+    outputs.roster.send_replace(load_roster(local));
     let timeouts =
         Options::load(&local.config.data_dir).map_or(Timeouts::DEFAULT, |options| options.timeouts());
     let tuner = RefCell::new(Tuner::new(timeouts));
@@ -158,6 +172,9 @@ async fn supervise(local: &LocalEtcd, mut outputs: Outputs) {
         tuner: &tuner,
         outputs,
         running: None,
+        has_old_address: false,
+        exits: Exits::default(),
+        has_passed_trial: false,
         quorum_seen_at: None,
         is_roster_unsaved: false,
         change_failures: LogRateLimiter::default(),

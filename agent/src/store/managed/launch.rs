@@ -4,14 +4,16 @@ use super::command_line::{Options, Origin};
 use super::local::{BOOTSTRAP, LEFT, create_dir, remove_tree};
 use super::observer::{Answer, Observation, TIMEOUT};
 use super::process::{Lifetime, Process};
-use super::program::find_program;
-use super::rivals;
+use super::program::Program;
 use super::supervisor::{INTERVAL, SHORT_INTERVAL, Supervisor, TWO_CLUSTERS_HINT};
+use super::versions::checked_program;
+use super::{rivals, trial};
 use crate::host::clock::{duration, now};
 use crate::host::random;
 use crate::store::etcd::{last_used_cluster_id, roster};
 use anyhow::bail;
-use primacy_core::policy::etcd::membership::{Identity, Local, Obstacle, Start};
+use primacy_core::policy::etcd::damage::Exits;
+use primacy_core::policy::etcd::membership::{Change, Identity, Local, Obstacle, Start};
 use primacy_core::policy::etcd::recovery::{Relation, Verdict};
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
@@ -35,6 +37,7 @@ impl Supervisor<'_> {
         }
         tracing::info!(pid = process.pid.as_raw_nonzero(), "etcd is already running");
         self.running = Some(running.timeouts());
+        self.has_old_address = running.peer_url() != wanted.peer_url();
         self.quorum_seen_at = Some(now());
         Ok(Some(process))
     }
@@ -50,7 +53,12 @@ impl Supervisor<'_> {
             let pause = match self.step(is_hurried).await {
                 Ok(Break(process)) => return Ok(process),
                 Ok(Continue(pause)) => pause,
-                Err(error) if self.outputs.ready.is_some() && self.roster().is_none() => return Err(error),
+                Err(error)
+                    if self.outputs.ready.is_some()
+                        && roster::Roster::last_known(&self.local.settings).is_none() =>
+                {
+                    return Err(error);
+                }
                 Err(error) => {
                     self.report_problem(&format!("cannot start etcd: {error:#}"));
                     INTERVAL
@@ -95,7 +103,7 @@ impl Supervisor<'_> {
             // A learner that cannot start would keep other nodes from joining.
             self.local.check_ports()?;
             if !has_data {
-                find_program(&self.local.config)?;
+                Program::of(&self.local.config)?;
             }
         }
         let identity = self.roster().and_then(|roster| {
@@ -149,24 +157,38 @@ impl Supervisor<'_> {
     ) -> anyhow::Result<ControlFlow<Process, Duration>> {
         match decision {
             Start::Existing => {
+                let program = checked_program(self.local, &seen.members, true)?;
+                if self.is_data_unusable(seen, &program).await {
+                    tracing::error!(
+                        "etcd keeps exiting on its data, but runs without it; joining the cluster again. Check this host's disk"
+                    );
+                    self.local.set_data_aside()?;
+                    return Ok(Continue(Duration::ZERO));
+                }
                 if self.recovered().is_some_and(|recovered| !recovered.has_started) {
                     self.update_recovered(|recovered| recovered.has_started = true)?;
                 }
-                return self.spawn(Origin::Existing).map(Break);
+                return self.spawn(&program, Origin::Existing).map(Break);
             }
             Start::Bootstrap => {
+                let program = checked_program(self.local, &[], false)?;
                 tracing::info!("creating a new etcd cluster");
                 self.local.set_data_aside()?;
                 self.forget_cluster()?;
-                return self.spawn(Origin::New(random::nonzero_u64()?)).map(Break);
+                return self.spawn(&program, Origin::New(random::nonzero_u64()?)).map(Break);
             }
             Start::Join(id) => {
+                let program = checked_program(self.local, &seen.members, false)?;
+                self.exits = Exits::default();
                 // A database without a Raft log would make etcd skip entries. The quorum has all of its contents.
                 remove_tree(&self.local.data())?;
                 self.remember(seen, Some(id));
-                return self.spawn(Origin::Joining(&seen.view)).map(Break);
+                return self.spawn(&program, Origin::Joining(&seen.view)).map(Break);
             }
             Start::Change(change) => {
+                if !self.is_ready_for(seen, change).await? {
+                    return Ok(Continue(Duration::ZERO));
+                }
                 self.remember(seen, None);
                 self.change(seen, change).await;
                 return Ok(Continue(SHORT_INTERVAL));
@@ -191,6 +213,34 @@ impl Supervisor<'_> {
             Start::Refuse(obstacle) => bail!("{} cannot join etcd: {obstacle}", self.local.name()),
         }
         Ok(Continue(INTERVAL))
+    }
+
+    /// Fails if this host could not become a member after `change`. Returns false if the checks have outdated the observation.
+    async fn is_ready_for(&mut self, seen: &Observation, change: Change) -> anyhow::Result<bool> {
+        let program = checked_program(self.local, &seen.members, false)?;
+        trial::reach_peers(&seen.view).await?;
+        // From the second member's promotion until this one's, etcd depends on two hosts.
+        if matches!(change, Change::Promote(_)) && seen.view.voters().count() == 1 && !self.has_passed_trial {
+            trial::run(self.local, &program).await?;
+            self.has_passed_trial = true;
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Whether the local data keeps etcd from running, and the cluster can do without it.
+    async fn is_data_unusable(&mut self, seen: &Observation, program: &Program) -> bool {
+        let Some(me) = self.roster().and_then(|roster| roster.member_id) else { return false };
+        if self.exits.should_replace(&seen.view, me) {
+            return true;
+        }
+        if self.exits.wants_trial(&seen.view, me) && trial::has_space(self.local) {
+            match trial::run(self.local, program).await {
+                Ok(()) => self.exits.record_trial(),
+                Err(error) => self.report_wait(&format!("{error:#}")),
+            }
+        }
+        false
     }
 
     fn explain(&self, seen: &Observation, obstacle: &Obstacle) -> String {
@@ -234,26 +284,25 @@ impl Supervisor<'_> {
         self.local.set_marker(roster::FILE, false)
     }
 
-    fn spawn(&mut self, origin: Origin<'_>) -> anyhow::Result<Process> {
+    fn spawn(&mut self, program: &Program, origin: Origin<'_>) -> anyhow::Result<Process> {
         let (local, dir) = (self.local, &self.local.config.data_dir);
-        let (program, version) = find_program(&local.config)?;
         let timeouts = self.tuner.borrow_mut().decide(now());
         let options = Options::new(local, timeouts);
         // A full disk must not keep etcd from starting: it has allocated its log in advance.
         if let Err(error) = options.save(dir) {
             tracing::warn!(%error, "could not save etcd's options");
         }
-        let process =
-            Process::spawn(dir, Lifetime::Own, &program, &options.arguments(local, &local.data(), origin))?;
+        let arguments = options.arguments(local, program, &local.data(), origin);
+        let process = Process::spawn(dir, Lifetime::Own, &program.path, &arguments)?;
         let (heartbeat_ms, election_ms) = (timeouts.heartbeat.0 / 1000, timeouts.election.0 / 1000);
         tracing::info!(
             pid = process.pid.as_raw_nonzero(),
-            version,
+            version = program.version.to_string(),
             heartbeat_ms,
             election_ms,
             "started etcd"
         );
-        self.running = Some(timeouts);
+        (self.running, self.has_old_address, self.has_passed_trial) = (Some(timeouts), false, false);
         Ok(process)
     }
 }

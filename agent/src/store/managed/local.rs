@@ -20,6 +20,7 @@ pub(super) const LEFT: &str = "left";
 /// etcd's database, relative to its data directory.
 pub(super) const DATABASE: &str = "member/snap/db";
 
+const CLAIM: &str = "supervisor.lock";
 const OLD_DATA_PREFIX: &str = "data.old-";
 const OLD_DATA_KEEP: usize = 3;
 
@@ -135,13 +136,19 @@ impl LocalEtcd {
     pub fn claim(&self) -> anyhow::Result<File> {
         self.check_dir()?;
         create_dir(&self.config.data_dir)?;
-        let path = self.path("supervisor.lock");
+        let path = self.path(CLAIM);
         let file = File::create(&path).with_context(|| format!("could not open {}", path.display()))?;
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
             let dir = self.config.data_dir.display();
             bail!("primacy.etcd.data_dir: another agent or primacy command is using {dir}");
         }
         Ok(file)
+    }
+
+    /// Whether another process has [claimed](Self::claim) the directory.
+    pub fn is_claimed(&self) -> bool {
+        File::open(self.path(CLAIM))
+            .is_ok_and(|file| flock(&file, FlockOperation::NonBlockingLockShared).is_err())
     }
 
     /// Fails unless etcd could listen on both of its ports.

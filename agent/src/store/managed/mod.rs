@@ -8,11 +8,13 @@
 //! | `launch`, `upkeep` | the supervisor while etcd is stopped, and while it runs |
 //! | `supervisor`, `sampler` | the state that those two share; latency measurements |
 //! | `commands`, `recovery` | the operations behind `primacy etcd` |
-//! | `observer`, `rivals`, `lock`, `snapshots` | requests to the cluster |
+//! | `observer`, `comparison`, `rivals`, `lock`, `snapshots` | requests to the cluster |
+//! | `versions`, `trial` | whether this host can run a member |
 //! | `process`, `command_line`, `program`, `local` | the etcd process and its files |
 
 mod command_line;
 mod commands;
+mod comparison;
 mod handle;
 mod launch;
 mod local;
@@ -25,11 +27,15 @@ mod rivals;
 mod sampler;
 mod snapshots;
 mod supervisor;
+mod trial;
 mod upkeep;
+mod versions;
 
 pub use commands::{
-    Error, check_host, check_ports, defragment, leave, preview_removal, remove, running_timing,
-    save_snapshot, stop,
+    Error, check_host, check_ports, check_restart, defragment, leave, preview_removal, remove,
+    running_timing, save_snapshot, stop,
 };
+pub use comparison::{DAMAGE_HINT, differing_members};
 pub use handle::Supervision;
+pub use program::Program;
 pub use recovery::Recovery;

@@ -114,6 +114,12 @@ impl Observer {
         self.connections = answers.iter().map(|answer| answer.admin.clone()).collect();
         let local = answers.iter().find(|answer| *answer.admin.endpoint() == self.local);
         seen.local_id = local.map(|answer| answer.status.header.member_id);
+        for Answer { status, .. } in &answers {
+            if let Some(member) = seen.members.iter_mut().find(|member| member.id == status.header.member_id)
+            {
+                member.version = Some(status.version.clone());
+            }
+        }
         seen.answers = answers;
         seen.view.no_space = seen.has_alarm("NOSPACE");
         seen.view.members = seen.members.iter().map(|member| seen.describe(member)).collect();
@@ -172,12 +178,17 @@ impl Observer {
         let members = admin.members(Instant::now() + timeout).await.ok()?;
         // In a later term, the leader in `status` may be wrong.
         (read.header.raft_term == status.raft_term).then_some(())?;
-        let entry = |member: &primacy_etcd::Member| RosterEntry {
-            id: member.id,
-            name: member.name.clone(),
-            peer_url: member.peer_urls.first().cloned().unwrap_or_default(),
-            endpoint: client_endpoint(member).map(|endpoint| endpoint.to_string()),
-            is_learner: member.is_learner,
+        let entry = |member: &primacy_etcd::Member| {
+            // After an upgrade, etcd may list a running member without its name and client address.
+            let known = seen.members.iter().find(|known| known.id == member.id).cloned().unwrap_or_default();
+            RosterEntry {
+                id: member.id,
+                name: if member.name.is_empty() { known.name } else { member.name.clone() },
+                peer_url: member.peer_urls.first().cloned().unwrap_or_default(),
+                endpoint: client_endpoint(member).map(|endpoint| endpoint.to_string()).or(known.endpoint),
+                is_learner: member.is_learner,
+                version: known.version,
+            }
         };
         seen.members = members.iter().map(entry).collect();
         seen.members.sort_by_key(|member| member.id);

@@ -26,6 +26,9 @@ use tokio::time::{Instant, sleep, timeout};
 const PID_FILE: &str = "etcd.pid";
 pub(super) const LOG_FILE: &str = "etcd.log";
 
+/// What etcd logs once it has committed an entry.
+pub(super) const READY_MESSAGE: &str = "published local member";
+
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long etcd may take to exit after a signal. After SIGTERM, a leader first hands over, which takes up to 7 s.
@@ -44,6 +47,13 @@ pub(super) enum Lifetime {
     Own,
     /// No longer than the calling thread.
     Caller,
+}
+
+/// The end of a process.
+pub(super) struct Exit {
+    pub message: String,
+    /// Whether it is known to have ended by itself, and not by a signal.
+    pub has_code: bool,
 }
 
 /// A process that was running when this value was created.
@@ -132,8 +142,15 @@ impl Process {
         unsafe { AsyncFd::register_with_interest(process, Interest::READABLE) }.ok()
     }
 
+    /// Waits until a new etcd reports that it works.
+    pub async fn ready(&self) {
+        while !self.log_tail().is_some_and(|log| log.contains(READY_MESSAGE)) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Waits for the exit, and describes it.
-    pub async fn exited(&self) -> String {
+    pub async fn exited(&self) -> Exit {
         // Open the pidfd first: if the lock is still held afterwards, the number was not reused.
         if let Some(exit) = self.watch_exit().filter(|_| self.is_running()) {
             // After an error, the loop below waits instead.
@@ -155,12 +172,13 @@ impl Process {
         let how = signal.map(|signal| format!("etcd was terminated by signal {signal}"));
         let how = how.or(code.map(|code| format!("etcd exited with code {code}")));
         let cause = self.log_tail().and_then(|log| cause(&log)).map(|cause| format!(": {cause}"));
-        format!(
+        let message = format!(
             "{}{} (see {})",
             how.as_deref().unwrap_or("etcd exited"),
             cause.unwrap_or_default(),
             self.log.display()
-        )
+        );
+        Exit { message, has_code: code.is_some() }
     }
 
     /// Ends etcd with SIGTERM or, if that takes too long, with SIGKILL.

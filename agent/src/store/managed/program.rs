@@ -1,41 +1,57 @@
-//! Finds the `etcd` executable and checks its version.
+//! Finds the `etcd` executable and reads its version.
 
 use crate::config::ManagedEtcd;
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow};
+use primacy_core::policy::etcd::version::{Series, Version};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// Searched after `PATH`, which is often short in a service.
 const USUAL_DIRS: [&str; 4] = ["/usr/local/bin", "/usr/bin", "/usr/local/sbin", "/opt/etcd"];
 
-/// The first release with learners.
-const OLDEST_VERSION: (u32, u32) = (3, 4);
+/// An etcd executable of a supported series.
+pub struct Program {
+    /// Its absolute path.
+    pub path: PathBuf,
+    /// Its version.
+    pub version: Version,
+    pub(super) series: &'static Series,
+}
 
-/// The path and the version of the program that `primacy.etcd.bin` names.
-///
-/// # Errors
-/// If it is missing, cannot be run or is too old.
-pub(super) fn find_program(config: &ManagedEtcd) -> anyhow::Result<(PathBuf, String)> {
-    let path = locate(&config.bin).with_context(|| {
-        format!(
-            "primacy.etcd.bin: {} was not found; install etcd 3.4 or later (Debian and Ubuntu: apt install etcd-server), \
-             or set this key to its path",
-            config.bin.display()
-        )
-    })?;
-    let shown = path.display();
-    let output = command(&path).arg("--version").output();
-    let output = output.with_context(|| format!("primacy.etcd.bin: could not run {shown}"))?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let Some((version, number)) = parse_version(&text) else {
-        bail!(
-            "primacy.etcd.bin: `{shown} --version` printed no etcd version; set this key to the path of etcd"
-        );
-    };
-    if number < OLDEST_VERSION {
-        bail!("primacy.etcd.bin: {shown} is etcd {version}; install etcd 3.4 or later");
+impl Program {
+    /// Finds `bin`, which is a path or a name. Errors refer to `setting`, the key or option that selects it.
+    ///
+    /// # Errors
+    /// If it is missing, cannot be run or is not supported.
+    pub fn find(bin: &Path, setting: &str) -> anyhow::Result<Program> {
+        let path = locate(bin).with_context(|| {
+            format!(
+                "{setting}: could not run {}, which was not found; install etcd (Debian and Ubuntu: apt install etcd-server), or give its path",
+                bin.display()
+            )
+        })?;
+        let shown = path.display();
+        let output = command(&path).arg("--version").output();
+        let output = output.with_context(|| format!("{setting}: could not run {shown}"))?;
+        let version = parse_version(&String::from_utf8_lossy(&output.stdout)).with_context(|| {
+            let why = String::from_utf8_lossy(&output.stderr);
+            format!("{setting}: `{shown} --version` printed no etcd version; give the path of etcd\n{why}")
+                .trim()
+                .to_owned()
+        })?;
+        let series = version.series().map_err(|why| anyhow!("{setting}: {shown}: {why}"))?;
+        Ok(Program { path, version, series })
     }
-    Ok((path, version.to_owned()))
+
+    pub(super) fn of(config: &ManagedEtcd) -> anyhow::Result<Program> {
+        Program::find(&config.bin, "primacy.etcd.bin")
+    }
+
+    /// The tool that restores snapshots, if it is installed beside the program. One elsewhere may belong to another version.
+    pub(super) fn restore_tool(&self) -> Option<PathBuf> {
+        Some(self.path.canonicalize().ok()?.with_file_name(self.series.restore_tool))
+            .filter(|tool| tool.is_file())
+    }
 }
 
 /// A command for etcd with a minimal environment. etcd rejects `ETCD_*` variables that repeat an option, would notify
@@ -62,10 +78,8 @@ fn locate(bin: &Path) -> Option<PathBuf> {
     std::path::absolute(found?).ok()
 }
 
-fn parse_version(output: &str) -> Option<(&str, (u32, u32))> {
-    let version = output.lines().find_map(|line| line.strip_prefix("etcd Version:"))?.trim();
-    let mut parts = version.split('.').map(|part| part.parse().ok());
-    Some((version, (parts.next()??, parts.next()??)))
+fn parse_version(output: &str) -> Option<Version> {
+    Version::parse(output.lines().find_map(|line| line.strip_prefix("etcd Version:"))?.trim())
 }
 
 #[cfg(test)]
@@ -74,7 +88,7 @@ mod tests {
 
     #[test]
     fn reads_the_version() {
-        assert_eq!(parse_version("etcd Version: 3.10.0-rc.1\nGit SHA: x\n"), Some(("3.10.0-rc.1", (3, 10))));
+        assert_eq!(parse_version("etcd Version: 3.10.0-rc.1\nGit SHA: x\n"), Some(Version::new(3, 10, 0)));
         assert_eq!(parse_version("etcdctl version: 3.4.23\n"), None);
     }
 }

@@ -10,10 +10,11 @@ use super::command_line::{Options, Origin};
 use super::local::{BOOTSTRAP, DATABASE, LEFT, LocalEtcd, create_dir, remove_tree};
 use super::observer::{TIMEOUT, replacement_key};
 use super::process::{Lifetime, Process};
-use super::program::find_program;
+use super::program::{self, Program};
 use super::snapshots;
 use crate::config::{Address, Settings};
 use crate::host::random;
+use crate::store::backend::Entry;
 use crate::store::etcd::roster::{Recovered, Roster, RosterEntry, remembered_hosts};
 use crate::store::etcd::{EtcdClient, last_used_cluster_id};
 use crate::store::paths::Paths;
@@ -34,6 +35,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// A recovery in progress. No agent can start on this host while it exists.
 pub struct Recovery {
     local: LocalEtcd,
+    program: Program,
     _claim: File,
 }
 
@@ -59,7 +61,7 @@ impl Recovery {
             bail!("etcd is running on this host; run `primacy etcd stop` on every host first");
         }
         local.check_ports()?;
-        Ok(Recovery { local, _claim })
+        Ok(Recovery { program: Program::of(&local.config)?, local, _claim })
     }
 
     /// Whether this host has a record of the old cluster's members.
@@ -91,27 +93,67 @@ impl Recovery {
         let Some(source) = snapshot.map(Path::to_owned).or(own.clone()).or(newest) else {
             return Ok(OldKeys::default());
         };
-        let scratch = self.scratch()?;
-        let copy = scratch.join(DATABASE);
-        create_dir(copy.parent().unwrap_or(&scratch))?;
-        let read = async {
-            match own {
-                Some(_) => fs::copy(&source, &copy)
-                    .with_context(|| format!("could not copy {}", source.display()))?,
-                None => snapshots::extract(&source, &mut File::create(&copy)?)?,
-            };
-            // etcd serves reads from a database that it finds when it creates a cluster.
-            let keys = self.with_etcd(&scratch, async |client| {
-                let all = client.etcd.read(Keys::prefix(""), Instant::now() + TIMEOUT).await?.entries;
-                Ok(OldKeys { source: Some(source.clone()), cluster: Snapshot::read(client).await?, all })
-            });
-            keys.await.with_context(|| {
-                format!("could not read {}; pass another file with --snapshot", source.display())
-            })
+        if own.is_none() {
+            snapshots::verify(&source)?;
+        }
+        let all = self.read_keys(&source).await.with_context(|| {
+            format!("could not read {}; pass another file with --snapshot", source.display())
+        })?;
+        let paths = Paths { prefix: self.local.settings.prefix.clone() };
+        let entry = |KeyValue { key, value, mod_revision, lease, .. }| Entry {
+            key,
+            value,
+            revision: mod_revision,
+            lease: lease.map(|lease| lease.get()),
         };
-        let keys = read.await;
-        remove_tree(&scratch)?;
-        keys
+        let entries = all.iter().filter(|it| it.key.starts_with(paths.prefix.as_bytes())).cloned().map(entry);
+        let revision = all.iter().map(|entry| entry.mod_revision).max().unwrap_or_default();
+        Ok(OldKeys {
+            source: Some(source),
+            cluster: Snapshot::decode(&paths, entries.collect(), revision)?,
+            all,
+        })
+    }
+
+    /// Reads a database or a verified snapshot. Distributions package etcd's tool separately, and etcd cannot open the files of all
+    /// other versions, so a recovery does not depend on either.
+    async fn read_keys(&self, file: &Path) -> anyhow::Result<Vec<KeyValue>> {
+        if let Some(tool) = self.program.restore_tool() {
+            let scratch = self.scratch()?;
+            let keys = self.restore(&tool, file, &scratch.join("data")).await;
+            remove_tree(&scratch)?;
+            match keys {
+                Ok(keys) => return Ok(keys),
+                Err(error) => eprintln!("warning: {error:#}; reading {} directly", file.display()),
+            }
+        }
+        primacy_etcd::read_database(&fs::read(file)?).context("it is damaged, or is not an etcd database")
+    }
+
+    /// Restores `file` into the new directory `data`, and returns its keys.
+    async fn restore(&self, tool: &Path, file: &Path, data: &Path) -> anyhow::Result<Vec<KeyValue>> {
+        let (name, url) = (self.local.name(), self.local.peer_url());
+        let mut command = program::command(tool);
+        command.args(["snapshot", "restore", "--skip-hash-check"]).arg(std::path::absolute(file)?);
+        command.arg("--data-dir").arg(data).args([
+            format!("--name={name}"),
+            format!("--initial-cluster={name}={url}"),
+            format!("--initial-advertise-peer-urls={url}"),
+            format!("--initial-cluster-token=primacy-{:x}", random::nonzero_u64()?),
+        ]);
+        let output = command.output().with_context(|| format!("could not run {}", tool.display()))?;
+        let log = String::from_utf8_lossy(&output.stderr);
+        let why = log.lines().find(|line| line.starts_with("Error:") || line.starts_with("panic:"));
+        ensure!(
+            output.status.success(),
+            "{} failed: {}",
+            tool.display(),
+            why.unwrap_or(&output.status.to_string())
+        );
+        let read = async |client: &EtcdClient| {
+            Ok(client.etcd.read(Keys::prefix(""), Instant::now() + TIMEOUT).await?.entries)
+        };
+        self.with_etcd(data, Origin::Existing, read).await
     }
 
     /// Creates the new cluster with this host as its only member, and leaves it stopped. The old data is set
@@ -135,7 +177,7 @@ impl Recovery {
         let replaces = self.replaced_clusters();
         let replaced = replaces.iter().map(|id| (replacement_key(*id).into_bytes(), local.name().into()));
         let keys: Vec<(Vec<u8>, Vec<u8>)> = kept.chain(replaced).collect();
-        let header = self.with_etcd(&scratch, async |client| {
+        let header = self.with_etcd(&scratch, Origin::New(random::nonzero_u64()?), async |client| {
             for (key, value) in keys {
                 client.etcd.put(key, value, None, Instant::now() + TIMEOUT).await?;
             }
@@ -153,6 +195,7 @@ impl Recovery {
             peer_url: local.peer_url(),
             endpoint,
             is_learner: false,
+            version: Some(self.program.version.to_string()),
         };
         local.set_marker(BOOTSTRAP, false)?;
         local.set_marker(LEFT, false)?;
@@ -161,6 +204,7 @@ impl Recovery {
             cluster_id: header.cluster_id,
             member_id: Some(me.id),
             was_voter: true,
+            is_provisional: false,
             members: vec![me],
             recovered: Some(Recovered {
                 replaces,
@@ -193,28 +237,24 @@ impl Recovery {
         create_dir(&path).map(|()| path)
     }
 
-    /// Runs a new cluster of one member on `data` for the duration of `work`.
+    /// Runs a cluster of one member on `data` for the duration of `work`.
     async fn with_etcd<T>(
         &self,
         data: &Path,
+        origin: Origin<'_>,
         work: impl AsyncFnOnce(&EtcdClient) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        let local = &self.local;
-        let (program, _) = find_program(&local.config)?;
-        let arguments = Options::new(local, Timeouts::DEFAULT).arguments(
-            local,
-            data,
-            Origin::New(random::nonzero_u64()?),
-        );
+        let Recovery { local, program, .. } = self;
+        let arguments = Options::new(local, Timeouts::DEFAULT).arguments(local, program, data, origin);
         let client = EtcdClient::for_endpoint(&local.settings, &local.config.client)?;
         // If the command is interrupted, no agent must take this etcd for the member.
-        let process = Process::spawn(&local.config.data_dir, Lifetime::Caller, &program, &arguments)?;
+        let process = Process::spawn(&local.config.data_dir, Lifetime::Caller, &program.path, &arguments)?;
         let started = async {
             client.etcd.read(Keys::one("/"), Instant::now() + START_TIMEOUT).await?;
             work(&client).await
         };
         let result = tokio::select! {
-            exit = process.exited() => return Err(anyhow!(exit)),
+            exit = process.exited() => return Err(anyhow!(exit.message)),
             result = started => result,
         };
         process.stop().await?;

@@ -8,7 +8,7 @@ use primacy_postgres::files;
 use ring::digest::{Context as Hasher, SHA256, SHA256_OUTPUT_LEN};
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -53,15 +53,15 @@ pub(super) async fn save(admin: &Admin, path: &Path) -> anyhow::Result<u64> {
     while let Some(chunk) = stream.next(Instant::now() + TIMEOUT).await? {
         file.write_all(&chunk).with_context(failed)?;
     }
-    let size = extract(file.path(), &mut io::sink())?;
+    let size = verify(file.path())?;
     file.as_file().sync_all().with_context(failed)?;
     file.persist_noclobber(&path).map_err(|error| error.error).with_context(failed)?;
     files::sync_parent(&path)?;
     Ok(size)
 }
 
-/// Copies the database out of a snapshot, verifies its hash, and returns the snapshot's size.
-pub(super) fn extract(snapshot: &Path, database: &mut impl Write) -> anyhow::Result<u64> {
+/// Verifies a snapshot's hash, and returns its size.
+pub(super) fn verify(snapshot: &Path) -> anyhow::Result<u64> {
     let shown = snapshot.display();
     let mut file = File::open(snapshot).with_context(|| format!("could not open {shown}"))?;
     let size = file.metadata()?.len();
@@ -73,7 +73,6 @@ pub(super) fn extract(snapshot: &Path, database: &mut impl Write) -> anyhow::Res
             break;
         }
         hasher.update(&buffer[..length]);
-        database.write_all(&buffer[..length])?;
     }
     let mut hash = Vec::new();
     file.read_to_end(&mut hash)?;
@@ -89,6 +88,33 @@ mod tests {
     use super::*;
     use crate::config::Settings;
     use crate::store::testing::TestStore;
+
+    #[tokio::test]
+    async fn file_has_the_keys_that_etcd_serves() {
+        let (store, dir) = (TestStore::start().await, tempfile::tempdir().unwrap());
+        let (client, deadline) = (store.client().etcd, || Instant::now() + TIMEOUT);
+        let (admin, all) = (client.admin(&client.current_endpoint()), primacy_etcd::Keys::prefix(""));
+        // A bucket without a page of its own, and then one with branch and overflow pages.
+        for writes in [3, 100] {
+            for index in 0..writes {
+                client
+                    .put(format!("k{}", index % 40), vec![b'x'; index * index], None, deadline())
+                    .await
+                    .unwrap();
+            }
+            client.delete("k1", deadline()).await.unwrap();
+            let path = dir.path().join(writes.to_string());
+            save(&admin, &path).await.unwrap();
+            let (mut file, served) =
+                (fs::read(path).unwrap(), admin.range(all.clone(), deadline()).await.unwrap());
+            assert_eq!(primacy_etcd::read_database(&file).as_ref(), Some(&served.entries));
+            let page = admin.page(&served.entries[1].key, 1, served.header.revision, false, deadline()).await;
+            assert_eq!(page.unwrap().entries, served.entries[1..2]);
+            assert_eq!(primacy_etcd::read_database(&file[..8192]), None);
+            file[8192..].fill(0xff);
+            assert_eq!(primacy_etcd::read_database(&file), None);
+        }
+    }
 
     #[tokio::test]
     async fn keeps_the_newest_snapshots_and_the_files_of_the_operator() {
@@ -115,7 +141,7 @@ mod tests {
         bytes[100] ^= 1;
         fs::write(new, bytes).unwrap();
         for damaged in [new, &manual] {
-            assert!(extract(damaged, &mut io::sink()).unwrap_err().to_string().contains("checksum"));
+            assert!(verify(damaged).unwrap_err().to_string().contains("checksum"));
         }
     }
 }

@@ -9,7 +9,8 @@ use crate::store::etcd::last_used_cluster_id;
 use crate::store::etcd::roster::{Recovered, Roster, RosterEntry};
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::Time;
-use primacy_core::policy::etcd::membership::{Change, Membership};
+use primacy_core::policy::etcd::damage::Exits;
+use primacy_core::policy::etcd::membership::{self, Change, Membership};
 use primacy_core::policy::etcd::recovery::{self, Relation, Verdict};
 use primacy_core::policy::etcd::timing::{Timeouts, Tuner};
 use std::cell::RefCell;
@@ -46,6 +47,11 @@ pub(super) struct Supervisor<'a> {
     pub outputs: Outputs,
     /// The timeouts of the running etcd; `None` while it is stopped.
     pub running: Option<Timeouts>,
+    /// Whether the running etcd was started with another peer URL than the configured one.
+    pub has_old_address: bool,
+    pub exits: Exits,
+    /// Whether etcd has run on an empty directory since the last start of the member.
+    pub has_passed_trial: bool,
     /// When the cluster was last seen, or assumed, to have a quorum.
     pub quorum_seen_at: Option<Time>,
     /// Whether the roster differs from its file, because a write has failed.
@@ -121,11 +127,14 @@ impl Supervisor<'_> {
         let before = self.roster().unwrap_or_default();
         let member_id = member_id.or(before.member_id);
         let is_voter = member_id.and_then(|id| seen.view.member(id)).is_some_and(|member| !member.is_learner);
-        let was_voter = is_voter || (before.was_voter && before.member_id == member_id);
+        let is_provisional =
+            member_id.is_some_and(|me| membership::is_provisional(before.is_provisional, &seen.view, me));
+        let was_voter = (is_voter && !is_provisional) || (before.was_voter && before.member_id == member_id);
         self.set_roster(Roster {
             cluster_id: seen.view.cluster_id,
             member_id,
             was_voter,
+            is_provisional,
             members: seen.members.clone(),
             // A larger cluster would not stop with this member.
             recovered: before.recovered.filter(|_| seen.view.voters().count() < 3),
@@ -181,9 +190,7 @@ impl Supervisor<'_> {
         } else {
             tracing::warn!(%endpoint, "primacy etcd recover has replaced this member's etcd cluster; joining the new one");
         }
-        let (name, peer_url) = (String::new(), String::new());
-        let first =
-            RosterEntry { id: header.member_id, name, peer_url, endpoint: Some(endpoint), is_learner: false };
+        let first = RosterEntry { id: header.member_id, endpoint: Some(endpoint), ..RosterEntry::default() };
         let roster = Roster { cluster_id: header.cluster_id, members: vec![first], ..Roster::default() };
         let result = self.local.set_data_aside().map(|()| self.set_roster(roster));
         // The agent must leave the old cluster even if the files could not be changed.

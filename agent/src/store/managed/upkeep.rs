@@ -1,15 +1,18 @@
 //! Keeps etcd running, and carries out the membership changes and maintenance tasks that the policies choose.
 
+use super::comparison::{DAMAGE_HINT, Scan};
 use super::local::BOOTSTRAP;
 use super::lock::{Lock, TASK_TIMEOUT};
 use super::observer::{Answer, Observation, TIMEOUT};
 use super::supervisor::{INTERVAL, SHORT_INTERVAL, Supervisor};
+use super::versions::checked_program;
 use super::{rivals, snapshots};
 use crate::host::clock::{now, sleep, span};
 use anyhow::bail;
 use primacy_core::Span;
+use primacy_core::policy::etcd::damage::{Comparison, Exits};
 use primacy_core::policy::etcd::maintenance::{self, Maintenance, Task};
-use primacy_core::policy::etcd::membership::Change;
+use primacy_core::policy::etcd::membership::{self, Change, Relocation};
 use primacy_core::policy::etcd::recovery::{Relation, Verdict};
 use primacy_core::policy::etcd::view::MemberId;
 use primacy_etcd::{AlarmKind, Code, Error, Instant};
@@ -35,6 +38,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 enum Stop {
     /// The local etcd must be restarted, if the membership policy still allows it to run.
     Restart,
+    /// Its keys differ from those of the majority.
+    Damaged,
     /// Its cluster has been replaced by that of this member.
     Replaced(Box<Answer>),
     /// Its cluster was recovered, and must give way to that of this member.
@@ -74,10 +79,19 @@ impl<'a> Upkeep<'a> {
                 stop = self.tend() => Ok(stop),
             };
             self.supervisor.running = None;
-            match ended {
+            match &ended {
+                Err(exit) if exit.has_code && started.elapsed() < STABLE_RUN => {
+                    self.supervisor.exits.record()
+                }
+                Ok(_) | Err(_) => self.supervisor.exits = Exits::default(),
+            }
+            match ended.map_err(|exit| exit.message) {
                 Ok(stop) => {
                     let stopped = match stop {
                         Stop::Restart => process.stop().await,
+                        Stop::Damaged => {
+                            process.stop().await.and_then(|()| self.supervisor.local.set_data_aside())
+                        }
                         // The old cluster may have a primary, which must lose it without delay.
                         Stop::Replaced(other) => {
                             process.kill().await.and_then(|()| self.supervisor.switch_cluster(&other))
@@ -114,7 +128,7 @@ impl<'a> Upkeep<'a> {
     /// Observes and acts until etcd has to be stopped.
     async fn tend(&mut self) -> Stop {
         let (mut last_answer, mut last_change) = (Instant::now(), Instant::now());
-        let started = Instant::now();
+        let (started, mut scan) = (Instant::now(), Scan::default());
         loop {
             // The agent's client needs the cluster ID, which a new cluster has only once it answers.
             let before = self.supervisor.roster();
@@ -161,6 +175,9 @@ impl<'a> Upkeep<'a> {
                 if let Some(stop) = self.act(&seen, me).await {
                     return stop;
                 }
+                if scan.advance(&seen, me).await.is_some_and(|result| self.is_damaged(&seen, me, result)) {
+                    return Stop::Damaged;
+                }
             }
             sleep(span(self.interval(&seen, last_change.elapsed() < SETTLING_TIME))).await;
         }
@@ -181,15 +198,13 @@ impl<'a> Upkeep<'a> {
     }
 
     async fn act(&mut self, seen: &Observation, me: MemberId) -> Option<Stop> {
-        self.check(seen, me);
+        self.check(seen);
         if seen.view.member(me).is_some_and(|member| seen.view.is_healthy(member))
             && let Some(lock) = self.restart_lock.take()
         {
             lock.release().await;
         }
-        if let Some(change) = self.supervisor.membership.tend(now(), me, &seen.view) {
-            self.supervisor.change(seen, change).await;
-        }
+        self.change_members(seen, me).await;
         let task = self.next_task(seen, me)?;
         if !task.needs_lock() {
             return self.perform(seen, me, task).await;
@@ -209,18 +224,72 @@ impl<'a> Upkeep<'a> {
         stop
     }
 
+    async fn change_members(&mut self, seen: &Observation, me: MemberId) {
+        let (supervisor, view) = (&mut self.supervisor, &seen.view);
+        let (local, url) = (supervisor.local, supervisor.local.peer_url());
+        let is_provisional = supervisor.roster().is_some_and(|roster| roster.is_provisional);
+        let step_down = supervisor.membership.step_down(now(), me, is_provisional, view);
+        let mut change = supervisor.membership.tend(now(), me, view);
+        let runs_at_url = seen.local_id == Some(me) && !supervisor.has_old_address;
+        match membership::relocate(view, me, &url).filter(|_| runs_at_url) {
+            Some(Relocation::Update) => {
+                let update = async {
+                    anyhow::Ok(seen.leader()?.set_peer_url(me, &url, Instant::now() + TIMEOUT).await?)
+                };
+                match update.await {
+                    Ok(()) => tracing::info!(url, "registered this etcd member's new address"),
+                    Err(error) => supervisor.report_problem(&format!(
+                        "could not register this etcd member's new address {url}: {error}"
+                    )),
+                }
+            }
+            Some(_) => change = Some(Change::Remove(me)),
+            None if step_down.is_some() && checked_program(local, &seen.members, false).is_ok() => {
+                tracing::warn!(
+                    "no third etcd member has joined; this one joins again as a learner, so that etcd does not depend on it"
+                );
+                change = step_down;
+            }
+            None => {}
+        }
+        if let Some(change) = change {
+            supervisor.change(seen, change).await;
+        }
+    }
+
+    /// Reports members that differ, and returns whether the local one must be replaced.
+    fn is_damaged(&self, seen: &Observation, me: MemberId, result: Comparison) -> bool {
+        match result {
+            Comparison::Equal => {}
+            Comparison::Damaged(ids) if ids.contains(&me) => {
+                tracing::error!(
+                    "the keys of the local etcd differ from those of the majority; joining the cluster again. Check this host's disk"
+                );
+                return true;
+            }
+            Comparison::Damaged(ids) => {
+                for name in ids.into_iter().map(|id| seen.label(id)) {
+                    self.supervisor
+                        .report_problem(&format!("the data of etcd member {name} is damaged; {DAMAGE_HINT}"));
+                }
+            }
+            _ => self.supervisor.report_problem(&format!(
+                "the keys of the etcd members differ, and no majority shows which are right; {DAMAGE_HINT}"
+            )),
+        }
+        false
+    }
+
     /// Reports the faults that no task repairs.
-    fn check(&self, seen: &Observation, me: MemberId) {
+    fn check(&self, seen: &Observation) {
         let local = self.supervisor.local;
-        let registered = seen.view.member(me).map(|member| &member.peer_url);
         let problem = if let Err(error) = local.set_marker(BOOTSTRAP, false) {
             format!("{error:#}")
         } else if seen.has_alarm("CORRUPT") {
             "etcd has found corrupt data and rejects writes; see docs/operations/managed-etcd.md".to_owned()
-        } else if let Some(url) = registered.filter(|url| **url != local.peer_url()) {
+        } else if self.supervisor.has_old_address {
             format!(
-                "the other etcd members expect this one at {url}, not {}; restore primacy.etcd.address and peer_port, or \
-                 run `primacy etcd leave` and join again",
+                "etcd still runs at its previous address; run `primacy etcd stop`, and the agent starts it at {}",
                 local.peer_url()
             )
         } else {
@@ -254,7 +323,8 @@ impl<'a> Upkeep<'a> {
             tracing::warn!(?task, error = format!("{error:#}"), "etcd maintenance failed; retrying later");
         }
         self.maintenance.done(now(), task, result.is_ok());
-        matches!(task, Task::Restart(_) | Task::RestartUnstable(_)).then_some(Stop::Restart)
+        (result.is_ok() && matches!(task, Task::Restart(_) | Task::RestartUnstable(_)))
+            .then_some(Stop::Restart)
     }
 
     async fn execute(&mut self, seen: &Observation, me: MemberId, task: Task) -> anyhow::Result<()> {
@@ -278,6 +348,8 @@ impl<'a> Upkeep<'a> {
                 tracing::warn!(member = seen.label(id), "removed an etcd learner whose database is full; it joins again");
             }
             Task::Restart(wanted) | Task::RestartUnstable(wanted) => {
+                // The program may have been replaced by one that must not start.
+checked_program(supervisor.local, &seen.members, true)?;
                 let tuner = supervisor.tuner.borrow();
                 tracing::info!(
                     round_trip_ms = tuner.round_trip().unwrap_or_default().0 / 1000,
