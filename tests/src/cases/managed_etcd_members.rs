@@ -1,5 +1,6 @@
 //! Cases in which a member of a managed etcd cannot join or is down.
 
+use std::fs;
 use std::net::TcpListener;
 
 use anyhow::{Result, ensure};
@@ -52,7 +53,10 @@ fn join_interrupted(cluster: &Cluster) -> Result<()> {
     let [first, _] = cluster.start()?;
     let [.., third] = cluster.nodes::<3>();
     let files = cluster.lab().managed_etcd(third.host);
-    files.set_startable(false)?;
+    // Only the start as a member fails, not the agent's trial before it.
+    let fails = "#!/bin/sh\ncase \"$*\" in *state=existing*) exit 1; esac\n";
+    let script = files.section()["bin"].as_str().unwrap_or_default().to_owned();
+    fs::write(&script, format!("{fails}{}", fs::read_to_string(&script)?))?;
     third.start()?;
     third.wait_log("etcd exited with code 1")?;
     third.crash()?;
@@ -60,7 +64,6 @@ fn join_interrupted(cluster: &Cluster) -> Result<()> {
     etcd.put(first.host, "/probe", b"x")?;
 
     files.wipe()?;
-    files.set_startable(true)?;
     third.start()?;
     etcd.wait_until_complete()?;
     assert_eq!(cluster.wait_healthy()?, first);
