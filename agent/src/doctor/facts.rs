@@ -186,6 +186,8 @@ pub struct Etcd {
 /// A member of the etcd cluster.
 #[derive(Clone, Debug)]
 pub struct EtcdMember {
+    /// Whether its keys were found to differ from another member's.
+    pub differs: bool,
     pub name: String,
     pub is_learner: bool,
     /// Whether it runs on this host.

@@ -121,6 +121,7 @@ pub async fn admit(
         ports,
         postgres_version: version.to_string(),
         managed_etcd: managed.map(|_| started.map(|member| member.endpoint.clone()).collect()),
+        etcd_members: super::protocol::EtcdPeer::list(&etcd, &request.name),
         notes,
     })
 }

@@ -1,8 +1,8 @@
 //! One consistent read of a cluster's keys, and the offline changes that commands base on it.
 
-use super::backend::{Backend, StoreError, Write};
+use super::backend::{Backend, Entry, StoreError, Write};
 use super::directory::Contents;
-use super::paths::Meaning;
+use super::paths::{Meaning, Paths};
 use super::records::{self, InvalidRecordLog};
 use primacy_core::Lsn;
 use primacy_core::store::{Key, Record, View};
@@ -42,8 +42,12 @@ impl Snapshot {
     /// # Errors
     /// If the store is unreachable, or a record has a newer format, which this release must not overwrite.
     pub async fn read(store: &impl Backend) -> Result<Snapshot, ReadError> {
-        let paths = store.paths();
         let (entries, revision) = store.get_all(REQUEST_TIMEOUT).await?;
+        Snapshot::decode(store.paths(), entries, revision)
+    }
+
+    /// Decodes the cluster's keys as they were at `revision`.
+    pub(super) fn decode(paths: &Paths, entries: Vec<Entry>, revision: i64) -> Result<Snapshot, ReadError> {
         let mut snapshot = Snapshot::default();
         for entry in &entries {
             snapshot.revisions.insert(entry.key.clone(), entry.revision);

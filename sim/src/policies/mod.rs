@@ -6,6 +6,7 @@ mod adopt;
 mod adopt_running;
 mod clone_source;
 mod crash;
+mod etcd_hosts;
 mod etcd_maintenance;
 mod etcd_membership;
 mod etcd_recovery;
@@ -91,6 +92,8 @@ pub(crate) fn check_models(seed: u64, length_us: u64) -> Result<(), Violation> {
     repeat(&mut || check.advance()).map_err(violated("I28", "etcd membership"))?;
     let mut recoveries = Rng::new(seed.rotate_left(35));
     repeat(&mut || etcd_recovery::check(&mut recoveries)).map_err(violated("I28", "etcd recovery"))?;
+    repeat(&mut || etcd_hosts::check(&mut recoveries))
+        .map_err(violated("I28", "etcd versions and damage"))?;
     let mut check = etcd_maintenance::Check::new(seed);
     repeat(&mut || check.advance()).map_err(violated("I29", "etcd maintenance"))?;
     let mut check = rolling_restart::Check::new(seed);

@@ -20,6 +20,7 @@ mod keys;
 mod live_upgrade;
 mod logs;
 mod managed_etcd;
+mod managed_etcd_hosts;
 mod managed_etcd_members;
 mod member_name;
 mod migrate;
@@ -65,6 +66,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("failover-settings", failover_settings::CASES),
     ("etcd", etcd::CASES),
     ("managed-etcd", managed_etcd::CASES),
+    ("managed-etcd-hosts", managed_etcd_hosts::CASES),
     ("managed-etcd-members", managed_etcd_members::CASES),
     ("guard", guard::CASES),
     ("rejoin", rejoin::CASES),

@@ -15,14 +15,24 @@ pub struct EtcdOptions {
     /// The etcd executable, instead of the one in PATH. The user postgres must be able to run it.
     #[arg(id = "etcd", long, global = true, value_name = "PATH")]
     pub program: Option<PathBuf>,
+    /// Further etcd executables, for the cases that test several versions.
+    #[arg(long = "other-etcd", global = true, value_name = "PATH", num_args = 1..)]
+    pub others: Vec<PathBuf>,
 }
 
 impl EtcdOptions {
-    /// Links the chosen executable into the directory from which the hosts run it.
+    /// Links the chosen executables into the directory from which the hosts run them.
     pub(super) fn install(&self, programs: &Path) -> Result<()> {
         let program =
             self.program.clone().or_else(|| paths::program("etcd")).context("etcd is not installed")?;
-        let program = program.canonicalize().with_context(|| format!("find {}", program.display()))?;
-        std::os::unix::fs::symlink(program, programs.join("etcd")).context("link etcd into the lab")
+        let link = |program: &Path, name: &str| {
+            let program = program.canonicalize().with_context(|| format!("find {}", program.display()))?;
+            std::os::unix::fs::symlink(program, programs.join(name)).context("link etcd into the lab")
+        };
+        std::fs::create_dir(programs.join("other-etcd"))?;
+        for (index, other) in self.others.iter().enumerate() {
+            link(other, &format!("other-etcd/{index}"))?;
+        }
+        link(&program, "etcd")
     }
 }

@@ -24,6 +24,16 @@ impl Host {
         format!("192.0.2.{}", self.0)
     }
 
+    /// Another address that the switch delivers to the host. It is not assigned at first.
+    pub fn second_address(self) -> String {
+        Host(self.0 + 100).address()
+    }
+
+    /// The host to which an address with this last octet leads.
+    pub(super) fn at(octet: u8) -> Host {
+        NODES.into_iter().find(|node| node.0 + 100 == octet).unwrap_or(Host(octet))
+    }
+
     /// Finds a host by name: `h1`, `h2`, `h3` or `client`.
     pub fn named(name: &str) -> Option<Host> {
         NODES.into_iter().chain([CLIENT]).find(|host| host.to_string() == name)

@@ -23,7 +23,7 @@ impl Packet {
         {
             return None;
         }
-        Some(Packet { from: Host(bytes[15]), to: Host(bytes[19]), ports: ports(bytes) })
+        Some(Packet { from: Host::at(bytes[15]), to: Host::at(bytes[19]), ports: ports(bytes) })
     }
 }
 

@@ -53,6 +53,7 @@ fn etcd_member(name: &str) -> EtcdMember {
     };
     let status = Ok(EtcdStatus { version: "3.5.16".to_owned(), has_leader: true, alarms: Vec::new() });
     EtcdMember {
+        differs: false,
         name: name.to_owned(),
         is_learner: false,
         is_local: name == "a",

@@ -82,11 +82,17 @@ pub async fn etcd_health(settings: &Settings) -> Result<EtcdHealth, StoreError> 
     let known = client.endpoints().iter().cloned().chain(client.config().others.into_iter().flatten());
     let mut answers = join_all(known.map(|endpoint| query(client.admin(&endpoint)))).await;
     let lists = join_all(answers.iter().filter(|answer| answer.status.is_ok()).map(member_list)).await;
-    let (has_quorum, list) = lists
+    let (has_quorum, mut list) = lists
         .into_iter()
         .flatten()
         .min_by_key(|(has_quorum, _)| !has_quorum)
         .unwrap_or_else(|| (false, last_known_members(settings)));
+    // After an upgrade, etcd may list a running member without its name and client address.
+    for member in list.iter_mut().filter(|member| member.name.is_empty()) {
+        if let Some(known) = last_known_members(settings).into_iter().find(|known| known.id == member.id) {
+            (member.name, member.client_urls) = (known.name, known.client_urls);
+        }
+    }
     let unasked = list.iter().filter(|member| !answers.iter().any(|answer| answer.is_from(member)));
     let unasked: Vec<_> = unasked.filter_map(client_endpoint).collect();
     answers.extend(join_all(unasked.iter().map(|endpoint| query(client.admin(endpoint)))).await);
@@ -104,7 +110,7 @@ pub async fn etcd_health(settings: &Settings) -> Result<EtcdHealth, StoreError> 
 
 fn last_known_members(settings: &Settings) -> Vec<Member> {
     let roster = Roster::last_known(settings);
-    let member = |RosterEntry { id, name, peer_url, endpoint, is_learner }| Member {
+    let member = |RosterEntry { id, name, peer_url, endpoint, is_learner, .. }| Member {
         id,
         name,
         peer_urls: vec![peer_url],

@@ -23,8 +23,11 @@ pub struct Roster {
     pub cluster_id: u64,
     /// The member to which the local data belongs.
     pub member_id: Option<u64>,
-    /// Whether that member has had a vote.
+    /// Whether that member has had a vote, and only an operator can have removed it.
     pub was_voter: bool,
+    /// Whether that member has joined as the second, and the cluster has not had three voters since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_provisional: bool,
     pub members: Vec<RosterEntry>,
     /// Set on the host that has run `primacy etcd recover`, until its cluster has three voters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -45,7 +48,7 @@ pub struct Recovered {
 }
 
 /// One member.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RosterEntry {
     pub id: u64,
     pub name: String,
@@ -53,6 +56,9 @@ pub struct RosterEntry {
     /// The client address as `host:port`; `None` until the member has started.
     pub endpoint: Option<String>,
     pub is_learner: bool,
+    /// The etcd version with which it last answered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
 }
 
 impl RosterEntry {
@@ -69,8 +75,11 @@ impl Roster {
 
     /// Reads the file of a managed etcd, or else its copy. The copy does not describe the local data.
     pub fn last_known(settings: &Settings) -> Option<Roster> {
-        Roster::load(&settings.store.managed.as_ref()?.data_dir)
-            .or_else(|| Roster::read(&copy_path(settings)?))
+        Roster::load(&settings.store.managed.as_ref()?.data_dir).or_else(|| Roster::load_copy(settings))
+    }
+
+    pub fn load_copy(settings: &Settings) -> Option<Roster> {
+        Roster::read(&copy_path(settings)?)
     }
 
     fn read(path: &Path) -> Option<Roster> {
