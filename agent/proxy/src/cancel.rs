@@ -5,9 +5,9 @@
 
 use crate::port::Port;
 use crate::server::Server;
+use crate::settings::Limits;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -17,17 +17,17 @@ use tokio::time::timeout;
 /// A client sends its next query once the connection closes, so closing it earlier could cancel that query.
 pub async fn forward(port: &Port, packet: &[u8]) {
     port.count(|stats| stats.cancel_requests_total += 1);
-    let limit = port.admission.limits().connect_timeout;
+    let limits = port.admission.limits();
     let mut deliveries = JoinSet::new();
     for server in port.servers() {
-        deliveries.spawn(timeout(limit, deliver(server, packet.to_vec(), limit)));
+        deliveries.spawn(timeout(limits.connect_timeout, deliver(server, packet.to_vec(), limits.clone())));
     }
     while deliveries.join_next().await.is_some() {}
 }
 
-async fn deliver(server: Arc<Server>, packet: Vec<u8>, limit: Duration) -> io::Result<()> {
+async fn deliver(server: Arc<Server>, packet: Vec<u8>, limits: Limits) -> io::Result<()> {
     let _permit = server.cancel_permits.acquire().await;
-    let mut stream = server.connect(limit).await?;
+    let mut stream = server.connect(&limits).await?;
     stream.write_all(&packet).await?;
     stream.read(&mut [0]).await.map(drop)
 }

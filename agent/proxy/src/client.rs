@@ -1,12 +1,13 @@
 //! The client's side of a connection before it is established.
 
+use crate::negotiation::ANSWER_DELAY;
 use crate::port::Port;
 use crate::wire::{self, Kind};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// Why a connection does not become an established session.
 pub enum Stop {
@@ -31,6 +32,7 @@ pub struct Client {
     /// The current packet, followed by any bytes that the client sent early.
     buffer: Vec<u8>,
     length: usize,
+    connected: Instant,
     /// The encryption requests so far. Each may be sent once.
     requests: Vec<Kind>,
 }
@@ -44,6 +46,7 @@ impl Client {
             tls_agreed: false,
             buffer: Vec::new(),
             length: 0,
+            connected: Instant::now(),
             requests: Vec::new(),
         }
     }
@@ -100,6 +103,31 @@ impl Client {
         }
     }
 
+    /// Returns whether the connection is encrypted, or is expected to be.
+    pub fn is_encrypted(&self, port: &Port) -> bool {
+        match self.kind {
+            Some(Kind::SslRequest) => port.negotiation.accepts_tls() != Some(false),
+            kind => matches!(kind, Some(Kind::TlsHello | Kind::GssRequest)),
+        }
+    }
+
+    /// The time by which the current packet needs an answer, even without a server.
+    pub fn answer_due(&self) -> Option<Instant> {
+        (self.kind == Some(Kind::SslRequest)).then(|| self.connected + ANSWER_DELAY)
+    }
+
+    /// Answers an SSLRequest that is due as the last server did, and reads the next packet.
+    pub async fn answer_if_due(&mut self, port: &Port, limit: Duration) -> Result<(), Stop> {
+        if self.answer_due().is_some_and(|due| Instant::now() >= due)
+            && let Some(accepts) = port.negotiation.accepts_tls()
+        {
+            self.tls_agreed = accepts;
+            self.send(if accepts { b"S" } else { b"N" }).await?;
+            self.read_packet(limit).await?;
+        }
+        Ok(())
+    }
+
     /// Declines encryption until the client sends another packet.
     ///
     /// libpq does not show an error that answers an SSLRequest, so a refusal has to wait for the StartupMessage.
@@ -139,6 +167,9 @@ impl Client {
             tracing::debug!(port = %port.name, client = %self.address, reason, "the proxy refused a connection");
         }
         let in_tls = self.tls_agreed || self.kind == Some(Kind::TlsHello);
+        if in_tls && code == wire::CANNOT_CONNECT_NOW {
+            port.negotiation.record_alert(self.address.ip());
+        }
         let message = if in_tls { wire::TLS_ALERT.to_vec() } else { wire::error_response(code, &reason) };
         let _ = self.send(&message).await;
     }

@@ -11,6 +11,7 @@ use crate::wire::{self, Answer, Kind};
 use rustix::io::Errno;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -30,6 +31,8 @@ pub struct Established {
 enum Setback {
     /// The server is no longer a target.
     Withdrawn,
+    /// The client's SSLRequest cannot wait for the server any longer.
+    AnswerDue,
     /// The server is at fault.
     Failed(String),
     /// The server closed the connection without an answer, as it does both when it stops and on a bad packet.
@@ -53,13 +56,19 @@ pub async fn establish(
     client: &mut Client,
     limits: &Limits,
 ) -> Result<Option<Established>, Stop> {
-    let deadline = Instant::now() + limits.hold_timeout;
+    // A TLS alert has no text. The client learns the reason from its next attempt, which is not held again.
+    let was_held = client.kind == Some(Kind::Startup) && port.negotiation.follows_alert(client.address.ip());
+    let deadline = Instant::now() + if was_held { Duration::ZERO } else { limits.hold_timeout };
     let mut held = None;
     let mut has_failed = false;
     let mut silent_closes = 0;
     loop {
+        client.answer_if_due(port, limits.startup_timeout).await?;
+        if client.kind == Some(Kind::Cancel) {
+            return Ok(None);
+        }
         let changed = port.on_change.notified();
-        let retry = match port.choose(client.address.ip(), has_failed) {
+        let retry = match port.choose(client.address.ip(), client.is_encrypted(port), has_failed) {
             Choice::Refuse => return Err(Stop::Unavailable(port.reason())),
             Choice::Hold => false,
             Choice::RetryLater => true,
@@ -72,7 +81,7 @@ pub async fn establish(
                         return Ok(Some(Established { assignment, stream, answer }));
                     }
                     Err(Setback::Stop(stop)) => return Err(stop),
-                    Err(Setback::Withdrawn) => continue,
+                    Err(Setback::Withdrawn | Setback::AnswerDue) => continue,
                     Err(Setback::Failed(error)) => {
                         port.report_failure(server, &error);
                         has_failed = true;
@@ -101,6 +110,7 @@ pub async fn establish(
         }
         tokio::select! {
             () = changed => {}
+            () = port.negotiation.answer_due(client.answer_due()) => {}
             () = sleep_until(if retry { deadline.min(Instant::now() + RETRY_INTERVAL) } else { deadline }) => {}
             () = client.disconnected() => return Err(Stop::Closed),
         }
@@ -117,14 +127,19 @@ async fn attempt(
     let stream = tokio::select! {
         biased;
         () = port.withdrawn(server) => return Err(Setback::Withdrawn),
-        connected = server.connect(limits.connect_timeout) => connected.map_err(connect_error)?,
+        connected = server.connect(limits) => connected.map_err(connect_error)?,
+        () = port.negotiation.answer_due(client.answer_due()) => return Err(Setback::AnswerDue),
     };
     let mut link = Link { port, server, limits, stream };
     if client.tls_agreed && link.exchange(Kind::SslRequest, &wire::SSL_REQUEST).await? != b"S" {
         return Err(Stop::Unavailable(format!("{} does not accept TLS", server.backend.name)).into());
     }
     while let Some(kind) = client.kind.filter(|kind| *kind != Kind::Cancel) {
-        let answer = link.exchange(kind, client.packet()).await?;
+        let answer = tokio::select! {
+            biased;
+            answer = link.exchange(kind, client.packet()) => answer?,
+            () = port.negotiation.answer_due(client.answer_due()) => return Err(Setback::AnswerDue),
+        };
         match (kind, answer.as_slice()) {
             (Kind::SslRequest, b"S") => client.tls_agreed = true,
             (Kind::SslRequest | Kind::GssRequest, b"N") => {}
@@ -166,6 +181,9 @@ impl Link<'_> {
             result = send_and_receive(stream, kind, packet) => result,
             () = sleep(limit) => Err(Setback::Failed(format!("no answer within {limit:?}"))),
         };
+        if let (Kind::SslRequest, Ok(answer)) = (kind, &result) {
+            port.negotiation.record_answer(answer);
+        }
         if port.is_target(server) { result } else { Err(Setback::Withdrawn) }
     }
 }

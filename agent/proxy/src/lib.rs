@@ -15,7 +15,7 @@
 //! | `dial`, `cancel`, `relay` | finding a server that answers; cancel requests; copying bytes |
 //! | `client` | reading startup packets and refusing a client |
 //! | `port`, `admission` | the current route of a port; the connection limits |
-//! | `server` | one backend's addresses, health and sessions |
+//! | `server`, `negotiation` | one backend's addresses, health and sessions; the last answer to an SSLRequest |
 //! | `wire`, `socket` | PostgreSQL's startup messages; socket options and the open files limit |
 //! | `route`, `settings`, `stats` | public data types |
 
@@ -23,6 +23,7 @@ mod admission;
 mod cancel;
 mod client;
 mod dial;
+mod negotiation;
 mod port;
 mod proxy;
 mod relay;

@@ -2,10 +2,13 @@
 
 use crate::admission::Admission;
 use crate::lock;
+use crate::negotiation::Negotiation;
 use crate::route::{Backend, Route, boottime};
 use crate::server::{Assignment, Server};
 use crate::settings::Balance;
 use crate::stats::Stats;
+use std::cmp::Reverse;
+use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -53,6 +56,7 @@ pub struct Port {
     pub admission: Arc<Admission>,
     /// Wakes connections without a server when the targets change or one of them recovers.
     pub on_change: Notify,
+    pub negotiation: Negotiation,
     balance: Balance,
     table: Mutex<Table>,
     stats: Mutex<Stats>,
@@ -60,8 +64,10 @@ pub struct Port {
 
 impl Port {
     pub fn new(name: String, balance: Balance, admission: Arc<Admission>) -> Self {
-        let (table, stats) = Default::default();
-        Self { name, admission, on_change: Notify::new(), balance, table, stats }
+        let (negotiation, stats) = Default::default();
+        // Proxies that have one client address each must not all choose the same server for it.
+        let table = Mutex::new(Table { turn: RandomState::new().hash_one(0) as usize, ..Table::default() });
+        Self { name, admission, on_change: Notify::new(), negotiation, balance, table, stats }
     }
 
     /// Replaces the route, and cuts the sessions on servers that it does not name.
@@ -109,7 +115,8 @@ impl Port {
     ///
     /// A connection that `has_failed` before rechecks no failing server while another works. Otherwise several
     /// unreachable servers could take turns delaying it.
-    pub fn choose(&self, client: IpAddr, has_failed: bool) -> Choice {
+    pub fn choose(&self, client: IpAddr, is_encrypted: bool, has_failed: bool) -> Choice {
+        let sticky = (is_encrypted && self.balance == Balance::Sticky).then_some(client);
         let mut table = lock(&self.table);
         table.turn = table.turn.wrapping_add(1);
         let mut targets: Vec<_> = table.targets().iter().collect();
@@ -117,10 +124,12 @@ impl Port {
             return if table.route.refuse { Choice::Refuse } else { Choice::Hold };
         }
         match self.balance {
-            Balance::LeastConnections => {
+            Balance::LeastConnections | Balance::Sticky => {
                 let first = table.turn % targets.len();
                 targets.rotate_left(first);
-                targets.sort_by_cached_key(|server| server.sessions());
+                targets.sort_by_cached_key(|server| {
+                    (Reverse(sticky.map(|client| server.encrypted_sessions(client))), server.sessions())
+                });
             }
             Balance::Source => targets.sort_by_cached_key(|server| rank(client, &server.backend.name)),
         }
@@ -130,7 +139,7 @@ impl Port {
         }
         let interval = if all_failing { RETRY_INTERVAL } else { RECHECK_INTERVAL };
         let chosen = targets.into_iter().find(|server| server.claim_attempt(interval));
-        chosen.map_or(Choice::RetryLater, |server| Choice::Server(Assignment::new(server)))
+        chosen.map_or(Choice::RetryLater, |server| Choice::Server(Assignment::new(server, sticky)))
     }
 
     /// Returns whether `server` may receive new connections now.

@@ -2,18 +2,19 @@
 
 use crate::admission::Admission;
 use crate::port::Port;
-use crate::route::Route;
+use crate::route::{Backend, Route};
+use crate::server::Server;
 use crate::settings::{Limits, Listener};
 use crate::stats::Stats;
-use crate::{session, socket};
+use crate::{session, socket, wire};
 use rustix::io::Errno;
 use rustix::net::{SocketFlags, acceptfrom_with};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
@@ -68,6 +69,31 @@ impl Proxy {
     /// Replaces the route of `port`. Sessions on servers that it does not name are cut at once.
     pub fn publish(&self, port: usize, route: Route) {
         self.ports[port].publish(route);
+    }
+
+    /// Checks that `backend` accepts a connection from the proxy.
+    ///
+    /// Until [`knows_tls`](Self::knows_tls), it also asks whether the server accepts TLS. PostgreSQL logs the
+    /// unfinished handshake, so the question is not repeated.
+    pub async fn probe(&self, backend: Backend) -> io::Result<()> {
+        let limits = self.admission.limits();
+        let mut stream = Server::new(backend).connect(&limits).await?;
+        if !self.knows_tls() {
+            stream.write_all(&wire::SSL_REQUEST).await?;
+            let answer = timeout(limits.connect_timeout, stream.read_u8()).await??;
+            self.ports.iter().for_each(|port| port.negotiation.record_answer(&[answer]));
+        }
+        Ok(())
+    }
+
+    /// Returns whether every port can answer the SSLRequest of a held connection.
+    pub fn knows_tls(&self) -> bool {
+        self.ports.iter().all(|port| port.negotiation.accepts_tls().is_some())
+    }
+
+    /// Returns whether the proxy has `max_connections` sessions.
+    pub fn is_full(&self) -> bool {
+        self.admission.sessions() >= self.max_connections()
     }
 
     /// Returns the counters of `port`.

@@ -1,13 +1,15 @@
 //! One backend of a port: its addresses, its recent failures and the sessions on it.
 
 use crate::route::Backend;
+use crate::settings::Limits;
 use crate::{lock, socket};
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 
@@ -24,6 +26,8 @@ pub struct Server {
     pub on_cut: Notify,
     cut: AtomicBool,
     sessions: AtomicUsize,
+    /// The number of encrypted sessions of each client address that has any.
+    encrypted: Mutex<BTreeMap<IpAddr, usize>>,
     /// The time of the last attempt, if the server has not answered since it last failed.
     failing: Mutex<Option<Instant>>,
     /// The resolved addresses, and the start of the last lookup.
@@ -38,6 +42,7 @@ impl Server {
             on_cut: Notify::new(),
             cut: AtomicBool::new(false),
             sessions: AtomicUsize::new(0),
+            encrypted: Mutex::default(),
             failing: Mutex::new(None),
             addresses: Mutex::new((Vec::new(), Instant::now())),
         })
@@ -55,6 +60,10 @@ impl Server {
 
     pub fn sessions(&self) -> usize {
         self.sessions.load(Ordering::Relaxed)
+    }
+
+    pub fn encrypted_sessions(&self, client: IpAddr) -> usize {
+        lock(&self.encrypted).get(&client).copied().unwrap_or(0)
     }
 
     pub fn is_failing(&self) -> bool {
@@ -76,14 +85,14 @@ impl Server {
         true
     }
 
-    /// Connects to the first address that accepts within `limit`.
-    pub async fn connect(self: &Arc<Self>, limit: Duration) -> io::Result<TcpStream> {
+    /// Connects to the first address that accepts within the connect timeout.
+    pub async fn connect(self: &Arc<Self>, limits: &Limits) -> io::Result<TcpStream> {
         if let Ok(address) = self.backend.host.parse::<IpAddr>() {
-            return connect((address, self.backend.port).into(), limit).await;
+            return connect((address, self.backend.port).into(), limits).await;
         }
         let mut error = io::Error::other("the host name has no address");
-        for address in timeout(limit, self.addresses()).await?? {
-            match connect(address, limit).await {
+        for address in timeout(limits.connect_timeout, self.addresses()).await?? {
+            match connect(address, limits).await {
                 Ok(stream) => {
                     // Later connections should not wait for an unreachable address again.
                     lock(&self.addresses).0.sort_by_key(|other| *other != address);
@@ -125,24 +134,42 @@ impl Server {
     }
 }
 
-async fn connect(address: SocketAddr, limit: Duration) -> io::Result<TcpStream> {
-    let stream = timeout(limit, TcpStream::connect(address)).await??;
+async fn connect(address: SocketAddr, limits: &Limits) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if let Some(source) = limits.source_address {
+        socket.bind((source, 0).into()).map_err(|error| {
+            io::Error::other(format!("cannot connect to {address} from the source address {source}: {error}"))
+        })?;
+    }
+    let stream = timeout(limits.connect_timeout, socket.connect(address)).await??;
     socket::configure(&stream)?;
     Ok(stream)
 }
 
 /// Counts one session on a server until it is dropped.
-pub struct Assignment(pub Arc<Server>);
+pub struct Assignment(pub Arc<Server>, Option<IpAddr>);
 
 impl Assignment {
-    pub fn new(server: &Arc<Server>) -> Self {
+    /// `encrypted` is the client's address if the session is expected to be encrypted.
+    pub fn new(server: &Arc<Server>, encrypted: Option<IpAddr>) -> Self {
         server.sessions.fetch_add(1, Ordering::Relaxed);
-        Self(server.clone())
+        if let Some(client) = encrypted {
+            *lock(&server.encrypted).entry(client).or_default() += 1;
+        }
+        Self(server.clone(), encrypted)
     }
 }
 
 impl Drop for Assignment {
     fn drop(&mut self) {
+        if let Some(client) = self.1
+            && let Entry::Occupied(mut count) = lock(&self.0.encrypted).entry(client)
+        {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
         self.0.sessions.fetch_sub(1, Ordering::Relaxed);
     }
 }

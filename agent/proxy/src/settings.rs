@@ -1,5 +1,6 @@
 //! Limits and timeouts of a proxy.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// Limits and timeouts, which apply to all ports together.
@@ -21,6 +22,8 @@ pub struct Limits {
     /// File descriptors that clients cannot use up. The threads need three each, cancel requests up to eight per
     /// backend, and the others remain for the rest of the process.
     pub reserved_files: usize,
+    /// The local address of connections to servers. By default, the kernel chooses it.
+    pub source_address: Option<IpAddr>,
 }
 
 impl Default for Limits {
@@ -33,6 +36,7 @@ impl Default for Limits {
             startup_timeout: Duration::from_secs(10),
             threads: 0,
             reserved_files: 128,
+            source_address: None,
         }
     }
 }
@@ -45,9 +49,11 @@ pub enum Balance {
     #[default]
     LeastConnections,
     /// The same backend for all connections from one client address, in every proxy.
-    ///
-    /// A cancel request inside TLS looks like a new session, so only this method routes it reliably.
     Source,
+    /// Like `LeastConnections`, but the encrypted connections from one client address share a backend.
+    ///
+    /// An encrypted cancel request looks like a new session, and must reach the server that runs the query.
+    Sticky,
 }
 
 /// A port on which the proxy accepts clients.

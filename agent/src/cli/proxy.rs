@@ -73,6 +73,7 @@ async fn check(args: &ProxyArgs, ignore_ports: bool, strict: bool) -> Result<(),
             notify(&format!("warning: ignoring {key}"));
         }
     }
+    problems.extend(proxy::check_source(&settings.proxy.ports).err().map(|error| format!("{error:#}")));
     let mut sockets = Vec::new();
     for (key, address) in settings.proxy.ports.addresses().filter(|_| !ignore_ports) {
         match proxy::bind(key, address).await {

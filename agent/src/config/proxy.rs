@@ -10,12 +10,14 @@ use super::unknown::similar;
 use primacy_core::policy::routing::ReadOnly;
 use primacy_proxy::{Balance, Limits};
 use serde_json::Value;
+use std::net::IpAddr;
 use std::time::Duration;
 
-const KEYS: [&str; 13] = [
+const KEYS: [&str; 14] = [
     "read_write",
     "read_only",
     "http",
+    "source_address",
     "members",
     "max_lag",
     "fallback_to_primary",
@@ -91,6 +93,27 @@ impl ProxyPorts {
         self.read_write.is_some() || self.read_only.is_some()
     }
 
+    /// Whether clients on other hosts can connect.
+    pub fn is_public(&self) -> bool {
+        let is_loopback =
+            |host: &str| host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
+        self.read_write.iter().chain(&self.read_only).any(|address| !is_loopback(&address.host))
+    }
+
+    /// Identifies a proxy with these ports on this host.
+    pub fn name(&self) -> String {
+        let address = self.addresses().next().map(|(_, address)| address.to_string()).unwrap_or_default();
+        format!("{}/{address}", rustix::system::uname().nodename().to_bytes().escape_ascii())
+    }
+
+    /// The warning for these ports on a member's host.
+    pub fn on_member_warning(&self) -> Option<&'static str> {
+        (self.is_public() && self.limits.source_address.is_none()).then_some(
+            "proxy: PostgreSQL sees this member's address for every client, so the pg_hba.conf lines for members apply to \
+             them: replication, rewind and any trust line. Set proxy.source_address to another address of this host",
+        )
+    }
+
     /// The configured addresses with their keys.
     pub fn addresses(&self) -> impl Iterator<Item = (&'static str, &Address)> {
         let all = [("read_write", &self.read_write), ("read_only", &self.read_only), ("http", &self.http)];
@@ -119,12 +142,13 @@ impl Keys<'_> {
     }
 
     fn ports(&mut self) -> ProxyPorts {
-        let mut ports = ProxyPorts::default();
+        let mut ports = ProxyPorts { balance: Balance::Sticky, ..ProxyPorts::default() };
         self.set("read_write", LISTEN_SYNTAX, listen, &mut ports.read_write);
         self.set("read_only", LISTEN_SYNTAX, listen, &mut ports.read_only);
         self.set("http", LISTEN_SYNTAX, listen, &mut ports.http);
-        self.set("balance", "least_connections or source", balance, &mut ports.balance);
+        self.set("balance", "sticky, least_connections or source", balance, &mut ports.balance);
         let limits = &mut ports.limits;
+        self.set("source_address", "one IP address of this host", source, &mut limits.source_address);
         let positive = |value: &Value| count(value).filter(|count| *count > 0);
         self.set("max_connections", "a positive integer", positive, &mut limits.max_connections);
         limits.max_held = limits.max_connections;
@@ -194,9 +218,14 @@ fn listen(value: &Value) -> Option<Option<Address>> {
     parse_address(text, 0).filter(|address| address.port != 0).map(Some)
 }
 
+fn source(value: &Value) -> Option<Option<IpAddr>> {
+    text(value)?.parse().ok().filter(|it: &IpAddr| !it.is_unspecified() && !it.is_multicast()).map(Some)
+}
+
 fn balance(value: &Value) -> Option<Balance> {
     match value.as_str()? {
         "least_connections" => Some(Balance::LeastConnections),
+        "sticky" => Some(Balance::Sticky),
         "source" => Some(Balance::Source),
         _ => None,
     }
@@ -247,6 +276,7 @@ mod tests {
             ("{read-write: 'a:1'}", "proxy.read-write: unknown key; did you mean \"read_write\"?"),
             ("{read_write: 'a:1', http: 'a:1'}", "proxy.http: a:1 is also the address of proxy.read_write"),
             ("{max_lag: 5s}", "proxy.max_lag: expected a size such as 16MB, found \"5s\""),
+            ("{source_address: 0.0.0.0}", "proxy.source_address: expected one IP address"),
             ("{max_connections: 0}", "proxy.max_connections: expected a positive integer"),
             ("{members: ['http://u:secret@a']}", "proxy.members: expected a list"),
         ] {

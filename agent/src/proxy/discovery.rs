@@ -4,10 +4,12 @@ use super::sources::{Observation, follow_agent, follow_store};
 use crate::config::live::LiveSettings;
 use crate::config::{Address, Endpoint};
 use crate::host::clock::{instant, now};
+use crate::status::proxies::ProxyReport;
 use crate::status::routing::{MemberUrls, RoutingReport};
 use crate::store::Sighting;
 use primacy_core::policy::routing::{Route, Router};
 use primacy_core::{Epoch, Name, Span, Time};
+use primacy_proxy::Backend;
 use std::collections::BTreeMap;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -23,6 +25,12 @@ pub struct Server {
     pub name: Name,
     /// Its `postgresql.connect_address`.
     pub address: Address,
+}
+
+impl Server {
+    pub fn backend(&self) -> Backend {
+        Backend::new(self.name.as_str(), &self.address.host, self.address.port)
+    }
 }
 
 /// A [`Route`] with addresses.
@@ -52,7 +60,11 @@ pub struct Destinations {
 }
 
 /// Starts following the cluster on the current runtime, until the returned receiver and its clones are dropped.
-pub fn start(settings: LiveSettings, use_store: bool) -> watch::Receiver<Destinations> {
+pub fn start(
+    settings: LiveSettings,
+    use_store: bool,
+    own: watch::Receiver<ProxyReport>,
+) -> watch::Receiver<Destinations> {
     let (destinations, receiver) = watch::channel(Destinations::default());
     let (sender, observations) = mpsc::unbounded_channel();
     let mut tasks = JoinSet::new();
@@ -61,13 +73,16 @@ pub fn start(settings: LiveSettings, use_store: bool) -> watch::Receiver<Destina
     }
     let (agents, addresses) = Default::default();
     let router = Router::default();
-    let discovery = Discovery { settings, router, agents, addresses, store_reachable: None, tasks, sender };
+    let discovery =
+        Discovery { settings, own, router, agents, addresses, store_reachable: None, tasks, sender };
     tokio::spawn(discovery.run(observations, destinations));
     receiver
 }
 
 struct Discovery {
     settings: LiveSettings,
+    /// Sent to the agents with each request.
+    own: watch::Receiver<ProxyReport>,
     router: Router,
     agents: BTreeMap<Endpoint, Agent>,
     /// The address of each member's PostgreSQL, and whether the member itself has reported it.
@@ -190,7 +205,8 @@ impl Discovery {
     /// Starts or continues asking the agent at `endpoint`.
     fn agent(&mut self, endpoint: Endpoint) -> &mut Agent {
         let agent = self.agents.entry(endpoint).or_insert_with_key(|endpoint| {
-            let task = follow_agent(endpoint.clone(), self.settings.clone(), self.sender.clone());
+            let task =
+                follow_agent(endpoint.clone(), self.settings.clone(), self.own.clone(), self.sender.clone());
             Agent { task: self.tasks.spawn(task), name: None, listed_at: Time(0), reachable: None }
         });
         agent.listed_at = now();

@@ -5,15 +5,17 @@
 //! |---|---|
 //! | `standalone`, `embedded` | the life of `primacy proxy`, and of the proxy inside an agent |
 //! | `service` | binds the ports and publishes the routes |
+//! | `self_check` | the condition that the proxy reports to the agents |
 //! | `monitoring` | metrics and health checks |
 //! | `discovery` | runs the router; `sources` supplies its inputs from the store and the agents |
 
 mod discovery;
 mod embedded;
 mod monitoring;
+mod self_check;
 mod service;
 mod sources;
 pub mod standalone;
 
 pub use embedded::embed;
-pub use service::bind;
+pub use service::{bind, check_source};

@@ -2,16 +2,28 @@
 
 use super::discovery::{self, Destinations, Server, Servers};
 use super::monitoring::{Monitor, Port};
+use super::self_check;
 use crate::api;
 use crate::config::live::LiveSettings;
 use crate::config::{Address, ProxyPorts};
+use crate::status::proxies::{Condition, ProxyReport};
 use anyhow::Context as _;
-use primacy_proxy::{Backend, Limits, Listener, Proxy, Route};
-use std::net::TcpListener;
+use primacy_proxy::{Limits, Listener, Proxy, Route};
+use std::net::{TcpListener, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
+
+/// # Errors
+/// If `proxy.source_address` cannot be used.
+pub fn check_source(ports: &ProxyPorts) -> anyhow::Result<()> {
+    let Some(source) = ports.limits.source_address else { return Ok(()) };
+    let bound = UdpSocket::bind((source, 0)).map(drop);
+    bound.with_context(|| {
+        format!("proxy.source_address: cannot use {source}; add it to an interface of this host")
+    })
+}
 
 /// Opens the listening socket for the setting `proxy.KEY`.
 ///
@@ -30,7 +42,8 @@ pub(super) struct Service {
     reserved_files: usize,
     monitor: Arc<Monitor>,
     http: Option<api::AcceptGate>,
-    publisher: tokio::task::AbortHandle,
+    report: watch::Sender<ProxyReport>,
+    tasks: [tokio::task::AbortHandle; 2],
 }
 
 impl Service {
@@ -41,6 +54,7 @@ impl Service {
         reserved_files: usize,
     ) -> anyhow::Result<Service> {
         let ports = settings.get().proxy.ports.clone();
+        check_source(&ports)?;
         let (mut listeners, mut kinds, mut http) = (Vec::new(), Vec::new(), None);
         for (key, address) in ports.addresses() {
             let socket = bind(key, address).await?;
@@ -56,11 +70,17 @@ impl Service {
         }
         let proxy =
             Proxy::start(listeners, limits(&ports, reserved_files)).context("could not start the proxy")?;
+        let report = watch::Sender::new(ProxyReport {
+            name: ports.name(),
+            condition: Condition::Unknown,
+            is_public: ports.is_public(),
+            source: ports.limits.source_address,
+        });
         let monitor = Arc::new(Monitor {
             scope: settings.get().scope.clone(),
             proxy,
             ports: kinds,
-            destinations: discovery::start(settings.clone(), use_store),
+            destinations: discovery::start(settings.clone(), use_store, report.subscribe()),
             is_draining: AtomicBool::new(false),
         });
         let serve = |socket| api::start_router(socket, Monitor::router(&monitor), watch::channel(None).1);
@@ -69,12 +89,20 @@ impl Service {
         for (key, address) in ports.addresses() {
             tracing::info!("proxy: listening on {address} ({key})");
         }
+        if let Some(warning) = ports.on_member_warning().filter(|_| !settings.get().client_only) {
+            tracing::warn!("{warning}");
+        }
+        let checker = tokio::spawn(self_check::run(Arc::clone(&monitor), report.clone())).abort_handle();
         let publisher = tokio::spawn(publish(Arc::clone(&monitor))).abort_handle();
-        Ok(Service { ports, reserved_files, monitor, http, publisher })
+        Ok(Service { ports, reserved_files, monitor, http, report, tasks: [publisher, checker] })
     }
 
     /// Applies new limits, and warns about changes that need a restart.
     pub(super) fn reload(&self, ports: &ProxyPorts) {
+        if let Err(error) = check_source(ports) {
+            return tracing::error!("{error:#}; the proxy keeps its previous source address and limits");
+        }
+        self.report.send_modify(|report| report.source = ports.limits.source_address);
         self.monitor.proxy.set_limits(limits(ports, self.reserved_files));
         let mut limits = self.ports.limits.clone();
         limits.threads = ports.limits.threads;
@@ -100,7 +128,7 @@ impl Service {
 
 impl Drop for Service {
     fn drop(&mut self) {
-        self.publisher.abort();
+        self.tasks.iter().for_each(tokio::task::AbortHandle::abort);
     }
 }
 
@@ -124,10 +152,9 @@ async fn publish(monitor: Arc<Monitor>) {
 }
 
 fn route(port: Port, destinations: &Destinations) -> Route {
-    let backend = |it: &Server| Backend::new(it.name.as_str(), &it.address.host, it.address.port);
     let servers = port.servers(destinations);
-    let mut route = Route::to(servers.open.iter().map(backend).collect());
-    route.keep = servers.keep.iter().filter(|it| !servers.open.contains(it)).map(backend).collect();
+    let mut route = Route::to(servers.open.iter().map(Server::backend).collect());
+    route.keep = servers.keep.iter().filter(|it| !servers.open.contains(it)).map(Server::backend).collect();
     route.valid_until = Some(Duration::from_micros(servers.until.0));
     route.reason = match port {
         _ if !destinations.agents_reachable.values().any(|reachable| *reachable) => {

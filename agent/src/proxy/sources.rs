@@ -4,12 +4,15 @@ use crate::config::Endpoint;
 use crate::config::live::LiveSettings;
 use crate::host::clock::{duration, now};
 use crate::http::{self, Connection};
+use crate::status::proxies::ProxyReport;
 use crate::status::routing::RoutingReport;
 use crate::store::{Sighting, StoreClient};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use primacy_core::Time;
 use primacy_core::policy::routing::{LONGEST_CONFIRMATION, LONGEST_WAIT};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -65,6 +68,7 @@ pub(super) async fn follow_store(settings: LiveSettings, observations: Unbounded
 pub(super) async fn follow_agent(
     endpoint: Endpoint,
     settings: LiveSettings,
+    own: watch::Receiver<ProxyReport>,
     observations: UnboundedSender<Observation>,
 ) {
     let report = |result| drop(observations.send(Observation::Agent(endpoint.clone(), result)));
@@ -74,7 +78,8 @@ pub(super) async fn follow_agent(
         let error = match connect(&endpoint, &settings).await {
             Ok(mut connection) => loop {
                 let (asked, next) = (now(), Instant::now() + REQUEST_INTERVAL);
-                match ask(&mut connection, &seen, &settings.get().scope).await {
+                let own = serde_json::json!(*own.borrow()).to_string();
+                match ask(&mut connection, &seen, &own, &settings.get().scope).await {
                     Ok(answer) => {
                         seen.clone_from(&answer.version);
                         answers += 1;
@@ -105,8 +110,13 @@ async fn connect(endpoint: &Endpoint, settings: &LiveSettings) -> Result<Connect
     opened.map_err(|_| "connection timed out".to_owned())?.map_err(|error| error.to_string())
 }
 
-async fn ask(connection: &mut Connection, seen: &str, scope: &str) -> Result<RoutingReport, String> {
-    let path = format!("/routing?seen={seen}");
+async fn ask(
+    connection: &mut Connection,
+    seen: &str,
+    own: &str,
+    scope: &str,
+) -> Result<RoutingReport, String> {
+    let path = format!("/routing?seen={seen}&proxy={}", utf8_percent_encode(own, NON_ALPHANUMERIC));
     // A later answer would have expired.
     let response = timeout(duration(LONGEST_WAIT + LONGEST_CONFIRMATION), connection.get(&path)).await;
     let (code, body) = response.map_err(|_| "no response".to_owned())?.map_err(|error| error.to_string())?;

@@ -31,7 +31,7 @@ const SLEEP: &str = "SELECT pg_sleep(600)";
 const CANCELED: &str = "canceling statement due to user request";
 
 /// Starts `N` members that accept TLS. The user `app` needs TLS and SCRAM.
-fn start_with_tls<const N: usize>(cluster: &Cluster) -> Result<[Node; N]> {
+pub(super) fn start_with_tls<const N: usize>(cluster: &Cluster) -> Result<[Node; N]> {
     let client = cluster.client();
     client.sh(&format!(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=database \
@@ -126,7 +126,7 @@ fn tls(cluster: &Cluster) -> Result<()> {
 
 fn cancel(cluster: &Cluster) -> Result<()> {
     let nodes: [Node; 3] = start_with_tls(cluster)?;
-    let _proxy = start_proxy(cluster, READ_WRITE, json!({}))?;
+    let _proxy = start_proxy(cluster, READ_WRITE, json!({ "balance": "least_connections" }))?;
     let _other = start_proxy(cluster, 6000, json!({ "balance": "source" }))?;
     let major = postgres::major()?;
     let variants = [(14, "sslmode=disable"), (14, "sslmode=require"), (18, "min_protocol_version=3.2")];

@@ -54,3 +54,13 @@ fn requests_pass_at_the_connection_limit() {
     server.accept(&request);
     assert_eq!(rig.stats().refused_limit_total, 0);
 }
+
+#[test]
+fn sessions_and_requests_come_from_the_source_address() {
+    let source = [127, 0, 0, 9].into();
+    let (rig, server) = (Rig::with(|limits| limits.source_address = Some(source)), Fake::new("a"));
+    rig.route(&[&server]);
+    assert_eq!(rig.session(&server).1.0.peer_addr().unwrap().ip(), source);
+    let _client = rig.client(&cancel_request(4));
+    assert_eq!(server.accept(&cancel_request(4)).0.peer_addr().unwrap().ip(), source);
+}

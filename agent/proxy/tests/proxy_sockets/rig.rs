@@ -37,7 +37,7 @@ pub fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
 }
 
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async { tokio::time::timeout(TIMEOUT, future).await.expect("timed out") })
 }
 
