@@ -47,7 +47,14 @@ pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
     }
     let candidate = request.candidate.as_deref();
     let Some(at) = request.at else {
-        let (code, text) = control::switchover::execute(&api.status, Some(&request.leader), candidate).await;
+        let (code, text) = control::switchover::execute(
+            &api.settings.get(),
+            &api.status,
+            &api.directory,
+            Some(&request.leader),
+            candidate,
+        )
+        .await;
         return Ok(ApiResponse::text(code, text));
     };
     if at < Timestamp::now() {

@@ -38,6 +38,13 @@ pub struct PgBouncer {
     pub options: Options,
 }
 
+impl PgBouncer {
+    /// The file that points PgBouncer at `member`; `None` if PgBouncer is never repointed.
+    pub fn member_file(&self, member: &str) -> Option<String> {
+        Some(format!("{}/{member}.ini", self.config_dir.as_ref()?))
+    }
+}
+
 pub(super) fn config(given: Option<&raw::PgBouncer>, errors: &mut Errors) -> Option<PgBouncer> {
     let given = given?;
     let path = |text: &Option<String>| text.as_ref().filter(|text| !text.is_empty()).map(PathBuf::from);

@@ -3,7 +3,10 @@
 //! A scheduled switchover is stored in Patroni's `failover` key. `patronictl` also writes that key, without a time, when it
 //! cannot reach an agent. The primary deletes the key before it starts the switchover, so a request runs at most once.
 
+use super::pooled_clients;
 use super::schedule::{describe, report, wall_time};
+use crate::config::Settings;
+use crate::config::live::LiveSettings;
 use crate::host::clock::now;
 use crate::status::StatusHandle;
 use crate::store::StoreClient;
@@ -23,10 +26,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Runs a switchover now and returns Patroni's status code and message for its outcome. `leader` is the leader that the
 /// request names, if any.
 pub async fn execute(
+    settings: &Settings,
     status: &StatusHandle,
+    directory: &Directory,
     leader: Option<&str>,
     candidate: Option<&str>,
 ) -> (StatusCode, String) {
+    let before = directory.lock().leader.clone().map(|(name, _)| name);
+    if let Err(reason) = pooled_clients::check(settings, status, directory, candidate).await {
+        return (StatusCode::PRECONDITION_FAILED, format!("switchover is not possible: {reason}"));
+    }
+    if directory.lock().leader.clone().map(|(name, _)| name) != before {
+        return (StatusCode::PRECONDITION_FAILED, "leader name does not match".to_owned());
+    }
     match status.command(Command::Switchover { to: candidate.map(Name::from) }).await {
         Some(reply) => outcome(&reply, leader, candidate),
         None => (StatusCode::SERVICE_UNAVAILABLE, "the agent is about to exit".to_owned()),
@@ -78,6 +90,8 @@ pub struct SwitchoverScheduler {
     pub client: StoreClient,
     /// This member's name.
     pub me: Name,
+    /// The settings in effect.
+    pub settings: LiveSettings,
     /// Carries commands to the node.
     pub status: StatusHandle,
     /// The source of the `failover` key.
@@ -147,7 +161,8 @@ impl SwitchoverScheduler {
             }
             // `Wait` here means that the wall clock was stepped back after the request had become due.
             Decision::Run | Decision::Wait => {
-                execute(&self.status, Some(self.me.as_str()), request.candidate.as_deref()).await.1
+                let (leader, candidate) = (Some(self.me.as_str()), request.candidate.as_deref());
+                execute(&self.settings.get(), &self.status, &self.directory, leader, candidate).await.1
             }
         };
         report(&self.status, &format!("{request}: {outcome}"));
@@ -208,9 +223,13 @@ mod tests {
         let store = TestStore::start().await;
         let client = store.client();
         let (status, mut commands) = StatusHandle::new();
+        let file = "{scope: x, name: a, restapi: {listen: '127.0.0.1:8008'}, etcd3: {host: 127.0.0.1}, \
+            postgresql: {listen: '127.0.0.1:5432', data_dir: /data, authentication: \
+            {superuser: {username: p, password: p}, replication: {username: r, password: r}}}}";
         let scheduler = SwitchoverScheduler {
             client: client.clone(),
             me: "a".into(),
+            settings: LiveSettings::new(Settings::parse(file).expect("a valid file")),
             status,
             directory: Directory::default(),
         };

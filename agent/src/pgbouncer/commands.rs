@@ -4,10 +4,11 @@
 //! with the process, exactly as the pause does. Its `dbname` names the member whose configuration file is loaded.
 
 use super::console::{Console, Row};
+use super::login::ADMIN_DATABASE;
 use crate::config::PgBouncer;
 use anyhow::{Result, bail};
 use primacy_core::policy::pooler::{Group, Observation, Target};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The marker of a pause of all databases, and the prefix of the markers of single ones.
 const MARKER: &str = "primacy_pause";
@@ -17,6 +18,9 @@ const BATCH_BYTES_MAX: usize = 1_000;
 
 /// Commands that must run together.
 pub type Atomic = Vec<String>;
+
+/// The host and port of each entry of `[databases]`.
+pub type Destinations = BTreeMap<String, (String, u64)>;
 
 /// The pools that are paused together: one database, or all of them.
 #[derive(Debug)]
@@ -99,13 +103,38 @@ impl<'a> Databases<'a> {
         seen
     }
 
-    /// Closes the connections that the last reload has made obsolete, and returns their number.
-    pub async fn close_old_connections(&self, console: &mut Console) -> Result<usize> {
-        let mut servers = console.show("SERVERS").await?;
+    /// The entries for this cluster's clients.
+    pub fn entries(&self) -> impl Iterator<Item = &Row> {
+        let is_for_clients = |name: &str| name != ADMIN_DATABASE && !name.starts_with(MARKER);
+        self.rows
+            .iter()
+            .filter(move |row| is_for_clients(row.text("name")) && self.is_controlled(row.text("name")))
+    }
+
+    /// Where those entries lead.
+    pub fn destinations(&self) -> Destinations {
+        self.entries()
+            .map(|row| (row.text("name").to_owned(), (row.text("host").to_owned(), row.number("port"))))
+            .collect()
+    }
+
+    /// Keeps the rows of `SHOW SERVERS` that are in use and lead to the previous primary. `close_needed` alone does not show
+    /// that: with TLS, versions before 1.24 set it on all connections at each reload.
+    fn retain_old(&self, servers: &mut Vec<Row>, former: &Destinations) {
+        let present = self.destinations();
         servers.retain(|server| {
-            let is_in_use = server.text("state") == "active" && server.number("close_needed") == 1;
-            is_in_use && self.is_controlled(server.text("database"))
+            let (entry, peer) =
+                (server.text("database"), (server.text("addr").to_owned(), server.number("port")));
+            let has_moved =
+                present.get(entry).is_some_and(|now| former.get(entry) != Some(now) && peer != *now);
+            has_moved && server.text("state") == "active" && server.number("close_needed") == 1
         });
+    }
+
+    /// Closes the connections to the previous primary, and returns their number.
+    pub async fn close_old_connections(&self, console: &mut Console, former: &Destinations) -> Result<usize> {
+        let mut servers = console.show("SERVERS").await?;
+        self.retain_old(&mut servers, former);
         if servers.is_empty() {
             return Ok(0);
         }
@@ -146,6 +175,11 @@ impl<'a> Databases<'a> {
     fn is_controlled(&self, database: &str) -> bool {
         self.settings.databases.is_empty() || self.settings.databases.iter().any(|name| name == database)
     }
+}
+
+/// A value of `SHOW CONFIG` or `SHOW STATE`; empty if there is none.
+pub fn setting<'a>(rows: &'a [Row], key: &str) -> &'a str {
+    rows.iter().find(|row| row.text("key") == key).map_or("", |row| row.text("value"))
 }
 
 /// Loads another configuration file.
@@ -226,6 +260,20 @@ mod tests {
         let kill = |clients: &[&str]| databases.kill_commands(&servers, &rows(clients)).concat();
         assert_eq!(kill(&["id=7 link=0x1", "id=8 link=0x3", "id=9 link="]), ["KILL_CLIENT 7"]);
         assert_eq!(kill(&["link=0x1"]), [r#"KILL "a""#, r#"RESUME "a""#, r#"KILL "b""#]);
+    }
+
+    #[test]
+    fn only_connections_of_a_moved_entry_to_its_old_server_are_old() {
+        let settings = settings(&[]);
+        let with = |app| Databases::new(&settings, rows(&[app, "name=reports host=standby.example"]));
+        let mut servers = rows(&[
+            "database=app addr=10.0.0.1 state=active close_needed=1",
+            "database=app addr=10.0.0.2 state=active close_needed=1",
+            "database=reports addr=10.0.0.3 state=active close_needed=1",
+        ]);
+        with("name=app host=10.0.0.2")
+            .retain_old(&mut servers, &with("name=app host=10.0.0.1").destinations());
+        assert_eq!(servers.iter().map(|server| server.text("addr")).collect::<Vec<_>>(), ["10.0.0.1"]);
     }
 
     #[test]

@@ -67,12 +67,32 @@ impl Console {
         while self.receive().await.is_ok() {}
     }
 
+    /// Runs `before`, `SHOW subject` and `after` with one write, like [`run`](Self::run). It ignores the commands' errors.
+    pub async fn show_between(
+        &mut self,
+        before: &[String],
+        subject: &str,
+        after: &[String],
+    ) -> Result<Vec<Row>> {
+        self.request(&[before, &[format!("SHOW {subject}")], after].concat(), "VERSION").await?;
+        let (rows, _) = self.response(before, subject).await?;
+        self.response(after, "VERSION").await.map(|_| rows)
+    }
+
     async fn exchange(&mut self, commands: &[String], subject: &str) -> Result<(Vec<Row>, Vec<String>)> {
+        self.request(commands, subject).await?;
+        self.response(commands, subject).await
+    }
+
+    async fn request(&mut self, commands: &[String], subject: &str) -> Result<()> {
         let mut output = BytesMut::new();
         for command in commands.iter().chain([&format!("SHOW {subject}")]) {
             frontend::query(command, &mut output)?;
         }
-        self.send(&output).await?;
+        self.send(&output).await
+    }
+
+    async fn response(&mut self, commands: &[String], subject: &str) -> Result<(Vec<Row>, Vec<String>)> {
         let (mut columns, mut rows, mut errors) = (None::<Vec<String>>, Vec::new(), Vec::new());
         loop {
             match (self.receive().await?, &columns) {

@@ -9,8 +9,33 @@ use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, Scr
 use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
 use primacy_tls::{Client, Files, ServerVerification};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+
+/// The time limit of a connection attempt, a login, and one observation with its step.
+pub const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The name of the admin console's database.
+pub const ADMIN_DATABASE: &str = "pgbouncer";
+
+/// Runs `work` where TLS files and password hashing cannot delay a heartbeat or a health check.
+pub async fn on_own_thread<T: Send + 'static>(work: impl AsyncFnOnce() -> T + Send + 'static) -> Result<T> {
+    let thread = tokio::task::spawn_blocking(|| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let result = runtime.block_on(work());
+        // Do not wait for a name lookup.
+        runtime.shutdown_background();
+        Ok(result)
+    });
+    thread.await?
+}
+
+/// Connects and logs in to the admin console.
+pub async fn open(address: &Address, settings: &PgBouncer) -> Result<Console> {
+    let attempt = async { log_in(connect(address).await?, address, settings, ADMIN_DATABASE).await };
+    tokio::time::timeout(TIMEOUT, attempt).await.context("no answer")?
+}
 
 /// Opens the TCP connection.
 pub async fn connect(address: &Address) -> Result<TcpStream> {
@@ -19,8 +44,13 @@ pub async fn connect(address: &Address) -> Result<TcpStream> {
     Ok(stream)
 }
 
-/// Logs in to the database `pgbouncer`.
-pub async fn log_in(stream: TcpStream, address: &Address, settings: &PgBouncer) -> Result<Console> {
+/// Logs in to `database` as the admin user.
+pub async fn log_in(
+    stream: TcpStream,
+    address: &Address,
+    settings: &PgBouncer,
+    database: &str,
+) -> Result<Console> {
     let mut console = Console::new(match &settings.tls {
         Some(files) => start_tls(stream, address, files).await?,
         None => Box::new(stream),
@@ -31,7 +61,7 @@ pub async fn log_in(stream: TcpStream, address: &Address, settings: &PgBouncer) 
         password.map(|password| password.0.as_bytes())
     };
     let (mut output, mut scram) = (BytesMut::new(), None::<ScramSha256>);
-    let parameters = [("user", user), ("database", "pgbouncer"), ("application_name", "primacy")];
+    let parameters = [("user", user), ("database", database), ("application_name", "primacy")];
     frontend::startup_message(parameters, &mut output)?;
     loop {
         console.send(&output.split()).await?;

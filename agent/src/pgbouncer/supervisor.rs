@@ -2,7 +2,7 @@
 //! hashing cannot delay a heartbeat. Without `primacy.pgbouncer` there is no thread and no timer.
 
 use super::shared::Shared;
-use super::task::{self, Task};
+use super::task::Task;
 use crate::config::PgBouncer;
 use crate::config::live::LiveSettings;
 use crate::status::StatusHandle;
@@ -34,7 +34,7 @@ pub async fn run(live: LiveSettings, status: StatusHandle) {
 fn first_reports(settings: &PgBouncer) -> Reports {
     Reports {
         instances: settings.hosts.iter().map(|address| (address.clone(), Report::default())).collect(),
-        drain_limit: Duration::from_micros(settings.options.drain_timeout.0) + task::TIMEOUT,
+        drain_limit: Duration::from_micros(settings.options.drain_timeout.0) + super::login::TIMEOUT,
     }
 }
 

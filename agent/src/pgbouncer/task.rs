@@ -1,8 +1,8 @@
 //! The loop for one PgBouncer: connect, observe, ask the policy, and run its step.
 
-use super::commands::{self, Atomic, Databases};
+use super::commands::{self, Atomic, Databases, Destinations};
 use super::console::{Console, Row};
-use super::login;
+use super::login::{self, ADMIN_DATABASE, TIMEOUT};
 use super::shared::Shared;
 use crate::config::Address;
 use crate::host::clock::now;
@@ -14,9 +14,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
-
-/// The time limit of a connection attempt, a login, and one observation with its step.
-pub const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A PgBouncer that has restarted serves no clients until the primary has repointed it.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
@@ -36,6 +33,8 @@ pub struct Task<'a> {
     request: u64,
     /// The last step was a repoint, with these errors.
     repointed: Option<Vec<String>>,
+    /// Where the entries led before the last repoint from another member.
+    former: Destinations,
 }
 
 impl<'a> Task<'a> {
@@ -52,6 +51,7 @@ impl<'a> Task<'a> {
             requests,
             request,
             repointed: None,
+            former: Destinations::new(),
         }
     }
 
@@ -83,7 +83,8 @@ impl<'a> Task<'a> {
         let stream =
             limited(login::connect(self.address)).await.map_err(|error| (error, RECONNECT_INTERVAL))?;
         let console = limited(async {
-            let mut console = login::log_in(stream, self.address, &self.shared.settings).await?;
+            let mut console =
+                login::log_in(stream, self.address, &self.shared.settings, ADMIN_DATABASE).await?;
             self.check_config(&console.show("CONFIG").await?)?;
             Ok(console)
         });
@@ -91,8 +92,7 @@ impl<'a> Task<'a> {
     }
 
     fn check_config(&self, config: &[Row]) -> Result<()> {
-        let value =
-            |key| config.iter().find(|row| row.text("key") == key).map_or("", |row| row.text("value"));
+        let value = |key| commands::setting(config, key);
         let user = &self.shared.settings.username;
         let is_admin = value("admin_users").split(',').any(|name| name.trim() == user);
         ensure!(is_admin, "{user} is not one of its admin_users");
@@ -152,13 +152,18 @@ impl<'a> Task<'a> {
                 transactions,
                 "transactions through PgBouncer are still open, and the shutdown will abort them; see primacy.pgbouncer.drain_timeout"
             ),
-            Step::Serve { repoint, resume: groups } => self.serve(console, repoint, resume(&groups)).await?,
+            Step::Serve { repoint, resume: groups } => {
+                if repoint && seen.target == Target::Other {
+                    self.former = databases.destinations();
+                }
+                self.serve(console, repoint, resume(&groups)).await?;
+            }
             Step::Expire(groups) => {
                 commands::run(console, resume(&groups)).await?;
                 self.announce("expired", "resumed PgBouncer because no primary did within pause_timeout");
             }
             Step::CloseOldConnections => {
-                let connections = databases.close_old_connections(console).await?;
+                let connections = databases.close_old_connections(console, &self.former).await?;
                 self.controller.closed_old_connections();
                 if connections > 0 {
                     tracing::warn!(pgbouncer = %self.address, connections, "closed PgBouncer's connections to the previous primary");
@@ -183,7 +188,7 @@ impl<'a> Task<'a> {
     }
 
     fn config_file(&self) -> Option<String> {
-        Some(format!("{}/{}.ini", self.shared.settings.config_dir.as_ref()?, self.shared.me))
+        self.shared.settings.member_file(&self.shared.me)
     }
 
     /// Updates the report from an observation. PgBouncer 1.18 reports success for a reload that has failed, so only the

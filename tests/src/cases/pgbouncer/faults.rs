@@ -5,10 +5,11 @@ use std::fs;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::pooler::{PASSWORD, Pooler};
+use super::pooler::{PASSWORD, Pooler, section};
 use super::{long_transaction, start};
 use crate::cases::harness::{Cluster, Job, Node, Signal, TIMEOUT, Target, wait_until};
-use crate::network::{CLIENT, Rule};
+use crate::cases::proxy_sessions::start_with_tls;
+use crate::network::{CLIENT, NODES, Rule};
 
 /// Begins a switchover that stays in its drain, and returns the programs that keep it there.
 fn stall_in_drain(cluster: &Cluster, pooler: &Pooler) -> Result<(Node, [Job; 2])> {
@@ -84,7 +85,7 @@ pub fn black_holed_primary(cluster: &Cluster) -> Result<()> {
     pooler.wait_serves(second.host)
 }
 
-/// Each mistake is reported, and none prevents a switchover.
+/// Each mistake is reported. A PgBouncer that is down prevents no switchover.
 pub fn mistakes(cluster: &Cluster) -> Result<()> {
     let ([first, second], mut pooler) = start(cluster, json!({}))?;
     let failing = |node: &Node, count: u32| {
@@ -112,7 +113,10 @@ pub fn mistakes(cluster: &Cluster) -> Result<()> {
     println!("  the new primary's file is missing");
     let file = fs::read(pooler.member_file("h2"))?;
     fs::remove_file(pooler.member_file("h2"))?;
-    cluster.switchover(&first, &second)?;
+    cluster.wait_electable(&[&second])?;
+    first.stop()?;
+    second.wait_ok("/primary")?;
+    first.start()?;
     second.wait_log("h2.ini")?;
     failing(&second, 1)?;
     pooler.wait_marked(false)?;
@@ -127,4 +131,63 @@ pub fn mistakes(cluster: &Cluster) -> Result<()> {
     cluster.switchover(&second, &first)?;
     pooler.restart()?;
     pooler.wait_serves(first.host)
+}
+
+/// A switchover that PgBouncer could not follow is refused, and the check costs its clients nothing.
+pub fn unprepared_candidate(cluster: &Cluster) -> Result<()> {
+    let ([first, second], pooler) = start(cluster, json!({ "drain_timeout": 20 }))?;
+    cluster.wait_electable(&[&second])?;
+    first.run(&["pgbench", "-iq", "-I", "dtGp"])?;
+    let load = pooler.pgbench("-c 4 -R 100")?;
+    let refused = |reason: &str| {
+        for words in [&["switchover", "--force"][..], &["switchover", "--force", "--candidate=h2"]] {
+            let output = first.cli(words)?;
+            ensure!(!output.success && output.text.contains(reason), "expected {reason:?}: {}", output.text);
+        }
+        pooler.wait_serves(first.host)
+    };
+    let [own, new] = ["h1", "h2"].map(|name| pooler.member_file(name));
+    let (own_text, new_text) = (fs::read_to_string(&own)?, fs::read_to_string(&new)?);
+    fs::remove_file(&new)?;
+    refused("h2.ini")?;
+    fs::write(&new, &own_text)?;
+    refused("no marker with dbname=h2")?;
+    fs::write(&new, own_text.replace("dbname=h1", "dbname=h2"))?;
+    refused("correct its host and port")?;
+    fs::write(&new, new_text)?;
+    fs::remove_file(&own)?;
+    refused("can no longer load")?;
+    fs::write(&own, own_text)?;
+    second.configure(json!({ "primacy": { "pgbouncer": null } }));
+    second.cli(&["reload", "h2"])?.checked()?;
+    refused("the agent of h2 does not confirm")?;
+    second.configure(section(&[&pooler]));
+    second.cli(&["reload", "h2"])?.checked()?;
+    cluster.switchover(&first, &second)?;
+    pooler.wait_serves(second.host)?;
+    load.finish().map(drop)
+}
+
+/// With TLS, a reload of PgBouncer before 1.24 marks the connections of every entry as obsolete.
+pub fn failover_spares_other_entries(cluster: &Cluster) -> Result<()> {
+    let more = format!(
+        "server_tls_sslmode = require\n[databases]\nreports = host={} dbname=postgres",
+        NODES[2].address()
+    );
+    let pooler = Pooler::start(&cluster.client(), CLIENT, &more)?;
+    cluster.configure(section(&[&pooler]));
+    cluster.nodes::<3>()[2].configure(json!({ "tags": { "nofailover": true } }));
+    let [first, second, third] = start_with_tls(cluster)?;
+    pooler.wait_serves(first.host)?;
+    cluster.wait_electable(&[&second])?;
+    let stuck = long_transaction(&pooler, &first)?;
+    let report = cluster.client().spawn_sql(&pooler.conninfo("reports"), &["SELECT pg_sleep(600)"])?;
+    third.wait_sql("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'", "1")?;
+    cluster.lab().set_rules(Rule::isolate(first.host))?;
+    second.wait_log("closed PgBouncer's connections to the previous primary")?;
+    ensure!(!stuck.wait(TIMEOUT)?.success, "a transaction on the old primary has succeeded");
+    third.sql("SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")?;
+    let text = report.wait(TIMEOUT)?.text;
+    ensure!(text.contains("due to user request"), "the standby's client was disconnected: {text}");
+    Ok(())
 }

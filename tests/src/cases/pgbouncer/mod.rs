@@ -19,6 +19,8 @@ pub const CASES: &[Case] = &[
     Case::full("pgbouncer-crashes", faults::crashes_during_a_pause),
     Case::full("pgbouncer-failover", faults::black_holed_primary),
     Case::full("pgbouncer-mistakes", faults::mistakes),
+    Case::full("pgbouncer-new-member", faults::unprepared_candidate),
+    Case::full("pgbouncer-other-entries", faults::failover_spares_other_entries),
 ];
 
 /// Starts a PgBouncer on the client host and `N` members that control it, with these further keys of `primacy.pgbouncer`.
