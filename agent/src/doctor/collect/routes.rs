@@ -1,0 +1,40 @@
+//! Observes the proxies and PgBouncer instances, in a running agent.
+
+use super::limits::read_files;
+use crate::config::{Settings, hba};
+use crate::doctor::routes::{Pooler, Proxy, Routes};
+use crate::host::clock::now;
+use crate::pgbouncer::{Inspection, Members};
+use crate::status::StatusHandle;
+use crate::store::directory::Directory;
+
+pub async fn inspect(settings: &Settings, status: &StatusHandle, directory: &Directory) -> Routes {
+    let is_primary = status.lock().node.as_ref().is_some_and(|node| node.is_primary(now()));
+    let path = settings.postgres.data_dir.join("pg_hba.conf");
+    let read =
+        move || std::fs::read(&path).map_err(|error| format!("cannot read {}: {error}", path.display()));
+    let rules = read_files(read).await.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let access = |client| rules.as_ref().map(|text| hba::access(text, client)).map_err(String::clone);
+    let proxies = status.proxies.recent().into_iter();
+    let proxies = proxies
+        .map(|(report, age)| Proxy { access: access(report.source), report, age_seconds: age.as_secs() })
+        .collect();
+    let mut pgbouncers = Vec::new();
+    if let Some(section) = &settings.pgbouncer {
+        let inspection = Inspection {
+            settings: section.clone(),
+            members: Members::known_to(directory),
+            primary: settings.name.to_string(),
+            requires_tls: access(None).is_ok_and(|access| !access.allows_plain),
+        };
+        let outages = if is_primary { inspection.run().await } else { vec![None; section.hosts.len()] };
+        let reports = status.pgbouncer.reports.borrow();
+        for (address, outage) in section.hosts.iter().zip(outages) {
+            let problem = reports.instances.get(address).and_then(|report| report.problem.clone());
+            pgbouncers.push(Pooler { address: address.to_string(), outage, problem });
+        }
+    }
+    let own = &settings.proxy;
+    let embedded = (own.embedded && own.ports.has_port()).then(|| own.ports.name());
+    Routes { is_primary, pgbouncers, proxies, embedded, proxy_errors: own.errors.clone() }
+}
