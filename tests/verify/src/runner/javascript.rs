@@ -4,9 +4,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
-use crate::system::command::capture;
+use crate::system::drivers;
 use crate::system::packages::{self, Requirement};
 use crate::system::paths;
 
@@ -22,7 +22,7 @@ pub(super) fn eslint() -> Result<Command> {
     let config = tools.join("eslint.config.mjs");
     fs::write(&config, include_str!("eslint.config.mjs"))?;
     let mut command = Command::new(tools.join("node_modules/.bin/eslint"));
-    command.args(["--max-warnings=0", "--config"]).arg(config).arg(ASSETS);
+    command.args(["--max-warnings=0", "--config"]).arg(config).args([ASSETS, "tests/drivers"]);
     Ok(command)
 }
 
@@ -34,17 +34,9 @@ pub(super) fn tsc() -> Result<Command> {
 }
 
 /// Installs [`PACKAGES`] from npm unless they are present, and returns their directory.
-fn install() -> Result<PathBuf> {
+pub(super) fn install() -> Result<PathBuf> {
     let directory = paths::target().join("javascript");
-    let (marker, versions) = (directory.join("installed"), PACKAGES.join(" "));
     packages::install_for(&[Requirement { package: "npm", program: "npm" }])?;
-    if !fs::read_to_string(&marker).is_ok_and(|installed| installed == versions) {
-        fs::create_dir_all(&directory)?;
-        let mut npm = Command::new("npm");
-        npm.args(["install", "--no-audit", "--no-fund", "--no-package-lock", "--ignore-scripts", "--prefix"]);
-        npm.arg(&directory).args(PACKAGES);
-        capture(npm).context("install ESLint and TypeScript with npm")?;
-        fs::write(marker, versions)?;
-    }
+    drivers::npm_install(&directory, &PACKAGES)?;
     Ok(directory)
 }

@@ -2,6 +2,7 @@
 //!
 //! The table of steps, which is the place to tune what runs by default, is in `steps.rs`.
 
+mod clients;
 mod execute;
 mod installed;
 mod javascript;

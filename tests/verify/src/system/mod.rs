@@ -2,6 +2,7 @@
 
 pub mod build;
 pub mod command;
+pub mod drivers;
 pub mod packages;
 pub mod paths;
 pub mod postgres;
