@@ -72,10 +72,16 @@ pub(super) fn tarball(hosts: &Hosts) -> Result<String> {
 /// Runs the proxy's unit, with its sandbox, beside the member that [`tarball`] has started.
 pub(super) fn proxy(hosts: &Hosts) -> Result<String> {
     let host = &hosts.all[2];
-    host.sh("cp -p /etc/primacy/primacy.yml /etc/primacy/proxy.yml
-        echo 'proxy: {read_write: \"localhost:5000\"}' >> /etc/primacy/proxy.yml
+    host.sh("ca=$(find /var/lib/primacy -name ca.crt)
+        printf '%s\\n' 'scope: main' \"ctl: {cacert: $ca}\" > /etc/primacy/proxy.yml
+        echo 'proxy: {members: \"https://10.0.0.3:8008\", read_write: \"localhost:5000\"}' >> /etc/primacy/proxy.yml
         systemctl start primacy-proxy
         pg_isready --host localhost --port 5000 --timeout 60
+        pid=$(systemctl show --property=MainPID --value primacy-proxy)
+        for path in /etc/primacy/primacy.yml ${ca%crt}key ${ca%tls/*}data ${ca%tls/*}data.run; do
+            nsenter --target $pid --mount --setuid $(stat -c %u /proc/$pid) --setgid $(stat -c %g /proc/$pid) \\
+                test -e $path -a ! -r $path -a ! -x $path
+        done
         systemctl reload primacy-proxy
         pg_isready --host localhost --port 5000 --timeout 60
         test \"$(systemctl show --property=NRestarts --value primacy-proxy)\" = 0
