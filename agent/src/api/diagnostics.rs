@@ -2,12 +2,16 @@
 
 use super::response::ApiResponse;
 use super::state::Api;
-use crate::doctor::collect::host;
+use crate::doctor::collect::{host, routes};
 use axum::extract::State;
 use axum::http::StatusCode;
 
 pub(super) async fn get(State(api): State<Api>) -> ApiResponse {
-    match serde_json::to_value(host::diagnostics(&api.settings.get()).await) {
+    let settings = api.settings.get();
+    let (mut report, routes) =
+        tokio::join!(host::diagnostics(&settings), routes::inspect(&settings, &api.status, &api.directory));
+    (report.host.routes, report.finished_ms) = (Some(routes), jiff::Timestamp::now().as_millisecond());
+    match serde_json::to_value(report) {
         Ok(document) => ApiResponse::json(StatusCode::OK, &document),
         Err(error) => ApiResponse::text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
     }

@@ -38,8 +38,14 @@ pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
         if !api.directory.lock().members.contains_key(&candidate) {
             return Err(ApiResponse::text(StatusCode::PRECONDITION_FAILED, "candidate does not exists"));
         }
-        let (code, text) =
-            control::switchover::execute(&api.status, leader.as_deref(), Some(&candidate)).await;
+        let (code, text) = control::switchover::execute(
+            &api.settings.get(),
+            &api.status,
+            &api.directory,
+            leader.as_deref(),
+            Some(&candidate),
+        )
+        .await;
         return Ok(ApiResponse::text(code, reword(&text, &body)));
     }
     if candidate != api.settings.get().name.as_str() {

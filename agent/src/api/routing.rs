@@ -1,6 +1,6 @@
 //! `GET /routing`: tells a proxy whether and for how long it may send clients to this member.
 
-use super::request::Params;
+use super::request::{ClientInfo, Params};
 use super::response::ApiResponse;
 use super::state::Api;
 use crate::config::tags;
@@ -8,7 +8,7 @@ use crate::host::clock::{deadline, now};
 use crate::host::process::has_exited;
 use crate::status::routing::{MemberUrls, RoutingReport};
 use axum::extract::{Query, State};
-use axum::http::StatusCode;
+use axum::http::{Extensions, StatusCode};
 use primacy_core::Time;
 use primacy_core::policy::routing::{Answer, LONGEST_WAIT, Offer};
 use std::collections::BTreeMap;
@@ -16,7 +16,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use tokio::time::timeout_at;
 
 /// With `seen=VERSION`, waits until the offer has another version, or for [`LONGEST_WAIT`].
-pub(super) async fn get(State(api): State<Api>, Query(query): Params) -> ApiResponse {
+pub(super) async fn get(State(api): State<Api>, Query(query): Params, extensions: Extensions) -> ApiResponse {
+    if let Some((_, report)) = query.iter().find(|(name, _)| name == "proxy") {
+        api.status.proxies.record(report, extensions.get::<ClientInfo>().and_then(|client| client.address));
+    }
     let (received, end) = (now(), deadline(LONGEST_WAIT));
     let seen = query.iter().find(|(name, _)| name == "seen").map(|(_, version)| version);
     let mut changes = api.status.node_changed.subscribe();
@@ -83,7 +86,8 @@ mod tests {
     async fn only_a_request_for_the_current_version_waits() {
         let api = test_api("");
         let ask = async |seen: &str| {
-            let response = get(State(api.clone()), Query(vec![("seen".into(), seen.into())])).await;
+            let response =
+                get(State(api.clone()), Query(vec![("seen".into(), seen.into())]), Extensions::new()).await;
             serde_json::from_str::<RoutingReport>(&response.body).expect("a report")
         };
         let first = ask("").await;

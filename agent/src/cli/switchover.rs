@@ -87,7 +87,9 @@ fn members(contents: &Contents, leader: &str) -> Vec<Endpoint> {
 /// Tries the members in order until one may have received the request.
 async fn post(addresses: &[Endpoint], rest: &Rest, body: &str) -> Result<(), Failure> {
     for address in addresses {
-        match http::post(rest, address, "/switchover", body).await {
+        // The member may check PgBouncer for 17 s, and then wait 20 s for the outcome.
+        match http::post_within(rest, address, "/switchover", body, std::time::Duration::from_secs(40)).await
+        {
             Ok((200 | 202, text)) => return print_line(&text),
             Ok((503, text)) if text.contains("status unknown") => return Err(Failure(Code::Unknown, text)),
             Ok((_, text)) => return Err(Failure::not_done(text)),

@@ -45,6 +45,9 @@ pub async fn run(path: Option<&Path>, ignore_ports: bool, strict: bool) -> Resul
 
 /// Points out valid settings that may not do what the operator expects.
 fn print_notes(settings: &Settings) {
+    if let Some(warning) = settings.proxy.ports.on_member_warning() {
+        notify(&format!("warning: {warning}"));
+    }
     let is_shadowed = |line: &String| match line.split_whitespace().collect::<Vec<_>>()[..] {
         ["local", _, user, ref method @ ..] => {
             ["all", &settings.postgres.superuser.username].contains(&user) && method != ["peer"]

@@ -7,6 +7,7 @@ mod client;
 mod commands;
 mod environment;
 mod etcd;
+pub mod hba;
 mod lenient;
 #[cfg(test)]
 mod lenient_tests;

@@ -3,6 +3,7 @@
 mod await_standby;
 mod leave_sync;
 pub mod pause;
+mod pooled_clients;
 pub mod preconditions;
 pub mod restart;
 pub mod rolling;

@@ -210,7 +210,10 @@ fn spawn_schedulers(client: &StoreClient, live: &LiveSettings, status: &StatusHa
     tokio::spawn(clear_removal(client.clone(), settings.name.to_string()));
     let pause = PauseWatcher { client: client.clone(), directory: directory.clone(), status: status.clone() };
     tokio::spawn(pause.run(settings.core.paused));
-    tokio::spawn(SwitchoverScheduler { client, me: settings.name.clone(), status, directory }.run());
+    tokio::spawn(
+        SwitchoverScheduler { client, me: settings.name.clone(), settings: live.clone(), status, directory }
+            .run(),
+    );
 }
 
 /// Undoes an earlier `primacy forget` of this member, as soon as etcd answers.

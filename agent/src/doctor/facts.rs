@@ -119,6 +119,8 @@ pub struct Host {
 pub struct HostReport {
     /// Whether the REST API accepts changes from any client.
     pub rest_is_open: bool,
+    /// Only a running agent knows them.
+    pub routes: Option<super::routes::Routes>,
     pub certificates: Vec<Certificate>,
     pub volumes: Vec<Volume>,
     /// `None` if the host does not run systemd.

@@ -6,4 +6,5 @@
 pub mod collect;
 pub mod facts;
 pub mod outcome;
+pub mod routes;
 pub mod rules;

@@ -20,6 +20,7 @@ const HOST_KEYS: &[(&str, &[&str])] = &[
     ("/primacy", &["source_addresses", "run_dir", "witness"]),
     ("/primacy/etcd", &["data_dir", "address", "listen", "client_port", "peer_port", "bin"]),
     ("/primacy/tls", &["dir"]),
+    ("/proxy", &["source_address"]),
 ];
 
 /// The shared part of a new cluster's configuration, with new passwords.

@@ -7,6 +7,7 @@ pub mod etcd;
 pub mod events;
 pub mod pgbouncer;
 pub mod progress;
+pub mod proxies;
 pub mod restart;
 pub mod routing;
 pub mod upstream;
@@ -50,6 +51,8 @@ pub struct StatusHandle {
     pub node_changed: watch::Sender<()>,
     /// The state of each PgBouncer, and the requests to pause them.
     pub pgbouncer: pgbouncer::PgBouncers,
+    /// The proxies that use this agent.
+    pub proxies: proxies::Proxies,
     snapshot: Arc<Mutex<StatusSnapshot>>,
     commands: mpsc::UnboundedSender<(Command, oneshot::Sender<Reply>)>,
 }
@@ -203,6 +206,7 @@ impl StatusHandle {
             suspends_early_failover: watch::Sender::default(),
             node_changed: watch::Sender::default(),
             pgbouncer: pgbouncer::PgBouncers::default(),
+            proxies: proxies::Proxies::default(),
             snapshot: Arc::default(),
             commands,
         };

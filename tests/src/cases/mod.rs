@@ -7,6 +7,7 @@ mod config;
 mod container;
 mod dashboard;
 mod doctor;
+mod drivers;
 mod election;
 mod etcd;
 mod failover_losses;
@@ -32,6 +33,7 @@ mod reconfigure;
 mod rejoin;
 mod restore;
 mod rolling_restart;
+mod routes;
 mod setup;
 mod slot_copies;
 mod slots;
@@ -92,6 +94,8 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("proxy", proxy::CASES),
     ("logs", logs::CASES),
     ("proxy-sessions", proxy_sessions::CASES),
+    ("drivers", drivers::CASES),
+    ("routes", routes::CASES),
     ("migrate", migrate::CASES),
 ];
 

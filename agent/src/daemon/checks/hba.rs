@@ -2,6 +2,7 @@
 //! and has no program that checks these lines without a running server.
 
 use crate::config::Settings;
+use crate::config::hba::fields;
 use crate::instance::preflight;
 use anyhow::ensure;
 use std::net::IpAddr;
@@ -56,26 +57,6 @@ fn problems(lines: &[String]) -> impl Iterator<Item = String> {
         found.extend(problem.map(|problem| format!("line {}: {problem}", index + 1)));
     }
     found.into_iter()
-}
-
-/// Splits a record at white space, except in double quotes and after the comma of a list.
-fn fields(record: &str) -> Vec<String> {
-    let (mut fields, mut is_quoted, mut has_ended) = (Vec::<String>::new(), false, true);
-    for character in record.chars() {
-        is_quoted ^= character == '"';
-        match character {
-            '#' if !is_quoted => break,
-            ' ' | '\t' | '\r' if !is_quoted => has_ended = fields.last().is_none_or(|it| !it.ends_with(',')),
-            _ => match fields.last_mut().filter(|_| !std::mem::take(&mut has_ended)) {
-                Some(field) => field.push(character),
-                None => {
-                    fields.push(character.into());
-                    has_ended = false;
-                }
-            },
-        }
-    }
-    fields.iter().map(|field| field.replace('"', "")).collect()
 }
 
 fn check_record(fields: &[String]) -> Result<(), String> {

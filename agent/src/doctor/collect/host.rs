@@ -49,7 +49,7 @@ pub(super) async fn inspect(settings: &Settings) -> HostReport {
         tokio::join!(certificates::inspect(settings), volumes(settings), services::competitors(settings));
     // A witness has no request that changes anything.
     let rest_is_open = !settings.witness && settings.rest.is_open();
-    HostReport { rest_is_open, certificates, volumes, competitors }
+    HostReport { rest_is_open, certificates, volumes, competitors, routes: None }
 }
 
 /// The volumes of PostgreSQL's data, WAL and tablespaces and of managed etcd, each once.

@@ -5,6 +5,7 @@ mod etcd;
 pub mod host;
 mod limits;
 mod members;
+pub mod routes;
 mod services;
 
 use self::limits::no_answer;

@@ -5,6 +5,7 @@ mod etcd;
 mod etcd_storage;
 mod host;
 mod postgres;
+mod routes;
 mod slots;
 mod subjects;
 #[cfg(test)]
@@ -30,6 +31,9 @@ const CHECKS: &[(&str, Rule)] = &[
     ("postgres.checksums", postgres::checksums),
     ("postgres.restart", postgres::restart),
     ("postgres.versions", postgres::versions),
+    ("route.proxy", routes::proxy),
+    ("route.pgbouncer", routes::pgbouncer),
+    ("route.access", routes::access),
     ("host.rest", host::rest),
     ("host.certificates", host::certificates),
     ("host.services", host::services),

@@ -5,7 +5,7 @@
 
 mod backups;
 mod data_directory;
-mod deployment;
+pub(super) mod deployment;
 mod hosts;
 mod ledger;
 mod lost_keys;
