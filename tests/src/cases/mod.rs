@@ -7,6 +7,7 @@ mod config;
 mod container;
 mod dashboard;
 mod doctor;
+mod drivers;
 mod election;
 mod etcd;
 mod failover_losses;
@@ -34,6 +35,7 @@ mod rejoin;
 mod rest_load;
 mod restore;
 mod rolling_restart;
+mod routes;
 mod setup;
 mod slot_copies;
 mod slots;
@@ -96,6 +98,8 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("proxy", proxy::CASES),
     ("logs", logs::CASES),
     ("proxy-sessions", proxy_sessions::CASES),
+    ("drivers", drivers::CASES),
+    ("routes", routes::CASES),
     ("migrate", migrate::CASES),
 ];
 
