@@ -444,3 +444,50 @@ tests:
               summary: "The proxy at app1:8009 cannot reach etcd"
               description: "Restore its access to etcd. It follows the agents meanwhile."
               manual: docs/operations/proxy.md#guarantees
+  - input_series:
+      - series: 'primacy_disk_headroom_bytes{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 500x19 99x40
+      - series: 'primacy_disk_capacity_bytes{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 1000x60
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyDiskLow
+        eval_time: 20m
+      - alertname: PrimacyDiskLow
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {job: primacy, instance: "db1:8008", scope: main, name: db1, severity: warning}
+            exp_annotations:
+              summary: "A volume is nearly full on main/db1"
+              description: "Enlarge it or delete data before writes stop."
+              manual: docs/operations/storage.md#full-volumes
+  - input_series:
+      - series: 'primacy_disk_full{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 0x19 1x40
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyDiskFull
+        eval_time: 20m
+      - alertname: PrimacyDiskFull
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {job: primacy, instance: "db1:8008", scope: main, name: db1, severity: critical}
+            exp_annotations:
+              summary: "A full volume stops writes on main/db1"
+              description: "Enlarge it or delete data."
+              manual: docs/operations/runbook.md#disks-are-full
+  - input_series:
+      - series: 'primacy_standing_errors{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 0x19 1x40
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyStandingError
+        eval_time: 24m
+      - alertname: PrimacyStandingError
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {job: primacy, instance: "db1:8008", scope: main, name: db1, severity: warning}
+            exp_annotations:
+              summary: "The agent keeps reporting an error on main/db1"
+              description: "Run primacy doctor."
+              manual: docs/operations/doctor.md#standing-errors

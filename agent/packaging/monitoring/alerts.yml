@@ -153,6 +153,33 @@ groups:
           summary: "Sessions or subscriptions on {{ $labels.scope }}/{{ $labels.name }} bypass synchronous replication"
           description: "Run primacy doctor for the remedy."
           manual: docs/concepts/replication-modes.md#limits
+      - alert: PrimacyDiskLow
+        expr: primacy_disk_headroom_bytes < clamp_max(primacy_disk_capacity_bytes / 10, 100 * 2^30)
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A volume is nearly full on {{ $labels.scope }}/{{ $labels.name }}"
+          description: "Enlarge it or delete data before writes stop."
+          manual: docs/operations/storage.md#full-volumes
+      - alert: PrimacyDiskFull
+        expr: primacy_disk_full == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A full volume stops writes on {{ $labels.scope }}/{{ $labels.name }}"
+          description: "Enlarge it or delete data."
+          manual: docs/operations/runbook.md#disks-are-full
+      - alert: PrimacyStandingError
+        expr: primacy_standing_errors > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The agent keeps reporting an error on {{ $labels.scope }}/{{ $labels.name }}"
+          description: "Run primacy doctor."
+          manual: docs/operations/doctor.md#standing-errors
       - alert: PrimacyChecksumFailure
         expr: primacy_checksum_failures_total > 0
         labels:

@@ -123,6 +123,8 @@ pub fn metrics(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64
         status["role"] == "standby_leader",
     );
     primacy_metrics(&mut page, snapshot, node.as_ref(), &status);
+    disk(&mut page, &snapshot.disk);
+    standing_errors(&mut page, now);
     if let Some(status) = &snapshot.archive {
         archiving(&mut page, status);
     }
@@ -134,6 +136,7 @@ pub fn metrics(snapshot: &StatusSnapshot, settings: &Settings, last_contact: u64
 pub fn witness_metrics(report: &EtcdReport, settings: &Settings) -> String {
     let mut page = Page::new(settings);
     managed_etcd(&mut page, report);
+    standing_errors(&mut page, crate::host::clock::now());
     page.text
 }
 
@@ -144,6 +147,28 @@ pub fn pgbouncer_metrics(reports: &Reports, settings: &Settings) -> String {
         page.put(name, "gauge", help, value);
     }
     page.text
+}
+
+fn standing_errors(page: &mut Page, now: Time) {
+    let help = "Errors in the agent's log that still apply; see primacy doctor";
+    page.put("primacy_standing_errors", "gauge", help, crate::telemetry::standing::errors(now).len());
+}
+
+fn disk(page: &mut Page, status: &crate::status::disk::DiskStatus) {
+    page.flag(
+        "primacy_disk_full",
+        "1 if a full volume keeps PostgreSQL from writing",
+        status.problem().is_some(),
+    );
+    if let Some((headroom, capacity)) = status.space {
+        page.put(
+            "primacy_disk_headroom_bytes",
+            "gauge",
+            "Space left until the first volume counts as full",
+            headroom,
+        );
+        page.put("primacy_disk_capacity_bytes", "gauge", "Size of that volume", capacity);
+    }
 }
 
 fn managed_etcd(page: &mut Page, report: &EtcdReport) {

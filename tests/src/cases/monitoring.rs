@@ -58,7 +58,8 @@ fn prometheus(cluster: &Cluster) -> Result<()> {
     }
     println!("  {} metrics exist, and {} panel queries return data", metrics.len(), queries.len());
     wait_until("no alert is pending in a healthy cluster", TIMEOUT, || {
-        let alerts = query(&client, "ALERTS")?;
+        // The free space is that of this machine.
+        let alerts = query(&client, r#"ALERTS{alertname!="PrimacyDiskLow"}"#)?;
         ensure!(alerts.is_empty(), "{alerts:?}");
         Ok(true)
     })?;

@@ -9,7 +9,7 @@ use primacy_core::policy::supervision::{CrashRecovery, RecoveryActivity, hang_ti
 use primacy_core::signals::Signals;
 use primacy_core::{Span, Time};
 use primacy_postgres::{Activity, Error, Instant, Position, ServerStatus, names};
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 
 /// The interval between test connections while the sessions answer and the postmaster looks normal.
 const PING_INTERVAL: Span = Span::secs(60);
@@ -22,9 +22,6 @@ const OPERATION_CHECK_INTERVAL: Span = Span::millis(500);
 
 /// How long crash recovery may make no progress.
 const RECOVERY_STALL: Span = Span::secs(primacy_postgres::STALL_TIMEOUT.as_secs());
-
-/// A volume is reported as full once it has been full for this long.
-const FULL_AFTER: Span = Span::secs(3);
 
 /// The health signals of earlier probes.
 #[derive(Default)]
@@ -41,38 +38,20 @@ pub struct HealthCheck {
     ctx: Context,
     storage: StorageCheck,
     history: RefCell<History>,
-    disk_full: Cell<bool>,
 }
 
 impl HealthCheck {
     /// Starts the storage check's thread.
     pub fn new(ctx: Context) -> HealthCheck {
         let storage = StorageCheck::start(ctx.data_dir.clone());
-        HealthCheck { ctx, storage, history: RefCell::default(), disk_full: Cell::new(false) }
+        HealthCheck { ctx, storage, history: RefCell::default() }
     }
 
-    /// Requests a measurement of the free space if the server runs, and a test write on a primary with hang detection.
+    /// Requests a test write on a primary with hang detection.
     pub fn check_storage(&self, instance: &Instance) {
-        if instance.is_running() {
-            let detects_hangs = self.ctx.settings().core.health_age > Span::ZERO;
-            self.storage.request_round(detects_hangs && matches!(instance, Instance::Primary { .. }));
+        if matches!(instance, Instance::Primary { .. }) && self.ctx.settings().core.health_age > Span::ZERO {
+            self.storage.request_round();
         }
-    }
-
-    /// Whether the volume of the data or of the WAL is full. Logs each change.
-    pub fn is_disk_full(&self) -> bool {
-        let full = self.storage.is_full(FULL_AFTER);
-        if full != self.disk_full.replace(full) {
-            let path = self.ctx.data_dir.display();
-            if full {
-                tracing::error!(
-                    "the volume of {path} or its pg_wal is full or about to be; free some disk space"
-                );
-            } else {
-                tracing::info!("the volume of {path} has free space again");
-            }
-        }
-        full
     }
 
     /// Fails if a server that has answered the probe is nevertheless not working.
@@ -127,7 +106,7 @@ impl HealthCheck {
     }
 
     async fn check_during(&self, op: &Op, by: Instant) -> Result<(), Error> {
-        self.storage.request_round(true);
+        self.storage.request_round();
         let mut signals = self.storage_signals(op);
         let replied = async {
             signals.server_replied = self.ctx.postgres.is_responsive(by).await;

@@ -7,6 +7,9 @@ mod observation;
 mod probe;
 mod progress;
 mod remote_apply;
+mod reserve;
+mod space;
 mod storage;
 
 pub use probe::Monitor;
+pub use space::check_standby_space;

@@ -3,6 +3,7 @@
 use super::checksums::ChecksumWatch;
 use super::exits::Exits;
 use super::health::HealthCheck;
+use super::space::SpaceCheck;
 use super::{observation, progress, remote_apply};
 use crate::host::clock::{deadline, duration, now, sleep, tick};
 use crate::host::process::has_exited;
@@ -49,6 +50,7 @@ pub struct Monitor {
     guard: Rc<GuardClient>,
     follower: Rc<Follower>,
     health: HealthCheck,
+    space: SpaceCheck,
     checksums: ChecksumWatch,
     exits: RefCell<Exits>,
     /// Notified when an operation begins.
@@ -72,6 +74,7 @@ impl Monitor {
         Monitor {
             operations,
             health: HealthCheck::new(ctx.clone()),
+            space: SpaceCheck::start(ctx.clone()),
             ctx,
             guard,
             follower,
@@ -105,6 +108,7 @@ impl Monitor {
     pub fn operation_began(&self, op: &Op) {
         self.mark_changed();
         self.operations.notify_one();
+        self.space.operation_began(op);
         let stops = matches!(op, Op::Stop | Op::Kill);
         if stops {
             self.exits.borrow_mut().expect();
@@ -195,7 +199,7 @@ impl Monitor {
             self.mark_changed();
         }
         self.last_is_outdated.set(false);
-        Observation { instance, saved: state.ok(), full: self.health.is_disk_full() }
+        Observation { instance, saved: state.ok(), full: self.space.is_full() }
     }
 
     /// The process ID of the postmaster. It is read from the data directory only once for each start.
@@ -255,8 +259,12 @@ impl Monitor {
     }
 
     fn report_exit(&self) {
-        if self.exits.borrow_mut().stopped(now()).is_some() {
+        if let Some(delay) = self.exits.borrow_mut().stopped(now()) {
             let cause = self.ctx.postgres.last_failure().map(|line| format!("; its last error was: {line}"));
+            if delay > Span::ZERO {
+                let error = format!("it keeps exiting{}", cause.as_deref().unwrap_or_default());
+                self.ctx.status.lock().start_error = Some(error);
+            }
             tracing::warn!(
                 postgres_log = %self.ctx.postgres.log_path().display(),
                 "PostgreSQL has exited{}", cause.unwrap_or_default()

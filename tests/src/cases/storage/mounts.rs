@@ -32,7 +32,7 @@ pub(in crate::cases) fn as_root(node: &Node, script: &str, args: &[&Path]) -> Re
 
 /// Mounts an ext4 file system that belongs to `postgres`, with the unreadable `lost+found` that `mkfs` creates. After a
 /// power loss, the same call mounts the same file system again.
-pub(super) fn mount_ext4(node: &Node, path: &Path, megabytes: u32) -> Result<()> {
+pub(in crate::cases) fn mount_ext4(node: &Node, path: &Path, megabytes: u32) -> Result<()> {
     let name = path.file_name().context("a mount point needs a name")?;
     let image = node.home().with_file_name(name).with_extension("ext4");
     let is_new = !image.exists();
@@ -65,7 +65,7 @@ pub(super) fn private_home(node: &Node) -> Result<PathBuf> {
 }
 
 /// Fills the file system of `dir` up to this much free space, with the file `ballast`.
-pub(super) fn leave_free(node: &Node, dir: &str, megabytes: u32) -> Result<()> {
+pub(in crate::cases) fn leave_free(node: &Node, dir: &str, megabytes: u32) -> Result<()> {
     let size = format!("$(( $(df -m --output=avail {dir} | tail -1) - {megabytes} ))M");
     node.sh(&format!("fallocate -l {size} {dir}/ballast")).map(drop)
 }

@@ -1,0 +1,60 @@
+//! Keeps a server from using more disk space. The caller decides when.
+
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::names::FULL_DISK_CONF;
+use crate::util::files;
+use tokio::time::Instant;
+
+/// Autovacuum is off because it writes WAL for every page of a newly loaded table.
+const PARAMETERS: &str = "default_transaction_read_only = on\nautovacuum = off\n";
+
+/// Selects the sessions that have written or have temporary files, which are named after their process.
+const USES_SPACE: &str = "backend_xid IS NOT NULL OR pid::text IN (\
+    SELECT substring(name FROM '[0-9]+') FROM pg_tablespace, pg_ls_tmpdir(oid) WHERE spcname <> 'pg_global')";
+
+impl Postgres {
+    /// Makes transactions read-only by default, or ends that, also for later starts. `rejects_clients` admits only the
+    /// local superuser and other members.
+    ///
+    /// # Errors
+    /// If a file cannot be written, or a running server cannot be signaled.
+    pub async fn limit_writes(&self, is_read_only: bool, rejects_clients: bool) -> Result<(), Error> {
+        let path = self.setup().run_dir.join(FULL_DISK_CONF);
+        self.state().lacks_space = rejects_clients;
+        if is_read_only {
+            files::write(path, PARAMETERS.into()).await?;
+        } else {
+            files::off_thread(move || files::remove(&path)).await?;
+        }
+        if self.refresh_hba().await? { self.reload() } else { Ok(()) }
+    }
+
+    /// Whether this or an earlier agent has limited the writes.
+    pub fn has_write_limit(&self) -> bool {
+        self.setup().run_dir.join(FULL_DISK_CONF).exists()
+    }
+
+    /// Ends the sessions that a new limit does not reach: those that are using space, or all if clients are rejected.
+    ///
+    /// # Errors
+    /// If the server does not answer.
+    pub async fn terminate_writers(&self, deadline: Instant) -> Result<(), Error> {
+        self.reload_and_wait(deadline).await?;
+        let clients = if self.state().lacks_space { "true" } else { USES_SPACE };
+        let statement = format!(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'autovacuum worker' \
+             OR backend_type = 'client backend' AND (application_name, usename) <> ('primacy', session_user) AND ({clients})"
+        );
+        self.execute("terminate writing sessions", &statement, deadline).await
+    }
+
+    /// Ends the workers of subscriptions, which ignore the limit. PostgreSQL starts them again after a few seconds.
+    ///
+    /// # Errors
+    /// If the server does not answer.
+    pub async fn interrupt_subscriptions(&self, deadline: Instant) -> Result<(), Error> {
+        let statement = "SELECT pg_terminate_backend(pid) FROM pg_stat_get_subscription(NULL)";
+        self.execute("interrupt subscriptions", statement, deadline).await
+    }
+}

@@ -1,0 +1,42 @@
+//! The free space of this member, and its effect on PostgreSQL.
+
+use primacy_core::policy::disk_space::{Level, Restriction};
+use std::path::PathBuf;
+
+/// The field of the member key with the member's [`Level`]. It is absent while the space is ample.
+pub const LEVEL_FIELD: &str = "disk";
+
+/// The result of the last measurement.
+#[derive(Clone, Debug, Default)]
+pub struct DiskStatus {
+    /// The level of PostgreSQL's fullest volume.
+    pub level: Level,
+    /// A directory on that volume.
+    pub path: PathBuf,
+    /// The headroom and the capacity, in bytes, of the volume with the least headroom. That can also be etcd's.
+    pub space: Option<(u64, u64)>,
+    pub restriction: Restriction,
+    /// The other members whose space is low.
+    pub low_members: Vec<String>,
+}
+
+impl DiskStatus {
+    /// Describes a full volume, its effect and the remedy.
+    pub fn problem(&self) -> Option<String> {
+        let effect = match self.restriction {
+            Restriction::None if self.level < Level::Low => return None,
+            Restriction::None => "writes can fail",
+            Restriction::ReadOnly => "transactions are read-only",
+            Restriction::Stopped => "this standby stays stopped",
+            _ => "PostgreSQL admits only the local superuser",
+        };
+        let place = if self.level >= Level::Low {
+            self.path.display().to_string()
+        } else {
+            self.low_members.join(" and of ")
+        };
+        Some(format!(
+            "the volume of {place} is full, so {effect}. Enlarge it or free space (docs/operations/runbook.md, \"Disks are full\")"
+        ))
+    }
+}

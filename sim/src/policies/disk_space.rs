@@ -1,0 +1,61 @@
+//! Invariant I45: when replicated data fills all volumes, etcd always has space, no standby stops, and the primary stays. Writes
+//! resume once the data is deleted.
+//!
+//! The faults are a table that grows in bursts, volumes of different sizes, levels that are published late, and a client that
+//! ignores the read-only default.
+
+use crate::rng::Rng;
+use primacy_core::policy::disk_space::{FullDisk, Gauge, Level, Restriction, restriction};
+use primacy_core::{Span, Time};
+
+const MB: u64 = 1 << 20;
+const STEPS: u64 = 160;
+const DROP_AT: u64 = STEPS - 5;
+
+/// Fills the volumes of three members, of which the first leads, and then drops the table.
+pub(super) fn check(rng: &mut Rng) -> Result<(), String> {
+    let space = [(); 3].map(|()| rng.between(400, 900) * MB);
+    let ignores_default = rng.permille(500);
+    let (mut gauges, mut full) = (<[Gauge; 3]>::default(), FullDisk::default());
+    let (mut allocated, mut levels, mut table) = ([0; 3], [Level::Tight; 3], 0);
+    let mut on_primary = Restriction::None;
+    for step in 0..STEPS {
+        let (now, published) = (Time(0) + Span::millis(100 * step), levels);
+        let is_admitted =
+            on_primary == Restriction::None || ignores_default && on_primary == Restriction::ReadOnly;
+        if step >= DROP_AT {
+            table = 0;
+        } else if is_admitted && rng.permille(700) {
+            table += rng.between(1, 30) * MB;
+        }
+        for (member, gauge) in gauges.iter_mut().enumerate() {
+            if table + allocated[member] + MB > space[member] {
+                return Err(format!("etcd has no space on member {member}; the volumes had {space:?}"));
+            }
+            levels[member] = gauge.observe(now, space[member] - table, 100 << 30, 256 * MB);
+            allocated[member] = gauge.allocation(allocated[member], false);
+            if member > 0 && restriction(levels[member], false, &published) == Restriction::Stopped {
+                return Err(format!(
+                    "standby {member} stops and cannot replay a deletion; the volumes had {space:?}"
+                ));
+            }
+        }
+        on_primary = restriction(levels[0], true, &published[1..]);
+        if full.observe(now, levels[0], true, None, &published[1..]) {
+            return Err(format!(
+                "the primary switches over although all volumes fill up; they had {space:?}"
+            ));
+        }
+    }
+    if on_primary != Restriction::None || allocated != [256 * MB; 3] {
+        return Err(format!(
+            "after the deletion the primary has {on_primary:?}, and {allocated:?} is reserved"
+        ));
+    }
+    Ok(())
+}
+
+#[test]
+fn full_volumes_keep_the_cluster_running() {
+    (0..500).for_each(|seed| assert_eq!(check(&mut Rng::new(seed)), Ok(()), "seed {seed}"));
+}

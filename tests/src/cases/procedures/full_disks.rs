@@ -1,0 +1,197 @@
+//! The runbook's "Disks are full". Each host has one small volume for PostgreSQL, etcd and the run directory.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::deployment::{etcdctl, init, join, refused, wait_voters};
+use super::ledger::Ledger;
+use crate::cases::doctor::{MACHINE, expect, expect_none};
+use crate::cases::harness::{Cluster, Node, Output, TIMEOUT, wait_until};
+use crate::cases::storage::mounts::{as_root, leave_free, mount_ext4};
+
+/// Adds 2 MB to the table, and as much WAL.
+const INSERT: &str = "INSERT INTO big SELECT repeat('x', 1000) FROM generate_series(1, 2000)";
+
+/// Creates the cluster, and leaves each host this many megabytes beside its reserve.
+fn start(cluster: &Cluster, mount: fn(&Node) -> Result<()>, free: [u32; 3]) -> Result<(Ledger, [Node; 3])> {
+    let nodes = cluster.nodes::<3>();
+    for node in &nodes {
+        if *node == nodes[0] { init(node, &[]) } else { join(node, &nodes[0], &[]) }?.checked()?;
+        let volume = node.home().join("volume");
+        mount(node)?;
+        node.sh("test ! -e etcd || mv etcd volume/")?;
+        // The cases assert that no role changes, which must also hold on a busy machine.
+        node.configure(json!({
+            "postgresql": {"data_dir": volume.join("data")},
+            "primacy": {"etcd": {"data_dir": volume.join("etcd")}, "early_failover": false, "health_age": 30},
+            "bootstrap": {"dcs": {"ttl": 15}},
+        }));
+        node.start()?;
+        node.wait_ok(if *node == nodes[0] { "/primary" } else { "/replica" })?;
+    }
+    wait_voters(&nodes[0], 3)?;
+    let ledger = Ledger::create(cluster.client(), &nodes[0])?;
+    nodes[0].sql("CREATE TABLE big (line text)")?;
+    ledger.write(&nodes[0])?;
+    for (node, free) in nodes.iter().zip(free) {
+        node.sh("touch volume/data/global/mark-$$; ls volume/data/global/mark-* > mark")?;
+        leave_free(node, "volume", free)?;
+    }
+    Ok((ledger, nodes))
+}
+
+/// Repeats `statement` over TCP until it fails.
+fn repeat(node: &Node, statement: &str) -> Result<Output> {
+    fs::write(node.home().join("load.sql"), format!("{statement}; SELECT pg_sleep(0.1);\n").repeat(600))?;
+    node.cli(&["query", "--command", "SELECT 1"])?.checked()?;
+    let (program, file) = (node.program(), node.config_file());
+    node.try_run(&[&program, "query", "-c", &file, "--", "-qo/dev/null", "-vON_ERROR_STOP=1", "-fload.sql"])
+}
+
+fn wait_refusal(node: &Node, statement: &str, reason: &str) -> Result<()> {
+    wait_until(reason, TIMEOUT, || {
+        refused(node.cli(&["query", "--command", statement])?, reason).map(|()| true)
+    })
+}
+
+/// Runs the runbook's command that deletes data.
+fn drop_table(primary: &Node) -> Result<()> {
+    primary
+        .sh("psql -h $PWD/volume/data.run -c 'SET default_transaction_read_only = off' -c 'DROP TABLE big'")
+        .map(drop)
+}
+
+fn ext4(node: &Node) -> Result<()> {
+    mount_ext4(node, &node.home().join("volume"), 1200)
+}
+
+fn tmpfs(node: &Node) -> Result<()> {
+    as_root(
+        node,
+        "mkdir volume; mount -t tmpfs -o size=800M,mode=700 tmpfs volume; chown postgres: volume",
+        &[],
+    )
+    .map(drop)
+}
+
+fn enlarge(node: &Node) -> Result<()> {
+    as_root(node, "mount -o remount,size=2G $PWD/volume", &[]).map(drop)
+}
+
+/// Checks that `primary` commits, that no member lacks a row or was re-cloned, and that etcd has never failed.
+fn check(ledger: &Ledger, nodes: &[Node], primary: &Node, timeline: u32) -> Result<()> {
+    wait_until("the primary commits", TIMEOUT, || ledger.write(primary).map(|_| true))?;
+    ensure!(primary.get("/patroni")?.body["timeline"] == timeline, "the primary has changed");
+    for node in nodes {
+        wait_until(&format!("{node:?} has all rows"), TIMEOUT, || Ok(ledger.missing(node)?.is_empty()))?;
+        node.sh("test -e $(cat mark)")?;
+        node.sh("! grep -i 'no space left' volume/etcd/etcd.log")?;
+    }
+    Ok(())
+}
+
+/// A growing table fills all volumes, that of a standby first. The table is dropped.
+pub fn dropping(cluster: &Cluster) -> Result<()> {
+    let (ledger, nodes) = start(cluster, ext4, [300, 260, 290])?;
+    let [a, b, _] = &nodes;
+    expect(a, &[("warning host.disk h1", "enlarge")])?;
+    let client = ledger.keep_writing(&nodes.each_ref())?;
+    ensure!(!repeat(a, INSERT)?.success, "the volumes did not fill up");
+    wait_refusal(a, INSERT, "read-only transaction")?;
+    expect(b, &[("critical cluster.members h1", "Disks are full")])?;
+    ensure!(b.cli(&["list"])?.text.contains("is full, so transactions are read-only"));
+    b.stop()?;
+    b.start()?;
+    b.wait_sql("SELECT count(*) > 0 FROM big", "t")?;
+    drop_table(a)?;
+    drop(client);
+    check(&ledger, &nodes, a, 1)?;
+    expect_none(a, MACHINE)
+}
+
+/// One statement fills all volumes at full speed, and then the primary is lost. A full standby replaces it.
+pub fn losing_the_primary(cluster: &Cluster) -> Result<()> {
+    let (ledger, nodes) = start(cluster, ext4, [400; 3])?;
+    let [a, b, c] = &nodes;
+    let load = format!("{INSERT} a, generate_series(1, 1000) b");
+    refused(a.cli(&["query", "--command", &load])?, "terminating connection")?;
+    for standby in [b, c] {
+        standby.wait_sql(
+            &format!("SELECT pg_last_wal_replay_lsn() >= '{}'", a.sql("SELECT pg_current_wal_lsn()")?),
+            "t",
+        )?;
+    }
+    ensure!(a.is_ok("/primary") && !a.has_logged_event("lacks_room"), "the primary has changed");
+    a.crash()?;
+    let primary = cluster.wait_primary()?;
+    drop_table(&primary)?;
+    check(&ledger, &nodes[1..], &primary, 2)
+}
+
+/// A client overrides the read-only default, and is rejected. The volumes are enlarged.
+pub fn enlarging(cluster: &Cluster) -> Result<()> {
+    let (ledger, nodes) = start(cluster, tmpfs, [120; 3])?;
+    let (a, insert) = (&nodes[0], format!("BEGIN READ WRITE; {INSERT}; COMMIT"));
+    wait_until("the client is rejected", TIMEOUT, || Ok(repeat(a, &insert).is_err()))?;
+    wait_refusal(a, &insert, "pg_hba.conf rejects connection")?;
+    for node in &nodes {
+        etcdctl(node, &["put", "/lab/key", &"x".repeat(100_000)])?.checked()?;
+    }
+    a.sh("psql -h $PWD/volume/data.run -c CHECKPOINT")?;
+    enlarge(a)?;
+    wait_until("the primary commits", TIMEOUT, || ledger.write(a).map(|_| true))?;
+    nodes[1..].iter().try_for_each(enlarge)?;
+    check(&ledger, &nodes, a, 1)?;
+    expect_none(a, MACHINE)
+}
+
+/// Another program takes all free space at once: on all hosts, which keeps the primary, and then only on the primary's.
+pub fn other_files(cluster: &Cluster) -> Result<()> {
+    let (ledger, nodes) = start(cluster, ext4, [200; 3])?;
+    let [a, _, c] = &nodes;
+    let fill = |node: &Node| {
+        node.sh("fallocate -l $(df -B1 --output=avail volume | tail -1) $(mktemp volume/other.XXX) || :")
+    };
+    nodes.iter().try_for_each(|node| fill(node).map(drop))?;
+    wait_refusal(a, INSERT, "read-only transaction")?;
+    a.cli(&["restart", "h1", "--force"])?.checked()?;
+    wait_refusal(a, INSERT, "read-only transaction")?;
+
+    println!("  one standby has ample space again");
+    nodes[1].sh("rm volume/other.*")?;
+    c.sh("rm volume/other.* volume/ballast")?;
+    check(&ledger, &nodes, c, 2)?;
+
+    println!("  the former primary runs out of space, and stops before etcd does");
+    fill(a)?;
+    expect(c, &[("warning cluster.members h1", "PostgreSQL does not start: the volume of")])?;
+    ledger.write(c)?;
+    etcdctl(a, &["put", "/lab/key", "value"])?.checked()?;
+    a.sh("rm volume/other.*")?;
+    check(&ledger, &nodes, c, 2)
+}
+
+/// Without a reserve, `doctor` warns, and `reinit --delete-old-data` works on a volume without a free block.
+pub fn recloning(cluster: &Cluster) -> Result<()> {
+    let (ledger, [a, b, _]) = start(cluster, ext4, [500; 3])?;
+    // The old data has WAL that the clone does not need.
+    (0..20).try_for_each(|_| a.sql(INSERT).map(drop))?;
+    b.wait_sql("SELECT count(*) FROM big", "40000")?;
+    b.configure(json!({"primacy": {"disk_reserve_mb": null}}));
+    b.stop()?;
+    b.start()?;
+    b.wait_ok("/replica")?;
+    expect(&a, &[("warning host.reserve h2", "disk_reserve_mb")])?;
+    b.sh("rm volume/ballast; sync -f volume")?;
+    leave_free(&b, "volume", 3)?;
+    b.sh("for n in 1 2 3; do dd if=/dev/zero of=volume/rest$n bs=4k || :; sync -f volume; done")?;
+    for key in 0..10 {
+        etcdctl(&b, &["put", &format!("/lab/{key}"), &"x".repeat(100_000)])?.checked()?;
+    }
+    b.cli(&["reinit", "h2", "--force", "--wait", "--delete-old-data"])?.checked()?;
+    ledger.write(&a)?;
+    wait_until("the clone has all rows", TIMEOUT, || Ok(ledger.missing(&b)?.is_empty()))?;
+    b.sh("test ! -e $(cat mark); ! grep -i 'no space left' volume/etcd/etcd.log").map(drop)
+}
