@@ -8,6 +8,7 @@ use super::terminal::{self, cell, check_write, print, printable, tsv, yaml};
 use super::tree;
 use crate::config::{Address, Section, pause};
 use crate::patroni;
+use crate::status::advice::Available;
 use crate::status::progress::ProgressReport;
 use crate::store::snapshot::Snapshot;
 use crate::store::switchover::ScheduledSwitchover;
@@ -246,8 +247,10 @@ fn table(scope: &str, rows: &[Value], order: Order) -> String {
 /// The lines below the table that report a missing leader, members that wait or need an operator, and archive errors.
 fn problems(rows: &[Value]) -> String {
     let mut lines = Vec::new();
-    if !rows.iter().any(|row| row["Role"] == "Leader" || row["Role"] == "Standby Leader") {
-        let from_agents = rows.iter().any(|row| row["Source"] == "agent");
+    let from_agents = rows.iter().any(|row| row["Source"] == "agent");
+    let primary = rows.iter().any(|row| row["Role"] == "Leader" || row["Role"] == "Standby Leader");
+    let available = Available { etcd: !from_agents, primary };
+    if !primary {
         let finding =
             if from_agents { "No member answers as the primary" } else { "The cluster has no leader" };
         lines.push(format!("{finding}; `primacy doctor` shows the reason"));
@@ -262,7 +265,7 @@ fn problems(rows: &[Value]) -> String {
             row["Archive"]["error"].as_str().map(|error| format!("WAL archive on {member}: {error}")),
         );
     }
-    lines.iter().map(|line| format!("\n {}", printable(line))).collect()
+    lines.iter().map(|line| format!("\n {}", printable(&available.limit(line)))).collect()
 }
 
 /// patronictl's line about maintenance mode, extended by its end time and reason.

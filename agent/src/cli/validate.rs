@@ -6,6 +6,7 @@ use super::terminal::{notify, print};
 use crate::config::{Settings, Source, TTL_SECONDS};
 use crate::daemon::checks;
 use crate::host::{directories, service_user};
+use crate::store::bootstrap_edits;
 use primacy_core::Span;
 use std::path::Path;
 
@@ -45,6 +46,10 @@ pub async fn run(path: Option<&Path>, ignore_ports: bool, strict: bool) -> Resul
 
 /// Points out valid settings that may not do what the operator expects.
 fn print_notes(settings: &Settings) {
+    let edits = bootstrap_edits::find(settings);
+    if !edits.is_empty() {
+        notify(&format!("warning: {}; {}", bootstrap_edits::describe(&edits), bootstrap_edits::REMEDY));
+    }
     let is_shadowed = |line: &String| match line.split_whitespace().collect::<Vec<_>>()[..] {
         ["local", _, user, ref method @ ..] => {
             ["all", &settings.postgres.superuser.username].contains(&user) && method != ["peer"]

@@ -23,6 +23,8 @@ pub struct Facts {
     pub members: Vec<Member>,
     /// The hosts of those members, and this host if it is a witness.
     pub hosts: Vec<Host>,
+    /// The number of standing errors of each witness.
+    pub witnesses: Vec<(String, Fact<u64>)>,
     /// The etcd cluster.
     pub etcd: Etcd,
 }
@@ -121,6 +123,13 @@ pub struct HostReport {
     pub rest_is_open: bool,
     pub certificates: Vec<Certificate>,
     pub volumes: Vec<Volume>,
+    /// Whether the member runs PostgreSQL and etcd on one volume without `primacy.disk_reserve_mb`.
+    #[serde(default)]
+    pub lacks_reserve: bool,
+    /// The standing errors in the agent's log; `None` unless the agent itself reports them.
+    pub errors: Option<Vec<String>>,
+    /// The keys of `bootstrap.dcs` that were edited without effect.
+    pub bootstrap_edits: Option<Fact<Vec<String>>>,
     /// `None` if the host does not run systemd.
     pub competitors: Option<Fact<Vec<Competitor>>>,
 }

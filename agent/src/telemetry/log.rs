@@ -2,6 +2,7 @@
 
 use super::format::LineFormat;
 use super::rotation::RotatingFile;
+use super::standing::Recorder;
 use super::writer::NonBlockingWriter;
 use crate::config::{Log, LogFiles};
 use primacy_core::Name;
@@ -63,7 +64,7 @@ impl Logger {
         // Span fields are always stored as JSON, so that a span can outlive a change of the format.
         let layer = fmt::layer().fmt_fields(JsonFields::new()).event_format(format.clone());
         let layer = layer.with_writer(move || Line { writer: lines.writer(), text: Vec::new() });
-        Ok((Logger { level, format, output }, registry().with(filter).with(layer).into()))
+        Ok((Logger { level, format, output }, registry().with(filter).with(layer).with(Recorder).into()))
     }
 
     fn reconfigure(&self, log: &Log) {

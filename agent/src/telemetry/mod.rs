@@ -8,6 +8,7 @@ pub mod log_rotation;
 mod python_format;
 pub mod rate_limit;
 mod rotation;
+pub mod standing;
 mod writer;
 
 pub use events::log_event;

@@ -19,7 +19,7 @@ pub const CASES: &[Case] = &[
 ];
 
 /// Skips the checks that depend on this machine: on its disk, and on its support for cgroups.
-const MACHINE: &str = "--skip=etcd.fsync,host.disk,postgres.fencing";
+pub(super) const MACHINE: &str = "--skip=etcd.fsync,host.disk,postgres.fencing";
 
 /// Also skips the finding about the lab's single etcd member.
 const LAB: &str = "--skip=etcd.fsync,host.disk,postgres.fencing,etcd.redundancy";
@@ -47,7 +47,7 @@ fn findings(report: &Value) -> Vec<String> {
 }
 
 /// Waits until one report has, for each pair, a finding that begins with the first text and contains the second.
-fn expect(node: &Node, expected: &[(&str, &str)]) -> Result<Vec<String>> {
+pub(super) fn expect(node: &Node, expected: &[(&str, &str)]) -> Result<Vec<String>> {
     wait_for(&format!("doctor reports {expected:?}"), TIMEOUT, || {
         let found = findings(&doctor(node, "", "")?);
         let has =
@@ -57,7 +57,7 @@ fn expect(node: &Node, expected: &[(&str, &str)]) -> Result<Vec<String>> {
     })
 }
 
-fn expect_none(node: &Node, options: &str) -> Result<()> {
+pub(super) fn expect_none(node: &Node, options: &str) -> Result<()> {
     wait_until("doctor has no finding", TIMEOUT, || {
         let found = findings(&doctor(node, "", options)?);
         ensure!(found.is_empty(), "it reports {found:#?}");
@@ -71,7 +71,7 @@ fn with_password(cluster: &Cluster) {
     );
 }
 
-/// The cluster of the quick start has no finding on any host, and then reports the loss of its witness.
+/// The cluster of the quick start has no finding on any host, and then reports mistakes in files and the loss of its witness.
 fn fresh(cluster: &Cluster) -> Result<()> {
     let [first, second, witness] = cluster.nodes();
     let set_up = |node: &Node, words: &[&str]| {
@@ -94,10 +94,34 @@ fn fresh(cluster: &Cluster) -> Result<()> {
     }
     let text = witness.cli(&["doctor", "--verbose"])?.text;
     ensure!(text.contains("host.rest on h1, h2, h3"), "the witness does not check all hosts: {text}");
+    agent_findings(&first, &second, &witness)?;
     witness.crash()?;
     let expected =
         [("warning etcd.members h3", "primacy etcd remove h3"), ("warning etcd.redundancy", "2 of 3")];
     expect(&first, &expected).map(drop)
+}
+
+/// Errors in the logs of a member and of a witness, and an edit of `bootstrap.dcs`, are found from another host.
+fn agent_findings(first: &Node, second: &Node, witness: &Node) -> Result<()> {
+    let edit = |node: &Node, old: &str, new: &str| {
+        let text = std::fs::read_to_string(node.config_file())?;
+        std::fs::write(node.config_file(), text.replace(old, new))?;
+        node.sh("for p in /proc/[0-9]*; do grep -qzx agent $p/cmdline && kill -HUP ${p#/proc/}; done; :")
+            .map(drop)
+    };
+    [second, witness].into_iter().try_for_each(|node| edit(node, "scope: main", "scope: [main]"))?;
+    expect(first, &[("warning agent.errors h2", "scope"), ("warning agent.errors h3", "read the log")])?;
+    [second, witness].into_iter().try_for_each(|node| edit(node, "scope: [main]", "scope: main"))?;
+    edit(second, "use_pg_rewind: true", "use_pg_rewind: false")?;
+    const NO_EFFECT: &str = "no effect, because the cluster already exists: postgresql.use_pg_rewind";
+    second.stop()?;
+    second.start()?;
+    second.wait_log(NO_EFFECT)?;
+    expect(first, &[("warning agent.bootstrap h2", NO_EFFECT)])?;
+    let text = second.try_run(&[&second.program(), "validate", &second.config_file()])?.text;
+    ensure!(text.contains(NO_EFFECT), "{text}");
+    first.cli(&["edit-config", "--force", "--set", "postgresql.use_pg_rewind=false"])?.checked()?;
+    expect_none(first, MACHINE)
 }
 
 /// Each finding appears on another member's host too, and ends with its remedy.

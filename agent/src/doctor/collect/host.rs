@@ -4,7 +4,10 @@ use super::limits::{HOST_TIMEOUT, read_files};
 use super::{certificates, services};
 use crate::config::Settings;
 use crate::doctor::facts::{HostReport, Volume};
+use crate::host::clock::now;
 use crate::host::machine;
+use crate::store::bootstrap_edits;
+use crate::telemetry::standing;
 use futures_util::future::join_all;
 use rustix::fs::statvfs;
 use rustix::io::Errno;
@@ -30,7 +33,7 @@ pub(super) fn clock_ms() -> i64 {
 /// Inspects this host, and records its clock.
 pub async fn diagnostics(settings: &Settings) -> Diagnostics {
     let started_ms = clock_ms();
-    let host = inspect(settings).await;
+    let host = HostReport { errors: Some(standing::errors(now())), ..inspect(settings).await };
     Diagnostics { started_ms, finished_ms: clock_ms(), host }
 }
 
@@ -45,11 +48,29 @@ pub(super) async fn is_this_host(settings: &Settings) -> bool {
 }
 
 pub(super) async fn inspect(settings: &Settings) -> HostReport {
-    let (certificates, volumes, competitors) =
-        tokio::join!(certificates::inspect(settings), volumes(settings), services::competitors(settings));
+    let own = settings.clone();
+    let edits = read_files(move || Ok(bootstrap_edits::find(&own)));
+    let (certificates, volumes, competitors, edits) = tokio::join!(
+        certificates::inspect(settings),
+        volumes(settings),
+        services::competitors(settings),
+        edits
+    );
     // A witness has no request that changes anything.
     let rest_is_open = !settings.witness && settings.rest.is_open();
-    HostReport { rest_is_open, certificates, volumes, competitors }
+    let shares_volume = |dir: &PathBuf| volumes.iter().all(|volume| volume.path != *dir);
+    let lacks_reserve = settings.postgres.disk_reserve == 0
+        && settings.store.managed.as_ref().is_some_and(|etcd| shares_volume(&etcd.data_dir));
+    let bootstrap_edits = (!settings.witness).then_some(edits);
+    HostReport {
+        rest_is_open,
+        certificates,
+        volumes,
+        lacks_reserve,
+        errors: None,
+        bootstrap_edits,
+        competitors,
+    }
 }
 
 /// The volumes of PostgreSQL's data, WAL and tablespaces and of managed etcd, each once.

@@ -5,9 +5,11 @@ use super::limits::no_answer;
 use crate::config::{Endpoint, Rest, Section, Settings};
 use crate::doctor::facts::{Fact, Host, HostReport, Member};
 use crate::http::{self, Connection};
+use crate::store::hosts;
 use crate::store::snapshot::Snapshot;
 use futures_util::future::join_all;
 use hyper::Method;
+use primacy_core::Name;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -69,6 +71,32 @@ pub(super) async fn query(
         hosts.push(Host { name: me.to_owned(), report: Err(reason.clone()), clock_offset_ms: Err(reason) });
     }
     (members, hosts)
+}
+
+/// Asks the witnesses for the number of their standing errors. They are the hosts that have joined and run no PostgreSQL.
+pub(super) async fn witnesses(settings: &Settings, snapshot: Option<&Snapshot>) -> Vec<(String, Fact<u64>)> {
+    let mut endpoints = BTreeMap::new();
+    if let Some(Snapshot { contents, view, .. }) = snapshot {
+        let names = contents.notes.keys().filter_map(|key| key.rsplit('/').next());
+        let scheme = if settings.rest.endpoint().tls { "https" } else { "http" };
+        let is_member =
+            |name: &str| view.members.contains_key(&Name::from(name)) || contents.members.contains_key(name);
+        endpoints.extend(names.filter(|name| !is_member(name)).filter_map(|name| {
+            let address = hosts::claim_in(&contents.notes, name)?.address;
+            Some((name.to_owned(), Endpoint::from_url(&format!("{scheme}://{address}/patroni"))?))
+        }));
+    }
+    endpoints.extend(settings.witness.then(|| (settings.name.to_string(), settings.rest.endpoint())));
+    let queries = endpoints.into_iter().map(async |(name, endpoint)| {
+        let status = get::<Value>(&settings.rest, &endpoint, "/patroni").await;
+        (
+            name,
+            status.and_then(|it| {
+                it["standing_errors"].as_u64().ok_or("its agent is of an older release".to_owned())
+            }),
+        )
+    });
+    join_all(queries).await
 }
 
 /// Fills in for this host's agent. Its own report comes first, because the file may differ from the settings in effect.

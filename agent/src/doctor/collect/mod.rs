@@ -46,12 +46,17 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
             };
             members::query(settings, snapshot.as_ref().ok(), &removed, cached).await
         };
-        let (members, latency) = tokio::join!(members, latency);
+        let (members, witnesses, latency) =
+            tokio::join!(members, members::witnesses(settings, snapshot.as_ref().ok()), latency);
         let leader = snapshot.map(|snapshot| snapshot.contents.leader.map(|(name, _)| name));
-        (leader, dynamic, members, latency)
+        (leader, dynamic, members, witnesses, latency)
     };
-    let ((leader, dynamic, (members, hosts), read_latency), etcd_members) =
+    let ((leader, dynamic, (members, hosts), mut witnesses, read_latency), etcd_members) =
         tokio::join!(cluster, etcd::members(settings));
+    // The record of a host outlasts its removal from etcd.
+    witnesses.retain(|(name, _)| {
+        name == settings.name.as_str() || etcd_members.iter().flatten().any(|it| it.name == *name)
+    });
     let managed = settings.store.managed.as_ref();
     Facts {
         now: jiff::Timestamp::now().as_second(),
@@ -60,6 +65,7 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
         config: dynamic.and_then(|dynamic| cluster_config(source, dynamic)),
         members,
         hosts,
+        witnesses,
         etcd: Etcd {
             is_managed: managed.is_some(),
             retention: managed.map(|managed| managed.history),

@@ -7,9 +7,9 @@ use crate::doctor::outcome::Outcome;
 use primacy_postgres::Postgres;
 
 const START_REMEDY: &str =
-    "correct the cause, for a parameter with `primacy edit-config`; the agent retries by itself";
+    "correct the cause, and the agent retries by itself; `primacy edit-config` changes a parameter";
 
-fn is_primary(status: &MemberStatus) -> bool {
+pub(super) fn is_primary(status: &MemberStatus) -> bool {
     ["primary", "standby_leader"].contains(&status.role.as_str())
 }
 
@@ -51,7 +51,8 @@ fn no_primary(facts: &Facts) -> Outcome {
         .map(|member| member.name.as_str())
         .collect();
     let (reason, remedy) = if facts.leader.is_err() {
-        let remedy = "start the etcd members that are down; the cluster then elects a leader by itself";
+        let remedy = "start the etcd members that are down; the cluster then elects a leader by itself. If they are lost, see \
+                      docs/operations/runbook.md, \"etcd has no quorum\"";
         (Some("etcd does not answer".to_owned()), remedy.to_owned())
     } else if let Some(error) = find(|status| &status.start_error) {
         (Some(format!("PostgreSQL does not start on {error}")), START_REMEDY.to_owned())

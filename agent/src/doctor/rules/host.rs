@@ -106,6 +106,19 @@ pub(super) fn disk(facts: &Facts) -> Vec<Outcome> {
     })
 }
 
+pub(super) fn reserve(facts: &Facts) -> Vec<Outcome> {
+    each_host(facts, |report| {
+        vec![if report.lacks_reserve {
+            Outcome::warning(
+                "etcd shares a volume with PostgreSQL and has no reserve, so a growing table can stop it on all hosts",
+                "set primacy.disk_reserve_mb to 256 in its file, and reload (docs/operations/storage.md, \"Full volumes\")",
+            )
+        } else {
+            Outcome::ok("it reports no managed etcd that PostgreSQL could leave without space")
+        }]
+    })
+}
+
 fn volume(volume: &Volume) -> Outcome {
     let path = volume.path.display();
     let (free, used) = match &volume.space {
@@ -117,7 +130,7 @@ fn volume(volume: &Volume) -> Outcome {
     // A small share of a very large volume is still plenty.
     let is_below = |share: u64, at_most: u64| percent < share && free < at_most;
     let is_critical = free < 256 << 20 || is_below(3, 20 << 30);
-    if !is_critical && !is_below(10, 100 << 30) {
+    if !is_critical && !is_below(10, 100 << 30) && !is_below(50, 1 << 30) {
         return Outcome::ok(message);
     }
     let remedy = "enlarge the volume or free space; look for unarchived WAL, inactive replication slots and \

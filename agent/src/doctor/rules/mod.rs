@@ -1,5 +1,6 @@
 //! Judges the facts. Nothing here performs I/O or reads a clock.
 
+mod agent;
 mod cluster;
 mod etcd;
 mod etcd_storage;
@@ -12,6 +13,7 @@ mod tests;
 
 use super::facts::Facts;
 use super::outcome::Outcome;
+use crate::status::advice::Available;
 
 type Rule = fn(&Facts) -> Vec<Outcome>;
 
@@ -25,6 +27,8 @@ const CHECKS: &[(&str, Rule)] = &[
     ("cluster.unlogged", slots::unlogged),
     ("cluster.maintenance", cluster::maintenance),
     ("cluster.versions", cluster::versions),
+    ("agent.errors", agent::errors),
+    ("agent.bootstrap", agent::bootstrap),
     ("postgres.fencing", postgres::fencing),
     ("postgres.archive", postgres::archive),
     ("postgres.checksums", postgres::checksums),
@@ -34,6 +38,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("host.certificates", host::certificates),
     ("host.services", host::services),
     ("host.disk", host::disk),
+    ("host.reserve", host::reserve),
     ("host.clock", host::clock),
     ("etcd.members", etcd::members),
     ("etcd.redundancy", etcd::redundancy),
@@ -80,13 +85,16 @@ impl Skip {
 /// Runs all checks. Each yields at least one outcome.
 pub fn judge(facts: &Facts, skips: &[Skip]) -> Vec<Outcome> {
     let mut all = Vec::new();
+    let primary = subjects::answering(facts).any(|(_, status)| cluster::is_primary(status));
+    let available = Available { etcd: facts.leader.is_ok(), primary };
     for (id, rule) in CHECKS {
         let mut outcomes = rule(facts);
         if outcomes.is_empty() {
             outcomes.push(Outcome::unknown(subjects::NO_MEMBER));
         }
         for outcome in outcomes {
-            let outcome = Outcome { id, ..outcome };
+            let remedy = outcome.remedy.map(|remedy| available.limit(&remedy));
+            let outcome = Outcome { id, message: available.limit(&outcome.message), remedy, ..outcome };
             all.push(if skips.iter().any(|skip| skip.covers(&outcome)) {
                 Outcome { id, subject: outcome.subject, ..Outcome::skipped("excluded with --skip") }
             } else {

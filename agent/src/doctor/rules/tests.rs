@@ -27,6 +27,9 @@ fn host(name: &str) -> Host {
             validity: Ok((0, NOW + 60 * DAY)),
         }],
         volumes: vec![Volume { path: "/d".into(), space: Ok((50 * GB, 50 * GB)) }],
+        lacks_reserve: false,
+        errors: Some(Vec::new()),
+        bootstrap_edits: Some(Ok(Vec::new())),
         competitors: Some(Ok(Vec::new())),
     };
     Host { name: name.to_owned(), report: Ok(report), clock_offset_ms: Ok((-2, 3)) }
@@ -71,6 +74,7 @@ fn healthy() -> Facts {
         config: Ok(ClusterConfig { is_synchronous: true, maintenance: None, timing, longer_timings }),
         members: vec![member("a", "primary"), member("b", "replica")],
         hosts: vec![host("a"), host("b")],
+        witnesses: Vec::new(),
         etcd: Etcd {
             is_managed: false,
             retention: None,
@@ -178,6 +182,31 @@ fn a_failover_is_recommended_only_if_nothing_less_harmful_fits() {
     for text in [unstartable, advice(|it| it.leader = missing()), advice(|_| ())] {
         assert!(text.contains("no member is the primary") && !text.contains("failover"), "{text}");
     }
+}
+
+#[test]
+fn no_command_is_recommended_that_would_fail() {
+    let commands = |change: fn(&mut Facts)| {
+        let outcomes = after(|facts| {
+            status(facts, 0).pending_restart_reason.insert("port".to_owned(), json!({}));
+            facts.members[1] = Member { name: "b".to_owned(), is_registered: None, status: missing() };
+            change(facts);
+        });
+        ["start its host", "primacy forget", "primacy restart"].map(|it| format!("{outcomes:?}").contains(it))
+    };
+    assert_eq!(commands(|_| ()), [true, true, true]);
+    assert_eq!(commands(|it| status(it, 0).role = "replica".to_owned()), [true, true, false]);
+    assert_eq!(commands(|it| it.leader = missing()), [true, false, false]);
+}
+
+#[test]
+fn agent_problems_are_found() {
+    let one = || vec!["x".to_owned()];
+    assert_eq!(findings(|it| report(it).errors = Some(one())), "WARNING agent.errors");
+    assert_eq!(findings(|it| report(it).errors = None), "UNKNOWN agent.errors");
+    assert_eq!(findings(|it| it.witnesses.push(("c".to_owned(), Ok(1)))), "WARNING agent.errors");
+    assert_eq!(findings(|it| report(it).bootstrap_edits = Some(Ok(one()))), "WARNING agent.bootstrap");
+    assert_eq!(findings(|it| report(it).lacks_reserve = true), "WARNING host.reserve");
 }
 
 #[test]

@@ -45,9 +45,12 @@ pub async fn run(ctx: Context) {
                     tracing::info!(path = %path.display(), "deleted a set-aside data directory whose retention has expired");
                 }
                 match &pruned.short {
-                    None => next_error = Instant::now(),
+                    None => {
+                        crate::telemetry::standing::resolve("quarantine");
+                        next_error = Instant::now();
+                    }
                     Some(short) if Instant::now() >= next_error => {
-                        tracing::error!("{short}");
+                        tracing::error!(standing = "quarantine", "{short}");
                         next_error = Instant::now() + LOW_SPACE_REPEAT;
                     }
                     Some(_) => {}
