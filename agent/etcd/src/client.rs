@@ -1,6 +1,6 @@
 //! The client: endpoint selection, timeouts and rotation.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -37,8 +37,8 @@ struct Shared {
     login: Login,
     /// The ID of the etcd cluster that this client is pinned to.
     cluster: OnceCell<u64>,
-    /// The configuration errors that have been logged, so that each is logged only once.
-    logged: Mutex<BTreeSet<String>>,
+    /// The configuration errors that have been logged, so that each is logged only once a minute.
+    logged: Mutex<BTreeMap<String, Instant>>,
     current: Mutex<Current>,
     /// The adaptive timeouts; `None` for a client with a fixed timeout.
     timeouts: Option<Mutex<Timeouts>>,
@@ -464,10 +464,11 @@ impl Client {
         results
     }
 
-    /// Logs, once, a problem that needs an operator, and returns it as an error.
+    /// Logs, once a minute, a problem that needs an operator, and returns it as an error.
     fn report_once(&self, endpoint: &Endpoint, reason: String) -> Error {
         let mut logged = self.shared.logged.lock().unwrap_or_else(PoisonError::into_inner);
-        if logged.insert(reason.clone()) {
+        if logged.get(&reason).is_none_or(|at| at.elapsed().as_secs() >= 60) {
+            logged.insert(reason.clone(), Instant::now());
             tracing::error!("cannot use etcd: {reason}");
         }
         Error::NotSent { endpoint: endpoint.clone(), reason }

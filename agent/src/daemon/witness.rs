@@ -46,7 +46,7 @@ pub(super) async fn run(settings: Settings, source: Source, signals: Signals) ->
             _ = interrupt.recv() => break,
             () = &mut replaced => break,
             _ = hangup.recv() => if let Err(error) = reload(&source, &settings, &tls) {
-                tracing::error!("could not reload the configuration; keeping the previous one: {error:#}");
+                tracing::error!(standing = "configuration", "could not reload the configuration; keeping the previous one: {error:#}");
             },
         }
     }
@@ -61,6 +61,7 @@ fn reload(source: &Source, running: &Settings, tls: &watch::Sender<Option<Server
     let (new, _) = source.read(None).map_err(anyhow::Error::msg)?;
     tls.send_replace(new.rest.server()?);
     telemetry::reconfigure(&new.log);
+    telemetry::standing::resolve("configuration");
     tracing::info!("reloaded the configuration");
     if (&new.name, new.witness, &new.store, &new.rest.listen)
         != (&running.name, true, &running.store, &running.rest.listen)

@@ -53,7 +53,10 @@ fn renew(pki: &Pki, member: &str, now: Timestamp) -> anyhow::Result<bool> {
         tracing::info!(path = %path.display(), expires = %format!("{:.0}", now + validity), "renewed this member's certificate");
     }
     if let Err(error) = renew_authority(pki, &authority, now) {
-        tracing::error!("could not renew the certificate of the cluster CA: {error:#}");
+        tracing::error!(
+            standing = "certificate",
+            "could not renew the certificate of the cluster CA: {error:#}"
+        );
     }
     Ok(!is_current)
 }
@@ -129,11 +132,15 @@ pub async fn keep_renewed(live: LiveSettings, postgres: Option<Postgres>) {
 async fn check(settings: &Settings) -> bool {
     let (pki, member) = (settings.pki.clone(), settings.name.to_string());
     let work = move || {
+        crate::telemetry::standing::resolve("certificate");
         let renewed = pki.map_or(Ok(false), |pki| renew(&pki, &member, Timestamp::now()));
         // Also without a cluster CA: a client that connects rarely must not keep a replaced certificate until it expires.
         primacy_tls::reload_all();
         renewed.unwrap_or_else(|error| {
-            tracing::error!("could not check or renew this member's certificate: {error:#}");
+            tracing::error!(
+                standing = "certificate",
+                "could not check or renew this member's certificate: {error:#}"
+            );
             false
         })
     };

@@ -21,10 +21,10 @@ pub fn embed(settings: &LiveSettings) {
         let _ = settings.subscribe().wait_for(is_wanted).await;
         let serve = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime.block_on(run(&settings)),
-            Err(error) => tracing::error!(%error, "could not start the proxy"),
+            Err(error) => tracing::error!(standing = "proxy thread", %error, "could not start the proxy"),
         };
         if let Err(error) = std::thread::Builder::new().name("routing".to_owned()).spawn(serve) {
-            tracing::error!(%error, "could not start the proxy");
+            tracing::error!(standing = "proxy thread", %error, "could not start the proxy");
         }
     });
 }

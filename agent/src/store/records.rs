@@ -5,8 +5,10 @@
 
 use super::backend::Entry;
 use super::paths::{Meaning, Paths};
+use crate::host::clock::now;
 use primacy_core::store::{Initialize, Key, Leader, Record, Versioned, View};
 use primacy_core::{Epoch, Incarnation, Name, Revision, SystemId};
+use primacy_core::{Span, Time};
 use primacy_postgres::format;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -32,15 +34,16 @@ fn is_essential(key: &Key) -> bool {
     }
 }
 
-/// Logs each problem with a key once, although reads and the watch encounter it repeatedly. Clones share the state.
+/// Logs each problem with a key once, or once a minute if the key is essential, although reads and the watch encounter it repeatedly. Clones share the state.
 #[derive(Clone, Debug, Default)]
-pub struct InvalidRecordLog(Arc<Mutex<BTreeMap<String, InvalidRecord>>>);
+pub struct InvalidRecordLog(Arc<Mutex<BTreeMap<String, (InvalidRecord, Time)>>>);
 
 impl InvalidRecordLog {
     /// Logs `invalid` and returns true, unless it is the problem last logged for its key.
     pub fn report(&self, invalid: InvalidRecord) -> bool {
         let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if logged.get(&invalid.key) == Some(&invalid) {
+        let is_recent = |at: Time| !invalid.essential || now().since(at) < Span::secs(60);
+        if logged.get(&invalid.key).is_some_and(|(last, at)| *last == invalid && is_recent(*at)) {
             return false;
         }
         if invalid.essential {
@@ -55,7 +58,7 @@ impl InvalidRecordLog {
                 invalid.key
             );
         }
-        logged.insert(invalid.key.clone(), invalid);
+        logged.insert(invalid.key.clone(), (invalid, now()));
         true
     }
 }

@@ -49,6 +49,7 @@ impl Postgres {
                     if self.postmaster_pid().is_some() =>
                 {
                     tracing::error!(
+                        standing = "configuration",
                         error = %why,
                         "PostgreSQL refuses a part of the primary's configuration; correct it and reload"
                     );

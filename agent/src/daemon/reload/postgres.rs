@@ -133,7 +133,10 @@ impl PostgresReloader {
             && std::mem::replace(&mut self.is_standby_leader, leads) != leads
             && let Err(error) = self.apply(&file, false).await
         {
-            tracing::error!("could not apply the settings for this member's new role: {error}");
+            tracing::error!(
+                standing = "configuration",
+                "could not apply the settings for this member's new role: {error}"
+            );
         }
     }
 
@@ -326,9 +329,10 @@ impl PostgresReloader {
         message.extend(self.hba_problem.iter().map(|problem| format!("; {problem}")));
         if delivery.is_ok() {
             self.status.reloads_completed.send_modify(|count| *count += 1);
+            crate::telemetry::standing::resolve("configuration");
             tracing::info!("{message}");
         } else {
-            tracing::error!("{message}");
+            tracing::error!(standing = "configuration", "{message}");
         }
         self.status.events.emit("reload", &message, &json!({"request": request, "done": delivery.is_ok()}));
     }

@@ -61,7 +61,7 @@ pub(super) struct Publisher {
     written_notes: Notes,
     /// The revision of the quorum record for which `sync` was last written, and whether a synchronous mode was configured.
     written_sync: Option<(Revision, bool)>,
-    reported_duplicate: Option<Endpoint>,
+    reported_duplicate: Option<(Endpoint, std::time::Instant)>,
 }
 
 /// A completed write of the member key.
@@ -129,7 +129,8 @@ impl Publisher {
     /// would acknowledge commits under a name that elections attribute to the other data directory.
     fn report_duplicate_agent(&mut self, own: &Member) {
         let other = duplicate_agent(own, self.directory.lock().members.get(self.me.as_str()));
-        if let Some(other) = other.filter(|other| self.reported_duplicate.as_ref() != Some(other)) {
+        let recent = self.reported_duplicate.as_ref().filter(|(_, at)| at.elapsed().as_secs() < 60);
+        if let Some(other) = other.filter(|other| recent.is_none_or(|(reported, _)| reported != other)) {
             let claim = hosts::claim_in(&self.directory.lock().notes, self.me.as_str());
             if claim.is_some_and(|claim| claim.address == other.address.to_string()) {
                 tracing::error!(
@@ -145,7 +146,7 @@ impl Publisher {
                      name and data directory"
                 );
             }
-            self.reported_duplicate = Some(other);
+            self.reported_duplicate = Some((other, std::time::Instant::now()));
         }
     }
 

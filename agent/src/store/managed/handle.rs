@@ -90,6 +90,7 @@ impl Supervision {
             }
             if let Some(last) = &mut shared.lock().etcd {
                 tracing::error!(
+                    standing = "etcd supervisor",
                     "etcd's supervisor has failed, so etcd is no longer restarted or maintained; restart the agent"
                 );
                 *last = EtcdReport::default();

@@ -55,6 +55,7 @@ impl Postgres {
         let path = self.accepted_hba_path(self.state().primary);
         if rejected && let Ok(Some(accepted)) = files::read(&path) {
             tracing::error!(
+                standing = "configuration",
                 "the configured pg_hba is invalid; starting with the last accepted lines. Correct pg_hba and reload"
             );
             config.pg_hba = accepted.lines().map(str::to_owned).collect();
