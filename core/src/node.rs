@@ -178,6 +178,11 @@ impl Node {
         self.state.requests.is_restarting()
     }
 
+    /// Whether a re-clone from the present leader has been requested, and the data directory is still in place.
+    pub fn awaits_reclone(&self) -> bool {
+        self.state.local.reclone_epoch() == Some(self.view().epoch())
+    }
+
     /// Whether [maintenance mode](crate::pause) is in effect. On the leader it begins when fencing is disabled and ends when
     /// fencing is restored.
     pub fn is_paused(&self) -> bool {

@@ -75,6 +75,7 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (TEXTS, "primacy.pgbouncer", &["hosts", "databases"]),
     (TEXT, "primacy.pgbouncer", &["username", "password", "cacert", "certfile", "keyfile", "config_dir"]),
     (TEXT, "primacy.pgbouncer", &["drain_timeout", "pause_timeout", "resume_delay"]),
+    (COUNT, "primacy", &["disk_reserve_mb"]),
     (COUNT, "primacy.aside", &["keep"]),
     (TEXT, "primacy.aside", &["max_age", "dir", "delete_for_space"]),
     (Kind::Used(Shape::Flag), "tags", &["nofailover", "nosync"]),

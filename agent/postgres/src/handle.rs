@@ -100,6 +100,8 @@ pub(crate) struct SharedState {
     pub primary: bool,
     /// `pg_hba.conf` rejects clients until synchronous standbys have caught up.
     pub clients_rejected: bool,
+    /// `pg_hba.conf` rejects clients because a volume is full.
+    pub lacks_space: bool,
     /// The requested configuration is not known to be completely in effect.
     pub deferred: bool,
     /// The addresses of the other members, once they are known.

@@ -40,7 +40,11 @@ fn status(settings: &Settings, report: &EtcdReport) -> ApiResponse {
         "stopped"
     };
     let patroni = json!({"scope": settings.scope, "name": settings.name.as_str()});
-    ApiResponse::json(StatusCode::OK, &json!({"state": state, "role": "witness", "patroni": patroni}))
+    let errors = crate::telemetry::standing::errors(crate::host::clock::now()).len();
+    ApiResponse::json(
+        StatusCode::OK,
+        &json!({"state": state, "role": "witness", "standing_errors": errors, "patroni": patroni}),
+    )
 }
 
 fn metrics(settings: &Settings, report: &EtcdReport) -> ApiResponse {

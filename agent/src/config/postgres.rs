@@ -43,6 +43,8 @@ pub struct Postgres {
     pub aside_dir: Option<PathBuf>,
     /// The quarantined data that may be deleted when a clone needs its space.
     pub delete_for_space: Consent,
+    /// `primacy.disk_reserve_mb`, in bytes.
+    pub disk_reserve: u64,
     /// The directory of PostgreSQL's programs; `None` to search for them.
     pub bin_dir: Option<PathBuf>,
     /// How those programs are run.
@@ -291,6 +293,7 @@ fn postgres(
         run_dir: None,
         aside_dir: None,
         delete_for_space: Consent::Never,
+        disk_reserve: 0,
         bin_dir: absolute(section.bin_dir),
         programs,
         database: section.database.unwrap_or_else(|| "postgres".to_owned()),

@@ -234,6 +234,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
     let methods = methods::config(document, &mut errors);
     let postgres = postgres::config(file.postgresql, &file.bootstrap, &mut errors, &mut notes);
     let mut postgres = storage::config(&file.primacy, postgres, &mut errors);
+    postgres.disk_reserve = storage::reserve(&document["primacy"]["disk_reserve_mb"], &mut errors);
     let slots = slots::config(&file.bootstrap.dcs, core.acks > 0, &mut postgres, &mut ignored, &mut errors);
     let standby_cluster = super::standby_cluster::config(document, &mut postgres, &mut errors);
     literals::check_names(&postgres, &mut errors);

@@ -4,6 +4,7 @@ use super::errors::Errors;
 use super::postgres::Postgres;
 use super::raw;
 use primacy_core::policy::reclone_space::Consent;
+use serde_json::Value;
 use std::path::PathBuf;
 
 /// Adds these keys to the settings of the instance, and checks its paths.
@@ -44,6 +45,20 @@ pub(super) fn config(section: &raw::Primacy, mut postgres: Postgres, errors: &mu
     postgres
 }
 
+/// The value of `primacy.disk_reserve_mb` in bytes. An eighth of it must hold a WAL segment.
+pub(super) fn reserve(given: &Value, errors: &mut Errors) -> u64 {
+    match given.as_u64().or_else(|| given.as_str()?.parse().ok()) {
+        None if given.is_null() => 0,
+        Some(megabytes @ (0 | 128..=1_048_576)) => megabytes << 20,
+        _ => {
+            errors.push(format!(
+                "primacy.disk_reserve_mb: expected 0, or 128 to 1048576 megabytes; found {given}"
+            ));
+            0
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::Consent;
@@ -68,6 +83,7 @@ mod tests {
         );
         assert_eq!(set.aside_dir.as_deref(), Some(Path::new("/b")));
         for (keys, message) in [
+            ("disk_reserve_mb: 5", "primacy.disk_reserve_mb: expected 0, or 128"),
             ("run_dir: run", "primacy.run_dir: must be an absolute"),
             ("run_dir: \"/a\\nb\"", "primacy.run_dir: the path must not contain a line break"),
             ("aside: {dir: /srv/pg/old}", "primacy.aside.dir: must be outside"),

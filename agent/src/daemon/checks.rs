@@ -6,10 +6,12 @@ mod ports;
 mod postgres_files;
 
 use super::formats;
+use crate::config::live::LiveSettings;
 use crate::config::{KeyWarning, Settings};
 use crate::host::directories;
 use crate::instance::{preflight, skipped_parameters, state_file};
 use crate::store::{StoreClient, managed};
+use crate::telemetry::standing;
 use anyhow::{anyhow, ensure};
 
 /// What a starting agent does about a check.
@@ -161,6 +163,20 @@ pub async fn ignored(settings: &Settings) -> Vec<KeyWarning> {
     [settings.unknown.clone(), parameters].concat()
 }
 
+fn log(finding: &Finding) {
+    tracing::error!(standing = "host", check = finding.name, "{}", finding.message);
+}
+
+/// Repeats the checks whose failure a starting agent has only logged, until they pass.
+pub(super) async fn repeat_failed(live: LiveSettings) {
+    while standing::has("host") {
+        tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+        let found = run(&live.get(), |_, at_start| at_start == AtStart::Logs).await;
+        standing::resolve("host");
+        found.iter().for_each(log);
+    }
+}
+
 /// Runs the checks for a starting agent, and logs the failures that do not stop it.
 ///
 /// # Errors
@@ -168,7 +184,7 @@ pub async fn ignored(settings: &Settings) -> Vec<KeyWarning> {
 pub(super) async fn before_start(settings: &Settings) -> anyhow::Result<()> {
     let found = run(settings, |_, at_start| at_start != AtStart::Later).await;
     let (fatal, others): (Vec<_>, Vec<_>) = found.into_iter().partition(|finding| finding.stops_agent);
-    others.iter().for_each(|finding| tracing::error!(check = finding.name, "{}", finding.message));
+    others.iter().for_each(log);
     let lines: Vec<_> = fatal.into_iter().map(|finding| finding.message).collect();
     ensure!(lines.is_empty(), "{}", lines.join("\n"));
     Ok(())

@@ -167,6 +167,7 @@ async fn prepare_start(
         previous_cluster::forget_epochs(&settings.prefix, data_dir, run_dir).await?;
     }
     startup::log_config_warnings(settings);
+    crate::store::bootstrap_edits::record(settings).await;
     Ok(())
 }
 
@@ -204,6 +205,7 @@ fn spawn_schedulers(client: &StoreClient, live: &LiveSettings, status: &StatusHa
         directory: directory.clone(),
     };
     tokio::spawn(restart.run());
+    tokio::spawn(super::checks::repeat_failed(live.clone()));
     crate::proxy::embed(live);
     tokio::spawn(crate::pgbouncer::run(live.clone(), status.clone()));
     tokio::spawn(crate::control::slot_restart::run(settings.name.clone(), status.clone(), directory.clone()));

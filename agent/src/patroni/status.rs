@@ -78,6 +78,9 @@ pub fn member(snapshot: &StatusSnapshot, settings: &Settings, now: Time) -> Memb
     if snapshot.source_verdict.is_some_and(|verdict| verdict.needs_repair()) {
         more.insert("diverged".to_owned(), json!(true));
     }
+    if snapshot.disk.level != Default::default() {
+        more.insert(crate::status::disk::LEVEL_FIELD.to_owned(), json!(snapshot.disk.level));
+    }
     if snapshot.details.guard_weak.is_some() {
         more.insert("guard".to_owned(), json!("weak"));
     }

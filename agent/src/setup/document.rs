@@ -33,6 +33,7 @@ pub(super) fn new_cluster(scope: &str, locale: &str) -> anyhow::Result<Section> 
             "replication": login("replicator")?,
             "rewind": login("rewinder")?,
         }},
+        "primacy": {"disk_reserve_mb": 256},
         "bootstrap": {
             "dcs": {
                 "synchronous_mode": "quorum",

@@ -17,6 +17,10 @@ const COMMENTS: &[(&str, &str)] = &[
         "postgresql.authentication",
         "The same on all members. The superuser's TLS options apply to all three roles.",
     ),
+    (
+        "primacy.disk_reserve_mb",
+        "Kept for etcd and for deleting data. Writes stop when only this much is left.",
+    ),
     ("primacy.witness", "This host runs only etcd."),
     ("primacy.etcd", "The agent runs an etcd member on this host."),
     ("primacy.tls", "The agent renews this member's certificate with the cluster CA in this directory."),

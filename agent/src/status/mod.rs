@@ -1,7 +1,9 @@
 //! State shared between the event loop and the rest of the agent: a snapshot of the node, the event feed, and the
 //! channels for commands and reload requests.
 
+pub mod advice;
 pub mod archive;
+pub mod disk;
 pub mod elections;
 pub mod etcd;
 pub mod events;
@@ -100,6 +102,8 @@ pub struct StatusSnapshot {
     pub copy_leader: bool,
     /// The old data directories that the request for the present re-clone allows the agent to delete.
     pub delete_for_space: Consent,
+    /// The free disk space.
+    pub disk: disk::DiskStatus,
     /// Set while a clone waits for disk space: the shortage and the operator's choices.
     pub space_wait: Option<String>,
     /// Set while the node keeps WAL that may contain commits: its contents and the operator's choices.
@@ -147,7 +151,11 @@ impl StatusSnapshot {
     /// The local reason for which this member cannot proceed, if there is one.
     pub fn local_wait(&self) -> Option<String> {
         let start = || Some(format!("PostgreSQL does not start: {}", self.failed_start()?));
-        self.space_wait.clone().or_else(|| self.remote_problem.clone()).or_else(start)
+        self.space_wait
+            .clone()
+            .or_else(|| self.disk.problem())
+            .or_else(|| self.remote_problem.clone())
+            .or_else(start)
     }
 
     /// Whether the cluster is in maintenance mode.

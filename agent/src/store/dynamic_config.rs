@@ -161,7 +161,7 @@ pub fn is_copy_foreign(prefix: &str, run_dir: &Path) -> bool {
 }
 
 /// Reads the local copy, unless it belongs to another cluster. Older releases do not record the cluster.
-fn read_copy(prefix: &str, run_dir: &Path) -> Option<Section> {
+pub(super) fn read_copy(prefix: &str, run_dir: &Path) -> Option<Section> {
     match fs::read(run_dir.join(SCOPE_FILE)) {
         Ok(owner) if owner == prefix.as_bytes() => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -6,6 +6,7 @@
 pub mod addresses;
 pub mod adoption;
 pub mod backend;
+pub mod bootstrap_edits;
 pub mod directory;
 pub mod dynamic_config;
 mod etcd;

@@ -5,6 +5,7 @@ pub mod archive;
 pub mod clone_source;
 pub mod copied;
 pub mod crash;
+pub mod disk_space;
 pub mod etcd;
 pub mod lineage;
 pub mod pooler;

@@ -17,3 +17,4 @@ pub(crate) mod start;
 pub(crate) mod status;
 pub(crate) mod stop;
 pub(crate) mod wal_switch;
+pub(crate) mod write_limit;

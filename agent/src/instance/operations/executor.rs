@@ -14,11 +14,12 @@ use crate::instance::convert::{failure, state_failure};
 use crate::instance::datadir::generation::{self, Generations};
 use crate::instance::datadir::{retention, state_file};
 use crate::instance::fencing::{GuardClient, GuardRunner};
-use crate::instance::monitor::Monitor;
+use crate::instance::monitor::{Monitor, check_standby_space};
 use crate::instance::replication::{Follower, SlotManager};
 use crate::instance::timing::RETRY_INTERVAL;
 use primacy_core::instance::{Failure, Instance, Op, Operation, PersistentState};
 use primacy_core::policy::copied;
+use primacy_core::policy::disk_space::Level;
 use primacy_core::policy::reclone_space::Consent;
 use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::{DataDirId, Node, Span};
@@ -107,7 +108,9 @@ impl Executor {
                 saved?;
             }
         }
-        if matches!(operation.op, Op::StartStandby | Op::StartInPlace | Op::Follow(_) | Op::Promote) {
+        if matches!(operation.op, Op::StartStandby | Op::StartInPlace | Op::Follow(_) | Op::Promote)
+            && self.ctx.with_node(Node::awaits_reclone) != Some(true)
+        {
             // The re-clone has ended or is no longer needed, and the consent was for that one only.
             let mut status = self.ctx.status.lock();
             (status.space_wait, status.delete_for_space) = (None, Consent::Never);
@@ -158,6 +161,7 @@ impl Executor {
                 set_aside(ctx, operation, &self.monitor.last()).await
             }
             Op::StartStandby => {
+                check_standby_space(ctx)?;
                 rewind::accept_own_recovery(ctx, &self.monitor.last())?;
                 self.follower.clear_source();
                 self.archiver.before_standby_start().await;
@@ -196,6 +200,8 @@ impl Executor {
                     .await
                     .map_err(failure)
             }
+            // A checkpoint without space would crash the server before the standbys have all WAL.
+            Op::Checkpoint if ctx.status.lock().disk.level == Level::Exhausted => Ok(()),
             Op::Checkpoint => tokio::join!(self.prepare_stop(by), self.archiver.before_handover()).0,
             Op::Stop => {
                 hooks::before_stop(ctx, &self.guard, operation).await;

@@ -6,6 +6,7 @@
 mod backups;
 mod data_directory;
 mod deployment;
+mod full_disks;
 mod hosts;
 mod ledger;
 mod lost_keys;
@@ -45,6 +46,11 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-keep-promoted", recreate::from_promoted_standby),
     Case::full("procedure-existing-data", recreate::from_existing_data),
     Case::full("procedure-remove", recreate::removing),
+    Case::full("full-disks-drop", full_disks::dropping),
+    Case::full("full-disks-primary-lost", full_disks::losing_the_primary),
+    Case::full("full-disks-enlarge", full_disks::enlarging),
+    Case::full("full-disks-other-files", full_disks::other_files),
+    Case::full("full-disks-reclone", full_disks::recloning),
     // managed-etcd.md, members.md, and etcd in runbook.md
     Case::full("procedure-lost-quorum", lost_quorum::hosts_return),
     Case::full("procedure-lost-quorum-wrong-host", lost_quorum::wrong_host),

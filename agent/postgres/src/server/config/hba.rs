@@ -152,14 +152,15 @@ impl Postgres {
         let (user, method) = (quoted(&self.setup().superuser.name), self.setup().local_method());
         let agent =
             format!("local all {user} {method}{GENERATED}\nlocal replication {user} {method}{GENERATED}\n");
-        if !self.rejects_clients() {
+        let header = if self.rejects_clients() { CLOSED } else { OPEN };
+        if header == OPEN && !self.state().lacks_space {
             return format!("{OPEN}\n{agent}");
         }
         // Admit rewind connections even while clients are rejected, because a member may need a rewind before
         // it can become a synchronous standby.
         let rewind = self.rewind_lines();
         format!(
-            "{CLOSED}\n{agent}{rewind}local all all reject{GENERATED}\nhost all all all reject{GENERATED}\n"
+            "{header}\n{agent}{rewind}local all all reject{GENERATED}\nhost all all all reject{GENERATED}\n"
         )
     }
 

@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::names::{BASE_CONF, BASE_IDENT, PATHS_CONF, SLOTS_CONF, SOURCES_CONF, SYNC_CONF};
+use crate::names::{BASE_CONF, BASE_IDENT, FULL_DISK_CONF, PATHS_CONF, SLOTS_CONF, SOURCES_CONF, SYNC_CONF};
 use crate::server::config::parser::assignment;
 use crate::server::config::sources::Sources;
 use crate::server::config::sync_standbys::SYNC_PARAMETERS;
@@ -210,7 +210,7 @@ impl Settings {
         for (name, value) in parameters {
             writeln!(text, "{name} = {}", quoted(value)).expect("writing to a string");
         }
-        for optional in [SLOTS_CONF, PATHS_CONF] {
+        for optional in [SLOTS_CONF, PATHS_CONF, FULL_DISK_CONF] {
             let path = quoted(&self.run_dir.join(optional).to_string_lossy());
             writeln!(text, "include_if_exists {path}").expect("writing to a string");
         }
