@@ -212,6 +212,7 @@ fn storage_findings(cluster: &Cluster) -> Result<()> {
         &node,
         &[
             ("critical postgres.checksums h1", "primacy reinit h1"),
+            ("warning agent.errors h1", "corrupted pages"),
             ("critical postgres.archive h1", "could not archive"),
             ("critical host.disk h1", "pg_tblspc"),
         ],
@@ -219,7 +220,7 @@ fn storage_findings(cluster: &Cluster) -> Result<()> {
     ensure!(node.log().contains("PostgreSQL has read corrupted pages"), "the agent logs no checksum failure");
     ensure!(node.get("/metrics")?.text.contains("primacy_checksum_failures_total{"), "the metric is missing");
     archive.set_failing(false)?;
-    expect_none(&node, "--skip=cluster,etcd,host,postgres.fencing,postgres.checksums")
+    expect_none(&node, "--skip=cluster,etcd,host,postgres.fencing,postgres.checksums,agent.errors")
 }
 
 /// A slow or frozen component makes its checks fail or unknown, and the others still run.
