@@ -1,4 +1,4 @@
-//! Invariant I45: when replicated data fills all volumes, etcd always has space, no standby stops, and the primary stays. Writes
+//! Invariant I42: when replicated data fills all volumes, etcd always has space, no standby stops, and the primary stays. Writes
 //! resume once the data is deleted.
 //!
 //! The faults are a table that grows in bursts, volumes of different sizes, levels that are published late, and a client that

@@ -100,7 +100,7 @@ pub(crate) fn check_models(seed: u64, length_us: u64) -> Result<(), Violation> {
     repeat(&mut || check.advance()).map_err(violated("I36", "logical slots"))?;
     let mut check = pooler::Check::new(seed);
     repeat(&mut || check.advance()).map_err(violated("I40", "pooler"))?;
-    disk_space::check(&mut Rng::new(seed.rotate_left(45))).map_err(violated("I45", "full volumes"))?;
+    disk_space::check(&mut Rng::new(seed.rotate_left(45))).map_err(violated("I42", "full volumes"))?;
     let mut check = reclone_space::Check::new(seed);
     repeat(&mut || check.advance()).map_err(violated("I32", "space for a clone"))
 }

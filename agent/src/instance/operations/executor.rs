@@ -200,8 +200,6 @@ impl Executor {
                     .await
                     .map_err(failure)
             }
-            // A checkpoint without space would crash the server before the standbys have all WAL.
-            Op::Checkpoint if ctx.status.lock().disk.level == Level::Exhausted => Ok(()),
             Op::Checkpoint => tokio::join!(self.prepare_stop(by), self.archiver.before_handover()).0,
             Op::Stop => {
                 hooks::before_stop(ctx, &self.guard, operation).await;
@@ -220,6 +218,10 @@ impl Executor {
     /// Writes a checkpoint and drains PgBouncer. After a long drain the checkpoint is repeated, so that the shutdown stays short.
     async fn prepare_stop(&self, by: Instant) -> Result<(), Failure> {
         let (ctx, postgres) = (&self.ctx, &self.ctx.postgres);
+        // A checkpoint without space would crash the server before the standbys have all WAL.
+        if ctx.status.lock().disk.level == Level::Exhausted {
+            return Ok(());
+        }
         postgres.restore_login(by).await;
         let mut written = postgres.checkpoint_until_short(by).await;
         let is_primary = ctx.with_node(|node| node.is_primary(now())) == Some(true);
