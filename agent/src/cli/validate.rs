@@ -6,6 +6,7 @@ use super::terminal::{notify, print};
 use crate::config::{Settings, Source, TTL_SECONDS};
 use crate::daemon::checks;
 use crate::host::{directories, service_user};
+use crate::store::bootstrap_edits;
 use primacy_core::Span;
 use std::path::Path;
 
@@ -47,6 +48,10 @@ pub async fn run(path: Option<&Path>, ignore_ports: bool, strict: bool) -> Resul
 fn print_notes(settings: &Settings) {
     if let Some(warning) = settings.proxy.ports.on_member_warning() {
         notify(&format!("warning: {warning}"));
+    }
+    let edits = bootstrap_edits::find(settings);
+    if !edits.is_empty() {
+        notify(&format!("warning: {}; {}", bootstrap_edits::describe(&edits), bootstrap_edits::REMEDY));
     }
     let is_shadowed = |line: &String| match line.split_whitespace().collect::<Vec<_>>()[..] {
         ["local", _, user, ref method @ ..] => {
