@@ -6,8 +6,10 @@ use super::request::{CLIENT_TIMEOUT, ClientInfo};
 use super::response::ApiResponse;
 use super::state::Api;
 use crate::config::{Allowlist, Rest};
+use crate::host::secret::{self, BEARER_DIGEST_FIELD};
 use crate::store::directory::{Directory, Member};
 use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
@@ -37,19 +39,11 @@ pub(super) async fn authorize(
         origin::check(&api.settings.get().rest, request.headers())?;
     }
     let describes_host = first_segment(request.uri().path()) == "diagnostics";
-    if (is_mutating(request.method()) || describes_host) && !is_join(&request) {
-        let settings = api.settings.get();
+    if (is_mutating(request.method()) || describes_host) && !is_signed(&request) {
         let client = request.extensions().get::<ClientInfo>().cloned().unwrap_or_default();
-        // `/failsafe` is exempt from the allowlist: the request proves its origin with the nonce of the
-        // leader's lease, and checking the allowlist may need DNS, which can fail together with etcd.
-        let is_exempt = request.uri().path() == "/failsafe";
-        if !is_exempt && !is_allowed(&settings.rest.allowlist, &api.directory, client.address).await {
-            return Err(ApiResponse::text(StatusCode::FORBIDDEN, "Access is denied"));
-        }
-        if settings.rest.clients != ClientAuth::Anybody && !client.has_certificate {
-            return Err(ApiResponse::text(StatusCode::FORBIDDEN, "client certificate required"));
-        }
-        if let Err(refusal) = check_password(&settings.rest, request.headers()) {
+        let is_exempt =
+            request.uri().path() == "/failsafe" && may_be_leader(&api, &client, request.headers());
+        if let Err(refusal) = check(&api, &client, request.headers(), is_exempt).await {
             let mut response = refusal.into_response();
             // A challenge would make the browser show its own password prompt, and cache the answer.
             if origin::is_from_dashboard(request.headers()) {
@@ -61,15 +55,62 @@ pub(super) async fn authorize(
     Ok(next.run(request).await)
 }
 
-/// A joining host has no password or certificate yet and is not a member. The handler checks its join token instead.
-fn is_join(request: &Request) -> bool {
-    request.method() == Method::POST && request.uri().path() == "/join"
+/// Whether the client passes the controls for requests that change something.
+pub(super) async fn is_authorized(api: &Api, request: &Parts) -> bool {
+    let client = request.extensions.get::<ClientInfo>().cloned().unwrap_or_default();
+    check(api, &client, &request.headers, false).await.is_ok()
+}
+
+async fn check(
+    api: &Api,
+    client: &ClientInfo,
+    headers: &HeaderMap,
+    skips_allowlist: bool,
+) -> Result<(), ApiResponse> {
+    let rest = &api.settings.get().rest;
+    if !skips_allowlist && !is_allowed(&rest.allowlist, &api.directory, client.address).await {
+        return Err(ApiResponse::text(StatusCode::FORBIDDEN, "Access is denied"));
+    }
+    if rest.clients != ClientAuth::Anybody && !client.has_certificate {
+        return Err(ApiResponse::text(StatusCode::FORBIDDEN, "client certificate required"));
+    }
+    check_password(rest, headers)
+}
+
+/// Whether a failsafe request is exempt from the allowlist, which need not name the members, and may need DNS, which can fail
+/// together with etcd. The request's nonce is no secret: that of an adopted cluster follows from its public history.
+fn may_be_leader(api: &Api, client: &ClientInfo, headers: &HeaderMap) -> bool {
+    let rest = &api.settings.get().rest;
+    if rest.authentication.is_some() || rest.clients != ClientAuth::Anybody {
+        return true;
+    }
+    let leader =
+        api.status.lock().node.as_ref().and_then(|node| Some(node.view().reign.as_ref()?.holder.clone()));
+    let contents = api.directory.lock();
+    let given = headers.get(header::AUTHORIZATION).map(|value| secret::digest(value.as_bytes()));
+    if given.is_some()
+        && contents.last_seen.values().any(|it| it.text(BEARER_DIGEST_FIELD) == given.as_deref())
+    {
+        return true;
+    }
+    // An earlier release publishes no digest, and an agent that has started without etcd knows none.
+    let lacks_digest =
+        leader.and_then(|name| contents.last_seen.get(name.as_str())?.text(BEARER_DIGEST_FIELD)).is_none();
+    lacks_digest && client.address.is_some_and(|address| contents.member_addresses.contains(&address))
+}
+
+/// The handlers of these requests check a signature from the CA's key instead. A joining host has no other credential yet.
+fn is_signed(request: &Request) -> bool {
+    request.method() == Method::POST && ["/join", "/rotation"].contains(&request.uri().path())
 }
 
 fn check_password(rest: &Rest, headers: &HeaderMap) -> Result<(), ApiResponse> {
     let Some(expected) = &rest.authentication else { return Ok(()) };
+    let is_valid = |given: &[u8]| {
+        rest.alternative.iter().chain([expected]).any(|it| secret::are_equal(given, it.as_bytes()))
+    };
     match headers.get(header::AUTHORIZATION) {
-        Some(given) if given.as_bytes() == expected.as_bytes() => Ok(()),
+        Some(given) if is_valid(given.as_bytes()) => Ok(()),
         Some(_) => Err(ApiResponse::text(StatusCode::UNAUTHORIZED, "not authenticated")),
         None => Err(ApiResponse::text(StatusCode::UNAUTHORIZED, "no auth header received")),
     }
@@ -149,5 +190,20 @@ mod tests {
         assert_eq!(rejection(closed, None), Some(StatusCode::UNAUTHORIZED));
         assert_eq!(rejection(closed, Some("Basic dTpw")), Some(StatusCode::UNAUTHORIZED));
         assert_eq!(rejection(closed, Some("Basic dTpwOnc=")), None);
+    }
+
+    #[test]
+    fn failsafe_request_needs_a_published_secret_or_the_address_of_a_member() {
+        let api = test_api("allowlist: 10.0.0.0/8");
+        let bearer = api.settings.get().rest.bearer().expect("a secret");
+        let is_exempt = |from: &str, given: &'static str| {
+            let headers = HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static(given))]);
+            may_be_leader(&api, &ClientInfo { address: from.parse().ok(), ..ClientInfo::default() }, &headers)
+        };
+        api.directory.lock().member_addresses.insert([127, 0, 0, 7].into());
+        assert!(is_exempt("127.0.0.7", "") && !is_exempt("127.0.0.8", bearer));
+        let key = crate::patroni::member(&api.status.lock(), &api.settings.get(), crate::host::clock::now());
+        api.directory.lock().last_seen.insert("b".into(), key);
+        assert!(is_exempt("127.0.0.8", bearer) && !is_exempt("127.0.0.8", "Bearer 0"));
     }
 }

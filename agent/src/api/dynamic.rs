@@ -1,12 +1,14 @@
 //! `/config`: the cluster's dynamic configuration.
 
+use super::auth;
 use super::request::RequiredBody;
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
-use crate::config::{Section, pause};
+use crate::config::{Section, masking, pause};
 use crate::control::validate_dynamic;
 use crate::store::dynamic_config::{self, Change, ChangeError};
 use axum::extract::State;
+use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use primacy_tls::ClientAuth;
 use serde_json::Value;
@@ -18,11 +20,14 @@ use tokio::time::timeout;
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the configuration from the watch's cache.
-pub(super) async fn get(State(api): State<Api>) -> ApiResult {
+pub(super) async fn get(State(api): State<Api>, request: Parts) -> ApiResult {
     let stored = api.directory.lock().dynamic.borrow().clone();
-    let stored =
+    let mut stored =
         stored.ok_or_else(|| ApiResponse::text(StatusCode::BAD_GATEWAY, ChangeError::Missing.to_string()))?;
     let _ = timeout(APPLY_TIMEOUT, applied(&api, stored.revision)).await;
+    if api.settings.get().rest.mask_config && !auth::is_authorized(&api, &request).await {
+        masking::mask(&mut stored.section);
+    }
     Ok(ApiResponse::json(StatusCode::OK, &Value::Object(stored.section)))
 }
 
@@ -45,6 +50,12 @@ pub(super) async fn change(
     }
     if section.is_empty() {
         return Err(ApiResponse::text(StatusCode::BAD_REQUEST, "expected a non-empty JSON object"));
+    }
+    if String::from_utf8_lossy(&body).contains(masking::MASK) {
+        return Err(ApiResponse::text(
+            StatusCode::BAD_REQUEST,
+            "the body has hidden values; send the credentials with GET /config too",
+        ));
     }
     let client = api.connect_to_store()?;
     let change =

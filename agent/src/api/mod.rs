@@ -18,6 +18,7 @@ mod reload;
 mod request;
 mod response;
 mod restart;
+mod rotation;
 mod routes;
 mod routing;
 mod serve;

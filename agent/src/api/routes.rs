@@ -8,7 +8,7 @@ use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use super::{
     audit, auth, diagnostics, dynamic, events, failover, failsafe, health, join, reinitialize, reload,
-    restart, routing, status, switchover, ui,
+    restart, rotation, routing, status, switchover, ui,
 };
 use axum::Router;
 use axum::extract::{FromRequest as _, Query, Request, State};
@@ -38,6 +38,7 @@ pub(super) fn router(api: Api) -> Router {
         ("/reinitialize", resource().post(reinitialize::post)),
         ("/reload", resource().post(reload::post)),
         ("/join", resource().get(join::get).post(join::post)),
+        ("/rotation", resource().post(rotation::post)),
     ];
     let mut router = Router::new();
     for (path, methods) in resources {
@@ -135,6 +136,7 @@ mod tests {
             ("POST /switchover", [401, 411]),
             ("POST /failover", [401, 411]),
             ("POST /failsafe", [401, 411]),
+            ("POST /rotation", [411, 411]),
             ("PUT /config", [401, 411]),
             ("DELETE /restart", [401, 404]),
             ("POST /config", [401, 501]),

@@ -4,6 +4,7 @@ use super::response::ApiResponse;
 use crate::config::Source;
 use crate::config::live::LiveSettings;
 use crate::control::restart::RestartScheduler;
+use crate::rotation::Rotator;
 use crate::status::StatusHandle;
 use crate::store::StoreClient;
 use crate::store::directory::Directory;
@@ -23,6 +24,8 @@ pub struct Api {
     pub source: Source,
     /// The event loop's store client. Handlers use [`connect_to_store`](Self::connect_to_store) instead.
     pub store: StoreClient,
+    /// Replaces the CA and the passwords.
+    pub rotator: Rotator,
 }
 
 impl Api {
@@ -45,12 +48,14 @@ pub(super) fn test_api(restapi: &str) -> Api {
         tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
     });
     let _context = tokio::runtime::Handle::try_current().is_err().then(|| RUNTIME.enter());
+    let settings = LiveSettings::new(crate::config::Settings::parse(&file).expect("a valid file"));
     let status = StatusHandle::new().0;
     Api {
         restarts: RestartScheduler::load(status.clone(), std::path::Path::new("/nowhere")),
         status,
         directory: Directory::default(),
-        settings: LiveSettings::new(crate::config::Settings::parse(&file).expect("a valid file")),
+        rotator: Rotator::new(settings.clone(), Source::of(None), None),
+        settings,
         source: Source::of(None),
         store: StoreClient::unreachable(),
     }

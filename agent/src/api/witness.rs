@@ -1,19 +1,20 @@
-//! The read-only REST API of a witness.
+//! The REST API of a witness.
 
 use super::response::ApiResponse;
-use super::ui;
+use super::{rotation, ui};
 use crate::config::Settings;
 use crate::patroni;
+use crate::rotation::Rotator;
 use crate::status::etcd::EtcdReport;
 use axum::Router;
 use axum::http::StatusCode;
-use axum::routing::{MethodRouter, get};
+use axum::routing::{MethodRouter, get, post};
 use serde_json::json;
 use std::sync::Arc;
 use tokio::sync::watch;
 
 /// Every other path fails with 503, so that a load balancer never takes a witness for a database.
-pub fn router(settings: &Settings, report: &watch::Receiver<EtcdReport>) -> Router {
+pub fn router(settings: &Settings, report: &watch::Receiver<EtcdReport>, rotator: Rotator) -> Router {
     let route = |respond: fn(&Settings, &EtcdReport) -> ApiResponse| {
         let (settings, report) = (settings.clone(), report.clone());
         get(move || std::future::ready(respond(&settings, &report.borrow().clone())))
@@ -24,6 +25,7 @@ pub fn router(settings: &Settings, report: &watch::Receiver<EtcdReport>) -> Rout
         .route("/readiness", route(|_, report| check(report.is_healthy)))
         .route("/patroni", route(status))
         .route("/metrics", route(metrics))
+        .route("/rotation", post(move |body| rotation::serve(rotator.clone(), body)))
         .fallback(async || ApiResponse::unavailable("this node is a witness; it runs no PostgreSQL"))
 }
 

@@ -41,6 +41,10 @@ pub enum Command {
     Join(super::join::JoinArgs),
     /// Print the command that adds a host, with a new join token
     Token(TokenArgs),
+    /// Replace the cluster CA with all keys, or the generated passwords, while the cluster runs
+    ///
+    /// Run it on one database member. After an error or an interruption, run it again to continue.
+    Rotate(RotateArgs),
     /// Run a disposable cluster of three members on this machine until Ctrl-C
     Playground(super::playground::PlaygroundArgs),
     /// Run the agent that manages this host's PostgreSQL
@@ -213,7 +217,7 @@ pub struct TokenArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// How long the token is valid
-    #[arg(long, default_value = "24h", value_name = "DURATION", value_parser = provision::duration)]
+    #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = provision::duration)]
     pub ttl: Duration,
     /// Revoke all tokens that have been issued, instead of printing a new one
     #[arg(long, conflicts_with = "ttl")]
@@ -221,6 +225,35 @@ pub struct TokenArgs {
     /// Output format
     #[arg(short = 'o', long = "format", default_value = "pretty")]
     pub output: provision::Format,
+}
+
+/// The credentials that `rotate` replaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Credential {
+    /// The cluster CA, each host's key and certificate, and so all join tokens
+    Ca,
+    /// The passwords of the REST API and of the superuser, replication and rewind roles
+    Passwords,
+    /// Both; use this after a leak, because each gives access to the other
+    All,
+}
+
+/// The arguments of `rotate`.
+#[derive(Debug, Args)]
+pub struct RotateArgs {
+    /// The credentials to replace
+    pub credential: Credential,
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// Do not wait before the servers use the new CA: the clients have the new ca.crt, or verify no certificates
+    #[arg(long)]
+    pub clients_ready: bool,
+    /// Continue without this host, which is down; it loses its access
+    #[arg(long, value_name = "NAME")]
+    pub exclude: Vec<String>,
+    /// Do not ask for confirmation of the hosts
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// The arguments of `upgrade`.

@@ -32,6 +32,7 @@ mod reinit;
 mod reload;
 mod remove;
 mod restart;
+mod rotate;
 mod standby_cluster;
 mod stolon;
 mod survey;
@@ -67,6 +68,7 @@ pub async fn run(command: Command) -> Code {
         Command::Init(args) => init::run(&args).await,
         Command::Join(args) => join::run(&args).await,
         Command::Token(args) => token::run(&args).await,
+        Command::Rotate(args) => rotate::run(&args).await,
         Command::Playground(args) => playground::run(&args).await,
         Command::GenerateConfig(args) => generate::run(&args),
         Command::Completions { shell } => completions(shell),
@@ -114,6 +116,7 @@ fn own_member(command: &Command) -> Option<&args::Cluster> {
         Command::Explain(args) => Some(&args.cluster),
         Command::RebuildStore(args) => Some(&args.cluster),
         Command::Reinit(args) if args.of.cluster.scope.is_none() => Some(&args.of.cluster),
+        Command::Rotate(args) => Some(&args.cluster),
         Command::Token(args) => Some(&args.cluster),
         Command::Upgrade(args) if !args.preflight => Some(&args.cluster),
         _ => None,

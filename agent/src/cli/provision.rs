@@ -1,6 +1,7 @@
 //! The parts that `init`, `join` and `token` share: starting the service, and the output.
 
 use super::failure::Failure;
+use super::terminal::prompt;
 use crate::config::{Address, DEFAULT_PATH, parse_duration};
 use crate::pki::{CA_CERTIFICATE, Token};
 use crate::setup::{Installed, service};
@@ -117,19 +118,22 @@ pub struct Invitation {
 impl Invitation {
     fn command(&self) -> String {
         let members: Vec<String> = self.members.iter().map(ToString::to_string).collect();
-        format!("sudo primacy join {} --token {}", quoted(&members.join(",")), self.token.encode())
+        format!("sudo primacy join {}", quoted(&members.join(",")))
     }
 
     pub fn json(&self) -> Value {
         let members: Vec<String> = self.members.iter().map(ToString::to_string).collect();
-        json!({"token": self.token.encode(), "members": members, "expires": self.token.expires(), "command": self.command()})
+        // Scripts run this command without any input.
+        let command = format!("{} --token {}", self.command(), self.token.encode());
+        json!({"token": self.token.encode(), "members": members, "expires": self.token.expires(), "command": command})
     }
 
     pub fn text(&self) -> String {
         format!(
-            "To add a host, run this command on it. Keep the token secret; it expires at {}.\n\n{}",
+            "To add a host, run this command on it:\n\n  {}\n\nIt asks for this token. Keep it secret; it expires at {}.\n\n  {}",
+            self.command(),
             self.token.expires(),
-            self.command()
+            self.token.encode()
         )
     }
 }
@@ -138,6 +142,11 @@ impl Invitation {
 pub fn quoted(word: &str) -> String {
     let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "/_.,:-".contains(c));
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+/// Reads the join token from the terminal, or else from stdin.
+pub fn ask_token() -> Result<String, Failure> {
+    prompt("Join token:").map_or_else(|| read_secret(Path::new("-")), Ok)
 }
 
 /// Reads a secret from a file, or from stdin if the path is `-`. A byte order mark and the final line break are dropped.

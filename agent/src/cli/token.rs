@@ -4,8 +4,9 @@ use super::args::TokenArgs;
 use super::cluster::{read_cluster, settings, store_client};
 use super::failure::Failure;
 use super::provision::{Format, Invitation};
-use super::terminal::print;
-use crate::pki::{Authority, Token};
+use super::terminal::{notify, print};
+use crate::host::service_user::become_owner_of;
+use crate::pki::{Authority, Token, revocation};
 use crate::store::hosts;
 use jiff::Timestamp;
 use serde_json::json;
@@ -19,8 +20,14 @@ pub async fn run(args: &TokenArgs) -> Result<(), Failure> {
     })?;
     let (authority, store) = (Authority::load(&pki.dir)?, store_client(&settings)?);
     let snapshot = read_cluster(&settings).await?;
+    let generation =
+        hosts::raise_revocations(&store, revocation::load(&pki.dir)?).await.map_err(Failure::unreachable)?;
     if args.revoke {
-        hosts::revoke_tokens(&store).await.map_err(Failure::write_failed)?;
+        let next = revocation::next(generation, Timestamp::now());
+        hosts::raise_revocations(&store, next).await.map_err(Failure::write_failed)?;
+        if let Err(error) = become_owner_of(&pki.dir).and_then(|_| revocation::save(&pki.dir, next)) {
+            notify(&format!("primacy: this host has no copy of the revocation yet: {error:#}"));
+        }
         let text = format!("revoked all join tokens of cluster {}", settings.scope);
         return print(&if args.output == Format::Json { json!({"revoked": true}).to_string() } else { text });
     }
@@ -31,7 +38,6 @@ pub async fn run(args: &TokenArgs) -> Result<(), Failure> {
             "no database member is running, so no host could join; start an agent first",
         ));
     }
-    let generation = hosts::revocations(&store).await.map_err(Failure::unreachable)?;
     let invitation =
         Invitation { token: Token::issue(&authority, generation, Timestamp::now(), args.ttl)?, members };
     print(&if args.output == Format::Json { format!("{:#}", invitation.json()) } else { invitation.text() })

@@ -5,11 +5,13 @@ use super::allowlist::{self, Allowlist};
 use super::errors::Errors;
 use super::lenient::Notes;
 use super::raw;
+use crate::host::secret;
 use anyhow::Context as _;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use primacy_tls::{Ciphers, ClientAuth, Files, Secret, Server, ServerVerification};
+use serde_json::Value;
 use std::path::PathBuf;
 
 /// The settings of the REST server and client.
@@ -21,6 +23,10 @@ pub struct Rest {
     pub connect: Address,
     /// The `Authorization` header required of requests that change something, if any.
     pub authentication: Option<String>,
+    /// A second header that is accepted while the password is being rotated.
+    pub alternative: Option<String>,
+    /// Whether `GET /config` hides possible secrets from clients that may not change anything.
+    pub mask_config: bool,
     /// The `Authorization` header sent to other members.
     pub client_authorization: Option<String>,
     /// The clients that may send requests that change something.
@@ -88,6 +94,8 @@ pub(super) fn config(given: raw::Restapi, ctl: raw::Ctl, errors: &mut Errors, no
         listen,
         connect,
         authentication,
+        alternative: None,
+        mask_config: false,
         client_authorization,
         allowlist,
         headers,
@@ -104,7 +112,7 @@ pub(super) fn config(given: raw::Restapi, ctl: raw::Ctl, errors: &mut Errors, no
 fn headers(given: &raw::Restapi, errors: &mut Errors, notes: &mut Notes) -> HeaderMap {
     let for_tls = given.certfile.is_some().then_some(&given.https_extra_headers);
     let mut headers = HeaderMap::new();
-    let server = |value: &serde_json::Value| match value.as_str()?.to_ascii_lowercase().as_str() {
+    let server = |value: &Value| match value.as_str()?.to_ascii_lowercase().as_str() {
         "original" => Some(None),
         "productonly" => Some(Some("Primacy")),
         "minimal" => Some(Some(concat!("Primacy/", env!("CARGO_PKG_VERSION")))),
@@ -130,9 +138,7 @@ fn headers(given: &raw::Restapi, errors: &mut Errors, notes: &mut Notes) -> Head
 /// disable authentication.
 fn authentication(section: &str, given: raw::Credentials, errors: &mut Errors) -> Option<String> {
     match (given.username, given.password) {
-        (Some(username), Some(password)) => {
-            Some(format!("Basic {}", BASE64_STANDARD.encode(format!("{username}:{password}"))))
-        }
+        (Some(username), Some(password)) => Some(basic(&username, &password)),
         (None, None) => None,
         (_, _) => {
             errors.push(format!("{section}.authentication: needs both username and password"));
@@ -141,7 +147,33 @@ fn authentication(section: &str, given: raw::Credentials, errors: &mut Errors) -
     }
 }
 
+fn basic(username: &str, password: &str) -> String {
+    format!("Basic {}", BASE64_STANDARD.encode(format!("{username}:{password}")))
+}
+
 impl Rest {
+    /// Adds the settings that Patroni does not have.
+    pub(super) fn complete(&mut self, section: &Value, alternative_password: Option<String>) {
+        self.mask_config = !matches!(section["mask_config"], Value::Null | Value::Bool(false));
+        self.alternative = self
+            .login()
+            .zip(alternative_password)
+            .map(|((username, _), password)| basic(&username, &password));
+    }
+
+    /// The user name and the password that the server requires.
+    pub fn login(&self) -> Option<(String, String)> {
+        let encoded = self.authentication.as_ref()?.strip_prefix("Basic ")?;
+        let text = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
+        text.split_once(':').map(|(username, password)| (username.to_owned(), password.to_owned()))
+    }
+
+    /// The `Authorization` header of this agent's failsafe requests, if there is an allowlist but no password.
+    pub fn bearer(&self) -> Option<&'static str> {
+        secret::agent_bearer()
+            .filter(|_| self.client_authorization.is_none() && self.allowlist != Allowlist::default())
+    }
+
     /// Loads the server's certificate, if TLS is enabled. Parsing does not do that, because a user of the
     /// command line need not be able to read the key.
     ///

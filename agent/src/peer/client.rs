@@ -18,7 +18,8 @@ pub struct Credentials {
 impl Credentials {
     /// Reads the TLS files. This blocks, so it is done in advance: requests are often needed while storage hangs.
     pub fn load(rest: &Rest) -> Credentials {
-        Credentials { tls: http::tls_client(rest), authorization: rest.client_authorization.clone() }
+        let authorization = rest.client_authorization.as_deref().or(rest.bearer()).map(str::to_owned);
+        Credentials { tls: http::tls_client(rest), authorization }
     }
 }
 

@@ -39,14 +39,16 @@ impl Authority {
         Authority::from_pem(&self_signed(&key, now - BACKDATING..now + CA_VALIDITY)?, &key.serialize_pem())
     }
 
-    /// Parses a CA's certificate and key.
+    /// Parses a CA's certificate and key. Of several certificates, as during a rotation, the key selects one.
     ///
     /// # Errors
     /// If either is malformed, or they do not belong together.
     pub fn from_pem(certificate: &str, key: &str) -> anyhow::Result<Authority> {
-        let (pem, certificate) =
-            (certificate.to_owned(), Certificate::parse(certificate).context(CA_CERTIFICATE)?);
         let key = KeyPair::from_pem(key).context(CA_KEY)?;
+        let mut all = Certificate::parse_all(certificate);
+        all.sort_by_key(|it| it.pin != pin_of(&key));
+        let pem: String = all.iter().map(Certificate::pem).collect();
+        let certificate = Certificate::parse(&pem).context(CA_CERTIFICATE)?;
         ensure!(pin_of(&key) == certificate.pin, "{CA_KEY} is not the key of {CA_CERTIFICATE}");
         Ok(Authority { key, pem, certificate })
     }
@@ -76,7 +78,7 @@ impl Authority {
         self.certificate.pin
     }
 
-    /// The CA's certificate.
+    /// The CA's certificate, followed by the others that are trusted.
     pub fn certificate_pem(&self) -> &str {
         &self.pem
     }
@@ -86,10 +88,10 @@ impl Authority {
         self.key.serialize_pem()
     }
 
-    /// The key that signs join tokens. It is derived from the CA's key, so all members have the same one.
-    pub(super) fn token_key(&self) -> hmac::Key {
+    /// The key that signs messages for `purpose`. It is derived from the CA's key, so all members have the same one.
+    pub fn derived_key(&self, purpose: &str) -> hmac::Key {
         let root = hmac::Key::new(hmac::HMAC_SHA256, self.key.serialized_der());
-        hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&root, b"primacy join token").as_ref())
+        hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&root, purpose.as_bytes()).as_ref())
     }
 
     /// A new certificate for the CA with the same key and name, so that it verifies all earlier certificates and the

@@ -56,6 +56,12 @@ impl Certificate {
         })
     }
 
+    /// Parses all well-formed certificates in `pem`.
+    pub fn parse_all(pem: &str) -> Vec<Certificate> {
+        let starts = pem.match_indices("-----BEGIN CERTIFICATE-----");
+        starts.filter_map(|(at, _)| Certificate::parse(&pem[at..]).ok()).collect()
+    }
+
     /// This certificate alone, without whatever surrounded it in the parsed text.
     pub fn pem(&self) -> String {
         let lines: Vec<String> = self.der.chunks(48).map(|line| BASE64_STANDARD.encode(line)).collect();

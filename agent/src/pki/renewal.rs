@@ -1,6 +1,7 @@
 //! Renews this member's certificate, and the CA's, when half of their validity has passed.
 //!
 //! A renewal keeps the keys. It replaces a single file, so no reader can find a certificate and a key that do not match.
+//! Only a change of the CA replaces the member's key.
 
 use super::authority::{Authority, BACKDATING, CA_VALIDITY, pin_of};
 use super::certificate::Certificate;
@@ -15,6 +16,7 @@ use rcgen::KeyPair;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 
@@ -24,12 +26,40 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the TLS files are reloaded if there is no cluster CA.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(600);
 
+/// Held while the files are checked or changed.
+static FILES: Mutex<()> = Mutex::new(());
+
+/// Lets `write` change the CA's files, then renews the certificate if necessary and makes the agent use the result.
+///
+/// # Errors
+/// If a file cannot be read or written.
+pub fn change_authority(
+    pki: &Pki,
+    member: &str,
+    write: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let _files = FILES.lock().unwrap_or_else(PoisonError::into_inner);
+    write()?;
+    renew(pki, member, Timestamp::now())?;
+    primacy_tls::reload_all();
+    Ok(())
+}
+
+/// Makes PostgreSQL read the certificate. A server that is not running does so when it starts.
+///
+/// # Errors
+/// If the server cannot be signalled.
+pub fn reload_server(postgres: &Postgres) -> rustix::io::Result<()> {
+    postgres.postmaster_pid().and_then(Pid::from_raw).map_or(Ok(()), |pid| kill_process(pid, Signal::HUP))
+}
+
 /// Creates this member's key and certificate with the CA in `pki.dir`.
 ///
 /// # Errors
 /// If the CA cannot be read or a file cannot be written.
 pub fn issue_first(pki: &Pki, member: &str, now: Timestamp) -> anyhow::Result<()> {
-    files::replace(&pki.dir.join(MEMBER_KEY), &KeyPair::generate()?.serialize_pem(), PRIVATE)?;
+    // An interrupted command may have left a certificate for another member name.
+    files::replace(&pki.dir.join(MEMBER_CERTIFICATE), "", PUBLIC)?;
     renew(pki, member, now).map(drop)
 }
 
@@ -37,18 +67,26 @@ pub fn issue_first(pki: &Pki, member: &str, now: Timestamp) -> anyhow::Result<()
 /// did. This blocks on file I/O.
 fn renew(pki: &Pki, member: &str, now: Timestamp) -> anyhow::Result<bool> {
     let authority = Authority::load(&pki.dir)?;
-    let key = member_key(pki)?;
     let (path, names) = (pki.dir.join(MEMBER_CERTIFICATE), names(pki));
     let validity = SignedDuration::try_from(pki.validity)?;
-    let is_current = files::read(&path).and_then(|pem| Certificate::parse(&pem)).is_ok_and(|found| {
-        let matches = found.pin == pin_of(&key)
-            && found.issuer == authority.certificate.subject
-            && found.names == names;
+    let found = files::read(&path).and_then(|pem| Certificate::parse(&pem)).ok();
+    // Certificates are public, so certifying a key from the time of another CA would make its old copies valid again.
+    let found = found.filter(|found| found.issuer == authority.certificate.subject);
+    let kept = match &found {
+        Some(found) => member_key(pki)?.filter(|key| pin_of(key) == found.pin),
+        None => None,
+    };
+    let (is_new_key, key) = (kept.is_none(), kept.map_or_else(KeyPair::generate, Ok)?);
+    let is_current = found.is_some_and(|found| {
+        let matches = !is_new_key && found.names == names;
         matches && !is_due(&found, validity, now) && found.not_after <= now + validity + validity / 2
     });
     if !is_current {
         let pem =
             authority.issue(&key, member, names.into_iter().collect(), now - BACKDATING..now + validity)?;
+        if is_new_key {
+            files::replace(&pki.dir.join(MEMBER_KEY), &key.serialize_pem(), PRIVATE)?;
+        }
         files::replace(&path, &pem, PUBLIC)?;
         tracing::info!(path = %path.display(), expires = %format!("{:.0}", now + validity), "renewed this member's certificate");
     }
@@ -78,15 +116,13 @@ fn is_due(certificate: &Certificate, validity: SignedDuration, now: Timestamp) -
     certificate.not_after.duration_since(now) < validity / 2 || now < certificate.not_before
 }
 
-fn member_key(pki: &Pki) -> anyhow::Result<KeyPair> {
+fn member_key(pki: &Pki) -> anyhow::Result<Option<KeyPair>> {
     let path = pki.dir.join(MEMBER_KEY);
-    if path.try_exists()? {
-        let key = KeyPair::from_pem(&files::read(&path)?);
-        return key.with_context(|| format!("{} is unusable; delete it to get a new key", path.display()));
+    if !path.try_exists()? {
+        return Ok(None);
     }
-    let key = KeyPair::generate()?;
-    files::replace(&path, &key.serialize_pem(), PRIVATE)?;
-    Ok(key)
+    let key = KeyPair::from_pem(&files::read(&path)?).map(Some);
+    key.with_context(|| format!("{} is unusable; delete it to get a new key", path.display()))
 }
 
 /// The names to certify, with addresses in their canonical spelling.
@@ -113,11 +149,7 @@ pub async fn keep_renewed(live: LiveSettings, postgres: Option<Postgres>) {
         let settings = live.get();
         needs_reload |= check(&settings).await;
         if let Some(postgres) = postgres.clone().filter(|_| needs_reload) {
-            // A server that is not running reads the certificate when it starts.
-            let reload = move || {
-                postgres.postmaster_pid().and_then(Pid::from_raw).map(|pid| kill_process(pid, Signal::HUP))
-            };
-            needs_reload = !matches!(spawn_blocking(reload).await, Ok(None | Some(Ok(()))));
+            needs_reload = !matches!(spawn_blocking(move || reload_server(&postgres)).await, Ok(Ok(())));
         }
         let interval =
             settings.pki.as_ref().map_or(RELOAD_INTERVAL, |pki| CHECK_INTERVAL.min(pki.validity / 20));
@@ -129,6 +161,7 @@ pub async fn keep_renewed(live: LiveSettings, postgres: Option<Postgres>) {
 async fn check(settings: &Settings) -> bool {
     let (pki, member) = (settings.pki.clone(), settings.name.to_string());
     let work = move || {
+        let _files = FILES.lock().unwrap_or_else(PoisonError::into_inner);
         let renewed = pki.map_or(Ok(false), |pki| renew(&pki, &member, Timestamp::now()));
         // Also without a cluster CA: a client that connects rarely must not keep a replaced certificate until it expires.
         primacy_tls::reload_all();
@@ -207,5 +240,27 @@ mod tests {
         assert_eq!(accepted(2_000), [true, true]);
         ca_after(3_700);
         assert_eq!(accepted(3_700), [false, true]);
+    }
+
+    #[test]
+    fn new_ca_never_certifies_an_earlier_key() {
+        let (dir, now) = (tempfile::tempdir().expect("a directory"), Timestamp::now());
+        let pki = member(dir.path(), now);
+        let key_at = |day| {
+            renew(&pki, "db1", now + days(day))
+                .and_then(|_| files::read(&pki.dir.join(MEMBER_KEY)))
+                .expect("a key")
+        };
+        let old = key_at(0);
+        assert!(key_at(50) == old, "a renewal keeps the key");
+        member(dir.path(), now);
+        assert!(key_at(50) != old);
+        for deletes_certificate in [false, true] {
+            std::fs::write(pki.dir.join(MEMBER_KEY), &old).expect("restored");
+            if deletes_certificate {
+                std::fs::remove_file(pki.dir.join(MEMBER_CERTIFICATE)).expect("removed");
+            }
+            assert!(key_at(50) != old && verifies(&pki, CA_CERTIFICATE, "db1", now + days(50)));
+        }
     }
 }

@@ -21,7 +21,7 @@ const BODY_BYTES: usize = 4 + 4 + 32 + 16;
 pub struct Token {
     /// Seconds since the Unix epoch.
     expires: u32,
-    /// The number of revocations that preceded this token.
+    /// The [generation](super::revocation) at the time of issue.
     generation: u32,
     /// The CA that a member must prove to have before the token is sent to it.
     pub pin: Pin,
@@ -102,7 +102,10 @@ impl Token {
 }
 
 fn sign(authority: &Authority, expires: u32, generation: u32) -> [u8; 16] {
-    let tag = hmac::sign(&authority.token_key(), &[expires.to_be_bytes(), generation.to_be_bytes()].concat());
+    let tag = hmac::sign(
+        &authority.derived_key("primacy join token"),
+        &[expires.to_be_bytes(), generation.to_be_bytes()].concat(),
+    );
     tag.as_ref()[..16].try_into().expect("SHA-256 has 32 bytes")
 }
 

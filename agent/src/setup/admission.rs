@@ -5,7 +5,8 @@ use super::protocol::{Hello, Offer, Ports, Request};
 use crate::config::{Settings, Source, is_member_name};
 use crate::instance::preflight;
 use crate::peer::contact::Contacts;
-use crate::pki::{Authority, Token};
+use crate::pki::{Authority, Token, revocation};
+use crate::rotation::state::State;
 use crate::store::hosts::{self, Claim};
 use crate::store::snapshot::Snapshot;
 use crate::store::{EtcdMember, StoreClient, addresses, etcd_health, managed};
@@ -77,8 +78,17 @@ pub async fn admit(
     (authority, token): (Authority, Token),
     request: &Request,
 ) -> Result<Offer, Denial> {
-    if token.is_revoked(hosts::revocations(store).await.map_err(store_failed)?) {
+    let dir = settings.pki.as_ref().ok_or(Denial::NotOffered)?.dir.clone();
+    if token.is_revoked(revocation::current(store, &dir).await.map_err(unavailable)?) {
         return Err(bad_token("the token has been revoked"));
+    }
+    if spawn_blocking(move || State::load(&dir))
+        .await
+        .map_err(unavailable)?
+        .map_err(unavailable)?
+        .is_switching()
+    {
+        return Err(unavailable("its credentials are being replaced; finish `primacy rotate` first"));
     }
     let managed = settings.store.managed.as_ref();
     if request.witness && managed.is_none() {
@@ -114,6 +124,12 @@ pub async fn admit(
         (ports.etcd, ports.etcd_peer) = (managed.client.port, managed.peer.port);
     }
     let started = etcd.iter().filter(|member| !member.name.is_empty() && member.name != request.name);
+    tracing::info!(
+        name = request.name,
+        address = request.address,
+        witness = request.witness,
+        "sent the CA's key and the passwords to the holder of a join token"
+    );
     Ok(Offer {
         ca: authority.certificate_pem().to_owned(),
         ca_key: authority.key_pem(),

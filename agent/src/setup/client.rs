@@ -94,7 +94,11 @@ async fn exchange(
     let local_ip = stream.local_addr()?.ip().to_canonical();
     let response = async {
         let connection = Connection::over(Some(tls), to, stream).await.context("the TLS handshake failed")?;
-        anyhow::Ok(connection.fetch(method, PATH, None, body).await?)
+        // With TLS 1.3, a server refuses a client without a certificate only after the handshake.
+        connection.fetch(method, PATH, None, body).await.context(
+            "it closed the connection. If it has `restapi.verify_client: required`, set that to `optional` there until this \
+             host has joined, because a new host has no certificate",
+        )
     };
     let Ok(response) = timeout(RESPONSE_TIMEOUT, response).await else {
         bail!("no response within {} s", RESPONSE_TIMEOUT.as_secs());

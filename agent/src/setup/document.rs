@@ -2,10 +2,8 @@
 
 use super::member::Member;
 use crate::config::{Section, Settings, patch};
+use crate::host::secret;
 use crate::pki::{CA_CERTIFICATE, MEMBER_CERTIFICATE, MEMBER_KEY};
-use anyhow::anyhow;
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 use std::net::IpAddr;
 
@@ -24,10 +22,10 @@ const HOST_KEYS: &[(&str, &[&str])] = &[
 
 /// The shared part of a new cluster's configuration, with new passwords.
 pub(super) fn new_cluster(scope: &str, locale: &str) -> anyhow::Result<Section> {
-    let login = |username: &str| anyhow::Ok(json!({"username": username, "password": password()?}));
+    let login = |username: &str| anyhow::Ok(json!({"username": username, "password": secret::generate()?}));
     Ok(section(json!({
         "scope": scope,
-        "restapi": {"authentication": login("primacy")?},
+        "restapi": {"authentication": login("primacy")?, "mask_config": true},
         "postgresql": {"authentication": {
             "superuser": login("postgres")?,
             "replication": login("replicator")?,
@@ -46,15 +44,8 @@ pub(super) fn new_cluster(scope: &str, locale: &str) -> anyhow::Result<Section> 
     })))
 }
 
-/// 128 random bits in hexadecimal, which need no quoting in a URL or a password file.
-fn password() -> anyhow::Result<String> {
-    let bytes = ring::rand::generate::<[u8; 16]>(&ring::rand::SystemRandom::new());
-    let bytes = bytes.map_err(|_| anyhow!("could not get random bytes from the kernel"))?.expose();
-    Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
-}
-
-/// The shared part of a running member's `document`. Credentials come from `settings`, because environment variables may
-/// have supplied them.
+/// The shared part of a running member's `document`. Credentials come from `settings`, because environment variables or
+/// a rotation may have supplied them.
 pub(super) fn shared(mut document: Value, settings: &Settings, for_witness: bool) -> Section {
     for (pointer, keys) in HOST_KEYS {
         if let Some(section) = document.pointer_mut(pointer).and_then(Value::as_object_mut) {
@@ -72,8 +63,11 @@ pub(super) fn shared(mut document: Value, settings: &Settings, for_witness: bool
         .map(|login| json!({"username": login.username, "password": login.password}));
     let logins = json!({"superuser": superuser, "replication": replication, "rewind": rewind});
     patch(&mut shared, section(json!({"scope": settings.scope, "postgresql": {"authentication": logins}})));
-    if let Some((username, password)) = settings.rest.authentication.as_deref().and_then(basic_credentials) {
+    if let Some((username, password)) = settings.rest.login() {
         let login = json!({"username": username, "password": password});
+        if shared.get("ctl").is_some_and(|ctl| ctl["authentication"]["username"] == username) {
+            patch(&mut shared, section(json!({"ctl": {"authentication": login}})));
+        }
         patch(&mut shared, section(json!({"restapi": {"authentication": login}})));
     }
     if let Some(user) = &settings.store.user {
@@ -81,13 +75,9 @@ pub(super) fn shared(mut document: Value, settings: &Settings, for_witness: bool
     }
     if for_witness {
         shared.retain(|key, _| key != "postgresql" && key != "bootstrap");
+        patch(&mut shared, section(json!({"primacy": {"pgbouncer": null}})));
     }
     shared
-}
-
-fn basic_credentials(header: &str) -> Option<(String, String)> {
-    let text = String::from_utf8(BASE64_STANDARD.decode(header.strip_prefix("Basic ")?).ok()?).ok()?;
-    text.split_once(':').map(|(username, password)| (username.to_owned(), password.to_owned()))
 }
 
 /// The complete configuration of `member`, whose address is `ip`.

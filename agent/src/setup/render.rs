@@ -4,13 +4,14 @@ use crate::config::Section;
 use serde_json::Value;
 
 const HEADER: &str = "\
-# Primacy's configuration of this member. It contains passwords.
+# Primacy's configuration of this member. It contains the passwords, until `primacy rotate` replaces them.
 # Check a change with `primacy validate`, and apply it with `primacy reload`.
 ";
 
 /// The comment above each key.
 const COMMENTS: &[(&str, &str)] = &[
     ("restapi", "Health checks are public. Requests that change something need the password."),
+    ("restapi.mask_config", "Without the password, GET /config hides the values that may contain a secret."),
     ("etcd3.hosts", "The agent discovers further etcd members."),
     ("postgresql.parameters", "For this member only. Use `primacy edit-config` for the whole cluster."),
     (

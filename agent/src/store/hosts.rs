@@ -1,4 +1,4 @@
-//! The records of joining and leaving hosts: claimed names, removed databases, and the number of token revocations.
+//! The records of joining and leaving hosts: claimed names, removed databases, and the generation of join tokens.
 
 use super::backend::{Backend, StoreError, Write};
 use super::records;
@@ -91,26 +91,22 @@ fn removal_key(store: &impl Backend, name: &str) -> String {
     store.paths().note(&format!("removed/{name}"))
 }
 
-/// How often the cluster's join tokens have been revoked.
-///
-/// # Errors
-/// If the store is unreachable or the record is unreadable.
-pub async fn revocations(store: &impl Backend) -> Result<u32, StoreError> {
-    let (tokens, _) = read::<Tokens>(store, store.paths().note("tokens")).await?;
-    Ok(tokens.map_or(0, |tokens| tokens.revocations))
+/// The generation below which join tokens are revoked, among the notes that the agent watches.
+pub fn revocations_in(notes: &Notes) -> u32 {
+    notes.get("tokens").and_then(|note| Tokens::deserialize(note).ok()).map_or(0, |tokens| tokens.revocations)
 }
 
-/// Revokes all join tokens that have been issued so far.
+/// Raises that generation to at least `revocations`, and returns it.
 ///
 /// # Errors
-/// If the store did not confirm the write.
-pub async fn revoke_tokens(store: &impl Backend) -> Result<(), StoreError> {
+/// If the store is unreachable or did not confirm the write.
+pub async fn raise_revocations(store: &impl Backend, revocations: u32) -> Result<u32, StoreError> {
     let key = store.paths().note("tokens");
     loop {
         let (tokens, revision) = read::<Tokens>(store, key.clone()).await?;
-        let revocations = tokens.map_or(1, |tokens| tokens.revocations.saturating_add(1));
-        if write(store, key.clone(), &Tokens { revocations }, revision).await? {
-            return Ok(());
+        let stored = tokens.map_or(0, |tokens| tokens.revocations);
+        if stored >= revocations || write(store, key.clone(), &Tokens { revocations }, revision).await? {
+            return Ok(stored.max(revocations));
         }
     }
 }

@@ -4,7 +4,7 @@ use super::job::{Changes, Job, Trigger, blocking, read};
 use super::restart_only::{applied_keys, are_equivalent, keep_restart_only, needs_restart, restart_keys};
 use crate::config::live::LiveSettings;
 use crate::config::unsupported::Prevents;
-use crate::config::{Rest, Section, Settings, Source};
+use crate::config::{Rest, Section, Settings, Source, masking};
 use crate::peer::client::Credentials;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
@@ -84,8 +84,12 @@ impl AgentReloader {
         }
         let mut stored = directory.lock().dynamic.subscribe();
         stored.mark_changed();
-        let mut request = 0;
+        let (mut request, mut exposure) = (0, None);
         loop {
+            let previous = std::mem::replace(&mut exposure, masking::exposure(&self.latest.0));
+            if let Some(warning) = exposure.as_ref().filter(|_| exposure != previous) {
+                tracing::warn!("{warning}; {}", masking::REMEDY);
+            }
             let is_manual = tokio::select! {
                 _ = hangup.recv() => true,
                 Ok(()) = requests.changed() => true,

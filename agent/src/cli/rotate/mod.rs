@@ -1,0 +1,193 @@
+//! `primacy rotate`: replaces the cluster CA with all keys, or the generated passwords, on all hosts.
+
+mod hosts;
+
+use super::args::{Credential, RotateArgs};
+use super::cluster::{settings, source};
+use super::failure::Failure;
+use super::terminal::{confirmed, notify, print_line};
+use crate::config::{Passwords, Settings};
+use crate::pki::CA_CERTIFICATE;
+use crate::rotation::plan::{self, Progress, Stage};
+use crate::rotation::protocol::Step;
+use crate::rotation::state::{NewAuthority, Secrets, State, new_passwords};
+use futures_util::future::join_all;
+use hosts::Survey;
+use jiff::Timestamp;
+use primacy_tls::ServerVerification;
+use std::path::Path;
+
+struct Rotation<'a> {
+    args: &'a RotateArgs,
+    settings: &'a Settings,
+    dir: &'a Path,
+}
+
+pub async fn run(args: &RotateArgs) -> Result<(), Failure> {
+    let mut settings = settings(&args.cluster)?;
+    // The requests carry the new secrets, so `ctl.insecure` does not apply.
+    settings.rest.check = ServerVerification::Names;
+    let pki = settings.pki.as_ref().filter(|_| !settings.witness).ok_or_else(|| {
+        Failure::not_done(
+            "run this command on a database member of a cluster that `primacy init` has created; for other clusters, see \
+             \"Changing passwords\" in docs/operations/access.md",
+        )
+    })?;
+    let rotation = Rotation { args, settings: &settings, dir: &pki.dir };
+    let survey = rotation.survey().await?;
+    let (id, secrets) = match plan::unfinished(&survey.progress) {
+        Some(id) => (id, rotation.resume(&survey, id)?),
+        None => rotation.begin(&survey)?,
+    };
+    rotation.confirm(&survey, &secrets)?;
+    rotation.complete(survey, id, &secrets).await.map_err(|Failure(code, why)| {
+        Failure(code, format!("{why}\nThe rotation is unfinished, and old credentials may still be valid. Repeat the command to continue it"))
+    })?;
+    if args.credential != Credential::Passwords {
+        let path = pki.dir.join(CA_CERTIFICATE);
+        print_line(&format!(
+            "replaced the CA and all keys; copy {} to the clients again, so that they stop trusting the old CA",
+            path.display()
+        ))?;
+    }
+    if args.credential != Credential::Ca {
+        print_line(&format!(
+            "replaced the passwords; the new ones are in {}",
+            pki.dir.join(Passwords::FILE).display()
+        ))?;
+    }
+    Ok(())
+}
+
+impl Rotation<'_> {
+    async fn survey(&self) -> Result<Survey, Failure> {
+        // The etcd client would otherwise present the certificate from before the last stage.
+        primacy_tls::reload_all();
+        Survey::take(&source(&self.args.cluster), self.settings, self.dir, &self.args.exclude).await
+    }
+
+    fn begin(&self, survey: &Survey) -> Result<(u64, Secrets), Failure> {
+        let last = survey.progress.iter().flatten().map(|it| it.id).max().unwrap_or(0);
+        let id = Timestamp::now().as_microsecond().unsigned_abs().max(last.saturating_add(1));
+        let ca = (self.args.credential != Credential::Passwords).then(|| NewAuthority::generate(self.dir));
+        let passwords = (self.args.credential != Credential::Ca).then(|| new_passwords(&survey.settings));
+        Ok((id, Secrets { ca: ca.transpose()?, passwords: passwords.transpose()? }))
+    }
+
+    fn resume(&self, survey: &Survey, id: u64) -> Result<Secrets, Failure> {
+        let State { progress, secrets } = State::load(self.dir)?;
+        let has_secrets =
+            |progress: &Option<Progress>| progress.is_some_and(|it| it.id == id && it.stage != Stage::Done);
+        if !has_secrets(&progress) {
+            let others = survey
+                .hosts
+                .iter()
+                .zip(&survey.progress)
+                .filter(|(host, it)| !host.is_witness && has_secrets(it));
+            let names: Vec<_> = others.map(|(host, _)| host.name.as_str()).collect();
+            return Err(Failure::not_done(format!(
+                "a rotation is unfinished; run its command on {}",
+                names.join(" or ")
+            )));
+        }
+        let (begun, word) = match (&secrets.ca, &secrets.passwords) {
+            (Some(_), Some(_)) => (Credential::All, "all"),
+            (Some(_), None) => (Credential::Ca, "ca"),
+            (None, _) => (Credential::Passwords, "passwords"),
+        };
+        if begun != self.args.credential {
+            return Err(Failure::not_done(format!(
+                "another rotation is unfinished; run `primacy rotate {word}` first"
+            )));
+        }
+        notify("Continuing an unfinished rotation.");
+        Ok(secrets)
+    }
+
+    fn confirm(&self, survey: &Survey, secrets: &Secrets) -> Result<(), Failure> {
+        notify(&format!("These hosts get the new credentials: {}.", survey.names().join(", ")));
+        for name in &self.args.exclude {
+            notify(&format!(
+                "{name} is locked out; before you start it, see \"A host is down\" in docs/operations/security.md."
+            ));
+        }
+        if let Some(passwords) = &secrets.passwords {
+            let roles = passwords.roles.keys().map(|role| format!("role {role}"));
+            let all: Vec<_> = passwords.rest.iter().map(|_| "the REST API".to_owned()).chain(roles).collect();
+            notify(&format!(
+                "Other programs that use these passwords need the new ones: {}.",
+                all.join(", ")
+            ));
+        }
+        if self.args.force || confirmed("Proceed?") { Ok(()) } else { Err(Failure::unconfirmed("--force")) }
+    }
+
+    async fn complete(&self, mut survey: Survey, id: u64, secrets: &Secrets) -> Result<(), Failure> {
+        let (names, mut awaits_clients) = (survey.names(), secrets.ca.is_some() && !self.args.clients_ready);
+        while let Some((stage, mut due)) = plan::next(&survey.progress, id) {
+            let enter = |at| self.enter(&survey, at, Progress { id, stage }, secrets);
+            match stage {
+                Stage::Switched if std::mem::take(&mut awaits_clients) => self.await_clients()?,
+                // A role has one password at a time, so all hosts change together.
+                Stage::Switched => {
+                    join_all(due.into_iter().map(enter)).await.into_iter().collect::<Result<(), _>>()?
+                }
+                Stage::Prepared | Stage::Committed | Stage::Trusting | Stage::Retired | Stage::Done => {
+                    // This host finishes last, so that the command can always be repeated on it.
+                    due.sort_by_key(|at| stage == Stage::Done && names[*at] == self.settings.name.as_str());
+                    for at in due {
+                        enter(at).await?;
+                    }
+                    if stage == Stage::Done {
+                        break;
+                    }
+                }
+            }
+            survey = self.survey().await?;
+            if survey.names() != names {
+                return Err(Failure::not_done(format!(
+                    "the hosts have changed to {}",
+                    survey.names().join(", ")
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn await_clients(&self) -> Result<(), Failure> {
+        notify(&format!(
+            "{} now has the old and the new CA. Copy it to every client that verifies the servers, including proxies and \
+             PgBouncer, and reload them.",
+            self.dir.join(CA_CERTIFICATE).display()
+        ));
+        let is_ready = confirmed("Do all such clients use the new file?");
+        is_ready.then_some(()).ok_or_else(|| {
+            Failure::not_done("waiting for the clients; pass --clients-ready when they have the file")
+        })
+    }
+
+    async fn enter(
+        &self,
+        survey: &Survey,
+        at: usize,
+        target: Progress,
+        secrets: &Secrets,
+    ) -> Result<(), Failure> {
+        let host = &survey.hosts[at];
+        let mut secrets = if target.stage == Stage::Prepared { secrets.clone() } else { Secrets::default() };
+        if let Some(passwords) = secrets.passwords.as_mut().filter(|_| host.is_witness) {
+            passwords.roles.clear();
+        }
+        let step = Step { target, secrets, hosts: survey.names(), tolerates_outage: survey.tolerates_outage };
+        host.ask(self.settings, self.dir, Some(step)).await?;
+        let done = match target.stage {
+            Stage::Prepared | Stage::Committed => return Ok(()),
+            Stage::Trusting => "accepts the new credentials",
+            Stage::Switched => "uses the new credentials",
+            Stage::Retired => "has dropped the old credentials",
+            Stage::Done => "has finished",
+        };
+        notify(&format!("{} {done}", host.name));
+        Ok(())
+    }
+}

@@ -1,0 +1,119 @@
+//! Hides the values of the dynamic configuration that can contain a secret.
+
+use super::section::Section;
+use super::settings::Settings;
+use serde_json::Value;
+
+/// Replaces a hidden value.
+pub const MASK: &str = "(hidden by restapi.mask_config)";
+
+/// The top-level keys that hold only numbers, names, times and modes, or that `GET /patroni` shows anyway.
+const PUBLIC_KEYS: &[&str] = &[
+    "synchronous_mode",
+    "slots",
+    "ignore_slots",
+    "member_slots_ttl",
+    "primacy",
+    "pause_reason",
+    "pause_until",
+];
+
+/// Parts of names and options that announce a secret.
+const SECRET_WORDS: &[&str] = &["passw", "passphrase", "secret", "token", "key=", "_key ", "-pass="];
+
+/// Replaces each text that is not known to be harmless.
+pub fn mask(section: &mut Section) {
+    each_text(section, &mut |path, text| {
+        if !is_public(path, text) {
+            MASK.clone_into(text);
+        }
+    });
+}
+
+/// A warning if any client can read something that looks like a secret.
+pub fn exposure(settings: &Settings) -> Option<String> {
+    let rest = &settings.rest;
+    if settings.witness
+        || (rest.mask_config && !rest.is_open())
+        || rest.clients == primacy_tls::ClientAuth::MustProve
+    {
+        return None;
+    }
+    let mut keys = Vec::new();
+    each_text(&mut settings.dynamic.clone(), &mut |path, text| {
+        if !is_public(path, text) && looks_secret(&format!("{} {text}", path.join(" "))) {
+            keys.push(path.join("."));
+        }
+    });
+    keys.dedup();
+    (!keys.is_empty())
+        .then(|| format!("GET /config shows what looks like a secret to any client, in {}", keys.join(", ")))
+}
+
+/// The remedy for an [`exposure`].
+pub const REMEDY: &str =
+    "set restapi.authentication and `restapi.mask_config: true` on all members (docs/operations/security.md)";
+
+fn is_public(path: &[&str], text: &str) -> bool {
+    match path {
+        [first, ..] if PUBLIC_KEYS.contains(first) => true,
+        ["standby_cluster", "host" | "port" | "primary_slot_name" | "create_replica_methods"] => true,
+        // Only the options of an authentication method can be secret.
+        ["postgresql", key] if key.starts_with("pg_hba") => !text.contains(['=', '#']),
+        // The parameters of extensions and applications have a dot, and may mean anything.
+        ["postgresql", key, name] if key.starts_with("parameters") => {
+            !["command", "conninfo", "."].iter().any(|part| name.to_ascii_lowercase().contains(part))
+        }
+        _ => false,
+    }
+}
+
+fn looks_secret(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    let mut authorities =
+        text.split("://").skip(1).filter_map(|rest| rest.split(['/', ' ']).next()?.split_once('@'));
+    SECRET_WORDS.iter().any(|word| text.contains(word)) || authorities.any(|(login, _)| login.contains(':'))
+}
+
+type Visitor<'a> = &'a mut dyn FnMut(&[&str], &mut String);
+
+fn each_text(section: &mut Section, visit: Visitor<'_>) {
+    fn walk(path: &[&str], value: &mut Value, visit: Visitor<'_>) {
+        match value {
+            Value::String(text) => visit(path, text),
+            Value::Array(items) => items.iter_mut().for_each(|item| walk(path, item, visit)),
+            Value::Object(keys) => {
+                keys.iter_mut().for_each(|(key, value)| walk(&[path, &[key.as_str()]].concat(), value, visit))
+            }
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+    section.iter_mut().for_each(|(key, value)| walk(&[key], value, visit));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_known_kinds_of_text_stay_visible() {
+        let with = |text: &str| -> Section {
+            let parameters = json!({"work_mem": "4MB", "Archive_Command": text, "app.jwt": text});
+            let postgresql = json!({"parameters_primary": parameters, "pg_hba": ["host all all all password", text], "wal_g": {"env": [text]}});
+            let all = json!({"ttl": 5, "synchronous_mode": "quorum", "postgresql": postgresql, "own": text, "standby_cluster": {"host": "a", "restore_command": text}});
+            serde_json::from_value(all).expect("an object")
+        };
+        let mut section = with("a=b");
+        mask(&mut section);
+        assert_eq!(section, with(MASK));
+    }
+
+    #[test]
+    fn warning_needs_a_sign_of_a_secret() {
+        for text in ["ldap ldapbindpasswd=x", "KEY=x push %p", "curl -T %p https://u:p@host/"] {
+            assert!(looks_secret(text), "{text}");
+        }
+        assert!(!looks_secret("rsync %p rsync://backup@host:873/%f"));
+    }
+}
