@@ -10,8 +10,9 @@
 //! | [`cli`], [`daemon`] | subcommands; startup, reload and shutdown of the agent |
 //! | [`proxy`] | routing of clients to the primary and the standbys |
 //! | [`api`] | the REST API |
-//! | [`setup`], [`pki`] | the files of a new member; the cluster CA, certificate renewal and join tokens |
-//! | [`doctor`] | health checks of hosts, cluster and etcd |
+//! | [`setup`] | the files of a new member |
+//! | [`doctor`], [`rotation`] | health checks of hosts, cluster and etcd; replacing the CA and the passwords |
+//! | [`pki`] | the cluster CA, certificate renewal and join tokens |
 //! | [`control`] | switchovers, restarts, maintenance mode and their schedules |
 //! | [`pgbouncer`] | pausing, repointing and resuming PgBouncer |
 //! | [`instance`], [`peer`] | operations on the local PostgreSQL; requests to other members |
@@ -36,6 +37,7 @@ mod peer;
 mod pgbouncer;
 mod pki;
 mod proxy;
+mod rotation;
 mod setup;
 mod status;
 mod store;

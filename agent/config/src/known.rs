@@ -47,7 +47,7 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (Section, "ctl", &["authentication"]),
     (TEXT, "ctl.authentication", &["username", "password"]),
     (Kind::Used(Shape::Hosts), "restapi", &["allowlist"]),
-    (Kind::Used(Shape::Flag), "restapi", &["allowlist_include_members"]),
+    (Kind::Used(Shape::Flag), "restapi", &["allowlist_include_members", "mask_config"]),
     (SETTINGS, "restapi", &["http_extra_headers", "https_extra_headers"]),
     (Section, "restapi", &["authentication"]),
     (TEXT, "restapi.authentication", &["username", "password"]),

@@ -23,7 +23,7 @@ pub struct InitArgs {
     #[arg(long, default_value = "C.UTF-8")]
     locale: String,
     /// How long the printed join token is valid
-    #[arg(long, default_value = "24h", value_name = "DURATION", value_parser = duration)]
+    #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = duration)]
     token_ttl: Duration,
     #[command(flatten)]
     member: Options,

@@ -1,7 +1,7 @@
 //! `primacy join`: adds this host to a cluster that `primacy init` has created.
 
 use super::failure::Failure;
-use super::provision::{Format, Provisioned, StartArgs, read_secret};
+use super::provision::{Format, Provisioned, StartArgs, ask_token, read_secret};
 use super::terminal::print;
 use crate::config::{Endpoint, Settings};
 use crate::host::account::Account;
@@ -14,7 +14,7 @@ use std::path::PathBuf;
 
 /// The arguments of `join`.
 #[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("credential").required(true))]
+#[command(group = clap::ArgGroup::new("credential"))]
 pub struct JoinArgs {
     /// The REST addresses of members; the first one that is running is used
     #[arg(required = true, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = endpoint)]
@@ -22,7 +22,7 @@ pub struct JoinArgs {
     /// The token that `primacy init` or `primacy token` has printed; other users of this host can see command lines
     #[arg(long, group = "credential")]
     token: Option<String>,
-    /// A file with the token, or - for stdin
+    /// A file with the token, or - for stdin [default: ask for it, or read it from a pipe]
     #[arg(long, value_name = "FILE", group = "credential")]
     token_file: Option<PathBuf>,
     /// Run only etcd on this host, as the third vote for two database members
@@ -50,7 +50,7 @@ fn endpoint(text: &str) -> Result<Endpoint, &'static str> {
 
 pub async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let text = args.token_file.as_deref().map(read_secret).transpose()?.or_else(|| args.token.clone());
-    let token = Token::parse(&text.unwrap_or_default())?;
+    let token = Token::parse(&text.map_or_else(ask_token, Ok)?)?;
     let application =
         Application { members: args.members.clone(), token, witness: args.witness, replace: args.replace };
     let installed = join::prepare(&Account::service()?, &args.member, &application).await?;

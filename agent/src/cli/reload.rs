@@ -47,6 +47,12 @@ async fn reload(rest: &Rest, address: &Endpoint) -> Result<String, Failure> {
     let before = events::last_id(rest, address).await?;
     let response = http::post(rest, address, "/reload", crate::api::NUMBERED).await;
     let (code, text) = response.map_err(|error| Failure::request_failed(address, error))?;
+    if code == 401 {
+        return Err(Failure::not_done(format!(
+            "{address}: {text}: the agent runs with another REST password than this configuration has. If you have changed \
+             it, run `systemctl reload primacy` on each host, or send the agent SIGHUP"
+        )));
+    }
     if code != 202 {
         return Err(Failure::not_done(format!("{address}: {text}")));
     }

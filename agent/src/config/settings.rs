@@ -21,7 +21,7 @@ use super::time::{DURATION_SYNTAX, parse_duration};
 use super::unknown::KeyWarning;
 use super::unsupported::{self, Prevents, Unsupported};
 use super::watchdog::{self, WatchdogPolicy};
-use super::{core_config, environment, literals, managed_etcd, raw, storage};
+use super::{core_config, environment, literals, managed_etcd, passwords, raw, storage};
 use primacy_core::{Config, Name, Options, Span};
 use primacy_guard::watchdog::WatchdogConfig;
 use primacy_postgres::RetentionPolicy;
@@ -175,6 +175,8 @@ impl Settings {
         let in_file = unsupported::in_dynamic(&written["bootstrap"]["dcs"]);
         let misspelled = unsupported::misspelled(&unknown_as_written);
         let applied = environment::apply(&mut file, variables).map_err(Invalid)?;
+        let alternative =
+            passwords::apply(&mut file, command.is_some(), &mut ignored).map_err(Invalid::one)?;
         let client_only =
             command.map_or(Ok(false), |it| client::apply(&mut file, it)).map_err(Invalid::one)?;
         let mut unsupported = unsupported::in_document(&document);
@@ -202,6 +204,7 @@ impl Settings {
             }
             Invalid(errors)
         })?;
+        settings.rest.complete(&document["restapi"], alternative);
         settings.unknown = unknown;
         settings.warnings.extend_from_slice(&settings.proxy.errors);
         settings.warnings.extend(settings.methods.problems());

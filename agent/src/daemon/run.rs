@@ -19,6 +19,7 @@ use crate::instance::{InstanceManager, adoption, preflight, previous_cluster};
 use crate::patroni;
 use crate::peer::client::{Credentials, PeerClient};
 use crate::pki;
+use crate::rotation::Rotator;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
 use crate::store::managed::Supervision;
@@ -127,10 +128,10 @@ async fn run_member(
         settings: live.clone(),
         source: source.clone(),
         store: client.clone(),
+        rotator: Rotator::new(live.clone(), source.clone(), Some((instance.postgres(), status.clone()))),
     };
     let gate =
         api::start(listener, api, targets.server_tls.subscribe()).context("could not start the REST API")?;
-
     let postgres =
         PostgresReloader::new(instance.postgres(), live.clone(), status.clone(), run_dir, dynamic.clone());
     let agent = AgentReloader::new(source, (as_read, document), dynamic, targets, status.clone());
@@ -207,6 +208,7 @@ fn spawn_schedulers(client: &StoreClient, live: &LiveSettings, status: &StatusHa
     crate::proxy::embed(live);
     tokio::spawn(crate::pgbouncer::run(live.clone(), status.clone()));
     tokio::spawn(crate::control::slot_restart::run(settings.name.clone(), status.clone(), directory.clone()));
+    tokio::spawn(pki::revocation::keep_saved(live.clone(), client.clone(), directory.clone()));
     tokio::spawn(clear_removal(client.clone(), settings.name.to_string()));
     let pause = PauseWatcher { client: client.clone(), directory: directory.clone(), status: status.clone() };
     tokio::spawn(pause.run(settings.core.paused));

@@ -4,8 +4,10 @@ use super::signals::Signals;
 use super::startup::listen;
 use super::upgrade::{Held, Upgrader, socket};
 use crate::api;
+use crate::config::live::LiveSettings;
 use crate::config::{Settings, Source};
 use crate::host::{directories, systemd};
+use crate::rotation::Rotator;
 use crate::store::managed::Supervision;
 use crate::telemetry;
 use anyhow::Context;
@@ -30,7 +32,8 @@ pub(super) async fn run(settings: Settings, source: Source, signals: Signals) ->
             Held::new(dir.clone(), dir.clone(), directories::lock(&dir)?, listener.try_clone()?)?
         }
     };
-    let router = api::witness::router(&settings, &etcd.report());
+    let rotator = Rotator::new(LiveSettings::new(settings.clone()), source.clone(), None);
+    let router = api::witness::router(&settings, &etcd.report(), rotator);
     let gate =
         api::start_router(listener, router, tls.subscribe()).context("could not start the REST API")?;
 

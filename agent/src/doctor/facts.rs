@@ -119,6 +119,9 @@ pub struct Host {
 pub struct HostReport {
     /// Whether the REST API accepts changes from any client.
     pub rest_is_open: bool,
+    /// Settings that give too many clients access, each with its remedy.
+    #[serde(default)]
+    pub exposures: Vec<(String, String)>,
     pub certificates: Vec<Certificate>,
     pub volumes: Vec<Volume>,
     /// `None` if the host does not run systemd.

@@ -10,5 +10,6 @@ pub mod machine;
 pub mod process;
 pub mod program_names;
 pub mod random;
+pub mod secret;
 pub mod service_user;
 pub mod systemd;

@@ -3,6 +3,7 @@
 use super::candidacy;
 use super::sync_role;
 use crate::config::Settings;
+use crate::host::secret;
 use crate::status::wait_reason::wait_reason;
 use crate::status::{SOURCE_ADDRESSES_FIELD, StatusSnapshot};
 use crate::store::directory::Member;
@@ -54,6 +55,9 @@ pub fn member(snapshot: &StatusSnapshot, settings: &Settings, now: Time) -> Memb
     more.insert("version".to_owned(), json!(VERSION));
     if let Some(proxy) = &postgres.proxy {
         more.insert("proxy_url".to_owned(), json!(format!("postgres://{proxy}/{}", postgres.database)));
+    }
+    if let Some(bearer) = settings.rest.bearer() {
+        more.insert(secret::BEARER_DIGEST_FIELD.to_owned(), json!(secret::digest(bearer.as_bytes())));
     }
     if !snapshot.source_addresses.is_empty() {
         more.insert(SOURCE_ADDRESSES_FIELD.to_owned(), json!(snapshot.source_addresses));

@@ -55,6 +55,8 @@ pub struct Contents {
     pub archived_timeline: primacy_core::Epoch,
     /// `demote-cluster` was run while this member was stopped, and `dynamic` does not show that yet.
     pub demotion_pending: bool,
+    /// The addresses from which the other members connect. They are known without the store and without DNS.
+    pub member_addresses: std::collections::BTreeSet<std::net::IpAddr>,
     /// When the store last answered, in seconds since the Unix epoch.
     pub last_contact: u64,
 }

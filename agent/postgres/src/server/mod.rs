@@ -7,6 +7,7 @@ pub(crate) mod config;
 pub(crate) mod databases;
 pub(crate) mod hooks;
 pub(crate) mod limits;
+pub(crate) mod logins;
 pub(crate) mod observe;
 pub(crate) mod process;
 pub(crate) mod query;

@@ -49,7 +49,8 @@ pub(super) async fn inspect(settings: &Settings) -> HostReport {
         tokio::join!(certificates::inspect(settings), volumes(settings), services::competitors(settings));
     // A witness has no request that changes anything.
     let rest_is_open = !settings.witness && settings.rest.is_open();
-    HostReport { rest_is_open, certificates, volumes, competitors }
+    let exposures = super::exposure::inspect(settings).await;
+    HostReport { rest_is_open, exposures, certificates, volumes, competitors }
 }
 
 /// The volumes of PostgreSQL's data, WAL and tablespaces and of managed etcd, each once.

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod etcd;
+mod exposure;
 pub mod host;
 mod limits;
 mod members;

@@ -27,6 +27,13 @@ pub(super) fn rest(facts: &Facts) -> Vec<Outcome> {
     })
 }
 
+pub(super) fn exposure(facts: &Facts) -> Vec<Outcome> {
+    each_host(facts, |report| match report.exposures.as_slice() {
+        [] => vec![Outcome::ok("no public secret and no shared CA was found")],
+        all => all.iter().map(|(finding, remedy)| Outcome::warning(finding, remedy)).collect(),
+    })
+}
+
 pub(super) fn certificates(facts: &Facts) -> Vec<Outcome> {
     each_host(facts, |report| match report.certificates.as_slice() {
         [] => vec![Outcome::skipped("no certificate is configured")],

@@ -31,6 +31,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("postgres.restart", postgres::restart),
     ("postgres.versions", postgres::versions),
     ("host.rest", host::rest),
+    ("host.exposure", host::exposure),
     ("host.certificates", host::certificates),
     ("host.services", host::services),
     ("host.disk", host::disk),

@@ -20,6 +20,7 @@ fn member(name: &str, role: &str) -> Member {
 fn host(name: &str) -> Host {
     let report = HostReport {
         rest_is_open: false,
+        exposures: Vec::new(),
         certificates: vec![Certificate {
             path: "/c".into(),
             is_authority: false,

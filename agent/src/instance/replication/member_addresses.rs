@@ -82,6 +82,7 @@ pub fn track(ctx: Context) {
         format::decode(&std::fs::read(&cache).unwrap_or_default()).unwrap_or_default();
     let tracker = Tracker { ctx, cache, known, urls, routes: Routes::default() };
     tracker.ctx.postgres.set_member_addresses(tracker.addresses());
+    tracker.ctx.directory.lock().member_addresses = tracker.addresses();
     tokio::spawn(tracker.run());
 }
 
@@ -105,6 +106,7 @@ impl Tracker {
             let (addresses, sources) = (self.addresses(), self.own_sources());
             self.ctx.status.lock().source_addresses = sources;
             if applied.as_ref() != Some(&addresses) {
+                self.ctx.directory.lock().member_addresses.clone_from(&addresses);
                 self.ctx.postgres.set_member_addresses(addresses.clone());
                 let result = self.ctx.postgres.refresh_hba().await;
                 if !std::mem::replace(&mut failed, result.is_err())

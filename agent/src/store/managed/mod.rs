@@ -21,6 +21,7 @@ mod observer;
 mod process;
 mod program;
 mod recovery;
+mod restart;
 mod rivals;
 mod sampler;
 mod snapshots;
@@ -33,3 +34,4 @@ pub use commands::{
 };
 pub use handle::Supervision;
 pub use recovery::Recovery;
+pub use restart::restart;

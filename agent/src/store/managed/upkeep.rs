@@ -71,6 +71,7 @@ impl<'a> Upkeep<'a> {
             let ended = tokio::select! {
                 exit = process.exited() => Err(exit),
                 rival = rival => Ok(Stop::Suspended(Box::new(rival))),
+                () = super::restart::requested(process.pid) => Ok(Stop::Restart),
                 stop = self.tend() => Ok(stop),
             };
             self.supervisor.running = None;
