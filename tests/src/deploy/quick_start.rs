@@ -36,10 +36,12 @@ fn parse(page: &str) -> Result<Commands<'_>> {
     Ok(Commands { install, prepare, init: lines[init], list: lines[list] })
 }
 
-/// The line that `init` or `token` prints for the other hosts.
-pub(super) fn join_line(output: &str) -> Result<&str> {
+/// The line that `init` or `token` prints for the other hosts, with the token as its input.
+pub(super) fn join_line(output: &str) -> Result<String> {
     let line = output.lines().map(str::trim).find(|line| line.starts_with("sudo primacy join "));
-    line.with_context(|| format!("no join command in: {output}"))
+    let token = output.split_whitespace().find(|word| word.starts_with("primacy1."));
+    let (line, token) = line.zip(token).with_context(|| format!("no join command in: {output}"))?;
+    Ok(format!("echo {token} | {line}"))
 }
 
 pub(super) fn run(hosts: &Hosts) -> Result<String> {
@@ -52,7 +54,7 @@ pub(super) fn run(hosts: &Hosts) -> Result<String> {
     let [first, others @ ..] = &hosts.all;
     let output = first.sh_as_user(commands.init)?;
     let join = join_line(&output)?;
-    in_parallel(others, |host| host.sh_as_user(join))?;
+    in_parallel(others, |host| host.sh_as_user(&join))?;
     MAIN.wait_streaming(hosts)?;
     let seconds = installed.elapsed().as_secs_f64();
     let list = first.sh_as_user(commands.list)?;

@@ -72,7 +72,7 @@ pub(super) fn second_cluster(hosts: &Hosts) -> Result<String> {
     let output =
         first.sh_as_user(&format!("sudo primacy init --scope {scope} -c {config} {SECOND_PORTS}"))?;
     let join = quick_start::join_line(&output)?;
-    let join = if join.contains(config) { join.to_owned() } else { format!("{join} -c {config}") };
+    let join = if join.contains(config) { join } else { format!("{join} -c {config}") };
     in_parallel(others, |host| host.sh_as_user(&join))?;
     SECOND.wait_streaming(hosts)?;
     hosts.each(|host| host.sh(&format!("systemctl is-enabled {}", SECOND.unit)))?;

@@ -3,6 +3,7 @@
 //! Each case runs the manual's commands on a [`Deployment`](deployment::Deployment), and ends with its check that no
 //! acknowledged row is lost except those whose loss was reported.
 
+mod access;
 mod backups;
 mod data_directory;
 mod deployment;
@@ -12,6 +13,7 @@ mod lost_keys;
 mod lost_quorum;
 mod no_leader;
 mod recreate;
+mod rotation;
 mod sites;
 pub(super) mod upgrade;
 
@@ -54,4 +56,13 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-replace-host", hosts::replace),
     Case::full("procedure-replace-isolated-host", hosts::replace_isolated),
     Case::full("procedure-remove-member", hosts::remove),
+    // security.md
+    Case::full("rotate-ca", rotation::authority),
+    Case::full("rotate-passwords", rotation::passwords),
+    Case::full("rotate-host-down", rotation::without_a_host),
+    Case::full("rotate-growing", rotation::while_growing),
+    Case::full("security-revocation", access::revocation),
+    Case::full("security-joining", access::joining),
+    Case::full("security-exposure", access::exposure),
+    Case::full("security-failsafe", access::failsafe),
 ];

@@ -119,7 +119,7 @@ pub fn renewal(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Follows "Replacing the CA" and "Removing a member" in the manual.
+/// Replaces the CA's files while all agents are stopped, and follows "Removing a member" in the manual.
 pub fn replace_ca(cluster: &Cluster) -> Result<()> {
     let [mut first, mut second, other] = members(cluster);
     let token = first.init(&[])?;
@@ -128,6 +128,7 @@ pub fn replace_ca(cluster: &Cluster) -> Result<()> {
     second.start("/replica")?;
     first.wait_sql(QUORUM_WITH_TLS, "1")?;
     other.init(&[])?;
+    let old_key = fs::read(first.path("tls/member.key"))?;
     for member in [&mut second, &mut first] {
         member.stop()?;
         for file in ["tls/ca.crt", "tls/ca.key"] {
@@ -141,6 +142,7 @@ pub fn replace_ca(cluster: &Cluster) -> Result<()> {
     first.start("/primary")?;
     second.start("/replica")?;
     first.wait_sql(QUORUM_WITH_TLS, "1")?;
+    assert!(fs::read(first.path("tls/member.key"))? != old_key, "the new CA has certified the old key");
     fs::remove_dir_all(&other.dir)?;
     assert_refused(other.join(&first, &token, &[])?, "not the one in the token");
 
