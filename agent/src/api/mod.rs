@@ -19,6 +19,7 @@ mod reload;
 mod request;
 mod response;
 mod restart;
+mod rotation;
 mod routes;
 mod routing;
 mod serve;

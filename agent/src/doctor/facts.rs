@@ -124,6 +124,9 @@ pub struct HostReport {
     pub rest_is_open: bool,
     /// Only a running agent knows them.
     pub routes: Option<super::routes::Routes>,
+    /// Settings that give too many clients access, each with its remedy.
+    #[serde(default)]
+    pub exposures: Vec<(String, String)>,
     pub certificates: Vec<Certificate>,
     pub volumes: Vec<Volume>,
     /// Whether the member runs PostgreSQL and etcd on one volume without `primacy.disk_reserve_mb`.

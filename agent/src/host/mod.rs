@@ -11,5 +11,6 @@ pub mod open_files;
 pub mod process;
 pub mod program_names;
 pub mod random;
+pub mod secret;
 pub mod service_user;
 pub mod systemd;

@@ -68,6 +68,7 @@ pub(super) async fn inspect(settings: &Settings) -> HostReport {
         volumes,
         lacks_reserve,
         errors: None,
+        exposures: super::exposure::inspect(settings).await,
         routes: None,
         bootstrap_edits,
         competitors,

@@ -39,6 +39,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("route.pgbouncer", routes::pgbouncer),
     ("route.access", routes::access),
     ("host.rest", host::rest),
+    ("host.exposure", host::exposure),
     ("host.certificates", host::certificates),
     ("host.services", host::services),
     ("host.disk", host::disk),

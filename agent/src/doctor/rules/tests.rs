@@ -21,6 +21,7 @@ fn host(name: &str) -> Host {
     let report = HostReport {
         rest_is_open: false,
         routes: Some(Default::default()),
+        exposures: Vec::new(),
         certificates: vec![Certificate {
             path: "/c".into(),
             is_authority: false,
