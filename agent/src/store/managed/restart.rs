@@ -44,6 +44,8 @@ pub async fn restart(settings: &Settings, tolerates_outage: bool) -> anyhow::Res
     if local.has_marker(LEFT) {
         return Ok(());
     }
+    // The program may have been replaced by one that must not start.
+    super::versions::checked_program(&local, &local.roster().unwrap_or_default().members, true)?;
     let deadline = Instant::now() + PATIENCE;
     let lock = loop {
         match Lock::acquire(&local).await {
