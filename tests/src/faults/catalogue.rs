@@ -42,6 +42,11 @@ impl Fault {
         self.name == "bootstrap"
     }
 
+    /// Whether the operator gives up rows that a primary has committed without a standby, as it may in the synchronous modes too.
+    pub fn accepts_loss(&self) -> bool {
+        self.id == "consent"
+    }
+
     /// Whether the fault can run only in a lab with managed etcd.
     pub fn needs_managed_etcd(&self) -> bool {
         self.id.starts_with("A7") || self.id == "A3-election"

@@ -145,7 +145,7 @@ pub fn run(lab: &Lab, fault: &Fault, watch: &mut dyn FnMut(&Clients)) -> Result<
         problems.push(format!("after the fault: {error:#}"));
     }
     let after = clients.nodes().primary();
-    let synchronous = lab.is_synchronous()?;
+    let synchronous = lab.is_synchronous()? && !fault.accepts_loss();
     let end = Timestamp::now();
     let (history, missing) = clients.finish()?;
     let missing = missing.unwrap_or_else(|error| {
