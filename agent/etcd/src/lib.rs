@@ -62,6 +62,7 @@ mod member;
 mod op;
 #[allow(unreachable_pub)]
 mod proto;
+mod raft_log;
 mod timeouts;
 mod txn;
 mod watch;
@@ -79,6 +80,7 @@ pub use kv::{Deletion, KeyValue, Range};
 pub use lease::{Lease, LeaseId, Renewal};
 pub use member::{Member, Status};
 pub use op::{Op, OpResult};
+pub use raft_log::replays_v2_request;
 pub use txn::Txn;
 pub use watch::{Event, Events, Loss, Notice, Watch};
 

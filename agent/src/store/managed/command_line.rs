@@ -12,9 +12,6 @@ use std::path::Path;
 
 const FILE: &str = "options.json";
 
-/// The Raft entries that etcd keeps in memory. The default of 100,000 is meant for a much higher write rate.
-const SNAPSHOT_COUNT: u32 = 10_000;
-
 /// The saved name of an option whose real name depends on the version.
 const SKIP_PEER_ADDRESS: &str = "experimental-peer-skip-client-san-verification";
 
@@ -117,7 +114,7 @@ impl Options {
         arguments.extend([
             format!("--heartbeat-interval={}", self.heartbeat_ms),
             format!("--election-timeout={}", self.election_ms),
-            format!("--snapshot-count={SNAPSHOT_COUNT}"),
+            format!("--snapshot-count={}", program.series.snapshot_count),
         ]);
         let fixed = ["--pre-vote=true", "--logger=zap", "--log-outputs=stderr"];
         arguments.extend(fixed.map(str::to_owned));

@@ -68,9 +68,14 @@ impl LocalEtcd {
 
     /// Whether there is a Raft log, which is etcd's own test for an existing member.
     pub fn has_data(&self) -> anyhow::Result<bool> {
-        let wal = self.data().join("member/wal");
-        let names = entries(&wal).with_context(|| format!("could not read {}", wal.display()))?;
-        Ok(names.iter().any(|path| path.extension().is_some_and(|extension| extension == "wal")))
+        Ok(!self.log_files()?.is_empty())
+    }
+
+    /// The files of the Raft log, oldest first.
+    pub fn log_files(&self) -> anyhow::Result<Vec<PathBuf>> {
+        let mut paths = named(&self.data().join("member/wal"), "")?;
+        paths.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
+        Ok(paths)
     }
 
     pub fn has_marker(&self, name: &str) -> bool {

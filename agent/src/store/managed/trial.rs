@@ -2,16 +2,17 @@
 
 use super::command_line::{Options, Origin};
 use super::local::{LocalEtcd, create_dir, remove_tree};
+use super::observer::TIMEOUT;
 use super::process::{Lifetime, Process};
 use super::program::Program;
 use crate::config::Endpoint;
 use crate::host::random;
-use crate::peer::contact::Port;
 use anyhow::{Context, anyhow, bail};
 use primacy_core::policy::etcd::timing::Timeouts;
 use primacy_core::policy::etcd::view::View;
 use std::net::Ipv4Addr;
 use std::time::Duration;
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,7 +52,8 @@ pub(super) async fn reach_peers(view: &View) -> anyhow::Result<()> {
         let (name, url) = (member.label(), &member.peer_url);
         let peer =
             Endpoint::from_url(url).with_context(|| format!("{name} has the unusable peer URL {url}"))?;
-        if Port::probe(&peer.address).await != Port::Open {
+        let connect = TcpStream::connect((peer.address.host.as_str(), peer.address.port));
+        if !matches!(timeout(TIMEOUT, connect).await, Ok(Ok(_))) {
             bail!(
                 "cannot reach the peer port of etcd member {name} at {url}; allow that port between all hosts"
             );

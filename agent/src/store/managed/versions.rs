@@ -4,7 +4,7 @@ use super::local::LocalEtcd;
 use super::process::LOG_FILE;
 use super::program::Program;
 use crate::store::etcd::roster::RosterEntry;
-use anyhow::anyhow;
+use anyhow::{Context, anyhow, ensure};
 use primacy_core::policy::etcd::version::{self, Version};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -24,6 +24,17 @@ pub(super) fn checked_program(
     let own =
         keeps_data.then(|| own.first().and_then(|own| own.1).or_else(|| logged_version(local))).flatten();
     version::check(program.version, own, &others).map_err(|why| anyhow!("primacy.etcd.bin: {why}"))?;
+    let is_upgrade = keeps_data && own.is_none_or(|own| own.series() != Ok(program.series));
+    if is_upgrade && !program.series.reads_v2_entries {
+        let files: Result<Vec<_>, _> =
+            local.log_files()?.iter().map(|path| File::open(path).map(BufReader::new)).collect();
+        ensure!(
+            !files.and_then(primacy_etcd::replays_v2_request).context("could not read etcd's Raft log")?,
+            "primacy.etcd.bin: etcd {} would crash on entries that an earlier version has left in this member's Raft log; \
+             restart this member with etcd 3.6, and let it run for a few minutes first",
+            program.version
+        );
+    }
     Ok(program)
 }
 

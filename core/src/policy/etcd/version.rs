@@ -19,6 +19,10 @@ pub struct Series {
     pub skip_peer_address_option: &'static str,
     /// The program that has the command `snapshot restore`.
     pub restore_tool: &'static str,
+    /// The number of Raft entries between two Raft snapshots. Before 3.6, etcd keeps 100,000 in memory by default.
+    pub snapshot_count: u32,
+    /// Whether it can apply Raft entries of the v2 API, which each member before 3.6 writes when it starts.
+    pub reads_v2_entries: bool,
 }
 
 /// The supported series, oldest first. 3.4 is the first with learners.
@@ -28,12 +32,16 @@ pub const SERIES: &[Series] = &[
         oldest_peer: Version::new(3, 4, 0),
         skip_peer_address_option: "experimental-peer-skip-client-san-verification",
         restore_tool: "etcdctl",
+        snapshot_count: 10_000,
+        reads_v2_entries: true,
     },
     Series {
         oldest: Version::new(3, 5, 3),
         oldest_peer: Version::new(3, 4, 0),
         skip_peer_address_option: "experimental-peer-skip-client-san-verification",
         restore_tool: "etcdutl",
+        snapshot_count: 10_000,
+        reads_v2_entries: true,
     },
     Series {
         oldest: Version::new(3, 6, 0),
@@ -41,6 +49,9 @@ pub const SERIES: &[Series] = &[
         oldest_peer: Version::new(3, 5, 26),
         skip_peer_address_option: "peer-skip-client-san-verification",
         restore_tool: "etcdutl",
+        // Only a snapshot removes the v2 entries of 3.5 from the log that 3.7 must read.
+        snapshot_count: 50,
+        reads_v2_entries: true,
     },
     Series {
         oldest: Version::new(3, 7, 0),
@@ -48,6 +59,8 @@ pub const SERIES: &[Series] = &[
         oldest_peer: Version::new(3, 6, 11),
         skip_peer_address_option: "peer-skip-client-san-verification",
         restore_tool: "etcdutl",
+        snapshot_count: 10_000,
+        reads_v2_entries: false,
     },
 ];
 

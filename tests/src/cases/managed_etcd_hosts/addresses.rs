@@ -17,7 +17,7 @@ pub fn three_hosts(cluster: &Cluster) -> Result<()> {
         }
         change_address(cluster, node)?;
         if !is_planned {
-            hosts::check_writes(&[&b, &c])?;
+            b.wait_log("no WAL received")?;
             hosts::stop(node)?;
         }
         edit_file(node, node)?;

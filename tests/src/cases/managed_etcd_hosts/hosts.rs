@@ -1,6 +1,8 @@
 //! Hosts whose etcd program, `bin/etcd` in the home directory, can be replaced.
 
+use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -62,14 +64,16 @@ pub fn stop(node: &Node) -> Result<()> {
 /// them. Returns the node's entry in `primacy etcd status`.
 pub fn wait_members(node: &Node, count: usize) -> Result<Value> {
     wait_for(&format!("{node:?} sees {count} etcd members"), TIMEOUT, || {
+        let saved = fs::read_to_string(node.home().join("etcd/members.json"))?;
+        let voters = saved.matches(r#""is_learner":false"#).count();
+        ensure!(voters == count - usize::from(count == 2), "{saved}");
+        // The command makes several TLS connections to each member.
+        std::thread::sleep(Duration::from_secs(1));
         let status: Value = serde_json::from_str(&node.cli(&["etcd", "status", "-o", "json"])?.checked()?)?;
         let members = status["members"].as_array().context("no members")?;
         let learners = members.iter().filter(|member| member["role"] == "learner").count();
         let all_run = members.iter().all(|member| member["state"] == "running" && member["name"] != "");
         ensure!(all_run && members.len() == count && learners == usize::from(count == 2), "{status}");
-        ensure!(
-            node.sh("cat etcd/members.json")?.matches(r#""is_learner":false"#).count() == count - learners
-        );
         Ok(members.iter().find(|member| member["name"] == node.name()).cloned())
     })
 }

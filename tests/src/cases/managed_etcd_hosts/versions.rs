@@ -65,6 +65,10 @@ pub fn refused_steps(cluster: &Cluster) -> Result<()> {
         println!("  its previous agent has saved no versions");
         first.sh(r#"sed -i 's/,"version":"[^"]*"//g' etcd/members.json"#)?;
         refused(validate(&first)?, "this host last ran")?;
+        println!("  no version is known, but the Raft log has v2 entries");
+        claim(&first, "3.7.1")?;
+        first.sh("rm etcd/etcd.log")?;
+        refused(validate(&first)?, "Raft log")?;
     }
     ensure!([&first, &third].iter().all(|node| !node.home().join("bin/etcd.started").exists()));
     install(&first, &etcd)?;
