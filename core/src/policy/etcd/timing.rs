@@ -11,7 +11,7 @@ use alloc::string::String;
 /// The longest election timeout that etcd accepts.
 pub const ELECTION_MAX: Span = Span::secs(50);
 
-/// How long the timeouts must have been at least twice as long as necessary before they are lowered.
+/// How long the timeouts must have been at least 2.5 times as long as necessary before they are lowered.
 pub const LOWER_AFTER: Span = Span::secs(600);
 
 /// How many of a member's latest samples are used.
@@ -106,9 +106,9 @@ impl Tuner {
         let (round_trip, fsync) = (self.round_trip(), self.fsync().unwrap_or_default());
         let required = required_election(round_trip.unwrap_or_default(), fsync);
         let suited = Timeouts::suited_to(round_trip.unwrap_or_default(), fsync);
-        // A member that reaches no other has no evidence that the network has become faster.
+        // A member that reaches no other has no evidence that the network has become faster. Rounding alone can double a timeout.
         let is_excessive = round_trip.is_some()
-            && required.times(2) <= self.wanted.election
+            && required.times(5) <= self.wanted.election.times(2)
             && suited.election < self.wanted.election;
         self.excessive = is_excessive.then(|| match self.excessive {
             Some((since, longest)) if longest.election > suited.election => (since, longest),

@@ -51,6 +51,13 @@ fn lowers_only_after_ten_fast_minutes() {
     assert_eq!(bench.run(20, Some(1), 0), (100, 1_000));
 }
 
+#[test]
+fn jitter_does_not_undo_a_rounded_timeout() {
+    let mut bench = Bench::new();
+    let raised = bench.run(10, Some(101), 0);
+    assert_eq!(bench.run(700, Some(82), 0), raised);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
