@@ -104,7 +104,7 @@ const STEPS: &[Step] = &[
     step("eslint",      Always, Setup,       10, "").action(Action::Prepare(javascript::eslint)).aliases(&["javascript"]),
     step("tsc",         Always, Setup,       10, "").action(Action::Prepare(javascript::tsc)).aliases(&["javascript"]),
     step("alerts",      Always, Setup,       10, "").action(Action::Prepare(scripts::promtool)),
-    step("clients",     Full,   Setup,       15, "").action(Action::Prepare(clients::check)),
+    step("clients",     Always, Setup,       15, "").action(Action::Prepare(clients::check)),
     step("workflows",   Full,   Setup,       10, "").action(Action::Prepare(scripts::actionlint)),
     step("build",       Always, Setup,       40, "cargo build --workspace --all-targets").required(),
     step("tidy",        Always, Setup,        5, "cargo test --workspace --test tidy"),
