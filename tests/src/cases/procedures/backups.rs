@@ -297,3 +297,19 @@ pub fn copy_standby(cluster: &Cluster) -> Result<()> {
     a.start()?;
     site.check(&[&a, &b, &c], &Rows::new())
 }
+
+/// A replica method with `keep_data`, on the wrong member and repeated.
+pub fn delta_restore(cluster: &Cluster) -> Result<()> {
+    let (site, [a, b]) = Deployment::start(cluster)?;
+    let command = site.archive.restore_backup_command(&b, &site.last_backup(), "--delta");
+    let method = json!({"command": command, "no_params": true, "keep_data": true});
+    b.configure(json!({"postgresql": {"create_replica_methods": ["backup"], "backup": method}}));
+    b.cli(&["reload"])?.checked()?;
+    refused(a.cli(&["reinit", "--force"])?, "I am the leader")?;
+    for _ in 0..2 {
+        site.ledger.write(&a)?;
+        b.cli(&["reinit", "--force", "--wait"])?.checked()?;
+        cluster.wait_healthy()?;
+    }
+    site.check(&[&a, &b], &Rows::new())
+}

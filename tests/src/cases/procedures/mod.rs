@@ -30,10 +30,12 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-restore-drill", backups::drill),
     Case::full("procedure-recovery-after-drill", backups::recovery_after_drill),
     Case::full("procedure-replica-method", backups::replica_method),
+    Case::full("procedure-delta-restore", backups::delta_restore),
     Case::full("procedure-copy-standby", backups::copy_standby),
     // standby-cluster.md
     Case::full("procedure-switch-sites", |cluster| sites::switch(cluster, true)),
     Case::full("procedure-switch-sites-no-archive", |cluster| sites::switch(cluster, false)),
+    Case::full("procedure-switch-sites-archive-only", sites::switch_through_archive),
     Case::full("procedure-site-loss", |cluster| sites::loss(cluster, true)),
     Case::full("procedure-site-loss-no-archive", |cluster| sites::loss(cluster, false)),
     Case::full("procedure-site-returns-as-primary", |cluster| sites::late_demotion(cluster, false)),

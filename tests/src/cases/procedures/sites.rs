@@ -309,3 +309,20 @@ pub fn upstream_restored(cluster: &Cluster) -> Result<()> {
     })?;
     site.check(&[west], &Rows::new())
 }
+
+/// "Switching sites" if they share only an archive, with the promotion tried too early and the demotion repeated.
+pub fn switch_through_archive(cluster: &Cluster) -> Result<()> {
+    let sites = Sites::start(cluster, true)?;
+    let (a, west, command) = (&sites.east[0], &sites.west, sites.deployment.archive.restore_command());
+    let upstream = format!("standby_cluster.restore_command={command}");
+    cli(west, &["edit-config", "--force", "-s", &upstream, "-s", "standby_cluster.host=null"])?;
+    refused(west.cli(&["promote-cluster", "--force"])?, "not with a shutdown of the upstream")?;
+    sites.deployment.ledger.write(a)?;
+    let demote = ["demote-cluster", "--force", "--restore-command", &command];
+    cli(a, &demote)?;
+    refused(a.cli(&demote)?, "a standby cluster already")?;
+    cli(west, &["promote-cluster", "--force"])?;
+    // East receives rows only when their segment is archived.
+    cli(west, &["edit-config", "--force", "-p", "archive_timeout=5"])?;
+    sites.check(&Rows::new())
+}
