@@ -6,6 +6,7 @@ pub use crate::policy::{archive, rebuild, rejoin, signals};
 pub use crate::protocol::effect::Effect;
 pub use crate::protocol::event::Event;
 pub use crate::protocol::input::{Command, Guard, Input};
+pub use crate::protocol::message::{Action, Message};
 pub use crate::protocol::obstacle::Obstacle;
 pub use crate::protocol::peer::{FailsafeGrant, FailsafeRequest, ProbeResult, ProbeTarget};
 pub use crate::protocol::status::Status;

@@ -5,12 +5,60 @@ use crate::node::Node;
 use crate::protocol::event::Event;
 use crate::protocol::input::Input;
 use crate::protocol::instance::PersistentState;
+use crate::protocol::message::Message;
 use crate::types::{Config, Incarnation, Options, Time};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
 
-/// One line of a journal. Besides the times, at most one field is set. A [`ConfigChange`] line sets none.
+/// One line of a journal of any release. Besides the times, at most one field is set.
+#[derive(Default, serde::Deserialize)]
+#[serde(from = "StoredEntry")]
+#[non_exhaustive]
+pub struct Entry {
+    /// The time on the node's clock.
+    pub t: Time,
+    /// The wall-clock time in RFC 3339 format. Only starts and snapshots have it.
+    pub at: Option<String>,
+    /// The node with which the agent started.
+    pub start: Option<Box<Node>>,
+    /// The node after the previous message. Events of that message may still follow.
+    pub snapshot: Option<Box<Node>>,
+    /// A message that the node processed.
+    pub message: Option<Message>,
+    /// An event that the node reported.
+    pub event: Option<Event>,
+    /// The number of lines dropped so far because the disk was slow.
+    pub dropped: Option<u64>,
+}
+
+/// Inputs and configurations have keys of their own, which all releases read. Other messages are under `message`.
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct StoredEntry {
+    t: Time,
+    at: Option<String>,
+    start: Option<Start>,
+    node: Option<Box<Node>>,
+    input: Option<Input>,
+    config: Option<Arc<Config>>,
+    options: Options,
+    message: Option<Message>,
+    event: Option<Event>,
+    dropped: Option<u64>,
+}
+
+impl From<StoredEntry> for Entry {
+    fn from(stored: StoredEntry) -> Entry {
+        let StoredEntry { t, at, start, node, input, config, options, message, event, dropped } = stored;
+        let start = start.map(|start| Box::new(start.node().with_options(options.clone())));
+        let change = config.map(|config| Message::Configure(config, Some(options)));
+        let message = message.or(input.map(Message::Input)).or(change);
+        Entry { t, at, start, snapshot: node, message, event, dropped }
+    }
+}
+
+/// The part of an [`Entry`] that concerns callers of [`Node::handle`]. A [`ConfigChange`] line sets only the time.
 #[derive(serde::Deserialize)]
 pub struct Line {
     /// The time on the node's clock.

@@ -6,6 +6,7 @@ use crate::protocol::effect::Effect;
 use crate::protocol::event::{Eligibility, NeedsOperator};
 use crate::protocol::input::Input;
 use crate::protocol::instance::{Instance, PersistentState};
+use crate::protocol::message::{Action, Message};
 use crate::protocol::obstacle::Obstacle;
 use crate::protocol::operation::{Op, Operation};
 use crate::protocol::peer::{Candidacy, FailsafeRequest, ProbeResult, ProbeTarget};
@@ -55,26 +56,10 @@ impl Node {
         self
     }
 
-    /// Processes an input and returns the effects to perform. `now` must never decrease.
+    /// Processes a message and returns the actions to perform. `now` must never decrease.
     #[must_use]
-    pub fn handle(&mut self, now: Time, input: Input) -> Vec<Effect> {
-        machine::handle(&mut self.state, now, input)
-    }
-
-    /// Processes a configuration change like an input, and returns the effects to perform.
-    ///
-    /// `config` must be [valid](Config::validate). Its `me`, `machine` and `paused` fields are ignored. All other settings apply
-    /// at once, except that a leader defers the lease timings (`ttl`, `drift`, `stop_budget`, `beat_every`, `store_patience`,
-    /// `demote_lead` and `suspect_after`) until a heartbeat has published a lease that covers them.
-    #[must_use]
-    pub fn reconfigure(&mut self, now: Time, config: Arc<Config>) -> Vec<Effect> {
-        self.reconfigure_with(now, &config, self.options().clone())
-    }
-
-    /// Like [`reconfigure`](Node::reconfigure), and replaces the [`Options`] in the same step.
-    #[must_use]
-    pub fn reconfigure_with(&mut self, now: Time, config: &Config, options: Options) -> Vec<Effect> {
-        machine::reconfigure(&mut self.state, now, config, options)
+    pub fn step(&mut self, now: Time, message: Message) -> Vec<Action> {
+        machine::step(&mut self.state, now, message)
     }
 
     /// The next time after `now` at which the node needs [`Input::Wake`], and the reason.
@@ -86,6 +71,31 @@ impl Node {
     /// Passes every relative value of the state to a visitor, which may rewrite it.
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
         machine::visit(&mut self.state, visitor);
+    }
+}
+
+/// Adapters of [`Node::step`] for callers that know only [`Input`] and [`Effect`].
+impl Node {
+    /// Processes a [`Message::Input`].
+    #[must_use]
+    pub fn handle(&mut self, now: Time, input: Input) -> Vec<Effect> {
+        self.effects(now, input.into())
+    }
+
+    /// Processes a [`Message::Configure`] without options.
+    #[must_use]
+    pub fn reconfigure(&mut self, now: Time, config: Arc<Config>) -> Vec<Effect> {
+        self.effects(now, Message::Configure(config, None))
+    }
+
+    /// Processes a [`Message::Configure`] with options.
+    #[must_use]
+    pub fn reconfigure_with(&mut self, now: Time, config: &Config, options: Options) -> Vec<Effect> {
+        self.effects(now, Message::Configure(Arc::new(config.clone()), Some(options)))
+    }
+
+    fn effects(&mut self, now: Time, message: Message) -> Vec<Effect> {
+        self.step(now, message).into_iter().filter_map(Action::into_effect).collect()
     }
 }
 

@@ -5,11 +5,11 @@
 
 use crate::states;
 use crate::world::Transition;
-use crate::world::agent::{CONFIG_LABEL, input_label};
+use crate::world::agent::message_label;
 use anyhow::{Context, Result, bail};
 use primacy_core::effect::Effect;
-use primacy_core::journal::{CORE_VERSION, ConfigChange, Header, Line, RecordedOptions};
-use primacy_core::{Event, Node, Options, Time};
+use primacy_core::journal::{CORE_VERSION, Entry, Header};
+use primacy_core::{Action, Event, Message, Node, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 deprecated_aliases!(journal);
@@ -22,12 +22,6 @@ struct AgentReplay {
     /// Whether the last input was replayed. If the replay began at a snapshot after it, its events are
     /// unknown.
     saw_input: bool,
-}
-
-/// Distinguishes a [`ConfigChange`] line from the other lines of a journal.
-#[derive(serde::Deserialize)]
-struct ConfigKey {
-    config: Option<serde::de::IgnoredAny>,
 }
 
 /// The result of replaying journals.
@@ -65,19 +59,8 @@ impl ReplayReport {
                 note = version_note(&header).map(|note| format!(" ({note})")).unwrap_or_default();
             }
             let invalid = || format!("line {number} is not a journal entry{note}");
-            let ConfigKey { config } = serde_json::from_str(line).with_context(invalid)?;
-            let RecordedOptions { options, .. } = serde_json::from_str(line).with_context(invalid)?;
             let before = self.wrong.len();
-            if config.is_some() {
-                self.config_change(
-                    &mut agent,
-                    serde_json::from_str(line).with_context(invalid)?,
-                    options,
-                    number,
-                );
-            } else {
-                self.line(&mut agent, serde_json::from_str(line).with_context(invalid)?, options, number);
-            }
+            self.line(&mut agent, serde_json::from_str(line).with_context(invalid)?, number);
             self.wrong[before..].iter_mut().for_each(|difference| difference.push_str(&note));
         }
         Ok(())
@@ -99,18 +82,14 @@ impl ReplayReport {
         lines
     }
 
-    fn line(&mut self, agent: &mut Option<AgentReplay>, line: Line, options: Options, number: u64) {
+    fn line(&mut self, agent: &mut Option<AgentReplay>, line: Entry, number: u64) {
         if let Some(start) = line.start {
             self.lives += 1;
-            *agent = Some(AgentReplay {
-                node: start.node().with_options(options),
-                started: None,
-                emitted: VecDeque::new(),
-                saw_input: true,
-            });
+            *agent =
+                Some(AgentReplay { node: *start, started: None, emitted: VecDeque::new(), saw_input: true });
             return;
         }
-        if let Some(node) = line.node {
+        if let Some(node) = line.snapshot {
             match agent {
                 Some(replay) if replay.node != *node => {
                     self.wrong.push(format!("line {number}: the node's state differs from the snapshot"))
@@ -131,8 +110,8 @@ impl ReplayReport {
             self.passed_over += 1;
             return;
         };
-        if let Some(input) = line.input {
-            self.call(replay, line.t, input_label(&input), number, |node| node.handle(line.t, input));
+        if let Some(message) = line.message {
+            self.call(replay, line.t, message, number);
         }
         if let Some(event) = line.event.filter(|_| replay.saw_input) {
             let emitted = replay.emitted.pop_front();
@@ -149,30 +128,8 @@ impl ReplayReport {
         }
     }
 
-    fn config_change(
-        &mut self,
-        agent: &mut Option<AgentReplay>,
-        change: ConfigChange,
-        options: Options,
-        number: u64,
-    ) {
-        let Some(agent) = agent else {
-            self.passed_over += 1;
-            return;
-        };
-        let ConfigChange { t: now, config } = change;
-        self.call(agent, now, CONFIG_LABEL, number, |node| node.reconfigure_with(now, &config, options));
-    }
-
-    /// Replays one call into the core, of the input kind `kind`, and queues the events that the journal must show next.
-    fn call(
-        &mut self,
-        agent: &mut AgentReplay,
-        now: Time,
-        kind: &'static str,
-        number: u64,
-        call: impl FnOnce(&mut Node) -> Vec<Effect>,
-    ) {
+    /// Replays one message, and queues the events that the journal must show next.
+    fn call(&mut self, agent: &mut AgentReplay, now: Time, message: Message, number: u64) {
         for unmatched in std::mem::take(&mut agent.emitted) {
             self.wrong.push(format!(
                 "line {number}: the core emitted \"{unmatched}\" earlier, but the agent did not"
@@ -180,12 +137,13 @@ impl ReplayReport {
         }
         agent.saw_input = true;
         let before = agent.node.role().label();
-        let effects = call(&mut agent.node);
+        let kind = message_label(&message);
+        let actions = agent.node.step(now, message);
         self.inputs += 1;
         *self.moves.entry((before, kind, agent.node.role().label())).or_default() += 1;
         let started = *agent.started.get_or_insert(now);
-        for effect in effects {
-            let Effect::Tell(event) = effect else { continue };
+        for action in actions {
+            let Action::Effect(Effect::Tell(event)) = action else { continue };
             if let Some(trace) = &mut self.story {
                 let (since, name) = (now.since(started), &agent.node.config().me);
                 trace.push_str(&format!("{:>11.6}s {name} {event}\n", since.0 as f64 / 1e6));
@@ -356,8 +314,8 @@ mod tests {
     #[test]
     fn replay_applies_config_changes() {
         let journal = text(None);
-        let last: Line = serde_json::from_str(journal.lines().last().unwrap()).unwrap();
-        let mut node = last.node.expect("the journal ends with a snapshot");
+        let last: Entry = serde_json::from_str(journal.lines().last().unwrap()).unwrap();
+        let mut node = last.snapshot.expect("the journal ends with a snapshot");
         let config = Config { priority: 7, ..node.config().clone() };
         let change = json!({"t": 10, "config": config});
         drop(node.reconfigure(Time(10), Arc::new(config)));

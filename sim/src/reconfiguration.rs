@@ -207,7 +207,7 @@ pub(crate) fn check_delivery(before: &Node, after: &Node, wanted: &Config, now: 
     }
     // A timer that happens to be due would act in any call, so compare with a clone that only handles its timer.
     let mut control = before.clone();
-    drop(control.handle(now, Input::Wake));
+    drop(control.step(now, Input::Wake.into()));
     let is_working = match control.role() {
         Role::Primary(_) => {
             matches!(control.instance(), Instance::Primary { .. }) && !control.is_in_failsafe()

@@ -4,8 +4,8 @@ use primacy_core::effect::Reply;
 use primacy_core::instance::{Observation, Operation, OperationResult};
 use primacy_core::store::{Request, Response, WatchEvent};
 use primacy_core::{
-    Command, Config, Epoch, Event, FailsafeGrant, Guard, Input, Node, Options, ProbeResult, RequestId, Span,
-    Time,
+    Command, Config, Epoch, Event, FailsafeGrant, Guard, Input, Message, Node, Options, ProbeResult,
+    RequestId, Span, Time,
 };
 use std::future::{Future, pending};
 use std::sync::Arc;
@@ -66,9 +66,22 @@ pub trait ExternalIo {
     /// Sends [`Node::failsafe_request`] to its members for as long as there is one, and returns the next grant. If the
     /// future is dropped, the next call continues.
     fn promised(&self) -> impl Future<Output = FailsafeGrant>;
-    /// Called after each input and before its effects are executed, to journal the input and publish the node's state.
-    fn handled(&self, now: Time, input: &Input, node: &Node);
-    /// Waits for a validated configuration to pass to [`Node::reconfigure`]. By default there is never one.
+    /// Waits for a message that no other method delivers, such as new settings. It takes precedence over all others.
+    fn next_message(&self) -> impl Future<Output = Message> {
+        async { Message::Configure(self.next_config().await, self.changed_options()) }
+    }
+    /// Called after each message and before its actions are executed, to journal it and publish the node's state.
+    fn stepped(&self, now: Time, message: &Message, node: &Node) {
+        match message {
+            Message::Input(input) => self.handled(now, input, node),
+            Message::Configure(..) => self.reconfigured(now, node),
+            _ => {}
+        }
+    }
+
+    /// Called by the default [`stepped`](ExternalIo::stepped) for an input.
+    fn handled(&self, _now: Time, _input: &Input, _node: &Node) {}
+    /// Supplies the default [`next_message`](ExternalIo::next_message) with a validated configuration. By default there is never one.
     fn next_config(&self) -> impl Future<Output = Arc<Config>> {
         pending()
     }

@@ -1,8 +1,8 @@
 //! The event loop.
 
 use crate::ports::{Clock, ExternalIo, Postgres, Store};
-use crate::tasks::{Next, Tasks};
-use primacy_core::{Effect, Node};
+use crate::tasks::Tasks;
+use primacy_core::{Action, Effect, Node};
 
 /// The result of a clean shutdown. The node holds no lease, and PostgreSQL has stopped unless maintenance mode is on.
 #[derive(Debug)]
@@ -24,24 +24,13 @@ where
     loop {
         // `now` is the time of the last input, so that a timer that has expired since then still fires.
         tasks.wake_at(node.deadline(now).map(|(time, _)| time));
-        let next = tasks.next().await;
+        let message = tasks.next().await;
         now = clock.now();
-        tracing::trace!(?now, ?next, "input");
-        let effects = match next {
-            Next::Input(input) => {
-                let effects = node.handle(now, input.clone());
-                io.handled(now, &input, &node);
-                effects
-            }
-            Next::Config(config) => {
-                let options = io.changed_options().unwrap_or_else(|| node.options().clone());
-                let effects = node.reconfigure_with(now, &config, options);
-                io.reconfigured(now, &node);
-                effects
-            }
-        };
+        tracing::trace!(?now, next = ?message, "input");
+        let actions = node.step(now, message.clone());
+        io.stepped(now, &message, &node);
         let mut exit = false;
-        for effect in effects {
+        for effect in actions.into_iter().filter_map(Action::into_effect) {
             match effect {
                 Effect::Store { id, until, request } => tasks.send_request(id, until, request),
                 Effect::Postgres(id, operation) => tasks.start_operation(id, operation),

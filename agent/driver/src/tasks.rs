@@ -4,27 +4,21 @@ use crate::ports::{ARM_TIMEOUT, Clock, ExternalIo, OPERATION_GRACE, Postgres, St
 use crate::timeout::with_deadline;
 use primacy_core::instance::{Failure, Observation, Operation, OperationResult};
 use primacy_core::store::{Request, Response, TxnResult, WatchEvent};
-use primacy_core::{Command, Config, Epoch, FailsafeGrant, Guard, Input, OpId, ProbeResult, RequestId, Time};
+use primacy_core::{
+    Command, Epoch, FailsafeGrant, Guard, Input, Message, OpId, ProbeResult, RequestId, Time,
+};
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
-
-/// The next piece of work for the node.
-#[derive(Debug, PartialEq)]
-pub(crate) enum Next {
-    Input(Input),
-    Config(Arc<Config>),
-}
 
 pub(crate) struct Tasks<'a, C, S, P, O> {
     clock: &'a C,
     store: &'a S,
     postgres: &'a P,
     io: &'a O,
-    config: Pending<'a, Arc<Config>>,
+    message: Pending<'a, Message>,
     guard: Pending<'a, Guard>,
     arming: Option<Pending<'a, Guard>>,
     /// The kill deadline to send once the guard has acknowledged the previous one. A newer one replaces it.
@@ -53,7 +47,7 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
             store,
             postgres,
             io,
-            config: Box::pin(io.next_config()),
+            message: Box::pin(io.next_message()),
             guard: Box::pin(postgres.guard()),
             arming: None,
             next_kill_deadline: None,
@@ -120,15 +114,15 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
         }));
     }
 
-    /// Waits for the next input or configuration change. A configuration change is returned first: the agent
+    /// Waits for the next message. A configuration change is returned first: the agent
     /// has already switched to the new settings, and no operation may be polled until the node has them too.
-    pub(crate) async fn next(&mut self) -> Next {
+    pub(crate) async fn next(&mut self) -> Message {
         poll_fn(|cx| {
-            if let Poll::Ready(config) = self.config.as_mut().poll(cx) {
-                self.config = Box::pin(self.io.next_config());
-                return Poll::Ready(Next::Config(config));
+            if let Poll::Ready(message) = self.message.as_mut().poll(cx) {
+                self.message = Box::pin(self.io.next_message());
+                return Poll::Ready(message);
             }
-            self.poll_input(cx).map(Next::Input)
+            self.poll_input(cx).map(Message::Input)
         })
         .await
     }

@@ -230,7 +230,7 @@ fn a_guard_that_does_not_acknowledge_counts_as_lost() {
     world.at(Time(0) + ARM_TIMEOUT);
     let mut next = pin!(tasks.next());
     let polled = next.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-    assert_eq!(polled, Poll::Ready(crate::tasks::Next::Input(Input::Guard(Guard::Lost))));
+    assert_eq!(polled, Poll::Ready(primacy_core::Message::Input(Input::Guard(Guard::Lost))));
 }
 
 #[test]

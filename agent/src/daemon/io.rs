@@ -28,7 +28,7 @@ use primacy_core::policy::retry::{FAILSAFE_DELAY, PROBE_DELAY};
 use primacy_core::status::ServiceRole;
 use primacy_core::store::{Key, Record, Response, TxnResult, WatchEvent};
 use primacy_core::{
-    Command, Config, Event, FailsafeGrant, Input, Name, Node, Options, ProbeResult, RequestId, Time,
+    Command, Config, Event, FailsafeGrant, Input, Message, Name, Node, Options, ProbeResult, RequestId, Time,
 };
 use primacy_core::{Revision, Span, Status};
 use primacy_driver::ExternalIo;
@@ -68,8 +68,8 @@ pub(super) struct AgentIo {
     pending_replies: RefCell<BTreeMap<RequestId, oneshot::Sender<Reply>>>,
     last_request: Cell<u64>,
     config_changes: RefCell<UnboundedReceiver<ConfigChange>>,
-    /// The change that the driver is passing to the node.
-    current_change: Cell<Option<ConfigChange>>,
+    /// Confirms the change that the driver is passing to the node.
+    applied: Cell<Option<oneshot::Sender<()>>>,
     journal: Option<Journal>,
     published: watch::Sender<Published>,
     /// When the node was last published in full, with its status and [`leader_revisions`].
@@ -132,7 +132,7 @@ impl AgentIo {
             pending_replies: RefCell::default(),
             last_request: Cell::new(0),
             config_changes: RefCell::new(config_changes),
-            current_change: Cell::new(None),
+            applied: Cell::new(None),
             journal,
             published,
             last_published: RefCell::default(),
@@ -388,20 +388,23 @@ impl ExternalIo for AgentIo {
         self.failsafe_gate.run(is_needed, move || self.failsafe.next_grant(needed, endpoint))
     }
 
-    fn handled(&self, now: Time, input: &Input, node: &Node) {
+    fn stepped(&self, now: Time, message: &Message, node: &Node) {
         if let Some(journal) = &self.journal {
-            journal.input(now, input, node);
+            journal.message(now, message, node);
         }
-        if is_heartbeat(input) && self.is_published(now, node) {
+        if matches!(message, Message::Input(input) if is_heartbeat(input)) && self.is_published(now, node) {
             drop(self.store_node(now, node));
             // A proxy needs each renewal, because its last confirmation ends after two heartbeat intervals.
             self.status.node_changed.send_replace(());
         } else {
             self.publish(now, node);
         }
+        if let Some(applied) = self.applied.take() {
+            let _ = applied.send(());
+        }
     }
 
-    async fn next_config(&self) -> Arc<Config> {
+    async fn next_message(&self) -> Message {
         let mut leaving_sync = self.status.leaving_sync.subscribe();
         let mut suspension = self.status.suspends_early_failover.subscribe();
         let mut change = tokio::select! {
@@ -431,24 +434,8 @@ impl ExternalIo for AgentIo {
                 config.health_age = Config { acks: 0, ..config.clone() }.default_health_age();
             }
         }
-        let config = Arc::clone(&change.config);
-        self.current_change.set(Some(change));
-        config
-    }
-
-    fn changed_options(&self) -> Option<Options> {
+        self.applied.set(Some(change.applied));
         let node = self.status.lock().node.clone();
-        Some(self.options(node.as_ref()))
-    }
-
-    fn reconfigured(&self, now: Time, node: &Node) {
-        let Some(ConfigChange { config, applied }) = self.current_change.take() else { return };
-        // Record the requested configuration, which a replay of the journal needs, and not `node.config()`,
-        // which may still have the previous lease timings.
-        if let Some(journal) = &self.journal {
-            journal.config(now, &config, node.options());
-        }
-        self.publish(now, node);
-        let _ = applied.send(());
+        Message::Configure(change.config, Some(self.options(node.as_ref())))
     }
 }

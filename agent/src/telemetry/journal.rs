@@ -6,7 +6,7 @@ pub mod reader;
 use super::writer::NonBlockingWriter;
 use crate::host::clock::tick;
 use primacy_core::journal::CORE_VERSION;
-use primacy_core::{Config, Event, Incarnation, Input, Node, Options, Time};
+use primacy_core::{Config, Event, Incarnation, Input, Message, Node, Options, Time};
 use primacy_postgres::format;
 use serde::Serialize;
 use serde_json::json;
@@ -85,14 +85,20 @@ impl Journal {
         Ok(journal)
     }
 
-    /// Records an input. Periodically it also records a snapshot of `node` after that input, because rotation
+    /// Records a message. Periodically it also records a snapshot of `node` after that message, because rotation
     /// may have deleted the start line.
-    pub fn input(&self, now: Time, input: &Input, node: &Node) {
+    pub fn message(&self, now: Time, message: &Message, node: &Node) {
         let dropped = self.batch.writer.dropped();
         if dropped != self.dropped.replace(dropped) {
             self.write(&json!({"t": now, "dropped": dropped}));
         }
-        self.collect(&InputLine { t: now, input });
+        match message {
+            Message::Input(input) => self.collect(&InputLine { t: now, input }),
+            Message::Configure(config, _) => {
+                self.write(&json!({"t": now, "config": config, "options": node.options()}))
+            }
+            message => self.collect(&json!({"t": now, "message": message})),
+        }
         if self.bytes.get() >= FILE_BYTES_MAX / 4 {
             let mut line = header();
             line["t"] = json!(now);
@@ -100,11 +106,6 @@ impl Journal {
             self.write(&line);
             self.bytes.set(0);
         }
-    }
-
-    /// Records a call of `Node::reconfigure`. It must precede the events that the call produces.
-    pub fn config(&self, now: Time, config: &Config, options: &Options) {
-        self.write(&json!({"t": now, "config": config, "options": options}));
     }
 
     /// Records an event.
@@ -216,12 +217,12 @@ mod tests {
                 .map(str::to_owned)
                 .collect::<Vec<_>>()
         };
-        journal.input(Time(1), &Input::Wake, &node);
+        journal.message(Time(1), &Input::Wake.into(), &node);
         assert!(written().is_empty());
         journal.event(Time(1), &Event::LivesOnPromises);
         assert_eq!((written().len(), &*written()[0]), (2, r#"{"t":1,"input":"wake"}"#));
         tokio::task::yield_now().await;
-        journal.input(Time(2), &Input::Wake, &node);
+        journal.message(Time(2), &Input::Wake.into(), &node);
         tokio::time::sleep(WRITE_DELAY * 2).await;
         assert_eq!(written().len(), 3);
     }
@@ -239,7 +240,8 @@ mod tests {
         )
         .expect("a file");
         journal.write(&json!({"t": 1_000_000, "input": "wake"}));
-        journal.config(Time(11_000_000), &config(30), &Options::default());
+        let node = Node::new(config(30).into(), Incarnation(1), PersistentState::default());
+        journal.message(Time(11_000_000), &Message::Configure(config(30).into(), None), &node);
         journal.batch.writer.flush(Duration::from_secs(20));
         let text = std::fs::read_to_string(&path).expect("the journal");
         std::fs::remove_file(path).expect("removed");

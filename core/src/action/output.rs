@@ -1,23 +1,24 @@
-//! Collects the effects of one input.
+//! Collects the actions of one message.
 
 use crate::protocol::effect::{Effect, Reply};
 use crate::protocol::event::Event;
+use crate::protocol::message::Action;
 use crate::types::{RequestId, Time};
 use alloc::vec::Vec;
 
 pub(crate) struct Output {
     /// The time of the input.
     pub now: Time,
-    effects: Vec<Effect>,
+    actions: Vec<Action>,
 }
 
 impl Output {
     pub fn new(now: Time) -> Output {
-        Output { now, effects: Vec::new() }
+        Output { now, actions: Vec::new() }
     }
 
     pub fn push(&mut self, effect: Effect) {
-        self.effects.push(effect);
+        self.actions.push(Action::Effect(effect));
     }
 
     pub fn emit(&mut self, event: Event) {
@@ -28,7 +29,7 @@ impl Output {
         self.push(Effect::Reply(request, reply));
     }
 
-    pub fn into_effects(self) -> Vec<Effect> {
-        self.effects
+    pub fn into_actions(self) -> Vec<Action> {
+        self.actions
     }
 }

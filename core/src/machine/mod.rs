@@ -1,4 +1,4 @@
-//! Runs one input through the state machine: apply it, step the role until it is stable, send what is due, check invariants.
+//! Runs one message through the state machine: apply it, step the role until it is stable, send what is due, check invariants.
 
 mod check;
 mod visit;
@@ -7,14 +7,14 @@ pub(crate) use visit::visit;
 
 use crate::action::output::Output;
 use crate::action::{self, command, failsafe, fencing, observe, operation, reconfigure, restart, store};
-use crate::protocol::effect::Effect;
 use crate::protocol::input::Input;
+use crate::protocol::message::{Action, Message};
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::transaction::{Response, WatchEvent};
 use crate::query::{lease, maintenance};
 use crate::state::State;
 use crate::steps;
-use crate::types::{Config, Epoch, OpId, Options, Span, Time};
+use crate::types::{Epoch, OpId, Span, Time};
 use alloc::vec::Vec;
 
 /// More role changes than this for one input indicate a loop.
@@ -23,25 +23,22 @@ const STEPS_MAX: usize = 16;
 /// A wake-up that is later than this shows that the agent or its host was suspended.
 const SUSPEND_THRESHOLD: Span = Span::millis(500);
 
-pub(crate) fn handle(state: &mut State, now: Time, input: Input) -> Vec<Effect> {
-    run(state, now, |state, out| apply(state, out, input))
-}
-
-pub(crate) fn reconfigure(state: &mut State, now: Time, config: &Config, options: Options) -> Vec<Effect> {
-    run(state, now, |state, _| {
-        state.settings.set_options(options);
-        reconfigure::apply(state, now, config);
-    })
-}
-
-fn run(state: &mut State, now: Time, input: impl FnOnce(&mut State, &mut Output)) -> Vec<Effect> {
+pub(crate) fn step(state: &mut State, now: Time, message: Message) -> Vec<Action> {
     let mut out = Output::new(now);
     allow_for_suspension(state, now);
     failsafe::extend_standby_grace(state, now);
-    input(state, &mut out);
+    match message {
+        Message::Input(input) => apply(state, &mut out, input),
+        Message::Configure(config, options) => {
+            if let Some(options) = options {
+                state.settings.set_options(options);
+            }
+            reconfigure::apply(state, now, &config);
+        }
+    }
     advance(state, &mut out);
     check::invariants(state, now);
-    out.into_effects()
+    out.into_actions()
 }
 
 /// Allows one more probe after the agent was suspended, because PostgreSQL may have been working all the time. This happens once

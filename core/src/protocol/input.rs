@@ -6,7 +6,7 @@ use super::peer::{FailsafeGrant, ProbeResult};
 use super::transaction::{Response, WatchEvent};
 use crate::types::{Epoch, Lsn, Name, Nonce, OpId, RequestId, Span, Time};
 
-/// Information from the outside world, passed to [`Node::handle`](crate::Node::handle).
+/// Information from the outside world, passed to a node as a [`Message`](crate::Message).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 pub enum Input {

@@ -7,6 +7,7 @@ mod event_standby_text;
 mod event_text;
 pub(crate) mod input;
 pub(crate) mod instance;
+pub(crate) mod message;
 pub(crate) mod obstacle;
 pub(crate) mod operation;
 pub(crate) mod peer;

@@ -7,13 +7,23 @@ use super::state::World;
 use primacy_core::effect::Reply;
 use primacy_core::instance::{Op, Operation};
 use primacy_core::store::{Request, Response, TxnResult, WatchEvent};
-use primacy_core::{Command, Config, Effect, Input, MachineId, Node, OpId, Span};
+use primacy_core::{
+    Action, Command, Config, Effect, Input, MachineId, Message as NodeMessage, Node, OpId, Span,
+};
 use std::sync::Arc;
 
 deprecated_aliases!(agent);
 
-/// The input label of a configuration change, which is a call of its own and not an [`Input`].
-pub(crate) const CONFIG_LABEL: &str = "configuration";
+const CONFIG_LABEL: &str = "configuration";
+
+/// Like [`input_label`], for any message.
+pub(crate) fn message_label(message: &NodeMessage) -> &'static str {
+    match message {
+        NodeMessage::Input(input) => input_label(input),
+        NodeMessage::Configure(..) => CONFIG_LABEL,
+        _ => "other message",
+    }
+}
 
 /// The label of an input's kind, for transition counts and the state machine page.
 pub fn input_label(input: &Input) -> &'static str {
@@ -72,7 +82,6 @@ pub fn effect_label(effect: &Effect) -> &'static str {
 impl World {
     /// Gives an input to a node and executes its effects. Returns false if the agent cannot accept input.
     pub(crate) fn feed_input(&mut self, host: HostId, input: Input, output: &mut StepOutput) -> bool {
-        let now = self.local(host);
         if !self.is_reachable(host) {
             return false;
         }
@@ -80,11 +89,17 @@ impl World {
             output.inputs.push((host, input));
             return true;
         }
+        self.step_node(host, input.into(), output)
+    }
+
+    /// Gives a message to a node that the world owns, and executes its actions. Returns false if the agent is down or frozen.
+    pub(crate) fn step_node(&mut self, host: HostId, message: NodeMessage, output: &mut StepOutput) -> bool {
+        let now = self.local(host);
         let Agent::Up(node) = &mut self.host(host).agent else { return false };
-        let (before, kind) = (node.role().label(), input_label(&input));
-        let effects = node.handle(now, input);
+        let (before, kind) = (node.role().label(), message_label(&message));
+        let actions = node.step(now, message);
         output.moves.push((before, kind, node.role().label()));
-        self.execute_effects(host, effects, output);
+        self.execute_effects(host, actions.into_iter().filter_map(Action::into_effect).collect(), output);
         output.possible.push(Event::Wake(host));
         true
     }
@@ -115,14 +130,10 @@ impl World {
 
     /// Lets a running agent apply its configuration file in place, as it does on SIGHUP.
     pub fn reload_config(&mut self, host: HostId, output: &mut StepOutput) {
-        let (config, now) = (self.config_file(host), self.local(host));
-        let Agent::Up(node) = &mut self.host(host).agent else { return };
-        let (before, standbys) = (node.role().label(), config.acks);
-        let effects = node.reconfigure(now, config);
-        output.moves.push((before, CONFIG_LABEL, node.role().label()));
-        self.update_start_mode(host, standbys);
-        self.execute_effects(host, effects, output);
-        output.possible.push(Event::Wake(host));
+        let Agent::Up(_) = self.host(host).agent else { return };
+        let config = self.config_file(host);
+        self.update_start_mode(host, config.acks);
+        self.step_node(host, NodeMessage::Configure(config, None), output);
         if self.setup.instant {
             self.settle(output);
         }

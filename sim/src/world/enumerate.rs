@@ -14,8 +14,8 @@ deprecated_aliases!(enumerate);
 /// Whether a timer input would change the node or produce an effect.
 fn timer_has_work(node: &Node, now: Time) -> bool {
     let mut after = node.clone();
-    let effects = after.handle(now, Input::Wake);
-    !effects.is_empty() || after != *node
+    let actions = after.step(now, Input::Wake.into());
+    !actions.is_empty() || after != *node
 }
 
 /// Whether the event counts as a fault, as opposed to a normal step or a repair.

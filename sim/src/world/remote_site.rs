@@ -10,7 +10,7 @@
 //! | A cut link from the store | The setting does not reach the agents, which start with the opposite one |
 
 use super::event::{HostId, Site};
-use super::host::{Agent, Host};
+use super::host::Host;
 use super::output::StepOutput;
 use super::postgres::{Data, Process, Timeline};
 use super::state::{Setup, World};
@@ -202,11 +202,7 @@ impl World {
         {
             return false;
         }
-        let now = self.local(host);
-        let Agent::Up(node) = &mut self.host(host).agent else { return false };
-        let effects = node.reconfigure_with(now, &node.config().clone(), options);
-        self.execute_effects(host, effects, output);
-        output.possible.push(super::event::Event::Wake(host));
-        true
+        let message = primacy_core::Message::Configure(node.config().clone().into(), Some(options));
+        self.step_node(host, message, output)
     }
 }

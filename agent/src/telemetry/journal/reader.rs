@@ -4,8 +4,8 @@
 //! core reproduces the recorded events.
 
 use jiff::{SignedDuration, Timestamp};
-use primacy_core::journal::{CORE_VERSION, ConfigChange, Header, Line, RecordedOptions};
-use primacy_core::{Config, Effect, Event, Node, Options, Span, Time};
+use primacy_core::journal::{CORE_VERSION, Entry, Header};
+use primacy_core::{Action, Effect, Event, Node, Span, Time};
 use primacy_postgres::format;
 use serde_json::Value;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,7 +33,7 @@ pub fn moment(files: &[(&str, &str)], at: Timestamp, around: SignedDuration) -> 
     let (mut now, mut core) = (Time(0), CORE_VERSION);
     let lines = files.iter().flat_map(|(file, text)| text.lines().zip(1..).map(move |line| (file, line)));
     for (file, (text, number)) in lines {
-        let Some(Parsed { line, config, options, unknown_event }) = parser.parse(text, file, number) else {
+        let Some(Parsed { line, unknown_event }) = parser.parse(text, file, number) else {
             continue;
         };
         let Some(when) = clock.calendar_time(&line) else { continue };
@@ -45,7 +45,7 @@ pub fn moment(files: &[(&str, &str)], at: Timestamp, around: SignedDuration) -> 
         if when <= at {
             now = line.t + Span(u64::try_from(at.duration_since(when).as_micros()).unwrap_or_default());
             (moment.covered, core) = (true, parser.core.unwrap_or(CORE_VERSION));
-            replay.apply(line, config, options);
+            replay.apply(line);
         }
     }
     moment.state = replay.node.map(|node| (node, now));
@@ -65,25 +65,9 @@ pub fn moment(files: &[(&str, &str)], at: Timestamp, around: SignedDuration) -> 
 
 /// The readable part of a journal line.
 struct Parsed {
-    line: Line,
-    /// The new configuration, if the line records a change.
-    config: Option<Config>,
-    /// The node's options, if the line records a start or a change.
-    options: Options,
+    line: Entry,
     /// The JSON of an event that this release does not know.
     unknown_event: Option<String>,
-}
-
-/// Parses a line that is completely readable.
-fn parse_line(text: &str) -> serde_json::Result<Parsed> {
-    let line: Line = serde_json::from_str(text)?;
-    let is_other =
-        line.start.is_none() && line.node.is_none() && line.input.is_none() && line.event.is_none();
-    let is_change = is_other && serde_json::from_str::<Value>(text)?.get("config").is_some();
-    let change = is_change.then(|| serde_json::from_str::<ConfigChange>(text)).transpose()?;
-    let recorded = (is_change || line.start.is_some()).then(|| serde_json::from_str::<RecordedOptions>(text));
-    let options = recorded.transpose()?.map(|recorded| recorded.options).unwrap_or_default();
-    Ok(Parsed { line, config: change.map(|change| change.config), options, unknown_event: None })
 }
 
 #[derive(Default)]
@@ -103,9 +87,9 @@ impl Parser {
         if let Ok(header) = serde_json::from_str::<Header>(text) {
             (self.core, self.newer) = (Some(header.core_version()), format::check(text.as_bytes()).err());
         }
-        let error = match (self.newer, parse_line(text)) {
+        let error = match (self.newer, serde_json::from_str(text)) {
             (Some(newer), _) => newer.to_string(),
-            (None, Ok(parsed)) => return Some(parsed),
+            (None, Ok(line)) => return Some(Parsed { line, unknown_event: None }),
             (None, Err(error)) => error.to_string(),
         };
         self.errors += 1;
@@ -113,21 +97,11 @@ impl Parser {
         let json: Value = serde_json::from_str(text).ok()?;
         // A replay can continue past a snapshot or an event, but not past a missing input or configuration.
         let skippable = self.newer.is_none() && (json.get("node").is_some() || json.get("event").is_some());
-        let line = Line {
-            t: Time(json["t"].as_u64().unwrap_or_default()),
-            at: json["at"].as_str().map(String::from),
-            start: None,
-            node: None,
-            input: None,
-            event: None,
-            dropped: (!skippable).then_some(1),
-        };
-        Some(Parsed {
-            line,
-            config: None,
-            options: Options::default(),
-            unknown_event: json.get("event").map(Value::to_string),
-        })
+        let mut line = Entry::default();
+        line.t = Time(json["t"].as_u64().unwrap_or_default());
+        line.at = json["at"].as_str().map(String::from);
+        line.dropped = (!skippable).then_some(1);
+        Some(Parsed { line, unknown_event: json.get("event").map(Value::to_string) })
     }
 }
 
@@ -140,7 +114,7 @@ struct Clock {
 }
 
 impl Clock {
-    fn calendar_time(&mut self, line: &Line) -> Option<Timestamp> {
+    fn calendar_time(&mut self, line: &Entry) -> Option<Timestamp> {
         if let Some(calendar) = line.at.as_ref().and_then(|at| at.parse().ok()) {
             *self = Clock { calendar: Some(calendar), anchor: Some(line.t).filter(|t| *t != Time(0)) };
             return self.calendar;
@@ -153,33 +127,26 @@ impl Clock {
 #[derive(Default)]
 struct Replay {
     node: Option<Node>,
-    /// The events of the last input or configuration change; `None` if the replay began after it.
-    events: Option<Vec<Event>>,
+    /// The actions of the last message; `None` if the replay began after it.
+    actions: Option<Vec<Action>>,
 }
 
 impl Replay {
-    fn apply(&mut self, line: Line, config: Option<Config>, options: Options) {
-        if let Some(node) =
-            line.start.map(|start| start.node().with_options(options.clone())).or(line.node.map(|node| *node))
-        {
-            *self = Replay { node: Some(node), events: None };
+    fn apply(&mut self, line: Entry) {
+        if let Some(node) = line.start.or(line.snapshot) {
+            *self = Replay { node: Some(*node), actions: None };
         }
-        let step = || match (&mut self.node, line.input, config) {
-            (Some(node), Some(input), _) => Some(node.handle(line.t, input)),
-            (Some(node), None, Some(config)) => Some(node.reconfigure_with(line.t, &config, options)),
-            _ => None,
-        };
-        // The inputs of another core version can contradict this core's decisions, and then fail its assertions.
-        let Ok(effects) = catch_unwind(AssertUnwindSafe(step)) else { return *self = Replay::default() };
-        if let Some(effects) = effects {
-            let events = effects.into_iter().filter_map(|effect| match effect {
-                Effect::Tell(event) => Some(event),
-                _ => None,
-            });
-            self.events = Some(events.collect());
+        if let Some((node, message)) = self.node.as_mut().zip(line.message) {
+            // The inputs of another core version can contradict this core's decisions, and then fail its assertions.
+            match catch_unwind(AssertUnwindSafe(|| node.step(line.t, message))) {
+                Ok(actions) => self.actions = Some(actions),
+                Err(_) => return *self = Replay::default(),
+            }
         }
-        let diverged =
-            line.event.zip(self.events.as_ref()).is_some_and(|(event, events)| !events.contains(&event));
+        let recorded = line.event.map(|event| Action::Effect(Effect::Tell(event)));
+        let diverged = recorded
+            .zip(self.actions.as_ref())
+            .is_some_and(|(recorded, actions)| !actions.contains(&recorded));
         if diverged || line.dropped.is_some() {
             *self = Replay::default();
         }

@@ -1,0 +1,46 @@
+//! The argument and the result of [`Node::step`](crate::Node::step). Unlike [`Input`] and [`Effect`], these types can gain variants.
+
+use super::effect::Effect;
+use super::input::Input;
+use crate::types::{Config, Options};
+use alloc::sync::Arc;
+
+/// Anything that can change a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
+#[non_exhaustive]
+pub enum Message {
+    /// A timer, a command, or news from the store, PostgreSQL or the guard.
+    Input(Input),
+    /// New settings. Without options, the node keeps those that it has.
+    ///
+    /// The configuration must be [valid](Config::validate). Its `me`, `machine` and `paused` fields are ignored. All other settings
+    /// apply at once, except that a leader defers the lease timings (`ttl`, `drift`, `stop_budget`, `beat_every`, `store_patience`,
+    /// `demote_lead` and `suspect_after`) until a heartbeat has published a lease that covers them.
+    Configure(Arc<Config>, Option<Options>),
+}
+
+impl From<Input> for Message {
+    fn from(input: Input) -> Message {
+        Message::Input(input)
+    }
+}
+
+/// Anything that a node asks of its caller. Actions must be started in order.
+///
+/// A caller may ignore the variants that it does not know: the node depends on them only if one of its [`Options`] says so.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Action {
+    /// A request to the store, PostgreSQL or the guard, a reply, an event or the exit.
+    Effect(Effect),
+}
+
+impl Action {
+    /// The effect, if this action is one.
+    pub fn into_effect(self) -> Option<Effect> {
+        match self {
+            Action::Effect(effect) => Some(effect),
+        }
+    }
+}
