@@ -7,6 +7,7 @@ pub use crate::protocol::effect::Effect;
 pub use crate::protocol::event::Event;
 pub use crate::protocol::input::{Command, Guard, Input};
 pub use crate::protocol::message::{Action, Message};
+pub use crate::protocol::notice::Notice;
 pub use crate::protocol::obstacle::Obstacle;
 pub use crate::protocol::peer::{FailsafeGrant, FailsafeRequest, ProbeResult, ProbeTarget};
 pub use crate::protocol::status::Status;
@@ -41,6 +42,7 @@ pub mod election {}
 pub mod event {
     pub use crate::compat::event::*;
     pub use crate::protocol::event::{Eligibility, Event, FieldValue, NeedsOperator};
+    pub use crate::protocol::notice::RecoveryReason;
 }
 
 /// The inputs of a node.
@@ -48,6 +50,11 @@ pub mod input {
     pub use crate::compat::input::*;
     pub use crate::protocol::input::{Command, Guard, Input};
     pub use crate::protocol::peer::ProbeResult;
+}
+
+/// The questions that a node asks before a decision, and their answers.
+pub mod inquiry {
+    pub use crate::protocol::inquiry::{Answer, Inquiry, Inventory, Question};
 }
 
 /// The state of the local PostgreSQL instance, and the operations on it.

@@ -2,10 +2,12 @@
 //! its decisions.
 
 use crate::node::Node;
+use crate::protocol::effect::Effect;
 use crate::protocol::event::Event;
 use crate::protocol::input::Input;
 use crate::protocol::instance::PersistentState;
-use crate::protocol::message::Message;
+use crate::protocol::message::{Action, Message};
+use crate::protocol::notice::Notice;
 use crate::types::{Config, Incarnation, Options, Time};
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -26,8 +28,8 @@ pub struct Entry {
     pub snapshot: Option<Box<Node>>,
     /// A message that the node processed.
     pub message: Option<Message>,
-    /// An event that the node reported.
-    pub event: Option<Event>,
+    /// The action with which the node reported an event or a notice.
+    pub report: Option<Action>,
     /// The number of lines dropped so far because the disk was slow.
     pub dropped: Option<u64>,
 }
@@ -45,16 +47,19 @@ struct StoredEntry {
     options: Options,
     message: Option<Message>,
     event: Option<Event>,
+    notice: Option<Notice>,
     dropped: Option<u64>,
 }
 
 impl From<StoredEntry> for Entry {
     fn from(stored: StoredEntry) -> Entry {
-        let StoredEntry { t, at, start, node, input, config, options, message, event, dropped } = stored;
+        let StoredEntry { t, at, start, node, input, config, options, message, event, notice, dropped } =
+            stored;
         let start = start.map(|start| Box::new(start.node().with_options(options.clone())));
         let change = config.map(|config| Message::Configure(config, Some(options)));
         let message = message.or(input.map(Message::Input)).or(change);
-        Entry { t, at, start, snapshot: node, message, event, dropped }
+        let report = event.map(|event| Action::Effect(Effect::Tell(event))).or(notice.map(Action::Report));
+        Entry { t, at, start, snapshot: node, message, report, dropped }
     }
 }
 

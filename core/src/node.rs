@@ -5,6 +5,7 @@ use crate::policy::routing::Offer;
 use crate::protocol::effect::Effect;
 use crate::protocol::event::{Eligibility, NeedsOperator};
 use crate::protocol::input::Input;
+use crate::protocol::inquiry::Inquiry;
 use crate::protocol::instance::{Instance, PersistentState};
 use crate::protocol::message::{Action, Message};
 use crate::protocol::obstacle::Obstacle;
@@ -66,6 +67,11 @@ impl Node {
     #[must_use]
     pub fn deadline(&self, now: Time) -> Option<(Time, Timer)> {
         machine::deadline(&self.state, now)
+    }
+
+    /// The inquiries whose answers the node is waiting for, oldest first.
+    pub fn inquiries(&self) -> impl Iterator<Item = &Inquiry> {
+        self.state.inquiries.iter()
     }
 
     /// Passes every relative value of the state to a visitor, which may rewrite it.

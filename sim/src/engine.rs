@@ -33,8 +33,8 @@ impl Engine {
 
     /// Runs a plan to its end, or to the first violation.
     ///
-    /// One seed in four is then run a second time, with configuration changes for the running nodes, and one in eight
-    /// with cascading standbys. If only such a run fails, its outcome is returned.
+    /// One seed in four is then run a second time, with configuration changes for the running nodes, one in eight
+    /// with cascading standbys, and one in three with inquiries. If only such a run fails, its outcome is returned.
     pub fn run(self, seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
         let mut outcome = self.run_cluster(seed, plan, with_trace);
         check_models(seed, &mut outcome);
@@ -90,10 +90,11 @@ impl Engine {
             if second.violation.is_some() {
                 return second;
             }
-            // Of the second run's events, count only the configuration changes. A sweep's minimum event counts
+            // Of the second run's events, count only those that the first cannot have. A sweep's minimum event counts
             // assume one run per seed.
             let counts = &mut outcome.counts;
             counts.told.extend(second.counts.told.get_key_value(reconfiguration::LABEL));
+            counts.told.extend(second.counts.told.get_key_value(run::CRASH_FAILOVER));
             counts.virtual_us += second.counts.virtual_us;
             counts.steps += second.counts.steps;
             for (transition, count) in second.counts.moves {
@@ -127,7 +128,8 @@ impl Engine {
 /// The further runs of a seed, given its first one before the start.
 fn variants(seed: u64, run: &Run) -> Vec<Run> {
     let reconfigured = Reconfiguration::applies_to(seed).then(|| run.clone().with_config_changes(seed));
-    reconfigured.into_iter().chain(run.with_cascade(seed)).collect()
+    let asking = reconfigured.as_ref().unwrap_or(run).with_inquiries(seed);
+    reconfigured.into_iter().chain(run.with_cascade(seed)).chain(asking).collect()
 }
 
 /// Runs the policies' own models for as long as the cluster's run has lasted, unless that has failed.

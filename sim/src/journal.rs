@@ -7,9 +7,8 @@ use crate::states;
 use crate::world::Transition;
 use crate::world::agent::message_label;
 use anyhow::{Context, Result, bail};
-use primacy_core::effect::Effect;
 use primacy_core::journal::{CORE_VERSION, Entry, Header};
-use primacy_core::{Action, Event, Message, Node, Time};
+use primacy_core::{Action, Message, Node, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 deprecated_aliases!(journal);
@@ -18,7 +17,7 @@ struct AgentReplay {
     node: Node,
     started: Option<Time>,
     /// Events that the core has emitted and that are not yet matched with a journal line.
-    emitted: VecDeque<Event>,
+    emitted: VecDeque<Action>,
     /// Whether the last input was replayed. If the replay began at a snapshot after it, its events are
     /// unknown.
     saw_input: bool,
@@ -113,10 +112,14 @@ impl ReplayReport {
         if let Some(message) = line.message {
             self.call(replay, line.t, message, number);
         }
-        if let Some(event) = line.event.filter(|_| replay.saw_input) {
+        if let Some(event) = line.report.filter(|_| replay.saw_input) {
             let emitted = replay.emitted.pop_front();
             if emitted.as_ref() != Some(&event) {
-                let emitted = emitted.map_or("nothing".to_owned(), |emitted| format!("\"{emitted}\""));
+                let event = event.text().unwrap_or_default();
+                let emitted = emitted
+                    .as_ref()
+                    .and_then(Action::text)
+                    .map_or("nothing".to_owned(), |emitted| format!("\"{emitted}\""));
                 self.wrong.push(format!(
                     "line {number}: the agent emitted \"{event}\", but the core emitted {emitted}"
                 ));
@@ -130,7 +133,7 @@ impl ReplayReport {
 
     /// Replays one message, and queues the events that the journal must show next.
     fn call(&mut self, agent: &mut AgentReplay, now: Time, message: Message, number: u64) {
-        for unmatched in std::mem::take(&mut agent.emitted) {
+        for unmatched in agent.emitted.drain(..).filter_map(|action| action.text()) {
             self.wrong.push(format!(
                 "line {number}: the core emitted \"{unmatched}\" earlier, but the agent did not"
             ));
@@ -143,12 +146,12 @@ impl ReplayReport {
         *self.moves.entry((before, kind, agent.node.role().label())).or_default() += 1;
         let started = *agent.started.get_or_insert(now);
         for action in actions {
-            let Action::Effect(Effect::Tell(event)) = action else { continue };
+            let Some(event) = action.text() else { continue };
             if let Some(trace) = &mut self.story {
                 let (since, name) = (now.since(started), &agent.node.config().me);
                 trace.push_str(&format!("{:>11.6}s {name} {event}\n", since.0 as f64 / 1e6));
             }
-            agent.emitted.push_back(event);
+            agent.emitted.push_back(action);
         }
     }
 }
@@ -215,7 +218,7 @@ mod tests {
     use super::*;
     use primacy_core::instance::PersistentState;
     use primacy_core::store::View;
-    use primacy_core::{Config, Incarnation, Input, Span};
+    use primacy_core::{Config, Effect, Event, Incarnation, Input, Span};
     use serde_json::json;
     use std::sync::Arc;
 

@@ -163,11 +163,13 @@ pub const FLOORS: [(&str, u64); 31] = [
 /// Describes each coverage minimum that a sweep missed. Rare events vary a lot in a short sweep, so a count
 /// may be three standard deviations (of a Poisson distribution) below its minimum.
 pub fn below_floor(counts: &Counts, seeds: u64) -> Vec<String> {
-    let missed = FLOORS.iter().filter_map(|(label, per_thousand)| {
-        let (reached, mean) = (counts.told.get(label).copied().unwrap_or(0), per_thousand * seeds / 1_000);
-        let floor = mean.saturating_sub(3 * mean.isqrt());
-        (reached < floor).then(|| format!("{label}: {reached}, at least {floor} expected"))
-    });
+    let missed =
+        FLOORS.iter().chain(&[(crate::run::CRASH_FAILOVER, 30)]).filter_map(|(label, per_thousand)| {
+            let (reached, mean) =
+                (counts.told.get(label).copied().unwrap_or(0), per_thousand * seeds / 1_000);
+            let floor = mean.saturating_sub(3 * mean.isqrt());
+            (reached < floor).then(|| format!("{label}: {reached}, at least {floor} expected"))
+        });
     let mut missed: Vec<_> = missed.collect();
     let changes = counts.told.get(reconfiguration::LABEL).copied().unwrap_or(0);
     // A quarter of the seeds deliver some 50 configuration changes each, so one per seed is far below the mean.

@@ -8,7 +8,7 @@
 //!
 //! - **Every request completes.** A store request is answered by its deadline, with an unknown outcome if necessary, and a
 //!   late response is dropped. A PostgreSQL operation ends at most [`OPERATION_GRACE`] after its deadline. The guard has
-//!   [`ARM_TIMEOUT`] to acknowledge a kill deadline.
+//!   [`ARM_TIMEOUT`] to acknowledge a kill deadline. An inquiry is cancelled when the node closes it.
 //! - **One operation runs at a time.** Starting an operation drops the future of the previous one, which cancels it.
 //! - **Observations are not stale.** PostgreSQL is not probed during an operation. A probe that began earlier is dropped,
 //!   because it could report the state before the operation.

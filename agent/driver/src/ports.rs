@@ -1,13 +1,14 @@
 //! The traits through which the driver performs I/O, and the timeouts that it enforces on them.
 
 use primacy_core::effect::Reply;
+use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::instance::{Observation, Operation, OperationResult};
 use primacy_core::store::{Request, Response, WatchEvent};
 use primacy_core::{
-    Command, Config, Epoch, Event, FailsafeGrant, Guard, Input, Message, Node, Options, ProbeResult,
+    Command, Config, Epoch, Event, FailsafeGrant, Guard, Input, Message, Node, Notice, Options, ProbeResult,
     RequestId, Span, Time,
 };
-use std::future::{Future, pending};
+use std::future::{Future, pending, ready};
 use std::sync::Arc;
 
 /// How long the guard may take to acknowledge a kill deadline before it counts as lost.
@@ -40,6 +41,10 @@ pub trait Postgres {
     /// Waits for the next observation of the server. The future is dropped when an operation starts, and the method is
     /// called again when the operation ends.
     fn report(&self) -> impl Future<Output = Observation>;
+    /// Answers a question about PostgreSQL, without changing anything.
+    fn examine(&self, _inquiry: Inquiry) -> impl Future<Output = Answer> {
+        ready(Answer::Unknown)
+    }
     /// Sets the guard's kill deadline to `until` and returns the state that the guard acknowledges. Starts a guard if
     /// none is running.
     fn arm(&self, epoch: Epoch, until: Time) -> impl Future<Output = Guard>;
@@ -56,6 +61,12 @@ pub trait Postgres {
 pub trait ExternalIo {
     /// Records an event of the node.
     fn tell(&self, now: Time, event: &Event);
+    /// Records a notice of the node.
+    fn record_notice(&self, _now: Time, _notice: &Notice) {}
+    /// Puts a question to another member's agent.
+    fn ask_peer(&self, _inquiry: Inquiry) -> impl Future<Output = Answer> {
+        ready(Answer::Unknown)
+    }
     /// Delivers the reply to an operator's command.
     fn reply(&self, request: RequestId, reply: Reply);
     /// Waits for the next operator command. Must be cancel safe.

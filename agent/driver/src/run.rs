@@ -30,16 +30,22 @@ where
         let actions = node.step(now, message.clone());
         io.stepped(now, &message, &node);
         let mut exit = false;
-        for effect in actions.into_iter().filter_map(Action::into_effect) {
-            match effect {
-                Effect::Store { id, until, request } => tasks.send_request(id, until, request),
-                Effect::Postgres(id, operation) => tasks.start_operation(id, operation),
-                Effect::Arm { epoch, until } => tasks.arm(epoch, until),
-                Effect::Reply(request, reply) => io.reply(request, reply),
-                Effect::Tell(event) => io.tell(now, &event),
-                Effect::Exit => exit = true,
+        for action in actions {
+            match action {
+                Action::Effect(Effect::Store { id, until, request }) => {
+                    tasks.send_request(id, until, request)
+                }
+                Action::Effect(Effect::Postgres(id, operation)) => tasks.start_operation(id, operation),
+                Action::Effect(Effect::Arm { epoch, until }) => tasks.arm(epoch, until),
+                Action::Effect(Effect::Reply(request, reply)) => io.reply(request, reply),
+                Action::Effect(Effect::Tell(event)) => io.tell(now, &event),
+                Action::Effect(Effect::Exit) => exit = true,
+                Action::Ask(inquiry) => tasks.ask(inquiry),
+                Action::Report(notice) => io.record_notice(now, &notice),
+                _ => {}
             }
         }
+        tasks.cancel_closed_inquiries(&node);
         if exit {
             return Exit { node };
         }

@@ -2,10 +2,11 @@
 
 use crate::ports::{ARM_TIMEOUT, Clock, ExternalIo, OPERATION_GRACE, Postgres, Store};
 use crate::timeout::with_deadline;
+use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::instance::{Failure, Observation, Operation, OperationResult};
 use primacy_core::store::{Request, Response, TxnResult, WatchEvent};
 use primacy_core::{
-    Command, Epoch, FailsafeGrant, Guard, Input, Message, OpId, ProbeResult, RequestId, Time,
+    Command, Epoch, FailsafeGrant, Guard, Input, Message, Node, OpId, ProbeResult, RequestId, Time,
 };
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -29,6 +30,7 @@ pub(crate) struct Tasks<'a, C, S, P, O> {
     report: Option<Pending<'a, Observation>>,
     watch_event: Pending<'a, WatchEvent>,
     command: Pending<'a, (RequestId, Command)>,
+    inquiries: Vec<(OpId, Pending<'a, Answer>)>,
     probe: Pending<'a, ProbeResult>,
     grant: Pending<'a, FailsafeGrant>,
 }
@@ -57,6 +59,7 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
             report: None,
             watch_event: Box::pin(store.news()),
             command: Box::pin(io.next_command()),
+            inquiries: Vec::new(),
             probe: Box::pin(io.contact()),
             grant: Box::pin(io.promised()),
         }
@@ -94,6 +97,20 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
         }));
     }
 
+    pub(crate) fn ask(&mut self, inquiry: Inquiry) {
+        let id = inquiry.id;
+        let answer: Pending<'a, Answer> = match inquiry.question.peer() {
+            Some(_) => Box::pin(self.io.ask_peer(inquiry)),
+            None => Box::pin(self.postgres.examine(inquiry)),
+        };
+        self.inquiries.push((id, answer));
+    }
+
+    /// Drops the work for inquiries that have expired, or that the node no longer needs.
+    pub(crate) fn cancel_closed_inquiries(&mut self, node: &Node) {
+        self.inquiries.retain(|(id, _)| node.inquiries().any(|open| open.id == *id));
+    }
+
     pub(crate) fn arm(&mut self, epoch: Epoch, until: Time) {
         let ack_deadline = self.clock.now() + ARM_TIMEOUT;
         self.next_kill_deadline = Some(KillDeadline { epoch, until, ack_deadline });
@@ -122,7 +139,10 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
                 self.message = Box::pin(self.io.next_message());
                 return Poll::Ready(message);
             }
-            self.poll_input(cx).map(Message::Input)
+            if let Poll::Ready(input) = self.poll_input(cx) {
+                return Poll::Ready(input.into());
+            }
+            self.poll_inquiries(cx)
         })
         .await
     }
@@ -161,6 +181,15 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
         if let Poll::Ready(grant) = self.grant.as_mut().poll(cx) {
             self.grant = Box::pin(self.io.promised());
             return Poll::Ready(Input::Promised(grant));
+        }
+        Poll::Pending
+    }
+
+    fn poll_inquiries(&mut self, cx: &mut Context<'_>) -> Poll<Message> {
+        for index in 0..self.inquiries.len() {
+            if let Poll::Ready(answer) = self.inquiries[index].1.as_mut().poll(cx) {
+                return Poll::Ready(Message::Answer(self.inquiries.remove(index).0, answer));
+            }
         }
         Poll::Pending
     }

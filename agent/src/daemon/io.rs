@@ -22,13 +22,15 @@ use crate::telemetry::rate_limit::LogRateLimiter;
 use gate::Gate;
 use primacy_core::effect::Reply;
 use primacy_core::event::{Eligibility, NeedsOperator};
+use primacy_core::inquiry::{Answer, Inquiry, Question};
 use primacy_core::instance::Instance;
 use primacy_core::instance::Op;
 use primacy_core::policy::retry::{FAILSAFE_DELAY, PROBE_DELAY};
 use primacy_core::status::ServiceRole;
 use primacy_core::store::{Key, Record, Response, TxnResult, WatchEvent};
 use primacy_core::{
-    Command, Config, Event, FailsafeGrant, Input, Message, Name, Node, Options, ProbeResult, RequestId, Time,
+    Command, Config, Event, FailsafeGrant, Input, Message, Name, Node, Notice, Options, ProbeResult,
+    RequestId, Time,
 };
 use primacy_core::{Revision, Span, Status};
 use primacy_driver::ExternalIo;
@@ -344,6 +346,19 @@ impl ExternalIo for AgentIo {
         if let Some(journal) = &self.journal {
             journal.event(now, event);
         }
+    }
+
+    fn record_notice(&self, now: Time, notice: &Notice) {
+        if let Some(journal) = &self.journal {
+            journal.notice(now, notice);
+        }
+        telemetry::log_notice(notice);
+        self.status.events.emit(notice.name(), notice, &json!(notice)[notice.name()]);
+    }
+
+    async fn ask_peer(&self, inquiry: Inquiry) -> Answer {
+        let Question::Candidacy(name) = &inquiry.question else { return Answer::Unknown };
+        Answer::Candidacy(self.successors.candidacy(name, inquiry.timeout).await)
     }
 
     fn reply(&self, request: RequestId, reply: Reply) {

@@ -69,12 +69,9 @@ impl SuccessorFinder {
         }
     }
 
-    /// The candidacies of those of `names` that answer within `limit`.
-    pub async fn candidacies(&self, names: &[Name], limit: std::time::Duration) -> BTreeMap<Name, Candidacy> {
-        let queries = names.iter().map(|name| async move {
-            Some((name.clone(), timeout(limit, self.query_member(name)).await.ok()??))
-        });
-        futures_util::future::join_all(queries).await.into_iter().flatten().collect()
+    /// The candidacy of a member, if it answers within `limit`.
+    pub async fn candidacy(&self, name: &Name, limit: primacy_core::Span) -> Option<Candidacy> {
+        timeout(duration(limit), self.query_member(name)).await.ok()?
     }
 
     /// Queries all `names` in parallel. Returns as soon as the answers suffice, so that a dead member causes no delay.

@@ -6,7 +6,7 @@ pub mod reader;
 use super::writer::NonBlockingWriter;
 use crate::host::clock::tick;
 use primacy_core::journal::CORE_VERSION;
-use primacy_core::{Config, Event, Incarnation, Input, Message, Node, Options, Time};
+use primacy_core::{Config, Event, Incarnation, Input, Message, Node, Notice, Options, Time};
 use primacy_postgres::format;
 use serde::Serialize;
 use serde_json::json;
@@ -111,6 +111,11 @@ impl Journal {
     /// Records an event.
     pub fn event(&self, now: Time, event: &Event) {
         self.write(&json!({"t": now, "event": event}));
+    }
+
+    /// Records a notice.
+    pub fn notice(&self, now: Time, notice: &Notice) {
+        self.write(&json!({"t": now, "notice": notice}));
     }
 
     /// Waits up to 200 ms for queued lines to be written.

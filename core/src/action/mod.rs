@@ -4,10 +4,12 @@
 
 pub(crate) mod command;
 pub(crate) mod copied;
+pub(crate) mod crash;
 pub(crate) mod demote;
 pub(crate) mod exit;
 pub(crate) mod failsafe;
 pub(crate) mod fencing;
+pub(crate) mod inquiry;
 pub(crate) mod lease;
 pub(crate) mod maintenance;
 pub(crate) mod observe;

@@ -3,6 +3,7 @@
 use crate::protocol::effect::{Effect, Reply};
 use crate::protocol::event::Event;
 use crate::protocol::message::Action;
+use crate::protocol::notice::Notice;
 use crate::types::{RequestId, Time};
 use alloc::vec::Vec;
 
@@ -18,7 +19,15 @@ impl Output {
     }
 
     pub fn push(&mut self, effect: Effect) {
-        self.actions.push(Action::Effect(effect));
+        self.act(Action::Effect(effect));
+    }
+
+    pub fn act(&mut self, action: Action) {
+        self.actions.push(action);
+    }
+
+    pub fn report(&mut self, notice: Notice) {
+        self.act(Action::Report(notice));
     }
 
     pub fn emit(&mut self, event: Event) {

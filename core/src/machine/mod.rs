@@ -6,13 +6,17 @@ mod visit;
 pub(crate) use visit::visit;
 
 use crate::action::output::Output;
-use crate::action::{self, command, failsafe, fencing, observe, operation, reconfigure, restart, store};
+use crate::action::{
+    self, command, crash, failsafe, fencing, observe, operation, reconfigure, restart, store,
+};
 use crate::protocol::input::Input;
+use crate::protocol::inquiry::Answer;
 use crate::protocol::message::{Action, Message};
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::transaction::{Response, WatchEvent};
 use crate::query::{lease, maintenance};
 use crate::state::State;
+use crate::state::inquiries::Purpose;
 use crate::steps;
 use crate::types::{Epoch, OpId, Span, Time};
 use alloc::vec::Vec;
@@ -27,7 +31,12 @@ pub(crate) fn step(state: &mut State, now: Time, message: Message) -> Vec<Action
     let mut out = Output::new(now);
     allow_for_suspension(state, now);
     failsafe::extend_standby_grace(state, now);
+    // This comes first, so that an agent that was suspended does not act on an old answer.
+    while let Some(id) = state.inquiries.first_expired(now) {
+        on_answer(state, &mut out, id, Answer::Unknown);
+    }
     match message {
+        Message::Answer(id, answer) => on_answer(state, &mut out, id, answer),
         Message::Input(input) => apply(state, &mut out, input),
         Message::Configure(config, options) => {
             if let Some(options) = options {
@@ -72,6 +81,13 @@ fn apply(state: &mut State, out: &mut Output, input: Input) {
     }
 }
 
+fn on_answer(state: &mut State, out: &mut Output, id: OpId, answer: Answer) {
+    let Some((purpose, inquiry)) = state.inquiries.close(id) else { return };
+    match purpose {
+        Purpose::Crash => crash::on_answer(state, out, inquiry.question, answer),
+    }
+}
+
 fn on_store_response(state: &mut State, out: &mut Output, id: OpId, response: Response) {
     match response {
         Response::Transact(result) => match state.lease.take_in_flight(id) {
@@ -93,10 +109,12 @@ fn advance(state: &mut State, out: &mut Output) {
     if !state.store.is_stale() {
         state.local.learn_lineage(state.store.view());
     }
+    crash::forget_outdated(state, out.now);
     let stable = (0..STEPS_MAX).any(|_| !steps::step(state, out));
     assert!(stable, "the roles do not converge; the last one is {:?}", state.role.get());
     action::lease::check(state, out);
     reconfigure::apply_pending_without_lease(state, out.now);
+    crash::forget_outdated(state, out.now);
     action::maintenance::detect_missing_leader(state, out);
     action::lease::send_heartbeat(state, out);
     command::advance_leader_change(state, out);
@@ -114,6 +132,7 @@ pub(crate) fn deadline(state: &State, now: Time) -> Option<(Time, Timer)> {
     state.operations.timers(&mut timers);
     state.fencing.timers(&mut timers);
     state.lease.timers(&mut timers, state.config());
+    state.inquiries.timers(&mut timers);
     state.requests.timers(&mut timers);
     if let Some(record) =
         state.store.lease_record().filter(|record| maintenance::awaits_unfenced_leader(state, record))

@@ -24,6 +24,7 @@ pub(crate) fn visit(state: &mut State, visitor: &mut dyn StateVisitor) {
     state.lease.visit(visitor, config, useful);
     state.requests.visit(visitor);
     state.role.visit(visitor, config, useful);
+    state.inquiries.visit(visitor);
     state.ids.finish_visit(visitor);
 }
 

@@ -5,16 +5,20 @@
 //! keep everything that recovery would keep ([`Inventory::loss`]). The election then decides as after any other release of
 //! the lease.
 
+pub use crate::protocol::inquiry::Inventory;
+use crate::protocol::notice::RecoveryReason;
 use crate::protocol::peer::Candidacy;
 use crate::protocol::quorum::Quorum;
-use crate::types::{Lsn, Name};
-use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::String;
+use crate::types::{Lsn, Name, Span};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 /// A failover must save the replay of this much WAL. Less is replayed in about the time that an election takes, and the
 /// restart needs no rewind.
 pub const SAVING_MIN: u64 = 16 << 20;
+
+/// The longest that recovery is delayed by a standby that does not answer.
+pub const STANDBY_TIMEOUT: Span = Span::millis(700);
 
 /// The facts about a crashed primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,38 +56,6 @@ impl Crash {
     }
 }
 
-/// What the primary and its standbys are known to have. `None` and a missing standby mean "unknown", never "nothing".
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Inventory {
-    /// The primary's WAL has no record after this position that commits a transaction, prepares one, or ends a prepared one.
-    pub commits_end: Option<Lsn>,
-    /// The primary's replication slots, except those of the members.
-    pub slots: Option<BTreeSet<String>>,
-    /// The end of the flushed WAL of each standby.
-    pub flushed: BTreeMap<Name, Lsn>,
-    /// The slots of which each standby has a copy that is ready for use.
-    pub copies: BTreeMap<Name, BTreeSet<String>>,
-}
-
-/// The reason why a failover may lose something that the primary has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Loss<'a> {
-    /// The primary's WAL or its slots could not be examined.
-    Unknown,
-    /// The winner may lack a commit. The WAL does not tell whether it was acknowledged, because any session can lower
-    /// `synchronous_commit`.
-    Commit,
-    /// An electable standby is not known to have a ready copy of a slot.
-    Slot {
-        /// The slot's name.
-        slot: &'a str,
-        /// The standby.
-        standby: &'a Name,
-    },
-}
-
 impl Inventory {
     /// The position up to which every possible winner of an election has the WAL. The winner has the most WAL among the members
     /// that take part, and those may be the ones with the least.
@@ -100,14 +72,19 @@ impl Inventory {
     }
 
     /// What a failover may lose; `None` only if it is known to lose nothing.
-    pub fn loss<'a>(&'a self, quorum: &'a Quorum) -> Option<Loss<'a>> {
+    pub fn loss(&self, quorum: &Quorum) -> Option<RecoveryReason> {
         let (Some(commits_end), Some(slots)) = (self.commits_end, &self.slots) else {
-            return Some(Loss::Unknown);
+            return Some(RecoveryReason::Unknown);
         };
         if commits_end > self.surviving_end(quorum) {
-            return Some(Loss::Commit);
+            return Some(RecoveryReason::Commit);
         }
-        slots.iter().find_map(|slot| Some(Loss::Slot { slot, standby: self.standby_without(slot, quorum)? }))
+        slots.iter().find_map(|slot| {
+            Some(RecoveryReason::Slot {
+                slot: slot.clone(),
+                standby: self.standby_without(slot, quorum)?.clone(),
+            })
+        })
     }
 }
 
@@ -115,6 +92,7 @@ impl Inventory {
 mod tests {
     use super::*;
     use crate::types::DataDirId;
+    use alloc::collections::BTreeSet;
 
     fn quorum(acks: usize) -> Quorum {
         Quorum { members: ["b", "c", "d"].map(|name| (Name::from(name), DataDirId(1))).into(), acks }
@@ -131,7 +109,8 @@ mod tests {
 
     #[test]
     fn every_possible_winner_must_have_the_last_commit() {
-        let loses = |end, acks, flushed| inventory(end, flushed).loss(&quorum(acks)) == Some(Loss::Commit);
+        let loses =
+            |end, acks, flushed| inventory(end, flushed).loss(&quorum(acks)) == Some(RecoveryReason::Commit);
         let all = &[("b", 30), ("c", 20), ("d", 10), ("unlisted", 99)][..];
         assert_eq!([loses(30, 1, all), loses(31, 1, all)], [false, true]);
         assert_eq!([loses(20, 2, all), loses(21, 2, all)], [false, true], "c and d can elect c");
@@ -144,7 +123,10 @@ mod tests {
         let cdc = BTreeSet::from(["cdc".into()]);
         known.slots = Some(cdc.clone());
         known.copies = ["b", "d"].map(|name| (name.into(), cdc.clone())).into();
-        assert_eq!(known.loss(&quorum), Some(Loss::Slot { slot: "cdc", standby: &"c".into() }));
+        assert_eq!(
+            known.loss(&quorum),
+            Some(RecoveryReason::Slot { slot: "cdc".into(), standby: "c".into() })
+        );
         known.copies.insert("c".into(), cdc);
         assert_eq!(known.loss(&quorum), None);
     }
@@ -154,7 +136,7 @@ mod tests {
         let known = inventory(0, &[]);
         for unknown in [Inventory { commits_end: None, ..known.clone() }, Inventory { slots: None, ..known }]
         {
-            assert_eq!(unknown.loss(&quorum(1)), Some(Loss::Unknown));
+            assert_eq!(unknown.loss(&quorum(1)), Some(RecoveryReason::Unknown));
         }
     }
 

@@ -2,7 +2,10 @@
 
 use super::effect::Effect;
 use super::input::Input;
-use crate::types::{Config, Options};
+use super::inquiry::{Answer, Inquiry};
+use super::notice::Notice;
+use crate::types::{Config, OpId, Options};
+use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 
 /// Anything that can change a node.
@@ -18,6 +21,8 @@ pub enum Message {
     /// apply at once, except that a leader defers the lease timings (`ttl`, `drift`, `stop_budget`, `beat_every`, `store_patience`,
     /// `demote_lead` and `suspect_after`) until a heartbeat has published a lease that covers them.
     Configure(Arc<Config>, Option<Options>),
+    /// The result of an [`Action::Ask`]. It is ignored if the inquiry is no longer open.
+    Answer(OpId, Answer),
 }
 
 impl From<Input> for Message {
@@ -34,13 +39,27 @@ impl From<Input> for Message {
 pub enum Action {
     /// A request to the store, PostgreSQL or the guard, a reply, an event or the exit.
     Effect(Effect),
+    /// Find something out. The work can be cancelled once [`Node::inquiries`](crate::Node::inquiries) no longer lists it.
+    Ask(Inquiry),
+    /// Report a decision to the log and the journal.
+    Report(Notice),
 }
 
 impl Action {
+    /// The log message, if this action reports an event or a notice.
+    pub fn text(&self) -> Option<String> {
+        match self {
+            Action::Effect(Effect::Tell(event)) => Some(event.to_string()),
+            Action::Report(notice) => Some(notice.to_string()),
+            Action::Effect(_) | Action::Ask(_) => None,
+        }
+    }
+
     /// The effect, if this action is one.
     pub fn into_effect(self) -> Option<Effect> {
         match self {
             Action::Effect(effect) => Some(effect),
+            Action::Ask(_) | Action::Report(_) => None,
         }
     }
 }

@@ -52,7 +52,8 @@ pub struct FailsafeGrant {
 }
 
 /// The status of a running standby that can take part in an election now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Candidacy {
     /// The end of its WAL.

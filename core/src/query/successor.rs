@@ -48,7 +48,7 @@ pub(crate) fn find(
 }
 
 /// Whether these members can elect one of themselves without the leader.
-fn can_elect(state: &State, answers: &BTreeMap<Name, Candidacy>) -> bool {
+pub(crate) fn can_elect(state: &State, answers: &BTreeMap<Name, Candidacy>) -> bool {
     let Some(quorum) = state.store.quorum() else { return false };
     let voters = || answers.iter().filter(|(name, _)| is_listed(state, name));
     let end = lease::wal_end_to_publish(state, state.store.epoch(), false);

@@ -4,10 +4,12 @@
 //! each other. Their serialized field names are those of journal snapshots, which must stay readable.
 
 mod backoff;
+pub(crate) mod crash;
 pub(crate) mod election;
 pub(crate) mod fencing;
 pub(crate) mod health;
 pub(crate) mod ids;
+pub(crate) mod inquiries;
 pub(crate) mod lease;
 pub(crate) mod local;
 pub(crate) mod maintenance;
@@ -21,6 +23,7 @@ pub(crate) mod version;
 
 use crate::protocol::instance::{Instance, PersistentState};
 use crate::types::{Config, Incarnation, Name, Options};
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 
 /// All components of one node.
@@ -53,6 +56,9 @@ pub(crate) struct State {
     pub requests: requests::OperatorRequests,
     #[cfg_attr(feature = "serde", serde(rename = "pause"))]
     pub maintenance: maintenance::Maintenance,
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub inquiries: inquiries::Inquiries,
+    pub crash: Option<Box<crash::Examination>>,
 }
 
 impl State {
@@ -71,6 +77,8 @@ impl State {
             replication: replication::SyncReplication::default(),
             election: election::ElectionState::default(),
             requests: requests::OperatorRequests::default(),
+            inquiries: inquiries::Inquiries::default(),
+            crash: None,
         }
     }
 

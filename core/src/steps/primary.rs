@@ -2,7 +2,7 @@
 
 use super::claiming;
 use crate::action::output::Output;
-use crate::action::{demote, exit, fencing, operation, restart, switchover};
+use crate::action::{crash, demote, exit, fencing, operation, restart, switchover};
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
@@ -73,6 +73,9 @@ fn restart_in_place(state: &mut State, out: &mut Output) {
     let (crashed, restarts) = (!state.requests.is_down_for_restart(), state.role.crash_restarts());
     if crashed && restarts >= state.config().restarts_max {
         return demote::give_up(state, out);
+    }
+    if !crash::choose(state, out) {
+        return;
     }
     fencing::start_writable(state, out, Op::StartInPlace);
     if state.operations.is_idle() {

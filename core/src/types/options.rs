@@ -43,6 +43,9 @@ pub struct Options {
     /// must have verified that the leader has all earlier WAL.
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
     pub commit_free_wal: Option<(Position, Position)>,
+
+    /// A failover may [replace crash recovery](crate::policy::crash). The caller must answer [inquiries](crate::inquiry).
+    pub crash_failover: bool,
 }
 
 impl Options {

@@ -363,6 +363,33 @@ impl Host {
         self.queue(effects)
     }
 
+    /// Passes a message to the node, queues its effects and returns its notices.
+    pub fn step(&mut self, message: Message) -> Vec<Notice> {
+        let mut notices = Vec::new();
+        for action in self.node.step(self.now, message) {
+            match action {
+                Action::Effect(effect) => drop(self.queue(vec![effect])),
+                Action::Report(notice) => notices.push(notice),
+                Action::Ask(inquiry) => assert!(self.node.inquiries().any(|open| *open == inquiry)),
+                other => panic!("unexpected {other:?}"),
+            }
+        }
+        notices
+    }
+
+    /// Answers the oldest open inquiry.
+    pub fn answer(&mut self, answer: inquiry::Answer) -> Vec<Notice> {
+        let id = self.node.inquiries().next().expect("an open inquiry").id;
+        self.step(Message::Answer(id, answer))
+    }
+
+    pub fn with_options(mut self, change: fn(&mut Options)) -> Host {
+        let mut options = self.node.options().clone();
+        change(&mut options);
+        self.node = self.node.with_options(options);
+        self
+    }
+
     fn queue(&mut self, effects: Vec<Effect>) -> Vec<Effect> {
         for effect in effects.clone() {
             match effect {

@@ -11,6 +11,7 @@ mod host;
 mod agent_restart;
 mod bootstrap;
 mod claims;
+mod crash;
 mod data_dir;
 mod deadlines;
 mod disk_full;

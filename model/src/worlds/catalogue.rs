@@ -295,6 +295,7 @@ pub const WORLDS: &[WorldSpec] = &[
         goals: &[WRITABLE, SYNC_COMMIT, THIRD],
         ..DEFAULT
     },
+    super::crash::WORLD,
     super::quorum::FIVE_HOSTS,
     super::quorum::MODE_OFF,
     super::quorum::MODE_ON,

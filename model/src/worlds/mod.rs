@@ -3,6 +3,7 @@
 
 mod cascade;
 mod catalogue;
+mod crash;
 mod goals;
 mod initial;
 mod quorum;

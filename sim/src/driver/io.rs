@@ -3,12 +3,14 @@
 use super::process::Inbox;
 use super::task::AgentTask;
 use crate::run::Run;
+use crate::world::agent::message_label;
 use primacy_core::effect::Reply;
+use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::instance::{Observation, Operation, OperationResult};
 use primacy_core::store::{Request, Response, WatchEvent};
 use primacy_core::{
-    Command, Config, Effect, Epoch, Event, FailsafeGrant, Guard, Input, Node, OpId, ProbeResult, RequestId,
-    Time,
+    Command, Config, Effect, Epoch, Event, FailsafeGrant, Guard, Input, Message, Node, Notice, OpId,
+    ProbeResult, RequestId, Time,
 };
 use primacy_driver::{ARM_TIMEOUT, Clock, ExternalIo, OPERATION_GRACE, Postgres, Store};
 use std::future::Future;
@@ -83,6 +85,10 @@ impl Postgres for AgentTask {
         observation
     }
 
+    fn examine(&self, inquiry: Inquiry) -> impl Future<Output = Answer> {
+        self.ask_peer(inquiry)
+    }
+
     async fn arm(&self, epoch: Epoch, until: Time) -> Guard {
         let id = self.harness.next_op();
         self.process.contract.borrow_mut().wait(id, self.harness.local(self.host) + ARM_TIMEOUT);
@@ -105,6 +111,37 @@ impl Postgres for AgentTask {
 impl ExternalIo for AgentTask {
     fn tell(&self, _: Time, event: &Event) {
         self.harness.execute_effect(self.host, Effect::Tell(event.clone()));
+    }
+
+    fn record_notice(&self, _: Time, notice: &Notice) {
+        self.harness.with_run(|run| run.check_notice(self.host, notice.name()));
+        self.harness.change_world(|world, output| world.record_notice(self.host, notice, output));
+    }
+
+    /// The run finds the inquiry in its clone of the node.
+    async fn ask_peer(&self, inquiry: Inquiry) -> Answer {
+        let id = inquiry.id;
+        let wait = self.harness.next_op();
+        self.process.inbox.borrow_mut().inquiries.insert(id, None);
+        self.process.contract.borrow_mut().wait(wait, inquiry.asked + inquiry.timeout.times(2));
+        let _forget = OnDrop(|| {
+            self.process.inbox.borrow_mut().inquiries.remove(&id);
+            self.process.contract.borrow_mut().end(wait);
+        });
+        self.when(|inbox| inbox.inquiries.get_mut(&id)?.take()).await
+    }
+
+    fn stepped(&self, now: Time, message: &Message, node: &Node) {
+        match message {
+            Message::Input(input) => self.handled(now, input, node),
+            Message::Configure(..) => self.reconfigured(now, node),
+            _ => {
+                self.process.contract.borrow_mut().record_deadline(now, node);
+                self.harness.change_world(|world, output| {
+                    world.update_clone(self.host, message_label(message), node, output)
+                });
+            }
+        }
     }
 
     fn reply(&self, request: RequestId, reply: Reply) {

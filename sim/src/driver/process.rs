@@ -1,10 +1,12 @@
 //! The part of an agent process that the harness controls: its inbox, and whether it may run.
 
 use super::contract::Contract;
+use primacy_core::inquiry::Answer;
 use primacy_core::instance::{Observation, OperationResult};
 use primacy_core::store::{Response, WatchEvent};
 use primacy_core::{
-    Command, Config, Epoch, FailsafeGrant, Guard, Incarnation, Input, OpId, ProbeResult, RequestId, Time,
+    Command, Config, Epoch, FailsafeGrant, Guard, Incarnation, Input, Message, OpId, ProbeResult, RequestId,
+    Time,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -36,6 +38,8 @@ pub(super) struct Inbox {
     /// The store requests being awaited. A response to any other request is dropped, as its connection is
     /// closed.
     pub answers: BTreeMap<OpId, Option<Response>>,
+    /// The inquiries that the driver is working on.
+    pub inquiries: BTreeMap<OpId, Option<Answer>>,
     pub done: Option<(OpId, OperationResult)>,
     /// The kill deadline that the guard has been asked to acknowledge.
     pub arming: Option<(Epoch, Time)>,
@@ -84,6 +88,18 @@ impl AgentProcess {
         self.wake();
     }
 
+    /// Puts a message into the inbox and wakes the agent.
+    pub fn receive_message(&self, message: Message) {
+        match message {
+            Message::Input(input) => return self.receive(input),
+            Message::Answer(id, answer) => {
+                self.inbox.borrow_mut().inquiries.entry(id).and_modify(|slot| *slot = Some(answer));
+            }
+            other => unreachable!("a run does not send {other:?}"),
+        }
+        self.wake();
+    }
+
     /// Puts an input into the inbox and wakes the agent.
     pub fn receive(&self, input: Input) {
         if let Input::Guard(guard) = input {
@@ -97,7 +113,8 @@ impl AgentProcess {
 impl Inbox {
     /// Whether there is an unread input of a kind that the driver must always be waiting for.
     pub fn has_unread(&self) -> bool {
-        let answered = self.answers.values().any(Option::is_some);
+        let answered =
+            self.answers.values().any(Option::is_some) || self.inquiries.values().any(Option::is_some);
         let received = !self.guard.is_empty() || !self.watch_events.is_empty() || !self.commands.is_empty();
         answered
             || received

@@ -68,9 +68,10 @@ impl Harness {
             self.sync_task(host);
         }
         let inputs = std::mem::take(&mut self.run.borrow_mut().inputs);
-        for (host, input) in inputs {
+        let messages = self.run.borrow_mut().take_messages();
+        for (host, message) in inputs.into_iter().map(|(host, input)| (host, input.into())).chain(messages) {
             if let Some(task) = &self.tasks.borrow()[usize::from(host)] {
-                task.receive(input);
+                task.receive_message(message);
             }
         }
         let configs = std::mem::take(&mut self.run.borrow_mut().configs);

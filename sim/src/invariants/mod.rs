@@ -32,7 +32,9 @@
 //! | I35 | `topology` | Replication connections form no cycle, and cascades are restored after faults. |
 //! | I37 | `failover_settings` | A clean handover follows the priorities, and `retry_timeout` ends failsafe mode. |
 //! | I38, I39 | `policies` | A proxy routes no session to a deposed primary, and keeps serving the current one. |
+//! | I41 | `crash_failover` | A failover that replaces crash recovery loses nothing, and is shorter. |
 
+pub(crate) mod crash_failover;
 pub mod data_dir_integrity;
 pub mod data_preservation;
 pub mod epoch_owner;

@@ -5,7 +5,6 @@
 mod adopt;
 mod adopt_running;
 mod clone_source;
-mod crash;
 mod disk_space;
 mod etcd_hosts;
 mod etcd_maintenance;
@@ -87,8 +86,6 @@ pub(crate) fn check_models(seed: u64, length_us: u64) -> Result<(), Violation> {
     repeat(&mut || adopt::check(&mut rng)).map_err(violated("I21", "adoption"))?;
     let check = adopt_running::Check::new();
     repeat(&mut || check.advance(&mut rng)).map_err(violated("I31", "running adoption"))?;
-    let mut check = crash::Check::new(seed);
-    repeat(&mut || check.advance()).map_err(violated("I41", "crash of the primary"))?;
     let mut check = etcd_membership::Check::new(seed);
     repeat(&mut || check.advance()).map_err(violated("I28", "etcd membership"))?;
     let mut recoveries = Rng::new(seed.rotate_left(35));

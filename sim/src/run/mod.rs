@@ -4,10 +4,12 @@
 //! A [`Run`] knows when its next step is due, and the caller decides what happens in between: [`finish`]
 //! skips ahead, while the madsim engine runs the agents' driver loops.
 
+mod answers;
 mod bias;
 mod biased_fault;
 mod cascade;
 mod external;
+mod inquiries;
 mod labels;
 mod left_out;
 mod outcome;
@@ -20,6 +22,7 @@ mod state;
 mod step;
 mod transitions;
 
+pub(crate) use answers::CRASH_FAILOVER;
 pub use labels::event_label;
 pub use outcome::{Counts, Outcome};
 pub(crate) use phases::panic_message;

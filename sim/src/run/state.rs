@@ -1,6 +1,7 @@
 //! The state of a run, from its creation to its outcome.
 
 use super::bias::Bias;
+use super::inquiries::Inquiries;
 use super::outcome::{Counts, Outcome};
 use super::restores::Restores;
 use super::setup::setup;
@@ -31,6 +32,8 @@ pub struct Run {
     pub(crate) configs: Vec<(HostId, Arc<Config>)>,
     /// The configuration changes; `None` in a run without any.
     pub(super) reconfiguration: Option<Reconfiguration>,
+    /// `None` in a run whose nodes make no inquiries.
+    pub(super) inquiries: Option<Inquiries>,
     /// The backups; `None` in a run that restores none.
     pub(super) restores: Option<Restores>,
     /// The commits that the last rebuild of the store has left out, while their hosts have them.
@@ -111,6 +114,7 @@ impl Run {
             film: None,
             configs: Vec::new(),
             reconfiguration: None,
+            inquiries: None,
             restores: Restores::new(seed, plan),
             left_out: Vec::new(),
             plan: plan.clone(),

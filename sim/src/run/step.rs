@@ -22,6 +22,7 @@ impl Run {
         self.world.now = self.world.now.max(at);
         match event {
             Event::Commit(_) => self.commit(),
+            Event::Contact(host, true) if self.inquiries.is_some() => self.deliver_answers(host),
             Event::Contact(host, _) => self.probe(host),
             Event::Look(host) => {
                 // Only the periodic probe, once a second, schedules the next one. Probes triggered in between
@@ -41,6 +42,7 @@ impl Run {
     /// to the model checker.
     fn probe(&mut self, host: HostId) {
         self.schedule.at(self.world.now + PROBE_US, Event::Contact(host, false));
+        self.deliver_answers(host);
         self.step(&Event::Plead(host));
         let unanswered_probes = &mut self.unanswered_probes[usize::from(host)];
         let Some(answered) = self.world.can_reach_leader(host) else {
@@ -119,6 +121,7 @@ impl Run {
 
     /// Counts and traces a step's output, schedules the events it enabled, and checks the invariants.
     fn process_output(&mut self, scope: Scope) {
+        self.serve_inquiries();
         if !(self.output.told.is_empty() && self.output.written.is_empty() && self.output.replies.is_empty())
         {
             let output = std::mem::take(&mut self.output);

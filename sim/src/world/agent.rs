@@ -5,6 +5,7 @@ use super::host::{Agent, Message, UNAWAITED};
 use super::output::StepOutput;
 use super::state::World;
 use primacy_core::effect::Reply;
+use primacy_core::inquiry::Answer;
 use primacy_core::instance::{Op, Operation};
 use primacy_core::store::{Request, Response, TxnResult, WatchEvent};
 use primacy_core::{
@@ -21,6 +22,9 @@ pub(crate) fn message_label(message: &NodeMessage) -> &'static str {
     match message {
         NodeMessage::Input(input) => input_label(input),
         NodeMessage::Configure(..) => CONFIG_LABEL,
+        NodeMessage::Answer(_, Answer::Unknown) => "no answer",
+        NodeMessage::Answer(_, Answer::ReplayBytes(_) | Answer::Inventory(_)) => "crash examined",
+        NodeMessage::Answer(..) => "peer answered",
         _ => "other message",
     }
 }
@@ -99,6 +103,11 @@ impl World {
         let (before, kind) = (node.role().label(), message_label(&message));
         let actions = node.step(now, message);
         output.moves.push((before, kind, node.role().label()));
+        for action in &actions {
+            if let Action::Report(notice) = action {
+                self.record_notice(host, notice, output);
+            }
+        }
         self.execute_effects(host, actions.into_iter().filter_map(Action::into_effect).collect(), output);
         output.possible.push(Event::Wake(host));
         true
@@ -122,7 +131,13 @@ impl World {
         self.update_start_mode(host, node.config().acks);
     }
 
-    fn update_clone(&mut self, host: HostId, input: &'static str, node: &Node, output: &mut StepOutput) {
+    pub(crate) fn update_clone(
+        &mut self,
+        host: HostId,
+        input: &'static str,
+        node: &Node,
+        output: &mut StepOutput,
+    ) {
         let (Agent::Up(clone) | Agent::Frozen(clone)) = &mut self.host(host).agent else { return };
         output.moves.push((clone.role().label(), input, node.role().label()));
         **clone = node.clone();
@@ -141,10 +156,8 @@ impl World {
 
     /// Sets the `retry_timeout` of a running agent, which keeps it until it exits, and lets the agent reload its file.
     pub fn set_retry_timeout(&mut self, host: HostId, timeout: Option<Span>, output: &mut StepOutput) {
-        let Agent::Up(node) = &mut self.host(host).agent else { return };
-        let mut options = node.options().clone();
-        options.retry_timeout = timeout;
-        **node = node.clone().with_options(options);
+        let Agent::Up(_) = self.host(host).agent else { return };
+        self.set_options(host, |options| options.retry_timeout = timeout);
         self.reload_config(host, output);
     }
 

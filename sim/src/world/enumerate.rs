@@ -189,6 +189,10 @@ impl World {
                 events.extend([Event::Fail(host, *op), Event::Unheard(host, *op)]);
             }
         }
+        if self.probed_inquiry(host).is_some() {
+            events.push(Event::Look(host));
+            events.extend(self.allows_fault().then_some(Event::LookFails(host)));
+        }
         if machine.postgres.orphans {
             events.push(Event::OrphansEnd(host));
         }

@@ -20,6 +20,7 @@ pub(crate) mod fixtures;
 mod ghost;
 mod guard;
 pub mod host;
+mod inquiries;
 mod leases;
 mod messages;
 mod operations;

@@ -102,12 +102,12 @@ impl World {
     }
 
     /// The host's replay backlog in bytes. Replay falls behind only on slow storage.
-    fn backlog(&self, host: HostId) -> u64 {
+    pub(crate) fn backlog(&self, host: HostId) -> u64 {
         if self.hosts[usize::from(host)].postgres.slow { 2 * BACKLOG_MARGIN } else { 0 }
     }
 
     /// The node of a standby whose agent and PostgreSQL both answer `by`.
-    fn live_standby(&self, peer: HostId, by: HostId) -> Option<&Node> {
+    pub(super) fn live_standby(&self, peer: HostId, by: HostId) -> Option<&Node> {
         let (machine, here, there) = (&self.hosts[usize::from(peer)], Site::Host(by), Site::Host(peer));
         let runs = matches!(machine.postgres.process, Process::Recovery(_)) && !machine.postgres.hangs();
         machine.running().filter(|_| runs && self.passes(here, there) && self.passes(there, here))

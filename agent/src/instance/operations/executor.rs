@@ -6,7 +6,7 @@ use super::report::OperationReporter;
 use super::rewind::{self, Rewinder};
 use super::script::Failures;
 use super::set_aside::{set_aside, set_aside_leftovers};
-use super::{bootstrap, crash, hooks, standby_cluster};
+use super::{bootstrap, hooks, standby_cluster};
 use crate::host::clock::{instant, now, sleep};
 use crate::instance::archive::Archiver;
 use crate::instance::context::Context;
@@ -169,10 +169,6 @@ impl Executor {
                 self.slots.before_standby_start().await;
                 let history = ctx.history_of(&operation.saved);
                 postgres.start_standby_in(&history, &runner, by).await.map_err(failure)
-            }
-            // The core releases the lease after a start that has timed out.
-            Op::StartInPlace if crash::prefers_failover(ctx, &self.monitor.last()).await => {
-                Err(Failure::TimedOut)
             }
             Op::StartInPlace => {
                 self.follower.clear_source();

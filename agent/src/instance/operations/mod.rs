@@ -14,4 +14,5 @@ mod script;
 mod set_aside;
 mod standby_cluster;
 
+pub use crash::examine;
 pub use executor::Executor;

@@ -5,7 +5,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use primacy_core::journal::{CORE_VERSION, Entry, Header};
-use primacy_core::{Action, Effect, Event, Node, Span, Time};
+use primacy_core::{Action, Node, Span, Time};
 use primacy_postgres::format;
 use serde_json::Value;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -40,7 +40,7 @@ pub fn moment(files: &[(&str, &str)], at: Timestamp, around: SignedDuration) -> 
         if when.duration_since(at) > around {
             break;
         }
-        let event = line.event.as_ref().map(Event::to_string).or(unknown_event);
+        let event = line.report.as_ref().and_then(Action::text).or(unknown_event);
         moment.events.extend(event.map(|event| (when, event)));
         if when <= at {
             now = line.t + Span(u64::try_from(at.duration_since(when).as_micros()).unwrap_or_default());
@@ -95,13 +95,14 @@ impl Parser {
         self.errors += 1;
         self.first_error.get_or_insert_with(|| format!("{file}:{number}: {error}"));
         let json: Value = serde_json::from_str(text).ok()?;
+        let event = json.get("event").or(json.get("notice"));
         // A replay can continue past a snapshot or an event, but not past a missing input or configuration.
-        let skippable = self.newer.is_none() && (json.get("node").is_some() || json.get("event").is_some());
+        let skippable = self.newer.is_none() && (json.get("node").is_some() || event.is_some());
         let mut line = Entry::default();
         line.t = Time(json["t"].as_u64().unwrap_or_default());
         line.at = json["at"].as_str().map(String::from);
         line.dropped = (!skippable).then_some(1);
-        Some(Parsed { line, unknown_event: json.get("event").map(Value::to_string) })
+        Some(Parsed { line, unknown_event: event.map(Value::to_string) })
     }
 }
 
@@ -143,8 +144,8 @@ impl Replay {
                 Err(_) => return *self = Replay::default(),
             }
         }
-        let recorded = line.event.map(|event| Action::Effect(Effect::Tell(event)));
-        let diverged = recorded
+        let diverged = line
+            .report
             .zip(self.actions.as_ref())
             .is_some_and(|(recorded, actions)| !actions.contains(&recorded));
         if diverged || line.dropped.is_some() {

@@ -44,7 +44,13 @@ impl Trial {
                 self.after(takes, Step::World(Event::Fault(Fault::AgentStarts(primary))));
             }
             Kind::AgentFreeze => self.fault(Fault::AgentFreezes(primary)),
-            Kind::PostmasterCrash => self.fault(Fault::PostgresDies(primary)),
+            Kind::PostmasterCrash => {
+                // The host stays up, so the WAL that is on its way to synchronous standbys still arrives.
+                if self.run.world.host(primary).postgres.acks.needed > 0 {
+                    self.all_hosts().for_each(|host| self.apply(&Event::Replicate(host)));
+                }
+                self.fault(Fault::PostgresDies(primary));
+            }
             Kind::PostgresFreeze => self.fault(Fault::PostgresHangs(primary)),
             Kind::PrimaryCutFromEtcd => self.etcd.isolate(&[primary.into()], now, &mut self.rng),
             Kind::EtcdOutage => self.etcd.stop(&all, now, &mut self.rng),

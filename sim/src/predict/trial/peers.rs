@@ -2,9 +2,10 @@
 
 use super::queue::Step;
 use super::state::Trial;
-use super::timing::REQUEST_ROUND_TRIPS;
+use super::timing::{BRIEF_US, REQUEST_ROUND_TRIPS};
 use super::wal::add_followers;
 use crate::world::event::{Event, HostId};
+use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::policy::retry::{
     FAILSAFE_DELAY, POLL_INTERVAL, PROBE_AGENT_OFFSETS, PROBE_DELAY, PROBE_INTERVAL, PROBE_TIMEOUT,
 };
@@ -52,6 +53,34 @@ impl Trial {
             let mut observation = self.run.world.observe(host);
             add_followers(&mut observation.instance, dead_walsenders);
             self.feed(host, Input::Instance(observation));
+        }
+    }
+
+    /// Schedules the answers to the inquiries that the last step has opened.
+    pub(super) fn start_inquiries(&mut self) {
+        for host in self.all_hosts() {
+            while let Some(inquiry) =
+                self.run.world.next_inquiry(host, &mut self.hosts[usize::from(host)].last_inquiry)
+            {
+                let (takes, answer) = self.answer(host, &inquiry);
+                let boot = self.run.world.host(host).boot;
+                self.after(takes, Step::Answer(host, boot, inquiry.id, answer));
+            }
+        }
+    }
+
+    /// The time that an inquiry takes, and its answer.
+    fn answer(&mut self, host: HostId, inquiry: &Inquiry) -> (u64, Answer) {
+        let world = &self.run.world;
+        let peer = inquiry.question.peer().and_then(|name| world.setup.host(name));
+        let rtt = peer.map_or_else(|| self.longest_rtt(host), |peer| self.rtt(host, peer));
+        let request = REQUEST_ROUND_TRIPS * rtt;
+        match world.answer(host, &inquiry.question) {
+            Answer::ReplayBytes(_) => {
+                (self.draw(BRIEF_US), Answer::ReplayBytes(self.cluster.workload.recovery_wal_bytes))
+            }
+            Answer::Unknown => (inquiry.timeout.0, Answer::Unknown),
+            answer => (request, answer),
         }
     }
 

@@ -1,7 +1,8 @@
 //! The future steps of a trial.
 
 use crate::world::event::{Event, HostId, MessageId};
-use primacy_core::{OpId, ProbeResult};
+use primacy_core::inquiry::Answer;
+use primacy_core::{Incarnation, OpId, ProbeResult};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
@@ -20,6 +21,8 @@ pub(super) enum Step {
     Probed(HostId, ProbeResult),
     /// The answers to a query for a successor arrive.
     Queried(HostId),
+    /// The answer to an inquiry of this agent arrives.
+    Answer(HostId, Incarnation, OpId, Answer),
     /// A standby has connected to its upstream.
     Connected(HostId),
 }

@@ -12,7 +12,7 @@ use crate::world::event::{Event, Fault, HostId, name};
 use crate::world::postgres::Process;
 use crate::world::{Setup, StepOutput, World};
 use primacy_core::quorum::SyncStandbys;
-use primacy_core::{Config, Input, Lsn};
+use primacy_core::{Config, Incarnation, Input, Lsn, Message, OpId};
 use std::fmt::Write as _;
 use std::sync::Arc;
 
@@ -59,6 +59,8 @@ pub(super) struct HostState {
     pub probe_at: u64,
     pub plead_at: u64,
     pub query_at: u64,
+    /// The last inquiry that has been started.
+    pub last_inquiry: Option<(Incarnation, OpId)>,
     /// The standby's upstream, and the time from which WAL arrives.
     pub stream: Option<(HostId, u64)>,
     /// An upstream that has not noticed the loss of this standby, the position that it shows, and its timeout.
@@ -164,6 +166,9 @@ impl Trial {
             Step::Timeout(host, op) => self.time_out(host, op),
             Step::Probed(host, result) => self.feed(host, Input::Contact(result)),
             Step::Queried(host) => self.finish_query(host),
+            Step::Answer(host, boot, id, answer) => self.change(|world, output| {
+                world.host(host).boot == boot && world.step_node(host, Message::Answer(id, answer), output)
+            }),
             Step::Connected(host) => self.connected(host),
         }
     }
@@ -171,7 +176,9 @@ impl Trial {
     pub(super) fn apply(&mut self, event: &Event) {
         self.change(|world, output| world.apply(event, output));
         if let Event::Fault(Fault::AgentStarts(host) | Fault::HostStarts(host)) = *event {
-            let timeout = self.cluster.members[usize::from(host)].retry_timeout;
+            let member = &self.cluster.members[usize::from(host)];
+            self.run.world.set_options(host, |options| options.crash_failover = member.crash_failover);
+            let timeout = member.retry_timeout;
             self.change(|world, output| {
                 world.set_retry_timeout(host, timeout, output);
                 true
@@ -192,6 +199,7 @@ impl Trial {
                 let member = self.run.world.setup.name(*host).clone();
                 self.add_trace_line(format_args!("{member} {event}"));
             }
+            self.start_inquiries();
             output.possible.drain(..).for_each(|event| self.schedule(event));
             self.track_streams();
             self.observe_client();

@@ -6,14 +6,13 @@ use crate::world::event::{Event, HostId, MessageId};
 use crate::world::host::{Agent, Message, SimGuard};
 use crate::world::postgres::Process;
 use primacy_core::instance::Op;
-use primacy_core::policy::crash::Crash;
 use primacy_core::{OpId, Time};
 
 /// The limits of a delay within a host, in microseconds.
 const LOCAL_US: (u64, u64) = (100, 1_000);
 
 /// The limits of the time for probing PostgreSQL or killing it, in microseconds.
-const BRIEF_US: (u64, u64) = (2_000, 10_000);
+pub(super) const BRIEF_US: (u64, u64) = (2_000, 10_000);
 
 /// The limits of the time for creating or repairing a data directory, in microseconds. No client waits for that.
 const COPY_US: (u64, u64) = (200_000, 1_000_000);
@@ -22,7 +21,7 @@ const COPY_US: (u64, u64) = (200_000, 1_000_000);
 pub(super) const REQUEST_ROUND_TRIPS: u64 = 2;
 
 impl Trial {
-    fn draw(&mut self, (min, max): (u64, u64)) -> u64 {
+    pub(super) fn draw(&mut self, (min, max): (u64, u64)) -> u64 {
         self.rng.between(min, max)
     }
 
@@ -113,10 +112,6 @@ impl Trial {
         }
         let (op, timeout) = (operation.op.clone(), machine.clock.when(operation.until).saturating_sub(now));
         self.host(host).operated_at = now;
-        if op == Op::StartInPlace && self.prefers_failover(host) {
-            let takes = self.longest_rtt(host) * REQUEST_ROUND_TRIPS + self.draw(BRIEF_US);
-            return self.after(takes, Step::World(Event::Fail(host, id)));
-        }
         let takes = self.duration(host, &op);
         let event = if takes < timeout { Event::Perform(host, id) } else { Event::Fail(host, id) };
         self.after(takes.min(timeout).max(1), Step::World(event));
@@ -138,23 +133,5 @@ impl Trial {
             Op::Stop => (durations.shutdown, if is_primary { self.longest_rtt(host) } else { 0 }),
         };
         interval.draw(&mut self.rng) + network
-    }
-
-    /// The agent's choice of a failover instead of crash recovery.
-    fn prefers_failover(&self, host: HostId) -> bool {
-        let world = &self.run.world;
-        let Some(node) = world.hosts[usize::from(host)].running() else { return false };
-        let is_active =
-            |epoch| node.lease().is_some_and(|lease| lease.epoch == epoch) && !node.is_in_failsafe();
-        let Some(record) = node.view().rule.as_ref().filter(|record| is_active(record.epoch)) else {
-            return false;
-        };
-        let standbys = self.all_hosts().filter(|other| *other != host && self.is_linked(host, *other));
-        let answers = standbys.filter_map(|other| {
-            Some((world.setup.name(other).clone(), world.hosts[usize::from(other)].running()?.candidacy(0)?))
-        });
-        let crash = Crash::new(self.cluster.workload.recovery_wal_bytes, false);
-        self.cluster.members[usize::from(host)].crash_failover
-            && crash.prefers_failover(&record.quorum, &answers.collect())
     }
 }

@@ -1,0 +1,74 @@
+//! Examines a crashed primary, and begins the failover if that is better than crash recovery.
+
+use super::output::Output;
+use super::{demote, inquiry};
+use crate::policy::crash::{Crash, STANDBY_TIMEOUT};
+use crate::protocol::inquiry::{Answer, Question};
+use crate::protocol::notice::Notice;
+use crate::query::crash;
+use crate::state::State;
+use crate::state::crash::Examination;
+use crate::state::inquiries::Purpose;
+use crate::types::{Span, Time};
+use alloc::boxed::Box;
+
+/// The time for reading the control file, or the WAL that the standbys lack.
+const READ_TIMEOUT: Span = Span::secs(3);
+
+/// Takes the next step towards the choice, and returns whether crash recovery may start.
+pub(crate) fn choose(state: &mut State, out: &mut Output) -> bool {
+    let Some(end) = crash::examinable_end(state, out.now) else { return true };
+    let verdict = match &state.crash {
+        None => {
+            state.crash = Some(Box::new(Examination::new(end)));
+            state.health.note_healthy(out.now, state.settings.config());
+            inquiry::ask(state, out, Purpose::Crash, Question::ReplayBytes(end), READ_TIMEOUT);
+            return false;
+        }
+        Some(found) if found.recovers() => return true,
+        Some(_) if state.inquiries.awaits(Purpose::Crash) => return false,
+        Some(found) => crash::judge(state, found),
+    };
+    match verdict {
+        Ok(replay_bytes) => {
+            out.report(Notice::CrashFailover { replay_bytes });
+            demote::give_up(state, out);
+            false
+        }
+        Err(reason) => {
+            out.report(Notice::CrashRecovery { reason });
+            state.crash.get_or_insert_default().choose_recovery();
+            true
+        }
+    }
+}
+
+/// Records an answer. The standbys are asked only if the recovery is long.
+pub(crate) fn on_answer(state: &mut State, out: &mut Output, question: Question, answer: Answer) {
+    let Some((found, quorum)) = state.crash.as_mut().zip(state.store.quorum().cloned()) else { return };
+    match (question, answer) {
+        (Question::ReplayBytes(end), Answer::ReplayBytes(bytes)) => {
+            if !Crash::new(bytes, false).may_fail_over(&quorum) {
+                return found.choose_recovery();
+            }
+            found.note_replay_bytes(bytes);
+            for name in quorum.members.keys() {
+                inquiry::ask(state, out, Purpose::Crash, Question::Candidacy(name.clone()), STANDBY_TIMEOUT);
+            }
+            inquiry::ask(state, out, Purpose::Crash, Question::Inventory(quorum, end), READ_TIMEOUT);
+        }
+        (Question::Candidacy(name), Answer::Candidacy(Some(candidacy))) => {
+            found.note_candidacy(name, candidacy)
+        }
+        (Question::Inventory(..), Answer::Inventory(inventory)) => found.note_inventory(inventory),
+        _ => {}
+    }
+}
+
+/// Ends an examination whose answers no longer describe the server.
+pub(crate) fn forget_outdated(state: &mut State, now: Time) {
+    if state.crash.as_ref().is_some_and(|found| Some(found.end()) != crash::examinable_end(state, now)) {
+        state.crash = None;
+        state.inquiries.cancel(Purpose::Crash);
+    }
+}

@@ -1,0 +1,76 @@
+//! The questions that a node asks before a decision, and their answers.
+
+use super::peer::Candidacy;
+use super::quorum::Quorum;
+use crate::types::{Lsn, Name, OpId, Position, Span, Time};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+
+/// A question that the caller answers with a [`Message::Answer`](crate::Message::Answer). Several can be open at once, also
+/// during an operation.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct Inquiry {
+    /// Identifies the answer. A node's later inquiries have higher numbers.
+    pub id: OpId,
+    /// The question.
+    pub question: Question,
+    /// When the node asked.
+    pub asked: Time,
+    /// How long the caller waits for a server or a member. After twice this time, the node assumes [`Answer::Unknown`].
+    pub timeout: Span,
+}
+
+/// The subject of an [`Inquiry`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
+#[non_exhaustive]
+pub enum Question {
+    /// How much would crash recovery replay of the local WAL, which ends here?
+    ReplayBytes(Position),
+    /// Which commits and slots do the members of this quorum have, and the local data directory, whose WAL ends here?
+    Inventory(Quorum, Position),
+    /// Can this member take part in an election now?
+    Candidacy(Name),
+}
+
+impl Question {
+    /// The member whose agent is asked; `None` for a question about PostgreSQL.
+    pub fn peer(&self) -> Option<&Name> {
+        match self {
+            Question::ReplayBytes(_) | Question::Inventory(..) => None,
+            Question::Candidacy(name) => Some(name),
+        }
+    }
+}
+
+/// The result of an [`Inquiry`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
+#[non_exhaustive]
+pub enum Answer {
+    /// The caller could not find out. This answers any question, and permits nothing.
+    Unknown,
+    /// The bytes from the redo point of the last checkpoint to the end of the WAL.
+    ReplayBytes(u64),
+    /// See [`Inventory`].
+    Inventory(Inventory),
+    /// The member's [`Node::candidacy`](crate::Node::candidacy).
+    Candidacy(Option<Candidacy>),
+}
+
+/// What the primary and its standbys are known to have. `None` and a missing standby mean "unknown", never "nothing".
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct Inventory {
+    /// The primary's WAL has no record after this position that commits a transaction, prepares one, or ends a prepared one.
+    pub commits_end: Option<Lsn>,
+    /// The primary's replication slots, except those of the members.
+    pub slots: Option<BTreeSet<String>>,
+    /// The end of the flushed WAL of each standby.
+    pub flushed: BTreeMap<Name, Lsn>,
+    /// The slots of which each standby has a copy that is ready for use.
+    pub copies: BTreeMap<Name, BTreeSet<String>>,
+}

@@ -1,0 +1,78 @@
+//! The events that [`Event`](super::event::Event) has no variant for.
+
+use crate::types::Name;
+use alloc::string::String;
+use core::fmt;
+
+/// A decision worth reporting. Unlike [`Event`](crate::Event), this type can gain variants. `Display` gives the log message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "each variant describes its fields")]
+pub enum Notice {
+    /// The primary has crashed, and a failover replaces the recovery, which would replay `replay_bytes` of WAL.
+    CrashFailover { replay_bytes: u64 },
+    /// The primary has crashed, and recovers in place although that may take long.
+    CrashRecovery { reason: RecoveryReason },
+}
+
+/// The reason why a failover cannot replace crash recovery.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
+#[non_exhaustive]
+pub enum RecoveryReason {
+    /// The primary's WAL, its slots or the standbys' positions could not be examined.
+    Unknown,
+    /// Too few standbys answer, or one has much WAL to replay.
+    Standbys,
+    /// The election may follow another quorum than the one that was examined.
+    QuorumChanges,
+    /// The winner may lack a commit. The WAL does not tell whether it was acknowledged, because any session can lower
+    /// `synchronous_commit`.
+    Commit,
+    /// An electable standby is not known to have a ready copy of a slot.
+    Slot {
+        /// The slot's name.
+        slot: String,
+        /// The standby.
+        standby: Name,
+    },
+}
+
+impl Notice {
+    /// The name in logs, journals and `/events`. Names never change between releases.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Notice::CrashFailover { .. } => "crash_failover",
+            Notice::CrashRecovery { .. } => "crash_recovery",
+        }
+    }
+}
+
+impl fmt::Display for Notice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Notice::CrashFailover { replay_bytes } => write!(
+                f,
+                "crash recovery would replay {} MB of WAL; failing over to a synchronous standby, which has every commit \
+                 and slot. Set primary_start_timeout to wait for the recovery",
+                replay_bytes >> 20
+            ),
+            Notice::CrashRecovery { reason } => {
+                write!(f, "starting crash recovery instead of a failover, because {reason}")
+            }
+        }
+    }
+}
+
+impl fmt::Display for RecoveryReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unknown => f.write_str("the WAL and the slots could not be compared with the standbys"),
+            Self::Standbys => f.write_str("too few standbys answer or one has much WAL to replay"),
+            Self::QuorumChanges => f.write_str("the set of electable standbys is changing"),
+            Self::Commit => f.write_str("the standbys may lack a commit"),
+            Self::Slot { slot, standby } => write!(f, "{standby} has no ready copy of slot {slot}"),
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Decides whether a failover replaces crash recovery. See [`crate::policy::crash`].
+
+use super::{failsafe, lease, successor};
+use crate::policy::crash::Crash;
+use crate::protocol::instance::Instance;
+use crate::protocol::notice::RecoveryReason;
+use crate::protocol::quorum::Quorum;
+use crate::state::State;
+use crate::state::crash::Examination;
+use crate::types::{Position, Time};
+
+/// The end of the crashed server's WAL, if a failover is worth considering: the leader reaches the store, has enough synchronous
+/// standbys, and no operator is at work.
+pub(crate) fn examinable_end(state: &State, now: Time) -> Option<Position> {
+    let Instance::Stopped { data, clean: false, .. } = state.instance() else { return None };
+    let leads = state.role.is_primary()
+        && state.lease.epoch() == Some(state.store.active_epoch())
+        && state.lease.is_fenced()
+        && !lease::is_kill_deadline_near(state, now)
+        && !failsafe::is_active(state);
+    let undisturbed =
+        state.operations.is_idle() && !state.maintenance.is_requested() && !state.requests.is_restarting();
+    let has_standbys = Crash::new(u64::MAX, false).may_fail_over(state.store.quorum()?);
+    (state.options().crash_failover && leads && undisturbed && has_standbys).then_some(data.position)
+}
+
+/// The bytes of replay that a failover saves, or the reason why there must be none.
+pub(crate) fn judge(state: &State, found: &Examination) -> Result<u64, RecoveryReason> {
+    let (replay_bytes, quorum) =
+        found.replay_bytes().zip(state.store.quorum()).ok_or(RecoveryReason::Unknown)?;
+    if !Crash::new(replay_bytes, false).prefers_failover(quorum, found.candidacies())
+        || !successor::can_elect(state, found.candidacies())
+    {
+        return Err(RecoveryReason::Standbys);
+    }
+    // A change of the quorum preserves the synchronous commits, but no others, and no slots.
+    let differs = |other: &Quorum| other != quorum;
+    if state.lease.get().is_none_or(|lease| lease.unconfirmed_quorums().any(differs)) {
+        return Err(RecoveryReason::QuorumChanges);
+    }
+    found.inventory().loss(quorum).map_or(Ok(replay_bytes), Err)
+}

@@ -1,0 +1,64 @@
+//! What the leader has found out since its server has crashed.
+
+use crate::protocol::inquiry::Inventory;
+use crate::protocol::peer::Candidacy;
+use crate::types::{Name, Position};
+use alloc::collections::BTreeMap;
+
+/// The answers about one crash. They are dropped as soon as the server, its WAL or the lease changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct Examination {
+    end: Position,
+    replay_bytes: Option<u64>,
+    candidacies: BTreeMap<Name, Candidacy>,
+    inventory: Inventory,
+    /// The choice has been made for crash recovery, which has not started yet.
+    recovers: bool,
+}
+
+impl Examination {
+    pub fn new(end: Position) -> Examination {
+        Examination { end, ..Examination::default() }
+    }
+
+    /// The end of the crashed server's WAL.
+    pub fn end(&self) -> Position {
+        self.end
+    }
+
+    pub fn replay_bytes(&self) -> Option<u64> {
+        self.replay_bytes
+    }
+
+    pub fn candidacies(&self) -> &BTreeMap<Name, Candidacy> {
+        &self.candidacies
+    }
+
+    /// The inventory without the positions of members that cannot take part in an election. Their WAL may be of another history.
+    pub fn inventory(&self) -> Inventory {
+        let mut inventory = self.inventory.clone();
+        inventory.flushed.retain(|name, _| self.candidacies.contains_key(name));
+        inventory
+    }
+
+    pub fn recovers(&self) -> bool {
+        self.recovers
+    }
+
+    pub fn note_replay_bytes(&mut self, bytes: u64) {
+        self.replay_bytes = Some(bytes);
+    }
+
+    pub fn note_candidacy(&mut self, member: Name, candidacy: Candidacy) {
+        self.candidacies.insert(member, candidacy);
+    }
+
+    pub fn note_inventory(&mut self, inventory: Inventory) {
+        self.inventory = inventory;
+    }
+
+    pub fn choose_recovery(&mut self) {
+        self.recovers = true;
+    }
+}

@@ -1,0 +1,64 @@
+//! The inquiries that have not been answered yet.
+
+use crate::protocol::inquiry::{Inquiry, Question};
+use crate::protocol::timer::{Timer, Timers};
+use crate::protocol::visitor::StateVisitor;
+use crate::types::{OpId, Time};
+use alloc::vec::Vec;
+
+/// The decision that needs an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) enum Purpose {
+    Crash,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct Inquiries(Vec<(Purpose, Inquiry)>);
+
+/// The caller needs time beyond the timeout, to resolve a name and to report that the timeout has passed.
+fn expiry(inquiry: &Inquiry) -> Time {
+    inquiry.asked + inquiry.timeout.times(2)
+}
+
+impl Inquiries {
+    pub fn iter(&self) -> impl Iterator<Item = &Inquiry> {
+        self.0.iter().map(|(_, inquiry)| inquiry)
+    }
+
+    pub fn awaits(&self, wanted: Purpose) -> bool {
+        self.0.iter().any(|(purpose, _)| *purpose == wanted)
+    }
+
+    pub fn open(&mut self, purpose: Purpose, inquiry: Inquiry) {
+        self.0.push((purpose, inquiry));
+    }
+
+    pub fn close(&mut self, id: OpId) -> Option<(Purpose, Inquiry)> {
+        Some(self.0.remove(self.0.iter().position(|(_, inquiry)| inquiry.id == id)?))
+    }
+
+    pub fn cancel(&mut self, unwanted: Purpose) {
+        self.0.retain(|(purpose, _)| *purpose != unwanted);
+    }
+
+    pub fn first_expired(&self, now: Time) -> Option<OpId> {
+        self.iter().find(|inquiry| now >= expiry(inquiry)).map(|inquiry| inquiry.id)
+    }
+
+    pub fn timers(&self, timers: &mut Timers) {
+        self.iter().for_each(|inquiry| timers.add(expiry(inquiry), Timer::Again));
+    }
+
+    pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+        for (_, inquiry) in &mut self.0 {
+            visitor.op(&mut inquiry.id);
+            visitor.past(&mut inquiry.asked, inquiry.timeout.times(3));
+            match &mut inquiry.question {
+                Question::Inventory(quorum, _) => quorum.members.values_mut().for_each(|id| visitor.copy(id)),
+                Question::ReplayBytes(_) | Question::Candidacy(_) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The choice between crash recovery and a failover.
+
+use crate::health::heartbeat_until;
+use crate::host::*;
+use crate::sync_replication::{restarted_leader, sync_config, sync_primary, sync_quorum, sync_standbys};
+use primacy_core::event::RecoveryReason;
+use primacy_core::inquiry::{Answer, Inventory};
+use primacy_core::instance::{Instance, Op};
+use primacy_core::policy::crash::SAVING_MIN;
+use primacy_core::successor::Candidacy;
+use primacy_core::{Command, Event, Input, Lsn, Message, Notice};
+
+fn crash_at(end: u64) -> Instance {
+    Instance::Stopped { data: data(at(2, end)), clean: false, signal: false }
+}
+
+fn leader() -> Host {
+    let server = sync_primary(200, &[("b", 200), ("c", 200)], sync_standbys(1, &["b", "c"]));
+    let mut a = restarted_leader(sync_config(), sync_quorum(1, &["b", "c"]), server);
+    a.settle();
+    a.take_events();
+    a.with_options(|options| options.crash_failover = true)
+}
+
+/// Crashes the server with a long recovery ahead. Both standbys answer, and only the inventory is missing.
+fn examined(mut a: Host) -> Host {
+    a.observe(crash_at(200));
+    a.answer(Answer::ReplayBytes(SAVING_MIN));
+    for _ in ["b", "c"] {
+        a.answer(Answer::Candidacy(Some(Candidacy::new(Lsn(200)))));
+    }
+    assert_eq!(a.op(), None);
+    a
+}
+
+fn inventory(commits_end: Option<u64>) -> Answer {
+    let mut found = Inventory::default();
+    found.commits_end = commits_end.map(Lsn);
+    found.slots = Some([].into());
+    found.flushed = ["b", "c"].map(|name| (name.into(), Lsn(190))).into();
+    Answer::Inventory(found)
+}
+
+#[test]
+fn a_lossless_failover_is_reported_with_its_reason() {
+    let mut a = examined(leader());
+    assert_eq!(a.answer(inventory(Some(190))), [Notice::CrashFailover { replay_bytes: SAVING_MIN }]);
+    assert_eq!((a.role(), a.take_events()), ("leaving", vec![Event::PrimaryGivenUp]));
+}
+
+#[test]
+fn a_missing_or_unknown_commit_leads_to_recovery() {
+    for (answer, reason) in [
+        (inventory(Some(191)), RecoveryReason::Commit),
+        (inventory(None), RecoveryReason::Unknown),
+        (Answer::Unknown, RecoveryReason::Unknown),
+    ] {
+        let mut a = examined(leader());
+        assert_eq!(a.answer(answer), [Notice::CrashRecovery { reason }]);
+        assert_eq!(a.op(), Some(&Op::StartInPlace));
+    }
+}
+
+#[test]
+fn an_unconfirmed_quorum_leads_to_recovery() {
+    let mut a = leader();
+    a.write_watched([primacy_core::store::Record::Member(member("d", 1))]);
+    a.observe(sync_primary(200, &[("b", 200), ("c", 200), ("d", 200)], sync_standbys(1, &["b", "c"])));
+    let reason = RecoveryReason::QuorumChanges;
+    assert_eq!(examined(a).answer(inventory(Some(190))), [Notice::CrashRecovery { reason }]);
+}
+
+#[test]
+fn a_short_recovery_starts_without_asking_the_standbys() {
+    let mut a = leader();
+    a.observe(crash_at(200));
+    assert_eq!(a.answer(Answer::ReplayBytes(SAVING_MIN - 1)), []);
+    assert_eq!((a.op(), a.node.inquiries().count()), (Some(&Op::StartInPlace), 0));
+}
+
+#[test]
+fn without_the_option_recovery_starts_at_once() {
+    let mut a = leader().with_options(|options| options.crash_failover = false);
+    a.observe(crash_at(200));
+    assert_eq!(a.op(), Some(&Op::StartInPlace));
+}
+
+#[test]
+fn an_expired_inquiry_leads_to_recovery() {
+    for is_answered in [false, true] {
+        let mut a = examined(leader());
+        let expiry = a.now + secs(6);
+        heartbeat_until(&mut a, expiry - us(1));
+        a.now = expiry;
+        let notices = if is_answered { a.answer(inventory(Some(190))) } else { a.step(Input::Wake.into()) };
+        assert_eq!(notices, [Notice::CrashRecovery { reason: RecoveryReason::Unknown }]);
+    }
+}
+
+#[test]
+fn more_wal_or_an_operator_ends_the_examination() {
+    let changes: [fn(&mut Host) -> Vec<_>; 3] =
+        [|a| a.observe(crash_at(201)), |a| a.command(Command::Pause(true)), |a| a.command(Command::Restart)];
+    for change in changes {
+        let mut a = examined(leader());
+        let id = a.node.inquiries().next().unwrap().id;
+        change(&mut a);
+        assert_eq!((a.step(Message::Answer(id, inventory(Some(190)))), a.role()), (vec![], "primary"));
+    }
+}

@@ -1,0 +1,110 @@
+//! I41: a crashed primary gives up its recovery only for a failover that is lossless and shorter, and that leaves the new primary
+//! enough synchronous standbys. It does not wait for a long recovery if it has been told that such a failover is possible.
+//!
+//! This checks the decision against every election that may follow. I4 checks the one that does.
+
+use crate::rng::Rng;
+use crate::world::World;
+use crate::world::event::HostId;
+use primacy_core::Name;
+use primacy_core::inquiry::{Answer, Question};
+use primacy_core::quorum::Quorum;
+use std::collections::{BTreeMap, BTreeSet};
+
+const MIB: u64 = 1 << 20;
+
+/// The facts about one crash that the world does not model, and what was true when the agent looked.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Crash {
+    replay_bytes: u64,
+    slots: BTreeSet<String>,
+    /// The members that lack a copy of a slot.
+    without_copy: BTreeSet<Name>,
+    /// The members that had all WAL of the primary.
+    complete: BTreeSet<Name>,
+    /// The replay backlog of each member that could take part in an election.
+    backlogs: BTreeMap<Name, u64>,
+    /// The quorum about which the agent has been told everything.
+    known: Option<Quorum>,
+}
+
+impl Crash {
+    /// Adds the drawn facts to the world's answer. The faults are standbys that are behind in replay, slots without a copy, and WAL
+    /// or slots that cannot be read.
+    pub(crate) fn complete(
+        &mut self,
+        world: &World,
+        host: HostId,
+        rng: &mut Rng,
+        question: &Question,
+        answer: &mut Answer,
+    ) {
+        if let Question::ReplayBytes(_) = question {
+            *self = Crash::default();
+        }
+        match (question, answer) {
+            (_, Answer::ReplayBytes(bytes)) => {
+                self.replay_bytes = rng.between(0, 200) * MIB;
+                *bytes = self.replay_bytes;
+            }
+            (Question::Candidacy(name), Answer::Candidacy(Some(standby))) => {
+                standby.backlog += if rng.permille(100) { rng.between(0, 300) * MIB } else { 0 };
+                self.backlogs.insert(name.clone(), standby.backlog);
+            }
+            (Question::Inventory(quorum, _), Answer::Inventory(found)) => {
+                self.slots = (0..rng.between(0, 2)).map(|number| format!("s{number}")).collect();
+                for name in quorum.members.keys() {
+                    let copies = self.slots.iter().filter(|_| rng.permille(900)).cloned().collect();
+                    self.without_copy.extend((copies != self.slots).then(|| name.clone()));
+                    self.complete.extend(has_all_wal(world, name, host).then(|| name.clone()));
+                    found.copies.extend(found.flushed.contains_key(name).then(|| (name.clone(), copies)));
+                }
+                found.commits_end.take_if(|_| rng.permille(150));
+                found.slots = rng.permille(900).then(|| self.slots.clone());
+                let is_known = found.commits_end.is_some()
+                    && found.slots.is_some()
+                    && found.flushed.len() == quorum.members.len();
+                self.known = is_known.then(|| quorum.clone());
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks the decision for a failover.
+    pub(crate) fn check_failover(&self, quorum: &Quorum) -> Result<(), String> {
+        let members = || quorum.members.keys();
+        let backlogs = || members().filter_map(|name| self.backlogs.get(name));
+        let problem = if members().filter(|name| self.complete.contains(*name)).count() < quorum.acks.max(1) {
+            "although the winner may lack a commit"
+        } else if members().any(|name| self.without_copy.contains(name)) {
+            "although the winner may lack a slot"
+        } else if backlogs().count() <= quorum.acks.max(members().count() - quorum.acks) {
+            "with too few standbys"
+        } else if backlogs().any(|backlog| *backlog >= self.replay_bytes) {
+            "to a standby that has more WAL to replay"
+        } else {
+            return Ok(());
+        };
+        Err(format!("fails over {problem}: {quorum:?}, {self:?}"))
+    }
+
+    /// Checks the decision for a recovery by a leader that has received every answer, and whose quorum is settled.
+    pub(crate) fn check_recovery(&self, quorum: &Quorum) -> Result<(), String> {
+        let is_ideal = |name| {
+            let is_fast =
+                self.backlogs.get(name).is_some_and(|backlog| backlog + 64 * MIB < self.replay_bytes);
+            is_fast && self.complete.contains(name) && !self.without_copy.contains(name)
+        };
+        if self.known.as_ref() == Some(quorum) && quorum.members.keys().all(is_ideal) {
+            return Err(format!("waits for a long recovery: {self:?}"));
+        }
+        Ok(())
+    }
+}
+
+fn has_all_wal(world: &World, standby: &Name, primary: HostId) -> bool {
+    let data = |host: HostId| world.hosts[usize::from(host)].postgres.data.as_ref();
+    world.setup.host(standby).and_then(data).zip(data(primary)).is_some_and(|(theirs, ours)| {
+        ours.timeline().is_some_and(|timeline| theirs.holds(timeline.epoch, timeline.by, ours.end))
+    })
+}

@@ -1,0 +1,161 @@
+//! Runs whose nodes make inquiries, and whose primaries crash often.
+//!
+//! They are further runs of a seed, so that the first run of each saved plan keeps the order of events with which it once failed.
+
+use super::inquiries::{Asker, Inquiries};
+use super::state::Run;
+use crate::invariants::{Violation, succession};
+use crate::plan::{FaultKind, name};
+use crate::rng::Rng;
+use crate::world::event::{Event, HostId, Site};
+use primacy_core::inquiry::{Answer, Inquiry};
+use primacy_core::instance::Instance;
+use primacy_core::{Message, Node};
+
+/// The label under which failovers in place of crash recovery are counted.
+pub(crate) const CRASH_FAILOVER: &str = "crash_failover";
+const CRASH_RECOVERY: &str = "crash_recovery";
+
+/// No inquiry expires sooner than this, in microseconds.
+const PROMPT_US: u64 = 700_000;
+
+impl Run {
+    /// The same run, which has not started yet, with inquiries: for one seed in three.
+    pub(crate) fn with_inquiries(&self, seed: u64) -> Option<Run> {
+        let hosts = vec![Asker::default(); usize::from(self.hosts())];
+        let inquiries = Inquiries {
+            rng: Rng::new(seed.rotate_left(41)),
+            hosts,
+            crash_at: 15_000_000,
+            messages: Vec::new(),
+        };
+        seed.is_multiple_of(3).then(|| Run { inquiries: Some(inquiries), ..self.clone() })
+    }
+
+    /// Starts the inquiries that the last step has opened, and checks its decision about a crash.
+    pub(super) fn serve_inquiries(&mut self) {
+        let Some(mut inquiries) = self.inquiries.take() else { return };
+        self.check_crash(&inquiries);
+        self.add_crash(&mut inquiries);
+        for (host, asker) in (0..).zip(&mut inquiries.hosts) {
+            self.world.set_options(host, |options| options.crash_failover = true);
+            while let Some(inquiry) = self.world.next_inquiry(host, &mut asker.last) {
+                self.start_inquiry(host, &inquiry, asker, &mut inquiries.rng);
+            }
+        }
+        self.inquiries = Some(inquiries);
+    }
+
+    /// The answer describes the world as it is now, so it is outdated when it arrives.
+    fn start_inquiry(&mut self, host: HostId, inquiry: &Inquiry, asker: &mut Asker, rng: &mut Rng) {
+        let machine = &self.world.hosts[usize::from(host)];
+        let mut answer = self.world.answer(host, &inquiry.question);
+        let mut takes = match answer {
+            Answer::Unknown => inquiry.timeout.0,
+            _ => rng.between(200, 50_000),
+        };
+        if machine.node().is_some_and(has_crashed) {
+            asker.crash.complete(&self.world, host, rng, &inquiry.question, &mut answer);
+            asker.examined_at = self.world.now;
+            if !self.schedule.calm && rng.permille(50) {
+                takes = rng.between(0, 3 * inquiry.timeout.0);
+            }
+        }
+        asker.answers.push((self.world.now + takes, machine.boot, inquiry.id, answer));
+        self.schedule.at(self.world.now + takes, Event::Contact(host, true));
+    }
+
+    /// Delivers the answers that have arrived. Those for a frozen agent wait until it resumes.
+    pub(super) fn deliver_answers(&mut self, host: HostId) {
+        let now = self.world.now;
+        while let Some(inquiries) = &mut self.inquiries {
+            let machine = &self.world.hosts[usize::from(host)];
+            let answers = &mut inquiries.hosts[usize::from(host)].answers;
+            answers.retain(|(_, boot, ..)| *boot == machine.boot);
+            let Some(next) = answers.iter().position(|(at, ..)| *at <= now && machine.listens()) else {
+                return;
+            };
+            let (.., id, answer) = answers.remove(next);
+            self.send_message(host, Message::Answer(id, answer));
+        }
+    }
+
+    fn send_message(&mut self, host: HostId, message: Message) {
+        match &mut self.inquiries {
+            Some(inquiries) if self.world.setup.outside => inquiries.messages.push((host, message)),
+            _ => self.apply_external(self.world.now, |world, output| {
+                world.step_node(host, message, output);
+            }),
+        }
+    }
+
+    /// Removes the messages for externally driven agents.
+    pub(crate) fn take_messages(&mut self) -> Vec<(HostId, Message)> {
+        self.inquiries.as_mut().map(|inquiries| std::mem::take(&mut inquiries.messages)).unwrap_or_default()
+    }
+
+    /// Crashes a synchronous primary now and then. Often its last commits have not waited for the standbys, and some lack them.
+    fn add_crash(&mut self, inquiries: &mut Inquiries) {
+        let (now, rng) = (self.world.now, &mut inquiries.rng);
+        if now < inquiries.crash_at || now / 1_000 + 10_000 > self.plan.length_ms || self.plan.knobs.acks == 0
+        {
+            return;
+        }
+        inquiries.crash_at = now + rng.between(5_000_000, 60_000_000);
+        let Some(leader) = succession::last_leader(&self.world) else { return };
+        if rng.permille(500) {
+            self.schedule_fault(now, 3_000_000, FaultKind::WaitsCancelled(leader));
+            for standby in (0..self.hosts()).filter(|host| *host != leader && rng.permille(700)) {
+                self.schedule_fault(now, 3_000_000, FaultKind::WalStalls(standby));
+            }
+        }
+        self.schedule_fault(now + rng.between(0, 2_000_000), 0, FaultKind::PostgresDies(leader));
+    }
+
+    fn check_crash(&mut self, inquiries: &Inquiries) {
+        let is_decision = |label: &&str| [CRASH_FAILOVER, CRASH_RECOVERY].contains(label);
+        let Some(decision) = self.output.effects.iter().copied().find(is_decision) else { return };
+        // A step of a node that the world owns ends with the update of that node's timer.
+        let Some(host) = self.output.possible.iter().find_map(|event| match event {
+            Event::Wake(host) => Some(*host),
+            _ => None,
+        }) else {
+            return;
+        };
+        self.check_decision(host, decision, &inquiries.hosts[usize::from(host)]);
+    }
+
+    /// Checks a notice of an externally driven node.
+    pub(crate) fn check_notice(&mut self, host: HostId, notice: &'static str) {
+        if let Some(inquiries) = &self.inquiries {
+            self.check_decision(host, notice, &inquiries.hosts[usize::from(host)].clone());
+        }
+    }
+
+    fn check_decision(&mut self, host: HostId, decision: &'static str, asker: &Asker) {
+        let Some(node) = self.world.hosts[usize::from(host)].node() else { return };
+        let Some(quorum) = node.view().rule.as_ref().map(|record| &record.quorum) else { return };
+        // A heartbeat that is unconfirmed may carry another quorum.
+        let is_settled = !node.awaits_heartbeat()
+            && self.world.local(host) < node.unchanged_since() + node.config().store_patience;
+        let result = match decision {
+            CRASH_FAILOVER => asker.crash.check_failover(quorum),
+            CRASH_RECOVERY if is_settled && self.world.now < asker.examined_at + PROMPT_US => {
+                asker.crash.check_recovery(quorum)
+            }
+            _ => Ok(()),
+        };
+        *self.counts.told.entry(decision).or_default() += 1;
+        self.add_trace_line(Some(Site::Host(host)), format_args!("{} reports {decision}", name(host)));
+        if let Err(problem) = result {
+            self.record_violation(Violation {
+                id: "I41",
+                what: format!("crash of the primary: {} {problem}", name(host)),
+            });
+        }
+    }
+}
+
+fn has_crashed(node: &Node) -> bool {
+    node.lease().is_some() && matches!(node.instance(), Instance::Stopped { .. })
+}

@@ -1,0 +1,29 @@
+//! The state of a run whose nodes make inquiries.
+
+use crate::invariants::crash_failover::Crash;
+use crate::rng::Rng;
+use crate::world::event::HostId;
+use primacy_core::inquiry::Answer;
+use primacy_core::{Incarnation, Message, OpId};
+
+#[derive(Clone)]
+pub(super) struct Inquiries {
+    pub rng: Rng,
+    pub hosts: Vec<Asker>,
+    /// The earliest time of the next added crash, in microseconds.
+    pub crash_at: u64,
+    /// Messages for externally driven agents that have not been delivered yet.
+    pub messages: Vec<(HostId, Message)>,
+}
+
+/// The inquiries of one host.
+#[derive(Clone, Default)]
+pub(super) struct Asker {
+    /// The last inquiry that has been started.
+    pub last: Option<(Incarnation, OpId)>,
+    /// The answers on their way, each with its arrival time and the agent that has asked.
+    pub answers: Vec<(u64, Incarnation, OpId, Answer)>,
+    pub crash: Crash,
+    /// When the last question about that crash was asked, in microseconds.
+    pub examined_at: u64,
+}

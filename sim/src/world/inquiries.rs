@@ -1,0 +1,100 @@
+//! The true answers to the nodes' inquiries. The caller chooses when they arrive.
+
+use super::event::{HostId, Site};
+use super::host::Agent;
+use super::output::StepOutput;
+use super::postgres::Process;
+use super::state::World;
+use primacy_core::inquiry::{Answer, Inquiry, Inventory, Question};
+use primacy_core::quorum::Quorum;
+use primacy_core::successor::BACKLOG_MARGIN;
+use primacy_core::{Incarnation, Message, Notice, OpId, Options};
+use std::collections::BTreeSet;
+
+impl World {
+    /// Changes the options of an agent as if it had started with them. It keeps them until it exits.
+    pub fn set_options(&mut self, host: HostId, change: impl FnOnce(&mut Options)) {
+        let (Agent::Up(node) | Agent::Frozen(node)) = &mut self.host(host).agent else { return };
+        let mut options = node.options().clone();
+        change(&mut options);
+        if options != *node.options() {
+            **node = node.clone().with_options(options);
+        }
+    }
+
+    /// The host's next open inquiry after `last`, which is updated.
+    pub(crate) fn next_inquiry(
+        &self,
+        host: HostId,
+        last: &mut Option<(Incarnation, OpId)>,
+    ) -> Option<Inquiry> {
+        let machine = &self.hosts[usize::from(host)];
+        let is_new =
+            |inquiry: &&Inquiry| last.is_none_or(|(boot, id)| boot != machine.boot || inquiry.id.0 > id.0);
+        let inquiry = machine.node()?.inquiries().find(is_new)?;
+        *last = Some((machine.boot, inquiry.id));
+        Some(inquiry.clone())
+    }
+
+    /// What the agent on `host` would find out now. The world has no checkpoints, so every recovery is long.
+    pub(crate) fn answer(&self, host: HostId, question: &Question) -> Answer {
+        let peer = question.peer().and_then(|name| self.setup.host(name));
+        match (question, peer) {
+            (Question::Candidacy(_), Some(peer)) => self
+                .live_standby(peer, host)
+                .map_or(Answer::Unknown, |node| Answer::Candidacy(node.candidacy(self.backlog(peer)))),
+            _ if self.hosts[usize::from(host)].postgres.stuck => Answer::Unknown,
+            (Question::ReplayBytes(_), _) => Answer::ReplayBytes(BACKLOG_MARGIN),
+            (Question::Inventory(quorum, _), _) => Answer::Inventory(self.inventory(host, quorum)),
+            _ => Answer::Unknown,
+        }
+    }
+
+    /// Every record of the world's WAL counts as a commit, and there are no slots.
+    fn inventory(&self, host: HostId, quorum: &Quorum) -> Inventory {
+        let postgres = |host: HostId| &self.hosts[usize::from(host)].postgres;
+        let answers = |peer: &HostId| {
+            let (here, there) = (Site::Host(host), Site::Host(*peer));
+            let runs = matches!(postgres(*peer).process, Process::Recovery(_)) && !postgres(*peer).hangs();
+            runs && self.passes(here, there) && self.passes(there, here)
+        };
+        let standbys = quorum.members.keys().filter_map(|name| self.setup.host(name)).filter(answers);
+        let end = |host| postgres(host).data.as_ref().map(|data| data.end);
+        let mut inventory = Inventory::default();
+        inventory.commits_end = end(host);
+        inventory.slots = Some(BTreeSet::new());
+        inventory.flushed =
+            standbys.filter_map(|peer| Some((self.setup.name(peer).clone(), end(peer)?))).collect();
+        inventory
+    }
+
+    /// The inquiry that this host's next probe answers. Only models answer inquiries in this way.
+    pub(super) fn probed_inquiry(&self, host: HostId) -> Option<&Inquiry> {
+        self.hosts[usize::from(host)].running().filter(|_| self.setup.instant)?.inquiries().next()
+    }
+
+    /// Answers the [`probed_inquiry`](World::probed_inquiry), if there is one. An inventory that fails lacks only the primary's WAL.
+    pub(super) fn answer_probed(&mut self, host: HostId, fails: bool, output: &mut StepOutput) -> bool {
+        let Some(inquiry) = self.probed_inquiry(host) else { return false };
+        let mut answer = self.answer(host, &inquiry.question);
+        match &mut answer {
+            _ if !fails => {}
+            Answer::Inventory(inventory) => inventory.commits_end = None,
+            other => *other = Answer::Unknown,
+        }
+        self.step_node(host, Message::Answer(inquiry.id, answer), output)
+    }
+
+    /// A failover in place of crash recovery must keep all WAL of the crashed server, so that WAL counts as synchronous commits
+    /// from here on. Invariant I4 then checks every later primary.
+    pub(crate) fn record_notice(&mut self, host: HostId, notice: &Notice, output: &mut StepOutput) {
+        output.effects.push(notice.name());
+        if let Notice::CrashFailover { .. } = notice
+            && let Some(data) = &self.hosts[usize::from(host)].postgres.data
+            && let Some(timeline) = data.timeline().filter(|timeline| timeline.epoch == self.epoch())
+        {
+            let promised = self.record.promised.entry((timeline.epoch, timeline.by)).or_default();
+            *promised = data.end.max(*promised);
+        }
+    }
+}
