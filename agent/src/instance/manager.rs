@@ -4,7 +4,7 @@ use super::context::Context;
 use super::datadir::{kept_wal, losses, retention, state_file, volume};
 use super::fencing::{self, GuardClient};
 use super::monitor::Monitor;
-use super::operations::Executor;
+use super::operations::{Executor, examine};
 use super::reconfigure::Reconfigurer;
 use super::replication::{Follower, SlotManager, member_addresses};
 use super::timing::{RETRY_INTERVAL, probe_deadline};
@@ -14,6 +14,7 @@ use crate::host::clock::sleep_until;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
 use anyhow::Context as _;
+use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::instance::{
     Failure, Instance, Observation, Op, Operation, OperationResult, PersistentState,
 };
@@ -174,6 +175,13 @@ impl primacy_driver::Postgres for InstanceManager {
         self.follower.maintain(&observation.instance).await;
         self.slots.maintain(&observation.instance, is_primary);
         observation
+    }
+
+    async fn examine(&self, inquiry: Inquiry) -> Answer {
+        examine(&self.ctx, inquiry).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "could not examine the data directory after the crash");
+            Answer::Unknown
+        })
     }
 
     async fn arm(&self, epoch: Epoch, until: Time) -> Guard {

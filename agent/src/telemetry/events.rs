@@ -2,7 +2,7 @@
 
 use super::format::push_field;
 use super::log::is_json;
-use primacy_core::Event;
+use primacy_core::{Event, Notice};
 
 /// Logs an event with its name and fields. Events that need an operator's attention are warnings.
 pub fn log_event(event: &Event, message: &str) {
@@ -16,6 +16,17 @@ pub fn log_event(event: &Event, message: &str) {
         tracing::warn!(event = name, preformatted = fields, "{message}");
     } else {
         tracing::info!(event = name, preformatted = fields, "{message}");
+    }
+}
+
+/// Logs a notice like an event.
+pub fn log_notice(notice: &Notice) {
+    let name =
+        if is_json() { serde_json::to_string(notice).unwrap_or_default() } else { notice.name().to_owned() };
+    if matches!(notice, Notice::CrashRecovery { .. }) {
+        tracing::info!(event = name, "{notice}");
+    } else {
+        tracing::warn!(event = name, "{notice}");
     }
 }
 

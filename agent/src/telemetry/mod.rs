@@ -11,5 +11,5 @@ mod rotation;
 pub mod standing;
 mod writer;
 
-pub use events::log_event;
+pub use events::{log_event, log_notice};
 pub use log::{flush, init, reconfigure};
