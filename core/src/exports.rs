@@ -125,8 +125,8 @@ pub mod store {
 
 /// Queries that find out whether another member should lead in place of this one.
 ///
-/// The store lists the members that may be elected, but not whether they are running. The agent therefore asks the members named
-/// by [`Node::peers_to_query`] for their [`Candidacy`](successor::Candidacy) and passes the answers to [`Node::find_successor`]:
+/// The store lists the members that may be elected, but not whether they are running. A node therefore asks them for their
+/// [`Candidacy`](successor::Candidacy), with an [inquiry] or through [`Node::peers_to_query`] and [`Node::find_successor`]:
 ///
 /// - A leader gives up an unresponsive primary only after a successor was found.
 /// - A standby with a large replay backlog lets an otherwise equal candidate go first.

@@ -266,7 +266,7 @@ impl Node {
     }
 }
 
-/// Requests to other members.
+/// Requests to other members. Only a caller that does not set [`Options::asks_peers`] polls for those to send.
 impl Node {
     /// The leader to probe directly now, because its heartbeats are missing. The result is an [`Input::Contact`].
     pub fn probe_target(&self, now: Time) -> Option<ProbeTarget> {
@@ -312,6 +312,7 @@ impl Node {
         backlog: u64,
         answers: &BTreeMap<Name, Candidacy>,
     ) -> Option<ProbeResult> {
-        successor::find(&self.state, asked, backlog, answers)
+        let result = ProbeResult { epoch: self.view().epoch().next(), asked, answered: true };
+        successor::exists(&self.state, backlog, answers).then_some(result)
     }
 }

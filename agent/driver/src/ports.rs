@@ -72,11 +72,15 @@ pub trait ExternalIo {
     /// Waits for the next operator command. Must be cancel safe.
     fn next_command(&self) -> impl Future<Output = (RequestId, Command)>;
     /// Waits until [`Node::probe_target`] names a leader, probes it and returns the result. If the future is dropped, the
-    /// next call probes again.
-    fn contact(&self) -> impl Future<Output = ProbeResult>;
+    /// next call probes again. Not needed with [`Options::asks_peers`].
+    fn contact(&self) -> impl Future<Output = ProbeResult> {
+        pending()
+    }
     /// Sends [`Node::failsafe_request`] to its members for as long as there is one, and returns the next grant. If the
-    /// future is dropped, the next call continues.
-    fn promised(&self) -> impl Future<Output = FailsafeGrant>;
+    /// future is dropped, the next call continues. Not needed with [`Options::asks_peers`].
+    fn promised(&self) -> impl Future<Output = FailsafeGrant> {
+        pending()
+    }
     /// Waits for a message that no other method delivers, such as new settings. It takes precedence over all others.
     fn next_message(&self) -> impl Future<Output = Message> {
         async { Message::Configure(self.next_config().await, self.changed_options()) }

@@ -1,7 +1,5 @@
 //! Connects the event loop to the log, the journal, the status snapshot, the member key, operators and other members.
 
-mod gate;
-
 use super::callbacks::Callbacks;
 use super::cluster_mode;
 use super::reload::ConfigChange;
@@ -9,9 +7,7 @@ use crate::config::live::LiveSettings;
 use crate::host::clock::{now, tick};
 use crate::patroni;
 use crate::peer::client::PeerClient;
-use crate::peer::failsafe::FailsafeClient;
-use crate::peer::leader_probe;
-use crate::peer::successor::SuccessorFinder;
+use crate::peer::inquiries::Peers;
 use crate::status::elections::Elections;
 use crate::status::{Commands, StatusHandle};
 use crate::store::Published;
@@ -19,19 +15,15 @@ use crate::store::directory::Directory;
 use crate::telemetry;
 use crate::telemetry::journal::Journal;
 use crate::telemetry::rate_limit::LogRateLimiter;
-use gate::Gate;
 use primacy_core::effect::Reply;
 use primacy_core::event::{Eligibility, NeedsOperator};
-use primacy_core::inquiry::{Answer, Inquiry, Question};
+use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::instance::Instance;
 use primacy_core::instance::Op;
-use primacy_core::policy::retry::{FAILSAFE_DELAY, PROBE_DELAY};
 use primacy_core::status::ServiceRole;
 use primacy_core::store::{Key, Record, Response, TxnResult, WatchEvent};
-use primacy_core::{
-    Command, Config, Event, FailsafeGrant, Input, Message, Name, Node, Notice, Options, ProbeResult,
-    RequestId, Time,
-};
+use primacy_core::successor::BACKLOG_MARGIN;
+use primacy_core::{Command, Config, Event, Input, Message, Node, Notice, Options, RequestId, Time};
 use primacy_core::{Revision, Span, Status};
 use primacy_driver::ExternalIo;
 use primacy_postgres::Timestamp;
@@ -40,7 +32,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -59,12 +50,10 @@ pub(super) struct AgentIo {
     status: StatusHandle,
     directory: Directory,
     settings: LiveSettings,
-    peers: Rc<PeerClient>,
-    failsafe: FailsafeClient,
-    successors: SuccessorFinder,
-    /// Lets leader probes and successor queries run.
-    contact_gate: Gate,
-    failsafe_gate: Gate,
+    peers: Peers,
+    /// The replay backlog that was last passed to the node.
+    backlog: Cell<u64>,
+    backlog_changed: Notify,
     commands: RefCell<Commands>,
     /// The reply channels of commands that the node has not answered yet.
     pending_replies: RefCell<BTreeMap<RequestId, oneshot::Sender<Reply>>>,
@@ -82,6 +71,8 @@ pub(super) struct AgentIo {
     failure_log: LogRateLimiter,
     /// Limits the log lines about failsafe mode, which a slow etcd can trigger at every heartbeat.
     failsafe_log: LogRateLimiter,
+    /// Limits the reports of a successor query that keeps failing.
+    successor_log: LogRateLimiter,
     /// The log says that failsafe mode began, and not yet that it ended.
     failsafe_logged: Cell<bool>,
     /// A new reason for manual intervention. It is logged with the next input unless an event reports it first.
@@ -111,7 +102,7 @@ impl AgentIo {
         journal: Option<Journal>,
         (published, resumed): (watch::Sender<Published>, Option<ServiceRole>),
     ) -> AgentIo {
-        let (peers, live) = (Rc::new(peers), settings.clone());
+        let live = settings.clone();
         let command_for = move |event: &str| live.get().callbacks.get(event).cloned();
         AgentIo {
             last_config: RefCell::new(Arc::new(settings.get().core.clone())),
@@ -122,14 +113,12 @@ impl AgentIo {
                 status.reloads_completed.subscribe(),
                 resumed.unwrap_or(ServiceRole::Down),
             ),
-            failsafe: FailsafeClient::new(Rc::clone(&peers)),
-            successors: SuccessorFinder::new(status.clone(), directory.clone(), Rc::clone(&peers)),
-            contact_gate: Gate::default(),
-            failsafe_gate: Gate::default(),
+            peers: Peers::new(peers, directory.clone()),
+            backlog: Cell::new(0),
+            backlog_changed: Notify::new(),
             status,
             directory,
             settings,
-            peers,
             commands: RefCell::new(commands),
             pending_replies: RefCell::default(),
             last_request: Cell::new(0),
@@ -141,6 +130,7 @@ impl AgentIo {
             elections: Elections::default(),
             failure_log: LogRateLimiter::default(),
             failsafe_log: LogRateLimiter::default(),
+            successor_log: LogRateLimiter::default(),
             failsafe_logged: Cell::new(false),
             unreported: Cell::new(None),
             resuming: Cell::new(resumed.is_some()),
@@ -181,8 +171,6 @@ impl AgentIo {
 
     /// Makes `node` the state that REST and the other tasks see, and returns the previous one.
     fn store_node(&self, now: Time, node: &Node) -> Option<Node> {
-        self.contact_gate.node_changed();
-        self.failsafe_gate.node_changed();
         let mut snapshot = self.status.lock();
         snapshot.last_input = now;
         snapshot.node.replace(node.clone())
@@ -214,6 +202,10 @@ impl AgentIo {
         }
         let member = patroni::member(&snapshot, &self.settings.get(), now);
         let notes = snapshot.notes.clone();
+        let backlog = Some(snapshot.replay_backlog()).filter(|bytes| *bytes > BACKLOG_MARGIN).unwrap_or(0);
+        if self.backlog.replace(backlog) != backlog {
+            self.backlog_changed.notify_one();
+        }
         drop(snapshot);
         self.status.node_changed.send_replace(());
 
@@ -244,23 +236,6 @@ impl AgentIo {
             *published = latest;
             changed
         });
-    }
-
-    /// Probes the leader or queries successors, whichever the node needs first.
-    async fn probe_or_query(&self) -> ProbeResult {
-        let target = || self.status.lock().node.as_ref()?.probe_target(now() - PROBE_DELAY);
-        let leader = leader_probe::probe(&self.peers, || {
-            let target = target()?;
-            let leader = self.directory.lock().last_seen.get(target.holder.as_str())?.clone();
-            Some((target.epoch, leader))
-        });
-        // Discard a successor that is found while the leader is being probed. Returning it would cancel the
-        // probe and delay the failover.
-        let successor = async { Some(self.successors.find().await).filter(|_| target().is_none()) };
-        tokio::select! {
-            result = leader => result,
-            Some(result) = successor => result,
-        }
     }
 
     fn emit_role_change(&self, before: Option<&str>, role: &str) {
@@ -352,13 +327,17 @@ impl ExternalIo for AgentIo {
         if let Some(journal) = &self.journal {
             journal.notice(now, notice);
         }
+        if let Notice::NoSuccessor { live_standbys } = notice
+            && self.successor_log.is_due(now, &format!("{live_standbys:?}")).is_none()
+        {
+            return;
+        }
         telemetry::log_notice(notice);
         self.status.events.emit(notice.name(), notice, &json!(notice)[notice.name()]);
     }
 
     async fn ask_peer(&self, inquiry: Inquiry) -> Answer {
-        let Question::Candidacy(name) = &inquiry.question else { return Answer::Unknown };
-        Answer::Candidacy(self.successors.candidacy(name, inquiry.timeout).await)
+        self.peers.ask(&inquiry).await
     }
 
     fn reply(&self, request: RequestId, reply: Reply) {
@@ -379,28 +358,6 @@ impl ExternalIo for AgentIo {
             self.pending_replies.borrow_mut().insert(request, reply);
         }
         (request, command)
-    }
-
-    fn contact(&self) -> impl Future<Output = ProbeResult> {
-        let is_needed = |time: Time| {
-            let snapshot = self.status.lock();
-            snapshot.node.as_ref().is_some_and(|node| {
-                node.probe_target(time - PROBE_DELAY).is_some()
-                    || !node.peers_to_query(time, snapshot.replay_backlog()).is_empty()
-            })
-        };
-        self.contact_gate.run(is_needed, || self.probe_or_query())
-    }
-
-    fn promised(&self) -> impl Future<Output = FailsafeGrant> {
-        let needed_at = |time: Time| {
-            let snapshot = self.status.lock();
-            let node = snapshot.node.as_ref()?;
-            node.failsafe_request(if node.is_in_failsafe() { time } else { time - FAILSAFE_DELAY })
-        };
-        let (needed, is_needed) = (move || needed_at(now()), move |time| needed_at(time).is_some());
-        let endpoint = |name: &Name| self.directory.lock().last_seen.get(name.as_str())?.api_endpoint();
-        self.failsafe_gate.run(is_needed, move || self.failsafe.next_grant(needed, endpoint))
     }
 
     fn stepped(&self, now: Time, message: &Message, node: &Node) {
@@ -437,6 +394,7 @@ impl ExternalIo for AgentIo {
                 self.suspends_early_failover.set(!self.suspends_early_failover.get());
                 ConfigChange { config: self.last_config.borrow().clone(), applied: oneshot::channel().0 }
             }
+            () = self.backlog_changed.notified() => return Message::ReplayBacklog(self.backlog.get()),
             () = self.options_outdated.notified() => {
                 ConfigChange { config: self.last_config.borrow().clone(), applied: oneshot::channel().0 }
             }

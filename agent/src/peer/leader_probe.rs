@@ -4,26 +4,20 @@
 //! The leader counts as responsive if its agent or its PostgreSQL sends any data or closes the connection. A completed TCP
 //! handshake is not enough, because the kernel also completes it for a process that hangs.
 
-use super::client::PeerClient;
 use super::dns::DnsCache;
-use crate::host::clock::{duration, now};
+use crate::host::clock::duration;
 use crate::store::directory::Member;
 use futures_util::StreamExt as _;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
-use primacy_core::policy::retry::{
-    PROBE_AGENT_OFFSETS, PROBE_INTERVAL, PROBE_POSTGRES_OFFSETS, PROBE_TIMEOUT,
-};
-use primacy_core::{Epoch, ProbeResult};
+use primacy_core::Span;
+use primacy_core::inquiry::Answer;
+use primacy_core::policy::retry::{PROBE_AGENT_OFFSETS, PROBE_POSTGRES_OFFSETS};
 use std::future::ready;
 use std::net::SocketAddr;
-use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
-
-/// How often the target is checked. The caller suspends the probe while heartbeats arrive in time.
-const TARGET_POLL: Duration = Duration::from_millis(10);
 
 /// The request to the agent. An agent that expects TLS rejects it, which also counts as a response.
 const LIVENESS_REQUEST: &[u8] = b"HEAD /liveness HTTP/1.0\r\n\r\n";
@@ -31,28 +25,13 @@ const LIVENESS_REQUEST: &[u8] = b"HEAD /liveness HTTP/1.0\r\n\r\n";
 /// PostgreSQL's `SSLRequest` message, which the server answers before it authenticates or checks connection limits.
 const SSL_REQUEST: &[u8] = &[0, 0, 0, 8, 4, 210, 22, 47];
 
-/// Waits until `target` returns a leader to probe, then probes it.
-pub async fn probe(client: &PeerClient, target: impl Fn() -> Option<(Epoch, Member)>) -> ProbeResult {
-    probe_with(&client.dns, target).await
-}
-
-async fn probe_with(dns: &DnsCache, target: impl Fn() -> Option<(Epoch, Member)>) -> ProbeResult {
-    loop {
-        sleep(duration(PROBE_INTERVAL)).await;
-        let (epoch, leader) = loop {
-            match target() {
-                Some(target) => break target,
-                None => sleep(TARGET_POLL).await,
-            }
-        };
-        let (agent, postgres) =
-            join(dns.resolve(leader.agent_address()), dns.resolve(leader.address())).await;
-        // A failed lookup says nothing about the leader, so it produces no result.
-        if !agent.is_empty() || !postgres.is_empty() {
-            let asked = now();
-            return ProbeResult { epoch, asked, answered: is_responsive(&agent, &postgres).await };
-        }
+/// Probes the leader for at most `limit`, after resolving its name. A failed lookup says nothing about the leader.
+pub(super) async fn probe(dns: &DnsCache, leader: &Member, limit: Span) -> Answer {
+    let (agent, postgres) = join(dns.resolve(leader.agent_address()), dns.resolve(leader.address())).await;
+    if agent.is_empty() && postgres.is_empty() {
+        return Answer::Unknown;
     }
+    Answer::Liveness(timeout(duration(limit), is_responsive(&agent, &postgres)).await.unwrap_or(false))
 }
 
 async fn is_responsive(agent: &[SocketAddr], postgres: &[SocketAddr]) -> bool {
@@ -65,7 +44,7 @@ async fn is_responsive(agent: &[SocketAddr], postgres: &[SocketAddr]) -> bool {
         })
     });
     let attempts: FuturesUnordered<_> = attempts.collect();
-    timeout(duration(PROBE_TIMEOUT), attempts.any(ready)).await.unwrap_or(false)
+    attempts.any(ready).await
 }
 
 /// Whether a PostgreSQL server responds at one of `addresses`. The caller sets the timeout.
@@ -87,6 +66,7 @@ async fn responds(address: SocketAddr, request: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use primacy_core::policy::retry::PROBE_TIMEOUT;
     use tokio::net::TcpListener;
 
     async fn listening() -> (TcpListener, u16) {
@@ -102,7 +82,10 @@ mod tests {
             format!("http://127.0.0.1:{agent}/patroni"),
         );
         let member = Member { conn_url, api_url, ..Member::default() };
-        probe_with(&DnsCache::default(), || Some((Epoch(2), member.clone()))).await.answered
+        let Answer::Liveness(answered) = probe(&DnsCache::default(), &member, PROBE_TIMEOUT).await else {
+            panic!("no result")
+        };
+        answered
     }
 
     /// Accepts connections and closes them immediately.
@@ -152,7 +135,6 @@ mod tests {
         let member =
             || Member { api_url: "http://unknown.invalid:8008/patroni".to_owned(), ..Member::default() };
         let dns = DnsCache::default();
-        let result = timeout(Duration::from_secs(2), probe_with(&dns, || Some((Epoch(2), member())))).await;
-        assert!(result.is_err(), "{result:?}");
+        assert_eq!(probe(&dns, &member(), PROBE_TIMEOUT).await, Answer::Unknown);
     }
 }

@@ -1,8 +1,9 @@
-//! Requests to other members. [`primacy_core::policy::retry`] determines their timing.
+//! Requests to other members. The core decides when to send them.
 
 pub mod client;
 pub mod contact;
 mod dns;
 pub mod failsafe;
-pub mod leader_probe;
-pub mod successor;
+pub mod inquiries;
+mod leader_probe;
+mod successor;

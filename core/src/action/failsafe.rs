@@ -35,11 +35,8 @@ pub(crate) fn extend_lease(state: &mut State, out: &mut Output) {
     }
 }
 
-/// Handles the result of a leader probe or of a successor query.
+/// Handles the result of a leader probe.
 pub(crate) fn on_probe_result(state: &mut State, result: ProbeResult) {
-    if result.epoch == state.store.epoch().next() {
-        return state.election.note_successor(result);
-    }
     let outdated = !result.answered && result.asked < state.store.changed_at();
     if result.epoch != state.store.epoch() || outdated {
         return;

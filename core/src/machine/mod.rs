@@ -7,7 +7,7 @@ pub(crate) use visit::visit;
 
 use crate::action::output::Output;
 use crate::action::{
-    self, command, crash, failsafe, fencing, observe, operation, reconfigure, restart, store,
+    self, command, crash, failsafe, fencing, observe, operation, peers, reconfigure, restart, store,
 };
 use crate::protocol::input::Input;
 use crate::protocol::inquiry::Answer;
@@ -37,6 +37,7 @@ pub(crate) fn step(state: &mut State, now: Time, message: Message) -> Vec<Action
     }
     match message {
         Message::Answer(id, answer) => on_answer(state, &mut out, id, answer),
+        Message::ReplayBacklog(bytes) => state.peers.set_backlog(bytes),
         Message::Input(input) => apply(state, &mut out, input),
         Message::Configure(config, options) => {
             if let Some(options) = options {
@@ -75,6 +76,10 @@ fn apply(state: &mut State, out: &mut Output, input: Input) {
         Input::Performed(id, result) => observe::on_result(state, out, id, result),
         Input::Instance(observation) => observe::on_probe(state, out.now, observation),
         Input::Guard(report) => fencing::on_guard_report(state, out, report),
+        // This is how `Node::find_successor` encodes its result for a caller that polls.
+        Input::Contact(result) if result.epoch == state.store.epoch().next() => {
+            state.election.note_successor(result.answered.then_some(result.asked))
+        }
         Input::Contact(result) => failsafe::on_probe_result(state, result),
         Input::Promised(grant) => failsafe::on_grant(state, out, grant),
         Input::Operator(request, command) => command::on_command(state, out, request, command),
@@ -85,6 +90,9 @@ fn on_answer(state: &mut State, out: &mut Output, id: OpId, answer: Answer) {
     let Some((purpose, inquiry)) = state.inquiries.close(id) else { return };
     match purpose {
         Purpose::Crash => crash::on_answer(state, out, inquiry.question, answer),
+        Purpose::EarlyFailover | Purpose::Failsafe | Purpose::Successor => {
+            peers::on_answer(state, out, inquiry, answer)
+        }
     }
 }
 
@@ -121,6 +129,7 @@ fn advance(state: &mut State, out: &mut Output) {
     restart::expire(state, out);
     store::refresh(state, out);
     store::publish_member(state, out);
+    peers::send_due(state, out);
 }
 
 pub(crate) fn deadline(state: &State, now: Time) -> Option<(Time, Timer)> {
@@ -139,6 +148,7 @@ pub(crate) fn deadline(state: &State, now: Time) -> Option<(Time, Timer)> {
     {
         timers.add(lease::expiry(state, record), Timer::Election);
     }
+    peers::timers(state, &mut timers);
     steps::timers(state, &mut timers);
     timers.earliest()
 }

@@ -25,6 +25,9 @@ pub(crate) fn visit(state: &mut State, visitor: &mut dyn StateVisitor) {
     state.requests.visit(visitor);
     state.role.visit(visitor, config, useful);
     state.inquiries.visit(visitor);
+    if state.options().asks_peers {
+        state.peers.visit(visitor, config.ttl);
+    }
     state.ids.finish_visit(visitor);
 }
 

@@ -1,11 +1,12 @@
 //! Timing of requests to other members: leader probes, successor queries and failsafe requests.
 //!
-//! [`Node`](crate::Node) says which members to contact. This module says when to send, repeat and abandon each request.
+//! [`Node`](crate::Node) applies it if [`asks_peers`](crate::Options::asks_peers) is set.
 
+use crate::protocol::visitor::StateVisitor;
 use crate::types::{Name, Span, Time};
 use alloc::collections::BTreeMap;
 
-/// How often an agent checks whether its node needs a request sent.
+/// How often a caller that polls checks whether its node needs a request sent.
 pub const POLL_INTERVAL: Span = Span::millis(50);
 
 /// A leader that answers no attempt of a probe within this time counts as unresponsive.
@@ -40,11 +41,16 @@ const FAILSAFE_BACKOFF: Span = Span::millis(200);
 /// The minimum time between the starts of two successor queries.
 const SUCCESSOR_INTERVAL: Span = Span::millis(500);
 
+/// The timeout of a successor query. An answer must leave time to act on it.
+pub(crate) const SUCCESSOR_TIMEOUT: Span = Span::millis(1_500);
+
 /// Limits failsafe requests to one at a time per member, with a pause after a failure.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct FailsafeRetries(BTreeMap<Name, Attempt>);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 enum Attempt {
     InFlight,
     NotBefore(Time),
@@ -70,10 +76,26 @@ impl FailsafeRetries {
         let pause = if granted { Span::ZERO } else { FAILSAFE_BACKOFF };
         self.0.insert(member.clone(), Attempt::NotBefore(now + pause));
     }
+
+    /// The ends of the pauses.
+    pub(crate) fn times(&self) -> impl Iterator<Item = Time> {
+        self.0
+            .values()
+            .filter_map(|attempt| if let Attempt::NotBefore(time) = attempt { Some(*time) } else { None })
+    }
+
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+        for attempt in self.0.values_mut() {
+            if let Attempt::NotBefore(time) = attempt {
+                visitor.due(time);
+            }
+        }
+    }
 }
 
 /// Paces successor queries, and tracks members that are registered in the store but do not answer them.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct SuccessorQueries {
     not_before: Time,
     /// For each such member, the time of the first query that it did not answer.
@@ -109,6 +131,11 @@ impl SuccessorQueries {
     pub fn presume_alive(&mut self, member: &Name, now: Time, ttl: Span) -> bool {
         let since = *self.unreachable_since.entry(member.clone()).or_insert(now);
         now > since + ttl.times(2)
+    }
+
+    pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor, ttl: Span) {
+        visitor.due(&mut self.not_before);
+        self.unreachable_since.values_mut().for_each(|since| visitor.past(since, ttl.times(3)));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::peer::Candidacy;
 use super::quorum::Quorum;
-use crate::types::{Lsn, Name, OpId, Position, Span, Time};
+use crate::types::{Epoch, Lsn, Name, Nonce, OpId, Position, Span, Time};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 
@@ -33,6 +33,11 @@ pub enum Question {
     Inventory(Quorum, Position),
     /// Can this member take part in an election now?
     Candidacy(Name),
+    /// Does the agent or the PostgreSQL of this member, which leads this epoch, respond?
+    Liveness(Name, Epoch),
+    /// Does `member` give a failsafe grant? The other fields are those of [`Command::Promise`](crate::Command::Promise).
+    #[allow(missing_docs, reason = "the variant describes its fields")]
+    Grant { member: Name, epoch: Epoch, nonce: Nonce, ttl: Span, end: Lsn },
 }
 
 impl Question {
@@ -40,7 +45,9 @@ impl Question {
     pub fn peer(&self) -> Option<&Name> {
         match self {
             Question::ReplayBytes(_) | Question::Inventory(..) => None,
-            Question::Candidacy(name) => Some(name),
+            Question::Candidacy(name)
+            | Question::Liveness(name, _)
+            | Question::Grant { member: name, .. } => Some(name),
         }
     }
 }
@@ -58,6 +65,12 @@ pub enum Answer {
     Inventory(Inventory),
     /// The member's [`Node::candidacy`](crate::Node::candidacy).
     Candidacy(Option<Candidacy>),
+    /// The member has not answered for its candidacy, but is registered in the store. This is what the registration says.
+    Registered(Option<Candidacy>),
+    /// Whether the leader has responded within the timeout.
+    Liveness(bool),
+    /// The member has given the failsafe grant.
+    Granted,
 }
 
 /// What the primary and its standbys are known to have. `None` and a missing standby mean "unknown", never "nothing".

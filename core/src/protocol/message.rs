@@ -23,6 +23,9 @@ pub enum Message {
     Configure(Arc<Config>, Option<Options>),
     /// The result of an [`Action::Ask`]. It is ignored if the inquiry is no longer open.
     Answer(OpId, Answer),
+    /// The bytes of WAL that the standby has received but not replayed. Changes below
+    /// [`BACKLOG_MARGIN`](crate::successor::BACKLOG_MARGIN) need not be reported.
+    ReplayBacklog(u64),
 }
 
 impl From<Input> for Message {

@@ -2,6 +2,7 @@
 
 use crate::types::Name;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::fmt;
 
 /// A decision worth reporting. Unlike [`Event`](crate::Event), this type can gain variants. `Display` gives the log message.
@@ -14,6 +15,8 @@ pub enum Notice {
     CrashFailover { replay_bytes: u64 },
     /// The primary has crashed, and recovers in place although that may take long.
     CrashRecovery { reason: RecoveryReason },
+    /// The primary hangs, and is kept because the `live_standbys` cannot elect a successor.
+    NoSuccessor { live_standbys: Vec<Name> },
 }
 
 /// The reason why a failover cannot replace crash recovery.
@@ -45,6 +48,7 @@ impl Notice {
         match self {
             Notice::CrashFailover { .. } => "crash_failover",
             Notice::CrashRecovery { .. } => "crash_recovery",
+            Notice::NoSuccessor { .. } => "no_successor",
         }
     }
 }
@@ -57,6 +61,11 @@ impl fmt::Display for Notice {
                 "crash recovery would replay {} MB of WAL; failing over to a synchronous standby, which has every commit \
                  and slot. Set primary_start_timeout to wait for the recovery",
                 replay_bytes >> 20
+            ),
+            Notice::NoSuccessor { .. } => f.write_str(
+                "PostgreSQL is not responding, but no other member could be elected; keeping it running. Check its \
+                 storage, or start the missing standbys. If neither helps, `primacy failover --accept-loss` promotes a \
+                 standby that may lack commits",
             ),
             Notice::CrashRecovery { reason } => {
                 write!(f, "starting crash recovery instead of a failover, because {reason}")

@@ -25,12 +25,16 @@ pub(crate) fn start_time(state: &State, record: &LeaseRecord) -> Option<Time> {
     suspected.then(|| (state.store.changed_at() + record.suspect_after).max(cooled_down))
 }
 
-/// The leader to probe, once its heartbeats have been missing for half the early failover timeout.
+/// The time from which the leader is probed: when its heartbeats have been missing for half the early failover timeout.
+pub(crate) fn probe_time(state: &State) -> Option<Time> {
+    let record = state.store.lease_record()?;
+    let may_replace = (state.role.is_standby() || state.role.is_candidate()) && is_permitted(state, record);
+    may_replace.then(|| state.store.changed_at() + Span(record.suspect_after.0 / 2))
+}
+
 pub(crate) fn probe_target(state: &State, now: Time) -> Option<ProbeTarget> {
     let record = state.store.lease_record()?;
-    let missing = now >= state.store.changed_at() + Span(record.suspect_after.0 / 2);
-    let may_replace = (state.role.is_standby() || state.role.is_candidate()) && is_permitted(state, record);
-    (missing && may_replace).then(|| ProbeTarget { epoch: record.epoch, holder: record.holder.clone() })
+    (now >= probe_time(state)?).then(|| ProbeTarget { epoch: record.epoch, holder: record.holder.clone() })
 }
 
 /// Whether this standby can be sure that the leader has not been replaced.
@@ -82,17 +86,22 @@ pub(crate) fn heartbeat_interval(state: &State) -> Span {
     if early { config.beat_every.min(Span(config.suspect_after.0 / 2)) } else { config.beat_every }
 }
 
-/// The failsafe request to send while heartbeats are unconfirmed. It goes to all members, not only the needed ones, because
-/// a member that knows the leader to be alive also refuses a manual failover.
-pub(crate) fn failsafe_request(state: &State, now: Time) -> Option<FailsafeRequest> {
-    let lease = state.lease.get().filter(|_| state.role.is_primary())?;
+/// When the last heartbeat is too old, and the interval at which a grant is renewed. `None` if grants are of no use.
+pub(crate) fn grant_timing(state: &State) -> Option<(Time, Span)> {
     let useful = state.config().failsafe || is_replaceable(state);
     let interval = failsafe::request_interval(state, heartbeat_interval(state));
     // Turning synchronous mode on can shorten the heartbeat interval. Count from that moment at the earliest,
     // so that the last heartbeat before it does not appear overdue.
     let since = lease::confirmed_at(state)?.max(state.settings.synchronous_since().unwrap_or_default());
-    let unconfirmed = failsafe::is_active(state) || now >= since + interval;
-    if !(useful && unconfirmed) {
+    useful.then_some((since + interval, interval))
+}
+
+/// The failsafe request to send while heartbeats are unconfirmed. It goes to all members, not only the needed ones, because
+/// a member that knows the leader to be alive also refuses a manual failover.
+pub(crate) fn failsafe_request(state: &State, now: Time) -> Option<FailsafeRequest> {
+    let lease = state.lease.get().filter(|_| state.role.is_primary())?;
+    let (overdue, interval) = grant_timing(state)?;
+    if !failsafe::is_active(state) && now < overdue {
         return None;
     }
     let due = |name: &Name| lease.grants().get(name).is_none_or(|asked| now >= *asked + interval);

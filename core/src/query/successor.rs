@@ -1,7 +1,7 @@
 //! Asks whether another running member should lead instead of this one. See [`crate::successor`].
 
 use super::{election, health, lease, operator};
-use crate::protocol::peer::{BACKLOG_MARGIN, Candidacy, ProbeResult};
+use crate::protocol::peer::{BACKLOG_MARGIN, Candidacy};
 use crate::state::State;
 use crate::state::role::Role;
 use crate::types::{Name, Time};
@@ -30,21 +30,16 @@ pub(crate) fn peers_to_query(state: &State, now: Time, backlog: u64) -> Vec<Name
     state.store.view().members.keys().filter(|name| *name != state.me()).cloned().collect()
 }
 
-pub(crate) fn find(
-    state: &State,
-    asked: Time,
-    backlog: u64,
-    answers: &BTreeMap<Name, Candidacy>,
-) -> Option<ProbeResult> {
-    let found = if state.lease.is_held() {
+/// Whether these answers show a member that should lead instead of this one.
+pub(crate) fn exists(state: &State, backlog: u64, answers: &BTreeMap<Name, Candidacy>) -> bool {
+    if state.lease.is_held() {
         answers.values().any(|peer| peer.loss_accepted) || can_elect(state, answers)
     } else {
         let faster = |peer: &Candidacy| backlog.saturating_sub(peer.backlog) > BACKLOG_MARGIN;
         answers
             .iter()
             .any(|(name, peer)| is_listed(state, name) && state.store.is_promotable(name) && faster(peer))
-    };
-    found.then(|| ProbeResult { epoch: state.store.epoch().next(), asked, answered: true })
+    }
 }
 
 /// Whether these members can elect one of themselves without the leader.

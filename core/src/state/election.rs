@@ -1,7 +1,7 @@
 //! The facts outside the store that decide when this member may take part in an election.
 
 use super::backoff::Backoff;
-use crate::protocol::peer::{ANSWER_LIFETIME, ProbeResult};
+use crate::protocol::peer::ANSWER_LIFETIME;
 use crate::protocol::visitor::StateVisitor;
 use crate::types::{Config, Epoch, Lsn, Span, Time};
 
@@ -76,8 +76,8 @@ impl ElectionState {
         self.leader_reached = self.leader_reached.max(asked);
     }
 
-    pub fn note_successor(&mut self, result: ProbeResult) {
-        self.successor_seen = result.answered.then_some(result.asked);
+    pub fn note_successor(&mut self, asked: Option<Time>) {
+        self.successor_seen = asked;
     }
 
     /// Records a grant without shortening an earlier one.

@@ -11,6 +11,9 @@ use alloc::vec::Vec;
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) enum Purpose {
     Crash,
+    EarlyFailover,
+    Failsafe,
+    Successor,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -57,7 +60,8 @@ impl Inquiries {
             visitor.past(&mut inquiry.asked, inquiry.timeout.times(3));
             match &mut inquiry.question {
                 Question::Inventory(quorum, _) => quorum.members.values_mut().for_each(|id| visitor.copy(id)),
-                Question::ReplayBytes(_) | Question::Candidacy(_) => {}
+                Question::Grant { nonce, .. } => visitor.nonce(nonce),
+                Question::ReplayBytes(_) | Question::Liveness(..) | Question::Candidacy(_) => {}
             }
         }
     }

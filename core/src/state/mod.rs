@@ -14,6 +14,7 @@ pub(crate) mod lease;
 pub(crate) mod local;
 pub(crate) mod maintenance;
 pub(crate) mod operations;
+pub(crate) mod peers;
 pub(crate) mod replication;
 pub(crate) mod requests;
 pub(crate) mod role;
@@ -58,6 +59,8 @@ pub(crate) struct State {
     pub maintenance: maintenance::Maintenance,
     #[cfg_attr(feature = "serde", serde(default))]
     pub inquiries: inquiries::Inquiries,
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub peers: peers::PeerRequests,
     pub crash: Option<Box<crash::Examination>>,
 }
 
@@ -78,6 +81,7 @@ impl State {
             election: election::ElectionState::default(),
             requests: requests::OperatorRequests::default(),
             inquiries: inquiries::Inquiries::default(),
+            peers: peers::PeerRequests::default(),
             crash: None,
         }
     }

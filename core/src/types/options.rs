@@ -46,6 +46,10 @@ pub struct Options {
 
     /// A failover may [replace crash recovery](crate::policy::crash). The caller must answer [inquiries](crate::inquiry).
     pub crash_failover: bool,
+
+    /// The node times its leader probes, successor queries and failsafe requests itself, and sends them as
+    /// [inquiries](crate::inquiry). Otherwise the caller polls for them.
+    pub asks_peers: bool,
 }
 
 impl Options {

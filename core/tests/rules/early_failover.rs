@@ -33,7 +33,7 @@ fn follower_under(acks: usize, suspect_after: Span) -> Host {
     b
 }
 
-fn follower() -> Host {
+pub fn follower() -> Host {
     follower_under(1, SUSPECT_AFTER)
 }
 

@@ -26,6 +26,7 @@ mod maintenance;
 mod manual_failover;
 mod messages;
 mod operations;
+mod peer_requests;
 mod postgres_restart;
 mod priority;
 mod promotion;

@@ -9,8 +9,8 @@ use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::instance::{Observation, Operation, OperationResult};
 use primacy_core::store::{Request, Response, WatchEvent};
 use primacy_core::{
-    Command, Config, Effect, Epoch, Event, FailsafeGrant, Guard, Input, Message, Node, Notice, OpId,
-    ProbeResult, RequestId, Time,
+    Command, Effect, Epoch, Event, FailsafeGrant, Guard, Input, Message, Node, Notice, OpId, ProbeResult,
+    RequestId, Time,
 };
 use primacy_driver::{ARM_TIMEOUT, Clock, ExternalIo, OPERATION_GRACE, Postgres, Store};
 use std::future::Future;
@@ -160,9 +160,10 @@ impl ExternalIo for AgentTask {
         self.when(|inbox| inbox.grants.pop_front())
     }
 
-    fn next_config(&self) -> impl Future<Output = Arc<Config>> {
+    fn next_message(&self) -> impl Future<Output = Message> {
         self.when(|inbox| {
-            inbox.config.take().inspect(|config| inbox.config_in_use = Some(Arc::clone(config)))
+            let config = inbox.config.take().inspect(|config| inbox.config_in_use = Some(Arc::clone(config)));
+            config.map(|config| Message::Configure(config, None)).or_else(|| inbox.messages.pop_front())
         })
     }
 

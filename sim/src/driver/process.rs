@@ -40,6 +40,7 @@ pub(super) struct Inbox {
     pub answers: BTreeMap<OpId, Option<Response>>,
     /// The inquiries that the driver is working on.
     pub inquiries: BTreeMap<OpId, Option<Answer>>,
+    pub messages: VecDeque<Message>,
     pub done: Option<(OpId, OperationResult)>,
     /// The kill deadline that the guard has been asked to acknowledge.
     pub arming: Option<(Epoch, Time)>,
@@ -95,7 +96,7 @@ impl AgentProcess {
             Message::Answer(id, answer) => {
                 self.inbox.borrow_mut().inquiries.entry(id).and_modify(|slot| *slot = Some(answer));
             }
-            other => unreachable!("a run does not send {other:?}"),
+            other => self.inbox.borrow_mut().messages.push_back(other),
         }
         self.wake();
     }
@@ -118,6 +119,7 @@ impl Inbox {
         let received = !self.guard.is_empty() || !self.watch_events.is_empty() || !self.commands.is_empty();
         answered
             || received
+            || !self.messages.is_empty()
             || self.config.is_some()
             || !self.probe_results.is_empty()
             || !self.grants.is_empty()

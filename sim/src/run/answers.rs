@@ -8,7 +8,7 @@ use crate::invariants::{Violation, succession};
 use crate::plan::{FaultKind, name};
 use crate::rng::Rng;
 use crate::world::event::{Event, HostId, Site};
-use primacy_core::inquiry::{Answer, Inquiry};
+use primacy_core::inquiry::{Answer, Inquiry, Question};
 use primacy_core::instance::Instance;
 use primacy_core::{Message, Node};
 
@@ -38,7 +38,10 @@ impl Run {
         self.check_crash(&inquiries);
         self.add_crash(&mut inquiries);
         for (host, asker) in (0..).zip(&mut inquiries.hosts) {
-            self.world.set_options(host, |options| options.crash_failover = true);
+            self.world.set_options(host, |options| {
+                options.crash_failover = true;
+                options.asks_peers = true;
+            });
             while let Some(inquiry) = self.world.next_inquiry(host, &mut asker.last) {
                 self.start_inquiry(host, &inquiry, asker, &mut inquiries.rng);
             }
@@ -48,13 +51,16 @@ impl Run {
 
     /// The answer describes the world as it is now, so it is outdated when it arrives.
     fn start_inquiry(&mut self, host: HostId, inquiry: &Inquiry, asker: &mut Asker, rng: &mut Rng) {
+        self.world.request_grant(host, inquiry, &mut self.output);
+        self.record_successor(host);
         let machine = &self.world.hosts[usize::from(host)];
         let mut answer = self.world.answer(host, &inquiry.question);
         let mut takes = match answer {
-            Answer::Unknown => inquiry.timeout.0,
+            Answer::Unknown | Answer::Liveness(false) => inquiry.timeout.0,
             _ => rng.between(200, 50_000),
         };
-        if machine.node().is_some_and(has_crashed) {
+        let is_routine = matches!(inquiry.question, Question::Grant { .. } | Question::Liveness(..));
+        if !is_routine && machine.node().is_some_and(has_crashed) {
             asker.crash.complete(&self.world, host, rng, &inquiry.question, &mut answer);
             asker.examined_at = self.world.now;
             if !self.schedule.calm && rng.permille(50) {
@@ -65,13 +71,29 @@ impl Run {
         self.schedule.at(self.world.now + takes, Event::Contact(host, true));
     }
 
+    /// The periodic work for one host: its replay backlog, answers that have waited, and the invariants on hung primaries.
+    pub(super) fn tend_asker(&mut self, host: HostId) {
+        self.record_successor(host);
+        self.world.excuse_hang(host);
+        self.deliver_answers(host);
+        let machine = &self.world.hosts[usize::from(host)];
+        let backlog = (machine.boot, self.world.backlog(host));
+        if let Some(inquiries) = &mut self.inquiries
+            && machine.listens()
+            && inquiries.hosts[usize::from(host)].backlog.replace(backlog) != Some(backlog)
+        {
+            self.send_message(host, Message::ReplayBacklog(backlog.1));
+        }
+    }
+
     /// Delivers the answers that have arrived. Those for a frozen agent wait until it resumes.
     pub(super) fn deliver_answers(&mut self, host: HostId) {
         let now = self.world.now;
         while let Some(inquiries) = &mut self.inquiries {
             let machine = &self.world.hosts[usize::from(host)];
             let answers = &mut inquiries.hosts[usize::from(host)].answers;
-            answers.retain(|(_, boot, ..)| *boot == machine.boot);
+            let is_open = |id| machine.node().is_some_and(|node| node.inquiries().any(|open| open.id == id));
+            answers.retain(|(_, boot, id, _)| *boot == machine.boot && is_open(*id));
             let Some(next) = answers.iter().position(|(at, ..)| *at <= now && machine.listens()) else {
                 return;
             };

@@ -23,6 +23,8 @@ pub(super) struct Asker {
     pub last: Option<(Incarnation, OpId)>,
     /// The answers on their way, each with its arrival time and the agent that has asked.
     pub answers: Vec<(u64, Incarnation, OpId, Answer)>,
+    /// The replay backlog that was last reported, and the agent that has received it.
+    pub backlog: Option<(Incarnation, u64)>,
     pub crash: Crash,
     /// When the last question about that crash was asked, in microseconds.
     pub examined_at: u64,

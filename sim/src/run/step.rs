@@ -37,12 +37,14 @@ impl Run {
         }
     }
 
-    /// Sends an agent's periodic peer requests: failsafe requests, and a probe of the leader if the node
+    /// Polls a node that makes no inquiries for its peer requests: failsafe requests, and a probe of the leader if the node
     /// suspects it. A probe needs a connection, so it fails if either direction is cut. False alarms are left
     /// to the model checker.
     fn probe(&mut self, host: HostId) {
         self.schedule.at(self.world.now + PROBE_US, Event::Contact(host, false));
-        self.deliver_answers(host);
+        if self.inquiries.is_some() {
+            return self.tend_asker(host);
+        }
         self.step(&Event::Plead(host));
         let unanswered_probes = &mut self.unanswered_probes[usize::from(host)];
         let Some(answered) = self.world.can_reach_leader(host) else {

@@ -24,6 +24,9 @@ pub(crate) fn message_label(message: &NodeMessage) -> &'static str {
         NodeMessage::Configure(..) => CONFIG_LABEL,
         NodeMessage::Answer(_, Answer::Unknown) => "no answer",
         NodeMessage::Answer(_, Answer::ReplayBytes(_) | Answer::Inventory(_)) => "crash examined",
+        NodeMessage::Answer(_, Answer::Liveness(false)) => "leader unresponsive",
+        NodeMessage::Answer(_, Answer::Granted) => "failsafe grant",
+        NodeMessage::ReplayBacklog(_) => "probe result",
         NodeMessage::Answer(..) => "peer answered",
         _ => "other message",
     }
@@ -93,7 +96,7 @@ impl World {
             output.inputs.push((host, input));
             return true;
         }
-        self.step_node(host, input.into(), output)
+        self.step_node(host, self.message_for(host, input), output)
     }
 
     /// Gives a message to a node that the world owns, and executes its actions. Returns false if the agent is down or frozen.

@@ -1,14 +1,14 @@
 //! The true answers to the nodes' inquiries. The caller chooses when they arrive.
 
 use super::event::{HostId, Site};
-use super::host::Agent;
+use super::host::{self, Agent, UNAWAITED};
 use super::output::StepOutput;
 use super::postgres::Process;
 use super::state::World;
 use primacy_core::inquiry::{Answer, Inquiry, Inventory, Question};
 use primacy_core::quorum::Quorum;
 use primacy_core::successor::BACKLOG_MARGIN;
-use primacy_core::{Incarnation, Message, Notice, OpId, Options};
+use primacy_core::{Command, Incarnation, Input, Message, Notice, OpId, Options};
 use std::collections::BTreeSet;
 
 impl World {
@@ -36,6 +36,32 @@ impl World {
         Some(inquiry.clone())
     }
 
+    /// Sends the request if the inquiry is for a failsafe grant. [`answer`](World::answer) then only supplies its timeout.
+    pub(crate) fn request_grant(&mut self, by: HostId, inquiry: &Inquiry, output: &mut StepOutput) {
+        if let Question::Grant { ref member, epoch, nonce, ttl, end } = inquiry.question
+            && let Some(member) = self.setup.host(member)
+        {
+            let is_earlier =
+                |cargo: &_| matches!(cargo, host::Message::Plea { by: sender, .. } if *sender == by);
+            self.flights.retain(|envelope| envelope.host != member || !is_earlier(&envelope.cargo));
+            let command = Command::Promise { epoch, nonce, ttl, end };
+            self.send(member, host::Message::Plea { by, asked: inquiry.asked, command }, output);
+        }
+    }
+
+    /// The message with which an input reaches a node. For a node that has asked for it, a grant is an answer.
+    pub(crate) fn message_for(&self, host: HostId, input: Input) -> Message {
+        let Input::Promised(grant) = &input else { return input.into() };
+        let Some(node) = self.hosts[usize::from(host)].node().filter(|node| node.options().asks_peers) else {
+            return input.into();
+        };
+        let inquiry = node.inquiries().find(|open| {
+            open.asked == grant.asked
+                && matches!(&open.question, Question::Grant { member, .. } if *member == grant.member)
+        });
+        Message::Answer(inquiry.map_or(UNAWAITED, |inquiry| inquiry.id), Answer::Granted)
+    }
+
     /// What the agent on `host` would find out now. The world has no checkpoints, so every recovery is long.
     pub(crate) fn answer(&self, host: HostId, question: &Question) -> Answer {
         let peer = question.peer().and_then(|name| self.setup.host(name));
@@ -43,6 +69,7 @@ impl World {
             (Question::Candidacy(_), Some(peer)) => self
                 .live_standby(peer, host)
                 .map_or(Answer::Unknown, |node| Answer::Candidacy(node.candidacy(self.backlog(peer)))),
+            (Question::Liveness(..), Some(peer)) => Answer::Liveness(self.answers_probe(peer, host)),
             _ if self.hosts[usize::from(host)].postgres.stuck => Answer::Unknown,
             (Question::ReplayBytes(_), _) => Answer::ReplayBytes(BACKLOG_MARGIN),
             (Question::Inventory(quorum, _), _) => Answer::Inventory(self.inventory(host, quorum)),

@@ -31,7 +31,7 @@ impl World {
     }
 
     /// Whether the agent or the PostgreSQL on `asked` would answer a probe from `by`.
-    fn answers_probe(&self, asked: HostId, by: HostId) -> bool {
+    pub(super) fn answers_probe(&self, asked: HostId, by: HostId) -> bool {
         let (here, there) = (Site::Host(by), Site::Host(asked));
         let machine = &self.hosts[usize::from(asked)];
         let postgres =
@@ -77,7 +77,7 @@ impl World {
     }
 
     /// Runs the query that this host's node needs, if any.
-    pub(crate) fn query_peers(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+    fn query_peers(&mut self, host: HostId, output: &mut StepOutput) -> bool {
         let machine = &self.hosts[usize::from(host)];
         let Some(node) = machine.running() else { return false };
         let (asked, backlog) = (self.local(host), self.backlog(host));
@@ -92,7 +92,13 @@ impl World {
         if let Some(contact) = node.find_successor(asked, backlog, &answers.collect()) {
             return self.feed_input(host, Input::Contact(contact), output);
         }
-        // The hung-primary invariant counts a hang only while the leader can be replaced.
+        self.excuse_hang(host)
+    }
+
+    /// The hung-primary invariant counts a hang only while the leader can be replaced. Returns whether it cannot.
+    pub(crate) fn excuse_hang(&mut self, host: HostId) -> bool {
+        let machine = &self.hosts[usize::from(host)];
+        let Some(node) = machine.running() else { return false };
         let irreplaceable =
             machine.postgres.hangs() && node.lease().is_some() && !self.has_certain_successor(host);
         if irreplaceable {

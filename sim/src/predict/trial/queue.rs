@@ -2,7 +2,7 @@
 
 use crate::world::event::{Event, HostId, MessageId};
 use primacy_core::inquiry::Answer;
-use primacy_core::{Incarnation, OpId, ProbeResult};
+use primacy_core::{Incarnation, OpId};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
@@ -17,10 +17,6 @@ pub(super) enum Step {
     Etcd(HostId, MessageId),
     /// The etcd client gives up this request, unless it has been answered.
     Timeout(HostId, OpId),
-    /// A probe of the leader ends.
-    Probed(HostId, ProbeResult),
-    /// The answers to a query for a successor arrive.
-    Queried(HostId),
     /// The answer to an inquiry of this agent arrives.
     Answer(HostId, Incarnation, OpId, Answer),
     /// A standby has connected to its upstream.

@@ -54,11 +54,8 @@ pub(super) struct HostState {
     pub guard_at: u64,
     /// The time at which the last operation began.
     pub operated_at: u64,
-    /// The earliest times of the next probe of PostgreSQL, probe of the leader, failsafe request and successor query.
+    /// The earliest time of the next probe of PostgreSQL.
     pub look_at: u64,
-    pub probe_at: u64,
-    pub plead_at: u64,
-    pub query_at: u64,
     /// The last inquiry that has been started.
     pub last_inquiry: Option<(Incarnation, OpId)>,
     /// The standby's upstream, and the time from which WAL arrives.
@@ -164,8 +161,6 @@ impl Trial {
             Step::Wake(host) => self.wake(host),
             Step::Etcd(host, id) => self.deliver_etcd_message(host, id),
             Step::Timeout(host, op) => self.time_out(host, op),
-            Step::Probed(host, result) => self.feed(host, Input::Contact(result)),
-            Step::Queried(host) => self.finish_query(host),
             Step::Answer(host, boot, id, answer) => self.change(|world, output| {
                 world.host(host).boot == boot && world.step_node(host, Message::Answer(id, answer), output)
             }),
@@ -177,7 +172,10 @@ impl Trial {
         self.change(|world, output| world.apply(event, output));
         if let Event::Fault(Fault::AgentStarts(host) | Fault::HostStarts(host)) = *event {
             let member = &self.cluster.members[usize::from(host)];
-            self.run.world.set_options(host, |options| options.crash_failover = member.crash_failover);
+            self.run.world.set_options(host, |options| {
+                options.crash_failover = member.crash_failover;
+                options.asks_peers = true;
+            });
             let timeout = member.retry_timeout;
             self.change(|world, output| {
                 world.set_retry_timeout(host, timeout, output);
@@ -199,7 +197,7 @@ impl Trial {
                 let member = self.run.world.setup.name(*host).clone();
                 self.add_trace_line(format_args!("{member} {event}"));
             }
-            self.start_inquiries();
+            self.start_inquiries(&mut output);
             output.possible.drain(..).for_each(|event| self.schedule(event));
             self.track_streams();
             self.observe_client();

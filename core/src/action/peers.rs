@@ -1,0 +1,138 @@
+//! Sends leader probes, failsafe requests and successor queries when they are due, and applies their answers.
+
+use super::failsafe;
+use super::inquiry::ask;
+use super::output::Output;
+use crate::policy::retry::{
+    FAILSAFE_DELAY, FAILSAFE_TIMEOUT, PROBE_DELAY, PROBE_TIMEOUT, SUCCESSOR_TIMEOUT, SuccessorQueries,
+};
+use crate::protocol::inquiry::{Answer, Inquiry, Question};
+use crate::protocol::notice::Notice;
+use crate::protocol::peer::{FailsafeGrant, FailsafeRequest, ProbeResult};
+use crate::protocol::timer::{Timer, Timers};
+use crate::query::{self, early_failover, health, successor};
+use crate::state::State;
+use crate::state::inquiries::Purpose;
+use crate::types::{Name, Span, Time};
+
+pub(crate) fn send_due(state: &mut State, out: &mut Output) {
+    if state.options().asks_peers {
+        probe_leader(state, out);
+        request_grants(state, out);
+        query_successors(state, out);
+    }
+}
+
+fn probe_leader(state: &mut State, out: &mut Output) {
+    if state.peers.may_probe(out.now)
+        && !state.inquiries.awaits(Purpose::EarlyFailover)
+        && let Some(leader) = early_failover::probe_target(state, out.now - PROBE_DELAY)
+    {
+        ask(
+            state,
+            out,
+            Purpose::EarlyFailover,
+            Question::Liveness(leader.holder, leader.epoch),
+            PROBE_TIMEOUT,
+        );
+    }
+}
+
+fn grant_delay(state: &State) -> Span {
+    if query::failsafe::is_active(state) { Span::ZERO } else { FAILSAFE_DELAY }
+}
+
+fn request_grants(state: &mut State, out: &mut Output) {
+    let Some(request) = early_failover::failsafe_request(state, out.now - grant_delay(state)) else { return };
+    let FailsafeRequest { epoch, nonce, ttl, end, members } = request;
+    for member in members {
+        if state.peers.grants().try_start(&member, out.now) {
+            ask(
+                state,
+                out,
+                Purpose::Failsafe,
+                Question::Grant { member, epoch, nonce, ttl, end },
+                FAILSAFE_TIMEOUT,
+            );
+        }
+    }
+}
+
+fn query_successors(state: &mut State, out: &mut Output) {
+    let members = successor::peers_to_query(state, out.now, state.peers.backlog());
+    if members.is_empty() {
+        *state.peers.queries() = SuccessorQueries::default();
+        state.inquiries.cancel(Purpose::Successor);
+    } else if out.now >= state.peers.queries().next_query() && !state.inquiries.awaits(Purpose::Successor) {
+        state.peers.begin_query(out.now);
+        for member in members {
+            ask(state, out, Purpose::Successor, Question::Candidacy(member), SUCCESSOR_TIMEOUT);
+        }
+    }
+}
+
+pub(crate) fn on_answer(state: &mut State, out: &mut Output, inquiry: Inquiry, answer: Answer) {
+    let asked = inquiry.asked;
+    match inquiry.question {
+        Question::Liveness(_, epoch) => {
+            state.peers.note_probed(out.now);
+            if let Answer::Liveness(answered) = answer {
+                failsafe::on_probe_result(state, ProbeResult { epoch, asked, answered });
+            }
+        }
+        Question::Grant { member, epoch, .. } => {
+            let granted = answer == Answer::Granted;
+            state.peers.grants().finish(&member, out.now, granted);
+            if granted {
+                failsafe::on_grant(state, out, FailsafeGrant { member, epoch, asked });
+            }
+        }
+        Question::Candidacy(member) => on_candidacy(state, out, member, asked, answer),
+        Question::ReplayBytes(_) | Question::Inventory(..) => {}
+    }
+}
+
+/// Ends the query as soon as the answers suffice, so that a dead member causes no delay.
+fn on_candidacy(state: &mut State, out: &mut Output, member: Name, asked: Time, answer: Answer) {
+    let ttl = state.config().ttl;
+    let candidacy = match answer {
+        // In failsafe mode the store is unreachable, so a cached registration proves nothing.
+        Answer::Registered(candidacy) if !query::failsafe::is_active(state) => {
+            let alive = state.peers.queries().presume_alive(&member, out.now, ttl);
+            candidacy.filter(|_| alive)
+        }
+        other => {
+            state.peers.queries().reset(&member);
+            if let Answer::Candidacy(candidacy) = other { candidacy } else { None }
+        }
+    };
+    state.peers.note_candidacy(member, candidacy);
+    if successor::exists(state, state.peers.backlog(), state.peers.candidacies()) {
+        state.election.note_successor(Some(asked));
+        state.inquiries.cancel(Purpose::Successor);
+    } else if state.lease.is_held() && !state.inquiries.awaits(Purpose::Successor) {
+        out.report(Notice::NoSuccessor {
+            live_standbys: state.peers.candidacies().keys().cloned().collect(),
+        });
+    }
+}
+
+/// Adds the times at which a request can become due.
+pub(crate) fn timers(state: &State, timers: &mut Timers) {
+    if !state.options().asks_peers {
+        return;
+    }
+    state.peers.timers(timers);
+    if let Some(missing) = early_failover::probe_time(state) {
+        timers.add(missing + PROBE_DELAY, Timer::Again);
+    }
+    let Some(lease) = state.lease.get() else { return };
+    if let Some(hung) = health::hang_deadline(state) {
+        timers.add(hung, Timer::Health);
+    }
+    if let Some((overdue, interval)) = early_failover::grant_timing(state) {
+        for due in lease.grants().values().map(|asked| *asked + interval).chain([overdue]) {
+            timers.add(due + grant_delay(state), Timer::Again);
+        }
+    }
+}

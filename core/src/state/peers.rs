@@ -1,0 +1,70 @@
+//! The pauses between requests to other members, and the answers to the current successor query.
+
+use crate::policy::retry::{FailsafeRetries, PROBE_INTERVAL, SuccessorQueries};
+use crate::protocol::peer::Candidacy;
+use crate::protocol::timer::{Timer, Timers};
+use crate::protocol::visitor::StateVisitor;
+use crate::types::{Name, Span, Time};
+use alloc::collections::BTreeMap;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct PeerRequests {
+    next_probe: Time,
+    grants: FailsafeRetries,
+    queries: SuccessorQueries,
+    candidacies: BTreeMap<Name, Candidacy>,
+    /// This member's replay backlog in bytes, with which the candidacies are compared.
+    backlog: u64,
+}
+
+impl PeerRequests {
+    pub fn may_probe(&self, now: Time) -> bool {
+        now >= self.next_probe
+    }
+
+    pub fn note_probed(&mut self, now: Time) {
+        self.next_probe = now + PROBE_INTERVAL;
+    }
+
+    pub fn grants(&mut self) -> &mut FailsafeRetries {
+        &mut self.grants
+    }
+
+    pub fn queries(&mut self) -> &mut SuccessorQueries {
+        &mut self.queries
+    }
+
+    pub fn begin_query(&mut self, now: Time) {
+        self.queries.start(now);
+        self.candidacies.clear();
+    }
+
+    pub fn candidacies(&self) -> &BTreeMap<Name, Candidacy> {
+        &self.candidacies
+    }
+
+    pub fn note_candidacy(&mut self, member: Name, candidacy: Option<Candidacy>) {
+        self.candidacies.extend(candidacy.map(|candidacy| (member, candidacy)));
+    }
+
+    pub fn backlog(&self) -> u64 {
+        self.backlog
+    }
+
+    pub fn set_backlog(&mut self, bytes: u64) {
+        self.backlog = bytes;
+    }
+
+    pub fn timers(&self, timers: &mut Timers) {
+        for time in self.grants.times().chain([self.next_probe, self.queries.next_query()]) {
+            timers.add(time, Timer::Again);
+        }
+    }
+
+    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, ttl: Span) {
+        visitor.due(&mut self.next_probe);
+        self.grants.visit(visitor);
+        self.queries.visit(visitor, ttl);
+    }
+}
