@@ -2,7 +2,7 @@
 
 use super::format::push_field;
 use super::log::is_json;
-use primacy_core::{Event, Notice};
+use primacy_core::{Event, Name, Notice};
 
 /// Logs an event with its name and fields. Events that need an operator's attention are warnings.
 pub fn log_event(event: &Event, message: &str) {
@@ -23,10 +23,13 @@ pub fn log_event(event: &Event, message: &str) {
 pub fn log_notice(notice: &Notice) {
     let name =
         if is_json() { serde_json::to_string(notice).unwrap_or_default() } else { notice.name().to_owned() };
-    if matches!(notice, Notice::CrashRecovery { .. }) {
-        tracing::info!(event = name, "{notice}");
-    } else {
-        tracing::warn!(event = name, "{notice}");
+    match notice {
+        Notice::CrashRecovery { .. } => tracing::info!(event = name, "{notice}"),
+        Notice::NoSuccessor { live_standbys } => {
+            let live_standbys = live_standbys.iter().map(Name::as_str).collect::<Vec<_>>().join(",");
+            tracing::warn!(event = name, live_standbys, "{notice}");
+        }
+        _ => tracing::warn!(event = name, "{notice}"),
     }
 }
 
