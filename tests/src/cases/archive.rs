@@ -19,6 +19,7 @@ pub const CASES: &[Case] = &[
     Case::full("archive-rebuild-store", rebuild_store),
     Case::full("archive-duplicate", duplicate),
     Case::full("archive-restore-drill", restore_drill),
+    Case::full("archive-unreadable-drill", unreadable_drill),
     Case::full("archive-upgrade", upgrade),
     Case::full("restore-on-new-host", new_host),
     Case::full("archive-environment", environment::commands_can_use_pgdata),
@@ -251,6 +252,28 @@ fn duplicate(cluster: &Cluster) -> Result<()> {
         }
     }
     assert_eq!(restored_rows(&archive, &backup, &[&a])?, "3");
+    Ok(())
+}
+
+/// Without `restore_command`, the cluster takes a drill's timeline number. None of its WAL is added to that timeline.
+fn unreadable_drill(cluster: &Cluster) -> Result<()> {
+    let archive = archive(cluster)?;
+    let [a, b] = cluster.start()?;
+    let backup = backup(&archive, &a)?;
+    let drill = archive.restore(&backup)?;
+    drill.sh("cp data/pg_wal/00000002.history archive/repo")?;
+    write(&a, 1)?;
+    cluster.switchover(&a, &b)?;
+    let is_mixed = || archive.files().iter().any(|name| name.starts_with("000000020"));
+    write(&b, 3)?;
+    // The agent wakes the archiver after each examination of the file, and the archiver then tries three times.
+    wait_until("the refusal has been examined", TIMEOUT, || {
+        Ok(is_mixed() || b.sql("SELECT failed_count > 12 FROM pg_stat_archiver")? == "t")
+    })?;
+    assert!(!is_mixed(), "WAL was archived under the drill's timeline");
+    wait_error(&b, "restore drill")?;
+    drill.sh("rm archive/repo/00000002.history")?;
+    assert_eq!(restored_rows(&archive, &backup, &[&b, &a])?, "4");
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use super::survey::{Survey, is_done, number};
 use primacy_core::archive::Ledger;
 use primacy_core::instance::{Data, PersistentState};
 use primacy_core::{DataDirId, Epoch, Position};
-use primacy_postgres::archive::{ArchiverStats, Lookup};
+use primacy_postgres::archive::{ArchiverStats, Lookup, history_name};
 use primacy_postgres::{Error, Instant, Postgres, files, format};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,6 +110,14 @@ impl State {
         let ledger = &self.persistent.ledger;
         let is_archived = timeline == Epoch(1) || (ledger.timeline, ledger.histories) == (timeline, timeline);
         self.without_lookups || self.cleared == Some(timeline) || is_archived
+    }
+
+    /// Whether `archive_command` may refuse the file `name` because another server has archived the same timeline number. That
+    /// refusal is the only sign of it in an archive that cannot be read.
+    pub fn may_be_foreign(&self, survey: &Survey, name: &str) -> bool {
+        let timeline = survey.history.timeline();
+        let may_be_own = self.cleared == Some(timeline) || survey.archive.is_always();
+        name == history_name(timeline.0) && !may_be_own && !survey.archive.is_readable()
     }
 
     pub fn conflict_of(&self, timeline: Epoch) -> Option<Foreign> {

@@ -79,6 +79,11 @@ fn failure(survey: &Survey, state: &State) -> Option<String> {
     }
     let failing = state.stats.as_ref().and_then(|stats| survey.file(stats.failing.as_ref()?));
     match failing.filter(|file| survey.is_queued(file)) {
+        Some(file) if state.may_be_foreign(survey, &file.name) => Some(format!(
+            "PostgreSQL could not archive {}; see its log. If the archive has that file, another server such as a restore drill may \
+             use this timeline; set restore_command so that the agent can check",
+            file.name
+        )),
         Some(file) => Some(format!("PostgreSQL could not archive {}; see its log", file.name)),
         None => state.failures.values().next().map(|failure| failure.message.clone()),
     }

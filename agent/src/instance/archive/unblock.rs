@@ -97,7 +97,7 @@ impl Archiver {
     ) -> Result<bool, Error> {
         let by = {
             let state = self.state();
-            if state.hold.is_some() {
+            if state.hold.is_some() || state.may_be_foreign(survey, &failing.name) {
                 return Ok(false);
             }
             // If the ledger lists the failing segment, it is a duplicate: with `archive_mode = always`,
