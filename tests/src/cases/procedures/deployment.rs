@@ -24,11 +24,19 @@ pub struct Deployment {
 impl Deployment {
     /// Creates a cluster of `N` members with archiving, takes a base backup, and commits some rows. The first member leads.
     pub fn start<const N: usize>(cluster: &Cluster) -> Result<(Deployment, [Node; N])> {
+        Deployment::start_with_etcd(cluster, None)
+    }
+
+    /// Like [`Deployment::start`], with the address of an `external` etcd instead of managed etcd.
+    pub fn start_with_etcd<const N: usize>(
+        cluster: &Cluster,
+        external: Option<&str>,
+    ) -> Result<(Deployment, [Node; N])> {
         let nodes = cluster.nodes::<N>();
         // Debian 12's pgBackRest rejects later versions.
         let tool = if postgres::major()? <= 15 { Tool::PgBackRest } else { Tool::Cp };
         let archive = Archive::create(&cluster.lab().name, tool)?;
-        init(&nodes[0], &[])?.checked()?;
+        init(&nodes[0], &external.map_or(Vec::new(), |address| vec!["--etcd", address]))?.checked()?;
         nodes[0].configure(json!({"bootstrap": {"dcs": {"postgresql": archiving(&archive)}}}));
         nodes[0].start()?;
         nodes[0].wait_ok("/primary")?;
@@ -39,8 +47,10 @@ impl Deployment {
             node.start()?;
             node.wait_ok("/replica")?;
         }
-        // Two hosts have one voter.
-        wait_voters(&nodes[0], if N == 2 { 1 } else { N })?;
+        if external.is_none() {
+            // Two hosts have one voter.
+            wait_voters(&nodes[0], if N == 2 { 1 } else { N })?;
+        }
         ensure!(cluster.wait_healthy()? == nodes[0], "the cluster failed over while it was starting");
         let deployment = Deployment { ledger, archive, backup: RefCell::default() };
         deployment.take_backup(&nodes[0])?;

@@ -2,10 +2,13 @@
 
 use anyhow::{Result, ensure};
 
-use super::deployment::{self, refused};
+use super::data_directory::wait_status;
+use super::deployment::{self, Deployment, refused};
 use super::hosts::start;
+use super::ledger::Rows;
 use super::lost_quorum::{lead, wait_keeping_commits, wait_replicated};
-use crate::cases::harness::{Cluster, Signal, Target};
+use crate::cases::harness::{Cluster, Signal, TIMEOUT, Target, wait_until};
+use crate::network::CLIENT;
 
 const REBUILD: &[&str] = &["rebuild-store", "--accept-loss"];
 
@@ -55,4 +58,63 @@ pub fn wrong_host(cluster: &Cluster) -> Result<()> {
     wait_keeping_commits(&c)?;
     c.cli(&["reinit", "--accept-loss"])?.checked()?;
     site.check(&[&a, &b, &c], &given_up)
+}
+
+/// An external etcd is restored: first from a backup that names the previous leader, then from a newer one, and then from that one
+/// again while the agents are running.
+pub fn external_backups(cluster: &Cluster) -> Result<()> {
+    let host = cluster.client();
+    let address = format!("{}:2479", CLIENT.address());
+    let etcdctl = |words: &str| host.sh(&format!("ETCDCTL_ENDPOINTS={address} etcdctl {words}"));
+    let serve = || {
+        let command = format!(
+            "exec etcd --data-dir external --listen-peer-urls http://127.0.0.1:2480 --listen-client-urls http://{address} \
+             --advertise-client-urls http://{address}"
+        );
+        let etcd = host.spawn(&["sh", "-c", &command])?;
+        wait_until("etcd is up", TIMEOUT, || etcdctl("get /").map(|_| true)).map(|()| etcd)
+    };
+    let restore = |etcd, backup: &str| {
+        drop(etcd);
+        host.sh("rm -r external")?;
+        etcdctl(&format!("snapshot restore {backup} --data-dir external"))?;
+        serve()
+    };
+    let etcd = serve()?;
+    let (site, [a, b, c]) = Deployment::start_with_etcd(cluster, Some(&address))?;
+    let members = [&a, &c, &b];
+    let stop_agents = || members.iter().try_for_each(|node| node.stop());
+    a.cli(&["etcd", "snapshot", "old.db"])?.checked()?;
+    cluster.switchover(&a, &b)?;
+    cluster.wait_healthy()?;
+    b.cli(&["etcd", "snapshot", "new.db"])?.checked()?;
+    let old = a.home().join("old.db").display().to_string();
+    let new = b.home().join("new.db").display().to_string();
+    site.ledger.write(&b)?;
+
+    stop_agents()?;
+    let etcd = restore(etcd, &old)?;
+    for node in members {
+        node.start()?;
+        wait_status(node, "needs_operator", "restored from an old backup")?;
+    }
+    stop_agents()?;
+    let etcd = restore(etcd, &new)?;
+    members.iter().try_for_each(|node| node.start())?;
+    let primary = site.check_members(&members, &Rows::new())?;
+
+    println!("  step 1 is skipped, after a further change of the leader");
+    let last = if primary == c { &a } else { &c };
+    cluster.wait_healthy()?;
+    cluster.switchover(&primary, last)?;
+    cluster.wait_healthy()?;
+    let client = site.ledger.keep_writing(&members)?;
+    let _etcd = restore(etcd, &new)?;
+    members.iter().try_for_each(|node| wait_status(node, "needs_operator", "restored from an old backup"))?;
+    drop(client);
+    stop_agents()?;
+    last.cli(REBUILD)?.checked()?;
+    lead(last)?;
+    members.iter().filter(|node| **node != last).try_for_each(|node| node.start())?;
+    site.check(&members, &Rows::new())
 }

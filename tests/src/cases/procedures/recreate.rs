@@ -5,6 +5,7 @@ use anyhow::{Result, ensure};
 use super::data_directory::{quarantined, wait_status};
 use super::deployment::{self, Deployment, refused};
 use super::ledger::{self, Rows};
+use super::lost_quorum::wait_replicated;
 use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_for, wait_until};
 use crate::network::Rule;
 
@@ -114,6 +115,46 @@ pub fn from_promoted_standby(cluster: &Cluster) -> Result<()> {
     start_first(&c)?;
     [&a, &b].into_iter().try_for_each(start_other)?;
     ensure!(kept.is_subset(&ledger::rows(&c)?), "a row of the promoted standby is lost");
+    site.check(&[&a, &b, &c], &Rows::new())
+}
+
+/// "Interrupted rewind" on the member that has the last copy of the data. The operator first tries to promote it.
+pub fn after_interrupted_rewind(cluster: &Cluster) -> Result<()> {
+    let (site, [a, b, c]) = Deployment::start(cluster)?;
+    wait_replicated(&site, &b)?;
+    b.stop()?;
+    site.ledger.write(&a)?;
+    wait_replicated(&site, &c)?;
+    c.stop()?;
+    a.crash()?;
+    b.start()?;
+    wait_until("the member that is behind is promoted", TIMEOUT, || {
+        b.cli(&["failover", "--candidate", "h2", "--accept-loss", "--force"])?.checked().map(|_| true)
+    })?;
+    b.wait_ok("/primary")?;
+    // The rewind marker cannot be written, so pg_rewind never starts.
+    c.sh("pg_ctl start -l manual.log -o '-c primary_conninfo= -c restore_command=' && pg_ctl stop -m immediate")?;
+    c.sh("mkdir data.primacy-new")?;
+    c.start()?;
+    c.wait_log("record the start of the rewind")?;
+    c.stop()?;
+    c.sh("rmdir data.primacy-new")?;
+    b.stop()?;
+    c.start()?;
+    c.wait_log("recovery for an abandoned rewind wrote local WAL")?;
+    let forced = c.cli(&["failover", "--candidate", "h3", "--accept-loss", "--force"])?;
+    ensure!(!forced.success, "a member with local WAL was promoted: {}", forced.text);
+
+    save_config(&c)?;
+    refused(c.cli(&REMOVE)?, "is running")?;
+    c.stop()?;
+    c.cli(&[&REMOVE[..], &["--exclude", "h1"]].concat())?.checked()?;
+    refused(c.cli(&ADOPT)?, "belonged to a Primacy cluster")?;
+    c.sh(FORGET_IDENTITY)?;
+    refused(c.cli(&ADOPT)?, "--exclude")?;
+    c.cli(&["adopt", "--accept-loss", "--exclude", "h1", "--exclude", "h2"])?.checked()?;
+    start_first(&c)?;
+    [&a, &b].into_iter().try_for_each(start_other)?;
     site.check(&[&a, &b, &c], &Rows::new())
 }
 
