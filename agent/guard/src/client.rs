@@ -164,9 +164,16 @@ impl Client {
                 // A guard that is loading its new program has a timer that kills it if that takes too long.
                 shared.upgrade.is_some_and(|id| shared.waiting.contains_key(&id))
                     || shared.waiting.values().all(|(sent, _)| sent.elapsed() < BLOCKED_MAX)
+                    || self.has_unread_message()
             }
             _ => false,
         }
+    }
+
+    /// Whether the guard has sent something that this process, which may itself have been delayed, has not read yet.
+    fn has_unread_message(&self) -> bool {
+        let unread = self.writer.try_lock().map(|writer| rustix::io::ioctl_fionread(writer.0.as_ref()));
+        matches!(unread, Ok(Ok(1..)))
     }
 
     /// Asks the guard to send SIGKILL to every PostgreSQL process. Returns whether they have all exited, too.

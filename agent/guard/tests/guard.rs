@@ -787,6 +787,9 @@ async fn a_slow_guard_is_busy_and_a_stopped_one_is_not() {
     assert!(client.is_busy(&proc));
     assert_eq!(client.armed(), Some((1, until)));
     let _reader = File::open(fixture.dir.join("log")).unwrap();
+    // The guard answers, but the client's thread does not run.
+    std::thread::sleep(Duration::from_secs(3));
+    assert!(client.is_busy(&proc));
     client.fence(within(10_000)).await.unwrap();
     fixture.wait_for(0);
     let guard = Pid::from_child(&fixture.guard);
