@@ -3,7 +3,7 @@
 //! The admin console cannot read a file without loading it. The candidate's file is therefore loaded, shown and replaced by
 //! the primary's in one write, during which PgBouncer serves no client.
 
-use super::commands::{self, Databases};
+use super::commands::{self, Databases, Destinations};
 use super::console::Console;
 use super::entries::{Members, REVEAL_WILDCARD};
 use super::login;
@@ -48,7 +48,11 @@ impl Trial {
     async fn check(&self, console: &mut Console, address: &Address) -> Result<()> {
         let file = |member| self.settings.member_file(member).unwrap_or_default();
         let own_file = file(&self.primary);
+        let reveal = Vec::from_iter(self.settings.databases.is_empty().then(|| REVEAL_WILDCARD.to_owned()));
+        let mut present = Destinations::new();
         if self.wait_quiet(console, address).await? == Target::Here {
+            present = Databases::new(&self.settings, console.show_between(&reveal, "DATABASES", &[]).await?)
+                .destinations();
             // Otherwise clients would stay on the candidate, which is still a standby.
             ensure!(
                 reloads(console, &own_file).await?,
@@ -58,8 +62,7 @@ impl Trial {
         for candidate in &self.candidates {
             self.wait_quiet(console, address).await?;
             let file = file(candidate);
-            let mut load = commands::repoint(&file);
-            load.extend(self.settings.databases.is_empty().then(|| REVEAL_WILDCARD.to_owned()));
+            let load = [commands::repoint(&file), reveal.clone()].concat();
             let rows = console.show_between(&load, "DATABASES", &commands::repoint(&own_file)).await?;
             let loaded = Databases::new(&self.settings, rows);
             ensure!(
@@ -68,8 +71,9 @@ impl Trial {
                  like {own_file}, or name another candidate"
             );
             ensure!(
-                !self.members.leading_to(candidate, loaded.entries()).is_empty(),
-                "no entry in {file} of PgBouncer at {address} leads to {candidate}; correct its host and port"
+                self.members.follow((&self.primary, &present), (candidate, &loaded.destinations())),
+                "no entry in {file} of PgBouncer at {address} leads to {candidate} in place of the primary; give it the host \
+                 and port that `primacy list` shows"
             );
         }
         // The reloads have replaced the server connections, and the pause must not interrupt their logins either.
