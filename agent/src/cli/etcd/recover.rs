@@ -29,6 +29,12 @@ pub(super) async fn run(
     let recovery = Recovery::begin(settings)?;
     // The certificate may have expired, or may name a previous address of this host.
     crate::pki::renew_at_start(settings).await;
+    if hosts.is_empty() && recovery.has_moved() {
+        return Err(Failure::not_done(
+            "this host's address has changed, so the saved addresses of the others may be outdated too; name the present \
+             addresses of all hosts with --hosts",
+        ));
+    }
     let others = recovery.other_members(hosts);
     check_etcd_stopped(&others).await?;
     let old = recovery.read(snapshot).await?;

@@ -33,6 +33,9 @@ pub(super) struct Options {
     election_ms: u64,
     /// The options that follow from the configuration.
     pub configured: Vec<String>,
+    /// Whether Raft snapshots are frequent, to prepare an upgrade. etcd exits if it has no space for one, so this is temporary.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shortens_log: bool,
 }
 
 impl Options {
@@ -65,6 +68,7 @@ impl Options {
             heartbeat_ms: timeouts.heartbeat.0 / 1000,
             election_ms: timeouts.election.0 / 1000,
             configured,
+            shortens_log: false,
         }
     }
 
@@ -114,7 +118,8 @@ impl Options {
         arguments.extend([
             format!("--heartbeat-interval={}", self.heartbeat_ms),
             format!("--election-timeout={}", self.election_ms),
-            format!("--snapshot-count={}", program.series.snapshot_count),
+            // Before 3.6, etcd keeps 100,000 entries in memory by default.
+            format!("--snapshot-count={}", if self.shortens_log { 50 } else { 10_000 }),
         ]);
         let fixed = ["--pre-vote=true", "--logger=zap", "--log-outputs=stderr"];
         arguments.extend(fixed.map(str::to_owned));

@@ -6,11 +6,10 @@ use super::lock::{Lock, TASK_TIMEOUT};
 use super::observer::{Observation, Observer, TIMEOUT};
 use super::process::Process;
 use super::snapshots;
-use super::versions::checked_program;
+use super::versions::next_program;
 use crate::config::{ManagedEtcd, Settings};
 use crate::host::clock::duration;
 use crate::store::etcd::EtcdClient;
-use crate::store::etcd::roster::Roster;
 use anyhow::{anyhow, bail};
 use primacy_core::policy::etcd::membership::{self, Change, Obstacle};
 use primacy_core::policy::etcd::view::{MemberId, View};
@@ -45,7 +44,7 @@ pub enum Error {
 /// If the agent could not run etcd.
 pub fn check_host(settings: &Settings) -> anyhow::Result<()> {
     let Some(local) = LocalEtcd::of(settings) else { return Ok(()) };
-    check_program(&local)?;
+    next_program(&local)?;
     local.check_dir()
 }
 
@@ -56,7 +55,7 @@ pub fn check_host(settings: &Settings) -> anyhow::Result<()> {
 pub fn check_restart(settings: &Settings) -> anyhow::Result<()> {
     let Some(local) = LocalEtcd::of(settings) else { return Ok(()) };
     if Process::find(&local.config.data_dir)?.is_some()
-        && let Err(error) = check_program(&local)
+        && let Err(error) = next_program(&local)
         && local.is_claimed()
     {
         bail!(
@@ -64,11 +63,6 @@ pub fn check_restart(settings: &Settings) -> anyhow::Result<()> {
         );
     }
     Ok(())
-}
-
-fn check_program(local: &LocalEtcd) -> anyhow::Result<()> {
-    let roster = Roster::last_known(&local.settings).filter(|_| !local.has_marker(LEFT));
-    checked_program(local, &roster.unwrap_or_default().members, local.has_data().unwrap_or(true)).map(drop)
 }
 
 /// Checks that the ports of a managed etcd are free, unless it is running.

@@ -160,6 +160,8 @@ async fn supervise(local: &LocalEtcd, mut outputs: Outputs) {
         Ok(observer) => observer,
         Err(error) => return drop(outputs.ready.take().map(|ready| ready.send(Err(error)))),
     };
+    tokio::spawn(super::restart::end_short_log(local.clone()));
+    tokio::spawn(super::versions::watch_program(local.clone()));
     tokio::spawn(log_rotation::run(local.path(LOG_FILE)));
     outputs.roster.send_replace(load_roster(local));
     let timeouts =

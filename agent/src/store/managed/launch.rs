@@ -6,7 +6,7 @@ use super::observer::{Answer, Observation, TIMEOUT};
 use super::process::{Lifetime, Process};
 use super::program::Program;
 use super::supervisor::{INTERVAL, SHORT_INTERVAL, Supervisor, TWO_CLUSTERS_HINT};
-use super::versions::checked_program;
+use super::versions::{checked_program, must_shorten_log};
 use super::{rivals, trial};
 use crate::host::clock::{duration, now};
 use crate::host::random;
@@ -255,6 +255,10 @@ impl Supervisor<'_> {
             );
         }
         match (obstacle, &seen.error) {
+            (Obstacle::Unreachable, Some(error)) if error.to_string().to_lowercase().contains("certificate") => format!(
+                "the other etcd members and this host do not accept each other's certificates ({error}); if this host has \
+                 missed `primacy rotate`, see \"A host is down\" in docs/operations/security.md"
+            ),
             (Obstacle::Unreachable, Some(error)) => format!("{obstacle} ({error})"),
             (Obstacle::Unreachable, None) if last_used_cluster_id(&self.local.settings).is_some() => {
                 "this host has lost its etcd data and knows no other member; list the other hosts in etcd3.hosts and \
@@ -287,7 +291,8 @@ impl Supervisor<'_> {
     fn spawn(&mut self, program: &Program, origin: Origin<'_>) -> anyhow::Result<Process> {
         let (local, dir) = (self.local, &self.local.config.data_dir);
         let timeouts = self.tuner.borrow_mut().decide(now());
-        let options = Options::new(local, timeouts);
+        let mut options = Options::new(local, timeouts);
+        options.shortens_log = must_shorten_log(local, program);
         // A full disk must not keep etcd from starting: it has allocated its log in advance.
         if let Err(error) = options.save(dir) {
             tracing::warn!(%error, "could not save etcd's options");

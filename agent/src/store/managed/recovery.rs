@@ -82,6 +82,13 @@ impl Recovery {
         unnamed.chain(remembered_hosts(settings)).filter_map(parse).collect()
     }
 
+    /// Whether other members last knew this one by another address.
+    pub fn has_moved(&self) -> bool {
+        let members = Roster::last_known(&self.local.settings).unwrap_or_default().members;
+        members.len() > 1
+            && members.iter().any(|it| it.name == self.local.name() && it.peer_url != self.local.peer_url())
+    }
+
     /// Reads the old keys from `snapshot`, else from the local database, else from the newest automatic snapshot.
     /// The file itself is not changed.
     ///

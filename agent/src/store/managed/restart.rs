@@ -1,11 +1,14 @@
-//! Restarts the local etcd on request, so that it reads the trusted certificates again.
+//! Restarts the local etcd so that it reads the trusted certificates again, or drops a temporary option.
 //!
 //! The supervisor stops the process. No other thread may open `etcd.pid`: a new etcd would inherit the descriptor, and lose its
 //! lock when `exec` closes that.
 
+use super::command_line::Options;
 use super::local::{LEFT, LocalEtcd};
 use super::lock::{Lock, TASK_TIMEOUT};
 use super::observer::{Observer, TIMEOUT};
+use super::program::Program;
+use super::versions::{must_shorten_log, next_program};
 use crate::config::Settings;
 use anyhow::{Context as _, ensure};
 use primacy_core::policy::etcd::membership::Change;
@@ -19,6 +22,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// How long to wait for the lock, and for the other members to become healthy.
 const PATIENCE: Duration = Duration::from_secs(20);
+
+/// The least time between the end of an upgrade and the next restart.
+const UPGRADE_PAUSE: Duration = Duration::from_secs(60);
 
 /// The process that the supervisor has last started or found, and the channel that makes it restart that process.
 fn supervised() -> MutexGuard<'static, Option<(Pid, oneshot::Sender<()>)>> {
@@ -35,6 +41,24 @@ pub(super) async fn requested(pid: Pid) {
     }
 }
 
+/// Ends the frequent Raft snapshots once an upgrade no longer needs them. Never returns.
+pub(super) async fn end_short_log(local: LocalEtcd) {
+    let mut was_due = false;
+    loop {
+        sleep(UPGRADE_PAUSE).await;
+        let is_due = Options::load(&local.config.data_dir).is_some_and(|options| options.shortens_log)
+            && local.roster().is_some_and(|roster| roster.members.len() >= 3)
+            // Another program is the operator's next step of the upgrade.
+            && Program::of(&local.config).is_ok_and(|it| it.series.removes_v2_entries() && !must_shorten_log(&local, &it));
+        if std::mem::replace(&mut was_due, is_due)
+            && is_due
+            && let Err(error) = restart(&local.settings, false).await
+        {
+            tracing::debug!("could not restart etcd after its upgrade: {error:#}");
+        }
+    }
+}
+
 /// Makes this agent's supervisor restart etcd, unless the host has left it, and waits until the new process is healthy.
 ///
 /// # Errors
@@ -45,7 +69,7 @@ pub async fn restart(settings: &Settings, tolerates_outage: bool) -> anyhow::Res
         return Ok(());
     }
     // The program may have been replaced by one that must not start.
-    super::versions::checked_program(&local, &local.roster().unwrap_or_default().members, true)?;
+    next_program(&local)?;
     let deadline = Instant::now() + PATIENCE;
     let lock = loop {
         match Lock::acquire(&local).await {
@@ -85,7 +109,7 @@ async fn replace(local: &LocalEtcd, tolerates_outage: bool) -> anyhow::Result<()
         );
         sleep(RETRY_DELAY).await;
     }
-    tracing::info!("restarting etcd, because the trusted certificates have changed");
+    tracing::info!("restarting etcd, because its trusted certificates or its options have changed");
     let old = supervised().take().and_then(|(pid, request)| request.send(()).ok().map(|()| pid));
     let old = old.context("its etcd is not running; see its log")?;
     loop {

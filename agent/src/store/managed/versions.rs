@@ -1,13 +1,18 @@
 //! Checks the local program against the versions that the members last ran.
 
-use super::local::LocalEtcd;
+use super::local::{LEFT, LocalEtcd};
 use super::process::LOG_FILE;
 use super::program::Program;
-use crate::store::etcd::roster::RosterEntry;
+use crate::host::clock::tick;
+use crate::store::etcd::roster::{Roster, RosterEntry};
+use crate::telemetry::standing;
 use anyhow::{Context, anyhow, ensure};
 use primacy_core::policy::etcd::version::{self, Version};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// Returns the program if it may start beside `members`: on the local data if `keeps_data` is set, and otherwise as a new member.
 pub(super) fn checked_program(
@@ -26,16 +31,59 @@ pub(super) fn checked_program(
     version::check(program.version, own, &others).map_err(|why| anyhow!("primacy.etcd.bin: {why}"))?;
     let is_upgrade = keeps_data && own.is_none_or(|own| own.series() != Ok(program.series));
     if is_upgrade && !program.series.reads_v2_entries {
-        let files: Result<Vec<_>, _> =
-            local.log_files()?.iter().map(|path| File::open(path).map(BufReader::new)).collect();
         ensure!(
-            !files.and_then(primacy_etcd::replays_v2_request).context("could not read etcd's Raft log")?,
+            !has_v2_entries(local)?,
             "primacy.etcd.bin: etcd {} would crash on entries that an earlier version has left in this member's Raft log; \
              restart this member with etcd 3.6, and let it run for a few minutes first",
             program.version
         );
     }
     Ok(program)
+}
+
+/// Reports an installed program that would be refused at the next start, as after an upgrade of its package. Never returns.
+pub(super) async fn watch_program(local: LocalEtcd) {
+    const KEY: &str = "etcd program";
+    let changed_at = |path: &Path| path.metadata().ok().map(|it| (it.ino(), it.ctime(), it.ctime_nsec()));
+    let mut accepted: Option<(PathBuf, _)> = None;
+    loop {
+        tick(Duration::from_secs(10)).await;
+        if accepted.as_ref().is_some_and(|(path, at)| changed_at(path) == *at) {
+            continue;
+        }
+        match next_program(&local) {
+            Ok(Program { path, .. }) => {
+                standing::resolve(KEY);
+                accepted = Some((path.clone(), changed_at(&path)));
+            }
+            Err(error) => {
+                accepted = None;
+                if !standing::has(KEY) {
+                    tracing::error!(standing = KEY, "etcd could not start again: {error:#}");
+                }
+            }
+        }
+    }
+}
+
+/// Returns the installed program if it may start, according to the saved list of members.
+pub(super) fn next_program(local: &LocalEtcd) -> anyhow::Result<Program> {
+    let roster = Roster::last_known(&local.settings).filter(|_| !local.has_marker(LEFT));
+    checked_program(local, &roster.unwrap_or_default().members, local.has_data().unwrap_or(true))
+}
+
+/// Whether `program` is of the series that must remove v2 entries from the Raft log, and there are some or will be.
+pub(super) fn must_shorten_log(local: &LocalEtcd, program: &Program) -> bool {
+    let members = local.roster().unwrap_or_default().members;
+    let mut running = members.iter().filter_map(|it| Version::parse(it.version.as_ref()?)?.series().ok());
+    program.series.removes_v2_entries()
+        && (running.any(|it| it.writes_v2_entries) || has_v2_entries(local).unwrap_or(true))
+}
+
+fn has_v2_entries(local: &LocalEtcd) -> anyhow::Result<bool> {
+    let files: Result<Vec<_>, _> =
+        local.log_files()?.iter().map(|path| File::open(path).map(BufReader::new)).collect();
+    files.and_then(primacy_etcd::replays_v2_request).context("could not read etcd's Raft log")
 }
 
 /// The last version that has run as a member according to etcd's log. Earlier releases of the agent have saved no versions.

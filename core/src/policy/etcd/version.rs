@@ -19,10 +19,17 @@ pub struct Series {
     pub skip_peer_address_option: &'static str,
     /// The program that has the command `snapshot restore`.
     pub restore_tool: &'static str,
-    /// The number of Raft entries between two Raft snapshots. Before 3.6, etcd keeps 100,000 in memory by default.
-    pub snapshot_count: u32,
-    /// Whether it can apply Raft entries of the v2 API, which each member before 3.6 writes when it starts.
+    /// Whether a member writes a Raft entry of the v2 API when it starts.
+    pub writes_v2_entries: bool,
+    /// Whether it can apply such entries. Only a Raft snapshot removes them from the log.
     pub reads_v2_entries: bool,
+}
+
+impl Series {
+    /// Whether this is the step of an upgrade in which the v2 entries must leave the Raft log.
+    pub fn removes_v2_entries(&self) -> bool {
+        self.reads_v2_entries && !self.writes_v2_entries
+    }
 }
 
 /// The supported series, oldest first. 3.4 is the first with learners.
@@ -32,7 +39,7 @@ pub const SERIES: &[Series] = &[
         oldest_peer: Version::new(3, 4, 0),
         skip_peer_address_option: "experimental-peer-skip-client-san-verification",
         restore_tool: "etcdctl",
-        snapshot_count: 10_000,
+        writes_v2_entries: true,
         reads_v2_entries: true,
     },
     Series {
@@ -40,7 +47,7 @@ pub const SERIES: &[Series] = &[
         oldest_peer: Version::new(3, 4, 0),
         skip_peer_address_option: "experimental-peer-skip-client-san-verification",
         restore_tool: "etcdutl",
-        snapshot_count: 10_000,
+        writes_v2_entries: true,
         reads_v2_entries: true,
     },
     Series {
@@ -49,8 +56,7 @@ pub const SERIES: &[Series] = &[
         oldest_peer: Version::new(3, 5, 26),
         skip_peer_address_option: "peer-skip-client-san-verification",
         restore_tool: "etcdutl",
-        // Only a snapshot removes the v2 entries of 3.5 from the log that 3.7 must read.
-        snapshot_count: 50,
+        writes_v2_entries: false,
         reads_v2_entries: true,
     },
     Series {
@@ -59,7 +65,7 @@ pub const SERIES: &[Series] = &[
         oldest_peer: Version::new(3, 6, 11),
         skip_peer_address_option: "peer-skip-client-san-verification",
         restore_tool: "etcdutl",
-        snapshot_count: 10_000,
+        writes_v2_entries: false,
         reads_v2_entries: false,
     },
 ];

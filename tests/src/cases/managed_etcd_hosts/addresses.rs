@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 
 use super::hosts::{self, default_etcd, wait_members};
 use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_until};
+use crate::cases::procedures::deployment::refused;
 
 /// A standby moves as planned, and the primary while it runs. Both keep their etcd members.
 pub fn three_hosts(cluster: &Cluster) -> Result<()> {
@@ -61,7 +62,9 @@ pub fn all_hosts(cluster: &Cluster) -> Result<()> {
         change_address(cluster, node)?;
         nodes.iter().try_for_each(|moved| edit_file(node, moved))?;
     }
-    a.cli(&["etcd", "recover", "--accept-loss"])?.checked()?;
+    refused(a.cli(&["etcd", "recover", "--accept-loss"])?, "--hosts")?;
+    let addresses = nodes.map(|node| node.host.second_address()).join(",");
+    a.cli(&["etcd", "recover", "--accept-loss", "--hosts", &addresses])?.checked()?;
     a.start()?;
     hosts::check_writes(&[&a])?;
     b.start()?;

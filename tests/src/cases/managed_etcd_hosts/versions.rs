@@ -58,6 +58,9 @@ pub fn refused_steps(cluster: &Cluster) -> Result<()> {
     claim(&first, version)?;
     refused(validate(&first)?, why)?;
     refused(first.cli(&["etcd", "stop"])?, "etcd keeps running")?;
+    wait_until("doctor warns", TIMEOUT, || {
+        Ok(second.cli(&["doctor"])?.text.contains("could not start again"))
+    })?;
     [&second, &first].into_iter().try_for_each(hosts::stop)?;
     first.start()?;
     first.wait_log(why)?;
@@ -94,6 +97,13 @@ pub fn upgrade(cluster: &Cluster) -> Result<()> {
             node.cli(&["etcd", "stop"])?.checked()?;
             assert_eq!(wait_members(node, 3)?["version"].as_str().and_then(Version::parse), Some(*next));
             hosts::check_writes(&[&a, &b, &c])?;
+        }
+        for node in [&c, &b, &a] {
+            wait_until("Raft snapshots are rare", 4 * TIMEOUT, || {
+                let pid = node.processes()?.etcd.context("no etcd")?;
+                Ok(std::fs::read_to_string(format!("/proc/{pid}/cmdline"))?
+                    .contains("--snapshot-count=10000"))
+            })?;
         }
         let old = wait_members(&b, 3)?;
         hosts::stop(&b)?;
