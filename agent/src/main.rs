@@ -11,7 +11,8 @@
 //! | [`proxy`] | routing of clients to the primary and the standbys |
 //! | [`api`] | the REST API |
 //! | [`setup`] | the files of a new member |
-//! | [`doctor`], [`rotation`] | health checks of hosts, cluster and etcd; replacing the CA and the passwords |
+//! | [`doctor`] | health checks of hosts, cluster and etcd |
+//! | [`rotation`] | replacing the CA and the passwords |
 //! | [`pki`] | the cluster CA, certificate renewal and join tokens |
 //! | [`control`] | switchovers, restarts, maintenance mode and their schedules |
 //! | [`pgbouncer`] | pausing, repointing and resuming PgBouncer |

@@ -94,7 +94,8 @@ fn print_notes(settings: &Settings) {
     let ttl = settings.core.ttl;
     if ttl > Span::secs(TTL_SECONDS) {
         notify(&format!(
-            "note: bootstrap.dcs.ttl: a failover can take {ttl}; remove this key to use the default of {TTL_SECONDS} s"
+            "note: bootstrap.dcs.ttl: a failover can take {ttl}; remove this key to use the default of {TTL_SECONDS} s; \
+             in an existing cluster, use `primacy edit-config`"
         ));
     }
     if !settings.ignored.is_empty() {

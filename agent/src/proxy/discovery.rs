@@ -97,6 +97,8 @@ struct Agent {
     name: Option<Name>,
     listed_at: Time,
     reachable: Option<bool>,
+    /// The last error that was logged.
+    error: String,
 }
 
 impl Discovery {
@@ -152,7 +154,8 @@ impl Discovery {
                 let Some(agent) = self.agents.get_mut(&endpoint) else { return };
                 match (agent.reachable.replace(result.is_ok()), &result) {
                     (Some(false), Ok(_)) => tracing::info!("routing: the agent at {endpoint} answers"),
-                    (None | Some(true), Err(error)) => {
+                    (before, Err(error)) if before != Some(false) || agent.error != *error => {
+                        agent.error.clone_from(error);
                         let hint = if endpoint.tls {
                             ""
                         } else {
@@ -207,7 +210,13 @@ impl Discovery {
         let agent = self.agents.entry(endpoint).or_insert_with_key(|endpoint| {
             let task =
                 follow_agent(endpoint.clone(), self.settings.clone(), self.own.clone(), self.sender.clone());
-            Agent { task: self.tasks.spawn(task), name: None, listed_at: Time(0), reachable: None }
+            Agent {
+                task: self.tasks.spawn(task),
+                name: None,
+                listed_at: Time(0),
+                reachable: None,
+                error: String::new(),
+            }
         });
         agent.listed_at = now();
         agent

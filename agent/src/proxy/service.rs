@@ -73,6 +73,7 @@ impl Service {
         let report = watch::Sender::new(ProxyReport {
             name: ports.name(),
             condition: Condition::Unknown,
+            cannot_reconnect: false,
             is_public: ports.is_public(),
             source: ports.limits.source_address,
         });

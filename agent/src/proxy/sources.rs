@@ -10,6 +10,8 @@ use crate::store::{Sighting, StoreClient};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use primacy_core::Time;
 use primacy_core::policy::routing::{LONGEST_CONFIRMATION, LONGEST_WAIT};
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
@@ -30,6 +32,9 @@ const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(25), Duration:
 
 /// The least time between two requests to one agent.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The time between two test connections to an agent.
+const TEST_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The outcome of a request.
 pub(super) enum Observation {
@@ -75,10 +80,17 @@ pub(super) async fn follow_agent(
     let mut delay = RETRY_DELAYS.0;
     loop {
         let (mut seen, mut answers) = (String::new(), 0);
-        let error = match connect(&endpoint, &settings).await {
-            Ok(mut connection) => loop {
+        let cannot_reconnect = AtomicBool::new(false);
+        let follow = async {
+            let mut connection = match connect(&endpoint, &settings).await {
+                Ok(connection) => connection,
+                Err(error) => return error,
+            };
+            loop {
                 let (asked, next) = (now(), Instant::now() + REQUEST_INTERVAL);
-                let own = serde_json::json!(*own.borrow()).to_string();
+                let cannot_reconnect = cannot_reconnect.load(Ordering::Relaxed);
+                let own =
+                    serde_json::json!(ProxyReport { cannot_reconnect, ..own.borrow().clone() }).to_string();
                 match ask(&mut connection, &seen, &own, &settings.get().scope).await {
                     Ok(answer) => {
                         seen.clone_from(&answer.version);
@@ -88,8 +100,11 @@ pub(super) async fn follow_agent(
                     Err(error) => break error,
                 }
                 sleep_until(next).await;
-            },
-            Err(error) => error,
+            }
+        };
+        let error = tokio::select! {
+            error = follow => error,
+            never = test_connections(&endpoint, &settings, &cannot_reconnect) => match never {},
         };
         if answers > 0 {
             // An agent closes old connections in normal operation.
@@ -108,6 +123,21 @@ async fn connect(endpoint: &Endpoint, settings: &LiveSettings) -> Result<Connect
         if endpoint.tls { Some(blocking(move || http::tls_client(&settings.rest)).await?) } else { None };
     let opened = timeout(CONNECT_TIMEOUT, Connection::open(tls.as_ref(), endpoint)).await;
     opened.map_err(|_| "connection timed out".to_owned())?.map_err(|error| error.to_string())
+}
+
+/// An open connection hides that a new one would fail, as it does after a change of the CA or the firewall.
+async fn test_connections(
+    endpoint: &Endpoint,
+    settings: &LiveSettings,
+    has_failed: &AtomicBool,
+) -> Infallible {
+    loop {
+        sleep(TEST_INTERVAL).await;
+        let result = connect(endpoint, settings).await;
+        if let (false, Err(error)) = (has_failed.swap(result.is_err(), Ordering::Relaxed), result) {
+            tracing::warn!(error, "routing: cannot open another connection to the agent at {endpoint}");
+        }
+    }
 }
 
 async fn ask(

@@ -73,6 +73,7 @@ impl Rotator {
         if stage == Stage::Prepared {
             self.configured()?;
             state.secrets = step.secrets.clone();
+            state.recipients.clear();
         } else if stage != Stage::Committed {
             Builder::new_current_thread().enable_all().build()?.block_on(self.apply(
                 &pki,
@@ -83,6 +84,7 @@ impl Rotator {
         if stage == Stage::Done {
             state.secrets = Secrets::default();
         }
+        state.recipients.extend(step.hosts);
         state.progress = Some(step.target);
         state.save(&pki.dir)?;
         tracing::info!(rotation = step.target.id, ?stage, "completed a stage of primacy rotate");
@@ -95,11 +97,12 @@ impl Rotator {
     }
 
     async fn apply(&self, pki: &Pki, secrets: &Secrets, step: &Step) -> anyhow::Result<()> {
-        if let Some(passwords) = &secrets.passwords {
-            self.apply_passwords(pki, passwords, step).await?;
-        }
         if let Some(ca) = secrets.ca.as_ref().filter(|_| step.target.stage != Stage::Done) {
             self.apply_authority(pki, ca, step).await?;
+        }
+        // This reloads the agent, which must not read the key and the certificate while they are replaced.
+        if let Some(passwords) = &secrets.passwords {
+            self.apply_passwords(pki, passwords, step).await?;
         }
         Ok(())
     }

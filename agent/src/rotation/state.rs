@@ -9,6 +9,7 @@ use anyhow::anyhow;
 use jiff::Timestamp;
 use primacy_postgres::format;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 const FILE: &str = "rotation.json";
@@ -61,6 +62,9 @@ pub struct State {
     pub progress: Option<Progress>,
     /// Empty once the rotation is done.
     pub secrets: Secrets,
+    /// The hosts that may have received the secrets.
+    #[serde(default)]
+    pub recipients: BTreeSet<String>,
 }
 
 impl State {

@@ -76,7 +76,8 @@ fn resume(installed: Installed, options: &Options, application: &Application) ->
     ensure!(
         settings.pki.is_some() && installed.authority()?.pin() == application.token.pin,
         "{config} configures member {name} of another cluster, {scope}, and is left unchanged; for a second cluster on \
-         this host, pass another file with -c"
+         this host, pass another file with -c. If this host has missed `primacy rotate`, see \"A host is down\" in \
+         docs/operations/security.md"
     );
     installed.check_identity(options.name.as_deref(), options.address.as_deref())?;
     let kind = if settings.witness { "a witness" } else { "a database member" };

@@ -36,6 +36,9 @@ pub struct ProxyReport {
     /// `HOST_NAME/LISTEN_ADDRESS`.
     pub name: String,
     pub condition: Condition,
+    /// Its last test connection to this agent has failed.
+    #[serde(default)]
+    pub cannot_reconnect: bool,
     /// Whether clients on other hosts can connect.
     pub is_public: bool,
     /// The address that PostgreSQL sees. Unless it is configured, the agent fills in that of the request.

@@ -63,6 +63,8 @@ fn standalone_proxy(cluster: &Cluster) -> Result<()> {
         "--max-connections=1",
     ])?;
     expect("ok", "reaches the primary")?;
+    block(cluster, &second, 8008)?;
+    expect("warning", "cannot connect to the agent of h2")?;
     block(cluster, &first, 5432)?;
     expect("critical", "cannot connect to PostgreSQL")?;
     block(cluster, &first, 8008)?;

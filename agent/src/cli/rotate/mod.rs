@@ -40,6 +40,7 @@ pub async fn run(args: &RotateArgs) -> Result<(), Failure> {
         None => rotation.begin(&survey)?,
     };
     rotation.confirm(&survey, &secrets)?;
+    let names = survey.names();
     rotation.complete(survey, id, &secrets).await.map_err(|Failure(code, why)| {
         Failure(code, format!("{why}\nThe rotation is unfinished, and old credentials may still be valid. Repeat the command to continue it"))
     })?;
@@ -56,7 +57,12 @@ pub async fn run(args: &RotateArgs) -> Result<(), Failure> {
             pki.dir.join(Passwords::FILE).display()
         ))?;
     }
-    Ok(())
+    match State::load(&pki.dir)?.recipients.into_iter().find(|name| !names.contains(name)) {
+        Some(name) => Err(Failure::not_done(format!(
+            "{name} received the new credentials before it was excluded or removed; to lock it out, run `primacy rotate all` once more"
+        ))),
+        None => Ok(()),
+    }
 }
 
 impl Rotation<'_> {
@@ -67,6 +73,12 @@ impl Rotation<'_> {
     }
 
     fn begin(&self, survey: &Survey) -> Result<(u64, Secrets), Failure> {
+        if self.args.credential == Credential::Passwords && !self.args.exclude.is_empty() {
+            return Err(Failure::not_done(
+                "--exclude: that host would keep its keys, and could return to the cluster with the old passwords; start it, or run \
+                 `primacy rotate all`",
+            ));
+        }
         let last = survey.progress.iter().flatten().map(|it| it.id).max().unwrap_or(0);
         let id = Timestamp::now().as_microsecond().unsigned_abs().max(last.saturating_add(1));
         let ca = (self.args.credential != Credential::Passwords).then(|| NewAuthority::generate(self.dir));
@@ -75,7 +87,7 @@ impl Rotation<'_> {
     }
 
     fn resume(&self, survey: &Survey, id: u64) -> Result<Secrets, Failure> {
-        let State { progress, secrets } = State::load(self.dir)?;
+        let State { progress, secrets, .. } = State::load(self.dir)?;
         let has_secrets =
             |progress: &Option<Progress>| progress.is_some_and(|it| it.id == id && it.stage != Stage::Done);
         if !has_secrets(&progress) {
@@ -108,7 +120,7 @@ impl Rotation<'_> {
         notify(&format!("These hosts get the new credentials: {}.", survey.names().join(", ")));
         for name in &self.args.exclude {
             notify(&format!(
-                "{name} is locked out; before you start it, see \"A host is down\" in docs/operations/security.md."
+                "{name} is left out; before you start it, see \"A host is down\" in docs/operations/security.md."
             ));
         }
         if let Some(passwords) = &secrets.passwords {

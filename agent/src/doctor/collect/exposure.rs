@@ -4,6 +4,7 @@ use super::limits::read_files;
 use crate::config::{Settings, masking};
 use crate::host::files;
 use crate::pki::Certificate;
+use crate::rotation::{plan, state::State};
 use primacy_tls::ClientAuth;
 use std::path::Path;
 
@@ -11,11 +12,21 @@ use std::path::Path;
 pub(super) async fn inspect(settings: &Settings) -> Vec<(String, String)> {
     let (secret, settings) = (masking::exposure(settings), settings.clone());
     // The check of the certificates reports unreadable files.
-    let shared = read_files(move || Ok(shared_authority(&settings))).await.unwrap_or_default();
+    let (shared, rotation) =
+        read_files(move || Ok((shared_authority(&settings), unfinished_rotation(&settings))))
+            .await
+            .unwrap_or_default();
     let remedy =
         "issue client certificates from another CA than that of etcd3.cacert (docs/operations/security.md)";
-    let findings = [(secret, masking::REMEDY), (shared, remedy)].into_iter();
+    let findings =
+        [(secret, masking::REMEDY), (shared, remedy), (rotation, "repeat the `primacy rotate` command")]
+            .into_iter();
     findings.filter_map(|(finding, remedy)| Some((finding?, remedy.to_owned()))).collect()
+}
+
+fn unfinished_rotation(settings: &Settings) -> Option<String> {
+    plan::unfinished(&[State::load(&settings.pki.as_ref()?.dir).ok()?.progress])?;
+    Some("a rotation is unfinished, so the old credentials may still be valid".to_owned())
 }
 
 /// Managed etcd gives full access to every certificate of a CA that it trusts.

@@ -123,11 +123,15 @@ fn judge_proxies(reports: &Reports) -> Vec<Outcome> {
                 .push(Outcome::critical(format!("its proxy {name} is not running"), remedy).about(member));
         }
     }
-    outcomes.extend(proxies.iter().map(|(name, seen)| judge_proxy(seen).about(name)));
+    outcomes.extend(proxies.iter().map(|(name, seen)| judge_proxy(seen, reports).about(name)));
     outcomes
 }
 
-fn judge_proxy(seen: &[Seen]) -> Outcome {
+fn judge_proxy(seen: &[Seen], reports: &Reports) -> Outcome {
+    let is_connected =
+        |it: &&Seen| it.proxy.age_seconds < SILENCE_SECONDS && !it.proxy.report.cannot_reconnect;
+    let unreached =
+        reports.iter().find(|(member, _)| !seen.iter().filter(is_connected).any(|it| it.member == *member));
     let Proxy { report, age_seconds, .. } = seen[0].proxy;
     let rejecting = seen.iter().filter(|it| it.proxy.access.as_ref().is_ok_and(|access| access.is_rejected));
     match (report.condition, rejecting.max_by_key(|it| it.is_primary)) {
@@ -161,9 +165,13 @@ fn judge_proxy(seen: &[Seen]) -> Outcome {
         .critical_if(it.is_primary),
         (Condition::Unknown, None) => Outcome::unknown("the proxy is starting, or is of a later release"),
         (Condition::ReadOnly, None) => Outcome::skipped("the proxy has no read-write port"),
-        (Condition::Serves, None) => {
-            unread(seen).unwrap_or_else(|| Outcome::ok("the proxy reaches the primary"))
-        }
+        (Condition::Serves, None) => match unreached {
+            Some((member, _)) => Outcome::warning(
+                format!("the proxy cannot connect to the agent of {member}, and could lose its route"),
+                "see the proxy's log; give it the current ca.crt, or check the firewall",
+            ),
+            None => unread(seen).unwrap_or_else(|| Outcome::ok("the proxy reaches the primary")),
+        },
     }
 }
 

@@ -4,12 +4,13 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::access::{as_root, offer, request, start};
 use super::deployment::{self, refused};
 use super::hosts::stop_with_etcd;
 use super::ledger::Ledger;
+use crate::cases::doctor::expect;
 use crate::cases::harness::{Cluster, Job, Node, TIMEOUT, wait_until};
 
 /// Two members and a witness. The command waits for the client, and is killed once.
@@ -18,11 +19,20 @@ pub fn authority(cluster: &Cluster) -> Result<()> {
     let (hosts, token) = ([&a, &b, &witness], deployment::token(&a)?);
     hosts.iter().try_for_each(|node| back_up(node))?;
     let load = Load::start(cluster, &ledger, &a)?;
+    let member = format!("https://{}:8008", a.host.address());
+    let file = json!({
+        "scope": "main",
+        "ctl": {"cacert": witness.home().join("old/ca.crt")},
+        "proxy": {"members": [member], "read_write": "127.0.0.1:5000"},
+    });
+    fs::write(witness.home().join("proxy.yml"), file.to_string())?;
+    let _proxy = witness.spawn(&[&witness.program(), "proxy", "proxy.yml"])?;
     refused(b.cli(&["rotate", "ca"])?, "not confirmed")?;
     refused(witness.cli(&["rotate", "ca", "--force"])?, "on a database member")?;
     refused(b.cli(&["rotate", "ca", "--force", "--exclude", "h3"])?, "h3 is running")?;
     refused(b.cli(&["rotate", "ca", "--force"])?, "--clients-ready")?;
     refused(b.cli(&["rotate", "passwords", "--force"])?, "`primacy rotate ca` first")?;
+    expect(&a, &[("warning host.exposure h1", "rotation is unfinished")])?;
     ensure!(old_key_has_access(&b, &a)? && offer(&a, &token)? == 200);
     load.trust(&b)?;
 
@@ -40,6 +50,11 @@ pub fn authority(cluster: &Cluster) -> Result<()> {
         ensure!(node.sh("grep -c BEGIN tls/ca.crt")?.trim() == "1");
     }
     ensure!(offer(&a, &token)? == 403 && offer(&a, &deployment::token(&witness)?)? == 200);
+    wait_until("doctor reports the proxy that has only the old CA", TIMEOUT, || {
+        let report = a.cli(&["doctor"])?.text;
+        ensure!(report.contains("give it the current ca.crt"), "{report}");
+        Ok(true)
+    })?;
     load.finish()?;
     switch_over(&ledger, &a, &b)
 }
@@ -107,6 +122,7 @@ pub fn without_a_host(cluster: &Cluster) -> Result<()> {
     back_up(&c)?;
     stop_with_etcd(&[&c])?;
     refused(a.cli(&["rotate", "all", "--force"])?, "--exclude NAME")?;
+    refused(a.cli(&["rotate", "passwords", "--force", "--exclude", "h3"])?, "would keep its keys")?;
     ensure!(!a.home().join("tls/rotation.json").exists());
     rotate(&["--exclude", "h3"])?;
 
@@ -118,12 +134,15 @@ pub fn without_a_host(cluster: &Cluster) -> Result<()> {
     cluster.wait_healthy()?;
     c.sh("! cmp -s old/member.key tls/member.key")?;
 
-    println!("  the host is removed");
+    println!("  the host is removed in the middle of a rotation");
+    refused(a.cli(&["rotate", "all", "--force"])?, "--clients-ready")?;
+    load.trust(&a)?;
     back_up(&c)?;
     ensure!(old_key_has_access(&c, &a)?);
     c.stop()?;
     c.cli(&["etcd", "leave", "--force"])?.checked()?;
     wait_until("h3 is forgotten", TIMEOUT, || a.cli(&["forget", "h3"])?.checked().map(|_| true))?;
+    refused(a.cli(&["rotate", "all", "--force", "--clients-ready"])?, "h3 received the new credentials")?;
     rotate(&[])?;
     load.finish()?;
     switch_over(&ledger, &a, &b)
