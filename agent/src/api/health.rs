@@ -78,6 +78,8 @@ struct Facts {
     /// PostgreSQL accepts connections, and no operation on it is in progress.
     running: bool,
     streaming: bool,
+    /// A full volume keeps applications out.
+    rejects_clients: bool,
     sync_role: Option<SyncRole>,
     quorum_mode: bool,
     /// How far received WAL is behind the leader; `None` without a current heartbeat.
@@ -106,6 +108,7 @@ impl Facts {
             primary: status.is_primary && !snapshot.details.rejects_connections,
             standby_leader: status.is_standby_leader && status.is_standby,
             replica: status.is_standby && !status.is_standby_leader,
+            rejects_clients: snapshot.disk.rejects_clients(),
             streaming: status.is_streaming,
             sync_role: status.sync_role,
             lag_bytes: status.lag_bytes,
@@ -144,7 +147,9 @@ impl Facts {
         let written = query.iter().any(|(name, value)| name == "mode" && value == "write");
         let lag = if written { self.lag_bytes } else { self.replay_lag_bytes };
         let close = is_within(lag, lag_max(query), Some(self.lag_bytes_max));
-        self.primary || (self.standby_leader && self.running) || (self.running && self.streaming && close)
+        self.primary
+            || (self.standby_leader && self.running)
+            || (self.running && self.streaming && close && !self.rejects_clients)
     }
 
     fn is_matching_standby(&self, kind: SyncRole, query: &[(String, String)]) -> bool {
@@ -158,6 +163,7 @@ impl Facts {
             query.iter().find(|(name, _)| name == "replication_state").map(|(_, value)| value.as_str());
         self.replica
             && self.running
+            && !self.rejects_clients
             && !self.tags.get("noloadbalance").is_some_and(crate::config::tags::is_true)
             && is_within(self.lag_bytes, lag_max(query), None)
             && state.is_none_or(|state| (state == "streaming") == self.streaming)

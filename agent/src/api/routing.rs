@@ -48,11 +48,12 @@ fn offer(api: &Api, now: Time) -> Offer {
     let details = &snapshot.details;
     let (rejects, postmaster, replay_end) =
         (details.rejects_connections, details.postmaster, details.replayed);
+    let is_full = snapshot.disk.rejects_clients();
     drop(snapshot);
     let is_closed = rejects || postmaster.is_some_and(has_exited);
     match &mut offer {
         Offer::Leader { admits_until, .. } if is_closed => *admits_until = None,
-        Offer::Standby { .. } if is_closed => return Offer::Down,
+        Offer::Standby { .. } if is_closed || is_full => return Offer::Down,
         Offer::Standby { replayed, noloadbalance, .. } => {
             *replayed = replay_end.unwrap_or_default();
             *noloadbalance = api.settings.get().tags.get("noloadbalance").is_some_and(tags::is_true);

@@ -9,12 +9,14 @@ use crate::config::Settings;
 use crate::config::live::LiveSettings;
 use crate::host::clock::now;
 use crate::status::StatusHandle;
+use crate::status::disk::{LEVEL_FIELD, published_level};
 use crate::store::StoreClient;
 use crate::store::directory::Directory;
 use crate::store::switchover::{self, ScheduledSwitchover};
 use hyper::StatusCode;
 use jiff::Timestamp;
 use primacy_core::effect::Reply;
+use primacy_core::policy::disk_space::stops_writes;
 use primacy_core::policy::schedule::{Decision, Switchover};
 use primacy_core::{Command, Name, Node, Span, Time};
 use std::time::Duration;
@@ -33,6 +35,10 @@ pub async fn execute(
     candidate: Option<&str>,
 ) -> (StatusCode, String) {
     let before = directory.lock().leader.clone().map(|(name, _)| name);
+    if before.as_ref().is_some_and(|leader| lacks_space(directory, leader, candidate)) {
+        let text = "switchover is not possible: the new primary's volume would be full; see `primacy list`";
+        return (StatusCode::PRECONDITION_FAILED, text.to_owned());
+    }
     if let Err(reason) = pooled_clients::check(settings, status, directory, candidate).await {
         return (StatusCode::PRECONDITION_FAILED, format!("switchover is not possible: {reason}"));
     }
@@ -43,6 +49,14 @@ pub async fn execute(
         Some(reply) => outcome(&reply, leader, candidate),
         None => (StatusCode::SERVICE_UNAVAILABLE, "the agent is about to exit".to_owned()),
     }
+}
+
+/// Whether the `candidate`, or else every standby, would be read-only as the primary.
+fn lacks_space(directory: &Directory, leader: &str, candidate: Option<&str>) -> bool {
+    let members = &directory.lock().members;
+    let level = |name: &str| published_level(members.get(name).and_then(|key| key.more.get(LEVEL_FIELD)));
+    let standbys = members.keys().filter(|name| *name != leader && candidate.is_none_or(|it| it == *name));
+    standbys.map(|name| level(name)).min().is_some_and(|best| stops_writes(level(leader), best))
 }
 
 fn outcome(reply: &Reply, leader: Option<&str>, candidate: Option<&str>) -> (StatusCode, String) {

@@ -6,6 +6,11 @@ use std::path::PathBuf;
 /// The field of the member key with the member's [`Level`]. It is absent while the space is ample.
 pub const LEVEL_FIELD: &str = "disk";
 
+/// Reads a member's [`LEVEL_FIELD`]. Older releases publish none, but are ineligible when they are full.
+pub fn published_level(field: Option<&serde_json::Value>) -> Level {
+    field.map_or(Level::Ample, |value| serde::Deserialize::deserialize(value).unwrap_or(Level::Tight))
+}
+
 /// The result of the last measurement.
 #[derive(Clone, Debug, Default)]
 pub struct DiskStatus {
@@ -13,6 +18,8 @@ pub struct DiskStatus {
     pub level: Level,
     /// A directory on that volume.
     pub path: PathBuf,
+    /// The free bytes with which that volume would no longer be full.
+    pub needed: u64,
     /// The headroom and the capacity, in bytes, of the volume with the least headroom. That can also be etcd's.
     pub space: Option<(u64, u64)>,
     pub restriction: Restriction,
@@ -21,6 +28,11 @@ pub struct DiskStatus {
 }
 
 impl DiskStatus {
+    /// Whether applications cannot connect.
+    pub fn rejects_clients(&self) -> bool {
+        self.restriction >= Restriction::NoClients
+    }
+
     /// Describes a full volume, its effect and the remedy.
     pub fn problem(&self) -> Option<String> {
         let effect = match self.restriction {
@@ -36,7 +48,8 @@ impl DiskStatus {
             self.low_members.join(" and of ")
         };
         Some(format!(
-            "the volume of {place} is full, so {effect}. Enlarge it or free space (docs/operations/runbook.md, \"Disks are full\")"
+            "the volume of {place} is full, so {effect}. Enlarge it or free space until {} MB are available (docs/operations/runbook.md, \"Disks are full\")",
+            self.needed >> 20
         ))
     }
 }

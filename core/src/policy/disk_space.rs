@@ -110,6 +110,11 @@ impl Gauge {
         if is_recloning { wanted } else { wanted.max(least) }
     }
 
+    /// The free space, beside the agent's allocation, at which a low volume stops being so.
+    pub fn needed(&self) -> u64 {
+        if self.reserve > 0 { self.reserve - self.reserve / 4 + 2 * self.margin() } else { 4 * SEGMENT }
+    }
+
     /// The time until the next measurement. A writer is assumed to fill at most 1 MB per millisecond.
     pub fn interval(&self) -> Span {
         Span::millis((self.headroom() / MB).clamp(if self.reserve > 0 { 100 } else { 1_000 }, 3_000))
@@ -144,15 +149,22 @@ pub fn restriction(own: Level, is_leader: bool, others: &[Level]) -> Restriction
     }
 }
 
+/// Whether a switchover would stop writes that the leader still accepts.
+pub fn stops_writes(leader: Level, candidate: Level) -> bool {
+    leader < Level::Low && candidate >= Level::Low
+}
+
 /// Decides whether a member reports a full disk to its node, which makes a leader switch over and a standby ineligible.
-/// That is useful only if another member has more space.
+/// That is useful only if another standby has more space. An ineligible standby acknowledges no commits, so one that still runs
+/// stays eligible while the others are too few for that.
 #[derive(Clone, Debug, Default)]
 pub struct FullDisk {
     since: Option<Time>,
 }
 
 impl FullDisk {
-    /// `leader` is the level of the leader if that is another member, and `others` includes it.
+    /// `leader` is the level of the leader if that is another member. `others` are the other standbys that could take over, and
+    /// `acks` of all standbys must acknowledge a commit.
     pub fn observe(
         &mut self,
         now: Time,
@@ -160,6 +172,7 @@ impl FullDisk {
         is_leader: bool,
         leader: Option<Level>,
         others: &[Level],
+        acks: usize,
     ) -> bool {
         let has_target = others.contains(&Level::Ample);
         let leader_leaves = has_target && leader >= Some(Level::Filling);
@@ -167,7 +180,7 @@ impl FullDisk {
             Level::Ample | Level::Tight => false,
             _ if is_leader => has_target,
             Level::Exhausted => true,
-            _ => others.iter().any(|level| *level <= Level::Tight),
+            _ => others.iter().filter(|level| **level <= Level::Tight).count() >= acks.max(1),
         };
         self.since = is_full.then(|| self.since.unwrap_or(now));
         // A standby does not wait, so that it is ineligible before the leader chooses its target.
@@ -214,12 +227,13 @@ mod tests {
     fn a_member_is_full_only_if_another_has_more_space() {
         let is_full = |own, is_leader, leader, others: &[Level]| {
             let mut full = FullDisk::default();
-            [0, 4].map(|at| full.observe(Time(0) + Span::secs(at), own, is_leader, leader, others))
+            [0, 4].map(|at| full.observe(Time(0) + Span::secs(at), own, is_leader, leader, others, 1))
         };
         assert_eq!(is_full(Low, true, None, &[Tight, Ample]), [false, true]);
         assert_eq!(is_full(Exhausted, true, None, &[Tight, Low]), [false, false]);
-        assert_eq!(is_full(Tight, false, Some(Low), &[Low, Ample]), [true, true]);
+        assert_eq!(is_full(Tight, false, Some(Low), &[Ample]), [true, true]);
         assert_eq!(is_full(Low, false, None, &[Low]), [false, false], "it can replace a lost primary");
+        assert_eq!(is_full(Low, false, Some(Ample), &[]), [false, false], "commits need it");
         assert_eq!(is_full(Low, false, None, &[Tight]), [false, true]);
     }
 

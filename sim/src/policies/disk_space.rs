@@ -18,6 +18,7 @@ pub(super) fn check(rng: &mut Rng) -> Result<(), String> {
     let ignores_default = rng.permille(500);
     let (mut gauges, mut full) = (<[Gauge; 3]>::default(), FullDisk::default());
     let (mut allocated, mut levels, mut table) = ([0; 3], [Level::Tight; 3], 0);
+    let mut standby = FullDisk::default();
     let mut on_primary = Restriction::None;
     for step in 0..STEPS {
         let (now, published) = (Time(0) + Span::millis(100 * step), levels);
@@ -40,8 +41,11 @@ pub(super) fn check(rng: &mut Rng) -> Result<(), String> {
                 ));
             }
         }
+        if standby.observe(now, levels[1], false, Some(published[0]), &published[2..], 2) {
+            return Err(format!("a standby that commits need becomes ineligible; the volumes had {space:?}"));
+        }
         on_primary = restriction(levels[0], true, &published[1..]);
-        if full.observe(now, levels[0], true, None, &published[1..]) {
+        if full.observe(now, levels[0], true, None, &published[1..], 2) {
             return Err(format!(
                 "the primary switches over although all volumes fill up; they had {space:?}"
             ));

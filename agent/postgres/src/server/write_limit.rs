@@ -6,8 +6,8 @@ use crate::names::FULL_DISK_CONF;
 use crate::util::files;
 use tokio::time::Instant;
 
-/// Autovacuum is off because it writes WAL for every page of a newly loaded table.
-const PARAMETERS: &str = "default_transaction_read_only = on\nautovacuum = off\n";
+/// Autovacuum is off because it writes WAL for every page of a newly loaded table. Recycled WAL files would keep their space.
+const PARAMETERS: &str = "default_transaction_read_only = on\nautovacuum = off\nwal_recycle = off\n";
 
 /// Selects the sessions that have written or have temporary files, which are named after their process.
 const USES_SPACE: &str = "backend_xid IS NOT NULL OR pid::text IN (\

@@ -5,7 +5,7 @@
 use crate::host::clock::{duration, now};
 use crate::instance::context::Context;
 use primacy_core::Span;
-use primacy_core::policy::disk_space::{Gauge, Level};
+use primacy_core::policy::disk_space::Gauge;
 use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, statvfs};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -46,13 +46,13 @@ pub fn run(ctx: &Context, shared: &Shared) {
         for (device, (dir, has_database)) in &dirs {
             let volume = volumes.entry(*device).or_default();
             let Some((free, capacity)) = measure(dir) else { continue };
-            let level = volume.gauge.observe(now(), free + volume.allocated, capacity, reserve);
-            levels.extend(has_database.then(|| (level, dir.clone())));
+            let level = volume.gauge.observe(now(), free + volume.occupied(), capacity, reserve);
+            levels.extend(has_database.then(|| (level, dir.clone(), volume.gauge.needed())));
             spaces.push((volume.gauge.headroom(), capacity));
         }
         {
             let disk = &mut ctx.status.lock().disk;
-            (disk.level, disk.path) = levels.into_iter().max().unwrap_or((Level::Ample, PathBuf::new()));
+            (disk.level, disk.path, disk.needed) = levels.into_iter().max().unwrap_or_default();
             disk.space = spaces.into_iter().min();
         }
         shared.measured.notify_one();
@@ -99,6 +99,12 @@ fn measure(dir: &Path) -> Option<(u64, u64)> {
 }
 
 impl Volume {
+    /// The space that the reserve really takes. A copy-on-write file system may accept `fallocate` and allocate nothing.
+    fn occupied(&self) -> u64 {
+        let blocks = self.file.as_ref().and_then(|file| file.metadata().ok()).map_or(0, |it| it.blocks());
+        self.allocated.min(blocks * 512)
+    }
+
     fn resize(&mut self, dir: &Path, bytes: u64) -> io::Result<()> {
         // Whole megabytes, so that the file does not change with every log line.
         let bytes = bytes >> 20 << 20;

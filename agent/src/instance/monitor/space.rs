@@ -4,14 +4,13 @@ use super::reserve::{self, Shared};
 use crate::host::clock::{deadline, now};
 use crate::instance::context::Context;
 use crate::instance::timing::probe_deadline;
-use crate::status::disk::LEVEL_FIELD;
+use crate::status::disk::{LEVEL_FIELD, published_level};
 use crate::telemetry::rate_limit::LogRateLimiter;
 use crate::telemetry::standing;
 use primacy_core::instance::{Failure, Op};
 use primacy_core::policy::disk_space::{self, FullDisk, Level, Restriction};
-use primacy_core::{Command, Node, Span, Time};
+use primacy_core::{Command, Name, Node, Span, Time};
 use primacy_postgres::Error;
-use serde::Deserialize as _;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,11 +48,20 @@ impl SpaceCheck {
 
     /// Whether this member should leave the primary's role to one with more space.
     pub fn is_full(&self) -> bool {
-        let (others, is_leader) = (other_levels(&self.ctx), is_leader(&self.ctx));
-        let holder = self.ctx.with_node(|node| Some(node.view().reign.as_ref()?.holder.clone())).flatten();
-        let leader = holder.and_then(|name| others.get(name.as_str()).copied());
-        let (own, others) = (self.ctx.status.lock().disk.level, Vec::from_iter(others.into_values()));
-        self.full.borrow_mut().observe(now(), own, is_leader, leader, &others)
+        let mut others = other_levels(&self.ctx);
+        let acks = self.ctx.settings().core.acks as usize;
+        let leader = self.ctx.with_node(|node| {
+            let view = node.view();
+            let leader = view.reign.as_ref().and_then(|lease| others.remove(lease.holder.as_str()));
+            others.retain(|name, _| {
+                let member = view.members.get(&Name::from(name.as_str()));
+                member.is_some_and(|it| if acks > 0 { it.may_acknowledge() } else { it.priority > 0 })
+            });
+            leader
+        });
+        let own = self.ctx.status.lock().disk.level;
+        let others = Vec::from_iter(others.into_values());
+        self.full.borrow_mut().observe(now(), own, is_leader(&self.ctx), leader.flatten(), &others, acks)
     }
 }
 
@@ -75,12 +83,11 @@ fn is_leader(ctx: &Context) -> bool {
     ctx.with_node(|node| node.lease().is_some()) == Some(true)
 }
 
-/// The levels that the other members have published. Older releases publish none, but are ineligible when they are full.
+/// The levels that the other members have published.
 fn other_levels(ctx: &Context) -> BTreeMap<String, Level> {
     let (settings, directory) = (ctx.settings(), ctx.directory.lock());
     let others = directory.members.iter().filter(|(name, _)| *name != settings.name.as_str());
-    let level = |value| Level::deserialize(value).unwrap_or(Level::Tight);
-    others.map(|(name, key)| (name.clone(), key.more.get(LEVEL_FIELD).map_or(Level::Ample, level))).collect()
+    others.map(|(name, key)| (name.clone(), published_level(key.more.get(LEVEL_FIELD)))).collect()
 }
 
 async fn restrict(ctx: Context, shared: Arc<Shared>) {

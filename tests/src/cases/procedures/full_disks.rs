@@ -1,6 +1,7 @@
 //! The runbook's "Disks are full". Each host has one small volume for PostgreSQL, etcd and the run directory.
 
 use std::fs;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -128,6 +129,34 @@ pub fn losing_the_primary(cluster: &Cluster) -> Result<()> {
     let primary = cluster.wait_primary()?;
     drop_table(&primary)?;
     check(&ledger, &nodes[1..], &primary, 2)
+}
+
+/// Only the standbys are short of space. They keep acknowledging commits. WAL that fills the primary's volume is then removed.
+pub fn standbys_and_wal(cluster: &Cluster) -> Result<()> {
+    let (ledger, nodes) = start(cluster, ext4, [500, 40, 40])?;
+    let [a, b, c] = &nodes;
+    expect(a, &[("warning cluster.members h2", "is full"), ("warning cluster.members h3", "is full")])?;
+    // A member reports a full disk after 3 s.
+    std::thread::sleep(Duration::from_secs(8));
+    ensure!(b.is_ok("/quorum") && c.is_ok("/quorum"), "replication has become asynchronous");
+    refused(a.cli(&["switchover", "--force"])?, "would be full")?;
+    c.sh("fallocate -l 140M volume/other")?;
+    wait_until("the standby that rejects clients gets none", TIMEOUT, || Ok(!c.is_ok("/replica")))?;
+    c.sh("rm volume/other")?;
+
+    for node in &nodes {
+        node.sh("rm volume/ballast; sync -f volume")?;
+        wait_until(
+            "the reserve is allocated",
+            TIMEOUT,
+            || Ok(node.get("/patroni")?.body["waits"].is_null()),
+        )?;
+        leave_free(node, "volume", 340)?;
+    }
+    let switch = "TRUNCATE big; SELECT pg_switch_wal(), pg_sleep(0.3)";
+    ensure!(!repeat(a, switch)?.success, "the volumes did not fill up");
+    wait_until("checkpoints have freed the space", 3 * TIMEOUT, || ledger.write(a).map(|_| true))?;
+    check(&ledger, &nodes, a, 1)
 }
 
 /// A client overrides the read-only default, and is rejected. The volumes are enlarged.

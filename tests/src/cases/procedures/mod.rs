@@ -59,6 +59,7 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-existing-data", recreate::from_existing_data),
     Case::full("procedure-remove", recreate::removing),
     Case::full("full-disks-drop", full_disks::dropping),
+    Case::full("full-disks-standbys", full_disks::standbys_and_wal),
     Case::full("full-disks-primary-lost", full_disks::losing_the_primary),
     Case::full("full-disks-enlarge", full_disks::enlarging),
     Case::full("full-disks-other-files", full_disks::other_files),
