@@ -34,7 +34,7 @@ impl Engine {
     /// Runs a plan to its end, or to the first violation.
     ///
     /// One seed in four is then run a second time, with configuration changes for the running nodes, one in eight
-    /// with cascading standbys, and one in three with inquiries. If only such a run fails, its outcome is returned.
+    /// with cascading standbys, and some with inquiries. If only such a run fails, its outcome is returned.
     pub fn run(self, seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
         let mut outcome = self.run_cluster(seed, plan, with_trace);
         check_models(seed, &mut outcome);

@@ -48,18 +48,18 @@ impl Crash {
                 *bytes = self.replay_bytes;
             }
             (Question::Candidacy(name), Answer::Candidacy(Some(standby))) => {
-                standby.backlog += if rng.permille(100) { rng.between(0, 300) * MIB } else { 0 };
+                standby.backlog += if rng.permille(200) { rng.between(0, 300) * MIB } else { 0 };
                 self.backlogs.insert(name.clone(), standby.backlog);
             }
             (Question::Inventory(quorum, _), Answer::Inventory(found)) => {
                 self.slots = (0..rng.between(0, 2)).map(|number| format!("s{number}")).collect();
                 for name in quorum.members.keys() {
-                    let copies = self.slots.iter().filter(|_| rng.permille(900)).cloned().collect();
+                    let copies = self.slots.iter().filter(|_| rng.permille(850)).cloned().collect();
                     self.without_copy.extend((copies != self.slots).then(|| name.clone()));
                     self.complete.extend(has_all_wal(world, name, host).then(|| name.clone()));
                     found.copies.extend(found.flushed.contains_key(name).then(|| (name.clone(), copies)));
                 }
-                found.commits_end.take_if(|_| rng.permille(150));
+                found.commits_end.take_if(|_| rng.permille(250));
                 found.slots = rng.permille(900).then(|| self.slots.clone());
                 let is_known = found.commits_end.is_some()
                     && found.slots.is_some()

@@ -20,7 +20,8 @@ const CRASH_RECOVERY: &str = "crash_recovery";
 const PROMPT_US: u64 = 700_000;
 
 impl Run {
-    /// The same run, which has not started yet, with inquiries: for one seed in three.
+    /// The same run, which has not started yet, with inquiries: if its cluster has enough synchronous standbys for a failover
+    /// in place of crash recovery, and for one in five of the other seeds.
     pub(crate) fn with_inquiries(&self, seed: u64) -> Option<Run> {
         let hosts = vec![Asker::default(); usize::from(self.hosts())];
         let inquiries = Inquiries {
@@ -29,7 +30,9 @@ impl Run {
             crash_at: 15_000_000,
             messages: Vec::new(),
         };
-        seed.is_multiple_of(3).then(|| Run { inquiries: Some(inquiries), ..self.clone() })
+        let knobs = &self.plan.knobs;
+        let may_fail_over = knobs.acks > 0 && !knobs.chosen && usize::from(self.hosts()) > knobs.acks + 1;
+        (may_fail_over || seed.is_multiple_of(5)).then(|| Run { inquiries: Some(inquiries), ..self.clone() })
     }
 
     /// Starts the inquiries that the last step has opened, and checks its decision about a crash.
@@ -123,7 +126,7 @@ impl Run {
         {
             return;
         }
-        inquiries.crash_at = now + rng.between(5_000_000, 60_000_000);
+        inquiries.crash_at = now + rng.between(5_000_000, 30_000_000);
         let Some(leader) = succession::last_leader(&self.world) else { return };
         if rng.permille(500) {
             self.schedule_fault(now, 3_000_000, FaultKind::WaitsCancelled(leader));
