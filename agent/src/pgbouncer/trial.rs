@@ -72,8 +72,8 @@ impl Trial {
             );
             ensure!(
                 self.members.follow((&self.primary, &present), (candidate, &loaded.destinations())),
-                "no entry in {file} of PgBouncer at {address} leads to {candidate} in place of the primary; give it the host \
-                 and port that `primacy list` shows"
+                "no entry in {file} of PgBouncer at {address} leads to {candidate} in place of the primary; correct its host and port \
+                 to those in `primacy list`"
             );
         }
         // The reloads have replaced the server connections, and the pause must not interrupt their logins either.
