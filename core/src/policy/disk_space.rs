@@ -57,6 +57,8 @@ pub struct Gauge {
     /// The growth within [`FILLS_WITHIN`] at the last rate.
     growth: u64,
     tight_until: Time,
+    /// Until when the volume counts as one that would be low within a minute.
+    shrinking_until: Time,
 }
 
 impl Gauge {
@@ -67,6 +69,9 @@ impl Gauge {
         if now.since(then) >= Span::millis(900) {
             self.growth = before.saturating_sub(available).saturating_mul(FILLS_WITHIN.0) / now.since(then).0;
             self.sample = Some((now, available));
+        }
+        if self.headroom() / 4 < self.growth {
+            self.shrinking_until = now + TIGHT_FOR;
         }
         let (quarter, has_reserve) = (self.reserve / 4, self.reserve > 0);
         let hysteresis = if has_reserve { self.margin() } else { 3 * SEGMENT };
@@ -97,6 +102,17 @@ impl Gauge {
     /// How much can be written before the volume is low.
     pub fn headroom(&self) -> u64 {
         self.available.saturating_sub(self.reserve + self.margin())
+    }
+
+    /// Whether this many bytes of old WAL stay for an absent member, although they exceed the free space. They are given up
+    /// only if that lets writes continue, and early enough to prevent a switchover. Without a reserve, it could then be too late.
+    pub fn spares_wal(&self, now: Time, bytes: u64) -> bool {
+        let blocks_writes = if self.level >= Level::Low {
+            self.available.saturating_add(bytes) >= self.reserve + 2 * self.margin()
+        } else {
+            now < self.shrinking_until || self.headroom() < self.margin()
+        };
+        self.reserve > 0 && !blocks_writes
     }
 
     /// How much the agent keeps allocated, given that it has `allocated` now.
@@ -202,6 +218,20 @@ mod tests {
     fn the_last_quarter_is_freed_gradually() {
         assert_eq!(follow(256, 60, [191, 79, 4]), [(Critical, 64), (Exhausted, 47), (Exhausted, 4)]);
         assert_eq!(follow(256, 60, [4]), [(Exhausted, 0)], "a starting agent needs what is left");
+    }
+
+    #[test]
+    fn old_wal_is_given_up_only_if_that_lets_writes_continue() {
+        let spares = |reserve: u64, before: u64, after: u64, wal: u64| {
+            let (mut gauge, now) = (Gauge::default(), Time(0) + Span::secs(1));
+            gauge.observe(Time(0), before * MB, 100 << 30, reserve * MB);
+            gauge.observe(now, after * MB, 100 << 30, reserve * MB);
+            gauge.spares_wal(now, wal * MB)
+        };
+        assert!(spares(256, 5_050, 5_000, 9_000) && !spares(256, 5_100, 5_000, 9_000));
+        assert!(spares(256, 384, 384, 9_000) && !spares(256, 383, 383, 9_000));
+        assert!(spares(256, 100, 100, 283) && !spares(256, 100, 100, 284));
+        assert!(!spares(0, 5_000, 5_000, 9_000));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Decisions as pure functions of their arguments.
 
+pub mod address;
 pub mod adopt;
 pub mod archive;
 pub mod clone_source;

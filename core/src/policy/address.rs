@@ -1,0 +1,79 @@
+//! What a member does when its host loses the address at which it was reached.
+//!
+//! Its connections to the store come from the new address, so its lease would never expire. Silent standbys alone prove
+//! nothing, because clients may still reach a primary that is cut off from them.
+
+use crate::types::{Span, Time};
+
+/// An address may be missing for this long, as while the network service restarts.
+const GRACE: Span = Span::secs(5);
+
+/// A change that has not cut off the standbys within this time was harmless.
+const HARMLESS_AFTER: Span = Span::secs(120);
+
+/// What has become of the local address behind `postgresql.connect_address`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LocalAddress {
+    /// The host still has it, or it is unknown.
+    Present,
+    /// It is gone, but NAT or DNS may lead to another address of the host.
+    Changed,
+    /// It is gone, it was the published address itself, and nothing answers there.
+    Lost,
+}
+
+/// What the standbys that could replace this member report in the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Standbys {
+    /// None runs, or this member does not lead.
+    Absent,
+    /// At least one streams from this member.
+    Streaming,
+    /// None streams from this member.
+    Disconnected,
+}
+
+/// The decision after one observation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// Nothing is to be done.
+    #[default]
+    Continue,
+    /// The host's present address is watched from now on.
+    AcceptChange,
+    /// The member cannot be reached. It keeps its role, but is not promoted.
+    Unreachable,
+    /// The leader cannot be reached, and reports its server as not working.
+    HandOver,
+}
+
+/// Follows the observations of one member.
+#[derive(Clone, Debug, Default)]
+pub struct Reachability {
+    missing_since: Option<Time>,
+    unreachable_since: Option<Time>,
+}
+
+impl Reachability {
+    /// A lost address needs no confirmation from the standbys. With a long `wal_receiver_timeout`, that would come only after
+    /// the leader has removed them from the quorum.
+    pub fn observe(&mut self, now: Time, address: LocalAddress, standbys: Standbys) -> Verdict {
+        let is_missing = address != LocalAddress::Present;
+        let is_unreachable =
+            address == LocalAddress::Lost || is_missing && standbys == Standbys::Disconnected;
+        self.missing_since = is_missing.then(|| self.missing_since.unwrap_or(now));
+        self.unreachable_since = is_unreachable.then(|| self.unreachable_since.unwrap_or(now));
+        match self.unreachable_since {
+            Some(since) if now.since(since) < GRACE => Verdict::Continue,
+            Some(_) if standbys == Standbys::Absent => Verdict::Unreachable,
+            Some(_) => Verdict::HandOver,
+            None if self.missing_since.is_some_and(|since| now.since(since) >= HARMLESS_AFTER) => {
+                Verdict::AcceptChange
+            }
+            None => Verdict::Continue,
+        }
+    }
+}
