@@ -52,6 +52,29 @@ pub(super) fn check(rng: &mut Rng) -> Result<(), String> {
             "after the deletion the primary has {on_primary:?}, and {allocated:?} is reserved"
         ));
     }
+    absent_standby(rng)
+}
+
+/// The slot of an absent standby retains the WAL of a job, which fits on the volume or does not.
+fn absent_standby(rng: &mut Rng) -> Result<(), String> {
+    let (space, rate, job) = (20_000 * MB, rng.between(50, 100) * MB, rng.between(10_000, 25_000) * MB);
+    let mut gauge = Gauge::default();
+    for second in (0..500).step_by(5) {
+        let (now, retained) = (Time(0) + Span::secs(second), job.min(rate * second));
+        if gauge.observe(now, space - retained, space, 256 * MB) >= Level::Filling {
+            return Err(format!(
+                "{retained} bytes of WAL for an absent standby are about to stop the writers"
+            ));
+        }
+        if !gauge.spares_wal(now, retained) {
+            let seconds = (space - retained) / rate;
+            return if seconds < 90 {
+                Ok(())
+            } else {
+                Err(format!("a slot is dropped with space for {seconds} s left"))
+            };
+        }
+    }
     Ok(())
 }
 

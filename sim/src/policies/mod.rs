@@ -2,6 +2,7 @@
 //!
 //! The checks only observe the world, so they add no states to the model checker.
 
+mod address;
 mod adopt;
 mod adopt_running;
 mod clone_source;
@@ -104,6 +105,7 @@ pub(crate) fn check_models(seed: u64, length_us: u64) -> Result<(), Violation> {
     let mut check = pooler::Check::new(seed);
     repeat(&mut || check.advance()).map_err(violated("I40", "pooler"))?;
     disk_space::check(&mut Rng::new(seed.rotate_left(45))).map_err(violated("I42", "full volumes"))?;
+    address::check(&mut Rng::new(seed.rotate_left(49))).map_err(violated("I43", "changed address"))?;
     let mut check = reclone_space::Check::new(seed);
     repeat(&mut || check.advance()).map_err(violated("I32", "space for a clone"))
 }
