@@ -1,6 +1,6 @@
 //! The free space of this member, and its effect on PostgreSQL.
 
-use primacy_core::policy::disk_space::{Level, Restriction};
+use primacy_core::policy::disk_space::{Gauge, Level, Restriction};
 use std::path::PathBuf;
 
 /// The field of the member key with the member's [`Level`]. It is absent while the space is ample.
@@ -15,6 +15,8 @@ pub struct DiskStatus {
     pub path: PathBuf,
     /// The headroom and the capacity, in bytes, of the volume with the least headroom. That can also be etcd's.
     pub space: Option<(u64, u64)>,
+    /// The state of the volume of `pg_wal`.
+    pub wal: Gauge,
     pub restriction: Restriction,
     /// The other members whose space is low.
     pub low_members: Vec<String>,

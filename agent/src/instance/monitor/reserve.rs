@@ -50,8 +50,10 @@ pub fn run(ctx: &Context, shared: &Shared) {
             levels.extend(has_database.then(|| (level, dir.clone())));
             spaces.push((volume.gauge.headroom(), capacity));
         }
+        let wal = ctx.data_dir.join("pg_wal").metadata().ok().and_then(|found| volumes.get(&found.dev()));
         {
             let disk = &mut ctx.status.lock().disk;
+            disk.wal = wal.map(|volume| volume.gauge.clone()).unwrap_or_default();
             (disk.level, disk.path) = levels.into_iter().max().unwrap_or((Level::Ample, PathBuf::new()));
             disk.space = spaces.into_iter().min();
         }

@@ -269,11 +269,12 @@ async fn advance(
             if is_standby && stays_at_redo { Some(wal.standby_target(position.map(Lsn)).0) } else { position }
         });
         let restart = target.unwrap_or(0).max(slot.restart_lsn);
-        if !plan.permanent.contains(&slot.name) && wal.must_release(Lsn(restart)) {
+        let is_spared = ctx.status.lock().disk.wal.spares_wal(now(), report.redo.saturating_sub(restart));
+        if !plan.permanent.contains(&slot.name) && wal.must_release(Lsn(restart)) && !is_spared {
             tracing::warn!(
                 slot = slot.name, retained = %Bytes(report.end - restart), free = %Bytes(report.free),
-                "dropping a member's slot because it retains more WAL than there is free space; that member will \
-                 need the archive or a re-clone"
+                "dropping a member's slot because it retains more WAL than there is free space, and writes need \
+                 that space; that member will need the archive or a re-clone"
             );
             result = result.and(postgres.release_slot(&slot.name, probe_deadline()).await);
             released = true;
