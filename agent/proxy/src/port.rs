@@ -7,7 +7,6 @@ use crate::route::{Backend, Route, boottime};
 use crate::server::{Assignment, Server};
 use crate::settings::Balance;
 use crate::stats::Stats;
-use std::cmp::Reverse;
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -128,7 +127,7 @@ impl Port {
                 let first = table.turn % targets.len();
                 targets.rotate_left(first);
                 targets.sort_by_cached_key(|server| {
-                    (Reverse(sticky.map(|client| server.encrypted_sessions(client))), server.sessions())
+                    (sticky.map(|client| server.affinity(client)), server.sessions())
                 });
             }
             Balance::Source => targets.sort_by_cached_key(|server| rank(client, &server.backend.name)),
@@ -183,7 +182,8 @@ impl Port {
     pub fn report_failure(&self, server: &Server, error: &str) {
         self.count(|stats| stats.connect_failures_total += 1);
         self.admission.attention.notify_one();
-        if server.set_failing(true) {
+        server.set_failing(true);
+        if server.should_log(true) {
             let member = &server.backend.name;
             tracing::warn!(port = %self.name, %member, error, "the proxy could not connect to a server, and retries");
         }
@@ -194,6 +194,8 @@ impl Port {
         self.count(|stats| stats.routed_total += 1);
         if server.set_failing(false) {
             self.on_change.notify_waiters();
+        }
+        if server.should_log(false) {
             let member = &server.backend.name;
             tracing::info!(port = %self.name, %member, "the server accepts the proxy's connections again");
         }

@@ -1,12 +1,13 @@
 //! One backend of a port: its addresses, its recent failures and the sessions on it.
 
-use crate::route::Backend;
+use crate::route::{Backend, boottime};
 use crate::settings::Limits;
 use crate::{lock, socket};
+use std::cmp::Reverse;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::net::{TcpSocket, TcpStream};
@@ -18,6 +19,13 @@ const ADDRESS_LIFETIME: Duration = Duration::from_secs(5);
 /// Bounds the sockets that a flood of cancel requests can open to one server.
 const CONCURRENT_CANCELS: usize = 8;
 
+/// A server's failures are logged at most this often, because a client's packet can cause them.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The [`boottime`], in microseconds, at which a session sent bytes that the server has not answered; [`NO_REQUEST`] otherwise.
+type Request = AtomicU64;
+const NO_REQUEST: u64 = u64::MAX;
+
 /// A backend, from the first route that names it until the first route that does not.
 pub struct Server {
     pub backend: Backend,
@@ -26,10 +34,12 @@ pub struct Server {
     pub on_cut: Notify,
     cut: AtomicBool,
     sessions: AtomicUsize,
-    /// The number of encrypted sessions of each client address that has any.
-    encrypted: Mutex<BTreeMap<IpAddr, usize>>,
+    /// The encrypted sessions of each client address that has any.
+    encrypted: Mutex<BTreeMap<IpAddr, Vec<Arc<Request>>>>,
     /// The time of the last attempt, if the server has not answered since it last failed.
     failing: Mutex<Option<Instant>>,
+    /// When a failure was last logged, and whether its end has yet to be.
+    warned: Mutex<(Option<Instant>, bool)>,
     /// The resolved addresses, and the start of the last lookup.
     addresses: Mutex<(Vec<SocketAddr>, Instant)>,
 }
@@ -44,6 +54,7 @@ impl Server {
             sessions: AtomicUsize::new(0),
             encrypted: Mutex::default(),
             failing: Mutex::new(None),
+            warned: Mutex::default(),
             addresses: Mutex::new((Vec::new(), Instant::now())),
         })
     }
@@ -62,8 +73,26 @@ impl Server {
         self.sessions.load(Ordering::Relaxed)
     }
 
-    pub fn encrypted_sessions(&self, client: IpAddr) -> usize {
-        lock(&self.encrypted).get(&client).copied().unwrap_or(0)
+    /// Orders the servers for an encrypted connection of `client`, which may be a cancel request. First is the one with its
+    /// oldest unanswered request, whose timeout expires first, and then the one with most of its encrypted sessions.
+    pub fn affinity(&self, client: IpAddr) -> (u64, Reverse<usize>) {
+        let clients = lock(&self.encrypted);
+        let sessions = clients.get(&client).map_or(&[][..], Vec::as_slice);
+        let oldest = sessions.iter().map(|request| request.load(Ordering::Relaxed)).min();
+        (oldest.unwrap_or(NO_REQUEST), Reverse(sessions.len()))
+    }
+
+    /// Returns whether to log the outcome of an attempt.
+    pub fn should_log(&self, has_failed: bool) -> bool {
+        let (at, is_open) = &mut *lock(&self.warned);
+        if !has_failed {
+            return std::mem::take(is_open);
+        }
+        let is_due = !*is_open && at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
+        if is_due {
+            (*at, *is_open) = (Some(Instant::now()), true);
+        }
+        is_due
     }
 
     pub fn is_failing(&self) -> bool {
@@ -147,29 +176,47 @@ async fn connect(address: SocketAddr, limits: &Limits) -> io::Result<TcpStream> 
 }
 
 /// Counts one session on a server until it is dropped.
-pub struct Assignment(pub Arc<Server>, Option<IpAddr>);
+pub struct Assignment(pub Arc<Server>, Option<(IpAddr, Arc<Request>)>);
 
 impl Assignment {
     /// `encrypted` is the client's address if the session is expected to be encrypted.
     pub fn new(server: &Arc<Server>, encrypted: Option<IpAddr>) -> Self {
         server.sessions.fetch_add(1, Ordering::Relaxed);
-        if let Some(client) = encrypted {
-            *lock(&server.encrypted).entry(client).or_default() += 1;
+        let encrypted = encrypted.map(|client| (client, Arc::new(Request::new(NO_REQUEST))));
+        if let Some((client, request)) = &encrypted {
+            lock(&server.encrypted).entry(*client).or_default().push(request.clone());
         }
         Self(server.clone(), encrypted)
+    }
+
+    /// Records that the client has sent bytes, or that the server has.
+    pub fn note_traffic(&self, is_request: bool) {
+        if let Some((_, request)) = &self.1 {
+            request.store(
+                if is_request { boottime().as_micros() as u64 } else { NO_REQUEST },
+                Ordering::Relaxed,
+            );
+        }
     }
 }
 
 impl Drop for Assignment {
     fn drop(&mut self) {
-        if let Some(client) = self.1
-            && let Entry::Occupied(mut count) = lock(&self.0.encrypted).entry(client)
+        if let Some((client, request)) = &self.1
+            && let Entry::Occupied(mut sessions) = lock(&self.0.encrypted).entry(*client)
         {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
+            sessions.get_mut().retain(|other| !Arc::ptr_eq(other, request));
+            if sessions.get().is_empty() {
+                sessions.remove();
             }
         }
         self.0.sessions.fetch_sub(1, Ordering::Relaxed);
     }
+}
+
+#[test]
+fn alternating_outcomes_are_logged_once() {
+    let server = Server::new(Backend::new("a", "127.0.0.1", 1));
+    let logged = [false, true, true, false, true, false].map(|has_failed| server.should_log(has_failed));
+    assert_eq!(logged, [false, true, false, true, false, false]);
 }

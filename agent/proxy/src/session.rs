@@ -32,7 +32,7 @@ pub async fn serve(
     let Some((mut relay, assignment, _slot)) = Box::pin(start(&port, stream, address, arrival)).await else {
         return;
     };
-    if relay.run(&assignment.0).await {
+    if relay.run(&assignment).await {
         port.count(|stats| stats.cut_total += 1);
     }
 }

@@ -75,3 +75,23 @@ fn sticky_balancing_keeps_only_encrypted_connections_together() {
         assert_eq!(sessions, expected, "{}", packet.escape_ascii());
     }
 }
+
+#[test]
+fn an_encrypted_connection_follows_the_oldest_query_after_sessions_have_moved() {
+    let (rig, old, new) = (Rig::balanced(Balance::Sticky, |_| {}), Fake::new("a"), Fake::new("b"));
+    let connect = |server: &Fake| {
+        let (mut client, mut backend) = (rig.client(CLIENT_HELLO), server.accept(CLIENT_HELLO));
+        backend.tell(&mut client, b"\x16hello");
+        (client, backend)
+    };
+    rig.route(&[&old]);
+    let (mut client, mut backend) = connect(&old);
+    rig.proxy.publish(0, route(&[&new], &[&old]));
+    let [(mut moved, mut its_backend), _second, _third] = [&new; 3].map(connect);
+    rig.route(&[&old, &new]);
+    client.tell(&mut backend, b"query");
+    moved.tell(&mut its_backend, b"later query");
+    connect(&old);
+    backend.tell(&mut client, b"cancelled");
+    connect(&new);
+}
