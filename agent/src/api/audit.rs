@@ -1,6 +1,6 @@
 //! Logs each request that changes something, with its client and its status.
 
-use super::auth::{first_segment, is_mutating};
+use super::auth::{Identified, first_segment, is_mutating};
 use super::request::ClientInfo;
 use super::state::Api;
 use crate::host::clock::now;
@@ -20,7 +20,7 @@ const PATH_CHARS_MAX: usize = 200;
 /// The period of the two limits below.
 const PERIOD: Span = Span::secs(60);
 
-/// How many refused requests are logged per period. Any client can send them.
+/// How many unsuccessful requests of unidentified clients are logged per period.
 const REFUSALS_MAX: u32 = 100;
 
 /// How many combinations of client and status are logged per period for `POST /failsafe`.
@@ -34,7 +34,7 @@ pub(super) fn certificate_subject(certificate: &[u8]) -> Option<Arc<str>> {
 }
 
 /// Middleware that logs a mutating request when it ends. It must wrap the authorization, to see refusals.
-pub(super) async fn record(State(api): State<Api>, request: Request, next: Next) -> Response {
+pub(super) async fn record(State(api): State<Api>, mut request: Request, next: Next) -> Response {
     if !is_mutating(request.method()) {
         return next.run(request).await;
     }
@@ -45,7 +45,9 @@ pub(super) async fn record(State(api): State<Api>, request: Request, next: Next)
         // The query is left out, because it may hold a secret.
         path: request.uri().path().chars().take(PATH_CHARS_MAX).collect(),
         status: None,
+        identified: Identified::default(),
     };
+    request.extensions_mut().insert(entry.identified.clone());
     let response = next.run(request).await;
     entry.finish(response.status().as_u16());
     response
@@ -68,6 +70,7 @@ struct Entry {
     method: Method,
     path: String,
     status: Option<u16>,
+    identified: Identified,
 }
 
 impl Entry {
@@ -93,8 +96,8 @@ impl Drop for Entry {
         let client = self.client.address.map(tracing::field::display);
         let (user, certificate) = (self.user.as_deref(), self.client.subject.as_deref());
         let (method, path, status) = (self.method.as_str(), self.path.as_str(), self.status);
+        let omitted = (omitted > 0).then_some(omitted);
         if self.is_refused() {
-            let omitted = (omitted > 0).then_some(omitted);
             tracing::warn!(
                 client,
                 user,
@@ -106,10 +109,19 @@ impl Drop for Entry {
                 "refused a REST request"
             );
         } else if status.is_some() {
-            tracing::info!(client, user, certificate, method, path, status, "handled a REST request");
+            tracing::info!(
+                client,
+                user,
+                certificate,
+                method,
+                path,
+                status,
+                omitted,
+                "handled a REST request"
+            );
         } else {
             let message = "a REST client disconnected before the response; its request may have taken effect";
-            tracing::info!(client, user, certificate, method, path, "{message}");
+            tracing::info!(client, user, certificate, method, path, omitted, "{message}");
         }
     }
 }
@@ -138,7 +150,7 @@ impl Limits {
             return (has_room && self.failsafe_sources.insert((entry.client.address, entry.status)))
                 .then_some(0);
         }
-        if !entry.is_refused() {
+        if entry.identified.0.get().is_some() || matches!(entry.status, Some(200..300)) {
             return Some(0);
         }
         if self.refusals == REFUSALS_MAX {
@@ -156,7 +168,14 @@ mod tests {
 
     fn post(path: &str, status: u16) -> Entry {
         let (client, path) = (ClientInfo::default(), path.to_owned());
-        Entry { client, user: None, method: Method::POST, path, status: Some(status) }
+        Entry {
+            client,
+            user: None,
+            method: Method::POST,
+            path,
+            status: Some(status),
+            identified: Identified::default(),
+        }
     }
 
     #[test]
@@ -170,6 +189,17 @@ mod tests {
         assert_eq!(logged(start, post("/restart", 200)).len(), 150);
         assert_eq!(logged(start + PERIOD, post("/failsafe", 200)).len(), 1);
         assert_eq!(logged(start + PERIOD, post("/restart", 403))[..2], [50, 0]);
+    }
+
+    #[test]
+    fn every_failure_of_an_unidentified_client_is_limited() {
+        for status in [Some(400), Some(408), Some(413), Some(503), None] {
+            let (mut limits, mut entry) = (Limits::new(), post("/join", 0));
+            entry.status = status;
+            assert_eq!((0..150).filter_map(|_| limits.admit(Time(1), &entry)).count(), 100, "{status:?}");
+            entry.identified.0.get_or_init(|| ());
+            assert_eq!(limits.admit(Time(1), &entry), Some(0));
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ use super::state::Api;
 use crate::config::{Allowlist, Rest};
 use crate::host::secret::{self, BEARER_DIGEST_FIELD};
 use crate::store::directory::{Directory, Member};
+use crate::telemetry::rate_limit;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, header};
@@ -16,9 +17,14 @@ use axum::response::{IntoResponse as _, Response};
 use primacy_tls::ClientAuth;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+
+/// An extension of a request, which is set once its client has passed a control that not every client passes.
+#[derive(Clone, Default)]
+pub(super) struct Identified(pub(super) Arc<OnceLock<()>>);
 
 pub(super) fn is_mutating(method: &Method) -> bool {
     [Method::POST, Method::PATCH, Method::PUT, Method::DELETE].contains(method)
@@ -50,6 +56,11 @@ pub(super) async fn authorize(
                 response.headers_mut().remove(header::WWW_AUTHENTICATE);
             }
             return Ok(response);
+        }
+        if let Some(Identified(mark)) =
+            request.extensions().get().filter(|_| !api.settings.get().rest.is_open())
+        {
+            mark.get_or_init(|| ());
         }
     }
     Ok(next.run(request).await)
@@ -138,7 +149,9 @@ async fn any_resolves_to(hosts: BTreeSet<String>, address: IpAddr) -> bool {
         match lookup_host((host.as_str(), 0)).await {
             Ok(mut resolved) => resolved.any(|socket| socket.ip().to_canonical() == address),
             Err(error) => {
-                tracing::warn!(%host, %error, "could not resolve a host of restapi.allowlist; its requests are denied");
+                if rate_limit::is_due("allowlist") {
+                    tracing::warn!(%host, %error, "could not resolve a host of restapi.allowlist; its requests are denied");
+                }
                 false
             }
         }

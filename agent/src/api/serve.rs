@@ -7,6 +7,7 @@ use super::request::{CLIENT_TIMEOUT, ClientInfo};
 use super::routes::router;
 use super::state::Api;
 use crate::host::open_files;
+use crate::telemetry::rate_limit::is_due;
 use axum::Router;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -82,12 +83,13 @@ impl AcceptGate {
 pub fn start(listener: TcpListener, api: Api, tls: Tls) -> io::Result<AcceptGate> {
     let backlog = i32::try_from(api.settings.get().rest.backlog).unwrap_or(i32::MAX);
     rustix::net::listen(&listener, backlog.max(BACKLOG_MIN))?;
-    start_bounded(listener, router(api), tls, open_files::for_rest_api())
+    start_bounded(listener, router(api), tls, open_files::for_http_port())
 }
 
-/// Like [`start`], with other routes and at most 256 connections.
+/// Like [`start`], with other routes.
 pub fn start_router(listener: TcpListener, router: Router, tls: Tls) -> io::Result<AcceptGate> {
-    start_bounded(listener, router, tls, 256)
+    rustix::net::listen(&listener, BACKLOG_MIN)?;
+    start_bounded(listener, router, tls, open_files::for_http_port())
 }
 
 fn start_bounded(
@@ -147,7 +149,7 @@ async fn accept(
             biased;
             Ok(()) = stage.changed() => continue,
             Some(ended) = connections.join_next() => {
-                if ended.is_err_and(|error: tokio::task::JoinError| error.is_panic()) {
+                if ended.is_err_and(|error: tokio::task::JoinError| error.is_panic()) && is_due("REST panic") {
                     tracing::error!("a REST API handler panicked; its connection was closed");
                 }
                 continue;
@@ -169,7 +171,9 @@ async fn accept(
                 connections.spawn(hold_at_first(busy, connection));
             }
             Err(error) => {
-                tracing::warn!(%error, "could not accept a REST API connection; check the limit on open files");
+                if is_due("REST accept") {
+                    tracing::warn!(%error, "could not accept a REST API connection; check the limit on open files");
+                }
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
@@ -337,6 +341,21 @@ mod tests {
         for _ in 0..slow.len() {
             assert!(read_all(send(address, CHECK)).starts_with("HTTP/1.1 200"));
         }
+    }
+
+    #[test]
+    fn idle_connections_displace_no_health_check_of_a_witness_or_proxy() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        listener.set_nonblocking(true).expect("a socket that doesn't block");
+        let address = listener.local_addr().expect("an address");
+        start_router(listener, Router::new().fallback(async || ()), watch::channel(None).1)
+            .expect("a thread")
+            .open();
+        let mut check = send(address, "");
+        let _idle: Vec<_> = (0..270).map(|_| send(address, "")).collect();
+        assert!(read_all(send(address, CHECK)).starts_with("HTTP/1.1 200"), "all have been accepted");
+        check.write_all(CHECK.as_bytes()).expect("a request");
+        assert!(read_all(check).starts_with("HTTP/1.1 200"));
     }
 
     #[test]

@@ -11,8 +11,8 @@ use std::time::Duration;
 /// The delay before a port that is in use is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// File descriptors beyond the REST API's that clients cannot use up, so that the agent can always send its heartbeats.
-const RESERVED_FILES: usize = 768;
+/// File descriptors beyond those of the HTTP ports that clients cannot use up, so that the agent can always send its heartbeats.
+const RESERVED_FILES: usize = 512;
 
 /// Runs the proxy from the time at which the settings ask for one until the agent exits.
 pub fn embed(settings: &LiveSettings) {
@@ -37,7 +37,8 @@ fn is_wanted(settings: &Arc<Settings>) -> bool {
 async fn run(settings: &LiveSettings) {
     let (mut reloads, failures) = (settings.subscribe(), LogRateLimiter::default());
     while reloads.wait_for(is_wanted).await.is_ok() {
-        match Service::start(settings, true, RESERVED_FILES + crate::host::open_files::for_rest_api()).await {
+        match Service::start(settings, true, RESERVED_FILES + crate::host::open_files::for_http_port()).await
+        {
             Ok(service) => {
                 let mut applied = settings.get().proxy.clone();
                 while reloads.changed().await.is_ok() && is_wanted(&settings.get()) {

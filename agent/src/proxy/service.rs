@@ -6,6 +6,7 @@ use super::self_check;
 use crate::api;
 use crate::config::live::LiveSettings;
 use crate::config::{Address, ProxyPorts};
+use crate::host::open_files;
 use crate::status::proxies::{Condition, ProxyReport};
 use anyhow::Context as _;
 use primacy_proxy::{Limits, Listener, Proxy, Route};
@@ -55,6 +56,7 @@ impl Service {
     ) -> anyhow::Result<Service> {
         let ports = settings.get().proxy.ports.clone();
         check_source(&ports)?;
+        let reserved_files = reserved_files + ports.http.as_ref().map_or(0, |_| open_files::for_http_port());
         let (mut listeners, mut kinds, mut http) = (Vec::new(), Vec::new(), None);
         for (key, address) in ports.addresses() {
             let socket = bind(key, address).await?;

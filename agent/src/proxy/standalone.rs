@@ -11,8 +11,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// File descriptors that clients cannot use up: for etcd, the agents and the HTTP port.
-const RESERVED_FILES: usize = 320;
+/// File descriptors that clients cannot use up: for the threads, etcd and the agents.
+const RESERVED_FILES: usize = 128;
 
 /// Serves until `SIGTERM` or `SIGINT`, and then drains. `SIGHUP` calls `reload`.
 ///

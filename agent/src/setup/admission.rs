@@ -40,7 +40,9 @@ async fn authority(settings: &Settings) -> Result<Authority, Denial> {
     let loaded = spawn_blocking(move || Authority::load(&pki.dir)).await.map_err(unavailable)?;
     // The client is not authenticated yet, so only the log gets the details.
     loaded.map_err(|error| {
-        tracing::error!("could not serve a join: {error:#}");
+        if crate::telemetry::rate_limit::is_due("join") {
+            tracing::error!("could not serve a join: {error:#}");
+        }
         unavailable("it cannot read the cluster CA; see its log")
     })
 }

@@ -1,11 +1,26 @@
 //! Limits a repeated log message to once a minute. Messages that differ only in their digits, such as times
 //! or process IDs, count as the same.
 
+use crate::host::clock::now;
 use primacy_core::{Span, Time};
 use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
 
 /// How long a repeated message is suppressed.
 const INTERVAL: Span = Span::secs(60);
+
+/// Whether the place in the code with this name may log, if it has no state in which to keep a [`LogRateLimiter`].
+pub fn is_due(place: &'static str) -> bool {
+    static PLACES: Mutex<BTreeMap<&str, LogRateLimiter>> = Mutex::new(BTreeMap::new());
+    PLACES
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .entry(place)
+        .or_default()
+        .is_due(now(), "")
+        .is_some()
+}
 
 /// The rate limit for one place in the code that logs. It remembers only the last message.
 #[derive(Default)]
