@@ -76,6 +76,7 @@ const KEYS: &[(Kind, &str, &[&str])] = &[
     (TEXT, "primacy.pgbouncer", &["username", "password", "cacert", "certfile", "keyfile", "config_dir"]),
     (TEXT, "primacy.pgbouncer", &["drain_timeout", "pause_timeout", "resume_delay"]),
     (COUNT, "primacy", &["disk_reserve_mb"]),
+    (Kind::Used(Shape::Flag), "primacy", &["require_proxy_source"]),
     (COUNT, "primacy.aside", &["keep"]),
     (TEXT, "primacy.aside", &["max_age", "dir", "delete_for_space"]),
     (Kind::Used(Shape::Flag), "tags", &["nofailover", "nosync"]),

@@ -109,7 +109,7 @@ impl ProxyArgs {
             Source::for_command(self.config.as_deref(), None, options).read(None).map_err(with_own_remedies)
         };
         let document = Source::of(self.config.as_deref()).document().unwrap_or_default();
-        let proxy = ProxySettings::read(&self.apply_to(&document["proxy"]));
+        let mut proxy = ProxySettings::read(&self.apply_to(&document["proxy"]));
         if !proxy.errors.is_empty() && (self.config.is_none() || !document.is_null()) {
             return Err(proxy.errors.join("\n"));
         }
@@ -122,6 +122,10 @@ impl ProxyArgs {
         };
         if let Some(other) = self.scope.as_ref().filter(|scope| **scope != settings.scope) {
             return Err(format!("this configuration belongs to cluster {}, not {other}", settings.scope));
+        }
+        proxy.require_source(&document, &settings.postgres.connect);
+        if !proxy.errors.is_empty() {
+            return Err(proxy.errors.join("\n"));
         }
         let files = &settings.rest.client_tls;
         if files.trusted.is_some() || files.certificate.is_some() {

@@ -85,6 +85,19 @@ impl ProxySettings {
         }
         ProxySettings { ports, members, read_only, drain_timeout, embedded, errors: keys.errors }
     }
+
+    /// Applies `primacy.require_proxy_source` of a member's `document`. `own` is its `postgresql.connect_address`.
+    pub fn require_source(&mut self, document: &Value, own: &Address) {
+        let is_set = |key| flag(&document["primacy"][key]) == Some(true);
+        let is_shared = self.ports.limits.source_address.is_none_or(|source| own.host.parse() == Ok(source));
+        if is_set("require_proxy_source") && !is_set("witness") && self.ports.is_public() && is_shared {
+            self.errors.push(
+                "proxy.source_address: set it to a second address of this host, or the pg_hba.conf lines for members would \
+                 apply to every client. To accept that, set primacy.require_proxy_source to false"
+                    .to_owned(),
+            );
+        }
+    }
 }
 
 impl ProxyPorts {

@@ -206,6 +206,7 @@ impl Settings {
         })?;
         settings.rest.complete(&document["restapi"], alternative);
         settings.unknown = unknown;
+        settings.proxy.require_source(&document, &settings.postgres.connect);
         settings.warnings.extend_from_slice(&settings.proxy.errors);
         settings.warnings.extend(settings.methods.problems());
         settings.warnings.append(&mut settings.slots.warnings);

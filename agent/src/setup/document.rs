@@ -32,7 +32,7 @@ pub(super) fn new_cluster(scope: &str, locale: &str) -> anyhow::Result<Section> 
             "replication": login("replicator")?,
             "rewind": login("rewinder")?,
         }},
-        "primacy": {"disk_reserve_mb": 256},
+        "primacy": {"disk_reserve_mb": 256, "require_proxy_source": true},
         "bootstrap": {
             "dcs": {
                 "synchronous_mode": "quorum",
