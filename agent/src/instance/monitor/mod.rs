@@ -1,5 +1,6 @@
 //! Observes the local instance: probes for the core, hang detection, and background checks.
 
+mod address;
 mod checksums;
 mod exits;
 mod health;

@@ -4,7 +4,7 @@ use super::checksums::ChecksumWatch;
 use super::exits::Exits;
 use super::health::HealthCheck;
 use super::space::SpaceCheck;
-use super::{observation, progress, remote_apply};
+use super::{address, observation, progress, remote_apply};
 use crate::host::clock::{deadline, duration, now, sleep, tick};
 use crate::host::process::has_exited;
 use crate::instance::adapter;
@@ -20,6 +20,7 @@ use crate::status::Details;
 use crate::status::wait_reason::wait_reason;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::instance::{Foreign, Instance, Observation, Op};
+use primacy_core::policy::address::Verdict;
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::{Lsn, Name, Span, Time};
 use primacy_postgres::{Error, ServerStatus};
@@ -27,7 +28,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// The longest interval between probes of a running server; `loop_wait` can shorten it.
 const IDLE_INTERVAL: Span = Span::secs(1);
@@ -51,6 +52,7 @@ pub struct Monitor {
     follower: Rc<Follower>,
     health: HealthCheck,
     space: SpaceCheck,
+    address: watch::Receiver<address::Finding>,
     checksums: ChecksumWatch,
     exits: RefCell<Exits>,
     /// Notified when an operation begins.
@@ -75,6 +77,7 @@ impl Monitor {
             operations,
             health: HealthCheck::new(ctx.clone()),
             space: SpaceCheck::start(ctx.clone()),
+            address: address::start(ctx.clone()),
             ctx,
             guard,
             follower,
@@ -172,6 +175,14 @@ impl Monitor {
             self.warn(&format!("the health check of PostgreSQL failed: {error}"));
             (Instance::Unknown, Details::default())
         });
+        let (address, is_leader) =
+            (self.address.borrow().verdict, self.ctx.with_node(|node| node.lease().is_some()) == Some(true));
+        if address == Verdict::HandOver && is_leader && instance.is_running() {
+            self.warn(
+                "the health check of PostgreSQL failed: it cannot be reached at postgresql.connect_address",
+            );
+            instance = Instance::Unknown;
+        }
         let state = state_file::load(&self.ctx.data_dir, &self.ctx.run_dir);
         match &state {
             Err(error) if instance != Instance::Unknown => {
@@ -199,7 +210,9 @@ impl Monitor {
             self.mark_changed();
         }
         self.last_is_outdated.set(false);
-        Observation { instance, saved: state.ok(), full: self.space.is_full() }
+        // On a standby, `full` only makes the member ineligible.
+        let full = self.space.is_full() || address == Verdict::Unreachable && !is_leader;
+        Observation { instance, saved: state.ok(), full }
     }
 
     /// The process ID of the postmaster. It is read from the data directory only once for each start.
@@ -285,7 +298,12 @@ impl Monitor {
         let followers = probe.followers.iter().map(|(name, lsn)| (Name::from(name.as_str()), Lsn(*lsn)));
         let checkpointed = probe.checkpoint == probe.position.timeline;
         let acks = self.sync_standbys(probe.acks.as_ref());
-        let followers = cascade::followers(&self.ctx, followers.collect(), acks.needed > 0);
+        // Continuing without synchronous standbys would leave no member that can be elected.
+        let followers = if probe.followers.is_empty() && self.address.borrow().may_hand_over {
+            self.assumed_followers(&acks)
+        } else {
+            cascade::followers(&self.ctx, followers.collect(), acks.needed > 0)
+        };
         Instance::Primary { data, followers, checkpointed, acks }
     }
 
@@ -339,8 +357,8 @@ impl Monitor {
         Ok((Instance::Primary { data, followers, checkpointed, acks }, details))
     }
 
-    /// The standbys of a primary that cannot be queried. They are assumed to stay connected, so that commits keep waiting
-    /// for them, but not to advance.
+    /// The standbys of a primary that cannot be queried or reached. They are assumed to stay connected, so that commits keep
+    /// waiting for them, but not to advance.
     fn assumed_followers(&self, acks: &SyncStandbys) -> BTreeMap<Name, Lsn> {
         let unconfirmed = |name: &Name| (name.clone(), Lsn(0));
         match &*self.last.borrow() {
