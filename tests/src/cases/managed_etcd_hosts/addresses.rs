@@ -6,8 +6,9 @@ use anyhow::{Result, ensure};
 
 use super::hosts::{self, default_etcd, wait_members};
 use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_until};
+use crate::cases::procedures::deployment::etcdctl;
 
-/// A standby moves as planned, and the primary while it runs. Both keep their etcd members.
+/// A standby moves as planned, and the primary while it runs, which makes it hand over. Both keep their etcd members.
 pub fn three_hosts(cluster: &Cluster) -> Result<()> {
     let [a, b, c] = hosts::start(cluster, &default_etcd(cluster))?;
     for (node, is_planned) in [(&c, true), (&a, false)] {
@@ -17,7 +18,11 @@ pub fn three_hosts(cluster: &Cluster) -> Result<()> {
         }
         change_address(cluster, node)?;
         if !is_planned {
-            b.wait_log("no WAL received")?;
+            hosts::check_writes(&[&b, &c])?;
+            wait_until("the unreachable member is ineligible", TIMEOUT, || {
+                let records = etcdctl(&b, &["get", "--prefix", "/service/main/primacy/"])?.checked()?;
+                Ok(records.lines().any(|it| it.contains(r#""name":"h1""#) && it.contains(r#""priority":0"#)))
+            })?;
             hosts::stop(node)?;
         }
         edit_file(node, node)?;

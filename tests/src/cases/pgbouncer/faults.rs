@@ -191,3 +191,17 @@ pub fn failover_spares_other_entries(cluster: &Cluster) -> Result<()> {
     ensure!(text.contains("due to user request"), "the standby's client was disconnected: {text}");
     Ok(())
 }
+
+/// The check of the candidate's file also stops a scheduled switchover and that of a rolling restart.
+pub fn unattended_switchovers(cluster: &Cluster) -> Result<()> {
+    let ([first, second], pooler) = start(cluster, json!({}))?;
+    cluster.wait_electable(&[&second])?;
+    fs::remove_file(pooler.member_file("h2"))?;
+    let at = first.sh("date -Iseconds -d '5 seconds'")?;
+    first.cli(&["switchover", "--force", "--scheduled", at.trim()])?.checked()?;
+    first.wait_log("h2.ini")?;
+    let output = first.cli(&["restart", "--rolling", "--force"])?;
+    ensure!(!output.success && output.text.contains("h2.ini"), "{}", output.text);
+    ensure!(first.is_ok("/primary"), "the primary has changed");
+    pooler.wait_serves(first.host)
+}

@@ -20,6 +20,7 @@ pub const CASES: &[Case] = &[
     Case::full("pgbouncer-failover", faults::black_holed_primary),
     Case::full("pgbouncer-mistakes", faults::mistakes),
     Case::full("pgbouncer-new-member", faults::unprepared_candidate),
+    Case::full("pgbouncer-unattended", faults::unattended_switchovers),
     Case::full("pgbouncer-other-entries", faults::failover_spares_other_entries),
 ];
 

@@ -100,6 +100,46 @@ pub fn exposure(cluster: &Cluster) -> Result<()> {
     a.wait_log("looks like a secret")
 }
 
+/// In a new cluster, neither the clients of a proxy nor the certificates of the applications' CA get a member's access.
+pub fn defaults(cluster: &Cluster) -> Result<()> {
+    const KEY: &str = "primacy.require_proxy_source";
+    let (_, [a, b]) = start(cluster, false)?;
+    a.sh("openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=app -keyout app.key -out app.crt")?;
+    a.configure(json!({"postgresql": {"parameters": {"ssl_ca_file": a.home().join("app.crt")}}}));
+    a.cli(&["reload", "h1"])?.checked()?;
+    deployment::etcdctl(&a, &["get", "/lab"])?.checked()?;
+    ensure!(!deployment::etcdctl(&a, &["--cert=app.crt", "--key=app.key", "get", "/lab"])?.success);
+
+    let public = format!("{}:5000", b.host.address());
+    let (program, file) = (b.program(), b.config_file());
+    let validate = || b.try_run(&[&program, "validate", "--ignore-listen-port", &file]);
+    refused(b.try_run(&["timeout", "10", &program, "proxy", &file, "--read-write", &public])?, KEY)?;
+    for source in [None, Some(b.host.address())] {
+        b.configure(json!({"proxy": {"read_write": public, "source_address": source}}));
+        refused(validate()?, KEY)?;
+        refused(b.cli(&["reload", "h2"])?, KEY)?;
+    }
+    b.configure(json!({"proxy": {"source_address": "127.0.0.9"}}));
+    validate()?.checked()?;
+    b.configure(json!({"proxy": {"source_address": null}, "primacy": {"require_proxy_source": null}}));
+    b.cli(&["reload", "h2"])?.checked()?;
+    b.wait_log("Set proxy.source_address")
+}
+
+/// Clients without credentials cannot fill the log, or keep an operator's request out of it.
+pub fn anonymous_log(cluster: &Cluster) -> Result<()> {
+    let (_, [a]) = start(cluster, false)?;
+    ensure!(request(&a, "/join?[1-500]", &["-d", "{"])?.0 == 400);
+    a.sh("mv tls/ca.key tls/moved.key")?;
+    ensure!(request(&a, "/join?[1-500]", &[])?.0 == 503);
+    ensure!(a.rest("POST", "/switchover", json!({}))?.code == 400);
+    a.wait_log("/switchover")?;
+    let lines =
+        ["handled a REST request", "could not serve a join"].map(|text| a.log().matches(text).count());
+    ensure!(matches!(lines, [100..=201, 1..=2]), "{lines:?} lines were logged");
+    Ok(())
+}
+
 /// With only an allowlist, which names no member, the leader gets grants and a client with the nonce does not.
 pub fn failsafe(cluster: &Cluster) -> Result<()> {
     cluster.configure(json!({"restapi": {"allowlist": ["127.0.0.200"], "authentication": null}}));

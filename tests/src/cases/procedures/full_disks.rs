@@ -1,6 +1,7 @@
 //! The runbook's "Disks are full". Each host has one small volume for PostgreSQL, etcd and the run directory.
 
 use std::fs;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -171,6 +172,48 @@ pub fn other_files(cluster: &Cluster) -> Result<()> {
     etcdctl(a, &["put", "/lab/key", "value"])?.checked()?;
     a.sh("rm volume/other.*")?;
     check(&ledger, &nodes, c, 2)
+}
+
+/// The slot of a standby that is down retains more WAL than is free. It is dropped only once that stops the writers.
+pub fn absent_standby(cluster: &Cluster) -> Result<()> {
+    const DROPPED: &str = "dropping a member's slot";
+    let (ledger, nodes) = start(cluster, ext4, [600; 3])?;
+    let [a, b, c] = &nodes;
+    let fall_behind = || {
+        c.stop()?;
+        (0..15).try_for_each(|_| {
+            a.sql("SELECT txid_current(), pg_logical_emit_message(false, '', ''), pg_switch_wal()").map(drop)
+        })
+    };
+    let leave = |free| {
+        [b, a].into_iter().try_for_each(|node| {
+            node.sh(&format!(
+                "fallocate -l $(($(df -m --output=avail volume | tail -1) - {free}))M volume/other{free}"
+            ))
+            .map(drop)
+        })
+    };
+    // No switchover may relieve the primary.
+    for standby in [b, c] {
+        standby.configure(json!({"tags": {"nofailover": true}}));
+        standby.cli(&["reload", &standby.name()])?.checked()?;
+    }
+    fall_behind()?;
+    leave(200)?;
+    // The agents remember the rapid growth for 30 s, and check the slots every second.
+    std::thread::sleep(Duration::from_secs(35));
+    a.sql("CHECKPOINT")?;
+    std::thread::sleep(Duration::from_secs(5));
+    ensure!(!a.log().contains(DROPPED), "the primary dropped the slot although it could write");
+    [a, b, c].iter().try_for_each(|node| node.sh("rm -f volume/other200 volume/ballast").map(drop))?;
+    c.start()?;
+    check(&ledger, &nodes, a, 1)?;
+
+    fall_behind()?;
+    a.sql("CHECKPOINT")?;
+    leave(100)?;
+    a.wait_log(DROPPED)?;
+    wait_until("the primary commits", TIMEOUT, || ledger.write(a).map(|_| true))
 }
 
 /// Without a reserve, `doctor` warns, and `reinit --delete-old-data` works on a volume without a free block.

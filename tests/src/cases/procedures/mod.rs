@@ -61,6 +61,7 @@ pub const CASES: &[Case] = &[
     Case::full("full-disks-primary-lost", full_disks::losing_the_primary),
     Case::full("full-disks-enlarge", full_disks::enlarging),
     Case::full("full-disks-other-files", full_disks::other_files),
+    Case::full("full-disks-standby-down", full_disks::absent_standby),
     Case::full("full-disks-reclone", full_disks::recloning),
     // managed-etcd.md, members.md, and etcd in runbook.md
     Case::full("procedure-lost-quorum", lost_quorum::hosts_return),
@@ -81,5 +82,7 @@ pub const CASES: &[Case] = &[
     Case::full("security-revocation", access::revocation),
     Case::full("security-joining", access::joining),
     Case::full("security-exposure", access::exposure),
+    Case::full("security-defaults", access::defaults),
+    Case::full("security-anonymous-log", access::anonymous_log),
     Case::full("security-failsafe", access::failsafe),
 ];
