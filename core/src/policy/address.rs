@@ -58,8 +58,7 @@ pub struct Reachability {
 }
 
 impl Reachability {
-    /// A lost address needs no confirmation from the standbys. With a long `wal_receiver_timeout`, that would come only after
-    /// the leader has removed them from the quorum.
+    /// A lost address needs no confirmation from the standbys. They notice only after `wal_receiver_timeout`.
     pub fn observe(&mut self, now: Time, address: LocalAddress, standbys: Standbys) -> Verdict {
         let is_missing = address != LocalAddress::Present;
         let is_unreachable =
