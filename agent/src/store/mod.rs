@@ -24,6 +24,7 @@ pub use backend::StoreError;
 pub use etcd::health::{EtcdHealth, EtcdMember, EtcdStatus, etcd_health};
 pub use etcd::lease_watch::Sighting;
 pub use etcd::metrics::EtcdMetrics;
+pub use etcd::roster::remembered_hosts;
 pub use etcd::{EtcdClient as StoreClient, Membership, timeout_limit};
 #[cfg(test)]
 pub use etcd::{saved_cluster_id, testing};

@@ -79,11 +79,17 @@ pub(super) async fn witnesses(settings: &Settings, snapshot: Option<&Snapshot>) 
     if let Some(Snapshot { contents, view, .. }) = snapshot {
         let names = contents.notes.keys().filter_map(|key| key.rsplit('/').next());
         let scheme = if settings.rest.endpoint().tls { "https" } else { "http" };
+        let etcd_members = crate::store::remembered_hosts(settings);
         let is_member =
             |name: &str| view.members.contains_key(&Name::from(name)) || contents.members.contains_key(name);
         endpoints.extend(names.filter(|name| !is_member(name)).filter_map(|name| {
             let address = hosts::claim_in(&contents.notes, name)?.address;
-            Some((name.to_owned(), Endpoint::from_url(&format!("{scheme}://{address}/patroni"))?))
+            let mut endpoint = Endpoint::from_url(&format!("{scheme}://{address}/patroni"))?;
+            // Only etcd's member list follows a change of the host's address.
+            if let Some((etcd, _)) = etcd_members.iter().find(|(_, member)| *member == name) {
+                endpoint.address.host = etcd.parse::<Endpoint>().ok()?.address.host;
+            }
+            Some((name.to_owned(), endpoint))
         }));
     }
     endpoints.extend(settings.witness.then(|| (settings.name.to_string(), settings.rest.endpoint())));

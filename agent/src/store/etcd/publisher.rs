@@ -9,7 +9,7 @@ use crate::config::live::LiveSettings;
 use crate::config::{Endpoint, pause};
 use crate::host::clock::{duration, sleep, span};
 use crate::status::Notes;
-use crate::store::backend::StoreError;
+use crate::store::backend::{Backend as _, StoreError};
 use crate::store::directory::{Directory, Member};
 use crate::store::patroni_keys::{self, Published};
 use crate::store::{dynamic_config, hosts};
@@ -100,7 +100,7 @@ impl Publisher {
         loop {
             let desired = state.borrow_and_update().clone();
             if self.last_write.is_some() {
-                self.report_duplicate_agent(&desired.member);
+                self.report_duplicate_agent(&desired.member).await;
             }
             let mut delay = match self.publish(&desired).await {
                 Ok(()) => (self.renewed_at + self.lease_ttl / 2).saturating_duration_since(Instant::now()),
@@ -127,10 +127,12 @@ impl Publisher {
 
     /// Logs an error if another agent overwrites this member's key. If that one has replaced this host, the agent stops: its standby
     /// would acknowledge commits under a name that elections attribute to the other data directory.
-    fn report_duplicate_agent(&mut self, own: &Member) {
+    async fn report_duplicate_agent(&mut self, own: &Member) {
         let other = duplicate_agent(own, self.directory.lock().members.get(self.me.as_str()));
         let recent = self.reported_duplicate.as_ref().filter(|(_, at)| at.elapsed().as_secs() < 60);
-        if let Some(other) = other.filter(|other| recent.is_none_or(|(reported, _)| reported != other)) {
+        if let Some(other) = other.filter(|other| recent.is_none_or(|(reported, _)| reported != other))
+            && self.is_overwritten(own).await
+        {
             let claim = hosts::claim_in(&self.directory.lock().notes, self.me.as_str());
             if claim.is_some_and(|claim| claim.address == other.address.to_string()) {
                 tracing::error!(
@@ -148,6 +150,13 @@ impl Publisher {
             }
             self.reported_duplicate = Some((other, std::time::Instant::now()));
         }
+    }
+
+    /// Reads the member key from etcd. The cache can still have the one from before a change of this host's address.
+    async fn is_overwritten(&self, own: &Member) -> bool {
+        let key = self.client.paths.patroni(&format!("members/{}", self.me));
+        let entry = self.client.get(key, REQUEST_TIMEOUT * 5).await.ok().flatten();
+        duplicate_agent(own, entry.and_then(|it| serde_json::from_slice(&it.value).ok()).as_ref()).is_some()
     }
 
     async fn publish(&mut self, desired: &Published) -> Result<(), StoreError> {
