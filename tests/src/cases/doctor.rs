@@ -189,6 +189,7 @@ fn cluster_findings(cluster: &Cluster) -> Result<()> {
 
 fn storage_findings(cluster: &Cluster) -> Result<()> {
     let archive = cluster.archive(Tool::Cp)?;
+    cluster.parameters(json!({"restore_command": archive.restore_command()}));
     let [node] = cluster.start()?;
     node.sql("CREATE TABLE t AS SELECT generate_series(1, 1000)")?;
     expect_none(&node, "--skip=cluster,etcd,host,postgres.fencing")?;
