@@ -50,9 +50,11 @@ pub fn run(ctx: &Context, shared: &Shared) {
             levels.extend(has_database.then(|| (level, dir.clone(), volume.gauge.needed())));
             spaces.push((volume.gauge.headroom(), capacity));
         }
+        let wal = ctx.data_dir.join("pg_wal").metadata().ok().and_then(|found| volumes.get(&found.dev()));
         {
             let disk = &mut ctx.status.lock().disk;
             (disk.level, disk.path, disk.needed) = levels.into_iter().max().unwrap_or_default();
+            disk.wal = wal.map(|volume| volume.gauge.clone()).unwrap_or_default();
             disk.space = spaces.into_iter().min();
         }
         shared.measured.notify_one();
