@@ -7,10 +7,8 @@ use crate::protocol::inquiry::{Answer, Question};
 use crate::protocol::notice::Notice;
 use crate::query::crash;
 use crate::state::State;
-use crate::state::crash::Examination;
 use crate::state::inquiries::Purpose;
 use crate::types::{Span, Time};
-use alloc::boxed::Box;
 
 /// The time for reading the control file, or the WAL that the standbys lack.
 const READ_TIMEOUT: Span = Span::secs(3);
@@ -18,9 +16,9 @@ const READ_TIMEOUT: Span = Span::secs(3);
 /// Takes the next step towards the choice, and returns whether crash recovery may start.
 pub(crate) fn choose(state: &mut State, out: &mut Output) -> bool {
     let Some(end) = crash::examinable_end(state, out.now) else { return true };
-    let verdict = match &state.crash {
+    let verdict = match state.crash.get() {
         None => {
-            state.crash = Some(Box::new(Examination::new(end)));
+            state.crash.begin(end);
             state.health.note_healthy(out.now, state.settings.config());
             inquiry::ask(state, out, Purpose::Crash, Question::ReplayBytes(end), READ_TIMEOUT);
             return false;
@@ -37,7 +35,7 @@ pub(crate) fn choose(state: &mut State, out: &mut Output) -> bool {
         }
         Err(reason) => {
             out.report(Notice::CrashRecovery { reason });
-            state.crash.get_or_insert_default().choose_recovery();
+            state.crash.choose_recovery();
             true
         }
     }
@@ -45,30 +43,30 @@ pub(crate) fn choose(state: &mut State, out: &mut Output) -> bool {
 
 /// Records an answer. The standbys are asked only if the recovery is long.
 pub(crate) fn on_answer(state: &mut State, out: &mut Output, question: Question, answer: Answer) {
-    let Some((found, quorum)) = state.crash.as_mut().zip(state.store.quorum().cloned()) else { return };
+    let Some(quorum) = state.crash.get().and(state.store.quorum().cloned()) else { return };
     match (question, answer) {
         (Question::ReplayBytes(end), Answer::ReplayBytes(bytes)) => {
             if !Crash::new(bytes, false).may_fail_over(&quorum) {
-                return found.choose_recovery();
+                return state.crash.choose_recovery();
             }
-            found.note_replay_bytes(bytes);
+            state.crash.note_replay_bytes(bytes);
             for name in quorum.members.keys() {
                 inquiry::ask(state, out, Purpose::Crash, Question::Candidacy(name.clone()), STANDBY_TIMEOUT);
             }
             inquiry::ask(state, out, Purpose::Crash, Question::Inventory(quorum, end), READ_TIMEOUT);
         }
         (Question::Candidacy(name), Answer::Candidacy(Some(candidacy))) => {
-            found.note_candidacy(name, candidacy)
+            state.crash.note_candidacy(name, candidacy)
         }
-        (Question::Inventory(..), Answer::Inventory(inventory)) => found.note_inventory(inventory),
+        (Question::Inventory(..), Answer::Inventory(inventory)) => state.crash.note_inventory(inventory),
         _ => {}
     }
 }
 
 /// Ends an examination whose answers no longer describe the server.
 pub(crate) fn forget_outdated(state: &mut State, now: Time) {
-    if state.crash.as_ref().is_some_and(|found| Some(found.end()) != crash::examinable_end(state, now)) {
-        state.crash = None;
+    if state.crash.get().is_some_and(|found| Some(found.end()) != crash::examinable_end(state, now)) {
+        state.crash.forget();
         state.inquiries.cancel(Purpose::Crash);
     }
 }

@@ -3,9 +3,7 @@
 use super::failsafe;
 use super::inquiry::ask;
 use super::output::Output;
-use crate::policy::retry::{
-    FAILSAFE_DELAY, FAILSAFE_TIMEOUT, PROBE_DELAY, PROBE_TIMEOUT, SUCCESSOR_TIMEOUT, SuccessorQueries,
-};
+use crate::policy::retry::{FAILSAFE_DELAY, FAILSAFE_TIMEOUT, PROBE_DELAY, PROBE_TIMEOUT, SUCCESSOR_TIMEOUT};
 use crate::protocol::inquiry::{Answer, Inquiry, Question};
 use crate::protocol::notice::Notice;
 use crate::protocol::peer::{FailsafeGrant, FailsafeRequest, ProbeResult};
@@ -46,7 +44,7 @@ fn request_grants(state: &mut State, out: &mut Output) {
     let Some(request) = early_failover::failsafe_request(state, out.now - grant_delay(state)) else { return };
     let FailsafeRequest { epoch, nonce, ttl, end, members } = request;
     for member in members {
-        if state.peers.grants().try_start(&member, out.now) {
+        if state.peers.try_request_grant(&member, out.now) {
             ask(
                 state,
                 out,
@@ -61,9 +59,9 @@ fn request_grants(state: &mut State, out: &mut Output) {
 fn query_successors(state: &mut State, out: &mut Output) {
     let members = successor::peers_to_query(state, out.now, state.peers.backlog());
     if members.is_empty() {
-        *state.peers.queries() = SuccessorQueries::default();
+        state.peers.end_queries();
         state.inquiries.cancel(Purpose::Successor);
-    } else if out.now >= state.peers.queries().next_query() && !state.inquiries.awaits(Purpose::Successor) {
+    } else if state.peers.may_query(out.now) && !state.inquiries.awaits(Purpose::Successor) {
         state.peers.begin_query(out.now);
         for member in members {
             ask(state, out, Purpose::Successor, Question::Candidacy(member), SUCCESSOR_TIMEOUT);
@@ -82,7 +80,7 @@ pub(crate) fn on_answer(state: &mut State, out: &mut Output, inquiry: Inquiry, a
         }
         Question::Grant { member, epoch, .. } => {
             let granted = answer == Answer::Granted;
-            state.peers.grants().finish(&member, out.now, granted);
+            state.peers.finish_grant_request(&member, out.now, granted);
             if granted {
                 failsafe::on_grant(state, out, FailsafeGrant { member, epoch, asked });
             }
@@ -98,11 +96,11 @@ fn on_candidacy(state: &mut State, out: &mut Output, member: Name, asked: Time, 
     let candidacy = match answer {
         // In failsafe mode the store is unreachable, so a cached registration proves nothing.
         Answer::Registered(candidacy) if !query::failsafe::is_active(state) => {
-            let alive = state.peers.queries().presume_alive(&member, out.now, ttl);
+            let alive = state.peers.presume_alive(&member, out.now, ttl);
             candidacy.filter(|_| alive)
         }
         other => {
-            state.peers.queries().reset(&member);
+            state.peers.end_presumption(&member);
             if let Answer::Candidacy(candidacy) = other { candidacy } else { None }
         }
     };

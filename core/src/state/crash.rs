@@ -3,6 +3,7 @@
 use crate::protocol::inquiry::Inventory;
 use crate::protocol::peer::Candidacy;
 use crate::types::{Name, Position};
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
 /// The answers about one crash. They are dropped as soon as the server, its WAL or the lease changes.
@@ -18,10 +19,6 @@ pub(crate) struct Examination {
 }
 
 impl Examination {
-    pub fn new(end: Position) -> Examination {
-        Examination { end, ..Examination::default() }
-    }
-
     /// The end of the crashed server's WAL.
     pub fn end(&self) -> Position {
         self.end
@@ -45,20 +42,45 @@ impl Examination {
     pub fn recovers(&self) -> bool {
         self.recovers
     }
+}
+
+/// The examination in progress, if any.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct CrashState(Option<Box<Examination>>);
+
+impl CrashState {
+    pub fn get(&self) -> Option<&Examination> {
+        self.0.as_deref()
+    }
+
+    pub fn begin(&mut self, end: Position) {
+        self.0 = Some(Box::new(Examination { end, ..Examination::default() }));
+    }
+
+    pub fn forget(&mut self) {
+        self.0 = None;
+    }
 
     pub fn note_replay_bytes(&mut self, bytes: u64) {
-        self.replay_bytes = Some(bytes);
+        self.update(|found| found.replay_bytes = Some(bytes));
     }
 
     pub fn note_candidacy(&mut self, member: Name, candidacy: Candidacy) {
-        self.candidacies.insert(member, candidacy);
+        self.update(|found| found.candidacies.extend([(member, candidacy)]));
     }
 
     pub fn note_inventory(&mut self, inventory: Inventory) {
-        self.inventory = inventory;
+        self.update(|found| found.inventory = inventory);
     }
 
     pub fn choose_recovery(&mut self) {
-        self.recovers = true;
+        self.update(|found| found.recovers = true);
+    }
+
+    fn update(&mut self, change: impl FnOnce(&mut Examination)) {
+        if let Some(found) = &mut self.0 {
+            change(found);
+        }
     }
 }

@@ -24,7 +24,6 @@ pub(crate) mod version;
 
 use crate::protocol::instance::{Instance, PersistentState};
 use crate::types::{Config, Incarnation, Name, Options};
-use alloc::boxed::Box;
 use alloc::sync::Arc;
 
 /// All components of one node.
@@ -61,7 +60,8 @@ pub(crate) struct State {
     pub inquiries: inquiries::Inquiries,
     #[cfg_attr(feature = "serde", serde(default))]
     pub peers: peers::PeerRequests,
-    pub crash: Option<Box<crash::Examination>>,
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub crash: crash::CrashState,
 }
 
 impl State {
@@ -82,7 +82,7 @@ impl State {
             requests: requests::OperatorRequests::default(),
             inquiries: inquiries::Inquiries::default(),
             peers: peers::PeerRequests::default(),
-            crash: None,
+            crash: crash::CrashState::default(),
         }
     }
 

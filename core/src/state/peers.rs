@@ -27,12 +27,28 @@ impl PeerRequests {
         self.next_probe = now + PROBE_INTERVAL;
     }
 
-    pub fn grants(&mut self) -> &mut FailsafeRetries {
-        &mut self.grants
+    pub fn try_request_grant(&mut self, member: &Name, now: Time) -> bool {
+        self.grants.try_start(member, now)
     }
 
-    pub fn queries(&mut self) -> &mut SuccessorQueries {
-        &mut self.queries
+    pub fn finish_grant_request(&mut self, member: &Name, now: Time, granted: bool) {
+        self.grants.finish(member, now, granted);
+    }
+
+    pub fn may_query(&self, now: Time) -> bool {
+        now >= self.queries.next_query()
+    }
+
+    pub fn end_queries(&mut self) {
+        self.queries = SuccessorQueries::default();
+    }
+
+    pub fn presume_alive(&mut self, member: &Name, now: Time, ttl: Span) -> bool {
+        self.queries.presume_alive(member, now, ttl)
+    }
+
+    pub fn end_presumption(&mut self, member: &Name) {
+        self.queries.reset(member);
     }
 
     pub fn begin_query(&mut self, now: Time) {

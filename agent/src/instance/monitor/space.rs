@@ -49,7 +49,7 @@ impl SpaceCheck {
     /// Whether this member should leave the primary's role to one with more space.
     pub fn is_full(&self) -> bool {
         let mut others = other_levels(&self.ctx);
-        let acks = self.ctx.settings().core.acks as usize;
+        let acks = self.ctx.settings().core.acks;
         let leader = self.ctx.with_node(|node| {
             let view = node.view();
             let leader = view.reign.as_ref().and_then(|lease| others.remove(lease.holder.as_str()));
