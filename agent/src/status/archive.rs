@@ -24,6 +24,9 @@ pub struct ArchiveStatus {
     pub held: Segments,
     /// This member can archive its `held` segments, so other members need not.
     pub uploads: bool,
+    /// The last timeline whose history file this member has archived with `archive_mode = always`. Older agents omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accepted: Option<primacy_core::Epoch>,
     /// No command is known that reads the archive.
     #[serde(skip)]
     pub unreadable: bool,

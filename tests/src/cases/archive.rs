@@ -19,7 +19,10 @@ pub const CASES: &[Case] = &[
     Case::full("archive-rebuild-store", rebuild_store),
     Case::full("archive-duplicate", duplicate),
     Case::full("archive-restore-drill", restore_drill),
-    Case::full("archive-unreadable-drill", unreadable_drill),
+    Case::full("archive-unreadable-drill", |cluster| unreadable_drill(cluster, "on")),
+    Case::full("archive-unreadable-drill-always", |cluster| unreadable_drill(cluster, "always")),
+    Case::full("archive-drill-made-readable", drill_made_readable),
+    Case::full("archive-always", always),
     Case::full("archive-upgrade", upgrade),
     Case::full("restore-on-new-host", new_host),
     Case::full("archive-environment", environment::commands_can_use_pgdata),
@@ -256,7 +259,42 @@ fn duplicate(cluster: &Cluster) -> Result<()> {
 }
 
 /// Without `restore_command`, the cluster takes a drill's timeline number. None of its WAL is added to that timeline.
-fn unreadable_drill(cluster: &Cluster) -> Result<()> {
+fn unreadable_drill(cluster: &Cluster, mode: &str) -> Result<()> {
+    let archive = archive(cluster)?;
+    cluster.parameters(json!({"archive_mode": mode}));
+    let [a, b] = cluster.start()?;
+    let backup = backup(&archive, &a)?;
+    let drill = archive.restore(&backup)?;
+    drill.sh("cp data/pg_wal/00000002.history archive/repo")?;
+    write(&a, 1)?;
+    cluster.switchover(&a, &b)?;
+    write(&b, 3)?;
+    wait_blocked(&archive, &b)?;
+    wait_error(&b, "restore drill")?;
+    cluster.switchover(&b, &a)?;
+    write(&a, 1)?;
+    wait_blocked(&archive, &a)?;
+    wait_error(&a, "restore drill")?;
+    drill.sh("rm archive/repo/00000002.history")?;
+    assert_eq!(restored_rows(&archive, &backup, &[&a, &b])?, "5");
+    Ok(())
+}
+
+/// Checks that many more attempts archive nothing after the drill's history file.
+fn wait_blocked(archive: &Archive, primary: &Node) -> Result<()> {
+    let later = || archive.files().into_iter().find(|name| name.as_str() > "00000002.history");
+    let failures = || anyhow::Ok(status(primary)?["failures"].as_u64().unwrap_or(0));
+    let before = failures()?;
+    // The agent wakes the archiver after each examination of the file, and the archiver then tries three times.
+    wait_until("the refusal has been examined", TIMEOUT, || {
+        Ok(later().is_some() || failures()? > before + 12)
+    })?;
+    assert_eq!(later(), None, "the cluster continues the drill's timeline");
+    Ok(())
+}
+
+/// Once the agent can read the drill's history file, it must not skip it as a duplicate.
+fn drill_made_readable(cluster: &Cluster) -> Result<()> {
     let archive = archive(cluster)?;
     let [a, b] = cluster.start()?;
     let backup = backup(&archive, &a)?;
@@ -264,16 +302,28 @@ fn unreadable_drill(cluster: &Cluster) -> Result<()> {
     drill.sh("cp data/pg_wal/00000002.history archive/repo")?;
     write(&a, 1)?;
     cluster.switchover(&a, &b)?;
-    let is_mixed = || archive.files().iter().any(|name| name.starts_with("000000020"));
     write(&b, 3)?;
-    // The agent wakes the archiver after each examination of the file, and the archiver then tries three times.
-    wait_until("the refusal has been examined", TIMEOUT, || {
-        Ok(is_mixed() || b.sql("SELECT failed_count > 12 FROM pg_stat_archiver")? == "t")
-    })?;
-    assert!(!is_mixed(), "WAL was archived under the drill's timeline");
     wait_error(&b, "restore drill")?;
+    let change = json!({"postgresql": {"parameters": {"restore_command": archive.restore_command()}}});
+    assert_eq!(b.rest("PATCH", "/config", change)?.code, 200);
+    wait_error(&b, "another server has archived its own timeline")?;
+    wait_blocked(&archive, &b)?;
     drill.sh("rm archive/repo/00000002.history")?;
     assert_eq!(restored_rows(&archive, &backup, &[&b, &a])?, "4");
+    Ok(())
+}
+
+/// With `archive_mode = always`, the members' duplicates in an unreadable archive do not stop archiving.
+fn always(cluster: &Cluster) -> Result<()> {
+    let archive = archive(cluster)?;
+    cluster.parameters(json!({"archive_mode": "always"}));
+    let [a, b] = cluster.start()?;
+    a.sql("CREATE TABLE t (n int)")?;
+    for (from, to) in [(&a, &b), (&b, &a)] {
+        cluster.switchover(from, to)?;
+        let last = write(to, 3)?;
+        wait_until("the new timeline is archived", TIMEOUT, || Ok(archive.files().contains(&last)))?;
+    }
     Ok(())
 }
 

@@ -11,8 +11,8 @@ use crate::instance::fencing::environment;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::archive::History;
 use primacy_core::policy::standby_cluster::is_standby_cluster;
-use primacy_core::{Node, Position};
-use primacy_postgres::archive::{Archive, Kind, Marker, WalFile};
+use primacy_core::{Epoch, Node, Position};
+use primacy_postgres::archive::{Archive, Kind, Marker, WalFile, history_name};
 use primacy_postgres::{Error, Instant};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -99,8 +99,10 @@ impl Archiver {
                 "archive_library cannot archive the last WAL segment; the other site must stream the WAL up to {end}"
             );
         } else if archive.is_enabled() && archive.has_command() {
-            let mut files = final_files(&archive, history, end).await?;
-            let is_queued = files.iter().any(|file| file.kind == Kind::History);
+            let refused = self.refused_timelines(history);
+            let mut files = final_files(&archive, history, end, &refused).await?;
+            let is_queued =
+                files.iter().any(|file| file.kind == Kind::History && file.timeline == end.epoch.0);
             let conflict = self.find_conflict(&archive, history, is_queued).await;
             let foreign = conflict.or(newest(&archive, end.epoch).await.1);
             // The other site's history owns the WAL from its switch point on.
@@ -123,6 +125,9 @@ impl Archiver {
                 if !self.confirm(&archive, name, archive.push(name, by).await).await {
                     return Ok(false);
                 }
+                if let Some(timeline) = refused.iter().find(|timeline| history_name(timeline.0) == *name) {
+                    self.set_refused(*timeline, false);
+                }
                 archive.dequeue(name).await?;
                 archive.unspool(name).await?;
             }
@@ -141,7 +146,13 @@ impl Archiver {
     }
 }
 
-async fn final_files(archive: &Archive, history: &History, end: Position) -> Result<Vec<WalFile>, Error> {
+/// The history file of a timeline precedes its segments, so one that is still `refused` keeps them out of the archive.
+async fn final_files(
+    archive: &Archive,
+    history: &History,
+    end: Position,
+    refused: &[Epoch],
+) -> Result<Vec<WalFile>, Error> {
     let size = archive.segment_size();
     let last = end.lsn.0.saturating_sub(1) / size;
     let is_due = |file: &WalFile| {
@@ -150,7 +161,8 @@ async fn final_files(archive: &Archive, history: &History, end: Position) -> Res
             Kind::Segment(number) => {
                 history.owner(number, size).0 == file.timeline && (number == last || queued && number < last)
             }
-            Kind::History => queued && file.timeline == end.epoch.0,
+            Kind::History if file.timeline == end.epoch.0 => queued,
+            Kind::History => refused.contains(&Epoch(file.timeline)),
             Kind::Auxiliary => false,
         }
     };

@@ -29,15 +29,24 @@ const PUBLICATION: Duration = Duration::from_secs(4);
 const POLL: Duration = Duration::from_millis(10);
 
 /// The note that tells the other members and later leaders that another server has archived `timeline` too.
-fn note_key(timeline: Epoch) -> String {
+pub(super) fn note_key(timeline: Epoch) -> String {
     format!("elections/{timeline}/archive")
 }
 
 /// The timelines of `history` that a leader has found to be archived by another server.
 pub fn shared_timelines(directory: &Directory, history: impl FnOnce() -> Option<History>) -> Vec<Epoch> {
+    noted_timelines(directory, "foreign", history)
+}
+
+/// The timelines of `history` whose note has the flag `field`.
+pub(super) fn noted_timelines(
+    directory: &Directory,
+    field: &str,
+    history: impl FnOnce() -> Option<History>,
+) -> Vec<Epoch> {
     let mut timelines: Vec<_> = {
         let contents = directory.lock();
-        let keys = contents.notes.iter().filter(|(_, note)| note["foreign"] == true).map(|(key, _)| key);
+        let keys = contents.notes.iter().filter(|(_, note)| note[field] == true).map(|(key, _)| key);
         keys.filter_map(|key| key.strip_prefix("elections/")?.strip_suffix("/archive")?.parse().ok())
             .map(Epoch)
             .collect()

@@ -2,7 +2,7 @@
 
 use primacy_core::Epoch;
 use primacy_postgres::Position;
-use primacy_postgres::archive::ArchivedHistory;
+use primacy_postgres::archive::{ArchivedHistory, history_name};
 use std::fmt;
 
 /// Another server's use of a timeline number in the archive.
@@ -12,6 +12,8 @@ pub(super) enum Foreign {
     Above(Epoch),
     /// A timeline of this cluster.
     Same(Epoch),
+    /// A timeline of this cluster, unless `archive_command` fails for another reason.
+    Refused(Epoch),
     /// A standby cluster was promoted to this timeline at this switch point, and has taken over the archive.
     Site(Epoch, Position),
 }
@@ -36,6 +38,13 @@ impl fmt::Display for Foreign {
                 "nothing is archived, because another server has archived its own timeline {timeline}; if that is the other \
                  site, run `primacy demote-cluster` here; otherwise disable archiving there, and move its files of that \
                  timeline out of the archive"
+            ),
+            Foreign::Refused(timeline) => write!(
+                f,
+                "nothing is archived, because archive_command fails for {}; see postgres.log. If the archive has that file, \
+                 another server such as a restore drill may use timeline {timeline}: disable archiving there, and move its \
+                 files of that timeline out of the archive",
+                history_name(timeline.0)
             ),
             Foreign::Site(timeline, fork) => write!(
                 f,

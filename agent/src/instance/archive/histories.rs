@@ -2,6 +2,7 @@
 //! timeline.
 
 use super::archiver::{Archiver, TICK, lookup_deadline, query_deadline};
+use super::foreign_use::Foreign;
 use super::survey::{Survey, is_done};
 use crate::instance::convert::wal_position;
 use futures_util::{StreamExt, stream};
@@ -48,6 +49,9 @@ impl Archiver {
         loop {
             let survey = self.next_survey().await;
             let (timeline, ledger) = (survey.history.timeline(), self.state().persistent.ledger.clone());
+            if survey.leads {
+                self.note_refusal(&survey);
+            }
             if !survey.leads
                 || ledger.timeline != timeline
                 || ledger.histories >= timeline
@@ -58,12 +62,14 @@ impl Archiver {
             if !self.state().is_due(&history_name(timeline.0)) && backlog.missing.contains(&timeline) {
                 continue;
             }
-            if !self.check_own_timeline(&survey).await {
-                sleep(CONFLICT_INTERVAL).await;
-                continue;
-            }
             if backlog.timeline != timeline {
                 backlog = Backlog { timeline, missing: ledger.missing_histories(), ..Backlog::default() };
+            }
+            if !self.retry_refused(&survey, &mut backlog.missing).await
+                || !self.check_own_timeline(&survey).await
+            {
+                sleep(CONFLICT_INTERVAL).await;
+                continue;
             }
             for number in backlog.refused.clone() {
                 if self.state().is_due(&history_name(number.0)) && self.upload_history(&survey, number).await
@@ -80,6 +86,29 @@ impl Archiver {
             let ledger = &mut self.state().persistent.ledger;
             ledger.histories = ledger.histories.max(complete);
         }
+    }
+
+    /// Retries the refused history files of earlier timelines, and returns whether none of them is `missing` any more.
+    async fn retry_refused(&self, survey: &Survey, missing: &mut BTreeSet<Epoch>) -> bool {
+        let (archive, timeline) = (&survey.archive, survey.history.timeline());
+        for number in self.refused_timelines(&survey.history).into_iter().filter(|number| *number < timeline)
+        {
+            let name = history_name(number.0);
+            if missing.contains(&number) && !survey.is_accepted_anywhere(number) {
+                self.state().conflict = Some((timeline, Foreign::Refused(number)));
+                // Two promotions at the same position write the same text, so even an equal file is not this cluster's.
+                if archive.look_up(&name, lookup_deadline()).await.exists()
+                    || !self.upload_history(survey, number).await
+                {
+                    return false;
+                }
+            }
+            missing.remove(&number);
+            self.state().failures.remove(&name);
+            self.set_refused(number, false);
+        }
+        self.state().conflict.take_if(|(_, conflict)| matches!(conflict, Foreign::Refused(_)));
+        true
     }
 
     /// Archives missing files in order, up to the first failure.

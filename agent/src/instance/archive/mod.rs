@@ -9,6 +9,7 @@ mod foreign;
 mod foreign_use;
 mod histories;
 mod promotion;
+mod refusal;
 mod retention;
 mod state;
 mod status;

@@ -4,6 +4,7 @@ use super::foreign_use::Foreign;
 use super::survey::{Survey, is_done, number};
 use primacy_core::archive::Ledger;
 use primacy_core::instance::{Data, PersistentState};
+use primacy_core::policy::standby_cluster::is_standby_cluster;
 use primacy_core::{DataDirId, Epoch, Position};
 use primacy_postgres::archive::{ArchiverStats, Lookup, history_name};
 use primacy_postgres::{Error, Instant, Postgres, files, format};
@@ -112,12 +113,14 @@ impl State {
         self.without_lookups || self.cleared == Some(timeline) || is_archived
     }
 
-    /// Whether `archive_command` may refuse the file `name` because another server has archived the same timeline number. That
-    /// refusal is the only sign of it in an archive that cannot be read.
+    /// Whether `name` is the history file of the current timeline, and no member is known to have archived it. A file of that
+    /// name in the archive is then another server's.
     pub fn may_be_foreign(&self, survey: &Survey, name: &str) -> bool {
         let timeline = survey.history.timeline();
-        let may_be_own = self.cleared == Some(timeline) || survey.archive.is_always();
-        name == history_name(timeline.0) && !may_be_own && !survey.archive.is_readable()
+        let is_archived = self.cleared == Some(timeline)
+            || self.persistent.ledger.histories >= timeline
+            || survey.is_accepted_anywhere(timeline);
+        name == history_name(timeline.0) && !is_archived && !is_standby_cluster(&survey.view)
     }
 
     pub fn conflict_of(&self, timeline: Epoch) -> Option<Foreign> {

@@ -1,6 +1,7 @@
 //! Computes and publishes the archive status of this member, for operators and for the other members.
 
 use super::archiver::Archiver;
+use super::foreign_use::Foreign;
 use super::state::State;
 use super::survey::{Survey, number};
 use crate::status::archive::ArchiveStatus;
@@ -56,6 +57,7 @@ fn status(survey: &Survey, state: &mut State, current: bool) -> ArchiveStatus {
         ledger,
         held: segments.collect(),
         uploads: false,
+        accepted: Some(survey.accepted()),
         unreadable: !survey.archive.is_readable(),
     };
     status.uploads = current && status.error.is_none() && state.can_upload(survey);
@@ -79,11 +81,9 @@ fn failure(survey: &Survey, state: &State) -> Option<String> {
     }
     let failing = state.stats.as_ref().and_then(|stats| survey.file(stats.failing.as_ref()?));
     match failing.filter(|file| survey.is_queued(file)) {
-        Some(file) if state.may_be_foreign(survey, &file.name) => Some(format!(
-            "PostgreSQL could not archive {}; see its log. If the archive has that file, another server such as a restore drill may \
-             use this timeline; set restore_command so that the agent can check",
-            file.name
-        )),
+        Some(file) if state.may_be_foreign(survey, &file.name) => {
+            Some(Foreign::Refused(survey.history.timeline()).to_string())
+        }
         Some(file) => Some(format!("PostgreSQL could not archive {}; see its log", file.name)),
         None => state.failures.values().next().map(|failure| failure.message.clone()),
     }

@@ -47,6 +47,20 @@ impl Survey {
         file.marker == Marker::Ready && (self.leads || self.archive.is_always())
     }
 
+    /// The last timeline whose history file this member has archived with `archive_mode = always`.
+    pub fn accepted(&self) -> Epoch {
+        let histories = self.inventory.files.iter().filter(|file| file.kind == Kind::History);
+        let done =
+            histories.filter(|file| self.archive.is_always() && is_done(file) && self.is_elected(file));
+        Epoch(done.map(|file| file.timeline).max().unwrap_or(0))
+    }
+
+    /// Whether any member may have [archived](Self::accepted) the history file of `timeline`. The others then upload duplicates.
+    pub fn is_accepted_anywhere(&self, timeline: Epoch) -> bool {
+        let mut all = self.others.iter().map(|(_, status)| status.accepted).chain([Some(self.accepted())]);
+        self.archive.is_always() && all.any(|accepted| accepted.is_none_or(|last| last >= timeline))
+    }
+
     pub fn is_elected(&self, file: &WalFile) -> bool {
         match file.kind {
             Kind::Segment(number) => {

@@ -204,7 +204,11 @@ impl Archiver {
                 if present {
                     status
                 } else {
-                    ArchiveStatus { ledger: status.ledger, ..ArchiveStatus::default() }
+                    ArchiveStatus {
+                        ledger: status.ledger,
+                        accepted: status.accepted,
+                        ..ArchiveStatus::default()
+                    }
                 },
             ))
         });

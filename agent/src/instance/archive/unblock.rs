@@ -60,6 +60,12 @@ impl Archiver {
     async fn unblock(&self, survey: &Survey, file: &WalFile, round: u32) -> Result<(), Error> {
         let (archive, name) = (&survey.archive, file.name.as_str());
         let lookup = archive.look_up(name, lookup_deadline()).await;
+        if self.blocks_archiver(survey, file, lookup) {
+            if lookup == Lookup::Different {
+                archive.rename_truncated(name, lookup_deadline()).await;
+            }
+            return Ok(());
+        }
         let refused = match lookup {
             Lookup::Identical => true,
             // Only PostgreSQL's archiver can call an `archive_library`, so the file must stay in its queue.
@@ -97,7 +103,7 @@ impl Archiver {
     ) -> Result<bool, Error> {
         let by = {
             let state = self.state();
-            if state.hold.is_some() || state.may_be_foreign(survey, &failing.name) {
+            if state.hold.is_some() {
                 return Ok(false);
             }
             // If the ledger lists the failing segment, it is a duplicate: with `archive_mode = always`,

@@ -39,6 +39,7 @@ impl Archiver {
     /// The oldest file that is due. Files that have failed go last, so that they block no others.
     fn next_file<'a>(&self, survey: &'a Survey, except: Option<&str>) -> Option<&'a WalFile> {
         let is_shared = !shared_timelines(&self.directory, || Some(survey.history.clone())).is_empty();
+        let refused = self.refused_timelines(&survey.history);
         let (state, leader) = (self.state(), &survey.view.rule.as_ref()?.leader);
         let early = survey.since.elapsed() < EXCHANGE && !(survey.leads && survey.archive.is_readable());
         let is_unchecked = survey.leads && !state.is_cleared(survey.history.timeline());
@@ -49,6 +50,7 @@ impl Archiver {
         let others: Vec<_> = others.map(|(name, status)| (name.clone(), status.held.clone())).collect();
         let ledger = &state.persistent.ledger;
         let is_ours = |file: &WalFile| match number(file) {
+            _ if refused.iter().any(|timeline| file.timeline >= timeline.0) => false,
             Some(number) if ledger.segments.contains(number) => false,
             // A segment of the current timeline is uploaded here only if PostgreSQL skipped it or it was
             // moved to the spool.

@@ -1,0 +1,45 @@
+//! Stops archiving at a timeline whose history file `archive_command` has never accepted. In an archive that cannot be read, that
+//! refusal is the only sign that another server has archived the same timeline number.
+
+use super::archiver::Archiver;
+use super::foreign::{note_key, noted_timelines, shared_timelines};
+use super::survey::Survey;
+use primacy_core::Epoch;
+use primacy_core::archive::History;
+use primacy_postgres::archive::{Kind, Lookup, WalFile, history_name};
+use serde_json::json;
+
+impl Archiver {
+    /// The timelines of `history` whose leaders have noted a refusal.
+    pub(super) fn refused_timelines(&self, history: &History) -> Vec<Epoch> {
+        noted_timelines(&self.directory, "refused", || Some(history.clone()))
+    }
+
+    /// Tells the other members and later leaders whether the history file of this leader's timeline is refused.
+    pub(super) fn note_refusal(&self, survey: &Survey) {
+        let timeline = survey.history.timeline();
+        let name = history_name(timeline.0);
+        let is_noted = self.refused_timelines(&survey.history).contains(&timeline);
+        let is_refused = {
+            let state = self.state();
+            let fails = state.failures.contains_key(&name)
+                || state.stats.as_ref().is_some_and(|stats| stats.failing.as_ref() == Some(&name));
+            state.may_be_foreign(survey, &name) && (is_noted || fails && !survey.archive.is_readable())
+        };
+        if is_refused != is_noted {
+            self.set_refused(timeline, is_refused);
+        }
+    }
+
+    pub(super) fn set_refused(&self, timeline: Epoch, is_refused: bool) {
+        self.status.lock().notes.insert(note_key(timeline), json!({ "refused": is_refused }));
+    }
+
+    /// Whether PostgreSQL's archiver must not get past `file`, because the WAL after it could join another server's.
+    pub(super) fn blocks_archiver(&self, survey: &Survey, file: &WalFile, lookup: Lookup) -> bool {
+        let mut doubtful = shared_timelines(&self.directory, || Some(survey.history.clone()));
+        doubtful.extend(self.refused_timelines(&survey.history));
+        file.kind == Kind::History && doubtful.contains(&Epoch(file.timeline))
+            || lookup != Lookup::Identical && self.state().may_be_foreign(survey, &file.name)
+    }
+}
