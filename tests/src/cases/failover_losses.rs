@@ -8,6 +8,8 @@ use super::harness::{Case, Cluster, Node, Signal, TIMEOUT, Target, wait_until};
 pub const CASES: &[Case] = &[
     Case::full("crash-keeps-local-commits", crash_keeps_local_commits),
     Case::full("crash-keeps-slots", crash_keeps_slots),
+    Case::full("crash-keeps-messages", crash_keeps_messages),
+    Case::full("crash-keeps-retained-wal", crash_keeps_retained_wal),
     Case::full("rolling-restart-keeps-slots", rolling_restart_keeps_slots),
     Case::full("stall-keeps-slots", stall_keeps_slots),
     Case::full("unreplicated-is-reported", unreplicated_is_reported),
@@ -100,6 +102,41 @@ fn crash_keeps_slots(cluster: &Cluster) -> Result<()> {
     primary.wait_log("failing over to a synchronous standby")?;
     wait_until("a standby is promoted", TIMEOUT, || Ok(cluster.wait_primary()? != *primary))?;
     cluster.wait_primary()?.wait_sql("SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'", "1")
+}
+
+/// A non-transactional logical message has no commit record.
+fn crash_keeps_messages(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    let nodes = cluster.start()?;
+    prepare_crash(cluster, &nodes)?;
+    crash_after_unsent(
+        &nodes[0],
+        &["SELECT pg_logical_emit_message(false, 'app', 'x')", "SELECT pg_switch_wal()"],
+    )?;
+    wait_recovered(cluster, &nodes[0], "the standbys may lack a commit", 1)
+}
+
+/// The standbys are cloned while the consumer of a permanent physical slot lags, so their copies start too late.
+fn crash_keeps_retained_wal(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    cluster.dcs(json!({ "slots": { "barman": { "type": "physical" } } }));
+    let [primary] = cluster.start()?;
+    let nodes = cluster.nodes();
+    let has_slot = "SELECT count(restart_lsn) FROM pg_replication_slots WHERE slot_name = 'barman'";
+    for node in &nodes {
+        if *node != primary {
+            node.start()?;
+        }
+        node.wait_sql(has_slot, "1")?;
+    }
+    prepare_crash(cluster, &nodes)?;
+    primary.signal(&[Target::Postmaster], Signal::Kill)?;
+    wait_recovered(cluster, &primary, "h2 has no ready copy of slot barman", 1)?;
+    primary.sql("SELECT pg_replication_slot_advance('barman', pg_current_wal_flush_lsn())")?;
+    prepare_crash(cluster, &nodes)?;
+    wait_early_failover(cluster, true)?;
+    primary.signal(&[Target::Postmaster], Signal::Kill)?;
+    primary.wait_log("failing over to a synchronous standby")
 }
 
 /// A rolling restart switches over only if every slot survives that, and `switchover` says what it loses.

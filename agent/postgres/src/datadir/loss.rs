@@ -134,8 +134,8 @@ impl Postgres {
         Ok(Loss { fork, end, bytes, prepared, relations, ..loss })
     }
 
-    /// The end of the last record between `from` and `end` that commits a transaction, prepares one or ends a prepared one;
-    /// `from` if there is none. `from` must be the end of a record on the timeline of `end`.
+    /// The end of the last record between `from` and `end` that commits a transaction, prepares one, ends a prepared one or
+    /// is a non-transactional logical message; `from` if there is none. `from` must be the end of a record on the timeline of `end`.
     ///
     /// # Errors
     /// If any of that WAL cannot be read.
@@ -144,15 +144,20 @@ impl Postgres {
             return Ok(from);
         }
         let (segment, mut last) = (self.setup().control(deadline).await?.segment, from);
-        let dump =
-            self.setup().dump(Position { lsn: from, ..end }, end.lsn, segment).arg("--rmgr=Transaction");
-        let add = |line: &str| {
-            if Line::parse(line).is_some() {
-                last = record(line, segment).unwrap_or(end.lsn);
+        // PostgreSQL 14 accepts only one --rmgr.
+        for manager in ["--rmgr=Transaction", "--rmgr=LogicalMessage"] {
+            let dump = self.setup().dump(Position { lsn: from, ..end }, end.lsn, segment).arg(manager);
+            let add = |line: &str| {
+                if Line::parse(line).is_some() || line.contains("desc: MESSAGE non-transactional") {
+                    last = last.max(record(line, segment).unwrap_or(end.lsn));
+                }
+            };
+            let printed = dump.stream_lines(deadline, add).await?;
+            if !printed.succeeded {
+                return Err(printed.into_error());
             }
-        };
-        let printed = dump.stream_lines(deadline, add).await?;
-        if printed.succeeded { Ok(last) } else { Err(printed.into_error()) }
+        }
+        Ok(last)
     }
 }
 

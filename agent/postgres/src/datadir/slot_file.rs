@@ -3,6 +3,7 @@
 
 use crate::error::Error;
 use crate::handle::Postgres;
+use crate::replication::slot_list::ListedSlot;
 use crate::util::dirs::entry_names;
 use crate::util::files;
 use std::fs;
@@ -17,6 +18,7 @@ const PERSISTENCY_AT: usize = 84;
 const RESTART_LSN_AT: usize = 96;
 const TWO_PHASE_LSN_AT: usize = 120;
 const TWO_PHASE_AT: usize = 128;
+const PLUGIN_AT: usize = 129;
 
 /// The version that PostgreSQL 17 and 18 write, and the offsets of the flags that they added.
 const FAILOVER_VERSION: u32 = 5;
@@ -71,6 +73,11 @@ impl SlotFile {
         }
     }
 
+    fn plugin(&self) -> String {
+        let name = self.0[PLUGIN_AT..].split(|byte| *byte == 0).next().unwrap_or_default();
+        String::from_utf8_lossy(name).into_owned()
+    }
+
     fn lsn(&self, at: usize) -> u64 {
         u64::from_ne_bytes(std::array::from_fn(|index| self.0[at + index]))
     }
@@ -90,6 +97,21 @@ pub struct StoredSlot {
     pub is_logical: bool,
     /// With the `two_phase` option, the position from which transactions are decoded at their `PREPARE`.
     pub two_phase_lsn: Option<u64>,
+    /// The oldest WAL position that it retained when it was last saved; 0 if none.
+    pub restart_lsn: u64,
+    /// The OID of its database; 0 for a physical slot.
+    database_oid: u32,
+    /// Its output plugin; empty for a physical slot.
+    plugin: String,
+}
+
+impl StoredSlot {
+    /// Whether `copy` has the same database, plugin and `two_phase` option. It may be of an earlier slot with this name.
+    pub fn decodes_like(&self, copy: &ListedSlot) -> bool {
+        copy.database_oid.unwrap_or(0) == self.database_oid
+            && copy.plugin.as_deref().unwrap_or("") == self.plugin
+            && copy.two_phase == self.two_phase_lsn.is_some()
+    }
 }
 
 impl Postgres {
@@ -114,6 +136,9 @@ impl Postgres {
                     name,
                     is_logical: file.is_logical(),
                     two_phase_lsn: file.two_phase_lsn(),
+                    restart_lsn: file.restart_lsn(),
+                    database_oid: file.word(DATABASE_AT),
+                    plugin: file.plugin(),
                 });
             }
         }
@@ -136,6 +161,26 @@ fn crc32c(bytes: &[u8]) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn copy_of_an_earlier_slot_differs() {
+        let slot = StoredSlot {
+            name: "s".into(),
+            is_logical: true,
+            two_phase_lsn: None,
+            restart_lsn: 1,
+            database_oid: 5,
+            plugin: "pgoutput".into(),
+        };
+        for (oid, plugin, is_same) in [(5, "pgoutput", true), (6, "pgoutput", false), (5, "wal2json", false)]
+        {
+            let copy = serde_json::json!({
+                "name": "s", "database_oid": oid, "plugin": plugin,
+                "active": false, "invalidated": false, "two_phase": false, "failover": true, "synced": true,
+            });
+            assert_eq!(slot.decodes_like(&serde_json::from_value(copy).unwrap()), is_same, "{oid} {plugin}");
+        }
+    }
 
     #[test]
     fn checksum_is_crc32c() {

@@ -17,7 +17,7 @@ SELECT jsonb_build_object(
   'slots', (SELECT coalesce(jsonb_agg(jsonb_build_object(
                      'name', slot_name, 'database', database, 'plugin', plugin, 'active', active, 'two_phase', two_phase,
                      'restart_lsn', restart_lsn - '0/0', 'confirmed_lsn', confirmed_flush_lsn - '0/0',
-                     'catalog_xmin', catalog_xmin::text::bigint,
+                     'catalog_xmin', catalog_xmin::text::bigint, 'database_oid', datoid::bigint,
                      'invalidated', coalesce(wal_status = 'lost' OR more ->> 'conflicting' = 'true', false)
                                     OR more ->> 'invalidation_reason' IS NOT NULL,
                      'failover', more @> '{\"failover\": true}', 'synced', more @> '{\"synced\": true}')), '[]')
@@ -49,6 +49,8 @@ pub struct ListedSlot {
     pub name: String,
     /// The database of a logical slot.
     pub database: Option<String>,
+    /// The OID of that database.
+    pub database_oid: Option<u32>,
     /// The output plugin of a logical slot.
     pub plugin: Option<String>,
     /// A process is using it.

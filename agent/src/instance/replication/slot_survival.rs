@@ -10,12 +10,18 @@ use primacy_postgres::{Error, Instant, SlotList, StoredSlot, slot_name};
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// The slots in the data directory, except the physical ones that the agent creates on every primary.
+/// The slots in the data directory, except those of the members and of the agent.
 pub fn consumers_slots(ctx: &Context) -> Result<Vec<StoredSlot>, Error> {
     let mut own = ctx.postgres.managed_slots()?;
+    own.retain(|name| !ctx.settings().slots.permanent.contains(name));
     own.extend(ctx.directory.lock().last_seen.keys().map(|name| slot_name(name)));
     let mut slots = ctx.postgres.stored_slots()?;
     slots.retain(|slot| slot.is_logical || !own.contains(&slot.name) && !slot.name.starts_with("primacy_"));
+    // PostgreSQL saves the position of a physical slot only at checkpoints.
+    let published = ctx.directory.lock().slots.borrow().positions.clone();
+    for slot in slots.iter_mut().filter(|slot| !slot.is_logical) {
+        slot.restart_lsn = slot.restart_lsn.max(published.get(&slot.name).copied().unwrap_or(0));
+    }
     Ok(slots)
 }
 
@@ -40,11 +46,16 @@ pub fn inventory(ctx: &Context, slots: &[StoredSlot], standbys: &BTreeMap<Name, 
     inventory
 }
 
-/// The standby's agent judges the copy of a permanent logical slot. Any other slot is a copy only if PostgreSQL synchronizes it.
+/// The standby's agent judges the copy of a permanent logical slot. Any other logical slot is a copy only if PostgreSQL synchronizes it.
 fn has_ready_copy(ctx: &Context, standby: &Name, list: &SlotList, slot: &StoredSlot) -> bool {
     let Some(copy) = list.get(&slot.name) else { return false };
-    if copy.invalidated || copy.two_phase != slot.two_phase_lsn.is_some() {
+    if copy.invalidated || !slot.decodes_like(copy) {
         return false;
+    }
+    if !slot.is_logical {
+        // A standby that was cloned while the consumer lagged lacks the WAL in between.
+        let has_wal = slot.restart_lsn == 0 || copy.restart_lsn.is_some_and(|lsn| lsn <= slot.restart_lsn);
+        return has_wal && ctx.settings().slots.permanent.contains(&slot.name);
     }
     if !ctx.settings().slots.logical.contains_key(&slot.name) {
         return copy.synced;

@@ -82,12 +82,19 @@ fn suspend_early_failover(ctx: &Context, is_at_risk: bool) {
     }
 }
 
-/// Finds the slots without a ready copy, and warns about those that are not permanent logical ones.
+/// Finds the slots without a ready copy, and warns about those that are not permanent.
 async fn check_slots(ctx: &Context, found: &mut Findings) -> Result<(), Error> {
     let quorum = ctx.with_node(|node| Some(node.view().rule.as_ref()?.quorum.clone())).flatten();
-    let (Some(mut quorum), slots) = (quorum, consumers_slots(ctx)?) else { return Ok(()) };
+    let (Some(mut quorum), mut slots) = (quorum, consumers_slots(ctx)?) else { return Ok(()) };
     let standbys =
         if slots.is_empty() { BTreeMap::new() } else { ask_standbys(ctx, &quorum, probe_deadline()).await };
+    if slots.iter().any(|slot| !slot.is_logical) {
+        // Positions from before the standbys answered could be behind those of their copies.
+        let current = ctx.postgres.list_slots(probe_deadline()).await?;
+        for slot in &mut slots {
+            slot.restart_lsn = current.get(&slot.name).and_then(|it| it.restart_lsn).unwrap_or(0);
+        }
+    }
     let (known, settings) = (inventory(ctx, &slots, &standbys), ctx.settings());
     found.lacks_copies = slots.iter().any(|slot| known.standby_without(&slot.name, &quorum).is_some());
     // A standby that is down is no reason to change a slot, and no sign that it has got a copy.
@@ -97,6 +104,7 @@ async fn check_slots(ctx: &Context, found: &mut Findings) -> Result<(), Error> {
         let is_table_sync = name.starts_with("pg_") && name.contains("_sync_");
         !is_table_sync
             && !settings.slots.logical.contains_key(name)
+            && !settings.slots.permanent.contains(name)
             && (known.standby_without(name, &quorum).is_some()
                 || standbys.is_empty() && found.unreplicated_slots.contains(name))
     };
