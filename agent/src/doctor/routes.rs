@@ -26,6 +26,9 @@ pub struct Pooler {
     pub outage: Option<String>,
     /// Why this agent cannot pause or repoint it.
     pub problem: Option<String>,
+    /// The controlled entries that lead to a standby.
+    #[serde(default)]
+    pub on_standbys: Vec<String>,
 }
 
 /// A proxy that has asked this agent for routes.

@@ -25,19 +25,13 @@ impl Members {
     /// Checks the entries of the files of `primary` and `candidate`. Entries that are the same in both serve other purposes. If the
     /// first file has the primary's published address, the second must have the candidate's; otherwise PgBouncer may know any other.
     pub(super) fn follow(&self, primary: (&str, &Destinations), candidate: (&str, &Destinations)) -> bool {
-        let owner = |(host, port): &(String, u64)| {
-            let mut members = self.0.iter();
-            members
-                .find(|(_, it)| it.host == *host && u64::from(it.port) == *port)
-                .map(|(name, _)| name.as_str())
-        };
         candidate.1.iter().any(|(name, to)| {
             let from = primary.1.get(name);
             // A member on PgBouncer's own host may be reached through loopback or its socket.
             let is_local = to.0.is_empty()
                 || to.0.starts_with(['/', '@'])
                 || ["localhost", "127.0.0.1", "::1"].contains(&to.0.as_str());
-            match (from.and_then(owner), owner(to)) {
+            match (from.and_then(|from| self.at(from)), self.at(to)) {
                 _ if from == Some(to) => false,
                 (Some(old), _) if old != primary.0 => false,
                 (_, Some(new)) => new == candidate.0,
@@ -47,6 +41,12 @@ impl Members {
                 (None, None) => true,
             }
         })
+    }
+
+    /// The member that has published this address.
+    pub(super) fn at(&self, (host, port): &(String, u64)) -> Option<&str> {
+        let mut members = self.0.iter();
+        members.find(|(_, it)| it.host == *host && u64::from(it.port) == *port).map(|(name, _)| name.as_str())
     }
 
     /// The entries that may lead to `member`. PgBouncer can know it by another address, so only the address of another

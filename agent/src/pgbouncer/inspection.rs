@@ -25,23 +25,20 @@ pub struct Inspection {
 }
 
 impl Inspection {
-    /// For each of the configured hosts, the reason why its clients cannot write, if there is one.
-    pub async fn run(self) -> Vec<Option<String>> {
+    /// For each of the configured hosts, the entries that lead to standbys, or the reason why no client can write.
+    pub async fn run(self) -> Vec<Result<Vec<String>, String>> {
         let count = self.settings.hosts.len();
         let problems = login::on_own_thread(async move || {
             let checks = self.settings.hosts.iter().map(async |address| {
                 let result = timeout(INSPECTION_TIMEOUT, self.check(address)).await;
-                result
-                    .unwrap_or_else(|_| Err(anyhow!("it does not answer")))
-                    .err()
-                    .map(|it| format!("{it:#}"))
+                result.unwrap_or_else(|_| Err(anyhow!("it does not answer"))).map_err(|it| format!("{it:#}"))
             });
             join_all(checks).await
         });
-        problems.await.unwrap_or_else(|error| vec![Some(format!("{error:#}")); count])
+        problems.await.unwrap_or_else(|error| vec![Err(format!("{error:#}")); count])
     }
 
-    async fn check(&self, address: &Address) -> Result<()> {
+    async fn check(&self, address: &Address) -> Result<Vec<String>> {
         let Inspection { settings, members, primary, .. } = self;
         let mut console = login::open(address, settings).await.context("its admin console is unavailable")?;
         let mut databases = Databases::new(settings, console.show("DATABASES").await?);
@@ -65,8 +62,11 @@ impl Inspection {
             server.text("state") != "new"
                 && entries.iter().any(|it| it.text("name") == server.text("database"))
         };
+        let mut on_standbys = databases.destinations();
+        on_standbys.retain(|_, to| members.at(to).is_some_and(|member| member != primary));
+        let on_standbys = on_standbys.into_keys().collect();
         if console.show("SERVERS").await?.iter().any(is_connected) {
-            return Ok(());
+            return Ok(on_standbys);
         }
         let config = console.show("CONFIG").await?;
         let uses_tcp = !first.text("host").is_empty() && !first.text("host").starts_with(['/', '@']);
@@ -75,7 +75,8 @@ impl Inspection {
             "its server_tls_sslmode is disable, but {primary} admits no application without TLS"
         );
         self.connect_as_client(address, first.text("name"), commands::setting(&config, "server_login_retry"))
-            .await
+            .await?;
+        Ok(on_standbys)
     }
 
     /// Tells an idle PgBouncer from one that cannot connect. The admin user rarely has a role, but PgBouncer passes a

@@ -132,6 +132,14 @@ fn pgbouncer(cluster: &Cluster) -> Result<()> {
             "critical",
             "none of its entries leads to h1",
         ),
+        (
+            own.replace(
+                "postgres =",
+                &format!("shop = host={} port=5432\npostgres =", second.host.address()),
+            ),
+            "warning",
+            "sends shop to a standby",
+        ),
         (own.replace("postgres =", "* ="), "ok", "controls PgBouncer"),
     ] {
         fs::write(pooler.member_file("h1"), text)?;

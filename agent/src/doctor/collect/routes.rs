@@ -27,11 +27,17 @@ pub async fn inspect(settings: &Settings, status: &StatusHandle, directory: &Dir
             primary: settings.name.to_string(),
             requires_tls: access(None).is_ok_and(|access| !access.allows_plain),
         };
-        let outages = if is_primary { inspection.run().await } else { vec![None; section.hosts.len()] };
+        let results =
+            if is_primary { inspection.run().await } else { vec![Ok(Vec::new()); section.hosts.len()] };
         let reports = status.pgbouncer.reports.borrow();
-        for (address, outage) in section.hosts.iter().zip(outages) {
+        for (address, result) in section.hosts.iter().zip(results) {
             let problem = reports.instances.get(address).and_then(|report| report.problem.clone());
-            pgbouncers.push(Pooler { address: address.to_string(), outage, problem });
+            pgbouncers.push(Pooler {
+                address: address.to_string(),
+                outage: result.clone().err(),
+                problem,
+                on_standbys: result.unwrap_or_default(),
+            });
         }
     }
     let own = &settings.proxy;

@@ -59,7 +59,7 @@ fn judge_pgbouncers(reports: &Reports) -> Vec<Outcome> {
                 Outcome::warning("its agent does not control PgBouncer, although others do", remedy);
             outcomes.push(outcome.critical_if(routes.is_primary).about(member));
         }
-        for Pooler { address, outage, problem } in &routes.pgbouncers {
+        for Pooler { address, outage, problem, on_standbys } in &routes.pgbouncers {
             let outcome = match (outage, problem) {
                 (Some(why), _) => Outcome::critical(
                     format!("PgBouncer at {address} does not serve this primary: {why}"),
@@ -68,6 +68,14 @@ fn judge_pgbouncers(reports: &Reports) -> Vec<Outcome> {
                 (None, Some(why)) => {
                     Outcome::warning(format!("cannot control PgBouncer at {address}: {why}"), REMEDY)
                 }
+                (None, None) if !on_standbys.is_empty() => Outcome::warning(
+                    format!(
+                        "PgBouncer at {address} sends {} to a standby, where writes fail",
+                        on_standbys.join(", ")
+                    ),
+                    "correct the host in this member's PgBouncer file; if an entry is for reading, list only the others in \
+                     primacy.pgbouncer.databases",
+                ),
                 (None, None) => Outcome::ok(format!("controls PgBouncer at {address}")),
             };
             outcomes.push(outcome.about(member));
