@@ -43,6 +43,12 @@ pub fn claim_in(notes: &Notes, name: &str) -> Option<Claim> {
     Claim::deserialize(notes.get(&claim_note(name))?).ok()
 }
 
+/// The hosts that have joined, or have begun to, and are not marked as removed.
+pub fn claimed_in(notes: &Notes) -> Vec<String> {
+    let claims = notes.keys().filter_map(|key| claim_in(notes, key.strip_prefix("hosts/")?));
+    claims.map(|claim| claim.name).filter(|name| !notes.contains_key(&format!("removed/{name}"))).collect()
+}
+
 /// Writes a claim. Returns false if its key no longer has `revision`.
 ///
 /// # Errors

@@ -31,6 +31,8 @@ pub(super) struct Survey {
     pub hosts: Vec<Host>,
     /// That of each host.
     pub progress: Vec<Option<Progress>>,
+    /// The hosts that have joined, but have never started or have left etcd.
+    pub absent: Vec<String>,
     /// Whether the primary keeps running while etcd has no quorum.
     pub tolerates_outage: bool,
 }
@@ -74,6 +76,8 @@ impl Survey {
         let dynamic = snapshot.contents.dynamic.borrow().clone().map(|stored| stored.section);
         let (with_dynamic, _) = source.read(dynamic.as_ref()).map_err(Failure::not_done)?;
         let mut hosts = discover(settings, &snapshot).await?;
+        let mut absent = hosts::claimed_in(&snapshot.contents.notes);
+        absent.retain(|name| !hosts.contains_key(name));
         let record = snapshot.view.rule.as_ref();
         for name in excluded {
             let host = hosts.get(name).ok_or_else(|| {
@@ -99,7 +103,7 @@ impl Survey {
         let progress = answers.into_iter().collect::<Result<_, _>>().map_err(|Failure(code, why)| {
             Failure(code, format!("{why}. All hosts must take part: start this one, remove it from the cluster, or lock it out with --exclude NAME"))
         })?;
-        Ok(Survey { settings: with_dynamic, hosts, progress, tolerates_outage })
+        Ok(Survey { settings: with_dynamic, hosts, progress, absent, tolerates_outage })
     }
 
     pub fn names(&self) -> Vec<String> {

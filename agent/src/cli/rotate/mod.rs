@@ -118,7 +118,7 @@ impl Rotation<'_> {
 
     fn confirm(&self, survey: &Survey, secrets: &Secrets) -> Result<(), Failure> {
         notify(&format!("These hosts get the new credentials: {}.", survey.names().join(", ")));
-        for name in &self.args.exclude {
+        for name in self.args.exclude.iter().chain(&survey.absent) {
             notify(&format!(
                 "{name} is left out; before you start it, see \"A host is down\" in docs/operations/security.md."
             ));

@@ -80,6 +80,7 @@ pub fn passwords(cluster: &Cluster) -> Result<()> {
     wait_until("replication with the old password has ended", TIMEOUT, || Ok(!former.is_running()))?;
 
     deployment::join(&c, &b, &[])?.checked()?;
+    refused(a.cli(&["rotate", "passwords"])?, "h3 is left out")?;
     c.start()?;
     c.wait_ok("/replica")?;
     deployment::wait_voters(&a, 3)?;
