@@ -202,8 +202,7 @@ impl FormerKeys {
                 puts.push((paths.note(&name), value.to_string().into_bytes()));
             }
             if let Record::Initialize(initialize) = record {
-                let system = initialize.system.map(|system| system.to_string()).unwrap_or_default();
-                puts.push((paths.patroni("initialize"), system.into_bytes()));
+                puts.push(super::patroni_keys::initialize(paths, initialize.system));
             }
         }
         // A Patroni that starts rewrites its member key.

@@ -3,6 +3,9 @@
 use super::paths::Paths;
 use std::time::Duration;
 
+/// Identifies a store lease, with which keys expire.
+pub type LeaseId = i64;
+
 /// A key with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
@@ -13,7 +16,7 @@ pub struct Entry {
     /// The store revision at which the key was last written.
     pub revision: i64,
     /// The ID of the store lease that the key expires with, if any.
-    pub lease: Option<i64>,
+    pub lease: Option<LeaseId>,
 }
 
 /// One change in a transaction.
@@ -21,6 +24,8 @@ pub struct Entry {
 pub enum Write {
     /// Sets a key to a value.
     Put(String, Vec<u8>),
+    /// Sets a key that expires with a lease. The transaction fails if that has expired.
+    PutExpiring(String, Vec<u8>, LeaseId),
     /// Deletes one key.
     Delete(String),
     /// Deletes all keys with this prefix.
@@ -70,4 +75,10 @@ pub trait Backend {
         writes: Vec<Write>,
         timeout: Duration,
     ) -> Result<bool, StoreError>;
+
+    /// Creates a lease that expires unless it is renewed within `ttl`.
+    async fn grant_lease(&self, ttl: Duration, timeout: Duration) -> Result<LeaseId, StoreError>;
+
+    /// Returns false if the lease has expired.
+    async fn renew_lease(&self, lease: LeaseId, timeout: Duration) -> Result<bool, StoreError>;
 }

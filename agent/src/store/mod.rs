@@ -11,14 +11,18 @@ pub mod directory;
 pub mod dynamic_config;
 mod etcd;
 pub mod hosts;
+mod lease;
 pub mod managed;
 pub mod paths;
 pub mod patroni_keys;
+mod publisher;
 pub mod records;
 pub mod restore_intent;
 pub mod slot_status;
 pub mod snapshot;
+mod status_key;
 pub mod switchover;
+mod transaction;
 
 pub use backend::StoreError;
 pub use etcd::health::{EtcdHealth, EtcdMember, EtcdStatus, etcd_health};

@@ -1,9 +1,12 @@
-//! The values of the keys that Primacy maintains for Patroni's tools. No failover decision depends on them.
+//! The keys that Primacy maintains for Patroni's tools. No failover decision depends on them.
 
+use super::backend::{LeaseId, Write};
 use super::directory::Member;
+use super::paths::Paths;
+use super::slot_status::SlotStatus;
 use crate::status::Notes;
-use primacy_core::store::{QuorumRecord, Versioned};
-use primacy_core::{Name, Node, Revision};
+use primacy_core::store::{Key, QuorumRecord, Versioned};
+use primacy_core::{Lsn, Name, Node, Revision, SystemId};
 use serde_json::{Value, json};
 
 /// The reason that Patroni's `history` gives for a timeline that began with a promotion.
@@ -45,13 +48,33 @@ pub fn sync(record: &QuorumRecord, configured: bool) -> Option<Value> {
         .then(|| json!({"leader": record.leader, "quorum": quorum.unwrap_or(0), "sync_standby": standbys}))
 }
 
-/// The value of Patroni's `history` key: the newest entries that fit into [`HISTORY_BYTES_MAX`].
-pub(super) fn history(mut entries: Vec<Value>) -> Value {
+pub(super) fn sync_key(paths: &Paths, record: &QuorumRecord, configured: bool) -> Write {
+    match sync(record, configured) {
+        Some(sync) => Write::Put(paths.patroni("sync"), sync.to_string().into()),
+        None => Write::Delete(paths.patroni("sync")),
+    }
+}
+
+/// The key `initialize` with its value, which is empty during the bootstrap.
+pub(super) fn initialize(paths: &Paths, system: Option<SystemId>) -> (String, Vec<u8>) {
+    (paths.patroni("initialize"), system.map(|system| system.to_string()).unwrap_or_default().into())
+}
+
+pub(super) fn leader(paths: &Paths, name: &Name, lease: LeaseId) -> Write {
+    Write::PutExpiring(paths.of(&Key::Leader), name.as_str().into(), lease)
+}
+
+pub(super) fn status(paths: &Paths, slots: &SlotStatus, end: Lsn) -> Write {
+    Write::Put(paths.patroni("status"), slots.to_value(end).to_string().into())
+}
+
+/// Patroni's `history` key: the newest entries that fit into [`HISTORY_BYTES_MAX`].
+pub(super) fn history(paths: &Paths, entries: &[Value]) -> Write {
     let mut remaining = Some(HISTORY_BYTES_MAX);
     let fits = |entry: &&Value| {
         remaining = remaining.and_then(|bytes| bytes.checked_sub(entry.to_string().len() + 1));
         remaining.is_some()
     };
     let kept = entries.iter().rev().take_while(fits).count();
-    Value::Array(entries.split_off(entries.len() - kept))
+    Write::Put(paths.patroni("history"), json!(entries[entries.len() - kept..]).to_string().into())
 }

@@ -3,6 +3,7 @@
 use super::backend::{Backend, Entry, StoreError, Write};
 use super::directory::Contents;
 use super::paths::{Meaning, Paths};
+use super::patroni_keys;
 use super::records::{self, InvalidRecordLog};
 use primacy_core::Lsn;
 use primacy_core::store::{Key, Record, View};
@@ -82,8 +83,8 @@ impl Snapshot {
             expected.push(self.unchanged(key.clone()));
             writes.push(Write::Put(key, records::encode(record)));
             if let Record::Initialize(initialize) = record {
-                let system = initialize.system.map(|system| system.to_string()).unwrap_or_default();
-                writes.push(Write::Put(store.paths().patroni("initialize"), system.into_bytes()));
+                let (key, value) = patroni_keys::initialize(store.paths(), initialize.system);
+                writes.push(Write::Put(key, value));
             }
         }
         store.compare_and_swap(expected, writes, REQUEST_TIMEOUT).await

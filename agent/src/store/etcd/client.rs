@@ -5,11 +5,11 @@ use super::{maintenance, srv};
 use crate::config::{Address, Settings, StoreSettings};
 use crate::host::clock::duration;
 use crate::host::machine;
-use crate::store::backend::{Backend, Entry, StoreError, Write};
+use crate::store::backend::{Backend, Entry, LeaseId, StoreError, Write};
 use crate::store::paths::Paths;
 use anyhow::Context as _;
 use primacy_core::Span;
-use primacy_etcd::{Client, Compare, Config, Error, Instant, Is, KeyValue, Keys, Op, User};
+use primacy_etcd::{Client, Compare, Config, Error, Instant, Is, KeyValue, Keys, Op, Renewal, Txn, User};
 use std::path::Path;
 use std::time::Duration;
 
@@ -89,6 +89,24 @@ impl EtcdClient {
         EtcdClient::new(self.etcd.config(), &self.paths.prefix)
     }
 
+    /// Like [`Backend::compare_and_swap`], and runs `otherwise` if a key has changed.
+    pub(super) async fn transact(
+        &self,
+        expected: Vec<(String, i64)>,
+        writes: Vec<Write>,
+        otherwise: Vec<Op>,
+        deadline: Instant,
+    ) -> Result<Txn, Error> {
+        let compares = expected.into_iter().map(|(key, at)| Compare::mod_revision(key, Is::Equal, at));
+        let operations = writes.into_iter().map(|write| match write {
+            Write::Put(key, value) => Op::put(key, value),
+            Write::PutExpiring(key, value, lease) => Op::put_with_lease(key, value, etcd_lease(lease)),
+            Write::Delete(key) => Op::delete(Keys::one(key)),
+            Write::DeletePrefix(prefix) => Op::delete(Keys::prefix(prefix)),
+        });
+        self.etcd.txn(compares.collect(), operations.collect(), otherwise, deadline).await
+    }
+
     pub(super) fn new(config: Config, prefix: &str) -> Result<EtcdClient, StoreError> {
         let etcd = Client::adaptive(config).map_err(|error| StoreError::new(error.to_string(), false))?;
         Ok(EtcdClient { etcd, paths: Paths { prefix: prefix.to_owned() } })
@@ -166,13 +184,25 @@ impl Backend for EtcdClient {
         writes: Vec<Write>,
         timeout: Duration,
     ) -> Result<bool, StoreError> {
-        let compares = expected.into_iter().map(|(key, at)| Compare::mod_revision(key, Is::Equal, at));
-        let operations = writes.into_iter().map(|write| match write {
-            Write::Put(key, value) => Op::put(key, value),
-            Write::Delete(key) => Op::delete(Keys::one(key)),
-            Write::DeletePrefix(prefix) => Op::delete(Keys::prefix(prefix)),
-        });
         let deadline = Instant::now() + timeout;
-        Ok(self.etcd.txn(compares.collect(), operations.collect(), Vec::new(), deadline).await?.succeeded)
+        // The frequent updates of member keys need no transaction.
+        if let ([], [Write::PutExpiring(key, value, lease)]) = (&expected[..], &writes[..]) {
+            self.etcd.put(key.clone(), value.clone(), Some(etcd_lease(*lease)), deadline).await?;
+            return Ok(true);
+        }
+        Ok(self.transact(expected, writes, Vec::new(), deadline).await?.succeeded)
     }
+
+    async fn grant_lease(&self, ttl: Duration, timeout: Duration) -> Result<LeaseId, StoreError> {
+        Ok(self.etcd.lease_grant(ttl, None, Instant::now() + timeout).await?.id.get())
+    }
+
+    async fn renew_lease(&self, lease: LeaseId, timeout: Duration) -> Result<bool, StoreError> {
+        let renewal = self.etcd.lease_keepalive(etcd_lease(lease), Instant::now() + timeout).await?;
+        Ok(matches!(renewal, Renewal::Alive { .. }))
+    }
+}
+
+fn etcd_lease(lease: LeaseId) -> primacy_etcd::LeaseId {
+    primacy_etcd::LeaseId::new(lease).expect("etcd grants no lease with the ID 0")
 }

@@ -1,14 +1,15 @@
 //! Starts the tasks through which a member takes part in its cluster.
 
 use super::client::{EtcdClient, timeout_limit};
-use super::lease::SharedLease;
-use super::publisher::Publisher;
+use super::latency;
 use super::record_store::EtcdStore;
-use super::{latency, status_key};
 use crate::config::Settings;
 use crate::config::live::LiveSettings;
 use crate::store::directory::{Directory, Member};
+use crate::store::lease::SharedLease;
 use crate::store::patroni_keys::Published;
+use crate::store::publisher::Publisher;
+use crate::store::status_key;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

@@ -4,18 +4,15 @@ mod client;
 mod dns;
 pub(super) mod health;
 mod latency;
-mod lease;
 pub(super) mod lease_watch;
 mod maintenance;
 mod membership;
 pub(super) mod metrics;
 #[cfg(test)]
 mod parity;
-mod publisher;
 mod record_store;
 pub(super) mod roster;
 mod srv;
-mod status_key;
 #[cfg(test)]
 pub mod testing;
 #[cfg(test)]

@@ -3,11 +3,11 @@
 //! The test is the only writer, so even the revisions must match. etcd is compacted periodically, which the simulated
 //! store does not model; no response or watch event may differ because of it.
 
-use super::lease::SharedLease;
 use super::record_store::EtcdStore;
 use super::testing::TestStore;
 use super::tests::{TIMEOUT, lease_record, next_event};
 use crate::host::clock::now;
+use crate::store::lease::SharedLease;
 use primacy_core::quorum::Quorum;
 use primacy_core::store::{
     EpochRecord, Heartbeat, Initialize, Key, Leader, Member, QuorumRecord, Record, Released, Request,
@@ -117,7 +117,7 @@ async fn simulated_store_matches_etcd() {
     let etcd = TestStore::start().await;
     let lease = SharedLease::default();
     let granted = etcd.raw().lease_grant(TIMEOUT * 10, None, Instant::now() + TIMEOUT).await;
-    lease.set(granted.expect("a lease").id);
+    lease.set(granted.expect("a lease").id.get());
     let (store, mut fake, mut runner) =
         (etcd.store_with(lease), Fake::default(), TestRunner::deterministic());
     assert_eq!(next_event(&store).await, WatchEvent::Interrupted, "the watch has started");

@@ -1,17 +1,17 @@
 //! Tests of the etcd backend. Each starts its own etcd.
 
 use super::client::{ATTEMPT_TIMEOUT, EtcdClient};
-use super::lease::SharedLease;
 use super::maintenance;
-use super::publisher::Publisher;
 use super::record_store::EtcdStore;
 use super::testing::{TestStore, client_with};
 use crate::config::live::LiveSettings;
 use crate::config::{Section, Settings};
 use crate::host::clock::now;
 use crate::store::directory::{Directory, Member};
+use crate::store::lease::SharedLease;
 use crate::store::paths::{Meaning, Paths};
 use crate::store::patroni_keys::{HISTORY_BYTES_MAX, Published};
+use crate::store::publisher::Publisher;
 use crate::store::records::{InvalidRecordLog, decode, encode};
 use primacy_core::quorum::Quorum;
 use primacy_core::store::{
@@ -62,7 +62,9 @@ impl TestStore {
     }
 
     async fn put(&self, key: &str, value: &str) {
-        let put = self.raw().put(format!("/s/c/{key}"), value, None, Instant::now() + TIMEOUT).await;
+        // A put is attempted only once, and a large one is slow on a busy machine.
+        let client = client_with(Config { try_timeout: TIMEOUT * 5, ..self.config() }).etcd;
+        let put = client.put(format!("/s/c/{key}"), value, None, Instant::now() + TIMEOUT * 5).await;
         put.expect("a put");
     }
 }
@@ -337,7 +339,7 @@ async fn expired_etcd_lease_does_not_block_records() {
     let lease = SharedLease::default();
     let store = etcd.store_with(lease.clone());
     let gone = etcd.raw().lease_grant(TIMEOUT, None, Instant::now() + TIMEOUT).await.expect("a lease").id;
-    lease.set(gone);
+    lease.set(gone.get());
     etcd.raw().lease_revoke(gone, Instant::now() + TIMEOUT).await.expect("an end");
     let answer = transact(&store, &[(Key::Reign, 0)], vec![lease_record(None)]).await;
     assert!(matches!(answer, TxnResult::Committed(_)), "{answer:?}");

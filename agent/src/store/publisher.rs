@@ -1,24 +1,27 @@
 //! Publishes this member for Patroni's tools: `members/NAME` and, on the leader, `leader`, `sync` and a missing `config`.
 //!
-//! The first two keys are attached to the member's etcd lease, so they expire after the agent has stopped. No
+//! The first two keys are attached to the member's store lease, so they expire after the agent has stopped. No
 //! failover decision depends on them.
 
-use super::client::EtcdClient;
+use super::backend::{Backend, LeaseId, StoreError, Write};
+use super::directory::{Directory, Member};
 use super::lease::SharedLease;
+use super::patroni_keys::{self, Published};
+use super::transaction::unchanged;
+use super::{dynamic_config, hosts};
 use crate::config::live::LiveSettings;
 use crate::config::{Endpoint, pause};
 use crate::host::clock::{duration, sleep, span};
 use crate::status::Notes;
-use crate::store::backend::{Backend as _, StoreError};
-use crate::store::directory::{Directory, Member};
-use crate::store::patroni_keys::{self, Published};
-use crate::store::{dynamic_config, hosts};
 use primacy_core::store::{Key, QuorumRecord, Versioned};
 use primacy_core::{Name, Revision};
-use primacy_etcd::{Compare, Instant, Is, LeaseId, Op, Renewal};
 use rustix::process::{Signal, getpid, kill_process};
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The name under which `log.loggers` selects these messages.
+const LOG: &str = "primacy::store::etcd::publisher";
 
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);
 
@@ -48,8 +51,8 @@ fn duplicate_agent(own: &Member, stored: Option<&Member>) -> Option<Endpoint> {
 }
 
 /// The task that publishes one member.
-pub(super) struct Publisher {
-    client: EtcdClient,
+pub(super) struct Publisher<B> {
+    client: B,
     settings: LiveSettings,
     me: Name,
     directory: Directory,
@@ -71,13 +74,8 @@ struct MemberWrite {
     at: Instant,
 }
 
-impl Publisher {
-    pub(super) fn new(
-        client: EtcdClient,
-        settings: LiveSettings,
-        directory: Directory,
-        lease: SharedLease,
-    ) -> Publisher {
+impl<B: Backend> Publisher<B> {
+    pub(super) fn new(client: B, settings: LiveSettings, directory: Directory, lease: SharedLease) -> Self {
         let current = settings.get();
         Publisher {
             client,
@@ -105,7 +103,7 @@ impl Publisher {
             let mut delay = match self.publish(&desired).await {
                 Ok(()) => (self.renewed_at + self.lease_ttl / 2).saturating_duration_since(Instant::now()),
                 Err(error) => {
-                    tracing::debug!(%error, "could not publish this member's state; retrying");
+                    tracing::debug!(target: LOG, %error, "could not publish this member's state; retrying");
                     RETRY_DELAY
                 }
             };
@@ -136,6 +134,7 @@ impl Publisher {
             let claim = hosts::claim_in(&self.directory.lock().notes, self.me.as_str());
             if claim.is_some_and(|claim| claim.address == other.address.to_string()) {
                 tracing::error!(
+                    target: LOG,
                     name = %self.me,
                     "the host at {other} has joined under this member's name; stopping PostgreSQL and the agent. To use this \
                      host again, join it under another name"
@@ -143,6 +142,7 @@ impl Publisher {
                 let _ = kill_process(getpid(), Signal::TERM);
             } else {
                 tracing::error!(
+                    target: LOG,
                     name = %self.me,
                     "another agent, at {other}, runs under this member's name; stop one of the two, or give it its own \
                      name and data directory"
@@ -152,9 +152,9 @@ impl Publisher {
         }
     }
 
-    /// Reads the member key from etcd. The cache can still have the one from before a change of this host's address.
+    /// Reads the member key from the store. The cache can still have the one from before a change of this host's address.
     async fn is_overwritten(&self, own: &Member) -> bool {
-        let key = self.client.paths.patroni(&format!("members/{}", self.me));
+        let key = self.client.paths().patroni(&format!("members/{}", self.me));
         let entry = self.client.get(key, REQUEST_TIMEOUT * 5).await.ok().flatten();
         duplicate_agent(own, entry.and_then(|it| serde_json::from_slice(&it.value).ok()).as_ref()).is_some()
     }
@@ -188,15 +188,9 @@ impl Publisher {
         if record.quorum.acks > 0 || self.written_sync == Some((record.revision, configured)) {
             return Ok(());
         }
-        let EtcdClient { etcd, paths } = &self.client;
-        let revision = i64::try_from(record.revision.0).unwrap_or(i64::MAX);
-        let unchanged = Compare::mod_revision(paths.of(&Key::Rule), Is::Equal, revision);
-        let write = match patroni_keys::sync(record, configured) {
-            Some(sync) => Op::put(paths.patroni("sync"), sync.to_string()),
-            None => Op::delete(paths.patroni("sync")),
-        };
+        let write = patroni_keys::sync_key(self.client.paths(), record, configured);
         // A refusal needs no retry, because the newer record causes another call.
-        etcd.txn(vec![unchanged], vec![write], Vec::new(), Instant::now() + REQUEST_TIMEOUT).await?;
+        self.write(Some((Key::Rule, record.revision)), write).await?;
         self.written_sync = Some((record.revision, configured));
         Ok(())
     }
@@ -209,15 +203,13 @@ impl Publisher {
             if self.renewed_at.elapsed() < ttl / 2 - Duration::from_millis(50) {
                 return Ok(lease);
             }
-            match self.client.etcd.lease_keepalive(lease, now + REQUEST_TIMEOUT).await? {
-                Renewal::Alive { .. } => {
-                    self.renewed_at = now;
-                    return Ok(lease);
-                }
-                Renewal::Gone => self.lease.clear(Some(lease)),
+            if self.client.renew_lease(lease, REQUEST_TIMEOUT).await? {
+                self.renewed_at = now;
+                return Ok(lease);
             }
+            self.lease.clear(Some(lease));
         }
-        let lease = self.client.etcd.lease_grant(ttl, None, now + REQUEST_TIMEOUT).await?.id;
+        let lease = self.client.grant_lease(ttl, REQUEST_TIMEOUT).await?;
         self.lease.set(lease);
         (self.renewed_at, self.lease_ttl) = (now, ttl);
         Ok(lease)
@@ -226,19 +218,12 @@ impl Publisher {
     /// Writes the `leader` key if it is missing or attached to another lease, provided that this member's lease record
     /// is still the current one.
     async fn restore_leader_key(&self, lease_revision: Revision, lease: LeaseId) -> Result<(), StoreError> {
-        let expected = Some((self.me.to_string(), Some(lease.get())));
+        let expected = Some((self.me.to_string(), Some(lease)));
         if self.directory.lock().leader == expected {
             return Ok(());
         }
-        let EtcdClient { etcd, paths } = &self.client;
-        let revision = i64::try_from(lease_revision.0).unwrap_or(i64::MAX);
-        let still_leader = Compare::mod_revision(paths.of(&Key::Reign), Is::Equal, revision);
-        let put = Op::put_with_lease(paths.of(&Key::Leader), self.me.as_str(), lease);
-        if etcd
-            .txn(vec![still_leader], vec![put], Vec::new(), Instant::now() + REQUEST_TIMEOUT)
-            .await?
-            .succeeded
-        {
+        let write = patroni_keys::leader(self.client.paths(), &self.me, lease);
+        if self.write(Some((Key::Reign, lease_revision)), write).await? {
             self.directory.lock().leader = expected;
         }
         Ok(())
@@ -257,6 +242,7 @@ impl Publisher {
         }
         if dynamic_config::put(&self.client, &section, None).await? && last.is_some() {
             tracing::warn!(
+                target: LOG,
                 "the config key in etcd was deleted or invalid; restored the last dynamic configuration"
             );
         }
@@ -264,10 +250,15 @@ impl Publisher {
     }
 
     async fn put_member(&self, member: &Member, lease: LeaseId) -> Result<(), StoreError> {
-        let key = self.client.paths.patroni(&format!("members/{}", self.me));
+        let key = self.client.paths().patroni(&format!("members/{}", self.me));
         let value = serde_json::to_vec(member).unwrap_or_default();
-        self.client.etcd.put(key, value, Some(lease), Instant::now() + REQUEST_TIMEOUT).await?;
-        Ok(())
+        self.write(None, Write::PutExpiring(key, value, lease)).await.map(drop)
+    }
+
+    /// Returns false if the record in `condition` no longer has that revision.
+    async fn write(&self, condition: Option<(Key, Revision)>, write: Write) -> Result<bool, StoreError> {
+        let expected = condition.map(|(key, revision)| unchanged(self.client.paths(), &key, revision));
+        self.client.compare_and_swap(expected.into_iter().collect(), vec![write], REQUEST_TIMEOUT).await
     }
 
     /// Writes each version of a report once, so that a key that an operator deletes stays deleted.
@@ -278,13 +269,13 @@ impl Publisher {
                 continue;
             }
             let (key, stored) =
-                (self.client.paths.note(name), self.directory.lock().notes.get(name).cloned());
+                (self.client.paths().note(name), self.directory.lock().notes.get(name).cloned());
             if let Some(Err(newer)) =
                 stored.as_ref().map(|note| primacy_postgres::format::check(note.to_string().as_bytes()))
             {
-                tracing::warn!("not updating {key}: {newer}");
+                tracing::warn!(target: LOG, "not updating {key}: {newer}");
             } else if stored.as_ref() != Some(value) {
-                self.client.etcd.put(key, value.to_string(), None, Instant::now() + REQUEST_TIMEOUT).await?;
+                self.write(None, Write::Put(key, value.to_string().into())).await?;
             }
             self.written_notes.insert(name.clone(), value.clone());
         }

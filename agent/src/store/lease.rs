@@ -1,10 +1,10 @@
-//! The etcd lease that Patroni's `leader` and member keys are attached to. It is unrelated to the leader lease of
+//! The store lease that Patroni's `leader` and member keys are attached to. It is unrelated to the leader lease of
 //! the failover protocol.
 
-use primacy_etcd::LeaseId;
+use super::backend::LeaseId;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// This member's etcd lease, shared by the tasks that write keys with it.
+/// This member's store lease, shared by the tasks that write keys with it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SharedLease(Arc<Mutex<Option<LeaseId>>>);
 
