@@ -272,6 +272,8 @@ fn unreadable_drill(cluster: &Cluster, mode: &str) -> Result<()> {
     wait_blocked(&archive, &b)?;
     wait_error(&b, "restore drill")?;
     cluster.switchover(&b, &a)?;
+    cluster.wait_healthy()?;
+    b.cli(&["reinit", "h2", "--force", "--wait"])?.checked()?;
     write(&a, 1)?;
     wait_blocked(&archive, &a)?;
     wait_error(&a, "restore drill")?;
@@ -304,8 +306,8 @@ fn drill_made_readable(cluster: &Cluster) -> Result<()> {
     cluster.switchover(&a, &b)?;
     write(&b, 3)?;
     wait_error(&b, "restore drill")?;
-    let change = json!({"postgresql": {"parameters": {"restore_command": archive.restore_command()}}});
-    assert_eq!(b.rest("PATCH", "/config", change)?.code, 200);
+    b.configure(json!({"postgresql": {"recovery_conf": {"restore_command": archive.restore_command()}}}));
+    b.cli(&["reload"])?.checked()?;
     wait_error(&b, "another server has archived its own timeline")?;
     wait_blocked(&archive, &b)?;
     drill.sh("rm archive/repo/00000002.history")?;

@@ -134,6 +134,23 @@ impl Archive {
         .await
     }
 
+    /// Adds a file to the queue of PostgreSQL's archiver if it is in `pg_wal`, even if it is marked as archived.
+    ///
+    /// # Errors
+    /// If its status file cannot be written.
+    pub async fn requeue(&self, name: &str) -> Result<(), Error> {
+        let (ready, done) = (self.marker(name, "ready"), self.marker(name, "done"));
+        let file = self.postgres.setup().wal_dir().join(name);
+        blocking(move || {
+            if !file.exists() {
+                return Ok(());
+            }
+            files::remove(&done)?;
+            files::replace(&ready, b"")
+        })
+        .await
+    }
+
     pub(crate) fn marker(&self, name: &str, suffix: &str) -> PathBuf {
         self.postgres.setup().wal_dir().join(format!("archive_status/{name}.{suffix}"))
     }

@@ -41,7 +41,7 @@ impl fmt::Display for Foreign {
             ),
             Foreign::Refused(timeline) => write!(
                 f,
-                "nothing is archived, because archive_command fails for {}; see postgres.log. If the archive has that file, \
+                "could not archive {}, so later WAL waits; see postgres.log. If the archive has that file, \
                  another server such as a restore drill may use timeline {timeline}: disable archiving there, and move its \
                  files of that timeline out of the archive",
                 history_name(timeline.0)

@@ -1,11 +1,13 @@
 //! Stops archiving at a timeline whose history file `archive_command` has never accepted. In an archive that cannot be read, that
 //! refusal is the only sign that another server has archived the same timeline number.
 
-use super::archiver::Archiver;
+use super::archiver::{Archiver, query_deadline};
 use super::foreign::{note_key, noted_timelines, shared_timelines};
 use super::survey::Survey;
+use crate::instance::fencing::environment;
 use primacy_core::Epoch;
 use primacy_core::archive::History;
+use primacy_postgres::Error;
 use primacy_postgres::archive::{Kind, Lookup, WalFile, history_name};
 use serde_json::json;
 
@@ -35,10 +37,27 @@ impl Archiver {
         self.status.lock().notes.insert(note_key(timeline), json!({ "refused": is_refused }));
     }
 
+    /// The timelines of `history` that another server has archived, or may have.
+    fn doubtful_timelines(&self, history: &History) -> Vec<Epoch> {
+        [shared_timelines(&self.directory, || Some(history.clone())), self.refused_timelines(history)]
+            .concat()
+    }
+
+    /// Makes the archiver of a standby stop at those timelines too. `pg_basebackup` marks all history files as archived.
+    pub async fn requeue_histories(&self) -> Result<(), Error> {
+        let history = self.status.lock().node.as_ref().and_then(|node| History::elected(node.view()));
+        for timeline in history.map(|history| self.doubtful_timelines(&history)).unwrap_or_default() {
+            let archive = self.postgres.archive(environment(), query_deadline()).await?;
+            if archive.is_always() {
+                archive.requeue(&history_name(timeline.0)).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Whether PostgreSQL's archiver must not get past `file`, because the WAL after it could join another server's.
     pub(super) fn blocks_archiver(&self, survey: &Survey, file: &WalFile, lookup: Lookup) -> bool {
-        let mut doubtful = shared_timelines(&self.directory, || Some(survey.history.clone()));
-        doubtful.extend(self.refused_timelines(&survey.history));
+        let doubtful = self.doubtful_timelines(&survey.history);
         file.kind == Kind::History && doubtful.contains(&Epoch(file.timeline))
             || lookup != Lookup::Identical && self.state().may_be_foreign(survey, &file.name)
     }

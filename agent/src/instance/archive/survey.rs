@@ -27,6 +27,8 @@ pub(super) struct Survey {
     pub inventory: Inventory,
     /// The local files of the elected history that are not known to be archived, without history files.
     pub pending: Vec<WalFile>,
+    /// PostgreSQL is running.
+    pub is_running: bool,
     /// The archive status of the other members.
     pub others: Vec<(Name, ArchiveStatus)>,
 }
@@ -47,12 +49,17 @@ impl Survey {
         file.marker == Marker::Ready && (self.leads || self.archive.is_always())
     }
 
-    /// The last timeline whose history file this member has archived with `archive_mode = always`.
+    /// The last timeline up to which this member has archived all history files with `archive_mode = always`.
     pub fn accepted(&self) -> Epoch {
-        let histories = self.inventory.files.iter().filter(|file| file.kind == Kind::History);
-        let done =
-            histories.filter(|file| self.archive.is_always() && is_done(file) && self.is_elected(file));
-        Epoch(done.map(|file| file.timeline).max().unwrap_or(0))
+        // The status files of a new clone are corrected when it starts.
+        let archives = self.archive.is_always() && self.is_running;
+        let histories = self
+            .inventory
+            .files
+            .iter()
+            .filter(|file| archives && file.kind == Kind::History && self.is_elected(file));
+        let done = histories.take_while(|file| file.marker != Marker::Ready).filter(|file| is_done(file));
+        Epoch(done.last().map_or(0, |file| file.timeline))
     }
 
     /// Whether any member may have [archived](Self::accepted) the history file of `timeline`. The others then upload duplicates.

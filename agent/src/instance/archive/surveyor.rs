@@ -145,6 +145,7 @@ impl Archiver {
             current,
             inventory,
             pending: Vec::new(),
+            is_running: node.instance().is_running(),
             others,
         };
         // Discard the survey if an operation has begun meanwhile: a rewind may have copied another server's

@@ -165,6 +165,7 @@ impl Executor {
                 rewind::accept_own_recovery(ctx, &self.monitor.last())?;
                 self.follower.clear_source();
                 self.archiver.before_standby_start().await;
+                self.archiver.requeue_histories().await.map_err(failure)?;
                 self.delay_restart().await;
                 self.slots.before_standby_start().await;
                 let history = ctx.history_of(&operation.saved);
