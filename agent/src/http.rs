@@ -3,6 +3,10 @@
 //! Errors distinguish a request that was not sent from one whose outcome is unknown, because only the former is safe to
 //! repeat.
 
+mod outcome;
+
+pub use outcome::{Answer, Outcome};
+
 use crate::config::{Endpoint, Rest};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
@@ -21,7 +25,7 @@ use tokio::time::timeout;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Default timeout for a response. It exceeds the 20 s for which a member waits for the outcome of a switchover.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(25);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
@@ -156,12 +160,26 @@ pub async fn status(rest: &Rest, endpoint: &Endpoint) -> Option<serde_json::Valu
     serde_json::from_slice(&timeout(RESPONSE_TIMEOUT, body).await.ok()?.ok()?.to_bytes()).ok()
 }
 
-/// Sends an authenticated `POST` to a member and returns the status code and body.
-pub async fn post(rest: &Rest, endpoint: &Endpoint, path: &str, body: &str) -> Result<(u16, String), Error> {
-    post_within(rest, endpoint, path, body, RESPONSE_TIMEOUT).await
+/// Sends an authenticated `POST` to a member, and waits up to `limit` for its answer.
+pub async fn command(
+    rest: &Rest,
+    endpoint: &Endpoint,
+    path: &str,
+    body: &str,
+    limit: Duration,
+) -> Result<Answer, Error> {
+    let connection = Connection::to_member(rest, endpoint).await?;
+    with_timeout(limit, async {
+        let response =
+            connection.send(Method::POST, path, rest.client_authorization.as_deref(), body).await?;
+        let code = response.status();
+        let header = response.headers().get(Outcome::HEADER).cloned();
+        Ok(Answer::received(code, header.as_ref(), read_response(response).await?.1))
+    })
+    .await
 }
 
-/// Like [`post`], but waits up to `limit` for the response.
+/// Like [`command`], for a route that has no [`Outcome`]. Returns the status code and body.
 pub async fn post_within(
     rest: &Rest,
     endpoint: &Endpoint,
@@ -169,9 +187,7 @@ pub async fn post_within(
     body: &str,
     limit: Duration,
 ) -> Result<(u16, String), Error> {
-    let connection = Connection::to_member(rest, endpoint).await?;
-    with_timeout(limit, connection.fetch(Method::POST, path, rest.client_authorization.as_deref(), body))
-        .await
+    command(rest, endpoint, path, body, limit).await.map(|answer| (answer.code.as_u16(), answer.text))
 }
 
 /// Sends an authenticated `DELETE` to a member and returns the status code and body.

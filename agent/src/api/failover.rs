@@ -4,8 +4,9 @@ use super::request::RequiredBody;
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use super::switchover;
-use crate::control;
 use crate::control::preconditions::ForcedFailover;
+use crate::control::switchover::{Requested, execute};
+use crate::http::{Answer, Outcome};
 use crate::peer::contact::Contacts;
 use crate::store::addresses;
 use crate::store::directory::Directory;
@@ -38,15 +39,13 @@ pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
         if !api.directory.lock().members.contains_key(&candidate) {
             return Err(ApiResponse::text(StatusCode::PRECONDITION_FAILED, "candidate does not exists"));
         }
-        let (code, text) = control::switchover::execute(
-            &api.settings.get(),
-            &api.status,
-            &api.directory,
-            leader.as_deref(),
-            Some(&candidate),
-        )
-        .await;
-        return Ok(ApiResponse::text(code, reword(&text, &body)));
+        // Only Primacy's clients send this field.
+        let with_reason = serde_json::from_slice::<Value>(&body).is_ok_and(|it| it.get("consent").is_some());
+        let requested = Requested::Failover { with_reason };
+        let settings = api.settings.get();
+        let answer =
+            execute(&settings, &api.status, &api.directory, leader.as_deref(), Some(&candidate), requested);
+        return Ok(answer.await.into());
     }
     if candidate != api.settings.get().name.as_str() {
         return Err(refer_to_candidate(&api.directory, &candidate));
@@ -58,8 +57,8 @@ pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
     if let Reply::MayLose { ours, published } = reply {
         let report = check_members(&api, &candidate, &exclude, ours).await?;
         if !consent {
-            let text = format!("{}\n{report}", describe_loss(&candidate, ours, published));
-            return Err(ApiResponse::text(StatusCode::PRECONDITION_FAILED, text));
+            let answer = ask_consent(&candidate, ours, published);
+            return Err(Answer { text: format!("{}\n{report}", answer.text), ..answer }.into());
         }
         report.lines().for_each(|line| tracing::warn!("forced failover: {}", line.trim_start()));
         reply = command(true).await?;
@@ -90,16 +89,6 @@ async fn check_members(
         .check(&members, Some(end))
         .map_err(|why| ApiResponse::text(StatusCode::PRECONDITION_FAILED, why))?;
     Ok([vec![members.to_string()], failover.risks(&members)].concat().join("\n"))
-}
-
-/// Turns the outcome of a switchover into that of a failover. Clients written for Patroni compare the refusal as a whole, so its
-/// reason is kept only for requests with Primacy's `consent` field.
-fn reword(outcome: &str, body: &[u8]) -> String {
-    const NO_CANDIDATE: &str = "failover is not possible: no good candidates have been found";
-    let text = outcome.replace("Successfully switched", "Successfully failed");
-    let text = text.replace("switchover is not possible", "failover is not possible");
-    let wants_reason = serde_json::from_slice::<Value>(body).is_ok_and(|body| body.get("consent").is_some());
-    if text.starts_with(NO_CANDIDATE) && !wants_reason { NO_CANDIDATE.to_owned() } else { text }
 }
 
 /// Whether the body names the current leader. Such a request is a switchover, which fails if another member is the leader.
@@ -148,7 +137,7 @@ fn to_response(reply: &Reply, candidate: &str) -> ApiResponse {
         Reply::SwitchedTo(name) => {
             (StatusCode::OK, format!("Failed over to \"{name}\" instead of \"{candidate}\""))
         }
-        Reply::MayLose { ours, published } => (refused, describe_loss(candidate, *ours, *published)),
+        Reply::MayLose { ours, published } => return ask_consent(candidate, *ours, *published).into(),
         Reply::HolderLives => (
             refused,
             "failover refused: the leader is still renewing its lease. Use a switchover, which loses no data. To force \
@@ -164,7 +153,7 @@ fn to_response(reply: &Reply, candidate: &str) -> ApiResponse {
         Reply::NoPrimary => (refused, "failover is not possible: the cluster is not initialized".to_owned()),
         Reply::AlreadyPrimary => (StatusCode::BAD_REQUEST, format!("{candidate} is the primary")),
         Reply::Busy => {
-            (StatusCode::SERVICE_UNAVAILABLE, "Failover failed (another one is in progress)".to_owned())
+            return Answer::unavailable(Outcome::Busy, "Failover failed (another one is in progress)").into();
         }
         // `Unknown` means that no leader has emerged yet. The other replies in this arm belong to other
         // commands, and are listed only to keep the match exhaustive.
@@ -175,15 +164,14 @@ fn to_response(reply: &Reply, candidate: &str) -> ApiResponse {
         | Reply::Promises(_)
         | Reply::Unknown => {
             let text = "Failover status unknown: there is no leader yet; operation may still be in progress";
-            (StatusCode::SERVICE_UNAVAILABLE, text.to_owned())
+            return Answer::unavailable(Outcome::Unknown, text).into();
         }
     };
     ApiResponse::text(code, text)
 }
 
-/// Describes the data that promoting `candidate` may lose. The command line recognizes this message by
-/// `"consent"`.
-fn describe_loss(candidate: &str, ours: Position, published: Position) -> String {
+/// Describes the data that promoting `candidate` may lose.
+fn ask_consent(candidate: &str, ours: Position, published: Position) -> Answer {
     let lost = if ours.epoch < published.epoch {
         format!("all transactions committed after {ours}")
     } else if ours < published {
@@ -192,10 +180,9 @@ fn describe_loss(candidate: &str, ours: Position, published: Position) -> String
     } else {
         format!("transactions committed after {published}, the last position that the leader published")
     };
-    format!(
-        "failover to {candidate} may lose {lost}. If the old primary is permanently stopped and you accept this loss, \
-         repeat the request with \"consent\": true"
-    )
+    let loss = format!("failover to {candidate} may lose {lost}");
+    let condition = "If the old primary is permanently stopped and you accept this loss";
+    Answer::needs_consent(StatusCode::PRECONDITION_FAILED, &loss, condition)
 }
 
 #[cfg(test)]
@@ -223,15 +210,6 @@ mod tests {
             "Failover could be performed only to a specific candidate"
         );
         assert_eq!(bad_request("["), "expected a JSON object");
-    }
-
-    #[test]
-    fn a_refusal_has_its_reason_only_for_primacy_clients() {
-        let refusal = "switchover is not possible: no good candidates have been found (why)";
-        let plain = "failover is not possible: no good candidates have been found";
-        assert_eq!(reword(refusal, br#"{"candidate": "b"}"#), plain);
-        assert_eq!(reword(refusal, br#"{"candidate": "b", "consent": false}"#), format!("{plain} (why)"));
-        assert_eq!(reword("Successfully switched over to b", b"{}"), "Successfully failed over to b");
     }
 
     #[test]

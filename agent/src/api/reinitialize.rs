@@ -6,6 +6,7 @@ use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use crate::control::preconditions::{CloneSource, clone_source};
 use crate::host::clock::now;
+use crate::http::{Answer, Outcome};
 use crate::instance::space;
 use crate::peer::contact::Contact;
 use crate::store::addresses;
@@ -48,11 +49,13 @@ pub(super) async fn post(State(api): State<Api>, OptionalBody(body): OptionalBod
         && let Some(shortage) =
             space::check_request(&api.settings, &api.status, &api.directory, granted).await
     {
-        let hint = match delete_old_data && shortage.is_solved_by_loss {
-            true => ". To delete data that the leader may lack, repeat the request with \"consent\": true",
-            false => "",
-        };
-        return Err(ApiResponse::unavailable(shortage.reason + hint));
+        if delete_old_data && shortage.is_solved_by_loss {
+            let condition = "To delete data that the leader may lack";
+            return Err(
+                Answer::needs_consent(StatusCode::SERVICE_UNAVAILABLE, &shortage.reason, condition).into()
+            );
+        }
+        return Err(ApiResponse::unavailable(shortage.reason));
     }
     let earlier = api.status.lock().delete_for_space;
     api.status.lock().delete_for_space = granted.max(earlier);
@@ -94,9 +97,8 @@ async fn check_leader(api: &Api, consent: bool) -> Result<(), ApiResponse> {
             CloneSource::Behind(_) | CloneSource::Complete => return Ok(()),
         };
         if Instant::now() >= until {
-            return Err(ApiResponse::unavailable(format!(
-                "this member has WAL up to {end}, but the leader {name} has reported only {theirs}. Reinitializing moves \
-                 its data directory aside. To accept this, repeat the request with \"consent\": true"
+            return Err(ask_consent(&format!(
+                "this member has WAL up to {end}, but the leader {name} has reported only {theirs}"
             )));
         }
         tokio::time::sleep(POSITION_DELAY / 20).await;
@@ -126,19 +128,23 @@ pub(super) fn parse(body: &[u8]) -> Result<ReinitializeRequest, ApiResponse> {
     })
 }
 
+fn ask_consent(risk: &str) -> ApiResponse {
+    let loss = format!("{risk}. Reinitializing moves its data directory aside");
+    Answer::needs_consent(StatusCode::SERVICE_UNAVAILABLE, &loss, "To accept this").into()
+}
+
 fn to_response(reply: &Reply, needs_operator: Option<NeedsOperator>) -> ApiResponse {
     let refused = |text: String| ApiResponse::unavailable(text);
     match reply {
         Reply::Reinitializes => ApiResponse::text(StatusCode::OK, "reinitialize started"),
         Reply::AlreadyPrimary => refused("I am the leader, can not reinitialize".into()),
         Reply::NoPrimary => refused("Cluster has no leader, can not reinitialize".into()),
-        Reply::MayLose { ours, published } if published.epoch.0 == 0 => refused(format!(
-            "this is the standby leader, and its upstream may lack some of its WAL, which ends at {ours}. Reinitializing \
-             moves its data directory aside. To accept this, repeat the request with \"consent\": true"
+        Reply::MayLose { ours, published } if published.epoch.0 == 0 => ask_consent(&format!(
+            "this is the standby leader, and its upstream may lack some of its WAL, which ends at {ours}"
         )),
-        Reply::MayLose { ours, published } => refused(format!(
+        Reply::MayLose { ours, published } => ask_consent(&format!(
             "this member has diverged from the primary (at {published}) and holds the only known copy of its WAL up to \
-             {ours}. Reinitializing moves its data directory aside. To accept this, repeat the request with \"consent\": true"
+             {ours}"
         )),
         Reply::Refused(_) => refused(match needs_operator {
             Some(why) => format!("this member needs an operator: {why}"),
@@ -153,9 +159,7 @@ fn to_response(reply: &Reply, needs_operator: Option<NeedsOperator>) -> ApiRespo
         | Reply::NoStore
         | Reply::HolderLives
         | Reply::Promises(_)
-        | Reply::Unknown => {
-            refused("another operation is in progress on this member; check GET /patroni and retry".into())
-        }
+        | Reply::Unknown => Answer::unavailable(Outcome::Busy, crate::control::restart::BUSY).into(),
     }
 }
 

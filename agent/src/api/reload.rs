@@ -3,6 +3,7 @@
 use super::request::OptionalBody;
 use super::response::ApiResponse;
 use super::state::Api;
+use crate::http::{Answer, Outcome};
 use axum::extract::State;
 use axum::http::StatusCode;
 
@@ -12,5 +13,6 @@ pub const NUMBERED: &str = r#"{"numbered":true}"#;
 pub(super) async fn post(State(api): State<Api>, OptionalBody(body): OptionalBody) -> ApiResponse {
     let request = api.status.request_reload();
     let number = if body == NUMBERED { format!(" {request}") } else { String::new() };
-    ApiResponse::text(StatusCode::ACCEPTED, format!("reload{number} scheduled"))
+    let text = format!("reload{number} scheduled");
+    Answer { code: StatusCode::ACCEPTED, outcome: Outcome::Reloading { request }, text }.into()
 }

@@ -5,6 +5,7 @@ use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use crate::config::parse_duration;
 use crate::control::restart::{self, Cancellation, RestartScheduler};
+use crate::http::{Answer, Outcome};
 use crate::status::restart::{RestartConditions, ScheduledRestart};
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -21,15 +22,15 @@ pub(super) struct RestartRequest {
     timeout: Option<Duration>,
 }
 
-/// Restarts PostgreSQL, or schedules the restart. Keep the words "conditions" and "still starting" in the
-/// error messages: `primacy restart` searches for them.
+/// Restarts PostgreSQL, or schedules the restart.
 pub(super) async fn post(State(api): State<Api>, OptionalBody(body): OptionalBody) -> ApiResult {
     let RestartRequest { at, conditions, timeout } = parse(&body)?;
     if let Some(at) = at {
         return Ok(schedule(&api.restarts, at, conditions).await);
     }
     if let Some(condition) = restart::unmet_condition(&conditions, &api.status.lock()) {
-        return Err(ApiResponse::unavailable(format!("restart conditions are not satisfied: {condition}")));
+        let text = format!("restart conditions are not satisfied: {condition}");
+        return Err(Answer::unavailable(Outcome::Skipped, text).into());
     }
     // A separate task finishes the restart even if the client disconnects.
     let task = tokio::spawn(async move { restart::execute(&api.status).await });
@@ -39,8 +40,10 @@ pub(super) async fn post(State(api): State<Api>, OptionalBody(body): OptionalBod
     };
     match result {
         Ok(Ok(Ok(text))) => Ok(ApiResponse::text(StatusCode::OK, text)),
-        Ok(Ok(Err(error))) => Err(ApiResponse::unavailable(error)),
-        Ok(Err(_)) | Err(_) => Err(ApiResponse::unavailable("postgres is still starting")),
+        Ok(Ok(Err(error))) => Err(error.into()),
+        Ok(Err(_)) | Err(_) => {
+            Err(Answer::unavailable(Outcome::Unknown, "postgres is still starting").into())
+        }
     }
 }
 

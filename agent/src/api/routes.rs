@@ -10,16 +10,19 @@ use super::{
     audit, auth, diagnostics, dynamic, events, failover, failsafe, health, join, reinitialize, reload,
     restart, rotation, routing, status, switchover, ui,
 };
+use crate::http::Outcome;
 use axum::Router;
 use axum::extract::{FromRequest as _, Query, Request, State};
+use axum::handler::Handler as _;
 use axum::http::{Method, StatusCode, header};
-use axum::middleware::{from_fn_with_state, map_response_with_state};
+use axum::middleware::{from_fn_with_state, map_response, map_response_with_state};
 use axum::response::Response;
 use axum::routing::any;
 
 pub(super) fn router(api: Api) -> Router {
     // Without the explicit `head`, axum would pass `HEAD` to the `GET` handler.
     let resource = || any(unrouted).head(unrouted);
+    let typed = || map_response(add_outcome);
     let resources = [
         ("/patroni", resource().get(status::patroni)),
         ("/cluster", resource().get(status::cluster)),
@@ -32,11 +35,11 @@ pub(super) fn router(api: Api) -> Router {
         ("/events", resource().get(events::get)),
         ("/config", resource().get(dynamic::get).patch(dynamic::change).put(dynamic::change)),
         ("/failsafe", resource().get(failsafe::get).post(failsafe::post)),
-        ("/switchover", resource().post(switchover::post).delete(switchover::delete)),
-        ("/failover", resource().post(failover::post)),
-        ("/restart", resource().post(restart::post).delete(restart::delete)),
-        ("/reinitialize", resource().post(reinitialize::post)),
-        ("/reload", resource().post(reload::post)),
+        ("/switchover", resource().post(switchover::post.layer(typed())).delete(switchover::delete)),
+        ("/failover", resource().post(failover::post.layer(typed()))),
+        ("/restart", resource().post(restart::post.layer(typed())).delete(restart::delete)),
+        ("/reinitialize", resource().post(reinitialize::post.layer(typed()))),
+        ("/reload", resource().post(reload::post.layer(typed()))),
         ("/join", resource().get(join::get).post(join::post)),
         ("/rotation", resource().post(rotation::post)),
     ];
@@ -66,6 +69,13 @@ async fn unrouted(State(api): State<Api>, Query(query): Params, request: Request
         OptionalBody::from_request(request, &()).await?;
     }
     Err(ApiResponse::empty(StatusCode::NOT_IMPLEMENTED))
+}
+
+/// Derives a command's outcome from the status code, unless the handler has stated it.
+async fn add_outcome(mut response: Response) -> Response {
+    let outcome = Outcome::of_status(response.status());
+    response.headers_mut().entry(Outcome::HEADER).or_insert(outcome.to_header());
+    response
 }
 
 /// Adds `restapi.http_extra_headers` and `restapi.https_extra_headers`. They do not replace those of the dashboard, which
@@ -108,6 +118,23 @@ mod tests {
         let code = response.status().as_u16();
         let body = to_bytes(response.into_body(), usize::MAX).await.expect("a body");
         (code, String::from_utf8_lossy(&body).into_owned())
+    }
+
+    #[tokio::test]
+    async fn commands_state_their_outcome() {
+        let service = TowerToHyperService::new(router(test_api(CLOSED)));
+        for (path, body, expected) in [
+            ("/switchover", "[", r#"{"kind":"refused"}"#),
+            ("/failover", "[", r#"{"kind":"refused"}"#),
+            ("/reinitialize", "[", r#"{"kind":"refused"}"#),
+            ("/restart", r#"{"role":"primary"}"#, r#"{"kind":"skipped"}"#),
+            ("/reload", "", r#"{"kind":"reloading","request":1}"#),
+        ] {
+            let request = Request::post(path).header("authorization", "Basic dTpw");
+            let request = request.header("content-length", body.len()).body(Body::from(body));
+            let Ok(response) = service.call(request.expect("a request")).await;
+            assert_eq!(response.headers()["Primacy-Outcome"], expected, "{path}");
+        }
     }
 
     #[tokio::test]

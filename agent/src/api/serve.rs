@@ -397,8 +397,11 @@ mod tests {
         let anonymous =
             Rest { client_tls: Files { certificate: None, key: None, ..files.clone() }, ..ours.clone() };
         let address: Endpoint = format!("https://127.0.0.1:{port}").parse().expect("an endpoint");
-        let ask =
-            async |rest: &Rest| http::post(rest, &address, "/switchover", "{}").await.expect("an answer");
+        let ask = async |rest: &Rest| {
+            http::post_within(rest, &address, "/switchover", "{}", http::RESPONSE_TIMEOUT)
+                .await
+                .expect("an answer")
+        };
         assert_eq!(ask(&anonymous).await, (403, "client certificate required".to_owned()));
         assert_eq!(ask(&ours).await.0, 400, "the client is authorized, but the body is incomplete");
         assert!(http::get(&anonymous, &address, "/patroni").await.expect("an answer").status().is_success());

@@ -58,7 +58,7 @@ pub(super) async fn metrics(State(api): State<Api>) -> ApiResponse {
     let last_contact = api.directory.lock().last_contact;
     let body = patroni::metrics(&snapshot, &api.settings.get(), last_contact, now())
         + &patroni::pgbouncer_metrics(&api.status.pgbouncer.reports.borrow(), &api.settings.get());
-    ApiResponse { code: StatusCode::OK, content_type: "text/plain; version=0.0.4; charset=utf-8", body }
+    ApiResponse::metrics(body)
 }
 
 #[cfg(test)]

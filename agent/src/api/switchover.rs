@@ -3,7 +3,8 @@
 use super::request::{OptionalBody, RequiredBody, parse_schedule};
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
-use crate::control;
+use crate::control::switchover::{Requested, execute};
+use crate::http::{Answer, Outcome};
 use crate::store::directory::Directory;
 use crate::store::switchover;
 use axum::extract::State;
@@ -37,8 +38,7 @@ pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
     run(&api, &body).await
 }
 
-/// Schedules the switchover, or runs it and responds with its outcome. The command line recognizes an unknown outcome by
-/// the words "status unknown".
+/// Schedules the switchover, or runs it and responds with its outcome.
 pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
     let request = parse(body)?;
     check_members(&request, &api.directory)?;
@@ -47,15 +47,11 @@ pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
     }
     let candidate = request.candidate.as_deref();
     let Some(at) = request.at else {
-        let (code, text) = control::switchover::execute(
-            &api.settings.get(),
-            &api.status,
-            &api.directory,
-            Some(&request.leader),
-            candidate,
-        )
-        .await;
-        return Ok(ApiResponse::text(code, text));
+        let settings = api.settings.get();
+        let leader = Some(request.leader.as_str());
+        let answer =
+            execute(&settings, &api.status, &api.directory, leader, candidate, Requested::Switchover);
+        return Ok(answer.await.into());
     };
     if at < Timestamp::now() {
         return Err(ApiResponse::text(
@@ -65,9 +61,10 @@ pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
     }
     match switchover::schedule(&api.connect_to_store()?, &request.leader, candidate, at).await {
         Ok(()) => Ok(ApiResponse::text(StatusCode::ACCEPTED, "Switchover scheduled")),
-        Err(error) if error.may_be_applied() => Err(ApiResponse::unavailable(format!(
-            "Switchover status unknown: it may have been scheduled; check GET /cluster. etcd error: {error}"
-        ))),
+        Err(error) if error.may_be_applied() => {
+            let text = "Switchover status unknown: it may have been scheduled; check GET /cluster";
+            Err(Answer::unavailable(Outcome::Unknown, format!("{text}. etcd error: {error}")).into())
+        }
         Err(error) => {
             Err(ApiResponse::unavailable(format!("could not schedule the switchover in etcd: {error}")))
         }

@@ -51,5 +51,5 @@ fn status(settings: &Settings, report: &EtcdReport) -> ApiResponse {
 
 fn metrics(settings: &Settings, report: &EtcdReport) -> ApiResponse {
     let body = patroni::witness_metrics(report, settings);
-    ApiResponse { code: StatusCode::OK, content_type: "text/plain; version=0.0.4; charset=utf-8", body }
+    ApiResponse::metrics(body)
 }

@@ -4,10 +4,11 @@ use super::args::FailoverArgs;
 use super::cluster::{endpoint, read_cluster, settings};
 use super::failure::{Code, Failure};
 use super::survey::contact_members;
-use super::terminal::{confirm_loss, described_loss, print_line};
+use super::switchover::report;
+use super::terminal::confirm_loss;
 use crate::config::{Settings, tags};
 use crate::control::preconditions::ForcedFailover;
-use crate::http;
+use crate::http::{self, Answer, Outcome};
 use crate::peer::contact::{Contact, Contacts};
 use crate::store::directory::{Contents, Member};
 use crate::store::snapshot::Snapshot;
@@ -24,16 +25,19 @@ pub async fn run(args: &FailoverArgs) -> Result<(), Failure> {
     if contents.leader.is_some() && !(args.accept_loss && leader_is_unresponsive(contents)) {
         // With a leader, the candidate attempts a switchover.
         let name = candidate(args, contents, &Contacts::default())?;
-        let (code, text) = request(&settings, args, contents, &name, false).await?;
-        let has_switched = described_loss(&text).is_none();
-        if has_switched && (code == 200 || !args.accept_loss) {
-            return outcome(code, text);
+        let mut answer = request(&settings, args, contents, &name, false).await?;
+        let has_switched = answer.loss().is_none();
+        if has_switched && (answer.outcome == Outcome::Done || !args.accept_loss) {
+            return report(answer);
         }
         // If that leader has failed since, the failover can be forced.
         snapshot = read(&settings).await?;
         if has_switched && snapshot.contents.leader.is_some() && !leader_is_unresponsive(&snapshot.contents) {
             let remedy = "To force a failover, stop the leader's agent and PostgreSQL, then retry";
-            return outcome(code, if matches!(code, 412 | 503) { format!("{text}. {remedy}") } else { text });
+            if matches!(answer.code.as_u16(), 412 | 503) {
+                answer.text = format!("{}. {remedy}", answer.text);
+            }
+            return report(answer);
         }
     }
     force(args, &settings, &snapshot).await
@@ -46,8 +50,8 @@ async fn force(args: &FailoverArgs, settings: &Settings, snapshot: &Snapshot) ->
     let loss = if contents.leader.is_some() {
         format!("failover to {name} may lose the transactions that only the unresponsive leader has")
     } else {
-        let (code, text) = request(settings, args, contents, &name, false).await?;
-        let Some(loss) = described_loss(&text) else { return outcome(code, text) };
+        let answer = request(settings, args, contents, &name, false).await?;
+        let Some(loss) = answer.loss() else { return report(answer) };
         loss.to_owned()
     };
     // The candidate checks this too, unless it is of an older release or reaches other members than this host.
@@ -56,8 +60,7 @@ async fn force(args: &FailoverArgs, settings: &Settings, snapshot: &Snapshot) ->
     failover.check(&members, None).map_err(Failure::not_done)?;
     let warning = [vec![loss], failover.risks(&members)].concat().join(".\n");
     confirm_loss(args.accept_loss, &warning, &format!("Promote {name} anyway?"))?;
-    let (code, text) = request(settings, args, contents, &name, true).await?;
-    outcome(code, text)
+    report(request(settings, args, contents, &name, true).await?)
 }
 
 async fn read(settings: &Settings) -> Result<Snapshot, Failure> {
@@ -84,10 +87,10 @@ async fn request(
     contents: &Contents,
     name: &str,
     consent: bool,
-) -> Result<(u16, String), Failure> {
+) -> Result<Answer, Failure> {
     let address = endpoint(contents, name)?;
     let body = json!({"candidate": name, "consent": consent, "exclude": args.exclude}).to_string();
-    let response = http::post_within(&settings.rest, &address, "/failover", &body, RESPONSE_TIMEOUT).await;
+    let response = http::command(&settings.rest, &address, "/failover", &body, RESPONSE_TIMEOUT).await;
     response.map_err(|error| Failure::request_failed(&address, error))
 }
 
@@ -95,14 +98,6 @@ async fn request(
 fn leader_is_unresponsive(contents: &Contents) -> bool {
     let leader = contents.leader.as_ref().and_then(|(name, _)| contents.members.get(name));
     leader.is_some_and(|leader| leader.state == "unknown")
-}
-
-fn outcome(code: u16, text: String) -> Result<(), Failure> {
-    match code {
-        200 => print_line(&text),
-        503 if text.contains("status unknown") => Err(Failure(Code::Unknown, text)),
-        _ => Err(Failure::not_done(text)),
-    }
 }
 
 /// The running standby with the most WAL according to its answer, or else to its member key. Members excluded from failover

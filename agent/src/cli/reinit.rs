@@ -5,9 +5,10 @@ use super::cluster::{members, read_cluster, settings_and_names};
 use super::events;
 use super::failure::{Code, Failure};
 use super::survey::contact_members;
-use super::terminal::{confirm_loss, confirmed, described_loss, notify, print_line};
+use super::switchover::report;
+use super::terminal::{confirm_loss, confirmed, notify, print_line};
 use crate::config::{Endpoint, Rest};
-use crate::http;
+use crate::http::{self, Answer};
 use serde_json::json;
 use std::ops::ControlFlow;
 
@@ -39,19 +40,16 @@ async fn reinit(args: &ReinitArgs, rest: &Rest, name: &str, address: &Endpoint) 
     }
     let request = async |consent: bool| {
         let body = json!({"consent": consent, "from_leader": args.from_leader, "delete_old_data": args.delete_old_data}).to_string();
-        let response = http::post(rest, address, "/reinitialize", &body).await;
+        let response = http::command(rest, address, "/reinitialize", &body, http::RESPONSE_TIMEOUT).await;
         response.map_err(|error| Failure::request_failed(address, error))
     };
     let before = if args.wait { events::last_id(rest, address).await? } else { 0 };
-    let (mut code, mut text) = request(false).await?;
-    if let Some(loss) = described_loss(&text) {
+    let mut answer = request(false).await?;
+    if let Some(loss) = answer.loss() {
         confirm_loss(args.accept_loss, &format!("{name}: {loss}"), &format!("Re-clone {name} anyway?"))?;
-        (code, text) = request(true).await?;
+        answer = request(true).await?;
     }
-    if code != 200 {
-        return Err(Failure::not_done(format!("{name}: {text}")));
-    }
-    print_line(&format!("{name}: {text}"))?;
+    report(Answer { text: format!("{name}: {}", answer.text), ..answer })?;
     if args.wait { print_until_following(rest, address, before).await } else { Ok(()) }
 }
 

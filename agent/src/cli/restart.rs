@@ -3,11 +3,12 @@
 use super::args::{RestartArgs, Role};
 use super::cluster::{members, read_cluster, settings_and_names, source, store_client};
 use super::failure::{Code, Failure};
+use super::switchover::report;
 use super::terminal::{confirmed, notify, print_line};
 use crate::config::{Endpoint, Rest, Settings};
 use crate::control::restart::parse_version;
 use crate::control::rolling::{Rollout, Selection, Stopped};
-use crate::http;
+use crate::http::{self, Answer, Outcome};
 use crate::status::upstream::is_detached_by_design;
 use crate::store::directory::{Contents, Member};
 use serde_json::{Value, json};
@@ -106,18 +107,10 @@ async fn restart_in_order(
                 "primacy: {name} has not replayed the primary's restart yet, and will need another restart afterwards"
             ));
         }
-        match http::post_within(&settings.rest, address, "/restart", &body, response_timeout).await {
-            Ok((200 | 202, text)) => {
-                print_line(&format!("{name}: {text}"))?;
-                previous = Some((name.as_str(), address));
-            }
-            Ok((503, text)) if text.contains("conditions") => print_line(&format!("{name}: {text}"))?,
-            Ok((_, text)) if text.contains("still starting") => {
-                return Err(Failure(Code::Unknown, format!("{name}: {text}")));
-            }
-            Ok((_, text)) => return Err(Failure::not_done(format!("{name}: {text}"))),
-            Err(error) => return Err(Failure::request_failed(address, error)),
-        }
+        let response = http::command(&settings.rest, address, "/restart", &body, response_timeout).await;
+        let answer = response.map_err(|error| Failure::request_failed(address, error))?;
+        report(Answer { text: format!("{name}: {}", answer.text), ..answer })?;
+        previous = (answer.outcome != Outcome::Skipped).then_some((name.as_str(), address));
     }
     Ok(())
 }

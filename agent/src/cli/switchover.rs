@@ -6,7 +6,7 @@ use super::failure::{Code, Failure};
 use super::terminal::{confirmed, notify, print_line, printable};
 use crate::config::{Endpoint, Rest, Settings};
 use crate::control::unreplicated;
-use crate::http;
+use crate::http::{self, Answer, Outcome};
 use crate::store::directory::Contents;
 use crate::store::switchover;
 use futures_util::future::join_all;
@@ -84,15 +84,21 @@ fn members(contents: &Contents, leader: &str) -> Vec<Endpoint> {
     members.iter().filter_map(|(_, member)| member.api_endpoint()).collect()
 }
 
+/// Prints a member's answer to a command, or returns it as the failure.
+pub(super) fn report(answer: Answer) -> Result<(), Failure> {
+    match answer.outcome {
+        Outcome::Done | Outcome::Scheduled | Outcome::Skipped => print_line(&answer.text),
+        Outcome::Unknown => Err(Failure(Code::Unknown, answer.text)),
+        _ => Err(Failure::not_done(answer.text)),
+    }
+}
+
 /// Tries the members in order until one may have received the request.
 async fn post(addresses: &[Endpoint], rest: &Rest, body: &str) -> Result<(), Failure> {
     for address in addresses {
         // The member may check PgBouncer for 17 s, and then wait 20 s for the outcome.
-        match http::post_within(rest, address, "/switchover", body, std::time::Duration::from_secs(40)).await
-        {
-            Ok((200 | 202, text)) => return print_line(&text),
-            Ok((503, text)) if text.contains("status unknown") => return Err(Failure(Code::Unknown, text)),
-            Ok((_, text)) => return Err(Failure::not_done(text)),
+        match http::command(rest, address, "/switchover", body, Duration::from_secs(40)).await {
+            Ok(answer) => return report(answer),
             Err(error @ http::Error::NotSent(_)) => drop(Failure::request_failed(address, error).report()),
             Err(error @ http::Error::Unknown(_)) => return Err(Failure::request_failed(address, error)),
         }

@@ -6,6 +6,7 @@
 use super::leave_sync::LeavingSync;
 use super::schedule::{describe, report, wall_time};
 use crate::host::clock::{IDLE_TICK, now, tick};
+use crate::http::{Answer, Outcome};
 use crate::patroni;
 use crate::status::restart::{RestartConditions, ScheduledRestart};
 use crate::status::{StatusHandle, StatusSnapshot};
@@ -24,6 +25,9 @@ use tokio::task::spawn_blocking;
 
 /// The file in the run directory that holds a scheduled restart.
 pub const FILE: &str = "restart.json";
+
+/// The message of a member that cannot start an operation yet.
+pub const BUSY: &str = "another operation is in progress on this member; check GET /patroni and retry";
 
 /// How often the schedule is compared with the wall clock.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -149,7 +153,7 @@ impl RestartScheduler {
                     Ok(message) => message,
                     Err(error) => {
                         if self.requeue(restart).await {
-                            last_failure = format!(" (last attempt: {error})");
+                            last_failure = format!(" (last attempt: {})", error.text);
                         }
                         continue;
                     }
@@ -221,7 +225,7 @@ fn decide(restart: &ScheduledRestart, snapshot: &StatusSnapshot, now: Timestamp)
 ///
 /// # Errors
 /// If the restart was refused or failed, or its outcome is unknown.
-pub async fn execute(status: &StatusHandle) -> Result<String, String> {
+pub async fn execute(status: &StatusHandle) -> Result<String, Answer> {
     let _leaving = LeavingSync::begin(status).await;
     let error = match status.command(Command::Restart).await {
         Some(Reply::Restarted) => {
@@ -238,13 +242,14 @@ pub async fn execute(status: &StatusHandle) -> Result<String, String> {
             None => "this member has diverged from the leader; run primacy resume so that it can rejoin"
                 .to_owned(),
         },
-        Some(Reply::Busy) => {
-            "another operation is in progress on this member; check GET /patroni and retry".to_owned()
+        Some(Reply::Busy) => return Err(Answer::unavailable(Outcome::Busy, BUSY)),
+        Some(_) => {
+            let text = "restart status unknown: another operation interrupted it; check GET /patroni";
+            return Err(Answer::unavailable(Outcome::Unknown, text));
         }
-        Some(_) => "restart status unknown: another operation interrupted it; check GET /patroni".to_owned(),
         None => "the agent is about to exit".to_owned(),
     };
-    Err(error)
+    Err(Answer::unavailable(Outcome::Failed, error))
 }
 
 #[cfg(test)]

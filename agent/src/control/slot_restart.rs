@@ -43,7 +43,7 @@ pub async fn run(me: Name, status: StatusHandle, directory: Directory) {
             if !must_wait {
                 tracing::info!("restarting PostgreSQL to load the copies of logical slots");
                 if let Err(error) = execute(&status).await {
-                    tracing::warn!(%error, "could not restart PostgreSQL to load the copies of logical slots; retrying");
+                    tracing::warn!(error = %error.text, "could not restart PostgreSQL to load the copies of logical slots; retrying");
                 }
             }
             restarts.restarted(now());

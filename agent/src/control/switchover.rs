@@ -8,6 +8,7 @@ use super::schedule::{describe, report, wall_time};
 use crate::config::Settings;
 use crate::config::live::LiveSettings;
 use crate::host::clock::now;
+use crate::http::{Answer, Outcome};
 use crate::status::StatusHandle;
 use crate::status::disk::{LEVEL_FIELD, published_level};
 use crate::store::StoreClient;
@@ -25,29 +26,44 @@ use tokio::time::timeout;
 /// How often the schedule is compared with the wall clock.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs a switchover now and returns Patroni's status code and message for its outcome. `leader` is the leader that the
-/// request names, if any.
+/// The request that a switchover serves, which determines the wording of the answer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Requested {
+    /// A switchover.
+    Switchover,
+    /// A failover while there is a leader. Patroni's clients compare a refusal as a whole, so they get no reason.
+    Failover { with_reason: bool },
+}
+
+impl Requested {
+    fn impossible(self, reason: &str) -> Answer {
+        let name = if self == Requested::Switchover { "switchover" } else { "failover" };
+        Answer::new(StatusCode::PRECONDITION_FAILED, format!("{name} is not possible: {reason}"))
+    }
+}
+
+/// Runs a switchover now. `leader` is the leader that the request names, if any.
 pub async fn execute(
     settings: &Settings,
     status: &StatusHandle,
     directory: &Directory,
     leader: Option<&str>,
     candidate: Option<&str>,
-) -> (StatusCode, String) {
+    requested: Requested,
+) -> Answer {
     let before = directory.lock().leader.clone().map(|(name, _)| name);
     if before.as_ref().is_some_and(|leader| lacks_space(directory, leader, candidate)) {
-        let text = "switchover is not possible: the new primary's volume would be full; see `primacy list`";
-        return (StatusCode::PRECONDITION_FAILED, text.to_owned());
+        return requested.impossible("the new primary's volume would be full; see `primacy list`");
     }
     if let Err(reason) = pooled_clients::check(settings, status, directory, candidate).await {
-        return (StatusCode::PRECONDITION_FAILED, format!("switchover is not possible: {reason}"));
+        return requested.impossible(&reason);
     }
     if directory.lock().leader.clone().map(|(name, _)| name) != before {
-        return (StatusCode::PRECONDITION_FAILED, "leader name does not match".to_owned());
+        return Answer::new(StatusCode::PRECONDITION_FAILED, "leader name does not match");
     }
     match status.command(Command::Switchover { to: candidate.map(Name::from) }).await {
-        Some(reply) => outcome(&reply, leader, candidate),
-        None => (StatusCode::SERVICE_UNAVAILABLE, "the agent is about to exit".to_owned()),
+        Some(reply) => answer(&reply, leader, candidate, requested),
+        None => Answer::unavailable(Outcome::Failed, "the agent is about to exit"),
     }
 }
 
@@ -59,29 +75,29 @@ fn lacks_space(directory: &Directory, leader: &str, candidate: Option<&str>) -> 
     standbys.map(|name| level(name)).min().is_some_and(|best| stops_writes(level(leader), best))
 }
 
-fn outcome(reply: &Reply, leader: Option<&str>, candidate: Option<&str>) -> (StatusCode, String) {
-    let no_candidate = "switchover is not possible: no good candidates have been found";
+fn answer(reply: &Reply, leader: Option<&str>, candidate: Option<&str>, requested: Requested) -> Answer {
+    let no_candidate = "no good candidates have been found";
+    let verb = if requested == Requested::Switchover { "switched" } else { "failed" };
     match reply {
         // The leader released its lease, but no other member acquired it in time.
         Reply::SwitchedTo(name) if Some(name.as_str()) == leader => {
-            (StatusCode::SERVICE_UNAVAILABLE, format!("Switchover failed (\"{name}\" leads again)"))
+            Answer::unavailable(Outcome::Failed, format!("Switchover failed (\"{name}\" leads again)"))
         }
         Reply::SwitchedTo(name) => match candidate {
             Some(wanted) if wanted != name.as_str() => {
-                (StatusCode::OK, format!("Switched over to \"{name}\" instead of \"{wanted}\""))
+                Answer::new(StatusCode::OK, format!("Switched over to \"{name}\" instead of \"{wanted}\""))
             }
-            Some(_) | None => (StatusCode::OK, format!("Successfully switched over to \"{name}\"")),
+            Some(_) | None => Answer::new(StatusCode::OK, format!("Successfully {verb} over to \"{name}\"")),
         },
-        Reply::Refused(reason) => (StatusCode::PRECONDITION_FAILED, format!("{no_candidate} ({reason})")),
-        Reply::NoPrimary => {
-            (StatusCode::SERVICE_UNAVAILABLE, "Switchover failed (there is no primary)".to_owned())
-        }
+        Reply::Refused(reason) => match requested {
+            Requested::Failover { with_reason: false } => requested.impossible(no_candidate),
+            _ => requested.impossible(&format!("{no_candidate} ({reason})")),
+        },
+        Reply::NoPrimary => Answer::unavailable(Outcome::Failed, "Switchover failed (there is no primary)"),
         Reply::AlreadyPrimary => {
-            (StatusCode::BAD_REQUEST, "Switchover target and source are the same".to_owned())
+            Answer::new(StatusCode::BAD_REQUEST, "Switchover target and source are the same")
         }
-        Reply::Busy => {
-            (StatusCode::SERVICE_UNAVAILABLE, "Switchover failed (another one is in progress)".to_owned())
-        }
+        Reply::Busy => Answer::unavailable(Outcome::Busy, "Switchover failed (another one is in progress)"),
         // Only `Unknown` can occur here. The other replies in this arm belong to other commands, and are
         // listed only to keep the match exhaustive.
         Reply::MayLose { .. }
@@ -91,9 +107,9 @@ fn outcome(reply: &Reply, leader: Option<&str>, candidate: Option<&str>) -> (Sta
         | Reply::NoStore
         | Reply::HolderLives
         | Reply::Promises(_)
-        | Reply::Unknown => (
-            StatusCode::SERVICE_UNAVAILABLE,
-            "Switchover status unknown after 20 seconds; operation may still be in progress".to_owned(),
+        | Reply::Unknown => Answer::unavailable(
+            Outcome::Unknown,
+            "Switchover status unknown after 20 seconds; operation may still be in progress",
         ),
     }
 }
@@ -176,7 +192,10 @@ impl SwitchoverScheduler {
             // `Wait` here means that the wall clock was stepped back after the request had become due.
             Decision::Run | Decision::Wait => {
                 let (leader, candidate) = (Some(self.me.as_str()), request.candidate.as_deref());
-                execute(&self.settings.get(), &self.status, &self.directory, leader, candidate).await.1
+                let (status, directory) = (&self.status, &self.directory);
+                execute(&self.settings.get(), status, directory, leader, candidate, Requested::Switchover)
+                    .await
+                    .text
             }
         };
         report(&self.status, &format!("{request}: {outcome}"));
@@ -292,8 +311,21 @@ mod tests {
             ),
         ];
         for (reply, candidate, code, expected) in cases {
-            let (actual, text) = outcome(&reply, Some("a"), candidate);
-            assert_eq!((actual.as_u16(), text.as_str()), (code, expected));
+            let actual = answer(&reply, Some("a"), candidate, Requested::Switchover);
+            assert_eq!((actual.code.as_u16(), actual.text.as_str()), (code, expected));
+            assert_eq!(Answer::received(actual.code, None, expected.into()), actual);
         }
+    }
+
+    #[test]
+    fn a_failover_has_its_own_wording() {
+        let text = |reply, with_reason| {
+            answer(&reply, Some("a"), Some("b"), Requested::Failover { with_reason }).text
+        };
+        let plain = "failover is not possible: no good candidates have been found";
+        let why = Refusal::TooFarBehind;
+        assert_eq!(text(Reply::Refused(why), false), plain);
+        assert_eq!(text(Reply::Refused(why), true), format!("{plain} ({why})"));
+        assert_eq!(text(Reply::SwitchedTo("b".into()), false), "Successfully failed over to \"b\"");
     }
 }

@@ -4,7 +4,7 @@ use super::observation::Observation;
 use super::selection::{Selection, pending_parameters};
 use crate::config::Settings;
 use crate::control::unreplicated::{uncopied_slots, unready_copies, with_unlogged_tables};
-use crate::http;
+use crate::http::{self, Outcome};
 use crate::store::StoreClient;
 use primacy_core::policy::rolling_restart::{Cluster, Member, Mode, Obstacle, Step, next};
 use serde_json::{Value, json};
@@ -257,23 +257,19 @@ impl<'a> Rollout<'a> {
         };
         let endpoint = seen.endpoint(name).ok_or_else(|| format!("{name} has published no REST address"))?;
         let (rest, limit) = (&self.settings.rest, self.timeout + RESPONSE_MARGIN);
-        let response = http::post_within(rest, &endpoint, path, &body.to_string(), limit).await;
-        // A request that had no effect may be repeated.
-        let is_refusal =
-            |text: &str| ["conditions", "in progress on"].iter().any(|words| text.contains(words));
-        match &response {
-            Err(http::Error::NotSent(_)) | Ok((400..=499, _)) => {}
-            Ok((_, text)) if is_refusal(text) => {}
-            _ => drop(self.attempts.insert(name.to_owned(), self.reasons(seen, name))),
-        }
-        let (reason, outcome_unknown) = match response {
-            Ok((200, _)) => return Ok(()),
-            Ok((_, text)) => {
-                (text.clone(), text.contains("status unknown") || text.contains("still starting"))
-            }
-            Err(error) => (error.to_string(), matches!(error, http::Error::Unknown(_))),
+        let (outcome, reason) = match http::command(rest, &endpoint, path, &body.to_string(), limit).await {
+            Ok(answer) => (answer.outcome, answer.text),
+            Err(http::Error::NotSent(reason)) => (Outcome::Refused, reason),
+            Err(http::Error::Unknown(reason)) => (Outcome::Unknown, reason),
         };
-        Err(Stopped { reason: format!("{name}: {reason}"), outcome_unknown })
+        // A request that had no effect may be repeated.
+        if !matches!(outcome, Outcome::Refused | Outcome::Skipped | Outcome::Busy) {
+            self.attempts.insert(name.to_owned(), self.reasons(seen, name));
+        }
+        if outcome == Outcome::Done {
+            return Ok(());
+        }
+        Err(Stopped { reason: format!("{name}: {reason}"), outcome_unknown: outcome == Outcome::Unknown })
     }
 }
 
