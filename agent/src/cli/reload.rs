@@ -6,7 +6,7 @@ use super::events;
 use super::failure::{Code, Failure};
 use super::terminal::print_line;
 use crate::config::{Endpoint, Rest};
-use crate::http;
+use crate::http::{self, Answer, Outcome};
 use std::ops::ControlFlow;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -45,18 +45,18 @@ pub async fn run(args: &ReloadArgs) -> Result<(), Failure> {
 /// Requests a reload, and returns the member's report from its event stream.
 async fn reload(rest: &Rest, address: &Endpoint) -> Result<String, Failure> {
     let before = events::last_id(rest, address).await?;
-    let response = http::post(rest, address, "/reload", crate::api::NUMBERED).await;
-    let (code, text) = response.map_err(|error| Failure::request_failed(address, error))?;
+    let response =
+        http::command(rest, address, "/reload", crate::api::NUMBERED, http::RESPONSE_TIMEOUT).await;
+    let Answer { code, outcome, text } = response.map_err(|error| Failure::request_failed(address, error))?;
     if code == 401 {
         return Err(Failure::not_done(format!(
             "{address}: {text}: the agent runs with another REST password than this configuration has. If you have changed \
              it, run `systemctl reload primacy` on each host, or send the agent SIGHUP"
         )));
     }
-    if code != 202 {
+    let Outcome::Reloading { request } = outcome else {
         return Err(Failure::not_done(format!("{address}: {text}")));
-    }
-    let request: u64 = text.split_whitespace().find_map(|word| word.parse().ok()).unwrap_or_default();
+    };
     let mut outcome =
         Err(Failure(Code::Unknown, format!("{address}: the agent stopped before it reported the outcome")));
     let since = format!("since={before}");

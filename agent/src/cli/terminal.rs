@@ -89,13 +89,6 @@ pub fn confirm_loss(accept_loss: bool, warning: &str, question: &str) -> Result<
     Err(Failure::not_done(format!("{warning}. Pass --accept-loss to proceed; nothing was done")))
 }
 
-/// The description of a loss in an agent's response that asks for `"consent"`, without the instruction for REST clients and
-/// the list of members that follow it. `None` for any other response.
-pub fn described_loss(response: &str) -> Option<&str> {
-    let (before, _) = response.split_once("\"consent\"")?;
-    Some(before.rsplit_once(". ").map_or(response, |(loss, _)| loss))
-}
-
 /// Asks a question and reads one line. Returns `None` if stdin is not a terminal.
 pub fn prompt(question: &str) -> Option<String> {
     if !std::io::stdin().is_terminal() {
