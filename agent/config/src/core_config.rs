@@ -3,7 +3,7 @@
 use super::errors::Errors;
 use super::raw;
 use super::time::{parse_duration, parse_time};
-use super::timing::{self, TTL_SECONDS};
+use super::timing;
 use primacy_core::{Config, ConfigError, Name, Span};
 use std::time::Duration;
 
@@ -26,12 +26,11 @@ const SECONDS_PER_DAY: u64 = 86_400;
 /// The settings of the failover protocol for the member `name`.
 pub fn config(name: &str, file: &raw::File, errors: &mut Errors) -> Config {
     let mut core = from_dynamic(name, &file.bootstrap.dcs, &file.tags, errors);
-    let use_pg_rewind = file.postgresql.use_pg_rewind.or(file.bootstrap.dcs.postgresql.use_pg_rewind);
-    core.rewind = use_pg_rewind.unwrap_or(core.rewind);
+    core.rewind = file.postgresql.use_pg_rewind.unwrap_or(file.bootstrap.dcs.postgresql.use_pg_rewind());
     if let Some(text) = &file.primacy.health_age {
         core.health_age = health_age(text, errors).unwrap_or(core.health_age);
     }
-    if file.primacy.early_failover.unwrap_or(true) {
+    if file.primacy.early_failover() {
         core.suspect_after = SUSPECT_AFTER;
     }
     timing::apply(&mut core, file.primacy.kill_budget.as_deref(), errors);
@@ -49,7 +48,7 @@ pub fn crash_failover(dcs: &raw::Dcs, early_failover: Option<bool>) -> bool {
 }
 
 fn from_dynamic(name: &str, dcs: &raw::Dcs, tags: &raw::Tags, errors: &mut Errors) -> Config {
-    let mut ttl = dcs.ttl.unwrap_or(TTL_SECONDS);
+    let mut ttl = dcs.ttl();
     if ttl > TTL_SECONDS_MAX {
         errors.push(format!(
             "bootstrap.dcs.ttl: must be at most {TTL_SECONDS_MAX} s, because a failover can take that long"
@@ -60,9 +59,7 @@ fn from_dynamic(name: &str, dcs: &raw::Dcs, tags: &raw::Tags, errors: &mut Error
     if ttl < 5 {
         config.demote_lead = Span(config.ttl.0 / 5);
     }
-    if let Some(bytes) = dcs.maximum_lag_on_failover {
-        config.lag_bytes_max = bytes;
-    }
+    config.lag_bytes_max = dcs.maximum_lag_on_failover();
     match dcs.primary_start_timeout.or(dcs.master_start_timeout) {
         Some(0) => config.restarts_max = 0,
         Some(seconds) => config.start_patience = Span::secs(seconds.min(SECONDS_PER_DAY)),
@@ -78,9 +75,9 @@ fn from_dynamic(name: &str, dcs: &raw::Dcs, tags: &raw::Tags, errors: &mut Error
     (config.priority, config.sync_priority) = (tags.priority(), tags.sync_priority());
     (config.acks, config.chosen) = acks(dcs, errors);
     config.health_age = config.default_health_age();
-    config.sync_lag_max = dcs.maximum_lag_on_syncnode.unwrap_or(0).max(0).unsigned_abs();
-    config.strict = dcs.synchronous_mode_strict.unwrap_or(false);
-    config.failsafe = dcs.failsafe_mode.unwrap_or(true);
+    config.sync_lag_max = dcs.maximum_lag_on_syncnode().max(0).unsigned_abs();
+    config.strict = dcs.synchronous_mode_strict();
+    config.failsafe = dcs.failsafe_mode();
     config.forget_after = config.ttl.times(12);
     config.paused = dcs.pause.unwrap_or(false);
     if let Some(Err(why)) = dcs.pause_until.as_deref().map(parse_time) {
@@ -97,11 +94,11 @@ fn from_dynamic(name: &str, dcs: &raw::Dcs, tags: &raw::Tags, errors: &mut Error
 
 /// The number of standbys that must confirm a commit, and whether they are a fixed set instead of a quorum.
 fn acks(dcs: &raw::Dcs, errors: &mut Errors) -> (usize, bool) {
-    let count = dcs.synchronous_node_count.unwrap_or(1);
+    let count = dcs.synchronous_node_count();
     if !(1..=100).contains(&count) {
         errors.push("bootstrap.dcs.synchronous_node_count: must be 1 to 100; for asynchronous replication set synchronous_mode: off");
     }
-    let mode = dcs.synchronous_mode.as_deref().unwrap_or("off").to_ascii_lowercase();
+    let mode = dcs.synchronous_mode().to_ascii_lowercase();
     match mode.as_str() {
         "off" | "false" | "no" => (0, false),
         "on" | "true" | "yes" => (count, true),

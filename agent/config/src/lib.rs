@@ -6,6 +6,7 @@
 pub mod core_config;
 pub mod errors;
 pub mod files;
+mod keys;
 pub mod known;
 pub mod parsed;
 pub mod raw;

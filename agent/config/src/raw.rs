@@ -1,12 +1,23 @@
 //! The configuration file as written. Every key is optional here; required keys are checked during validation.
+//!
+//! Each key is declared here, in a row of the form `Type.property(): key, key = default;`. The row yields a field, a method
+//! that returns the value or else the default, and an entry in the [table](super::known::all). `env` gives the keys environment
+//! variables, and `reload` overrides the reload class of the section. Keys `without fields` are read from the document;
+//! new keys go there, because a released struct cannot gain a field.
 
 #![allow(
     missing_docs,
     reason = "the names are those of the keys, which the configuration reference describes"
 )]
 
+use super::keys::Kind::{self, Used};
+use super::keys::Reload::{Agent, Postgres, Restart};
+use super::keys::{Field, Key, sections};
+use super::shape::Shape;
+use super::timing::TTL_SECONDS;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
+use std::any::Any;
 use std::collections::BTreeMap;
 
 /// Deserializes null as the default value, so that a section whose keys are all commented out counts as
@@ -19,171 +30,262 @@ where
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct File {
-    pub scope: Option<String>,
-    pub namespace: Option<String>,
-    pub name: Option<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub restapi: Restapi,
-    #[serde(deserialize_with = "or_empty")]
-    pub ctl: Ctl,
-    #[serde(deserialize_with = "or_empty")]
-    pub etcd: Etcd,
-    #[serde(deserialize_with = "or_empty")]
-    pub etcd3: Etcd,
-    #[serde(deserialize_with = "or_empty")]
-    pub bootstrap: Bootstrap,
-    #[serde(deserialize_with = "or_empty")]
-    pub postgresql: Postgresql,
-    #[serde(deserialize_with = "or_empty")]
-    pub tags: Tags,
-    #[serde(deserialize_with = "or_empty")]
-    pub log: Log,
-    #[serde(deserialize_with = "or_empty")]
-    pub watchdog: Watchdog,
-    #[serde(deserialize_with = "or_empty")]
-    pub primacy: Primacy,
+/// Names the Rust type of each kind of key. A section that may be absent also names its struct.
+macro_rules! types {
+    ($($name:ident = $type:ty: $kind:expr $(, $section:ty)?;)*) => {$(
+        type $name = $type;
+        impl Field for $type {
+            fn kind() -> Kind {
+                $kind
+            }
+            $(fn keys(section: &Key) -> Vec<Key> {
+                <$section>::keys(section)
+            })?
+        }
+    )*};
 }
 
-/// Settings that Patroni does not have.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Primacy {
-    #[serde(deserialize_with = "or_empty")]
-    pub aside: Aside,
-    /// A number of seconds, or a number with a unit.
-    pub health_age: Option<String>,
-    pub kill_budget: Option<String>,
-    pub run_dir: Option<String>,
-    pub early_failover: Option<bool>,
-    pub tls: Option<Tls>,
-    pub pgbouncer: Option<PgBouncer>,
-    #[serde(deserialize_with = "or_empty")]
-    pub source_addresses: Vec<String>,
-    pub etcd: Option<ManagedEtcd>,
-    pub witness: Option<bool>,
+types! {
+    Text = Option<String>: Used(Shape::Text);
+    Flag = Option<bool>: Used(Shape::Flag);
+    Count = Option<u64>: Used(Shape::Count);
+    Size = Option<usize>: Used(Shape::Count);
+    Integer = Option<i64>: Used(Shape::Integer);
+    Texts = Vec<String>: Used(Shape::Texts);
+    OptionalTexts = Option<Vec<String>>: Used(Shape::Texts);
+    CommaList = Option<OneOrMany>: Used(Shape::Hosts);
+    ProgramOptions = Options: Used(Shape::Options);
+    TextMap = Parameters: Used(Shape::Settings);
+    AnyMap = Map<String, Value>: Used(Shape::Names);
+    // The key's reader checks the value, usually with a warning instead of an error.
+    Lenient = Value: Used(Shape::Any);
+    Ignored = (): Kind::Ignored;
+    OptionalTls = Option<Tls>: Kind::Section, Tls;
+    OptionalPgBouncer = Option<PgBouncer>: Kind::Section, PgBouncer;
+    OptionalManagedEtcd = Option<ManagedEtcd>: Kind::Section, ManagedEtcd;
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct ManagedEtcd {
-    pub data_dir: Option<String>,
-    pub address: Option<String>,
-    pub listen: Option<String>,
-    pub client_port: Option<u64>,
-    pub peer_port: Option<u64>,
-    pub bin: Option<String>,
-    pub quota_bytes: Option<u64>,
-    pub history: Option<String>,
-    pub snapshot_interval: Option<String>,
-    pub snapshot_keep: Option<usize>,
+/// PostgreSQL parameters, as strings so that it gets them as written (`on`, `0700`). A null value removes a parameter.
+pub type Parameters = BTreeMap<String, Option<String>>;
+
+sections! {
+    struct File {
+        pub Text.env(): scope, namespace = "service", name;
+        pub Watchdog: watchdog;
+        pub Restapi.reload(Agent): restapi;
+        pub Ctl.reload(Agent): ctl;
+        pub Etcd: etcd, etcd3;
+        pub Primacy.reload(Agent): primacy;
+        pub Tags.reload(Agent).with(Lenient::kind(), &["*"]): tags;
+        pub Log.reload(Agent): log;
+        pub Bootstrap.reload(Agent): bootstrap;
+        pub Postgresql: postgresql;
+    } without fields {
+        Lenient.reload(Agent): proxy;
+        Ignored: thread_pool_size, thread_stack_size;
+        Ignored.unsupported("Citus clusters are not supported; keep this cluster on Patroni"): citus;
+        Ignored.other_store("Consul"): consul;
+        Ignored.other_store("Exhibitor"): exhibitor;
+        Ignored.other_store("Kubernetes"): kubernetes;
+        Ignored.other_store("Raft"): raft;
+        Ignored.other_store("ZooKeeper"): zookeeper;
+    }
+
+    /// Settings that Patroni does not have.
+    struct Primacy {
+        pub Text: health_age, kill_budget;
+        pub Flag: early_failover = true;
+        pub Texts: source_addresses;
+        pub Text.reload(Restart): run_dir;
+        pub Flag.reload(Restart): witness;
+        pub OptionalManagedEtcd.reload(Restart): etcd;
+        pub OptionalTls: tls;
+        pub OptionalPgBouncer: pgbouncer;
+        pub Aside: aside;
+    } without fields {
+        Text: restore_stall_timeout = "10min";
+        Count: disk_reserve_mb = 0;
+        Flag: require_proxy_source = false;
+    }
+
+    struct ManagedEtcd {
+        pub Text: data_dir, address, listen, bin = "etcd", history = "600s", snapshot_interval = "3600s";
+        pub Count: client_port = 2379, peer_port = 2380, quota_bytes = 2_u64 << 30;
+        pub Size: snapshot_keep = 24;
+    }
+
+    struct Watchdog {
+        pub Text: mode = "off", device = "/dev/watchdog", driver = "default", monitor;
+        pub Integer: safety_margin;
+    }
+
+    struct Tls {
+        pub Text: dir, validity = "90d";
+        pub OptionalTexts: names;
+    }
+
+    struct PgBouncer {
+        pub OptionalTexts: hosts, databases;
+        pub Text: username, password, cacert, certfile, keyfile, config_dir;
+        pub Text: drain_timeout, pause_timeout, resume_delay;
+    }
+
+    struct Aside {
+        pub Size: keep = 3;
+        pub Text: max_age = "7d", dir, delete_for_space = "never";
+    }
+
+    struct Restapi {
+        // The listening socket stays open during a reload.
+        pub Text.env().reload(Restart): listen, connect_address;
+        pub Lenient.env().reload(Restart): request_queue_size;
+        pub Text.env(): certfile, keyfile, keyfile_password, cafile, verify_client = "none";
+        pub Lenient.env(): ciphers, server_tokens;
+        pub CommaList.env(): allowlist;
+        pub Flag.env(): allowlist_include_members = false;
+        pub TextMap.env(): http_extra_headers, https_extra_headers;
+        pub Credentials: authentication;
+    } without fields {
+        Flag: mask_config = false;
+        Ignored: thread_pool_size;
+    }
+
+    /// Client settings for requests to other members.
+    struct Ctl {
+        pub Credentials: authentication;
+        pub Flag.env(): insecure = false;
+        pub Text.env(): cacert, certfile, keyfile, keyfile_password;
+    }
+
+    struct Credentials {
+        pub Text.env(): username, password;
+    }
+
+    struct Etcd {
+        pub CommaList.env(): hosts;
+        pub Text.env(): host, url, proxy, protocol = "http", username, password, cacert, cert, key;
+        pub Flag.env(): use_proxies = false;
+        pub Lenient.env(): srv, srv_suffix;
+    }
+
+    struct Tags {
+        pub Flag: nofailover, nosync;
+        pub Integer: failover_priority, sync_priority;
+    }
+
+    struct Log {
+        pub Text.env(): r#type = "plain", dir;
+        pub Text.env().formerly("LOGLEVEL"): level = "INFO";
+        pub Size.env(): file_num = 4;
+        pub Count.env(): file_size = 25_000_000;
+        pub Lenient.env().formerly("LOGFORMAT"): format;
+        pub Lenient.env().formerly("LOG_DATEFMT"): dateformat;
+        pub Lenient.env(): static_fields, mode, loggers, max_queue_size;
+        pub Lenient.env(): traceback_level, deduplicate_heartbeat_logs;
+    }
+
+    struct Bootstrap {
+        pub ProgramOptions: initdb;
+        pub Texts: pg_hba;
+        pub Text: #[serde(alias = "post_init")] post_bootstrap;
+        pub Dcs: dcs;
+    } without fields {
+        Text: post_init, method = "initdb";
+        Ignored: users;
+    }
+
+    struct Dcs {
+        pub Count: ttl = TTL_SECONDS, loop_wait = 1, retry_timeout, maximum_lag_on_failover = 1_048_576;
+        pub Count: primary_start_timeout, master_start_timeout, primary_stop_timeout, master_stop_timeout;
+        pub Text: synchronous_mode = "off", member_slots_ttl = "30min", pause_until;
+        pub Flag: synchronous_mode_strict = false, failsafe_mode = true, pause;
+        pub Size: synchronous_node_count = 1;
+        pub Integer: maximum_lag_on_syncnode = -1;
+        pub AnyMap: slots, permanent_slots, permanent_replication_slots;
+        pub Lenient: ignore_slots;
+        pub DynamicPrimacy: primacy;
+        pub DcsPostgresql: postgresql;
+    } without fields {
+        Text: pause_reason;
+        Count: max_timelines_history = 0;
+        AnyMap.with(Lenient::kind(), STANDBY_CLUSTER): standby_cluster;
+        Ignored: check_timeline, primary_race_backoff;
+    }
+
+    /// Cluster-wide settings that Patroni does not have.
+    struct DynamicPrimacy {
+        pub Flag: automatic_restart = false;
+    }
+
+    struct Authentication {
+        pub Role: superuser, replication, rewind;
+    }
+
+    /// A database role's credentials and libpq connection options.
+    struct Role {
+        // A role with a new name must be created first.
+        pub Text.env().reload(Restart): username;
+        pub Text.env(): password, sslpassword, sslnegotiation;
+        Text.env(): sslmode, sslcert, sslkey, sslrootcert, sslcrl, sslcrldir, gssencmode, channel_binding;
+    }
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Watchdog {
-    pub mode: Option<String>,
-    pub device: Option<String>,
-    pub driver: Option<String>,
-    pub safety_margin: Option<i64>,
-    pub monitor: Option<String>,
+/// Adds the keys that are valid in both the member's and the cluster-wide `postgresql` section.
+macro_rules! postgresql_sections {
+    ($(struct $section:ident { $($fields:tt)* } $(without fields { $($others:tt)* })?)*) => {sections! {$(
+        struct $section {
+            $($fields)*
+            pub TextMap.reload(Agent).with(Text::kind(), RECOVERY).with(Kind::Ignored, &["*"]): recovery_conf;
+            pub TextMap.reload(Postgres): parameters, parameters_primary, parameters_replica, parameters_standby_leader;
+            pub Texts.reload(Postgres): pg_hba, pg_hba_primary, pg_hba_replica, pg_hba_standby_leader;
+            pub Texts.reload(Postgres): pg_ident, pg_ident_primary, pg_ident_replica, pg_ident_standby_leader;
+            pub TextMap.reload(Agent).with(Text::kind(), CALLBACKS): callbacks;
+            pub Text.reload(Agent): pre_promote, before_stop;
+            pub Flag.reload(Agent): use_pg_rewind = true;
+            pub ProgramOptions.reload(Agent): basebackup;
+            pub Lenient.reload(Agent): rewind, pg_ctl_timeout, krbsrvname;
+            pub Lenient: use_unix_socket, use_unix_socket_repl;
+            pub Lenient: remove_data_directory_on_rewind_failure, remove_data_directory_on_diverged_timelines;
+        } without fields {
+            $($($others)*)?
+            CommaList.reload(Agent): create_replica_methods, create_replica_method;
+        }
+    )*}};
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Tls {
-    pub dir: Option<String>,
-    pub validity: Option<String>,
-    pub names: Option<Vec<String>>,
-}
+/// The keys of `recovery_conf` that the agent does not manage itself. They are treated as ordinary
+/// parameters.
+pub const RECOVERY: &[&str] =
+    &["restore_command", "recovery_min_apply_delay", "archive_cleanup_command", "recovery_end_command"];
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct PgBouncer {
-    pub hosts: Option<Vec<String>>,
-    pub username: Option<String>,
-    pub password: Option<String>,
-    pub cacert: Option<String>,
-    pub certfile: Option<String>,
-    pub keyfile: Option<String>,
-    pub config_dir: Option<String>,
-    pub databases: Option<Vec<String>>,
-    pub drain_timeout: Option<String>,
-    pub pause_timeout: Option<String>,
-    pub resume_delay: Option<String>,
-}
+/// The keys of `standby_cluster`.
+pub const STANDBY_CLUSTER: &[&str] = &[
+    "host",
+    "port",
+    "primary_slot_name",
+    "create_replica_methods",
+    "restore_command",
+    "archive_cleanup_command",
+    "recovery_min_apply_delay",
+];
 
-/// Cluster-wide settings that Patroni does not have.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct DynamicPrimacy {
-    pub automatic_restart: Option<bool>,
-}
+const CALLBACKS: &[&str] = &["on_start", "on_stop", "on_restart", "on_reload", "on_role_change"];
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Aside {
-    pub keep: Option<usize>,
-    /// A number of seconds, or a number with a unit.
-    pub max_age: Option<String>,
-    pub dir: Option<String>,
-    pub delete_for_space: Option<String>,
-}
+postgresql_sections! {
+    struct DcsPostgresql {
+        pub Flag: use_slots = true;
+    }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Restapi {
-    pub listen: Option<String>,
-    pub connect_address: Option<String>,
-    pub certfile: Option<String>,
-    pub keyfile: Option<String>,
-    pub keyfile_password: Option<String>,
-    pub cafile: Option<String>,
-    pub verify_client: Option<String>,
-    pub ciphers: Value,
-    pub request_queue_size: Value,
-    pub server_tokens: Value,
-    pub allowlist: Option<OneOrMany>,
-    pub allowlist_include_members: Option<bool>,
-    #[serde(deserialize_with = "or_empty")]
-    pub http_extra_headers: BTreeMap<String, Option<String>>,
-    #[serde(deserialize_with = "or_empty")]
-    pub https_extra_headers: BTreeMap<String, Option<String>>,
-    #[serde(deserialize_with = "or_empty")]
-    pub authentication: Credentials,
-}
-
-/// Client settings for requests to other members.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Ctl {
-    #[serde(deserialize_with = "or_empty")]
-    pub authentication: Credentials,
-    pub insecure: Option<bool>,
-    pub cacert: Option<String>,
-    pub certfile: Option<String>,
-    pub keyfile: Option<String>,
-    pub keyfile_password: Option<String>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Etcd {
-    pub host: Option<String>,
-    pub hosts: Option<OneOrMany>,
-    pub url: Option<String>,
-    pub proxy: Option<String>,
-    pub use_proxies: Option<bool>,
-    pub srv: Value,
-    pub srv_suffix: Value,
-    pub protocol: Option<String>,
-    pub username: Option<String>,
-    pub password: Option<String>,
-    pub cacert: Option<String>,
-    pub cert: Option<String>,
-    pub key: Option<String>,
+    struct Postgresql {
+        pub Text.env(): listen, connect_address, data_dir, config_dir, bin_dir;
+        pub Text: name, database = "postgres", config_base_name = "postgresql", custom_conf;
+        pub Lenient: bin_name;
+        pub Text.env().reload(Agent): proxy_address;
+        pub Lenient.env().reload(Agent): pgpass;
+        pub Authentication.reload(Agent): authentication;
+    } without fields {
+        Ignored: use_slots;
+    }
 }
 
 /// A list, or one comma-separated string.
@@ -215,19 +317,6 @@ impl Etcd {
         let one = [&self.host, &self.url, &self.proxy].into_iter().find_map(Clone::clone).map(OneOrMany::One);
         self.hosts.clone().or(one).map(OneOrMany::list).unwrap_or_default()
     }
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Bootstrap {
-    #[serde(deserialize_with = "or_empty")]
-    pub dcs: Dcs,
-    #[serde(deserialize_with = "or_empty")]
-    pub initdb: Options,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_hba: Vec<String>,
-    #[serde(alias = "post_init")]
-    pub post_bootstrap: Option<String>,
 }
 
 /// Options of a program: names, with or without values.
@@ -265,179 +354,6 @@ fn option(name: &str, value: &Value) -> Option<String> {
     }
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Dcs {
-    #[serde(deserialize_with = "or_empty")]
-    pub primacy: DynamicPrimacy,
-    pub ttl: Option<u64>,
-    pub loop_wait: Option<u64>,
-    /// A number of seconds, or a number with a unit.
-    pub member_slots_ttl: Option<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub slots: Map<String, Value>,
-    #[serde(deserialize_with = "or_empty")]
-    pub permanent_slots: Map<String, Value>,
-    #[serde(deserialize_with = "or_empty")]
-    pub permanent_replication_slots: Map<String, Value>,
-    pub ignore_slots: Value,
-    pub retry_timeout: Option<u64>,
-    pub maximum_lag_on_failover: Option<u64>,
-    pub primary_start_timeout: Option<u64>,
-    pub master_start_timeout: Option<u64>,
-    pub primary_stop_timeout: Option<u64>,
-    pub master_stop_timeout: Option<u64>,
-    /// A string, because it can be a YAML boolean or `quorum`.
-    pub synchronous_mode: Option<String>,
-    pub synchronous_mode_strict: Option<bool>,
-    pub synchronous_node_count: Option<usize>,
-    pub maximum_lag_on_syncnode: Option<i64>,
-    pub failsafe_mode: Option<bool>,
-    pub pause: Option<bool>,
-    pub pause_until: Option<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub postgresql: DcsPostgresql,
-}
-
-/// PostgreSQL parameters. A null value removes a parameter.
-pub type Parameters = BTreeMap<String, Option<String>>;
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct DcsPostgresql {
-    /// Values are read as strings, so that PostgreSQL gets them as written (`on`, `0700`).
-    #[serde(deserialize_with = "or_empty")]
-    pub parameters: Parameters,
-    #[serde(deserialize_with = "or_empty")]
-    pub parameters_primary: Parameters,
-    #[serde(deserialize_with = "or_empty")]
-    pub parameters_replica: Parameters,
-    #[serde(deserialize_with = "or_empty")]
-    pub parameters_standby_leader: Parameters,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_hba: Vec<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_hba_primary: Vec<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_hba_replica: Vec<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_hba_standby_leader: Vec<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_ident: Vec<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_ident_primary: Vec<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_ident_replica: Vec<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_ident_standby_leader: Vec<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub recovery_conf: Parameters,
-    #[serde(deserialize_with = "or_empty")]
-    pub callbacks: BTreeMap<String, Option<String>>,
-    pub rewind: Value,
-    pub pg_ctl_timeout: Value,
-    pub krbsrvname: Value,
-    pub use_unix_socket: Value,
-    pub use_unix_socket_repl: Value,
-    pub remove_data_directory_on_rewind_failure: Value,
-    pub remove_data_directory_on_diverged_timelines: Value,
-    pub pre_promote: Option<String>,
-    pub before_stop: Option<String>,
-    pub use_pg_rewind: Option<bool>,
-    pub use_slots: Option<bool>,
-    #[serde(deserialize_with = "or_empty")]
-    pub basebackup: Options,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Postgresql {
-    pub use_pg_rewind: Option<bool>,
-    #[serde(deserialize_with = "or_empty")]
-    pub basebackup: Options,
-    #[serde(deserialize_with = "or_empty")]
-    pub recovery_conf: Parameters,
-    pub listen: Option<String>,
-    pub connect_address: Option<String>,
-    pub proxy_address: Option<String>,
-    pub data_dir: Option<String>,
-    pub bin_dir: Option<String>,
-    pub bin_name: Value,
-    pub pgpass: Value,
-    pub rewind: Value,
-    pub pg_ctl_timeout: Value,
-    pub krbsrvname: Value,
-    pub use_unix_socket: Value,
-    pub use_unix_socket_repl: Value,
-    pub remove_data_directory_on_rewind_failure: Value,
-    pub remove_data_directory_on_diverged_timelines: Value,
-    pub database: Option<String>,
-    pub config_dir: Option<String>,
-    /// The older place of the member's name.
-    pub name: Option<String>,
-    pub config_base_name: Option<String>,
-    pub custom_conf: Option<String>,
-    pub pre_promote: Option<String>,
-    pub before_stop: Option<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub callbacks: BTreeMap<String, Option<String>>,
-    #[serde(deserialize_with = "or_empty")]
-    pub authentication: Authentication,
-    #[serde(deserialize_with = "or_empty")]
-    pub parameters: Parameters,
-    #[serde(deserialize_with = "or_empty")]
-    pub parameters_primary: Parameters,
-    #[serde(deserialize_with = "or_empty")]
-    pub parameters_replica: Parameters,
-    #[serde(deserialize_with = "or_empty")]
-    pub parameters_standby_leader: Parameters,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_hba: Vec<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_hba_primary: Vec<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_hba_replica: Vec<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_hba_standby_leader: Vec<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_ident: Vec<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_ident_primary: Vec<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_ident_replica: Vec<String>,
-    #[serde(deserialize_with = "or_empty")]
-    pub pg_ident_standby_leader: Vec<String>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Authentication {
-    #[serde(deserialize_with = "or_empty")]
-    pub superuser: Role,
-    #[serde(deserialize_with = "or_empty")]
-    pub replication: Role,
-    #[serde(deserialize_with = "or_empty")]
-    pub rewind: Role,
-}
-
-/// A database role's credentials and libpq connection options.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Role {
-    pub username: Option<String>,
-    pub password: Option<String>,
-    sslmode: Option<String>,
-    sslcert: Option<String>,
-    sslkey: Option<String>,
-    sslrootcert: Option<String>,
-    sslcrl: Option<String>,
-    sslcrldir: Option<String>,
-    gssencmode: Option<String>,
-    channel_binding: Option<String>,
-    pub sslpassword: Option<String>,
-    pub sslnegotiation: Option<String>,
-}
-
 impl Role {
     /// The keys that are libpq connection options.
     pub const CONNECTION: [&str; 8] = [
@@ -453,38 +369,8 @@ impl Role {
 
     /// The field for `key`, if there is one.
     pub fn key(&mut self, key: &str) -> Option<&mut Option<String>> {
-        Some(match key {
-            "username" => &mut self.username,
-            "password" => &mut self.password,
-            "sslpassword" => &mut self.sslpassword,
-            "sslnegotiation" => &mut self.sslnegotiation,
-            "sslmode" => &mut self.sslmode,
-            "sslcert" => &mut self.sslcert,
-            "sslkey" => &mut self.sslkey,
-            "sslrootcert" => &mut self.sslrootcert,
-            "sslcrl" => &mut self.sslcrl,
-            "sslcrldir" => &mut self.sslcrldir,
-            "gssencmode" => &mut self.gssencmode,
-            "channel_binding" => &mut self.channel_binding,
-            _ => return None,
-        })
+        (self.field(key)? as &mut dyn Any).downcast_mut()
     }
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Credentials {
-    pub username: Option<String>,
-    pub password: Option<String>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Tags {
-    pub nofailover: Option<bool>,
-    pub failover_priority: Option<i64>,
-    pub nosync: Option<bool>,
-    pub sync_priority: Option<i64>,
 }
 
 impl Tags {
@@ -522,22 +408,4 @@ fn priority(never: Option<bool>, given: Option<i64>) -> u32 {
         None => 0,
     };
     given.unwrap_or(1).max(least).try_into().unwrap_or(u32::MAX)
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct Log {
-    pub r#type: Option<String>,
-    pub level: Option<String>,
-    pub dir: Option<String>,
-    pub file_num: Option<usize>,
-    pub file_size: Option<u64>,
-    pub format: Value,
-    pub dateformat: Value,
-    pub static_fields: Value,
-    pub mode: Value,
-    pub loggers: Value,
-    pub traceback_level: Value,
-    pub max_queue_size: Value,
-    pub deduplicate_heartbeat_logs: Value,
 }

@@ -2,6 +2,7 @@
 //!
 //! Deployment tools keep their own keys in Patroni's files, so an unknown key never stops the agent.
 
+use super::keys::path_of;
 use serde_json::Value;
 use std::fmt;
 
@@ -39,7 +40,7 @@ impl KeyWarning {
 /// Describes the unknown `key` of `section`. `known` are the keys of that section, and `elsewhere` the sections that have
 /// this key.
 pub(super) fn key(section: &str, key: &str, value: &Value, known: &[&str], elsewhere: &[&str]) -> KeyWarning {
-    let path = |key: &str| if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") };
+    let path = |key: &str| path_of(section, key);
     // In `{password:x}` and `{password: x,y}`, YAML reads a part of the password as a key. It must not be shown.
     if let Some((name, _)) = key.split_once([':', '=', ' ']) {
         return KeyWarning::mistake(path(name), "expected a colon and a space after the key");

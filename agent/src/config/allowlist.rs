@@ -17,7 +17,7 @@ pub struct Allowlist {
 }
 
 pub(super) fn config(given: &raw::Restapi, errors: &mut Errors) -> Allowlist {
-    let members = given.allowlist_include_members == Some(true);
+    let members = given.allowlist_include_members();
     let mut allowlist = Allowlist { members, ..Allowlist::default() };
     for text in given.allowlist.clone().map(raw::OneOrMany::list).unwrap_or_default() {
         let is_host_name =

@@ -1,124 +1,14 @@
 //! Environment variables that override keys of the file. `PRIMACY_*` takes precedence over `PATRONI_*`.
 
+use super::known::{self, Key};
 use super::programs::RENAMED;
-use super::raw::{File, OneOrMany};
+use super::raw::{Etcd, File, OneOrMany};
 use super::yaml::read;
 use serde_json::Value;
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::str::FromStr;
-
-/// Selects a string-valued key of the file.
-type StringKey = fn(&mut File) -> &mut Option<String>;
-
-/// The variables, without their prefix, and the keys that they override. Patroni's names sometimes differ
-/// from the keys.
-const VARIABLES: &[(&str, StringKey)] = &[
-    ("SCOPE", |file| &mut file.scope),
-    ("NAMESPACE", |file| &mut file.namespace),
-    ("NAME", |file| &mut file.name),
-    ("LOG_TYPE", |file| &mut file.log.r#type),
-    ("LOG_LEVEL", |file| &mut file.log.level),
-    ("LOG_DIR", |file| &mut file.log.dir),
-    ("RESTAPI_LISTEN", |file| &mut file.restapi.listen),
-    ("RESTAPI_CONNECT_ADDRESS", |file| &mut file.restapi.connect_address),
-    ("RESTAPI_CERTFILE", |file| &mut file.restapi.certfile),
-    ("RESTAPI_KEYFILE", |file| &mut file.restapi.keyfile),
-    ("RESTAPI_KEYFILE_PASSWORD", |file| &mut file.restapi.keyfile_password),
-    ("RESTAPI_CAFILE", |file| &mut file.restapi.cafile),
-    ("RESTAPI_VERIFY_CLIENT", |file| &mut file.restapi.verify_client),
-    ("CTL_CACERT", |file| &mut file.ctl.cacert),
-    ("CTL_CERTFILE", |file| &mut file.ctl.certfile),
-    ("CTL_KEYFILE", |file| &mut file.ctl.keyfile),
-    ("CTL_KEYFILE_PASSWORD", |file| &mut file.ctl.keyfile_password),
-    ("CTL_USERNAME", |file| &mut file.ctl.authentication.username),
-    ("CTL_PASSWORD", |file| &mut file.ctl.authentication.password),
-    ("RESTAPI_USERNAME", |file| &mut file.restapi.authentication.username),
-    ("RESTAPI_PASSWORD", |file| &mut file.restapi.authentication.password),
-    ("ETCD_PROTOCOL", |file| &mut file.etcd.protocol),
-    ("ETCD_USERNAME", |file| &mut file.etcd.username),
-    ("ETCD_PASSWORD", |file| &mut file.etcd.password),
-    ("ETCD_CACERT", |file| &mut file.etcd.cacert),
-    ("ETCD_CERT", |file| &mut file.etcd.cert),
-    ("ETCD_KEY", |file| &mut file.etcd.key),
-    ("ETCD_HOST", |file| &mut file.etcd.without_hosts().host),
-    ("ETCD_URL", |file| &mut file.etcd.without_hosts().host),
-    ("ETCD_PROXY", |file| &mut file.etcd.without_hosts().proxy),
-    ("ETCD_HOSTS", |file| &mut file.etcd.without_hosts().host),
-    ("ETCD3_PROTOCOL", |file| &mut file.etcd3.protocol),
-    ("ETCD3_USERNAME", |file| &mut file.etcd3.username),
-    ("ETCD3_PASSWORD", |file| &mut file.etcd3.password),
-    ("ETCD3_CACERT", |file| &mut file.etcd3.cacert),
-    ("ETCD3_CERT", |file| &mut file.etcd3.cert),
-    ("ETCD3_KEY", |file| &mut file.etcd3.key),
-    ("ETCD3_HOST", |file| &mut file.etcd3.without_hosts().host),
-    ("ETCD3_URL", |file| &mut file.etcd3.without_hosts().host),
-    ("ETCD3_PROXY", |file| &mut file.etcd3.without_hosts().proxy),
-    ("ETCD3_HOSTS", |file| &mut file.etcd3.without_hosts().host),
-    ("POSTGRESQL_LISTEN", |file| &mut file.postgresql.listen),
-    ("POSTGRESQL_CONNECT_ADDRESS", |file| &mut file.postgresql.connect_address),
-    ("POSTGRESQL_PROXY_ADDRESS", |file| &mut file.postgresql.proxy_address),
-    ("POSTGRESQL_DATA_DIR", |file| &mut file.postgresql.data_dir),
-    ("POSTGRESQL_CONFIG_DIR", |file| &mut file.postgresql.config_dir),
-    ("POSTGRESQL_BIN_DIR", |file| &mut file.postgresql.bin_dir),
-];
-
-/// Selects a key whose reader checks the value.
-type LenientKey = fn(&mut File) -> &mut Value;
-
-/// Converts a variable to the value that the file would have.
-type Conversion = fn(&str, &Value) -> Value;
-
-/// The variables for keys whose invalid values only give a warning. Of two names for one key, the older one sorts first,
-/// so that the newer one takes precedence.
-const LENIENT_VARIABLES: &[(&str, LenientKey, Conversion)] = &[
-    ("LOGFORMAT", |file| &mut file.log.format, log_format),
-    ("LOG_FORMAT", |file| &mut file.log.format, log_format),
-    ("LOG_DATEFMT", |file| &mut file.log.dateformat, string),
-    ("LOG_DATEFORMAT", |file| &mut file.log.dateformat, string),
-    ("LOG_STATIC_FIELDS", |file| &mut file.log.static_fields, entries),
-    ("LOG_LOGGERS", |file| &mut file.log.loggers, entries),
-    ("LOG_MODE", |file| &mut file.log.mode, string),
-    ("LOG_TRACEBACK_LEVEL", |file| &mut file.log.traceback_level, string),
-    ("LOG_MAX_QUEUE_SIZE", |file| &mut file.log.max_queue_size, string),
-    ("LOG_DEDUPLICATE_HEARTBEAT_LOGS", |file| &mut file.log.deduplicate_heartbeat_logs, string),
-    ("RESTAPI_CIPHERS", |file| &mut file.restapi.ciphers, string),
-    ("RESTAPI_REQUEST_QUEUE_SIZE", |file| &mut file.restapi.request_queue_size, string),
-    ("RESTAPI_SERVER_TOKENS", |file| &mut file.restapi.server_tokens, string),
-    ("ETCD_SRV", |file| &mut file.etcd.srv, string),
-    ("ETCD_SRV_SUFFIX", |file| &mut file.etcd.srv_suffix, string),
-    ("ETCD3_SRV", |file| &mut file.etcd3.srv, string),
-    ("ETCD3_SRV_SUFFIX", |file| &mut file.etcd3.srv_suffix, string),
-    ("POSTGRESQL_PGPASS", |file| &mut file.postgresql.pgpass, string),
-];
-
-/// Parses a variable's value into the file. The error describes the expected value.
-type Setter = fn(&mut File, &str) -> Result<(), &'static str>;
-
-/// The variables for keys that are not strings.
-const TYPED_VARIABLES: &[(&str, Setter)] = &[
-    // Patroni's former name, which earlier releases ignored. An invalid value therefore must not stop the agent.
-    ("LOGLEVEL", |file, text| {
-        if ["DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"].contains(&text) {
-            file.log.level = Some(text.to_owned());
-        }
-        Ok(())
-    }),
-    ("LOG_FILE_NUM", |file, text| count(&mut file.log.file_num, text)),
-    ("LOG_FILE_SIZE", |file, text| count(&mut file.log.file_size, text)),
-    ("RESTAPI_ALLOWLIST", |file, text| {
-        file.restapi.allowlist = Some(OneOrMany::One(unquoted(text)));
-        Ok(())
-    }),
-    ("RESTAPI_ALLOWLIST_INCLUDE_MEMBERS", |file, text| {
-        flag(&mut file.restapi.allowlist_include_members, text)
-    }),
-    ("RESTAPI_HTTP_EXTRA_HEADERS", |file, text| mapping(&mut file.restapi.http_extra_headers, text)),
-    ("RESTAPI_HTTPS_EXTRA_HEADERS", |file, text| mapping(&mut file.restapi.https_extra_headers, text)),
-    ("ETCD_USE_PROXIES", |file, text| flag(&mut file.etcd.use_proxies, text)),
-    ("ETCD3_USE_PROXIES", |file, text| flag(&mut file.etcd3.use_proxies, text)),
-    ("CTL_INSECURE", |file, text| flag(&mut file.ctl.insecure, text)),
-];
 
 /// In ascending order of precedence.
 const PREFIXES: [&str; 2] = ["PATRONI_", "PRIMACY_"];
@@ -146,6 +36,7 @@ pub(super) fn apply(
     let readable =
         variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let mut given: Vec<(String, String)> = readable.filter(|(_, value)| !value.is_empty()).collect();
+    // Of two names for one key, the former one sorts first, so that the current one takes precedence.
     given.sort();
     let (mut applied, mut errors) = (Applied::default(), Vec::new());
     for prefix in PREFIXES {
@@ -153,40 +44,68 @@ pub(super) fn apply(
             let Some(key) = name.strip_prefix(prefix).filter(|key| !SOURCE_VARIABLES.contains(key)) else {
                 continue;
             };
-            if let Some((_, put)) = TYPED_VARIABLES.iter().find(|(known, _)| *known == key) {
-                errors.extend(put(file, value).err().map(|expected| format!("{name}: expected {expected}")));
-                applied.used.push(name.clone());
-                continue;
-            }
-            if set_lenient(file, key, value) {
-                applied.used.push(name.clone());
-                continue;
-            }
-            let field = match VARIABLES.iter().find(|(known, _)| *known == key) {
-                Some((_, field)) => Some(field(file)),
-                None => role_key(file, key),
-            };
-            match field {
-                Some(field) => {
-                    let hosts = ["_HOSTS", "_HOST"].iter().any(|end| key.ends_with(end));
-                    let text = if hosts { unquoted(value) } else { value.clone() };
-                    *field = Some(text);
-                    applied.used.push(name.clone());
+            if let Some(declared) = key_of(key) {
+                // Earlier releases ignored this name, so an invalid value must not stop the agent.
+                if key != "LOGLEVEL"
+                    || ["DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"].contains(&value.as_str())
+                {
+                    errors
+                        .extend(set(file, declared, value).err().map(|it| format!("{name}: expected {it}")));
                 }
-                None => applied.ignored.push(name.clone()),
+            } else if !rename_program(file, key, value) {
+                applied.ignored.push(name.clone());
+                continue;
             }
+            applied.used.push(name.clone());
         }
     }
     if errors.is_empty() { Ok(applied) } else { Err(errors) }
 }
 
-/// Returns whether `key` is one of [`LENIENT_VARIABLES`] or names a program.
-fn set_lenient(file: &mut File, key: &str, text: &str) -> bool {
-    if let Some((_, field, convert)) = LENIENT_VARIABLES.iter().find(|(known, ..)| *known == key) {
-        let field = field(file);
-        *field = convert(text, field);
-        return true;
+/// The key that `variable` overrides. What follows the name of a database role may have any case.
+fn key_of(variable: &str) -> Option<&'static Key> {
+    let is_of_role = matches!(variable.split_once('_'), Some(("SUPERUSER" | "REPLICATION" | "REWIND", _)));
+    let variable = if is_of_role { &variable.to_ascii_uppercase() } else { variable };
+    known::all().find(|key| [key.variable().as_deref(), key.former_variable].contains(&Some(variable)))
+}
+
+/// Parses `text` according to the type of `key`. The error describes the expected value.
+fn set(file: &mut File, key: &Key, text: &str) -> Result<(), &'static str> {
+    let etcd = known::field(file, &key.section).and_then(|section| section.downcast_mut::<Etcd>());
+    match (etcd, key.name) {
+        (Some(etcd), "host" | "hosts") => etcd.without_hosts().host = Some(unquoted(text)),
+        (Some(etcd), "url") => etcd.without_hosts().host = Some(text.to_owned()),
+        (Some(etcd), "proxy") => etcd.without_hosts().proxy = Some(text.to_owned()),
+        _ => return set_field(known::field(file, &key.path()).expect("a variable has a field"), key, text),
     }
+    Ok(())
+}
+
+fn set_field(field: &mut dyn Any, key: &Key, text: &str) -> Result<(), &'static str> {
+    if let Some(field) = field.downcast_mut() {
+        flag(field, text)?;
+    } else if let Some(field) = field.downcast_mut() {
+        count::<u64>(field, text)?;
+    } else if let Some(field) = field.downcast_mut() {
+        count::<usize>(field, text)?;
+    } else if let Some(field) = field.downcast_mut() {
+        mapping(field, text)?;
+    } else if let Some(field) = field.downcast_mut() {
+        *field = Some(OneOrMany::One(unquoted(text)));
+    } else if let Some(field) = field.downcast_mut::<Value>() {
+        *field = match key.path().as_str() {
+            "log.format" => log_format(text),
+            "log.static_fields" | "log.loggers" => entries(text, field),
+            _ => text.into(),
+        };
+    } else {
+        *field.downcast_mut().expect("all other variables are strings") = Some(text.to_owned());
+    }
+    Ok(())
+}
+
+/// Returns whether the variable `key` sets an entry of `postgresql.bin_name`.
+fn rename_program(file: &mut File, key: &str, text: &str) -> bool {
     let program = key.strip_prefix("POSTGRESQL_BIN_").map(str::to_ascii_lowercase);
     let Some(program) = program.filter(|program| RENAMED.contains(&program.as_str())) else { return false };
     let mut names = file.postgresql.bin_name.as_object().cloned().unwrap_or_default();
@@ -195,12 +114,8 @@ fn set_lenient(file: &mut File, key: &str, text: &str) -> bool {
     true
 }
 
-fn string(text: &str, _: &Value) -> Value {
-    text.into()
-}
-
 /// A format string, or a YAML list of fields whose brackets are optional.
-fn log_format(text: &str, _: &Value) -> Value {
+fn log_format(text: &str) -> Value {
     let list = if text.trim_start().starts_with(['[', '-']) { text.to_owned() } else { format!("[{text}]") };
     read(&list).ok().filter(|_| !text.contains("%(")).unwrap_or_else(|| text.into())
 }
@@ -235,19 +150,6 @@ fn mapping(field: &mut BTreeMap<String, Option<String>>, text: &str) -> Result<(
         read::<BTreeMap<_, Option<String>>>(&braced(text)).map_err(|_| "a mapping such as {name: value}")?,
     );
     Ok(())
-}
-
-/// The key for a variable of a database role, such as `REPLICATION_PASSWORD`.
-fn role_key<'a>(file: &'a mut File, variable: &str) -> Option<&'a mut Option<String>> {
-    let (role, key) = variable.split_once('_')?;
-    let roles = &mut file.postgresql.authentication;
-    let role = match role {
-        "SUPERUSER" => &mut roles.superuser,
-        "REPLICATION" => &mut roles.replication,
-        "REWIND" => &mut roles.rewind,
-        _ => return None,
-    };
-    role.key(&key.to_lowercase())
 }
 
 /// Converts a list of hosts, written as a YAML list or as quoted words, to a comma-separated string.
@@ -298,6 +200,18 @@ postgresql: {listen: '127.0.0.1:5432', data_dir: /data}
         assert_eq!(settings.postgres.replication.connection, [("sslmode", "require".to_owned())]);
         assert_eq!(settings.store.user.expect("a user").password.0, "it's", "quotes in a password are kept");
         assert!(settings.ignored.is_empty());
+    }
+
+    #[test]
+    fn every_variable_sets_its_own_key() {
+        for key in known::all() {
+            let Some(variable) = key.variable() else { continue };
+            assert_eq!(key_of(&variable).map(Key::path), Some(key.path()));
+            assert!(
+                ["1", "a: b"].iter().any(|text| set(&mut File::default(), key, text).is_ok()),
+                "{variable}"
+            );
+        }
     }
 
     #[test]

@@ -71,10 +71,11 @@ pub(super) fn config(
         errors.push("etcd3.hosts: missing; list at least one etcd member as host:port");
     }
     let https = |host: &String| host.trim().starts_with("https://");
-    let encrypted = match given.protocol.as_deref() {
-        Some("https") => true,
-        Some("http") | None => hosts.iter().any(https),
-        Some(other) => {
+    let discover_members = given.proxy.is_none() && !given.use_proxies();
+    let encrypted = match given.protocol() {
+        "https" => true,
+        "http" => hosts.iter().any(https),
+        other => {
             errors.push(format!("{section}.protocol: expected http or https, found {other:?}"));
             false
         }
@@ -112,7 +113,6 @@ pub(super) fn config(
     let tls_files = encrypted.then(|| files.clone());
     let tls = encrypted.then(|| Client::new(files, ServerVerification::Names, "h2"));
     let tls = tls.and_then(|tls| tls.map_err(|error| errors.push(format!("{section}: TLS: {error}"))).ok());
-    let discover_members = given.proxy.is_none() && given.use_proxies != Some(true);
     StoreSettings {
         endpoints,
         discover_members,

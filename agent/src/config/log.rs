@@ -64,33 +64,28 @@ pub struct LogFiles {
 }
 
 pub(super) fn config(log: &raw::Log, errors: &mut Errors, notes: &mut Notes) -> Log {
-    let json = match log.r#type.as_deref() {
-        None | Some("plain") => false,
-        Some("json") => true,
-        Some(other) => {
+    let json = match log.r#type() {
+        "plain" => false,
+        "json" => true,
+        other => {
             errors.push(format!("log.type: expected plain or json, found {other:?}"));
             false
         }
     };
-    let level = match log.level.as_deref().map(str::to_ascii_uppercase).as_deref() {
-        None | Some("INFO") => tracing::Level::INFO,
-        Some("DEBUG") => tracing::Level::DEBUG,
-        Some("WARNING" | "WARN") => tracing::Level::WARN,
-        Some("ERROR" | "CRITICAL") => tracing::Level::ERROR,
-        Some("TRACE") => tracing::Level::TRACE,
-        Some(other) => {
+    let level = match log.level().to_ascii_uppercase().as_str() {
+        "INFO" => tracing::Level::INFO,
+        "DEBUG" => tracing::Level::DEBUG,
+        "WARNING" | "WARN" => tracing::Level::WARN,
+        "ERROR" | "CRITICAL" => tracing::Level::ERROR,
+        "TRACE" => tracing::Level::TRACE,
+        other => {
             errors.push(format!("log.level: expected DEBUG, INFO, WARNING or ERROR, found {other:?}"));
             tracing::Level::INFO
         }
     };
     let mode = notes.read("log.mode", &log.mode, "permissions such as 0640 that let the owner write", mode);
     let dir = log.dir.as_ref().filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    let files = dir.map(|dir| LogFiles {
-        dir,
-        count: log.file_num.unwrap_or(4),
-        bytes: log.file_size.unwrap_or(25_000_000),
-        mode,
-    });
+    let files = dir.map(|dir| LogFiles { dir, count: log.file_num(), bytes: log.file_size(), mode });
     // The agent logs neither tracebacks nor a line for each heartbeat, which is all that these keys can ask for.
     notes.always_on("log.deduplicate_heartbeat_logs", &log.deduplicate_heartbeat_logs);
     if notes

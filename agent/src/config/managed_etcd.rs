@@ -11,13 +11,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// etcd's own default.
-const QUOTA_BYTES: u64 = 2 << 30;
 /// Below this size, the pages that an empty database reserves would be a large part of the quota.
 const QUOTA_BYTES_MIN: u64 = 1 << 20;
-const HISTORY: Duration = Duration::from_secs(600);
-const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(3600);
-const SNAPSHOT_KEEP: usize = 24;
 
 /// The settings of the etcd member on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,10 +39,11 @@ pub struct ManagedEtcd {
 
 /// Reads the section. `default_host` is the host of `restapi.connect_address`.
 fn config(given: raw::ManagedEtcd, default_host: &str, errors: &mut Errors) -> ManagedEtcd {
-    let data_dir = errors.required("primacy.etcd.data_dir", given.data_dir);
-    let host = given.address.map_or_else(|| default_host.to_owned(), |text| host(&text, errors));
-    let client_port = port("client_port", given.client_port, 2379, errors);
-    let peer_port = port("peer_port", given.peer_port, 2380, errors);
+    let data_dir = errors.required("primacy.etcd.data_dir", given.data_dir.clone());
+    let defaults = raw::ManagedEtcd::default();
+    let host = given.address.as_ref().map_or_else(|| default_host.to_owned(), |text| host(text, errors));
+    let client_port = port("client_port", given.client_port(), defaults.client_port(), errors);
+    let peer_port = port("peer_port", given.peer_port(), defaults.peer_port(), errors);
     if client_port == peer_port {
         errors.push("primacy.etcd.peer_port: must differ from client_port");
     }
@@ -59,15 +55,15 @@ fn config(given: raw::ManagedEtcd, default_host: &str, errors: &mut Errors) -> M
         None if host == "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
         None => host.parse().ok(),
     };
-    let quota_bytes = given.quota_bytes.unwrap_or(QUOTA_BYTES);
+    let quota_bytes = given.quota_bytes();
     if !(QUOTA_BYTES_MIN..=i64::MAX as u64).contains(&quota_bytes) {
         errors.push(format!("primacy.etcd.quota_bytes: must be at least {QUOTA_BYTES_MIN} and below 2^63"));
     }
-    let history = duration("history", given.history, HISTORY, errors);
+    let history = duration("history", given.history(), errors);
     if history.is_zero() {
         errors.push("primacy.etcd.history: must be at least 1 s, because watches need recent revisions");
     }
-    let snapshot_interval = duration("snapshot_interval", given.snapshot_interval, SNAPSHOT_INTERVAL, errors);
+    let snapshot_interval = duration("snapshot_interval", given.snapshot_interval(), errors);
     if given.snapshot_keep == Some(0) {
         errors.push(
             "primacy.etcd.snapshot_keep: must be at least 1; set snapshot_interval to 0 for no snapshots",
@@ -79,11 +75,11 @@ fn config(given: raw::ManagedEtcd, default_host: &str, errors: &mut Errors) -> M
         peer: Address { host, port: peer_port },
         // etcd cannot listen on a host name.
         listen: listen.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
-        bin: given.bin.filter(|bin| !bin.is_empty()).unwrap_or_else(|| "etcd".to_owned()).into(),
+        bin: given.bin.as_deref().filter(|bin| !bin.is_empty()).unwrap_or(defaults.bin()).into(),
         quota_bytes,
         history,
         snapshot_interval: Some(snapshot_interval).filter(|interval| !interval.is_zero()),
-        snapshot_keep: given.snapshot_keep.unwrap_or(SNAPSHOT_KEEP),
+        snapshot_keep: given.snapshot_keep(),
     }
 }
 
@@ -169,19 +165,17 @@ fn host(text: &str, errors: &mut Errors) -> String {
     host.to_owned()
 }
 
-fn port(key: &str, given: Option<u64>, default: u16, errors: &mut Errors) -> u16 {
-    let Some(number) = given else { return default };
+fn port(key: &str, number: u64, default: u64, errors: &mut Errors) -> u16 {
     u16::try_from(number).ok().filter(|port| *port != 0).unwrap_or_else(|| {
         errors.push(format!("primacy.etcd.{key}: expected a port from 1 to 65535, found {number}"));
-        default
+        default as u16
     })
 }
 
-fn duration(key: &str, given: Option<String>, default: Duration, errors: &mut Errors) -> Duration {
-    let Some(text) = given else { return default };
-    parse_duration(&text).unwrap_or_else(|| {
+fn duration(key: &str, text: &str, errors: &mut Errors) -> Duration {
+    parse_duration(text).unwrap_or_else(|| {
         errors.push(format!("primacy.etcd.{key}: expected {DURATION_SYNTAX}, found {text:?}"));
-        default
+        Duration::MAX
     })
 }
 

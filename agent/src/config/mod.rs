@@ -25,6 +25,8 @@ mod pki;
 mod postgres;
 mod programs;
 mod proxy;
+#[cfg(test)]
+mod reference_tests;
 mod rest;
 mod settings;
 mod slots;

@@ -27,7 +27,8 @@ pub struct Pki {
 impl Pki {
     /// The settings for `dir`, with the default validity.
     pub fn new(dir: PathBuf, names: Vec<String>) -> Pki {
-        Pki { dir, validity: Duration::from_secs(90 * DAY), names }
+        let validity = parse_duration(raw::Tls::default().validity()).expect("the default is a duration");
+        Pki { dir, validity, names }
     }
 }
 

@@ -262,10 +262,11 @@ fn postgres(
     errors: &mut Errors,
     notes: &mut Notes,
 ) -> Postgres {
+    let name = section.config_base_name().to_owned();
+    let database = section.database().to_owned();
     let listen = errors.required("postgresql.listen", section.listen);
     let data_dir = errors.required("postgresql.data_dir", section.data_dir);
     let data_dir = absolute(Some(data_dir)).unwrap_or_default();
-    let name = section.config_base_name.as_deref().unwrap_or("postgresql");
     let former_conf = absolute(section.config_dir).as_ref().unwrap_or(&data_dir).join(format!("{name}.conf"));
     let former_conf = Some(former_conf).filter(|path| *path != data_dir.join("postgresql.conf"));
     let (addresses, port) = listen.rsplit_once(':').unwrap_or((&listen, "5432"));
@@ -296,7 +297,7 @@ fn postgres(
         disk_reserve: 0,
         bin_dir: absolute(section.bin_dir),
         programs,
-        database: section.database.unwrap_or_else(|| "postgres".to_owned()),
+        database,
         former_conf,
         superuser,
         replication,

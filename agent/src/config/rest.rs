@@ -53,6 +53,8 @@ pub(super) fn config(given: raw::Restapi, ctl: raw::Ctl, errors: &mut Errors, no
     let expected = "a cipher list that includes an ECDHE suite with AES-GCM or ChaCha20";
     let ciphers =
         notes.read("restapi.ciphers", &given.ciphers, expected, |list| Ciphers::parse(list.as_str()?));
+    let verify_client = given.verify_client().to_owned();
+    let check = if ctl.insecure() { ServerVerification::Nothing } else { ServerVerification::Names };
     let backlog = notes.count("restapi.request_queue_size", &given.request_queue_size).unwrap_or(0);
     let listen = errors.required("restapi.listen", given.listen);
     let listen = address("restapi.listen", &listen, 8008, errors);
@@ -60,11 +62,11 @@ pub(super) fn config(given: raw::Restapi, ctl: raw::Ctl, errors: &mut Errors, no
     let client_authorization = authentication("ctl", ctl.authentication, errors);
     let authentication = authentication("restapi", given.authentication, errors);
     let client_authorization = client_authorization.or_else(|| authentication.clone());
-    let clients = match given.verify_client.as_deref() {
-        None | Some("none") => ClientAuth::Anybody,
-        Some("optional") => ClientAuth::MayProve,
-        Some("required") => ClientAuth::MustProve,
-        Some(other) => {
+    let clients = match verify_client.as_str() {
+        "none" => ClientAuth::Anybody,
+        "optional" => ClientAuth::MayProve,
+        "required" => ClientAuth::MustProve,
+        other => {
             errors
                 .push(format!("restapi.verify_client: expected none, optional or required, found {other:?}"));
             ClientAuth::Anybody
@@ -84,8 +86,6 @@ pub(super) fn config(given: raw::Restapi, ctl: raw::Ctl, errors: &mut Errors, no
     };
     let client_tls =
         Files { trusted: file(ctl.cacert).or_else(|| own.trusted.clone()), certificate, key, password };
-    let check =
-        if ctl.insecure == Some(true) { ServerVerification::Nothing } else { ServerVerification::Names };
     let tls = own.certificate.is_some().then_some(own);
     if tls.is_none() && clients != ClientAuth::Anybody {
         errors.push("restapi.verify_client: needs restapi.certfile, because client certificates require TLS");

@@ -32,7 +32,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// The complete configuration of one member.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
     /// The file or directory that they were read from.
     pub file: Option<PathBuf>,
@@ -223,10 +223,11 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
     let managed = managed_etcd::prepare(&mut file, document, &mut errors);
     let callbacks = commands::config(&file, &mut errors);
     let (scope, name) = scope_and_name(&file, &mut errors);
+    let prefix = prefix(file.namespace(), &scope);
     let core = core_config::config(&name, &file, &mut errors);
     let rest = rest::config(file.restapi, file.ctl, &mut errors, &mut notes);
     let store = etcd::config(file.etcd3, file.etcd, managed, &mut errors, &mut notes);
-    let loop_wait = file.bootstrap.dcs.loop_wait.unwrap_or(1).max(1);
+    let loop_wait = file.bootstrap.dcs.loop_wait().max(1);
     let sections = [&file.postgresql.basebackup, &file.bootstrap.dcs.postgresql.basebackup];
     let basebackup = basebackup_options(sections, &mut ignored);
     let log = log::config(&file.log, &mut errors, &mut notes);
@@ -252,7 +253,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
     }
     Ok(Settings {
         file: None,
-        prefix: prefix(file.namespace.as_deref().unwrap_or("service"), &scope),
+        prefix,
         scope,
         name: name.as_str().into(),
         store,
@@ -269,7 +270,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
         crash_failover: core_config::crash_failover(&file.bootstrap.dcs, file.primacy.early_failover),
         loop_wait: Duration::from_secs(loop_wait),
         tags: document["tags"].as_object().cloned().unwrap_or_default(),
-        automatic_restart: file.bootstrap.dcs.primacy.automatic_restart == Some(true),
+        automatic_restart: file.bootstrap.dcs.primacy.automatic_restart(),
         callbacks,
         proxy: ProxySettings::read(&document["proxy"]),
         log,
@@ -362,16 +363,14 @@ fn prefix(namespace: &str, scope: &str) -> String {
 
 fn retention(given: &raw::Aside, errors: &mut Errors) -> RetentionPolicy {
     let mut keep = RetentionPolicy::default();
-    match given.keep {
-        None => {}
-        Some(0) => errors.push("primacy.aside.keep: must be at least 1, because the newest quarantined data directory is always kept"),
-        Some(count) => keep.count = count,
+    match given.keep() {
+        0 => errors.push("primacy.aside.keep: must be at least 1, because the newest quarantined data directory is always kept"),
+        count => keep.count = count,
     }
-    if let Some(text) = &given.max_age {
-        match parse_duration(text) {
-            Some(age) => keep.age = age,
-            None => errors.push(format!("primacy.aside.max_age: expected {DURATION_SYNTAX}, found {text:?}")),
-        }
+    let text = given.max_age();
+    match parse_duration(text) {
+        Some(age) => keep.age = age,
+        None => errors.push(format!("primacy.aside.max_age: expected {DURATION_SYNTAX}, found {text:?}")),
     }
     keep
 }

@@ -39,8 +39,7 @@ pub(super) fn config(
     ignored: &mut Vec<String>,
     errors: &mut Errors,
 ) -> Slots {
-    let mut slots =
-        Slots { member_ttl: member_ttl(given.member_slots_ttl.as_deref(), errors), ..Slots::default() };
+    let mut slots = Slots { member_ttl: member_ttl(given.member_slots_ttl(), errors), ..Slots::default() };
     // `permanent_slots` and `permanent_replication_slots` are Patroni's older names for `slots`.
     let permanent =
         given.slots.iter().chain(&given.permanent_slots).chain(&given.permanent_replication_slots);
@@ -60,7 +59,7 @@ pub(super) fn config(
         slots.warnings.push(format!("bootstrap.dcs.ignore_slots: {problem}; no unknown slot is dropped"));
         Vec::new()
     });
-    if given.postgresql.use_slots == Some(false) {
+    if !given.postgresql.use_slots() {
         slots.no_member_slots = !synchronous && slots.logical.is_empty();
         if !slots.no_member_slots {
             ignored.push("bootstrap.dcs.postgresql.use_slots".to_owned());
@@ -143,8 +142,7 @@ fn is_slot_name(name: &str) -> bool {
         && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
 }
 
-fn member_ttl(given: Option<&str>, errors: &mut Errors) -> Span {
-    let text = given.unwrap_or("30min");
+fn member_ttl(text: &str, errors: &mut Errors) -> Span {
     let ttl = parse_duration(text).unwrap_or_else(|| {
         errors.push(format!("bootstrap.dcs.member_slots_ttl: expected {DURATION_SYNTAX}, found {text:?}"));
         Duration::ZERO

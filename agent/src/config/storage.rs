@@ -31,11 +31,11 @@ pub(super) fn config(section: &raw::Primacy, mut postgres: Postgres, errors: &mu
         }
     }
     (postgres.run_dir, postgres.aside_dir) = (run_dir, aside_dir);
-    postgres.delete_for_space = match section.aside.delete_for_space.as_deref() {
-        None | Some("never") => Consent::Never,
-        Some("redundant") => Consent::Redundant,
-        Some("always") => Consent::Always,
-        Some(other) => {
+    postgres.delete_for_space = match section.aside.delete_for_space() {
+        "never" => Consent::Never,
+        "redundant" => Consent::Redundant,
+        "always" => Consent::Always,
+        other => {
             errors.push(format!(
                 "primacy.aside.delete_for_space: expected never, redundant or always, found {other:?}"
             ));

@@ -1,18 +1,11 @@
 //! Keys of Patroni that decide which data a node has and that are not implemented. Ignoring one could create an empty
 //! writable primary in place of the intended data.
 
+use super::known;
+use super::methods::TARGETS;
 use super::unknown::KeyWarning;
 use serde_json::Value;
 use std::fmt;
-
-/// The sections, and prefixes of variables, for stores other than etcd.
-const STORES: [(&str, &str); 5] = [
-    ("consul", "Consul"),
-    ("exhibitor", "Exhibitor"),
-    ("kubernetes", "Kubernetes"),
-    ("raft", "Raft"),
-    ("zookeeper", "ZooKeeper"),
-];
 
 /// The operations that an unsupported key prevents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,19 +52,8 @@ fn entries(section: &Value) -> impl Iterator<Item = (&String, &Value)> {
 }
 
 fn section(key: &str, name: &str) -> Option<Unsupported> {
-    if name == "citus" {
-        return Some(found(
-            key,
-            Prevents::Joining,
-            "Citus clusters are not supported; keep this cluster on Patroni",
-        ));
-    }
-    let (_, store) = STORES.iter().find(|(known, _)| *known == name)?;
-    Some(found(
-        key,
-        Prevents::Joining,
-        format!("{store} is not supported as a store; remove this and configure etcd3"),
-    ))
+    let declared = known::all().find(|known| known.section.is_empty() && known.name == name)?;
+    Some(found(key, Prevents::Joining, declared.unsupported.as_ref()?))
 }
 
 /// The unknown keys that were probably meant to create the cluster from existing data.
@@ -105,26 +87,13 @@ pub fn in_dynamic(dcs: &Value) -> Vec<Unsupported> {
 }
 
 fn in_postgresql(path: &str, postgresql: &Value) -> Vec<Unsupported> {
-    const KEYS: [&str; 6] = [
-        "primary_conninfo",
-        "recovery_target",
-        "recovery_target_lsn",
-        "recovery_target_name",
-        "recovery_target_time",
-        "recovery_target_xid",
-    ];
     const REASON: &str = "recovery from another source or to a target is not supported; recover the data yourself and run \
                           primacy adopt, or remove this key";
     let mut all = Vec::new();
-    for section in [
-        "recovery_conf",
-        "parameters",
-        "parameters_primary",
-        "parameters_replica",
-        "parameters_standby_leader",
-    ] {
-        let keys = entries(&postgresql[section])
-            .filter(|(key, _)| KEYS.contains(&key.to_ascii_lowercase().as_str()));
+    let selects_data = |name: &str| name == "primary_conninfo" || TARGETS.contains(&name);
+    let names = known::all().filter(|key| key.section == path).map(|key| key.name);
+    for section in names.filter(|name| *name == "recovery_conf" || name.starts_with("parameters")) {
+        let keys = entries(&postgresql[section]).filter(|(key, _)| selects_data(&key.to_ascii_lowercase()));
         all.extend(
             keys.map(|(key, _)| found(format!("{path}.{section}.{key}"), Prevents::Bootstrap, REASON)),
         );

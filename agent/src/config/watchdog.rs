@@ -40,7 +40,7 @@ impl WatchdogPolicy {
 
 /// The device, unless the watchdog is off.
 pub(super) fn device(given: &raw::Watchdog, core: &Config, errors: &mut Errors) -> Option<WatchdogConfig> {
-    let mode = given.mode.as_deref().unwrap_or("off").to_ascii_lowercase();
+    let mode = given.mode().to_ascii_lowercase();
     let required = match mode.as_str() {
         "off" | "false" | "no" | "disable" | "disabled" => return None,
         "automatic" | "auto" => false,
@@ -51,7 +51,7 @@ pub(super) fn device(given: &raw::Watchdog, core: &Config, errors: &mut Errors) 
         }
     };
     let device = given.device.as_deref().filter(|device| !device.is_empty());
-    let device = PathBuf::from(device.unwrap_or("/dev/watchdog"));
+    let device = PathBuf::from(device.unwrap_or(raw::Watchdog::default().device()));
     Some(WatchdogConfig { device, authority: core.lease_duration().0, beyond: core.stop_budget.0, required })
 }
 
@@ -62,7 +62,7 @@ pub(super) fn policy(
     warnings: &mut Vec<String>,
     errors: &mut Errors,
 ) -> WatchdogPolicy {
-    let driver = given.driver.as_deref().unwrap_or("default");
+    let driver = given.driver();
     if !["default", "testing"].contains(&driver) {
         warnings
             .push(format!("watchdog.driver: expected default or testing, found {driver:?}; using default"));

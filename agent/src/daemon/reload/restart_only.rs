@@ -1,54 +1,8 @@
 //! Separates the settings that a reload applies from those that need a restart of the agent.
 
 use crate::config::{Login, Section, Settings, changed};
+use primacy_config::known::{Reload, reload_of};
 use serde_json::Value;
-
-/// Keys that a reload passes to PostgreSQL. Each may also have the suffix `_primary` or `_replica`.
-const POSTGRES_KEYS: &[&str] = &[
-    "postgresql.parameters",
-    "postgresql.pg_hba",
-    "postgresql.pg_ident",
-    "bootstrap.dcs.postgresql.parameters",
-    "bootstrap.dcs.postgresql.pg_hba",
-    "bootstrap.dcs.postgresql.pg_ident",
-];
-
-/// Keys that a reload applies to the agent, except for [`RESTART_KEYS`]. Keep these lists consistent with
-/// [`keep_restart_only`], which determines the actual behavior.
-const AGENT_KEYS: &[&str] = &[
-    "bootstrap",
-    "ctl",
-    "log",
-    "primacy",
-    "proxy",
-    "restapi",
-    "tags",
-    "postgresql.authentication",
-    "postgresql.basebackup",
-    "postgresql.before_stop",
-    "postgresql.callbacks",
-    "postgresql.krbsrvname",
-    "postgresql.pg_ctl_timeout",
-    "postgresql.pgpass",
-    "postgresql.pre_promote",
-    "postgresql.proxy_address",
-    "postgresql.recovery_conf",
-    "postgresql.rewind",
-    "postgresql.use_pg_rewind",
-];
-
-/// Exceptions to [`AGENT_KEYS`]: the listening socket stays open, and a role with a new name must be created first.
-const RESTART_KEYS: &[&str] = &[
-    "primacy.run_dir",
-    "primacy.etcd",
-    "primacy.witness",
-    "restapi.listen",
-    "restapi.connect_address",
-    "restapi.request_queue_size",
-    "postgresql.authentication.superuser.username",
-    "postgresql.authentication.replication.username",
-    "postgresql.authentication.rewind.username",
-];
 
 /// Returns `new`, with every setting that cannot change at run time taken from `running`.
 pub(super) fn keep_restart_only(new: &Settings, running: &Settings) -> Settings {
@@ -97,11 +51,8 @@ fn keep_if_renamed(new: &mut Login, running: &Login) {
 
 /// Whether two configurations result in the same settings, however they are written.
 pub(super) fn are_equivalent(a: &Settings, b: &Settings) -> bool {
-    let text = |settings: &Settings| {
-        format!("{:?}", Settings { dynamic: Section::new(), ignored: Vec::new(), ..settings.clone() })
-    };
-    // The debug output omits passwords, so the sections that contain them are also compared directly.
-    text(a) == text(b) && a.store == b.store && a.rest == b.rest && a.postgres == b.postgres
+    let effective = |it: &Settings| Settings { dynamic: Section::new(), ignored: Vec::new(), ..it.clone() };
+    effective(a) == effective(b)
 }
 
 /// Whether `new` differs from `initial`, with which the agent started, in a setting that needs a restart.
@@ -113,26 +64,12 @@ pub(super) fn needs_restart(new: &Settings, initial: &Settings) -> bool {
 
 /// The changed keys that a reload applies to the agent.
 pub(super) fn applied_keys(before: &Value, after: &Value) -> Vec<String> {
-    changed(before, after).into_iter().filter(|key| is_agent_key(key) && !is_postgres_key(key)).collect()
+    changed(before, after).into_iter().filter(|key| reload_of(key) == Reload::Agent).collect()
 }
 
 /// The changed keys that need a restart of the agent.
 pub(super) fn restart_keys(before: &Value, after: &Value) -> Vec<String> {
-    changed(before, after).into_iter().filter(|key| !is_agent_key(key) && !is_postgres_key(key)).collect()
-}
-
-fn is_agent_key(key: &str) -> bool {
-    is_within(AGENT_KEYS, key) && !is_within(RESTART_KEYS, key)
-}
-
-fn is_postgres_key(key: &str) -> bool {
-    is_within(POSTGRES_KEYS, &key.replace("_primary", "").replace("_replica", ""))
-}
-
-/// Whether `key` is one of `sections` or lies below one of them.
-fn is_within(sections: &[&str], key: &str) -> bool {
-    let mut suffixes = sections.iter().filter_map(|section| key.strip_prefix(section));
-    suffixes.any(|suffix| suffix.is_empty() || suffix.starts_with('.'))
+    changed(before, after).into_iter().filter(|key| reload_of(key) == Reload::Restart).collect()
 }
 
 #[cfg(test)]
@@ -179,6 +116,43 @@ mod tests {
                 (vec![key.to_owned()], vec![])
             );
         }
+    }
+
+    /// A configuration with all optional sections, in which the key at `path` has the YAML `value`.
+    fn with_key(path: &str, value: &str) -> Option<Settings> {
+        let (_, Value::Object(mut all)) =
+            config("{log: {dir: /log}, primacy: {etcd: {data_dir: /etcd}, tls: {dir: /tls}}}")
+        else {
+            return None;
+        };
+        let change = path.rsplit('.').fold(value.to_owned(), |value, name| format!("{{'{name}': {value}}}"));
+        patch(&mut all, serde_json::from_value(document(&change).expect("YAML")).expect("a mapping"));
+        Settings::parse(&Value::Object(all).to_string()).ok().filter(|it| it.warnings.is_empty())
+    }
+
+    #[test]
+    fn declared_defaults_are_those_in_effect() {
+        for key in primacy_config::known::all() {
+            let Some(default) = &key.default else { continue };
+            let [set, unset] = [default, "null"].map(|value| with_key(&key.path(), value).expect(key.name));
+            assert!(are_equivalent(&set, &unset), "{}", key.path());
+        }
+    }
+
+    #[test]
+    fn declared_reload_classes_are_those_in_effect() {
+        let running = with_key("name", "a").expect("valid");
+        let mut wrong = Vec::new();
+        for key in primacy_config::known::all().filter(|key| key.is_setting()) {
+            let values = ["9", "true", "false", "/x", "127.0.0.9", "[x]", "{x: z}"].into_iter();
+            let new = values
+                .filter_map(|value| with_key(&key.path(), value))
+                .find(|new| !are_equivalent(new, &running));
+            if new.is_some_and(|new| needs_restart(&new, &running) != (key.reload == Reload::Restart)) {
+                wrong.push(key.path());
+            }
+        }
+        assert_eq!(wrong, [""; 0]);
     }
 
     #[test]
