@@ -126,7 +126,7 @@ impl Archiver {
                     return Ok(false);
                 }
                 if let Some(timeline) = refused.iter().find(|timeline| history_name(timeline.0) == *name) {
-                    self.set_refused(*timeline, false);
+                    self.clear_refusal(*timeline);
                 }
                 archive.dequeue(name).await?;
                 archive.unspool(name).await?;

@@ -66,8 +66,11 @@ impl Archiver {
             return true;
         }
         let is_queued = survey.file(&history_name(timeline.0)).is_some_and(|own| own.marker == Marker::Ready);
+        let noted = shared_timelines(&self.directory, || Some(survey.history.clone()));
         let conflict = self.find_conflict(&survey.archive, &survey.history, is_queued).await;
-        if let Some(Foreign::Same(number)) = conflict.or(reported) {
+        if let Some(Foreign::Same(number)) = conflict.or(reported)
+            && !(conflict.is_some() && noted.contains(&number))
+        {
             self.status.lock().notes.insert(note_key(number), json!({ "foreign": conflict.is_some() }));
         }
         let state = &mut *self.state();

@@ -105,7 +105,7 @@ impl Archiver {
             }
             missing.remove(&number);
             self.state().failures.remove(&name);
-            self.set_refused(number, false);
+            self.clear_refusal(number);
         }
         self.state().conflict.take_if(|(_, conflict)| matches!(conflict, Foreign::Refused(_)));
         true

@@ -3,7 +3,8 @@
 
 use super::archiver::{Archiver, query_deadline};
 use super::foreign::{note_key, noted_timelines, shared_timelines};
-use super::survey::Survey;
+use super::foreign_use::Foreign;
+use super::survey::{Survey, is_done};
 use crate::instance::fencing::environment;
 use primacy_core::Epoch;
 use primacy_core::archive::History;
@@ -22,19 +23,28 @@ impl Archiver {
         let timeline = survey.history.timeline();
         let name = history_name(timeline.0);
         let is_noted = self.refused_timelines(&survey.history).contains(&timeline);
-        let is_refused = {
-            let state = self.state();
-            let fails = state.failures.contains_key(&name)
-                || state.stats.as_ref().is_some_and(|stats| stats.failing.as_ref() == Some(&name));
-            state.may_be_foreign(survey, &name) && (is_noted || fails && !survey.archive.is_readable())
-        };
-        if is_refused != is_noted {
-            self.set_refused(timeline, is_refused);
+        let mut state = self.state();
+        let is_accepted = survey.file(&name).is_some_and(is_done) || !state.may_be_foreign(survey, &name);
+        let fails = state.failures.contains_key(&name)
+            || state.stats.as_ref().is_some_and(|stats| stats.failing.as_ref() == Some(&name));
+        let is_foreign = state.conflict_of(timeline) == Some(Foreign::Same(timeline));
+        if is_noted && is_accepted {
+            // PostgreSQL may archive its file before the agent has seen that the other one is gone.
+            (state.cleared, state.conflict) = (Some(timeline), None);
+            drop(state);
+            self.clear_refusal(timeline);
+        } else if !is_noted && !is_accepted && fails && (is_foreign || !survey.archive.is_readable()) {
+            drop(state);
+            self.status
+                .lock()
+                .notes
+                .insert(note_key(timeline), json!({ "foreign": is_foreign, "refused": true }));
         }
     }
 
-    pub(super) fn set_refused(&self, timeline: Epoch, is_refused: bool) {
-        self.status.lock().notes.insert(note_key(timeline), json!({ "refused": is_refused }));
+    /// Notes that the archive has accepted this cluster's history file of `timeline`.
+    pub(super) fn clear_refusal(&self, timeline: Epoch) {
+        self.status.lock().notes.insert(note_key(timeline), json!({ "foreign": false }));
     }
 
     /// The timelines of `history` that another server has archived, or may have.
