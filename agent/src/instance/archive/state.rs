@@ -146,6 +146,11 @@ impl State {
         let attempts = self.failures.get(name).map_or(1, |failure| failure.attempts + 1);
         let remedy = match lookup {
             Lookup::Different => "the archive has a different or incomplete file of that name; move it away",
+            // A leader that fails during its first attempt has noted neither a success nor a refusal.
+            Lookup::Unknown if name.ends_with(".history") => {
+                "see postgres.log. If the archive has that file, it may be a restore drill's, and restores would then lack commits; \
+                 set restore_command so that it can be compared, and take a new base backup"
+            }
             Lookup::Unknown => {
                 "see postgres.log; if the file is a duplicate, set restore_command so that it can be compared"
             }
