@@ -73,6 +73,12 @@ pub fn synchronous(cluster: &Cluster) -> Result<()> {
     cluster.lab().set_rules(Rule::isolate(c.host))?;
     refused(&a, "h3 is unreachable")?;
     cluster.lab().set_rules(Vec::new())?;
+    // The partition may have ended the replication connection.
+    let streaming = format!(
+        "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND flush_lsn >= '{}'",
+        query(&a, "SELECT pg_current_wal_lsn()")?
+    );
+    wait_until("both standbys stream", TIMEOUT, || Ok(query(&a, &streaming)? == "2"))?;
     adopt_with_interruptions(&a)?;
     adopt(&a, &[&b]).context("repeat a complete adoption")?;
 
