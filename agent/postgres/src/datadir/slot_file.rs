@@ -3,7 +3,6 @@
 
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::replication::slot_list::ListedSlot;
 use crate::util::dirs::entry_names;
 use crate::util::files;
 use std::fs;
@@ -100,18 +99,9 @@ pub struct StoredSlot {
     /// The oldest WAL position that it retained when it was last saved; 0 if none.
     pub restart_lsn: u64,
     /// The OID of its database; 0 for a physical slot.
-    database_oid: u32,
+    pub(crate) database_oid: u32,
     /// Its output plugin; empty for a physical slot.
-    plugin: String,
-}
-
-impl StoredSlot {
-    /// Whether `copy` has the same database, plugin and `two_phase` option. It may be of an earlier slot with this name.
-    pub fn decodes_like(&self, copy: &ListedSlot) -> bool {
-        copy.database_oid.unwrap_or(0) == self.database_oid
-            && copy.plugin.as_deref().unwrap_or("") == self.plugin
-            && copy.two_phase == self.two_phase_lsn.is_some()
-    }
+    pub(crate) plugin: String,
 }
 
 impl Postgres {
@@ -161,26 +151,6 @@ fn crc32c(bytes: &[u8]) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn copy_of_an_earlier_slot_differs() {
-        let slot = StoredSlot {
-            name: "s".into(),
-            is_logical: true,
-            two_phase_lsn: None,
-            restart_lsn: 1,
-            database_oid: 5,
-            plugin: "pgoutput".into(),
-        };
-        for (oid, plugin, is_same) in [(5, "pgoutput", true), (6, "pgoutput", false), (5, "wal2json", false)]
-        {
-            let copy = serde_json::json!({
-                "name": "s", "database_oid": oid, "plugin": plugin,
-                "active": false, "invalidated": false, "two_phase": false, "failover": true, "synced": true,
-            });
-            assert_eq!(slot.decodes_like(&serde_json::from_value(copy).unwrap()), is_same, "{oid} {plugin}");
-        }
-    }
 
     #[test]
     fn checksum_is_crc32c() {

@@ -1,5 +1,6 @@
 //! Lists all replication slots of this server or of another member.
 
+use crate::datadir::slot_file::StoredSlot;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::settings::Upstream;
@@ -71,6 +72,15 @@ pub struct ListedSlot {
     pub synced: bool,
 }
 
+impl StoredSlot {
+    /// Whether `copy` has the same database, plugin and `two_phase` option. It may be of an earlier slot with this name.
+    pub fn decodes_like(&self, copy: &ListedSlot) -> bool {
+        copy.database_oid.unwrap_or(0) == self.database_oid
+            && copy.plugin.as_deref().unwrap_or("") == self.plugin
+            && copy.two_phase == self.two_phase_lsn.is_some()
+    }
+}
+
 impl SlotList {
     /// The slot with this name.
     pub fn get(&self, name: &str) -> Option<&ListedSlot> {
@@ -97,5 +107,30 @@ impl Postgres {
     /// If it cannot be queried.
     pub async fn list_slots_on(&self, server: &Upstream, deadline: Instant) -> Result<SlotList, Error> {
         SlotList::parse(&self.setup().query(server, QUERY, deadline).await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_of_an_earlier_slot_differs() {
+        let slot = StoredSlot {
+            name: "s".into(),
+            is_logical: true,
+            two_phase_lsn: None,
+            restart_lsn: 1,
+            database_oid: 5,
+            plugin: "pgoutput".into(),
+        };
+        for (oid, plugin, is_same) in [(5, "pgoutput", true), (6, "pgoutput", false), (5, "wal2json", false)]
+        {
+            let copy = serde_json::json!({
+                "name": "s", "database_oid": oid, "plugin": plugin,
+                "active": false, "invalidated": false, "two_phase": false, "failover": true, "synced": true,
+            });
+            assert_eq!(slot.decodes_like(&serde_json::from_value(copy).unwrap()), is_same, "{oid} {plugin}");
+        }
     }
 }
